@@ -12,7 +12,7 @@ export interface Setting {
   /** Earlier name of the flag, which still works. */
   readonly alias?: string;
   /** Form of the flag's value. `duration` is written as in Go (`1h30m`) and is a number of milliseconds in the program. */
-  readonly type: 'text' | 'urls' | 'boolean' | 'count' | 'integer' | 'duration';
+  readonly type: 'text' | 'list' | 'urls' | 'boolean' | 'count' | 'integer' | 'duration';
   /** Value without the flag. */
   readonly default: unknown;
   /** The texts that the command accepts; others exit with code 2. For an option of `startServer`, use `check`. Default: any. */
@@ -267,10 +267,13 @@ export function settingsProblem(given: MemberSettings): string | undefined {
   const rows = Object.entries<Setting>(memberSettings).map(([name, setting]) => ({
     name,
     setting,
-    value: given[name as keyof MemberSettings],
+    value: given[name as keyof MemberSettings] as unknown,
   }));
   // JavaScript callers may pass any type, and NaN is neither above nor below any limit.
   for (const { name, setting, value } of rows) {
+    if (setting.type === 'list' && !(Array.isArray(value) && value.every((item) => typeof item === 'string'))) {
+      return `${name} must be an array of strings, not ${value}`;
+    }
     const expected = typeof setting.default;
     if (typeof value !== expected || Number.isNaN(value)) return `${name} must be a ${expected}, not ${value}`;
   }

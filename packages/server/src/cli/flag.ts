@@ -99,6 +99,7 @@ const booleans: ReadonlyMap<string, boolean> = new Map(
 
 const parsers: Readonly<Record<Setting['type'], (text: string) => unknown>> = {
   text: (text) => text,
+  list: listOf,
   urls: parseUrls,
   boolean: parseBoolean,
   count: parseCount,
