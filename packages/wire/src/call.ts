@@ -108,6 +108,8 @@ export interface CallContext {
   readonly path: string;
   /** Address of the client, for logs. `loopback` within the process. */
   readonly peer: string;
+  /** Common name of the client's verified certificate, if the server lets clients log in by it. Never empty. */
+  readonly certificateName?: string | undefined;
   /** Returns a request header by its lower-case name. */
   metadata(name: string): string | undefined;
   /** Time on `runtime.monotonic()` at which the client stops waiting. `Infinity` if it has no deadline. */

@@ -32,6 +32,9 @@ export function grpcServer(options: GrpcServerOptions): GrpcServer {
   return new GrpcJsServer(options);
 }
 
+/** Property of a socket. A session exposes only a proxy of its socket, so a map by socket would not find it. */
+const certificateNameKey = Symbol('certificateName');
+
 class GrpcJsServer implements GrpcServer {
   readonly runtime: Runtime;
   readonly maxReceiveBytes: number;
@@ -66,11 +69,12 @@ class GrpcJsServer implements GrpcServer {
     if (!isTolerant) for (const http2Server of http2ServersOf(this.#server)) this.#admission.limitResets(http2Server);
   }
 
-  accept(socket: Duplex): void {
+  accept(socket: Duplex, certificateName?: string): void {
     if (this.#closingReason !== undefined) {
       socket.destroy();
       return;
     }
+    Reflect.set(socket, certificateNameKey, certificateName);
     this.#sockets.add(socket);
     socket.once('close', () => this.#sockets.delete(socket));
     this.#accept(socket);
@@ -227,6 +231,11 @@ class GrpcServerStream implements ServerStream {
 
   get peer(): string {
     return this.#call.getPeer();
+  }
+
+  get certificateName(): string | undefined {
+    const { session } = this.http2;
+    return session === undefined || session.destroyed ? undefined : Reflect.get(session.socket, certificateNameKey);
   }
 
   get isCancelled(): boolean {

@@ -36,8 +36,11 @@ export interface GrpcServerOptions {
  * connections can be counted and limited as they arrive.
  */
 export interface GrpcServer {
-  /** Serves a connected socket. Bytes that were already read from it must have been put back with `unshift`. */
-  accept(socket: Duplex): void;
+  /**
+   * Serves a connected socket. Bytes that were already read from it must have been put back with `unshift`.
+   * @param certificateName passed on to every call of this connection
+   */
+  accept(socket: Duplex, certificateName?: string): void;
   /**
    * Accepts no new connections and calls, ends streams with UNAVAILABLE (14) and `reason`, and lets unary calls finish
    * for at most `graceMs` milliseconds. Then closes all remaining connections. Idempotent.

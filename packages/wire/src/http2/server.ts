@@ -69,8 +69,8 @@ class Http2Server implements GrpcServer {
     };
   }
 
-  accept(socket: Duplex): void {
-    if (this.closingReason === undefined) this.#connections.add(new ServerConnection(this, socket));
+  accept(socket: Duplex, certificateName?: string): void {
+    if (this.closingReason === undefined) this.#connections.add(new ServerConnection(this, socket, certificateName));
     else socket.destroy();
   }
 
@@ -153,6 +153,7 @@ function timeoutOf(text: string | undefined): number {
 
 class ServerConnection extends Http2Connection<Request, ServerCall> {
   readonly server: Http2Server;
+  readonly certificateName: string | undefined;
   /** True if a response was sent since the last ping. The client may then ping at any rate. */
   hasResponded = false;
   protected lastTaken = 0;
@@ -167,7 +168,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
   #lastPingAt = Number.NEGATIVE_INFINITY;
   #timer: Timer;
 
-  constructor(server: Http2Server, socket: Duplex) {
+  constructor(server: Http2Server, socket: Duplex, certificateName: string | undefined) {
     super(
       socket,
       server.runtime,
@@ -175,6 +176,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
       new HpackDecoder(4096, headerListBytesMax, (fields) => requestOf(server.routes, fields)),
     );
     this.server = server;
+    this.certificateName = certificateName;
     this.#timer = patientTimer(server.runtime, settingsTimeoutMs, () => this.end('no HTTP/2 settings in time'), { background: true });
     this.start(Buffer.alloc(0));
   }
@@ -387,6 +389,10 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
 
   get peer(): string {
     return this.#connection.peer;
+  }
+
+  get certificateName(): string | undefined {
+    return this.#connection.certificateName;
   }
 
   get isCancelled(): boolean {
