@@ -36,7 +36,7 @@ export interface ServedMember {
   readonly leases: Pick<LeaseTable, 'has' | 'ids' | 'keysOf' | 'ttlSeconds'>;
   readonly watches: Pick<WatchHub, 'open'>;
   readonly leaderGuard: LeaderGuard;
-  readonly memberTable: Pick<MemberTable, 'list' | 'get'>;
+  readonly memberTable: Pick<MemberTable, 'list' | 'get' | 'clusterVersion'>;
   /** Returns since when the other member has been connected, on `runtime.monotonic()`; undefined: it is not connected. */
   connectedSince(id: bigint): number | undefined;
   /** Returns the bytes of the database file and how many of them are in use; both above 0. */

@@ -1,9 +1,11 @@
-import { type ResponseHeader, StatusCode } from '@conclave/protocol';
+import { ClusterVersion, type ResponseHeader, StatusCode } from '@conclave/protocol';
 import { StatusError } from '@conclave/wire';
 import type { Applied } from '../apply/apply.ts';
 import type { MembershipKind, RequestKind } from '../apply/entry.ts';
+import { agreedVersion } from '../apply/member-changes.ts';
 import { outcomeTrailer } from '../refusal.ts';
 import type { MembershipChange } from '../replica/options.ts';
+import { afterBarrier } from './after-barrier.ts';
 import { headerAt } from './header.ts';
 import type { ServedMember } from './member.ts';
 import type { Caller } from './route.ts';
@@ -19,9 +21,21 @@ type WriteKind = Exclude<RequestKind, MembershipKind | 'memberPublish' | 'cluste
  * Neither this function nor the handlers of frequent writes are async: each would add promises to every write.
  */
 export function propose<K extends WriteKind>(member: ServedMember, kind: K, body: Uint8Array, caller: Caller): Promise<ResponseTo<K>> {
-  const applied = member.replica.propose(kind, body, caller);
+  const applied = member.applier.allows(kind)
+    ? member.replica.propose(kind, body, caller)
+    : settleClusterVersion(member).then(() => member.replica.propose(kind, body, caller));
   // The compiler cannot resolve `ResponseTo<K>` inside a promise while K is open.
   return applied.then((result): unknown => responseOf<WriteKind>(member, kind, result)) as Promise<ResponseTo<K>>;
+}
+
+/**
+ * Resolves once this member has applied the cluster version that follows from the members' releases. Right after the last member
+ * has started, the leader may not have decided on it yet, or this member may not have applied the decision.
+ */
+export async function settleClusterVersion(member: ServedMember): Promise<void> {
+  const version = await afterBarrier(member, () => agreedVersion(member.memberTable));
+  // Apply refuses this proposal if the leader's came first, which serves as well.
+  if (version !== undefined) await member.replica.propose('clusterVersion', ClusterVersion.encode(version));
 }
 
 /** As {@link propose}, for changes of the members. */

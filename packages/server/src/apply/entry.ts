@@ -54,8 +54,8 @@ export type RequestKind = keyof typeof kinds;
 /** Kinds that change the members. They are the context of confChange entries; all others are normal entries. */
 export type MembershipKind = 'memberAdd' | 'memberPromote' | 'memberRemove' | 'memberUpdate';
 
-/** Entry version of this release: it can apply every kind up to this version. A new kind raises it by one. */
-export const entryVersion = 2;
+/** Entry version of this release: it can apply every kind up to this version. A release with new kinds raises it by one. */
+export const entryVersion = 3;
 
 /** Entry version that may be proposed before the members have decided on a cluster version. */
 export const firstEntryVersion = 1;

@@ -190,6 +190,17 @@ describe('a cluster', () => {
     expect(leader).toBe(world.at('a').memberId);
   });
 
+  it.each([
+    ['a', ['a']],
+    ['a', ['a', 'b', 'c']],
+    ['b', ['a', 'b', 'c']],
+    ['c', ['a', 'b', 'c']],
+  ])('accepts an entry of a new version on %s as soon as %j are ready', async (name, names) => {
+    await world.start(names);
+    const raise = { action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE, memberId: 1n };
+    expect(await world.call(name, Maintenance.methods.alarm, raise)).toMatchObject({ alarms: [{ memberId: 1n }] });
+  });
+
   it('logs no entry of a new version until all members are of the new release', async () => {
     const raise = { action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE, memberId: 1n };
     const options = (name: string, entryVersion: number): ServerOptions => ({ ...world.onDisk(name), entryVersion });
@@ -205,7 +216,7 @@ describe('a cluster', () => {
     // The older release can no longer start: it would fail at entries that it does not know.
     await world.stop('c');
     await expect(world.start(['c'], (name) => options(name, firstEntryVersion))).rejects.toThrow(
-      'the cluster has entries up to version 2, this program knows 1',
+      'the cluster has entries up to version 3, this program knows 1',
     );
   });
 
@@ -224,7 +235,7 @@ describe('a cluster', () => {
       await world.ask('a', KV.methods.put, { key: encoder.encode('a'), value: new Uint8Array(20_000) });
     await world.ask('a', memberAdd, { peerUrls: [urlOf('d')], isLearner: true });
     await expect(world.start(['d'], () => ({ snapshotCatchUpEntries, entryVersion: firstEntryVersion }))).rejects.toThrow(
-      'the cluster has entries up to version 2, this program knows 1',
+      'the cluster has entries up to version 3, this program knows 1',
     );
   });
 
