@@ -228,28 +228,45 @@ export const addressSettings = {
   },
 } as const;
 
-export type LogLevel = 'debug' | 'info' | 'warn' | 'error';
+export type LogLevel = 'debug' | 'info' | 'warn' | 'error' | 'panic' | 'fatal';
 
 /** Flags of the command alone. */
 export const commandSettings = {
+  configFile: {
+    flag: 'config-file',
+    type: 'text',
+    default: '' as string,
+    help: 'YAML file with the settings. All other flags and variables are then ignored, as in etcd.',
+  },
+  featureGates: {
+    flag: 'feature-gates',
+    type: 'list',
+    default: [],
+    help: "'InitialCorruptCheck=true' is the same as --experimental-initial-corrupt-check. etcd's other gates have no effect.",
+  },
   logLevel: {
     flag: 'log-level',
     type: 'text',
     default: 'info' as LogLevel,
-    values: ['debug', 'info', 'warn', 'error'],
-    help: "Least severe level to log: 'debug', 'info', 'warn' or 'error'.",
+    values: ['debug', 'info', 'warn', 'error', 'panic', 'fatal'],
+    help: "Least severe level to log: 'debug', 'info', 'warn' or 'error'. 'panic' and 'fatal' count as 'error'.",
   },
-  snapshotCount: {
-    flag: 'snapshot-count',
-    type: 'count',
-    default: 10_000,
-    help: 'No effect: the data on disk is always close to the log.',
+  logFormat: {
+    flag: 'log-format',
+    type: 'text',
+    default: 'json' as 'json' | 'console',
+    values: ['json', 'console'],
+    help: "'json', or 'console' for time, level, message and fields with tabs between them.",
   },
-  maxSnapshots: { flag: 'max-snapshots', type: 'count', default: 5, help: 'No effect: snapshots are made when a member needs one.' },
-  maxWals: { flag: 'max-wals', type: 'count', default: 5, help: 'No effect: log files are removed once no member needs them.' },
+  logOutputs: {
+    flag: 'log-outputs',
+    type: 'list',
+    default: ['default'],
+    help: "'stderr', 'stdout' or files to append to. 'default' and 'systemd/journal' are stderr, which systemd sends to the journal.",
+  },
 } as const;
 
-/** Every flag, in the order of `--help`. */
+/** Every flag that has an effect, in the order of `--help`. The other flags of etcd are in cli/unsupported-flags.ts. */
 export const settings: readonly Setting[] = [addressSettings, memberSettings, commandSettings].flatMap((rows): Setting[] =>
   Object.values(rows),
 );

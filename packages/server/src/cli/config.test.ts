@@ -76,7 +76,7 @@ describe('an environment variable', () => {
 
   test('is overridden by its flag, with a warning', () => {
     const command = parseConfig(['--name', 'flag'], { ETCD_NAME: 'variable', ETCD_NOPE: '1', OTHER: '1' });
-    expect(command).toMatchObject({ kind: 'serve', logLevel: 'info', options: { name: 'flag' } });
+    expect(command).toMatchObject({ kind: 'serve', log: { logLevel: 'info' }, options: { name: 'flag' } });
     expect(command.kind === 'serve' ? command.warnings : []).toEqual([
       'environment variable ETCD_NAME is shadowed by the command-line flag',
       'unrecognized environment variable ETCD_NOPE',

@@ -5,7 +5,6 @@ import type { InitialCluster } from '../membership/initial-cluster.ts';
 import {
   addressSettings,
   commandSettings,
-  type LogLevel,
   type MemberSettings,
   memberSettings,
   type Setting,
@@ -13,32 +12,104 @@ import {
   settingsProblem,
   type ValuesOf,
 } from '../settings.ts';
-import { durationText, type GivenFlags, listOf, parseDuration, readFlags, UsageError } from './flag.ts';
+import { readConfigFile } from './config-file.ts';
+import {
+  durationText,
+  type Environment,
+  type GivenFlags,
+  listOf,
+  parseDuration,
+  parseValue,
+  readArguments,
+  UsageError,
+  variablesOf,
+  withVariables,
+} from './flag.ts';
+import type { LogSettings } from './log.ts';
+import { ignoredGates, rowsOf, unsupportedFlags } from './unsupported-flags.ts';
+
+/** Every flag that the command knows. */
+export const knownFlags: readonly Setting[] = [...settings, ...unsupportedFlags.flatMap(rowsOf)];
 
 export type Command =
   | {
       readonly kind: 'serve';
       readonly options: ServerOptions & MemberSettings;
-      readonly logLevel: LogLevel;
+      readonly log: LogSettings;
       readonly warnings: readonly string[];
     }
   | { readonly kind: 'version' }
   | { readonly kind: 'help' };
 
 /**
- * Parses the command line and the environment. Flags and variables are those of etcd that have a meaning here, with the same
- * errors.
+ * Parses the command line, and the environment or the configuration file, with etcd's precedence and errors.
  *
  * @throws UsageError with the exit code
  */
-export function parseConfig(argv: readonly string[], env: Readonly<Record<string, string | undefined>>): Command {
-  const given = readFlags(settings, ['version', 'help', 'h'], argv, env);
-  if (given.switches.has('help') || given.switches.has('h')) return { kind: 'help' };
-  if (given.switches.has('version')) return { kind: 'version' };
+export function parseConfig(argv: readonly string[], env: Environment): Command {
+  if (argv[0] === 'gateway' || argv[0] === 'grpc-proxy') {
+    throw new UsageError(
+      1,
+      `there is no command ${argv[0]}. Run "etcd ${argv[0]}" in front of the members, or give clients all their URLs`,
+    );
+  }
+  const { values, switches } = readArguments(knownFlags, ['version', 'help', 'h'], argv);
+  if (switches.has('help') || switches.has('h')) return { kind: 'help' };
+  if (switches.has('version')) return { kind: 'version' };
+  const path = valuesOf(commandSettings, { values }).configFile || env['ETCD_CONFIG_FILE'] || '';
+  const given = withGates(path === '' ? withVariables(knownFlags, values, env) : fromFile(path, values, env));
+  const warnings = [...given.warnings, ...checkUnsupported(given)];
   const options = optionsOf(given);
   const problem = settingsProblem(options);
   if (problem !== undefined) throw new UsageError(1, problem);
-  return { kind: 'serve', options, logLevel: valuesOf(commandSettings, given).logLevel, warnings: given.warnings };
+  return { kind: 'serve', options, log: valuesOf(commandSettings, given), warnings };
+}
+
+/** Returns the settings of the file, with a warning that names the flags and variables which it overrides. */
+function fromFile(path: string, flags: GivenFlags['values'], env: Environment): GivenFlags {
+  const { values, warnings } = readConfigFile(knownFlags, path);
+  const names = [...[...flags.keys()].map((flag) => `--${flag}`), ...variablesOf(env).map(([name]) => name)];
+  const ignored = names.filter((name) => name !== '--config-file' && name !== 'ETCD_CONFIG_FILE');
+  const { advertise } = addressSettings;
+  return {
+    // Unlike the command line, etcd's file may have listen-client-urls alone.
+    values: new Map([[advertise.flag, advertise.default], ...values]),
+    warnings: ignored.length === 0 ? warnings : [`ignoring ${ignored.join(', ')}: all settings come from ${path}`, ...warnings],
+  };
+}
+
+/** Turns `--feature-gates` into values of flags, and warnings. */
+function withGates(given: GivenFlags): GivenFlags {
+  const values = new Map(given.values);
+  const warnings = [...given.warnings];
+  const { initialCorruptCheck } = memberSettings;
+  for (const gate of valuesOf(commandSettings, given).featureGates.filter((text) => text !== '')) {
+    const [name = '', text] = gate.split(/\s*=\s*/);
+    if (text === undefined) throw new UsageError(2, `missing bool value for feature gate ${name}. Write ${name}=true or ${name}=false`);
+    const isOn = parseValue(initialCorruptCheck, text, 2, `feature gate ${name}`);
+    const reason = ignoredGates.get(name);
+    if (name === 'InitialCorruptCheck') values.set(initialCorruptCheck.flag, isOn);
+    else if (reason !== undefined) warnings.push(`feature gate ${name} has no effect. ${reason}`);
+    else throw new UsageError(2, `unrecognized feature gate: ${name}. Only InitialCorruptCheck has an effect`);
+  }
+  return { values, warnings };
+}
+
+/**
+ * Returns a warning for each given flag that has no effect.
+ *
+ * @throws UsageError for a refused flag, unless its value turns the feature off
+ */
+function checkUnsupported({ values }: GivenFlags): readonly string[] {
+  const off: readonly unknown[] = [false, '', 'off'];
+  const warnings: string[] = [];
+  for (const group of unsupportedFlags) {
+    for (const { flag } of rowsOf(group).filter((row) => values.has(row.flag))) {
+      if (group.verdict === 'ignored') warnings.push(`--${flag} has no effect. ${group.reason}`);
+      else if (!off.includes(values.get(flag))) throw new UsageError(1, `--${flag} is not supported. ${group.reason}`);
+    }
+  }
+  return warnings;
 }
 
 /** Returns the text of `--help`. */
@@ -52,7 +123,7 @@ export function usage(): string {
     'Usage: conclave-server [flags]',
     '',
     'Each flag is shown with its default. It can also be set by an environment variable: --data-dir by ETCD_DATA_DIR.',
-    'A flag takes precedence over its variable.',
+    "A flag takes precedence over its variable. etcd's other flags are ignored or refused, with a message that says why.",
   ];
   return `${head.join('\n')}\n\n${lines.join('\n')}\n  --version\n    Show the versions.\n  --help\n    Show this help.\n`;
 }
@@ -63,11 +134,24 @@ export function flagsTable(): string {
     const { flag, alias, help } = setting;
     const value = defaultText(setting);
     const text = alias === undefined ? help : `${help} Also --${alias}.`;
-    // Quoted values and names of flags become code.
-    const description = text.replaceAll(/(?<!\w)'([^']+)'|(--[a-z-]+)/g, '`$1$2`');
-    return `| \`--${flag}\` |${value === '' ? '' : ` \`${value}\``} | ${description} |`;
+    return `| \`--${flag}\` |${value === '' ? '' : ` \`${value}\``} | ${markdownOf(text)} |`;
   });
   return ['| flag | default | |', '|---|---|---|', ...rows, '| `--version`, `--help` | | |'].join('\n');
+}
+
+/** Returns the table of etcd's other flags in docs/reference/server.md. */
+export function unsupportedFlagsTable(): string {
+  const rows = unsupportedFlags.map((group) => {
+    const names = rowsOf(group).flatMap(({ flag, alias }) => (alias === undefined ? [`--${flag}`] : [`--${flag}`, `--${alias}`]));
+    return `| ${markdownOf(names.join(', '))} | ${group.verdict} | ${markdownOf(group.reason)} |`;
+  });
+  const gates = [...ignoredGates].map(([name, reason]) => `| feature gate \`${name}\` | ignored | ${markdownOf(reason)} |`);
+  return ['| flag of etcd | | reason |', '|---|---|---|', ...rows, ...gates].join('\n');
+}
+
+/** Marks quoted values and names of flags as code. */
+function markdownOf(text: string): string {
+  return text.replaceAll(/(?<!\w)'([^']+)'|(--[a-z\d=-]+)/g, '`$1$2`');
 }
 
 function defaultText({ type, default: value }: Setting): string {
@@ -93,7 +177,7 @@ function optionsOf(given: GivenFlags): ServerOptions & MemberSettings {
 }
 
 /** Returns the value of each row: the given one, or the default. */
-function valuesOf<Rows extends Readonly<Record<string, Setting>>>(rows: Rows, { values }: GivenFlags): ValuesOf<Rows> {
+function valuesOf<Rows extends Readonly<Record<string, Setting>>>(rows: Rows, { values }: Pick<GivenFlags, 'values'>): ValuesOf<Rows> {
   const entries = Object.entries(rows).map(([name, { flag, default: fallback }]) => [name, values.has(flag) ? values.get(flag) : fallback]);
   return Object.fromEntries(entries) as ValuesOf<Rows>;
 }

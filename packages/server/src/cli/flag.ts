@@ -17,42 +17,50 @@ export class UsageError extends Error {
 export interface GivenFlags {
   /** Parsed values, by the flag's current name. Without the flags that were not given. */
   readonly values: ReadonlyMap<string, unknown>;
-  /** Switches that were given alone or with `=true`. */
-  readonly switches: ReadonlySet<string>;
   readonly warnings: readonly string[];
 }
 
+/** Returns the row with this name or earlier name. */
+export function settingNamed(flags: readonly Setting[], name: string): Setting | undefined {
+  return flags.find(({ flag, alias }) => name === flag || name === alias);
+}
+
 /**
- * Reads `--flag value`, `--flag=value` and the same with one dash, then the environment variables: `ETCD_` and the flag's name in
- * capitals. A flag takes precedence over its variable; an empty variable counts as unset.
+ * Adds the environment variables to the values of the command line: `ETCD_` and the flag's name in capitals. A flag takes
+ * precedence over its variable; an empty variable counts as unset.
  *
  * @throws UsageError in etcd's words
  */
-export function readFlags(
+export function withVariables(flags: readonly Setting[], given: GivenFlags['values'], env: Environment): GivenFlags {
+  const values = new Map(given);
+  const warnings: string[] = [];
+  for (const [variable, text] of variablesOf(env)) {
+    const setting = settingNamed(flags, variable.slice('ETCD_'.length).toLowerCase().replaceAll('_', '-'));
+    if (setting === undefined) warnings.push(`unrecognized environment variable ${variable}`);
+    else if (given.has(setting.flag)) warnings.push(`environment variable ${variable} is shadowed by the command-line flag`);
+    else values.set(setting.flag, parseValue(setting, text, 1, variable));
+  }
+  return { values, warnings };
+}
+
+export type Environment = Readonly<Record<string, string | undefined>>;
+
+/** Returns the names and values of the `ETCD_` variables that are set. */
+export function variablesOf(env: Environment): readonly (readonly [string, string])[] {
+  return Object.entries(env).flatMap(([name, text = '']) => (name.startsWith('ETCD_') && text !== '' ? [[name, text] as const] : []));
+}
+
+/**
+ * Reads `--flag value`, `--flag=value` and the same with one dash. Returns the values by flag, and the switches that were given
+ * alone or with `=true`.
+ *
+ * @throws UsageError in etcd's words
+ */
+export function readArguments(
   flags: readonly Setting[],
   switches: readonly string[],
   argv: readonly string[],
-  env: Readonly<Record<string, string | undefined>>,
-): GivenFlags {
-  const known = new Map<string, Setting>();
-  for (const setting of flags) for (const name of [setting.flag, setting.alias]) if (name !== undefined) known.set(name, setting);
-  const given = readArguments(known, switches, argv);
-  const warnings: string[] = [];
-  for (const [variable, text] of Object.entries(env)) {
-    if (!variable.startsWith('ETCD_') || text === undefined || text === '') continue;
-    const setting = known.get(variable.slice('ETCD_'.length).toLowerCase().replaceAll('_', '-'));
-    if (setting === undefined) warnings.push(`unrecognized environment variable ${variable}`);
-    else if (given.values.has(setting.flag)) warnings.push(`environment variable ${variable} is shadowed by the command-line flag`);
-    else given.values.set(setting.flag, parsed(setting, text, 1, variable));
-  }
-  return { ...given, warnings };
-}
-
-function readArguments(
-  known: ReadonlyMap<string, Setting>,
-  switches: readonly string[],
-  argv: readonly string[],
-): { readonly values: Map<string, unknown>; readonly switches: Set<string> } {
+): { readonly values: GivenFlags['values']; readonly switches: ReadonlySet<string> } {
   const values = new Map<string, unknown>();
   const on = new Set<string>();
   const rest = [...argv];
@@ -63,7 +71,7 @@ function readArguments(
       if (equals === undefined || attached === 'true') on.add(name);
       continue;
     }
-    const setting = known.get(name);
+    const setting = settingNamed(flags, name);
     if (setting === undefined) throw new UsageError(2, `flag provided but not defined: -${name}`);
     if (setting.type === 'boolean') {
       // Its value can only follow an equals sign.
@@ -72,12 +80,13 @@ function readArguments(
     }
     const text = equals === undefined ? rest.shift() : attached;
     if (text === undefined) throw new UsageError(2, `flag needs an argument: -${name}`);
-    values.set(setting.flag, parsed(setting, text, 2, `flag -${name}`));
+    values.set(setting.flag, parseValue(setting, text, 2, `flag -${name}`));
   }
   return { values, switches: on };
 }
 
-function parsed({ type, values }: Setting, text: string, exitCode: 1 | 2, where: string): unknown {
+/** @throws UsageError that names the text and `where` it stands */
+export function parseValue({ type, values }: Setting, text: string, exitCode: 1 | 2, where: string): unknown {
   try {
     if (values !== undefined && !values.includes(text)) throw new Error('invalid value');
     return parsers[type](text);

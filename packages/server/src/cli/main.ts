@@ -3,40 +3,24 @@ import { etcdApiVersion } from '@conclave/protocol';
 import { isError, type Runtime, systemRuntime } from '@conclave/wire';
 import { type ConclaveServer, MemberRemovedError, startServer } from '../member/server.ts';
 import type { ServerOptions } from '../member/server-options.ts';
-import type { LogLevel } from '../settings.ts';
 import { conclaveVersion } from '../version.ts';
 import { parseConfig, usage } from './config.ts';
 import { exitCodeOf } from './exit-code.ts';
 import { UsageError } from './flag.ts';
-import { jsonLog } from './json-log.ts';
+import { openLog } from './log.ts';
 
-/** Runs `conclave-server`: a member with the settings of its flags, and its log as JSON lines on stderr. */
+/** Runs `conclave-server`: a member with the settings of its flags. */
 async function main(): Promise<void> {
-  const command = commandOf();
+  const command = parseConfig(process.argv.slice(2), process.env);
   if (command.kind === 'version') {
     process.stdout.write(`etcd Version: ${etcdApiVersion}\nConclave Version: ${conclaveVersion}\nNode Version: ${process.version}\n`);
   } else if (command.kind === 'help') {
     process.stdout.write(usage());
   } else {
-    const runtime = loggingRuntime(command.logLevel);
+    const runtime = systemRuntime(openLog(command.log, systemRuntime().wall));
     for (const warning of command.warnings) runtime.log.warn({}, warning);
     await serve(command.options, runtime);
   }
-}
-
-function commandOf(): ReturnType<typeof parseConfig> {
-  try {
-    return parseConfig(process.argv.slice(2), process.env);
-  } catch (error) {
-    if (!(error instanceof UsageError)) throw error;
-    process.stderr.write(`${error.message}\n${error.exitCode === 2 ? 'Run conclave-server --help to list the flags.\n' : ''}`);
-    process.exit(error.exitCode);
-  }
-}
-
-function loggingRuntime(level: LogLevel): Runtime {
-  const { wall } = systemRuntime();
-  return systemRuntime(jsonLog({ write: (line) => process.stderr.write(line), level, wall }));
 }
 
 async function serve(options: ServerOptions, runtime: Runtime): Promise<void> {
@@ -95,4 +79,10 @@ function raise(signal: NodeJS.Signals): void {
   process.kill(process.pid, signal);
 }
 
-await main();
+try {
+  await main();
+} catch (error) {
+  if (!(error instanceof UsageError)) throw error;
+  process.stderr.write(`${error.message}\n${error.exitCode === 2 ? 'Run conclave-server --help to list the flags.\n' : ''}`);
+  process.exit(error.exitCode);
+}
