@@ -1,6 +1,7 @@
 import type { Case } from '../case.ts';
 import { callCases } from './call.ts';
 import { compactCases } from './compact.ts';
+import { contentionCases } from './contention.ts';
 import { deleteRangeCases } from './delete-range.ts';
 import { headerCases } from './header.ts';
 import { leaseCases } from './lease.ts';
@@ -27,6 +28,7 @@ export const cases: readonly Case[] = [
   ...longKeyCases,
   ...watchCases,
   ...leaseCases,
+  ...contentionCases,
   ...membershipCases,
   ...maintenanceCases,
   ...callCases,

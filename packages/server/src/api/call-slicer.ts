@@ -2,15 +2,17 @@ import { wireErrors } from '@conclave/protocol';
 import { type CallContext, type Runtime, StatusError } from '@conclave/wire';
 import type { Slicer } from '../mvcc/slicer.ts';
 
+export type Cancellable = Pick<CallContext, 'isCancelled'>;
+
 const sliceMs = 2;
 
 /** Splits a long read into slices of 2 ms, with other work between them. Ends the read once its caller has cancelled. */
 export class CallSlicer implements Slicer {
   readonly #runtime: Runtime;
-  readonly #call: Pick<CallContext, 'isCancelled'>;
+  readonly #call: Cancellable;
   #end: number;
 
-  constructor(runtime: Runtime, call: Pick<CallContext, 'isCancelled'>) {
+  constructor(runtime: Runtime, call: Cancellable) {
     this.#runtime = runtime;
     this.#call = call;
     this.#end = runtime.monotonic() + sliceMs;

@@ -10,12 +10,12 @@ import {
   type TxnRequest,
   type TxnResponse,
 } from '@conclave/protocol';
-import { type CallContext, isPromise } from '@conclave/wire';
+import { isPromise } from '@conclave/wire';
 import { checkDeleteRange, checkPut, checkRange, checkTxn } from '../apply/check.ts';
 import { isReadOnlyTxn, isSerializableTxn } from '../apply/txn-plan.ts';
 import { encodeKvs, encodeRangeResponse, encodeRangeResponseSliced } from '../mvcc/range-response.ts';
 import { afterBarrier } from './after-barrier.ts';
-import { CallSlicer } from './call-slicer.ts';
+import { CallSlicer, type Cancellable } from './call-slicer.ts';
 import { headerAt } from './header.ts';
 import type { ServedMember } from './member.ts';
 import { propose } from './propose.ts';
@@ -38,13 +38,13 @@ export function kvRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes
   };
 }
 
-function serveRange(member: ServedMember, request: RangeRequest, call: CallContext): Uint8Array | Promise<Uint8Array> {
+export function serveRange(member: ServedMember, request: RangeRequest, call: Cancellable): Uint8Array | Promise<Uint8Array> {
   checkRange(request);
   const read = (): Uint8Array | Promise<Uint8Array> => readRange(member, request, call);
   return request.serializable ? read() : afterBarrier(member, read);
 }
 
-function readRange(member: ServedMember, request: RangeRequest, call: CallContext): Uint8Array | Promise<Uint8Array> {
+function readRange(member: ServedMember, request: RangeRequest, call: Cancellable): Uint8Array | Promise<Uint8Array> {
   // The revision in the header is that of the moment the read began, even if writes come in between its slices.
   const { revision } = member.mvcc;
   const slicer = new CallSlicer(member.runtime, call);
@@ -60,7 +60,7 @@ function servePut(member: ServedMember, { request, bytes }: Received<PutRequest>
   return full === undefined ? propose(member, 'put', bytes, caller) : full.then(() => propose(member, 'put', bytes, caller));
 }
 
-function serveDeleteRange(
+export function serveDeleteRange(
   member: ServedMember,
   { request, bytes }: Received<DeleteRangeRequest>,
   caller: Caller,
@@ -70,7 +70,12 @@ function serveDeleteRange(
 }
 
 /** Keeps a txn that can only read out of the log. */
-function serveTxn(member: ServedMember, { request, bytes }: Received<TxnRequest>, caller: Caller, call: CallContext): Promise<TxnResponse> {
+export function serveTxn(
+  member: ServedMember,
+  { request, bytes }: Received<TxnRequest>,
+  caller: Caller,
+  call: Cancellable,
+): Promise<TxnResponse> {
   checkTxn(request, member.limits.maxTxnOps);
   if (isReadOnlyTxn(request)) return serveReadTxn(member, request, call);
   const full = refuseWithoutSpace(member, txnCost(request));
@@ -81,7 +86,7 @@ function serveTxn(member: ServedMember, { request, bytes }: Received<TxnRequest>
  * Linearizes the txn unless all its reads are serializable. That is also true of a txn without reads: as in etcd, a member that
  * lags behind may answer a txn that has only conditions.
  */
-async function serveReadTxn(member: ServedMember, request: TxnRequest, call: CallContext): Promise<TxnResponse> {
+async function serveReadTxn(member: ServedMember, request: TxnRequest, call: Cancellable): Promise<TxnResponse> {
   const read = (): Promise<TxnResponse> => member.applier.readTxn(request, new CallSlicer(member.runtime, call));
   const response = await (isSerializableTxn(request) ? read() : afterBarrier(member, read));
   response.header = headerAt(member, response.header?.revision ?? 0);

@@ -30,7 +30,7 @@ export function leaseRoutes(member: ServedMember, bind: RouteBinder): ServiceRou
 }
 
 /** Chooses the id and applies the minimum TTL before the log, so that every member applies the same. */
-async function serveGrant(member: ServedMember, request: LeaseGrantRequest, caller: Caller): Promise<LeaseGrantResponse> {
+export async function serveGrant(member: ServedMember, request: LeaseGrantRequest, caller: Caller): Promise<LeaseGrantResponse> {
   if (request.ttl > maxLeaseTtlSeconds) throw refusal('lease-ttl-too-large');
   const full = refuseWithoutSpace(member, leaseCostBytes);
   if (full !== undefined) await full;

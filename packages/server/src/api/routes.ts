@@ -2,12 +2,14 @@ import { Auth, Cluster, Election, Health, KV, Lease, Lock, Maintenance, type Met
 import type { Route, Routes } from '@conclave/wire';
 import { authRoutes } from './auth.ts';
 import { clusterRoutes } from './cluster.ts';
+import { electionRoutes } from './election.ts';
 import { healthRoutes } from './health.ts';
 import { kvRoutes } from './kv.ts';
 import { leaseRoutes } from './lease.ts';
+import { lockRoutes } from './lock.ts';
 import { maintenanceRoutes } from './maintenance.ts';
 import type { ServedMember } from './member.ts';
-import { RouteBinder, type ServiceRoutes, unimplemented } from './route.ts';
+import { RouteBinder } from './route.ts';
 import { watchRoutes } from './watch.ts';
 
 /**
@@ -27,27 +29,9 @@ export function createRoutes(member: ServedMember): Routes {
     ...rows(Maintenance, maintenanceRoutes(member, bind)),
     ...rows(Auth, authRoutes(member, bind)),
     ...rows(Health, healthRoutes(bind)),
-    ...rows(Lock, lockRoutes()),
-    ...rows(Election, electionRoutes()),
+    ...rows(Lock, lockRoutes(member, bind)),
+    ...rows(Election, electionRoutes(member, bind)),
   ]);
-}
-
-/** `v3lockpb.Lock`, not implemented. Conclave's locks are in the client: `@conclave/recipes`. */
-function lockRoutes(): ServiceRoutes<typeof Lock> {
-  const { lock, unlock } = Lock.methods;
-  return { lock: unimplemented(lock), unlock: unimplemented(unlock) };
-}
-
-/** `v3electionpb.Election`, not implemented. Conclave's elections are in the client: `@conclave/recipes`. */
-function electionRoutes(): ServiceRoutes<typeof Election> {
-  const { campaign, proclaim, leader, observe, resign } = Election.methods;
-  return {
-    campaign: unimplemented(campaign),
-    proclaim: unimplemented(proclaim),
-    leader: unimplemented(leader),
-    observe: unimplemented(observe),
-    resign: unimplemented(resign),
-  };
 }
 
 function rows<M extends Readonly<Record<string, Pick<MethodDescriptor<unknown, unknown>, 'path'>>>>(

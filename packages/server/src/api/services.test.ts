@@ -323,13 +323,6 @@ describe('the routes', () => {
         "etcdserverpb.Maintenance/Hash",
         "etcdserverpb.Maintenance/Snapshot",
         "etcdserverpb.Maintenance/Downgrade",
-        "v3electionpb.Election/Campaign",
-        "v3electionpb.Election/Proclaim",
-        "v3electionpb.Election/Leader",
-        "v3electionpb.Election/Observe",
-        "v3electionpb.Election/Resign",
-        "v3lockpb.Lock/Lock",
-        "v3lockpb.Lock/Unlock",
       ]
     `);
   });

@@ -1,0 +1,180 @@
+import {
+  Compare_CompareTarget,
+  type Event,
+  type Init,
+  type KeyValue,
+  prefixEnd,
+  RangeRequest,
+  RangeRequest_SortOrder,
+  RangeRequest_SortTarget,
+  RangeResponse,
+  type RequestOp,
+  StatusCode,
+  TxnRequest,
+  type TxnResponse,
+  WatchCreateRequest,
+  WatchCreateRequest_FilterType,
+  WatchResponse,
+} from '@conclave/protocol';
+import { type CallContext, StatusError } from '@conclave/wire';
+import { refusal } from '../refusal.ts';
+import { serveRange, serveTxn } from './kv.ts';
+import { serveGrant } from './lease.ts';
+import type { ServedMember } from './member.ts';
+import type { Caller } from './route.ts';
+
+/** A key in the queue of a lock or an election. */
+export interface Contender {
+  readonly key: Uint8Array;
+  /** Revision that created the key, which is its place in the queue. */
+  readonly rev: number;
+  readonly lease: bigint;
+}
+
+interface Joined {
+  readonly contender: Contender;
+  /** The key as it was found, if the lease was in the queue before. */
+  readonly existing: KeyValue | undefined;
+  readonly isFirst: boolean;
+  readonly header: TxnResponse['header'];
+}
+
+type Call = Pick<CallContext, 'isCancelled' | 'onCancel'>;
+
+/** TTL of the lease for a caller that brings none, as in etcd. The server does not renew it. */
+const defaultTtlSeconds = 60;
+
+/**
+ * The queue of a lock or an election, as one call uses it with its caller's permissions. Each contender has the key
+ * `<name>/<lease in hex>`, and the oldest key under `<name>/` holds. `etcdctl` and `@conclave/recipes` follow the same rule. All
+ * state is in the keys, so contenders may use different members, and a change of the leader does not affect them.
+ */
+export class Contention {
+  /** Range of all contenders. */
+  readonly keys: { readonly key: Uint8Array; readonly rangeEnd: Uint8Array };
+  readonly #member: ServedMember;
+  readonly #caller: Caller;
+  readonly #call: Call;
+  #interrupt: ((error: Error) => void) | undefined;
+
+  constructor(member: ServedMember, name: Uint8Array, { caller, call }: { readonly caller: Caller; readonly call: Call }) {
+    const prefix = withSuffix(name, '/');
+    this.keys = { key: prefix, rangeEnd: prefixEnd(prefix) };
+    this.#member = member;
+    this.#caller = caller;
+    this.#call = call;
+    call.onCancel(() => this.#interrupt?.(refusal('request-canceled')));
+  }
+
+  /** Adds the key of a lease to the queue. A key that exists keeps its place and its value. */
+  async join(askedLease: bigint, value: Uint8Array): Promise<Joined> {
+    const lease = await this.#orNewLease(askedLease);
+    const key = withSuffix(this.keys.key, lease.toString(16));
+    const first = { requestRange: this.#firstByAge(RangeRequest_SortOrder.ASCEND) };
+    const { header, responses } = await this.#txn({
+      compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: 0 }],
+      success: [{ requestPut: { key, value, lease } }, first],
+      failure: [{ requestRange: { key } }, first],
+    });
+    const [existing, holder] = responses.map(({ responseRange }) => responseRange?.kvs[0]);
+    const contender = { key, lease, rev: existing?.createRevision ?? header?.revision ?? 0 };
+    // A caller that is gone would never release what it did not know it held.
+    if (existing === undefined) await this.leaveOnFailure(contender, () => Promise.resolve());
+    return { contender, existing, isFirst: holder?.createRevision === contender.rev, header };
+  }
+
+  /** Resolves once no older contender is left. Watches only the next older one, so that a release wakes a single call. */
+  async waitForTurn({ rev }: Contender): Promise<void> {
+    for (;;) {
+      const { header, kvs } = await this.read({ ...this.#firstByAge(RangeRequest_SortOrder.DESCEND), maxCreateRevision: rev - 1 });
+      if (kvs[0] === undefined) return;
+      await this.eventsAfter(header?.revision ?? 0, { key: kvs[0].key, filters: [WatchCreateRequest_FilterType.NOPUT] });
+    }
+  }
+
+  /** Runs a step of a contender. Removes its key if the step fails or the caller is gone by its end. */
+  async leaveOnFailure<T>(contender: Contender, step: () => Promise<T>): Promise<T> {
+    try {
+      const result = await step();
+      if (this.#call.isCancelled) throw refusal('request-canceled');
+      return result;
+    } catch (error) {
+      const { user, authRevision } = this.#caller;
+      await this.leave(contender, { deadline: Number.POSITIVE_INFINITY, user, authRevision }).catch((cause: unknown) => {
+        const fields = { lease: contender.lease.toString(16), error: String(cause) };
+        this.#member.runtime.log.warn(fields, 'the key of an abandoned lock or campaign stays until its lease ends');
+      });
+      throw error;
+    }
+  }
+
+  /** Deletes the key of a contender, unless it has lost its place. */
+  leave(contender: Contender, caller: Caller = this.#caller): Promise<TxnResponse> {
+    return this.#txn(whileQueued(contender, { requestDeleteRange: { key: contender.key } }), caller);
+  }
+
+  /** Changes the value of a contender, unless it has lost its place. */
+  async update(contender: Contender, value: Uint8Array): Promise<TxnResponse> {
+    const lease = await this.#orNewLease(contender.lease);
+    return this.#txn(whileQueued(contender, { requestPut: { key: contender.key, value, lease } }));
+  }
+
+  /** Reads the oldest contender. */
+  holder(): Promise<RangeResponse> {
+    return this.read(this.#firstByAge(RangeRequest_SortOrder.ASCEND));
+  }
+
+  /** Makes a linearizable read. */
+  async read(request: Init<RangeRequest>): Promise<RangeResponse> {
+    return RangeResponse.decode(await serveRange(this.#member, RangeRequest.create(request), this.#call));
+  }
+
+  /** Waits for the next events of the keys. Resolves with none if history is compacted: the keys must then be read again. */
+  async eventsAfter(revision: number, keys: Init<WatchCreateRequest>): Promise<readonly Event[]> {
+    if (this.#call.isCancelled) throw refusal('request-canceled');
+    let deliver: (response: Uint8Array) => void;
+    const delivered = new Promise<Uint8Array>((resolve, reject) => {
+      deliver = resolve;
+      this.#interrupt = reject;
+    });
+    const watches = this.#member.watches.open((response) => {
+      deliver(response);
+      return false;
+    });
+    try {
+      watches.create(WatchCreateRequest.create({ ...keys, startRevision: revision + 1 }));
+      return WatchResponse.decode(await delivered).events;
+    } finally {
+      watches.close();
+    }
+  }
+
+  #firstByAge(sortOrder: RangeRequest['sortOrder']): Init<RangeRequest> {
+    return { ...this.keys, sortTarget: RangeRequest_SortTarget.CREATE, sortOrder, limit: 1 };
+  }
+
+  async #orNewLease(lease: bigint): Promise<bigint> {
+    return lease === 0n ? (await serveGrant(this.#member, { id: 0n, ttl: defaultTtlSeconds }, this.#caller)).id : lease;
+  }
+
+  async #txn(request: Init<TxnRequest>, caller = this.#caller): Promise<TxnResponse> {
+    const bytes = TxnRequest.encode(request);
+    return await serveTxn(this.#member, { request: TxnRequest.decode(bytes), bytes }, caller, this.#call);
+  }
+}
+
+/**
+ * Throws an error with the status UNKNOWN, which all errors of etcd's Lock and Election services have. Drops the outcome: it is
+ * that of one step, and earlier steps may have written.
+ */
+export function throwAsUnknown(error: unknown): never {
+  throw error instanceof StatusError ? new StatusError(StatusCode.UNKNOWN, error.message) : error;
+}
+
+function whileQueued({ key, rev }: Contender, operation: Init<RequestOp>): Init<TxnRequest> {
+  return { compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: rev }], success: [operation] };
+}
+
+function withSuffix(bytes: Uint8Array, suffix: string): Uint8Array {
+  return new Uint8Array(Buffer.concat([bytes, Buffer.from(suffix)]));
+}

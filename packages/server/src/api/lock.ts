@@ -1,0 +1,37 @@
+import { DeleteRangeRequest, Lock, type LockResponse, type UnlockResponse } from '@conclave/protocol';
+import { refusal } from '../refusal.ts';
+import { Contention, throwAsUnknown } from './contention.ts';
+import { serveDeleteRange } from './kv.ts';
+import type { ServedMember } from './member.ts';
+import type { Caller, RouteBinder, ServiceRoutes } from './route.ts';
+
+/** `v3lockpb.Lock`. */
+export function lockRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof Lock> {
+  const { lock, unlock } = Lock.methods;
+  return {
+    lock: bind.unary(lock, ({ name, lease }, caller, call) =>
+      serveLock(new Contention(member, name, { caller, call }), lease).catch(throwAsUnknown),
+    ),
+    unlock: bind.unary(unlock, ({ key }, caller) => serveUnlock(member, key, caller).catch(throwAsUnknown)),
+  };
+}
+
+/** Waits for the lock. As in etcd, a caller whose lease ends meanwhile learns of it only when its turn comes. */
+async function serveLock(queue: Contention, lease: bigint): Promise<LockResponse> {
+  const { contender, isFirst, header } = await queue.join(lease, new Uint8Array(0));
+  const { key, rev } = contender;
+  if (isFirst) return { header, key };
+  const own = await queue.leaveOnFailure(contender, async () => {
+    await queue.waitForTurn(contender);
+    return queue.read({ key });
+  });
+  // A key that was deleted and written again has a later place in the queue.
+  if (own.kvs[0]?.createRevision !== rev) throw refusal('session-expired');
+  return { header: own.header, key };
+}
+
+async function serveUnlock(member: ServedMember, key: Uint8Array, caller: Caller): Promise<UnlockResponse> {
+  const request = DeleteRangeRequest.create({ key });
+  const { header } = await serveDeleteRange(member, { request, bytes: DeleteRangeRequest.encode(request) }, caller);
+  return { header };
+}
