@@ -1,4 +1,3 @@
-import { readFileSync } from 'node:fs';
 import { isDeepStrictEqual } from 'node:util';
 import { createFileRegistry, type DescField, type DescMessage, fromBinary, type Message, ScalarType, toBinary } from '@bufbuild/protobuf';
 import { type ReflectMessage, reflect } from '@bufbuild/protobuf/reflect';
@@ -6,6 +5,7 @@ import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
 import { repetitions } from '@conclave/testkit';
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
+import { descriptorSet } from './gen/descriptors.ts';
 import * as protocol from './index.ts';
 import {
   Compare,
@@ -26,7 +26,7 @@ import {
 } from './index.ts';
 
 // protobuf-es is the reference. It uses the descriptors that the tested code was generated from.
-const descriptors = readFileSync(new URL('../testdata/descriptors.bin', import.meta.url));
+const descriptors = Buffer.from(descriptorSet, 'base64');
 const registry = createFileRegistry(fromBinary(FileDescriptorSetSchema, descriptors));
 const descs: DescMessage[] = [...registry.files].flatMap((file) => file.messages);
 

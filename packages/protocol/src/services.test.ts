@@ -1,11 +1,11 @@
-import { readFileSync } from 'node:fs';
 import { createFileRegistry, fromBinary } from '@bufbuild/protobuf';
 import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
 import { expect, expectTypeOf, test } from 'vitest';
+import { descriptorSet } from './gen/descriptors.ts';
 import * as protocol from './index.ts';
 import { AlarmType, KV, Maintenance, type MethodDescriptor, type ServiceDescriptor, Watch } from './index.ts';
 
-const descriptors = readFileSync(new URL('../testdata/descriptors.bin', import.meta.url));
+const descriptors = Buffer.from(descriptorSet, 'base64');
 const files = [...createFileRegistry(fromBinary(FileDescriptorSetSchema, descriptors)).files];
 const services = files.flatMap((file) => file.services);
 
