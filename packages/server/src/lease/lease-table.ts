@@ -17,6 +17,8 @@ export type LeaseSource = Pick<LeaseTable, 'forEach' | 'listen'>;
  * has the id as well; `apply` keeps both consistent.
  */
 export class LeaseTable {
+  /** Counts for `/metrics`. */
+  readonly counts = { granted: 0, revoked: 0 };
   readonly #store: Store;
   #listener: LeaseListener | undefined;
 
@@ -65,6 +67,7 @@ export class LeaseTable {
     const ttl = new Uint8Array(8);
     view(ttl).setBigUint64(0, BigInt(ttlSeconds));
     this.#store.put('leases', idBytes(id), ttl);
+    this.counts.granted++;
     this.#listener?.granted(id, ttlSeconds);
   }
 
@@ -72,6 +75,7 @@ export class LeaseTable {
   revoke(id: bigint): void {
     for (const key of this.keysOf(id)) this.#store.delete('leaseKeys', rowKey(id, key));
     this.#store.delete('leases', idBytes(id));
+    this.counts.revoked++;
     this.#listener?.revoked(id);
   }
 

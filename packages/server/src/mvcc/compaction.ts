@@ -28,6 +28,7 @@ interface Passed extends Position {
  * continues correctly, whatever was lost.
  */
 export class Compaction {
+  removedVersions = 0;
   readonly #store: Store;
   readonly #revisions: Revisions;
   /** All rows of `log` before the cursor are finished. undefined when nothing is left to do. */
@@ -104,6 +105,7 @@ export class Compaction {
   #pass({ main, sub, prefix, version }: Passed, target: number): void {
     const isLastOfRevision = this.#subAt(prefix, main, version) === sub;
     if (main === target || (isLastOfRevision && version > 0)) return;
+    this.removedVersions++;
     this.#store.delete('log', logKey(main, sub));
     if (isLastOfRevision) this.#store.delete('past', pastAt(prefix, main));
   }
@@ -120,6 +122,7 @@ export class Compaction {
     const [newest, older] = this.#store.scan('past', pastAt(prefix, main), pastAfter(prefix), { limit });
     if (newest === undefined || pastMainOf(newest.key) !== main) throw new Error(`table past has no row for revision ${main} of table log`);
     if (older !== undefined) {
+      this.removedVersions++;
       this.#store.delete('log', logKey(pastMainOf(older.key), pastSubOf(older.value)));
       this.#store.delete('past', new Uint8Array(older.key));
     }

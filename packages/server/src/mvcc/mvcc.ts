@@ -1,4 +1,4 @@
-import type { HashKVResponse, RangeRequest } from '@conclave/protocol';
+import { Event_EventType, type HashKVResponse, type RangeRequest } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { Compaction } from './compaction.ts';
@@ -49,6 +49,8 @@ export interface RangeOptions {
  * Errors are `StatusError`s with etcd's messages: `compacted` and `future-revision`.
  */
 export class Mvcc {
+  /** Counts for `/metrics`. `creates` are the puts of new keys, `txns` the revisions with several changes. */
+  readonly counts = { ranges: 0, puts: 0, creates: 0, deletes: 0, txns: 0 };
   readonly #store: Store;
   readonly #revisions: Revisions;
   readonly #compaction: Compaction;
@@ -212,6 +214,11 @@ export class Mvcc {
     this.#compaction.schedule(revision);
   }
 
+  /** Versions of keys that compaction has removed since the start. */
+  get compactedVersions(): number {
+    return this.#compaction.removedVersions;
+  }
+
   /** True when storage holds no rows that compaction still has to remove. */
   get isCompacted(): boolean {
     return this.#compaction.isDone;
@@ -239,6 +246,7 @@ export class Mvcc {
   }
 
   #open(request: RangeRequest, pin: Pin | undefined): RangeRead {
+    this.counts.ranges++;
     if (pin !== undefined) this.#revisions.checkEpoch(pin.epoch);
     const revision = pin?.revision ?? this.#revisions.resolve(request.revision);
     return new RangeRead(this.#store, this.#revisions, request, revision, this.#counts.of(request, revision));
@@ -267,6 +275,12 @@ export class Mvcc {
 
   #publish(changes: RevisionEvents): void {
     if (changes.events.length === 0) return;
+    if (changes.events.length > 1) this.counts.txns++;
+    for (const { type, isCreate } of changes.events) {
+      if (type === Event_EventType.DELETE) this.counts.deletes++;
+      else this.counts.puts++;
+      if (isCreate) this.counts.creates++;
+    }
     for (const listener of this.#listeners) listener(changes);
   }
 }

@@ -1,5 +1,6 @@
 import { type ConfState, decodeConfChange, type Entry, InvariantError, type MemberId, type SnapshotMeta } from '@conclave/raft';
 import { decodeEntry } from '../apply/entry.ts';
+import { doubling, Histogram } from '../histogram.ts';
 import type { LogCompaction } from './log-compaction.ts';
 import type { ReplicaContext } from './options.ts';
 import type { Proposals } from './proposals.ts';
@@ -19,12 +20,16 @@ type Compaction = Pick<LogCompaction, 'applied' | 'compact'>;
 
 /** Longest time spent applying before the event loop gets a turn: timers and sockets must not be late. */
 const sliceMs = 2;
+/** Time from which applying an entry counts as slow, as in etcd. */
+const slowMs = 100;
 
 /**
  * Applies committed entries to the state machine, in order, and answers the callers that wait for them here. Works in slices, and only while the
  * state machine has room. The first slice runs at once, so that a few entries cost no turn of the event loop.
  */
 export class Applying<R> {
+  /** Counts for `/metrics`. */
+  readonly counts: { readonly durations: Histogram; slow: number } = { durations: new Histogram(doubling(0.0001, 20)), slow: 0 };
   readonly #context: ApplyContext<R>;
   readonly #proposals: Waiting<R>;
   readonly #compaction: Compaction;
@@ -70,11 +75,15 @@ export class Applying<R> {
   #applySlice(): void {
     const { runtime, raft, stateMachine } = this.#context;
     const first = this.#next;
-    const end = runtime.monotonic() + sliceMs;
-    while (this.#next < this.#entries.length && !stateMachine.isFull) {
-      if (this.#next > first && runtime.monotonic() >= end) break;
+    let now = runtime.monotonic();
+    const end = now + sliceMs;
+    while (this.#next < this.#entries.length && !stateMachine.isFull && now < end) {
+      const startedAt = now;
       this.#apply(this.#entries[this.#next]!);
       this.#next += 1;
+      now = runtime.monotonic();
+      this.counts.durations.observe(now - startedAt);
+      if (now - startedAt > slowMs) this.counts.slow++;
     }
     const last = this.#entries[this.#next - 1];
     if (this.#next < this.#entries.length) this.#pause();

@@ -55,6 +55,8 @@ export function minLeaseTtlSeconds(electionTimeoutMs: number): number {
  * otherwise a leader that hung and was deposed would end live leases.
  */
 export class LeaseKeeper implements LeaseListener {
+  /** Counts for `/metrics`. */
+  readonly counts = { renewed: 0, expired: 0 };
   readonly #options: LeaseKeeperOptions;
   readonly #countdowns: Map<bigint, Countdown> = new Map();
   /** Every countdown, except for expired ones in `#expired` or being revoked. */
@@ -94,6 +96,7 @@ export class LeaseKeeper implements LeaseListener {
     const now = this.#options.runtime.monotonic();
     if (countdown.deadline <= now) return this.#afterRevoke(countdown);
     countdown.deadline = now + countdown.ttlSeconds * 1000;
+    this.counts.renewed++;
     return countdown.ttlSeconds;
   }
 
@@ -243,6 +246,8 @@ export class LeaseKeeper implements LeaseListener {
       if (this.#countdowns.get(countdown.id) === countdown) {
         countdown.dueAt = runtime.monotonic() + retryMs;
         this.#heap.push(countdown);
+      } else if (this.#isPrimary) {
+        this.counts.expired++;
       }
       if (!this.#isPrimary) return;
       this.#revokeExpired();

@@ -14,7 +14,7 @@ export class PeerMessaging<R> {
   readonly calls: PeerCalls;
   /** Absent without a snapshot store. */
   readonly transfers: SnapshotTransfers | undefined;
-  readonly #receiver: SnapshotReceiver | undefined;
+  readonly receiver: SnapshotReceiver | undefined;
   readonly #context: ReplicaContext<R>;
   readonly #onRemoved: () => void;
   readonly #guard: PeerGuard;
@@ -36,9 +36,10 @@ export class PeerMessaging<R> {
     this.#commitIndex = raft.commitIndex;
     const send = (to: MemberId, frame: PeerFrame): void => this.#queue(to, frame);
     this.calls = new PeerCalls(context, send);
+    this.calls.handle('ping', (body) => Promise.resolve(body));
     if (snapshots === undefined) return;
     this.transfers = new SnapshotTransfers(context, snapshots, send);
-    this.#receiver = new SnapshotReceiver(context, snapshots, send);
+    this.receiver = new SnapshotReceiver(context, snapshots, send);
   }
 
   /** Starts to receive. */
@@ -111,7 +112,7 @@ export class PeerMessaging<R> {
         if (frame.message.from === from) this.#context.raft.step(frame.message);
         break;
       case 'snapshotChunk':
-        this.#receiver?.receive(from, frame);
+        this.receiver?.receive(from, frame);
         break;
       case 'snapshotAck':
         this.transfers?.acknowledged(from, frame);
@@ -149,6 +150,6 @@ export class PeerMessaging<R> {
   end(): void {
     this.calls.abandon();
     this.transfers?.end();
-    this.#receiver?.end();
+    this.receiver?.end();
   }
 }

@@ -54,6 +54,9 @@ interface ProposalsContext<R>
  * outcome. A request is proposed again only when an applied entry of a later term proves that it was lost.
  */
 export class Proposals<R> {
+  /** Proposals since the start: those that were queued, and those of them that were applied in time. */
+  #queuedCount = 0;
+  #appliedCount = 0;
   readonly #context: ProposalsContext<R>;
   /** Random for each start of the member: entries proposed before a restart have no caller here. */
   readonly #epoch: number;
@@ -83,6 +86,12 @@ export class Proposals<R> {
   constructor(context: ProposalsContext<R>) {
     this.#context = context;
     this.#epoch = Math.floor(context.runtime.random() * Number.MAX_SAFE_INTEGER);
+  }
+
+  /** Counts for `/metrics`. */
+  get counts(): { readonly pending: number; readonly failed: number } {
+    const pending = this.#queue.length + this.#pending.size + this.#urgent.length + this.#changes.length;
+    return { pending, failed: this.#queuedCount - this.#appliedCount - pending };
   }
 
   get isIdle(): boolean {
@@ -125,6 +134,7 @@ export class Proposals<R> {
   #enqueue(request: Request, change: MembershipChange | undefined, queue: (proposal: Proposal<R>) => void, isUrgent = false): Promise<R> {
     const { runtime, loop, requestTimeoutMs } = this.#context;
     loop.queueTurn();
+    this.#queuedCount++;
     // Requests of one turn share a deadline, which saves a look at the clock for each.
     this.#turnExpiresAt ??= runtime.monotonic() + requestTimeoutMs;
     const expiresAt = this.#turnExpiresAt;
@@ -262,6 +272,7 @@ export class Proposals<R> {
     const proposal = this.#pending.get(request.counter);
     if (proposal === undefined) return; // Expired before.
     this.#forget(request.counter, proposal);
+    this.#appliedCount++;
     proposal.resolve(result);
   }
 

@@ -34,6 +34,8 @@ const repeatMs = 500;
  * that arrives after the request was repeated is therefore still valid.
  */
 export class ReadBarriers {
+  /** Counts for `/metrics`: requests that were repeated, and reads that timed out. */
+  readonly counts = { slow: 0, failed: 0 };
   readonly #context: Pick<ReplicaContext<never>, 'runtime' | 'raft' | 'requestTimeoutMs'>;
   #gathered: Waiter[] = [];
   /** By context, ascending. */
@@ -69,6 +71,7 @@ export class ReadBarriers {
     if (this.#gathered.length === 0 && !this.#isRepeatDue) return;
     const context = this.#lastContext + 1;
     if (!this.#context.raft.readIndex(contextBytes(context))) return;
+    if (this.#isRepeatDue) this.counts.slow++;
     this.#lastContext = context;
     this.#lastAskedAt = this.#context.runtime.monotonic();
     this.#isRepeatDue = false;
@@ -125,6 +128,7 @@ export class ReadBarriers {
     const now = this.#context.runtime.monotonic();
     const expired = waiters.filter((waiter) => waiter.expiresAt <= now);
     if (expired.length === 0) return waiters;
+    this.counts.failed += expired.length;
     this.#finish(expired, refusal(key));
     return waiters.filter((waiter) => waiter.expiresAt > now);
   }

@@ -1,4 +1,13 @@
-import { InvariantError, type MemberId, type MemberProgress, Raft, type Ready, type Role, type SoftState } from '@conclave/raft';
+import {
+  InvariantError,
+  type MemberId,
+  type MemberProgress,
+  Raft,
+  type Ready,
+  type Role,
+  type SoftState,
+  type Status,
+} from '@conclave/raft';
 import type { MembershipKind, RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
 import { refusal, refusalBeforeLog } from '../refusal.ts';
@@ -16,6 +25,7 @@ import type { CallHandler } from './peer-calls.ts';
 import { PeerMessaging } from './peer-messaging.ts';
 import { Proposals } from './proposals.ts';
 import { type BarrierDone, ReadBarriers } from './read-barriers.ts';
+import type { SnapshotReceiver } from './snapshot-receiver.ts';
 import { Ticker } from './ticker.ts';
 
 /** Request timeout without the two election timeouts that are added to it, as in etcd: time for a slow disk. */
@@ -25,6 +35,17 @@ const requestTimeoutBaseMs = 5000;
  * requested it here still needs its response.
  */
 const removalTimeouts = 2;
+
+/** Counts for `/metrics`, since the start. */
+interface ReplicaCounts {
+  readonly leaderChanges: number;
+  /** Heartbeats that this member sent more than an interval late. */
+  readonly lateHeartbeats: number;
+  readonly proposals: Proposals<unknown>['counts'];
+  readonly reads: ReadBarriers['counts'];
+  readonly applies: Applying<unknown>['counts'];
+  readonly snapshots: SnapshotReceiver['counts'] | undefined;
+}
 
 /**
  * One member at work: drives raft, and connects it to the log, the state machine, the other members and the waiting clients.
@@ -55,6 +76,9 @@ export class Replica<R> {
   /** Ticks until this member, once removed, leaves the cluster; undefined while it is a member. */
   #ticksToLeave: number | undefined;
   #hasLeft = false;
+  #leaderChanges = 0;
+  #lateHeartbeats = 0;
+  #tickedAt = Number.POSITIVE_INFINITY;
   #stopped: Promise<void> | undefined;
   #onIdle: (() => void) | undefined;
 
@@ -132,6 +156,19 @@ export class Replica<R> {
   /** Progress of the other members, by ascending id. Empty unless this member leads. */
   progress(): readonly MemberProgress[] {
     return this.#raft.status().progress;
+  }
+  status(): Status {
+    return this.#raft.status();
+  }
+  get counts(): ReplicaCounts {
+    return {
+      leaderChanges: this.#leaderChanges,
+      lateHeartbeats: this.#lateHeartbeats,
+      proposals: this.#proposals.counts,
+      reads: this.#reads.counts,
+      applies: this.#applying.counts,
+      snapshots: this.#messaging.receiver?.counts,
+    };
   }
 
   // ---- requests ---------------------------------------------------------------------------------------------------------------------
@@ -355,6 +392,7 @@ export class Replica<R> {
     }
     if (role === 'leader') this.#proposals.elected();
     if (leader === before.leader && term === before.term) return;
+    if (leader !== 0n) this.#leaderChanges++;
     // Pending responses may come from a leader that was deposed before the request: repeat the requests.
     this.#reads.leaderChanged();
     this.#messaging.calls.leaderChanged();
@@ -383,6 +421,10 @@ export class Replica<R> {
   }
 
   #tick(): void {
+    const { runtime, electionTimeoutMs, electionTicks } = this.#context;
+    const now = runtime.monotonic();
+    if (now - this.#tickedAt > (2 * electionTimeoutMs) / electionTicks) this.#lateHeartbeats += this.progress().length;
+    this.#tickedAt = now;
     if (!this.#hasLeft) this.#raft.tick();
     this.#messaging.tick();
     this.#proposals.expire();

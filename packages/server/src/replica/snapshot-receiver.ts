@@ -1,5 +1,6 @@
 import type { MemberId } from '@conclave/raft';
 import { isError } from '@conclave/wire';
+import { doubling, Histogram } from '../histogram.ts';
 import type { Snapshots, SnapshotWriter } from '../storage/contract.ts';
 import type { SnapshotAck, SnapshotChunk } from '../transport/packet.ts';
 import type { ReplicaContext } from './options.ts';
@@ -16,6 +17,7 @@ interface Reception {
   readonly term: number;
   readonly id: number;
   readonly snapshot: SnapshotChunk['snapshot'];
+  readonly startedAt: number;
   /** Undefined until its file is ready. */
   writer: SnapshotWriter | undefined;
   /** Chunks not written yet, by sequence number. */
@@ -29,6 +31,8 @@ interface Reception {
  * it. A damaged snapshot is refused and deleted, and the leader sends another.
  */
 export class SnapshotReceiver {
+  /** Counts for `/metrics`: durations of whole receptions, and of writing and flushing a chunk. */
+  readonly counts: Readonly<Record<'saves' | 'flushes', Histogram>> = { saves: new Histogram(doubling(0.1, 10)), flushes: new Histogram() };
   readonly #context: ReceiverContext;
   readonly #snapshots: Pick<Snapshots, 'receive'>;
   readonly #send: Send;
@@ -58,7 +62,18 @@ export class SnapshotReceiver {
   #receptionOf(from: MemberId, { term, id, snapshot }: SnapshotChunk): Reception {
     const current = this.#reception;
     if (current?.from === from && current.term === term && current.id === id && current.snapshot.index === snapshot.index) return current;
-    const reception: Reception = { from, term, id, snapshot, writer: undefined, chunks: new Map(), chunkBytes: 0, isBusy: false };
+    const startedAt = this.#context.runtime.monotonic();
+    const reception: Reception = {
+      from,
+      term,
+      id,
+      snapshot,
+      startedAt,
+      writer: undefined,
+      chunks: new Map(),
+      chunkBytes: 0,
+      isBusy: false,
+    };
     this.#reception = reception;
     this.#context.runtime.log.info({ leader: from.toString(16), index: snapshot.index }, 'receiving a snapshot');
     return reception;
@@ -88,7 +103,7 @@ export class SnapshotReceiver {
 
   /** Writes the chunks that follow without a gap, and confirms each once it is durable. @returns their number */
   async #write(reception: Reception): Promise<number> {
-    const { loop } = this.#context;
+    const { loop, runtime } = this.#context;
     reception.writer ??= await this.#snapshots.receive(reception.snapshot, reception.id);
     const { writer } = reception;
     for (let written = 0; ; written++) {
@@ -97,10 +112,13 @@ export class SnapshotReceiver {
       if (chunk === undefined || !this.#isCurrent(reception)) return written;
       if (chunk.isLast) {
         await writer.finish();
+        this.counts.saves.observe(runtime.monotonic() - reception.startedAt);
         loop.run(() => this.#install(reception, chunk.sequence + 1));
         return written;
       }
+      const startedAt = runtime.monotonic();
       await writer.write(chunk.bytes);
+      this.counts.flushes.observe(runtime.monotonic() - startedAt);
       loop.run(() => this.#acknowledge(reception, writer.next));
     }
   }

@@ -1,5 +1,7 @@
 /** The durable parts of a member as the replica uses them: the log, snapshots, and the data it keeps about itself. */
+
 import type { Entry, HardState, MemberId, SnapshotMeta } from '@conclave/raft';
+import type { Histogram } from '../histogram.ts';
 
 /**
  * The write-ahead log.
@@ -8,6 +10,8 @@ import type { Entry, HardState, MemberId, SnapshotMeta } from '@conclave/raft';
  * flush share the next one: a single write and fdatasync for all of them.
  */
 export interface Log {
+  /** Counts for `/metrics`. Absent in a log without a disk. */
+  readonly counts?: { readonly flushes: Histogram; readonly bytes: number };
   /**
    * Calls `durable` once the batch is on disk, possibly before `append` returns. A failed write never
    * returns: it calls {@link Fatal}.

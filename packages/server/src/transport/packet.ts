@@ -56,7 +56,7 @@ export interface PeerAnswer {
   readonly body: Uint8Array;
 }
 
-export type PeerMethod = 'leaseRenew' | 'leaseTimeToLive' | 'hashKv' | 'memberPromote' | 'moveLeader';
+export type PeerMethod = 'leaseRenew' | 'leaseTimeToLive' | 'hashKv' | 'memberPromote' | 'ping';
 
 /**
  * The unit that travels between members: frames for one member (possibly none), with the state of the sender. That state exposes
@@ -103,5 +103,16 @@ export interface Peers {
    * undefined when it is not connected. Missing in networks that cannot tell.
    */
   connectedSince?(member: MemberId): number | undefined;
+  /** Returns the traffic with another member, for `/metrics`. Missing in networks that do not count. */
+  trafficWith?(member: MemberId): Readonly<PeerTraffic> | undefined;
   close(): Promise<void>;
+}
+
+/** Counts of the traffic with one member. */
+export class PeerTraffic {
+  sentBytes = 0;
+  receivedBytes = 0;
+  /** Reports of `unreachable`. */
+  failures = 0;
+  disconnections = 0;
 }

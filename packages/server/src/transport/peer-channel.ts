@@ -5,7 +5,7 @@ import type { PeerAddressParts } from './address.ts';
 import { FramedSocket } from './framed-socket.ts';
 import { handshakeBytesMax, type Purpose, readWelcome, writeHello } from './handshake.ts';
 import type { PeerIdentity } from './network.ts';
-import type { PeerPacket } from './packet.ts';
+import type { PeerPacket, PeerTraffic } from './packet.ts';
 import { packetBytes, writePacket } from './peer-codec.ts';
 
 /**
@@ -31,6 +31,7 @@ export interface PeerChannelOptions {
   /** Maximum size of the queue. A larger packet is accepted if nothing else is waiting. */
   readonly queueBytesMax: number;
   readonly queuePacketsMax: number;
+  readonly traffic: PeerTraffic;
   /**
    * Maximum length of received frames. A member that does not know the address of this one answers on
    * the connection that this one made.
@@ -207,6 +208,7 @@ export class PeerChannel {
     if (this.#state === 'closed') return;
     this.#timer?.cancel();
     this.#clear();
+    if (this.#state === 'open' && this.#options.purpose === 'control') this.#options.traffic.disconnections++;
     this.#state = 'waiting';
     if (reason !== this.#problem) this.#log('warn', 'no connection to a peer', reason);
     this.#problem = reason;
@@ -219,6 +221,7 @@ export class PeerChannel {
 
   #reportLoss(): void {
     this.#hasLost = false;
+    this.#options.traffic.failures++;
     this.#options.onLost();
   }
 
@@ -286,6 +289,7 @@ export class PeerChannel {
       this.#queueBytes -= next.bytes;
       for (const part of connection.frame((writer) => writePacket(writer, next.packet))) {
         encoded += part.length;
+        this.#options.traffic.sentBytes += part.length;
         this.#append(part);
       }
     }

@@ -78,7 +78,7 @@ const methodSet: Readonly<Record<PeerMethod, true>> = {
   leaseTimeToLive: true,
   hashKv: true,
   memberPromote: true,
-  moveLeader: true,
+  ping: true,
 };
 const method = fc.constantFrom(...(Object.keys(methodSet) as PeerMethod[]));
 

@@ -6,7 +6,7 @@ import { PeerFormatError } from './binary.ts';
 import { beatMs, FramedSocket } from './framed-socket.ts';
 import { descriptionBytesMax, handshakeBytesMax, readDescription, readWelcome, writeHello } from './handshake.ts';
 import type { ClusterDescription, PeerIdentity, PeerNetwork } from './network.ts';
-import type { PeerAddress, PeerEvent, PeerFrame, PeerPacket, Peers } from './packet.ts';
+import { type PeerAddress, type PeerEvent, type PeerFrame, type PeerPacket, type Peers, PeerTraffic } from './packet.ts';
 import { PeerChannel } from './peer-channel.ts';
 import { decodePacket, frameBytes, packetBytes } from './peer-codec.ts';
 import { PeerServer } from './peer-server.ts';
@@ -65,7 +65,7 @@ export function tcpPeerNetwork({ runtime, listen }: TcpPeerNetworkOptions): TcpP
 class OpenPeers implements TcpPeers {
   readonly #runtime: Runtime;
   readonly #self: PeerIdentity;
-  readonly #members = new Map<MemberId, { readonly control: PeerChannel; readonly bulk: PeerChannel }>();
+  readonly #members = new Map<MemberId, { readonly control: PeerChannel; readonly bulk: PeerChannel; readonly traffic: PeerTraffic }>();
   #server: PeerServer | undefined;
   #listener: (event: PeerEvent) => void = () => undefined;
   #beat: Timer | undefined;
@@ -138,6 +138,10 @@ class OpenPeers implements TcpPeers {
     return this.#members.get(member)?.control.openSince;
   }
 
+  trafficWith(member: MemberId): PeerTraffic | undefined {
+    return this.#members.get(member)?.traffic;
+  }
+
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#beat?.cancel();
@@ -146,6 +150,7 @@ class OpenPeers implements TcpPeers {
   }
 
   #openChannels(member: MemberId): { readonly control: PeerChannel; readonly bulk: PeerChannel } {
+    const traffic = new PeerTraffic();
     const open = (purpose: 'control' | 'bulk', queueBytesMax: number): PeerChannel =>
       new PeerChannel({
         runtime: this.#runtime,
@@ -154,11 +159,12 @@ class OpenPeers implements TcpPeers {
         purpose,
         queueBytesMax,
         queuePacketsMax,
+        traffic,
         frameBytesMax: wireFrameBytesMax,
         onFrame: (body) => this.#receive(member, body),
         onLost: () => this.#emit({ kind: 'unreachable', member }),
       });
-    const channels = { control: open('control', controlQueueBytesMax), bulk: open('bulk', bulkQueueBytesMax) };
+    const channels = { control: open('control', controlQueueBytesMax), bulk: open('bulk', bulkQueueBytesMax), traffic };
     this.#members.set(member, channels);
     return channels;
   }
@@ -186,6 +192,8 @@ class OpenPeers implements TcpPeers {
         `a packet from ${packet.from.toString(16)} to ${packet.to.toString(16)} on the connection of member ${from.toString(16)}`,
       );
     }
+    const traffic = this.trafficWith(from);
+    if (traffic !== undefined) traffic.receivedBytes += body.length;
     this.#emit({ kind: 'packet', packet });
   }
 

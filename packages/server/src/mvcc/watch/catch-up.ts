@@ -55,6 +55,7 @@ interface HistoryRead {
  * does not drain is skipped until it does.
  */
 export class CatchUp {
+  sentEvents = 0;
   readonly #options: CatchUpOptions;
   readonly #index = new WatcherIndex();
   readonly #watchers = new Set<Watcher>();
@@ -101,6 +102,10 @@ export class CatchUp {
     if (this.#continue(read)) this.#finish(read);
     else this.#current = read;
     this.schedule();
+  }
+
+  get size(): number {
+    return this.#watchers.size;
   }
 
   /** Sends the watchers what was read for them. */
@@ -183,7 +188,7 @@ export class CatchUp {
 
   #deliver(subscription: Subscription, watchers: Set<Watcher>): void {
     const { source, header, fragmentBytes } = this.#options;
-    deliver(subscription, {
+    this.sentEvents += deliver(subscription, {
       events: subscription.take(),
       batchBytes: responseBytes,
       header: () => header(source.revision),

@@ -20,30 +20,39 @@ export interface Delivery {
 
 /**
  * Sends events to every watcher of a subscription: whole revisions, in order, and to each watcher only what it requested. Bytes
- * that are equal for two watchers are encoded once.
+ * that are equal for two watchers are encoded once. Returns the number of events sent, summed over the watchers.
  */
-export function deliver(subscription: Subscription, delivery: Delivery): void {
+export function deliver(subscription: Subscription, delivery: Delivery): number {
   const { prevKv } = subscription.form;
-  for (const batch of batches(delivery, prevKv)) deliverBatch(subscription, batch, delivery);
+  let sent = 0;
+  for (const batch of batches(delivery, prevKv)) sent += deliverBatch(subscription, batch, delivery);
+  return sent;
 }
 
-function deliverBatch(subscription: Subscription, batch: readonly EncodedEvent[], delivery: Delivery): void {
+function deliverBatch(subscription: Subscription, batch: readonly EncodedEvent[], delivery: Delivery): number {
   const first = batch[0]!.revision;
   const last = batch.at(-1)!.revision;
   let shared: ResponseBody[] | undefined;
+  let sent = 0;
   for (const watcher of subscription.watchers) {
     if (!delivery.accepts(watcher) || watcher.next > last) continue;
     let bodies: ResponseBody[];
+    let wanted = batch;
     if (watcher.next <= first) {
       shared ??= bodiesOf(subscription, batch, delivery);
       bodies = shared;
     } else {
-      const wanted = batch.filter((event) => event.revision >= watcher.next);
+      wanted = batch.filter((event) => event.revision >= watcher.next);
       bodies = bodiesOf(subscription, wanted, delivery);
     }
-    if (watcher.outlet.deliver(watcher, bodies)) watcher.isActive = true;
-    else delivery.refused(watcher, Math.max(first, watcher.next));
+    if (watcher.outlet.deliver(watcher, bodies)) {
+      watcher.isActive = true;
+      sent += wanted.length;
+    } else {
+      delivery.refused(watcher, Math.max(first, watcher.next));
+    }
   }
+  return sent;
 }
 
 function bodiesOf(subscription: Subscription, batch: readonly EncodedEvent[], delivery: Delivery): ResponseBody[] {

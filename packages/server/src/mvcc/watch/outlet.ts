@@ -48,6 +48,10 @@ export class Outlet {
     return !this.#isBlocked && this.#held.length === 0;
   }
 
+  get heldResponses(): number {
+    return this.#held.reduce((sum, held) => sum + held.recipients.length - held.recipient, 0);
+  }
+
   get repliesWhileBlocked(): number {
     return this.#repliesWhileBlocked;
   }

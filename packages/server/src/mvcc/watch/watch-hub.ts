@@ -54,6 +54,7 @@ export class WatchHub {
   readonly #unsubscribe: readonly (() => void)[];
   /** Subscriptions with events to deliver, in the order of their first event. */
   #dirty: Subscription[] = [];
+  #sentEvents = 0;
 
   constructor(options: WatchHubOptions) {
     this.#source = options.source;
@@ -95,6 +96,13 @@ export class WatchHub {
     );
     this.#streams.add(stream);
     return stream;
+  }
+
+  /** Counts for `/metrics`. `behind` are the watchers that read history, `held` the responses that wait for a slow client. */
+  get counts(): Readonly<Record<'streams' | 'live' | 'behind' | 'events' | 'held', number>> {
+    const held = [...this.#streams].reduce((sum, stream) => sum + stream.heldResponses, 0);
+    const events = this.#sentEvents + this.#catchUp.sentEvents;
+    return { streams: this.#streams.size, live: this.#live.size, behind: this.#catchUp.size, events, held };
   }
 
   /** Ends the watches of all streams, and stops listening to the store. */
@@ -143,7 +151,7 @@ export class WatchHub {
     const dirty = this.#dirty;
     this.#dirty = [];
     for (const subscription of dirty) {
-      deliver(subscription, {
+      this.#sentEvents += deliver(subscription, {
         events: subscription.take(),
         batchBytes: 0,
         header: (revision) => this.#headerField(revision),

@@ -82,6 +82,10 @@ export class WatchStream {
     this.#outlet.reply(response);
   }
 
+  get heldResponses(): number {
+    return this.#outlet.heldResponses;
+  }
+
   /** Number of replies sent since the client stopped reading. If it grows, the caller should stop taking requests. */
   get unreadReplies(): number {
     return this.#outlet.repliesWhileBlocked;

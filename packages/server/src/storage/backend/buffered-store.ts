@@ -1,5 +1,6 @@
 import { wireErrors } from '@conclave/protocol';
 import { type Runtime, StatusError, type Timer } from '@conclave/wire';
+import { Histogram } from '../../histogram.ts';
 import type { Fatal } from '../contract.ts';
 import { isFullDisk } from '../disk-room.ts';
 import { type Backend, type BackendView, type Change, type Changes, type Row, type ScanOptions, type Table, tables } from './backend.ts';
@@ -46,6 +47,8 @@ export class BufferedStore implements Store {
   readonly #runtime: Runtime;
   readonly #fatal: Fatal;
   readonly bounds: StoreBounds;
+  /** Durations of the commits, for `/metrics`. */
+  readonly commits: Histogram = new Histogram();
   #filling: Generation = new Generation();
   #flushing: Generation | undefined;
   /** Caches rows of the backend's table `head` that are scanned repeatedly. */
@@ -306,8 +309,12 @@ export class BufferedStore implements Store {
     this.#fillingWaiters = [];
     this.#isDirty = false;
     this.#isUrgent = false;
+    const startedAt = this.#runtime.monotonic();
     this.#backend.commit({ rows: generation.changes(index) }).then(
-      () => this.#committed(index),
+      () => {
+        this.commits.observe(this.#runtime.monotonic() - startedAt);
+        this.#committed(index);
+      },
       (cause: unknown) => {
         if (this.#isClosed && isFullDisk(cause)) this.#leaveToTheLog();
         else this.#failed(new Error('the state could not be committed', { cause }));

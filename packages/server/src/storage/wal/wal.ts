@@ -1,5 +1,6 @@
 import type { Entry, HardState } from '@conclave/raft';
 import { isError, type Runtime, type Timer } from '@conclave/wire';
+import { Histogram } from '../../histogram.ts';
 import type { Fatal, Log, LogBatch } from '../contract.ts';
 import type { Disk, DiskFile } from '../disk.ts';
 import { type DiskRoom, isFullDisk, roomRetryMs } from '../disk-room.ts';
@@ -57,6 +58,7 @@ interface PendingBatch {
  * durable that a flush did not cover.
  */
 export class Wal implements Log {
+  readonly counts: { readonly flushes: Histogram; bytes: number } = { flushes: new Histogram(), bytes: 0 };
   readonly #state: WalState;
   readonly #writer: BatchWriter;
   readonly #supply: SegmentSupply;
@@ -230,6 +232,7 @@ export class Wal implements Log {
 
   #write(bytes: Uint8Array, durable: () => void): void {
     const active = this.#active;
+    const startedAt = this.#state.runtime.monotonic();
     active.file.flush(active.offset, bytes, (error) => {
       if (this.#failure !== undefined) return;
       if (error !== undefined && this.#mayWaitAfter(error)) {
@@ -244,6 +247,8 @@ export class Wal implements Log {
       active.offset += bytes.length;
       if (this.#state.room.isShort) this.#state.room.report('log', undefined);
       this.#afterFlush();
+      this.counts.flushes.observe(this.#lastFlushAt - startedAt);
+      this.counts.bytes += bytes.length;
       // Batches appended by these callbacks wait until all callbacks have run, so that `durable` is
       // called in the order of the batches.
       const isOutermost = !this.#isPumping;
