@@ -20,7 +20,6 @@ const refused: Readonly<Record<string, string>> = {
   'sdk/MaintenanceClient.validateDowngrade': 'unimplemented',
   'sdk/MaintenanceClient.enableDowngrade': 'unimplemented',
   'sdk/MaintenanceClient.cancelDowngrade': 'unimplemented',
-  'sdk/MemberMaintenance.defragment': 'unimplemented',
   'sdk/MemberMaintenance.hash': 'unimplemented',
   'sdk/MemberMaintenance.snapshot': 'unimplemented',
   'sdk/RoleClient.add': 'unimplemented',

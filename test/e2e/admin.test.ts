@@ -13,7 +13,6 @@ import { beforeAll, describe, expect, test } from 'vitest';
 
 /** Requests that conclave-server does not support yet. Their tests run on etcd only. */
 const unsupported: Readonly<Record<string, (client: Client, address: string) => Promise<unknown>>> = {
-  'maintenance.defragment': (client, address) => client.maintenance.at(address).defragment(),
   'maintenance.hash': (client, address) => client.maintenance.at(address).hash(),
   'maintenance.snapshot': async (client, address) => {
     for await (const _ of client.maintenance.at(address).snapshot());
@@ -135,6 +134,18 @@ onEveryTarget('administration', (target) => {
       });
     });
 
+  test('defragments a member', async () => {
+    const member = client.maintenance.at(server.address);
+    const { revision: first } = await client.put('large', '');
+    for (let count = 0; count < 4; count++) await client.put('large', 'x'.repeat(1e6));
+    // Waits until the values are in the file.
+    await client.compact(first, { physical: true });
+    await client.compact((await client.put('large', 'no more')).revision, { physical: true });
+    const before = await member.status();
+    await member.defragment({ deadlineMs: 20_000 });
+    expect((await member.status()).dbSizeBytes).toBeLessThan(Number(before.dbSizeBytes) - 3e6);
+  });
+
   if (isEtcd)
     test('validates, enables and cancels a downgrade', async () => {
       const { maintenance } = client;
@@ -163,8 +174,7 @@ onEveryTarget('administration', (target) => {
           stdio: ['ignore', 'pipe', 'ignore'],
         });
 
-      test('defragments a member, and returns the hash of its backend', async () => {
-        await member().defragment({ deadlineMs: 20_000 });
+      test('returns the hash of the backend', async () => {
         expect(await member().hash()).toBe(await member().hash());
       });
 

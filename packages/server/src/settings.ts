@@ -116,6 +116,14 @@ export const memberSettings = {
     default: 0,
     help: 'Size of the database at which it refuses writes. 0: 2 GiB; below 0: no limit.',
   },
+  /** Unused MiB in the database file from which a starting member defragments it. 0 (default): never. */
+  bootstrapDefragThresholdMegabytes: {
+    flag: 'bootstrap-defrag-threshold-megabytes',
+    alias: 'experimental-bootstrap-defrag-threshold-megabytes',
+    type: 'count',
+    default: 0,
+    help: 'Defragments the database at start if that frees at least this many MiB. 0: never.',
+  },
   /** Unit of {@link autoCompactionRetention}. Default `periodic`. */
   autoCompactionMode: {
     flag: 'auto-compaction-mode',

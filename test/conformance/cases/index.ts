@@ -13,6 +13,7 @@ import { rangeCases } from './range.ts';
 import { rangeStreamCases } from './range-stream.ts';
 import { txnCases } from './txn.ts';
 import { txnCompareCases } from './txn-compare.ts';
+import { upkeepCases } from './upkeep.ts';
 import { watchCases } from './watch.ts';
 
 /** The suite, in the order of etcd's API. */
@@ -29,6 +30,7 @@ export const cases: readonly Case[] = [
   ...watchCases,
   ...leaseCases,
   ...contentionCases,
+  ...upkeepCases,
   ...membershipCases,
   ...maintenanceCases,
   ...callCases,

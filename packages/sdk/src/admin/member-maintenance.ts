@@ -71,9 +71,9 @@ export class MemberMaintenance {
   }
 
   /**
-   * Returns unused storage of the member to the file system. The member does not serve requests in the meantime, so defragment
-   * one member at a time, and the leader last. For large data, set a longer `deadlineMs`. After a timeout, the member continues
-   * to defragment.
+   * Returns unused storage of the member to the file system. conclave-server serves requests in the meantime. etcd does not, so
+   * defragment one of its members at a time, and the leader last. For large data, set a longer `deadlineMs`. After a timeout, the
+   * member continues to defragment.
    *
    * @throws ConclaveError `unimplemented`, `unavailable`, `deadline-exceeded`, …
    * @example

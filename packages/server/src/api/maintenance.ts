@@ -26,7 +26,8 @@ export function maintenanceRoutes(member: ServedMember, bind: RouteBinder): Serv
   return {
     alarm: bind.unary(alarm, (request, caller) => serveAlarm(member, request, caller)),
     status: bind.unary(status, () => statusOf(member), { learnerServes: true }),
-    defragment: unimplemented(defragment),
+    // The answer has no header, as in etcd.
+    defragment: bind.unary(defragment, () => member.defragment().then(() => ({}))),
     hash: unimplemented(hash),
     hashKv: bind.unary(hashKv, (request, _caller, call) => serveHashKv(member, request, call)),
     snapshot: unimplemented(snapshot),

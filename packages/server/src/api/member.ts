@@ -45,6 +45,8 @@ export interface ServedMember {
   isOutOfRoom(): boolean;
   /** Resolves once all rows that were compacted before the call are removed from storage, durably. */
   compactionDone(): Promise<void>;
+  /** Returns the unused part of the database file to the file system. Rejects with StatusError. */
+  defragment(): Promise<void>;
   readonly limits: ServiceLimits;
 }
 

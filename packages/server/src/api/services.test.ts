@@ -198,6 +198,7 @@ class World {
       connectedSince: () => undefined,
       databaseSize: () => store.size(),
       isOutOfRoom: () => this.isOutOfRoom,
+      defragment: () => Promise.resolve(),
       compactionDone: () =>
         new Promise((resolve) => {
           this.finishCompaction = resolve;
@@ -319,7 +320,6 @@ describe('the routes', () => {
         "etcdserverpb.Auth/RoleDelete",
         "etcdserverpb.Auth/RoleGrantPermission",
         "etcdserverpb.Auth/RoleRevokePermission",
-        "etcdserverpb.Maintenance/Defragment",
         "etcdserverpb.Maintenance/Hash",
         "etcdserverpb.Maintenance/Snapshot",
         "etcdserverpb.Maintenance/Downgrade",

@@ -40,6 +40,7 @@ test('has the defaults of etcd', () => {
     preVote: true,
     snapshotCatchUpEntries: 5000,
     quotaBackendBytes: 0,
+    bootstrapDefragThresholdMegabytes: 0,
     autoCompactionMode: 'periodic',
     autoCompactionRetention: 0,
     initialCorruptCheck: false,

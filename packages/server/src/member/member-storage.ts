@@ -7,8 +7,8 @@ import { Compaction } from '../mvcc/compaction.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import type { Backend, Changes } from '../storage/backend/backend.ts';
 import { BufferedStore, defaultBounds, durableIndexOf, type StoreBounds } from '../storage/backend/buffered-store.ts';
-import { LmdbBackend } from '../storage/backend/lmdb.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { ShrinkableBackend } from '../storage/backend/shrinkable-backend.ts';
 import type { Fatal, LocalMemory, Log, RecoveredLog, Snapshots } from '../storage/contract.ts';
 import { openDataDir } from '../storage/data-dir.ts';
 import type { Disk } from '../storage/disk.ts';
@@ -113,7 +113,7 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
   try {
     const room = new DiskRoom(runtime, path);
     const onShortage: ShortageListener = (shortage) => room.report('state', shortage);
-    const backend = openBackend(options, () => new LmdbBackend({ path: place.statePath, runtime, onShortage }));
+    const backend = openBackend(options, () => new ShrinkableBackend({ path: place.statePath, runtime, onShortage }));
     opened = backend;
     const member = await openInPlace({ ...options, fatal }, place, backend, room);
     opened = member;

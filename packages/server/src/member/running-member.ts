@@ -18,6 +18,7 @@ import type { Peers } from '../transport/packet.ts';
 import { AutoCompactor } from '../upkeep/auto-compactor.ts';
 import { Compactor } from '../upkeep/compactor.ts';
 import { CorruptionCheck } from '../upkeep/corruption-check.ts';
+import { Defragmenter } from '../upkeep/defragmenter.ts';
 import { SpaceKeeper } from '../upkeep/space-keeper.ts';
 import { VersionKeeper } from '../upkeep/version-keeper.ts';
 import type { MemberStorage } from './member-storage.ts';
@@ -66,6 +67,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     applier.adopt(newMember(memberId, options.name, options.peerUrls));
   }
   const compactor = new Compactor({ runtime, mvcc, applier, store, fatal });
+  const defragmenter = new Defragmenter({ runtime, store, compactor, room });
+  await defragmenter.runAtStart(settings.bootstrapDefragThresholdMegabytes * 2 ** 20);
   const describe = () => ({ clusterId, members: members.list() });
   const peers = await peerNetwork?.open({ id: memberId, clusterId, describe });
   const tellPeers = (): void => {
@@ -112,6 +115,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
   const jobs = [
     compactor,
+    defragmenter,
     corruptionCheck,
     new AutoCompactor({ runtime, settings, mvcc, replica }),
     new VersionKeeper({ runtime, members, replica }),
@@ -141,6 +145,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     connectedSince: (id) => connectedSince(peers, id),
     databaseSize: () => store.size(),
     isOutOfRoom: () => room.isShort && room.mayWait,
+    defragment: () => defragmenter.run(),
     compactionDone: () => compactor.done(),
     checkBeforeServing: () => corruptionCheck.checkBeforeServing(),
     closePeers: () => peers?.close() ?? Promise.resolve(),

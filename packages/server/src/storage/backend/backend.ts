@@ -32,6 +32,11 @@ export interface Backend {
   view(): BackendView;
   /** Returns the size of the file in bytes, and how many of them hold live data. Both are above zero. */
   size(): { readonly total: number; readonly inUse: number };
+  /**
+   * Returns the unused part of the file to the file system. Reads, commits and views continue meanwhile. Rejects with the code
+   * ENOSPC if the disk has too little space for it, and when the backend is closed before the end.
+   */
+  defragment?(): Promise<void>;
   close(): Promise<void>;
 }
 

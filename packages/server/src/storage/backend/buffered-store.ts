@@ -1,5 +1,5 @@
 import { wireErrors } from '@conclave/protocol';
-import { type Runtime, StatusError, type Timer } from '@conclave/wire';
+import { isError, type Runtime, StatusError, type Timer } from '@conclave/wire';
 import { Histogram } from '../../histogram.ts';
 import type { Fatal } from '../contract.ts';
 import { isFullDisk } from '../disk-room.ts';
@@ -184,6 +184,15 @@ export class BufferedStore implements Store {
 
   size(): { readonly total: number; readonly inUse: number } {
     return this.#backend.size();
+  }
+
+  /** Shrinks the backend's file, if it has one. That reads every row: damage ends the member, as in any read. */
+  async defragment(): Promise<void> {
+    try {
+      await this.#backend.defragment?.();
+    } catch (error) {
+      this.#readFailed(isError(error) && error.cause instanceof StateCorruptionError ? error.cause : error);
+    }
   }
 
   async close(): Promise<void> {

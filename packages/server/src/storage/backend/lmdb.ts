@@ -41,6 +41,7 @@ export class LmdbBackend implements Backend {
   readonly #tables = new Map<Table, LmdbTable>();
   readonly #views = new Set<BackendView>();
   readonly #onShortage: ShortageListener;
+  #onViewsClosed: (() => void) | undefined;
   #mayWait = false;
   #roomTimer: Timer | undefined;
   #writer: Worker | undefined;
@@ -120,10 +121,33 @@ export class LmdbBackend implements Backend {
         isOpen = false;
         this.#views.delete(view);
         transaction.done();
+        if (!this.hasViews) this.#onViewsClosed?.();
       },
     };
     this.#views.add(view);
     return view;
+  }
+
+  get hasViews(): boolean {
+    return this.#views.size > 0;
+  }
+
+  /** Resolves when no view is open. At most one caller may wait. */
+  viewsClosed(): Promise<void> {
+    return new Promise((resolve) => {
+      if (this.hasViews) this.#onViewsClosed = resolve;
+      else resolve();
+    });
+  }
+
+  closeViews(): void {
+    for (const view of this.#views) view.close();
+  }
+
+  /** Offset in the file at which the last page ends. The rest is reserved space. */
+  get pagesEnd(): number {
+    const { pageSize, lastPageNumber } = this.#root.getStats() as EnvironmentStats;
+    return (lastPageNumber + 1) * pageSize;
   }
 
   size(): { readonly total: number; readonly inUse: number } {
@@ -134,7 +158,7 @@ export class LmdbBackend implements Backend {
   async close(): Promise<void> {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    for (const view of this.#views) view.close();
+    this.closeViews();
     this.waitForRoom(false);
     await this.#idle;
     this.#roomTimer?.cancel();
@@ -312,6 +336,7 @@ interface PageCounts {
 
 interface EnvironmentStats {
   readonly pageSize: number;
+  readonly lastPageNumber: number;
   readonly root: PageCounts;
   readonly free: PageCounts;
 }
@@ -320,7 +345,8 @@ function errorOf({ error, code }: { readonly error: string; readonly code?: stri
   return Object.assign(new Error(error), code === undefined ? {} : { code });
 }
 
-function syncFolder(folder: string): void {
+/** Makes the names in a folder durable. */
+export function syncFolder(folder: string): void {
   // Windows does not open folders. Its file system journals names itself.
   if (process.platform === 'win32') return;
   const handle = openSync(folder, 'r');
