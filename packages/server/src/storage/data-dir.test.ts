@@ -94,7 +94,24 @@ describe('data dir', () => {
     await expect(openDataDir(join(path, 'thesis.tex'))).rejects.toThrow('is not a folder');
     fs.chmodSync(path, 0o750);
     await expect(openDataDir(path)).rejects.toThrow('mode 750');
-    await expect(openDataDir(join(around, 'no', 'such'))).rejects.toMatchObject({ code: 'data-dir-unusable' });
+    await expect(openDataDir(join(path, 'thesis.tex', 'no', 'such'))).rejects.toMatchObject({ code: 'data-dir-unusable' });
+  });
+
+  test('is created with its parent folders', async () => {
+    await (await openDataDir(join(path, 'cluster', 'm1'))).close();
+    expect(['', 'cluster', 'cluster/m1'].map(mode)).toEqual(['700', '700', '700']);
+  });
+
+  test('may be the root of a new volume', async () => {
+    fs.mkdirSync(join(path, 'lost+found'), { recursive: true, mode: 0o700 });
+    await (await openDataDir(path)).close();
+    expect(fs.readdirSync(path)).toContain('FORMAT');
+  });
+
+  test('of etcd is refused with the steps to move its data', async () => {
+    fs.mkdirSync(join(path, 'member', 'snap'), { recursive: true, mode: 0o700 });
+    fs.writeFileSync(join(path, 'member', 'snap', 'db'), '');
+    await expect(openDataDir(path)).rejects.toThrow(/is a data dir of etcd.*conclave-server restore/);
   });
 
   test('completes a creation that was interrupted', async () => {

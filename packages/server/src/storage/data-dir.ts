@@ -1,5 +1,5 @@
 import * as fs from 'node:fs';
-import { dirname, join } from 'node:path';
+import { dirname, join, resolve } from 'node:path';
 import { isError } from '@conclave/wire';
 import { tryLock } from 'fs-native-extensions';
 import { syncDirectory } from './node-disk.ts';
@@ -43,7 +43,7 @@ const formatPattern = /^conclave data format (\d+)\n$/;
 const ownedHere = new Map<string, 'open' | 'poisoned'>();
 
 /**
- * Takes ownership of a data dir, and creates it if it is missing. Its parent folder must exist.
+ * Takes ownership of a data dir, and creates it and its parent folders if they are missing.
  *
  * The lock is one of the operating system. It ends with the process, however that ends, and leaves no file behind that a later
  * start would have to interpret. FORMAT is locked too, because a user may take LOCK for a leftover and remove it. Without
@@ -56,6 +56,7 @@ const ownedHere = new Map<string, 'open' | 'poisoned'>();
  * const { wal, recovered } = await openWal({ disk, dir: dataDir.walPath, ... });
  */
 export async function openDataDir(path: string): Promise<DataDir> {
+  await makeParents(resolve(path));
   await makeFolder(path);
   const realPath = await fs.promises.realpath(path);
   refuseSecondUse(path, realPath);
@@ -143,6 +144,15 @@ async function lockFile(path: string, file: string): Promise<fs.promises.FileHan
   throw new StorageError('data-dir-locked', `data dir ${path} is in use by another process`);
 }
 
+/** Creates the missing folders above `path`, durably: a power cut must not take the data dir away with them. */
+async function makeParents(path: string): Promise<void> {
+  const parent = dirname(path);
+  if (parent === path || fs.existsSync(parent)) return;
+  await makeParents(parent);
+  await makeFolder(parent);
+  await syncDirectory(dirname(parent));
+}
+
 /** Creates a folder that only its owner can access. If the folder exists, checks that it is such a folder. */
 async function makeFolder(path: string): Promise<void> {
   try {
@@ -190,7 +200,13 @@ async function checkFormat(path: string): Promise<void> {
 
 async function writeFormat(path: string, file: string): Promise<void> {
   const unfinished = `${file}.tmp`;
-  const others = (await fs.promises.readdir(path)).filter((name) => name !== 'LOCK' && join(path, name) !== unfinished);
+  if (fs.existsSync(join(path, 'member', 'snap', 'db'))) {
+    const remedy = 'Save a backup with "etcdctl snapshot save", and restore it into another folder with "conclave-server restore"';
+    throw new StorageError('format-unknown', `${path} is a data dir of etcd. ${remedy}`);
+  }
+  // The root of a new volume has a folder lost+found.
+  const harmless = ['LOCK', 'FORMAT.tmp', 'lost+found'];
+  const others = (await fs.promises.readdir(path)).filter((name) => !harmless.includes(name));
   if (others.length > 0) throw new StorageError('format-unknown', `${path} is not a data dir: it contains other files (${others[0]})`);
   const handle = await fs.promises.open(unfinished, 'w', 0o600);
   try {
