@@ -2,7 +2,7 @@ export { type ClusterOptions, type ConclaveCluster, startCluster } from './membe
 export type { StoragePorts } from './member/member-storage.ts';
 export { type ConclaveServer, MemberRemovedError, startServer } from './member/server.ts';
 export type { ServerOptions } from './member/server-options.ts';
-export { defaultSettings, type MemberSettings } from './settings.ts';
+export { defaultSettings, type PublicSettings as MemberSettings } from './settings.ts';
 export {
   type Backend,
   type BackendView,
