@@ -21,7 +21,7 @@ const room = (name, ...allowed) => ({
     path: '^packages/server/src/',
     pathNot: [
       `^packages/server/src/${name}/`,
-      '^packages/server/src/(settings|bind|histogram|refusal)\\.ts$',
+      '^packages/server/src/(settings|bind|histogram|refusal|duration|decode-text)\\.ts$',
       ...allowed.map((a) => `^packages/server/src/${a}`),
     ],
   },
@@ -41,10 +41,12 @@ module.exports = {
     room('mvcc', 'storage/'),
     room('lease', 'storage/'),
     room('membership', 'storage/'),
-    room('apply', 'mvcc/', 'lease/', 'membership/', 'storage/'),
+    room('auth', 'storage/'),
+    room('login', 'auth/'),
+    room('apply', 'auth/', 'mvcc/', 'lease/', 'membership/', 'storage/'),
     room('transport'),
     room('replica', 'apply/', 'lease/lease-table\\.ts', 'storage/contract\\.ts', 'transport/packet\\.ts'),
-    room('api', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
+    room('api', 'login/', 'auth/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

@@ -20,19 +20,6 @@ const unsupported: Readonly<Record<string, (client: Client, address: string) => 
   'maintenance.validateDowngrade': (client) => client.maintenance.validateDowngrade('3.6'),
   'maintenance.enableDowngrade': (client) => client.maintenance.enableDowngrade('3.6'),
   'maintenance.cancelDowngrade': (client) => client.maintenance.cancelDowngrade(),
-  'auth.enable': (client) => client.auth.enable(),
-  'auth.disable': (client) => client.auth.disable(),
-  'users.add': (client) => client.users.add('ann', { password: 'secret' }),
-  'users.delete': (client) => client.users.delete('ann'),
-  'users.get': (client) => client.users.get('ann'),
-  'users.changePassword': (client) => client.users.changePassword('ann', 'secret'),
-  'users.grantRole': (client) => client.users.grantRole('ann', 'reader'),
-  'users.revokeRole': (client) => client.users.revokeRole('ann', 'reader'),
-  'roles.add': (client) => client.roles.add('reader'),
-  'roles.delete': (client) => client.roles.delete('reader'),
-  'roles.get': (client) => client.roles.get('reader'),
-  'roles.grantPermission': (client) => client.roles.grantPermission('reader', { type: 'read', target: 'k' }),
-  'roles.revokePermission': (client) => client.roles.revokePermission('reader', 'k'),
 };
 
 onEveryTarget('administration', (target) => {
@@ -126,12 +113,6 @@ onEveryTarget('administration', (target) => {
       test.each(Object.entries(unsupported))('%s is rejected', async (_name, call) => {
         await expect(call(client, server.address)).rejects.toMatchObject({ code: 'unimplemented', outcome: 'not-applied' });
       });
-
-      test('users, roles and the authentication status can be read, and are empty', async () => {
-        expect(await client.users.list()).toEqual([]);
-        expect(await client.roles.list()).toEqual([]);
-        expect(await client.auth.status()).toEqual({ enabled: false, authRevision: 1n });
-      });
     });
 
   test('defragments a member', async () => {
@@ -200,72 +181,74 @@ onEveryTarget('administration', (target) => {
         // Restoring verifies the checksum, which `status` does not.
         etcdctl('snapshot', 'restore', file, '--data-dir', join(scratch.path, 'restored'));
       });
-
-      test('adds, changes and deletes users and roles', async () => {
-        const { users, roles } = client;
-        await users.add('ann', { password: 'secret' });
-        await expect(users.add('ann', { password: 'other' })).rejects.toMatchObject({ code: 'user-exists', outcome: 'not-applied' });
-        await expect(users.add('', { password: 'other' })).rejects.toMatchObject({ code: 'user-empty' });
-        await users.add('certified', { noPassword: true });
-        await users.changePassword('ann', 'better');
-        await roles.add('reader');
-        await expect(roles.add('reader')).rejects.toMatchObject({ code: 'role-exists' });
-        await users.grantRole('ann', 'reader');
-        await expect(users.grantRole('ann', 'missing')).rejects.toMatchObject({ code: 'role-not-found' });
-        expect(await users.get('ann')).toEqual({ name: 'ann', roles: ['reader'] });
-        await expect(users.get('bob')).rejects.toMatchObject({ code: 'user-not-found' });
-        expect(await users.list()).toEqual(['ann', 'certified']);
-        expect(await roles.list()).toEqual(['reader']);
-        await users.revokeRole('ann', 'reader');
-        await expect(users.revokeRole('ann', 'reader')).rejects.toMatchObject({ code: 'role-not-granted' });
-        await roles.delete('reader');
-        await users.delete('ann');
-        await users.delete('certified');
-        expect([await users.list(), await roles.list()]).toEqual([[], []]);
-      });
-
-      test('grants, returns and revokes permissions', async () => {
-        const { roles } = client;
-        await roles.add('role');
-        const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text));
-        const permissions: readonly Permission[] = [
-          { type: 'readwrite', target: allKeys() },
-          { type: 'read', target: range('a', 'c') },
-          { type: 'write', target: bytes('k') },
-          { type: 'readwrite', target: prefix('p/') },
-          { type: 'read', target: fromKey('z') },
-        ];
-        for (const permission of permissions) await roles.grantPermission('role', permission);
-        const role = await roles.get('role');
-        const plain = role.permissions.map(({ type, target }) => ({ type, target: plainOf(target) }));
-        expect(plain).toEqual(permissions.map(({ type, target }) => ({ type, target: plainOf(target) })));
-        await roles.grantPermission('role', { type: 'readwrite', target: 'k' });
-        expect((await roles.get('role')).permissions[2]?.type).toBe('readwrite');
-        for (const { target } of permissions) await roles.revokePermission('role', target);
-        await expect(roles.revokePermission('role', 'k')).rejects.toMatchObject({ code: 'permission-not-granted' });
-        expect(await roles.get('role')).toEqual({ name: 'role', permissions: [] });
-        await roles.delete('role');
-      });
-
-      test('requires a token while authentication is enabled', async () => {
-        await expect(client.auth.enable()).rejects.toMatchObject({ code: 'root-user-missing', outcome: 'not-applied' });
-        await client.users.add('root', { password: 'secret' });
-        await client.roles.add('root');
-        await client.users.grantRole('root', 'root');
-        await client.auth.enable();
-        await expect(client.put('k', 'v')).rejects.toMatchObject({ code: 'user-empty' });
-        const transport = grpcTransport({ runtime: systemRuntime() });
-        const raw = new RawClient(transport(server.address));
-        const token = (await raw.unary(Auth.methods.authenticate, { name: 'root', password: 'secret' })).response?.token ?? '';
-        raw.connection.close();
-        await using root = await connect({ endpoints: server.address, transport: (address) => withToken(transport(address), token) });
-        await root.put('k', 'v');
-        if (server.version.startsWith('3.4')) await expect(root.auth.status()).rejects.toMatchObject({ code: 'unimplemented' });
-        else expect(await root.auth.status()).toMatchObject({ enabled: true });
-        await root.auth.disable();
-        await client.put('k', 'w');
-      });
     });
+
+  describe('users and roles', () => {
+    test('adds, changes and deletes users and roles', async () => {
+      const { users, roles } = client;
+      await users.add('ann', { password: 'secret' });
+      await expect(users.add('ann', { password: 'other' })).rejects.toMatchObject({ code: 'user-exists', outcome: 'not-applied' });
+      await expect(users.add('', { password: 'other' })).rejects.toMatchObject({ code: 'user-empty' });
+      await users.add('certified', { noPassword: true });
+      await users.changePassword('ann', 'better');
+      await roles.add('reader');
+      await expect(roles.add('reader')).rejects.toMatchObject({ code: 'role-exists' });
+      await users.grantRole('ann', 'reader');
+      await expect(users.grantRole('ann', 'missing')).rejects.toMatchObject({ code: 'role-not-found' });
+      expect(await users.get('ann')).toEqual({ name: 'ann', roles: ['reader'] });
+      await expect(users.get('bob')).rejects.toMatchObject({ code: 'user-not-found' });
+      expect(await users.list()).toEqual(['ann', 'certified']);
+      expect(await roles.list()).toEqual(['reader']);
+      await users.revokeRole('ann', 'reader');
+      await expect(users.revokeRole('ann', 'reader')).rejects.toMatchObject({ code: 'role-not-granted' });
+      await roles.delete('reader');
+      await users.delete('ann');
+      await users.delete('certified');
+      expect([await users.list(), await roles.list()]).toEqual([[], []]);
+    });
+
+    test('grants, returns and revokes permissions', async () => {
+      const { roles } = client;
+      await roles.add('role');
+      const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text));
+      const permissions: readonly Permission[] = [
+        { type: 'readwrite', target: allKeys() },
+        { type: 'read', target: range('a', 'c') },
+        { type: 'write', target: bytes('k') },
+        { type: 'readwrite', target: prefix('p/') },
+        { type: 'read', target: fromKey('z') },
+      ];
+      for (const permission of permissions) await roles.grantPermission('role', permission);
+      const role = await roles.get('role');
+      const plain = role.permissions.map(({ type, target }) => ({ type, target: plainOf(target) }));
+      expect(plain).toEqual(permissions.map(({ type, target }) => ({ type, target: plainOf(target) })));
+      await roles.grantPermission('role', { type: 'readwrite', target: 'k' });
+      expect((await roles.get('role')).permissions[2]?.type).toBe('readwrite');
+      for (const { target } of permissions) await roles.revokePermission('role', target);
+      await expect(roles.revokePermission('role', 'k')).rejects.toMatchObject({ code: 'permission-not-granted' });
+      expect(await roles.get('role')).toEqual({ name: 'role', permissions: [] });
+      await roles.delete('role');
+    });
+
+    test('requires a token while authentication is enabled', async () => {
+      await expect(client.auth.enable()).rejects.toMatchObject({ code: 'root-user-missing', outcome: 'not-applied' });
+      await client.users.add('root', { password: 'secret' });
+      await client.roles.add('root');
+      await client.users.grantRole('root', 'root');
+      await client.auth.enable();
+      await expect(client.put('k', 'v')).rejects.toMatchObject({ code: 'user-empty' });
+      const transport = grpcTransport({ runtime: systemRuntime() });
+      const raw = new RawClient(transport(server.address));
+      const token = (await raw.unary(Auth.methods.authenticate, { name: 'root', password: 'secret' })).response?.token ?? '';
+      raw.connection.close();
+      await using root = await connect({ endpoints: server.address, transport: (address) => withToken(transport(address), token) });
+      await root.put('k', 'v');
+      if (server.version.startsWith('3.4')) await expect(root.auth.status()).rejects.toMatchObject({ code: 'unimplemented' });
+      else expect(await root.auth.status()).toMatchObject({ enabled: true });
+      await root.auth.disable();
+      await client.put('k', 'w');
+    });
+  });
 });
 
 describe.skipIf(etcdBinary('3.5', 'etcd') === undefined)('three members of etcd 3.5', () => {

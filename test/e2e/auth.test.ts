@@ -9,6 +9,7 @@ import {
   etcdBinary,
   eventually,
   launchEtcd,
+  launchServer,
   RawClient,
   type RunningProcess,
   ScratchDir,
@@ -24,13 +25,19 @@ const tokensExpiredMs = 2_500;
 
 interface Target {
   readonly name: string;
-  readonly line: EtcdLine;
+  /** Undefined for our server. */
+  readonly line: EtcdLine | undefined;
   readonly tokens: 'simple' | 'jwt';
   readonly skip: string | undefined;
 }
 
 const targets: readonly Target[] = [
-  { name: 'conclave-server', line: '3.5', tokens: 'simple', skip: 'it does not support users yet' },
+  ...(['simple', 'jwt'] as const).map((tokens) => ({
+    name: `conclave-server with ${tokens} tokens`,
+    line: undefined,
+    tokens,
+    skip: undefined,
+  })),
   ...(['3.5', '3.4'] as const).flatMap((line) => {
     const skip = etcdBinary(line, 'etcd') === undefined ? 'ETCD_BIN_DIR does not hold it' : undefined;
     return (['simple', 'jwt'] as const).map((tokens) => ({ name: `etcd ${line} with ${tokens} tokens`, line, tokens, skip }));
@@ -111,9 +118,10 @@ function countingTransport(): { readonly transport: Transport; count(method: str
 
 const pause = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
-for (const target of targets) {
+// The tests mostly wait for tokens to expire, so the servers are tested at the same time.
+describe.concurrent.each(targets)('authentication', (target) => {
   const { line, tokens, skip } = target;
-  describe.skipIf(skip !== undefined)(`authentication on ${targetTitle(target)}`, () => {
+  describe.skipIf(skip !== undefined)(`on ${targetTitle(target)}`, { concurrent: false }, () => {
     let files: ScratchDir;
     let server: RunningProcess;
     let administrator: Administrator;
@@ -121,7 +129,7 @@ for (const target of targets) {
     /** Returns flags for fast password checks, and tokens that live one to two seconds. */
     function flags(): readonly string[] {
       // etcd checks once a second whether simple tokens have expired, and rounds the expiry time of a JWT down to a second.
-      const tokenTtlSeconds = tokens === 'jwt' ? 2 : 1;
+      const tokenTtlSeconds = tokens === 'simple' && line !== undefined ? 1 : 2;
       const ttl = ['--auth-token-ttl', `${tokenTtlSeconds}`];
       if (tokens === 'simple') return ['--bcrypt-cost', '4', ...ttl];
       const { privateKey, publicKey } = generateKeyPairSync('rsa', { modulusLength: 2048 });
@@ -132,12 +140,14 @@ for (const target of targets) {
       return ['--bcrypt-cost', '4', '--auth-token', kind];
     }
 
+    const launch = () => (line === undefined ? launchServer({ flags: flags() }) : launchEtcd({ version: line, flags: flags() }));
+
     const connectAs = (credentials: ConnectOptions['credentials'], options: Partial<ConnectOptions> = {}) =>
       connect({ endpoints: server.address, credentials, ...options });
 
     beforeAll(async () => {
       files = new ScratchDir('tokens');
-      server = await launchEtcd({ version: line, flags: flags() });
+      server = await launch();
       administrator = new Administrator(server.address);
       await administrator.setUp();
     });
@@ -299,7 +309,7 @@ for (const target of targets) {
         await pause(tokensExpiredMs);
         watch(written.at(-1) ?? 0n);
         await pause(200);
-        await administrator.do(Auth.methods.userAdd, { name: `user ${line} ${round}`, password: 'p' });
+        await administrator.do(Auth.methods.userAdd, { name: `user ${round}`, password: 'p' });
         watch(written.at(-1) ?? 0n);
         await pause(200);
         await client.put(`app/mine/${round}`, 'v');
@@ -322,11 +332,11 @@ for (const target of targets) {
       expect((await client.get('app/leased'))?.lease).toBe(lease.id);
       expect(counted.count('Authenticate')).toBeGreaterThanOrEqual(3);
       // etcd 3.4 does not check the token of lease renewals.
-      if (line === '3.5') expect(countedIdle.count('LeaseKeepAlive')).toBeGreaterThanOrEqual(3);
+      if (line !== '3.4') expect(countedIdle.count('LeaseKeepAlive')).toBeGreaterThanOrEqual(3);
     }, 60_000);
 
     test('calls, watches and leases continue when authentication is enabled or disabled', async () => {
-      await using open = await launchEtcd({ version: line, flags: flags() });
+      await using open = await launch();
       using administrator = new Administrator(open.address);
       await using client = await connect({ endpoints: open.address, credentials: user });
       const lease = await client.lease.grant({ ttlSeconds: 3 });
@@ -347,10 +357,10 @@ for (const target of targets) {
     });
 
     // etcd 3.4 does not check the token of lease renewals.
-    test.skipIf(line !== '3.5')(
+    test.skipIf(line === '3.4')(
       'a lease is lost if its user may no longer write one of the attached keys, and other leases are kept',
       async () => {
-        await using own = await launchEtcd({ version: line, flags: flags() });
+        await using own = await launch();
         using administrator = new Administrator(own.address);
         await administrator.setUp();
         const old = { key: Buffer.from('old/'), rangeEnd: Buffer.from('old0') };
@@ -369,7 +379,7 @@ for (const target of targets) {
     );
 
     test('a compacted watch is relisted with a new token, and fails when its user may no longer read', async () => {
-      await using own = await launchEtcd({ version: line, flags: flags() });
+      await using own = await launch();
       await using proxy = await TcpProxy.to(own.address);
       using administrator = new Administrator(own.address);
       await administrator.setUp();
@@ -422,4 +432,4 @@ for (const target of targets) {
       await client.put('app/k', 'v');
     });
   });
-}
+});

@@ -1,4 +1,5 @@
 import type { GrpcImplementation } from '@conclave/wire';
+import { tokenOptionsProblem } from './login/token-options.ts';
 import { maxBodyBytes } from './storage/wal/record.ts';
 
 /**
@@ -100,6 +101,29 @@ export const memberSettings = {
     type: 'count',
     default: 1,
     help: 'Maximum number of learners.',
+  },
+  /** Tokens that logins get: `simple` (default), or JWTs, such as `jwt,priv-key=jwt.key,sign-method=ES256,ttl=10m`. */
+  authToken: {
+    flag: 'auth-token',
+    type: 'text',
+    default: 'simple' as string,
+    check: (text: string): Problem => tokenOptionsProblem(text),
+    help: "Tokens that logins get: 'simple', or 'jwt,priv-key=FILE,pub-key=FILE,sign-method=RS256,ttl=5m'. Equal on all members.",
+  },
+  /** Seconds without use after which a simple token expires. 0 stands for the default, 300. */
+  authTokenTtlSeconds: {
+    flag: 'auth-token-ttl',
+    type: 'count',
+    default: 300,
+    check: (seconds: number): Problem => (seconds < 0 ? `--auth-token-ttl must be >=0 (set to ${seconds})` : undefined),
+    help: 'Seconds without use after which a simple token expires. 0: the default.',
+  },
+  /** Cost of hashing new passwords, 4 to 31. Each step doubles the time of a login. Default 10. */
+  bcryptCost: {
+    flag: 'bcrypt-cost',
+    type: 'count',
+    default: 10,
+    help: 'Cost of hashing new passwords, 4 to 31. Each step doubles the time of a login.',
   },
   /** Applied entries kept for followers that lag. A follower that lags further receives a snapshot. Default 5000. */
   snapshotCatchUpEntries: {

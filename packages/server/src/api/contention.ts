@@ -21,7 +21,7 @@ import { refusal } from '../refusal.ts';
 import { serveRange, serveTxn } from './kv.ts';
 import { serveGrant } from './lease.ts';
 import type { ServedMember } from './member.ts';
-import type { Caller } from './route.ts';
+import type { Caller, RouteOptions } from './route.ts';
 
 /** A key in the queue of a lock or an election. */
 export interface Contender {
@@ -126,7 +126,7 @@ export class Contention {
 
   /** Makes a linearizable read. */
   async read(request: Init<RangeRequest>): Promise<RangeResponse> {
-    return RangeResponse.decode(await serveRange(this.#member, RangeRequest.create(request), this.#call));
+    return RangeResponse.decode(await serveRange(this.#member, RangeRequest.create(request), this.#caller, this.#call));
   }
 
   /** Waits for the next events of the keys. Resolves with none if history is compacted: the keys must then be read again. */
@@ -143,7 +143,9 @@ export class Contention {
     });
     try {
       watches.create(WatchCreateRequest.create({ ...keys, startRevision: revision + 1 }));
-      return WatchResponse.decode(await delivered).events;
+      const { events } = WatchResponse.decode(await delivered);
+      this.#member.access.checkRead(this.#caller, this.keys.key, this.keys.rangeEnd);
+      return events;
     } finally {
       watches.close();
     }
@@ -170,6 +172,9 @@ export class Contention {
 export function throwAsUnknown(error: unknown): never {
   throw error instanceof StatusError ? new StatusError(StatusCode.UNKNOWN, error.message) : error;
 }
+
+/** Options for the unary routes of both services. */
+export const deniedAsUnknown: Pick<RouteOptions<unknown>, 'onDenied'> = { onDenied: throwAsUnknown };
 
 function whileQueued({ key, rev }: Contender, operation: Init<RequestOp>): Init<TxnRequest> {
   return { compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: rev }], success: [operation] };

@@ -11,7 +11,7 @@ import {
   type ProclaimResponse,
 } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
-import { type Contender, Contention, throwAsUnknown } from './contention.ts';
+import { type Contender, Contention, deniedAsUnknown, throwAsUnknown } from './contention.ts';
 import { headerAt } from './header.ts';
 import type { ServedMember } from './member.ts';
 import type { Caller, RouteBinder, ServedStream, ServiceRoutes } from './route.ts';
@@ -20,21 +20,33 @@ import type { Caller, RouteBinder, ServedStream, ServiceRoutes } from './route.t
 export function electionRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof Election> {
   const { campaign, proclaim, leader, observe, resign } = Election.methods;
   return {
-    campaign: bind.unary(campaign, (request, caller, call) =>
-      serveCampaign(new Contention(member, request.name, { caller, call }), request).catch(throwAsUnknown),
+    campaign: bind.unary(
+      campaign,
+      (request, caller, call) => serveCampaign(new Contention(member, request.name, { caller, call }), request).catch(throwAsUnknown),
+      deniedAsUnknown,
     ),
-    proclaim: bind.unary(proclaim, (request, caller, call) => {
-      const key = required(request.leader);
-      return serveProclaim(new Contention(member, key.name, { caller, call }), key, request.value).catch(throwAsUnknown);
-    }),
-    leader: bind.unary(leader, ({ name }, caller, call) =>
-      serveLeader(new Contention(member, name, { caller, call })).catch(throwAsUnknown),
+    proclaim: bind.unary(
+      proclaim,
+      (request, caller, call) => {
+        const key = required(request.leader);
+        return serveProclaim(new Contention(member, key.name, { caller, call }), key, request.value).catch(throwAsUnknown);
+      },
+      deniedAsUnknown,
+    ),
+    leader: bind.unary(
+      leader,
+      ({ name }, caller, call) => serveLeader(new Contention(member, name, { caller, call })).catch(throwAsUnknown),
+      deniedAsUnknown,
     ),
     observe: bind.streaming(observe, (stream, caller) => serveObserve(member, stream, caller)),
-    resign: bind.unary(resign, (request, caller, call) => {
-      const key = required(request.leader);
-      return new Contention(member, key.name, { caller, call }).leave(key).then(({ header }) => ({ header }), throwAsUnknown);
-    }),
+    resign: bind.unary(
+      resign,
+      (request, caller, call) => {
+        const key = required(request.leader);
+        return new Contention(member, key.name, { caller, call }).leave(key).then(({ header }) => ({ header }), throwAsUnknown);
+      },
+      deniedAsUnknown,
+    ),
   };
 }
 

@@ -28,6 +28,11 @@ class KeepAliveCall {
     this.#member = member;
     this.#stream = stream;
     stream.onMessage((request) => this.#renew(request));
+    // Fails after the replies to earlier requests, so that the client can tell which lease was refused.
+    stream.onDenied((error) => {
+      this.#renewals.push({ settle: () => stream.fail(error) });
+      this.#settle();
+    });
     stream.onDrain(() => {
       this.#isFull = false;
       this.#regulate();

@@ -23,24 +23,37 @@ import { putCost, refuseWithoutSpace, txnCost } from './quota.ts';
 import { serveRangeStream } from './range-stream.ts';
 import type { Caller, Received, RouteBinder, ServiceRoutes } from './route.ts';
 
-/** `etcdserverpb.KV`. */
+/** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
 export function kvRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof KV> {
   const { range, rangeStream, put, deleteRange, txn, compact } = KV.methods;
   return {
-    range: bind.unary(range, (request, _caller, call) => serveRange(member, request, call), {
+    range: bind.unary(range, (request, caller, call) => serveRange(member, request, caller, call), {
+      onDenied: (_error, request) => checkRange(request),
       learnerServes: ({ serializable }) => serializable,
     }),
     rangeStream: bind.streaming(rangeStream, (stream) => serveRangeStream(member, stream)),
-    put: bind.proposal(put, (received, caller) => servePut(member, received, caller)),
-    deleteRange: bind.proposal(deleteRange, (received, caller) => serveDeleteRange(member, received, caller)),
-    txn: bind.proposal(txn, (received, caller, call) => serveTxn(member, received, caller, call)),
+    put: bind.proposal(put, (received, caller) => servePut(member, received, caller), { onDenied: (_error, request) => checkPut(request) }),
+    deleteRange: bind.proposal(deleteRange, (received, caller) => serveDeleteRange(member, received, caller), {
+      onDenied: (_error, request) => checkDeleteRange(request),
+    }),
+    txn: bind.proposal(txn, (received, caller, call) => serveTxn(member, received, caller, call), {
+      onDenied: (_error, request) => checkTxn(request, member.limits.maxTxnOps),
+    }),
     compact: bind.proposal(compact, (received, caller) => serveCompact(member, received, caller)),
   };
 }
 
-export function serveRange(member: ServedMember, request: RangeRequest, call: Cancellable): Uint8Array | Promise<Uint8Array> {
+export function serveRange(
+  member: ServedMember,
+  request: RangeRequest,
+  caller: Caller,
+  call: Cancellable,
+): Uint8Array | Promise<Uint8Array> {
   checkRange(request);
-  const read = (): Uint8Array | Promise<Uint8Array> => readRange(member, request, call);
+  const read = (): Uint8Array | Promise<Uint8Array> => {
+    member.access.checkRead(caller, request.key, request.rangeEnd);
+    return readRange(member, request, call);
+  };
   return request.serializable ? read() : afterBarrier(member, read);
 }
 
@@ -77,7 +90,7 @@ export function serveTxn(
   call: Cancellable,
 ): Promise<TxnResponse> {
   checkTxn(request, member.limits.maxTxnOps);
-  if (isReadOnlyTxn(request)) return serveReadTxn(member, request, call);
+  if (isReadOnlyTxn(request)) return serveReadTxn(member, request, caller, call);
   const full = refuseWithoutSpace(member, txnCost(request));
   return full === undefined ? propose(member, 'txn', bytes, caller) : full.then(() => propose(member, 'txn', bytes, caller));
 }
@@ -86,8 +99,11 @@ export function serveTxn(
  * Linearizes the txn unless all its reads are serializable. That is also true of a txn without reads: as in etcd, a member that
  * lags behind may answer a txn that has only conditions.
  */
-async function serveReadTxn(member: ServedMember, request: TxnRequest, call: Cancellable): Promise<TxnResponse> {
-  const read = (): Promise<TxnResponse> => member.applier.readTxn(request, new CallSlicer(member.runtime, call));
+async function serveReadTxn(member: ServedMember, request: TxnRequest, caller: Caller, call: Cancellable): Promise<TxnResponse> {
+  const read = (): Promise<TxnResponse> => {
+    member.access.check(caller, KV.methods.txn, request);
+    return member.applier.readTxn(request, new CallSlicer(member.runtime, call));
+  };
   const response = await (isSerializableTxn(request) ? read() : afterBarrier(member, read));
   response.header = headerAt(member, response.header?.revision ?? 0);
   return response;

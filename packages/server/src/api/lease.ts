@@ -23,8 +23,8 @@ export function leaseRoutes(member: ServedMember, bind: RouteBinder): ServiceRou
   return {
     leaseGrant: bind.unary(leaseGrant, (request, caller) => serveGrant(member, request, caller)),
     leaseRevoke: bind.proposal(leaseRevoke, ({ bytes }, caller) => propose(member, 'leaseRevoke', bytes, caller)),
-    leaseKeepAlive: bind.streaming(leaseKeepAlive, (stream) => serveKeepAlive(member, stream)),
-    leaseTimeToLive: bind.unary(leaseTimeToLive, (request) => timeToLive(member, request)),
+    leaseKeepAlive: bind.duplex(leaseKeepAlive, (stream) => serveKeepAlive(member, stream)),
+    leaseTimeToLive: bind.unary(leaseTimeToLive, (request, caller) => timeToLive(member, request, caller)),
     leaseLeases: bind.unary(leaseLeases, () => leases(member)),
   };
 }
@@ -40,10 +40,11 @@ export async function serveGrant(member: ServedMember, request: LeaseGrantReques
 }
 
 /** Answers for an unknown lease with a TTL of -1, not with an error. */
-async function timeToLive(member: ServedMember, { id, keys }: LeaseTimeToLiveRequest): Promise<LeaseTimeToLiveResponse> {
+async function timeToLive(member: ServedMember, { id, keys }: LeaseTimeToLiveRequest, caller: Caller): Promise<LeaseTimeToLiveResponse> {
   const remaining = await member.replica.leaseRemaining(id);
   // Waits until all keys that the leader saw attached are applied here.
   if (keys && remaining !== undefined) await afterBarrier(member, () => undefined);
+  member.access.check(caller, Lease.methods.leaseTimeToLive, { id, keys });
   const header = headerNow(member);
   const grantedTtl = member.leases.ttlSeconds(id) ?? remaining?.grantedSeconds;
   const ttl = remaining?.remainingSeconds;

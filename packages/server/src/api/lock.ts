@@ -1,6 +1,6 @@
 import { DeleteRangeRequest, Lock, type LockResponse, type UnlockResponse } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
-import { Contention, throwAsUnknown } from './contention.ts';
+import { Contention, deniedAsUnknown, throwAsUnknown } from './contention.ts';
 import { serveDeleteRange } from './kv.ts';
 import type { ServedMember } from './member.ts';
 import type { Caller, RouteBinder, ServiceRoutes } from './route.ts';
@@ -9,10 +9,12 @@ import type { Caller, RouteBinder, ServiceRoutes } from './route.ts';
 export function lockRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof Lock> {
   const { lock, unlock } = Lock.methods;
   return {
-    lock: bind.unary(lock, ({ name, lease }, caller, call) =>
-      serveLock(new Contention(member, name, { caller, call }), lease).catch(throwAsUnknown),
+    lock: bind.unary(
+      lock,
+      ({ name, lease }, caller, call) => serveLock(new Contention(member, name, { caller, call }), lease).catch(throwAsUnknown),
+      deniedAsUnknown,
     ),
-    unlock: bind.unary(unlock, ({ key }, caller) => serveUnlock(member, key, caller).catch(throwAsUnknown)),
+    unlock: bind.unary(unlock, ({ key }, caller) => serveUnlock(member, key, caller).catch(throwAsUnknown), deniedAsUnknown),
   };
 }
 

@@ -1,10 +1,12 @@
 import type { Runtime } from '@conclave/wire';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
+import type { Passwords } from '../login/passwords.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import type { WatchHub } from '../mvcc/watch/watch-hub.ts';
 import type { Replica } from '../replica/replica.ts';
+import type { Access } from './access.ts';
 import type { LeaderGuard } from './leader-guard.ts';
 
 /** The parts of the member that the services use. The services themselves keep no state between calls. */
@@ -32,9 +34,11 @@ export interface ServedMember {
     | 'onCall'
   >;
   readonly mvcc: Pick<Mvcc, 'revision' | 'range' | 'rangeParts' | 'hashKv'>;
-  readonly applier: Pick<Applier, 'readTxn' | 'alarms' | 'allows'>;
+  readonly applier: Pick<Applier, 'readTxn' | 'alarms' | 'allows' | 'auth' | 'permissions'>;
   readonly leases: Pick<LeaseTable, 'has' | 'ids' | 'keysOf' | 'ttlSeconds'>;
   readonly watches: Pick<WatchHub, 'open'>;
+  readonly access: Access;
+  readonly passwords: Passwords;
   readonly leaderGuard: LeaderGuard;
   readonly memberTable: Pick<MemberTable, 'list' | 'get' | 'clusterVersion'>;
   /** Returns since when the other member has been connected, on `runtime.monotonic()`; undefined: it is not connected. */

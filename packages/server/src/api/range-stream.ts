@@ -24,11 +24,14 @@ const standstillMs = 1_000;
  */
 export function serveRangeStream(member: ServedMember, stream: ServedStream<RangeRequest, RangeStreamResponse>): void {
   let isAsked = false;
-  stream.onMessage((request) => {
+  stream.onMessage((request, caller) => {
     if (isAsked) return;
     isAsked = true;
     check(request);
-    const send = (): Promise<void> => new RangeStreaming(member, stream, request).run();
+    const send = (): Promise<void> => {
+      member.access.checkRead(caller, request.key, request.rangeEnd);
+      return new RangeStreaming(member, stream, request).run();
+    };
     const sent = request.serializable ? send() : afterBarrier(member, send);
     Promise.resolve(sent).then(
       () => stream.end(),

@@ -20,7 +20,7 @@ import { watchRoutes } from './watch.ts';
  * net.serve('member-1', routes);
  */
 export function createRoutes(member: ServedMember): Routes {
-  const bind = new RouteBinder(member.leaderGuard);
+  const bind = new RouteBinder(member.leaderGuard, member.access);
   return new Map([
     ...rows(KV, kvRoutes(member, bind)),
     ...rows(Watch, watchRoutes(member, bind)),

@@ -21,6 +21,8 @@ import { beforeEach, describe, expect, test } from 'vitest';
 import { type Applied, Applier } from '../apply/apply.ts';
 import { entryVersion } from '../apply/entry.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
+import { Passwords } from '../login/passwords.ts';
+import { SimpleTokens } from '../login/simple-tokens.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
 import { WatchHub } from '../mvcc/watch/watch-hub.ts';
@@ -28,6 +30,7 @@ import type { WatchStream } from '../mvcc/watch/watch-stream.ts';
 import { Replica } from '../replica/replica.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { Access } from './access.ts';
 import { LeaderGuard } from './leader-guard.ts';
 import type { ServedMember } from './member.ts';
 import { createRoutes } from './routes.ts';
@@ -193,6 +196,8 @@ class World {
       applier,
       leases,
       watches: { open: (write) => this.#openWatches(write) },
+      access: new Access(applier, new SimpleTokens(runtime, applier.auth, 300_000), replica),
+      passwords: new Passwords(runtime, 4),
       leaderGuard: this.leaderGuard,
       memberTable: this.members,
       connectedSince: () => undefined,
@@ -307,19 +312,6 @@ describe('the routes', () => {
     }
     expect(missing).toMatchInlineSnapshot(`
       [
-        "etcdserverpb.Auth/AuthEnable",
-        "etcdserverpb.Auth/AuthDisable",
-        "etcdserverpb.Auth/UserAdd",
-        "etcdserverpb.Auth/UserGet",
-        "etcdserverpb.Auth/UserDelete",
-        "etcdserverpb.Auth/UserChangePassword",
-        "etcdserverpb.Auth/UserGrantRole",
-        "etcdserverpb.Auth/UserRevokeRole",
-        "etcdserverpb.Auth/RoleAdd",
-        "etcdserverpb.Auth/RoleGet",
-        "etcdserverpb.Auth/RoleDelete",
-        "etcdserverpb.Auth/RoleGrantPermission",
-        "etcdserverpb.Auth/RoleRevokePermission",
         "etcdserverpb.Maintenance/Hash",
         "etcdserverpb.Maintenance/Snapshot",
         "etcdserverpb.Maintenance/Downgrade",

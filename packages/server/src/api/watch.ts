@@ -1,8 +1,17 @@
-import { Watch, type WatchCancelRequest, type WatchCreateRequest, type WatchRequest, WatchResponse, wireErrors } from '@conclave/protocol';
+import {
+  StatusCode,
+  Watch,
+  type WatchCancelRequest,
+  type WatchCreateRequest,
+  type WatchRequest,
+  WatchResponse,
+  wireErrors,
+} from '@conclave/protocol';
+import { StatusError } from '@conclave/wire';
 import { noWatch, type WatchStream } from '../mvcc/watch/watch-stream.ts';
 import { headerAt, headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
-import type { RouteBinder, ServedStream, ServiceRoutes } from './route.ts';
+import type { Caller, RouteBinder, ServedStream, ServiceRoutes } from './route.ts';
 
 /**
  * Maximum of replies that the client has not read. Until then requests are served although the client does not read, so that it
@@ -12,26 +21,53 @@ const maxUnreadReplies = 1000;
 
 /** `etcdserverpb.Watch`. */
 export function watchRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof Watch> {
-  return { watch: bind.streaming(Watch.methods.watch, (stream) => new WatchCall(member, stream)) };
+  return { watch: bind.duplex(Watch.methods.watch, (stream) => new WatchCall(member, stream)) };
 }
 
 /** A stream of watches. As in etcd, it stays open and sends events after the client has half-closed it. */
 class WatchCall {
   readonly #member: ServedMember;
   readonly #watches: WatchStream;
+  /** Caller of the last request that created a watch. */
+  #caller: Caller | undefined;
 
   constructor(member: ServedMember, stream: ServedStream<WatchRequest, WatchResponse>) {
     this.#member = member;
     this.#watches = member.watches.open((response) => stream.write(response));
     stream.onClosed(() => this.#watches.close());
+    stream.onClosed(member.applier.auth.listen({ changed: () => this.#recheck(stream) }));
     stream.onDrain(() => {
       this.#watches.drained();
       stream.resume();
     });
-    stream.onMessage((request) => {
+    stream.onMessage((request, caller) => {
+      if (request.createRequest !== undefined) this.#caller = caller;
       this.#serve(request);
       if (this.#watches.unreadReplies > maxUnreadReplies) stream.pause();
     });
+    stream.onDenied((error) => {
+      const denied = { watchId: noWatch, created: true, canceled: true, cancelReason: reasonOf(error) };
+      this.#watches.reply(WatchResponse.encode({ header: headerNow(member), ...denied }));
+      if (this.#watches.unreadReplies > maxUnreadReplies) stream.pause();
+    });
+  }
+
+  /**
+   * Ends the watches that a change of users or roles forbids, before the next entry is applied. If a new login may help, ends the
+   * stream with UNAVAILABLE instead: clients then open another, and resume their watches there.
+   */
+  #recheck(stream: ServedStream<WatchRequest, WatchResponse>): void {
+    const { auth, permissions } = this.#member.applier;
+    if (!auth.isEnabled || this.#caller === undefined) return;
+    for (const { watchId, range } of this.#watches.ranges()) {
+      const denial = permissions.denial(this.#caller, [{ kind: 'keys', use: 'read', range }]);
+      if (denial === 'permission-denied') {
+        this.#cancel({ watchId }, reasonOf(wireErrors[denial]));
+      } else if (denial !== undefined) {
+        stream.fail(new StatusError(StatusCode.UNAVAILABLE, 'authentication was enabled or the password changed: log in and watch again'));
+        return;
+      }
+    }
   }
 
   /** Ignores unknown kinds of requests. */
@@ -53,8 +89,19 @@ class WatchCall {
   }
 
   /** Sends no reply for an unknown watch. */
-  #cancel({ watchId }: WatchCancelRequest): void {
+  #cancel({ watchId }: WatchCancelRequest, cancelReason = ''): void {
     if (!this.#watches.cancel(watchId)) return;
-    this.#watches.reply(WatchResponse.encode({ header: headerNow(this.#member), watchId, canceled: true }));
+    this.#watches.reply(WatchResponse.encode({ header: headerNow(this.#member), watchId, canceled: true, cancelReason }));
   }
+}
+
+const goCodeNames: Readonly<Record<number, string>> = {
+  [StatusCode.INVALID_ARGUMENT]: 'InvalidArgument',
+  [StatusCode.PERMISSION_DENIED]: 'PermissionDenied',
+  [StatusCode.UNAUTHENTICATED]: 'Unauthenticated',
+};
+
+/** Writes a denial as Go's gRPC does. Clients compare the whole text. */
+function reasonOf({ code, message }: Pick<StatusError, 'code' | 'message'>): string {
+  return `rpc error: code = ${goCodeNames[code] ?? 'Unknown'} desc = ${message}`;
 }

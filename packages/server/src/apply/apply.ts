@@ -24,6 +24,9 @@ import {
 } from '@conclave/protocol';
 import type { ConfChange, ConfState } from '@conclave/raft';
 import { StatusError } from '@conclave/wire';
+import { applyAuthChange } from '../auth/auth-changes.ts';
+import { AuthTable } from '../auth/auth-table.ts';
+import { Permissions } from '../auth/permissions.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { ClusterMember, MemberTable } from '../membership/member-table.ts';
 import { keyOf, leaseOf, valueIn } from '../mvcc/key-value.ts';
@@ -42,6 +45,7 @@ import {
   type RequestKind,
   versionOf,
 } from './entry.ts';
+import { entryNeeds } from './entry-needs.ts';
 import { grantLease, revokeLease } from './lease-changes.ts';
 import { changeMembers, decideClusterVersion, type MembersChanged, publishMember } from './member-changes.ts';
 import { checkRevision, ownKv, rangeResponse, readTxn } from './read-txn.ts';
@@ -59,6 +63,8 @@ export type Applied =
   | { readonly kind: 'leaseGrant'; readonly response: LeaseGrantResponse }
   | { readonly kind: 'leaseRevoke'; readonly response: LeaseRevokeResponse }
   | { readonly kind: 'alarm'; readonly response: AlarmResponse }
+  | { readonly kind: 'authChange'; readonly response: { header: ResponseHeader } }
+  | { readonly kind: 'authLogin'; readonly response: { header: ResponseHeader } }
   | MembersChanged
   | { readonly kind: 'failed'; readonly error: StatusError };
 
@@ -98,6 +104,15 @@ export class Applier {
       const request = LeaseRevokeRequest.decode(body);
       return { kind: 'leaseRevoke', response: revokeLease(applier.#leases, applier.#mvcc, request, proposedIn < term) };
     },
+    authChange: (applier, { body }) => {
+      applyAuthChange(applier.auth, body);
+      return { kind: 'authChange', response: { header: ResponseHeader.create({ revision: applier.#mvcc.revision }) } };
+    },
+    authLogin: (applier, request) => {
+      if (!applier.auth.isEnabled) throw refusal('authentication-not-enabled');
+      applier.auth.logIn(request, request.body);
+      return { kind: 'authLogin', response: { header: ResponseHeader.create({ revision: applier.#mvcc.revision }) } };
+    },
     memberPublish: (applier, { body }) => publishMember(applier.#members, MemberPublication.decode(body)),
     clusterVersion: (applier, { body }) => applier.#decideClusterVersion(ClusterVersion.decode(body)),
     alarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body)) }),
@@ -109,6 +124,9 @@ export class Applier {
   readonly #members: MemberTable;
   /** Alarms that are raised: they block writes. */
   readonly alarms: AlarmTable;
+  /** Users and roles. */
+  readonly auth: AuthTable;
+  readonly permissions: Permissions;
   readonly #entryVersion: number;
   #onCompaction: (() => void) | undefined;
   #appliedIndex: number;
@@ -121,6 +139,8 @@ export class Applier {
     this.#leases = options.leases;
     this.#members = options.members;
     this.alarms = new AlarmTable(options.store);
+    this.auth = new AuthTable(options.store);
+    this.permissions = new Permissions(this.auth, options.leases);
     this.#entryVersion = options.entryVersion ?? entryVersion;
     this.#appliedIndex = options.store.durableIndex;
     this.#appliedTerm = storedTerm(options.store);
@@ -200,6 +220,8 @@ export class Applier {
 
   /** Returns whether all members can apply entries of this kind. If not, it must not be proposed. */
   allows(kind: RequestKind): boolean {
+    // A cluster restored from a backup has no version until all its members have started. Its users must log in before that.
+    if (kind === 'authLogin' && this.auth.isEnabled) return true;
     return versionOf(kind) <= Math.min(this.#members.clusterVersion?.entryVersion ?? firstEntryVersion, this.#entryVersion);
   }
 
@@ -208,6 +230,8 @@ export class Applier {
     this.#store.reopen(() => {
       this.#appliedIndex = this.#store.durableIndex;
       this.#appliedTerm = storedTerm(this.#store);
+      // Users first: watches that have lost their permission must end before they see the new keys.
+      this.auth.reload();
       this.#mvcc.reload();
       this.#members.reload();
       this.alarms.reload();
@@ -258,6 +282,8 @@ export class Applier {
     if (versionOf(kind) > this.#entryVersion) throw new EntryFormatError(`entry has kind ${kind}, which this program does not know`);
     const before = this.#mvcc.revision;
     try {
+      const denial = this.auth.isEnabled ? this.permissions.denial(request, entryNeeds(request)) : undefined;
+      if (denial !== undefined) throw refusal(denial);
       if (change !== undefined) return changeMembers(this.#members, change, request);
       const handler: Handler | undefined = Applier.#handlers[kind as NormalKind];
       if (handler === undefined) throw new Error(`a normal entry has the kind ${kind}, which changes the members`);

@@ -13,7 +13,7 @@
  * 16  u64  epoch: a random number for each start of that member
  * 24  u64  counter within the epoch
  * 32  u64  raft term the member was in when it proposed
- * 40  u64  auth revision at which the permissions were checked
+ * 40  u64  auth revision at which the credentials were checked; 0 in the server's own requests
  * 48  ..   user name, UTF-8; empty without authentication
  *     ..   request: the etcdserverpb message as received, or a conclavepb message of a server; the kind determines its type
  * ```
@@ -43,11 +43,14 @@ const kinds = {
   memberPublish: { number: 11, since: 1 },
   clusterVersion: { number: 12, since: 1 },
   alarm: { number: 13, since: 2 },
+  authChange: { number: 14, since: 3 },
+  authLogin: { number: 15, since: 3 },
 } as const;
 
 /**
  * Determines the type of the request message: a PutRequest for `put`, and so on. `memberAdd` has a MemberAddition, which includes
- * the id that the receiving member has chosen; `memberPublish` has a MemberPublication.
+ * the id that the receiving member has chosen; `memberPublish` has a MemberPublication. `auth/auth-changes.ts` describes
+ * `authChange`; `authLogin` has the SHA-256 digest of a simple token.
  */
 export type RequestKind = keyof typeof kinds;
 
@@ -81,7 +84,7 @@ export interface LoggedRequest {
   readonly term: number;
   /** User name; empty without authentication. */
   readonly user: string;
-  /** Auth revision at which the permissions were checked. */
+  /** Auth revision at which the credentials were checked; 0 in the server's own requests. */
   readonly authRevision: number;
   /** Encoded request message. In a decoded entry, a view of the entry's bytes. */
   readonly body: Uint8Array;

@@ -1,6 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { isError } from '@conclave/wire';
+import { decodeText } from '../decode-text.ts';
 import type { Setting } from '../settings.ts';
 import { type GivenFlags, parseValue, settingNamed, UsageError } from './flag.ts';
 
@@ -54,12 +55,10 @@ function readText(path: string): string {
   } catch (error) {
     throw new UsageError(1, `cannot read --config-file ${path}: ${isError(error) ? error.message : String(error)}`);
   }
-  // UTF-16 begins with a byte-order mark, or with an ASCII character and thus a zero byte.
-  const encoding = bytes[0] === 0xff || bytes[1] === 0 ? 'utf-16le' : bytes[0] === 0xfe || bytes[0] === 0 ? 'utf-16be' : 'utf-8';
   try {
-    return new TextDecoder(encoding, { fatal: true }).decode(bytes).replaceAll(/\r\n?/g, '\n');
-  } catch {
-    throw new UsageError(1, `${path} is not valid ${encoding.toUpperCase()}. Save it as UTF-8`);
+    return decodeText(bytes);
+  } catch (error) {
+    throw new UsageError(1, `${path} is ${isError(error) ? error.message : String(error)}`);
   }
 }
 

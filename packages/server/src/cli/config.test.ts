@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest';
+import { parseDuration } from '../duration.ts';
 import { type Command, parseConfig, usage } from './config.ts';
-import { parseDuration, UsageError } from './flag.ts';
+import { UsageError } from './flag.ts';
 
 function optionsOf(argv: readonly string[], env: Record<string, string> = {}): Extract<Command, { kind: 'serve' }>['options'] {
   const command = parseConfig(argv, env);
@@ -37,6 +38,9 @@ test('has the defaults of etcd', () => {
     watchProgressNotifyMs: 600_000,
     strictReconfigCheck: true,
     maxLearners: 1,
+    authToken: 'simple',
+    authTokenTtlSeconds: 300,
+    bcryptCost: 10,
     preVote: true,
     snapshotCatchUpEntries: 5000,
     quotaBackendBytes: 0,

@@ -1,5 +1,6 @@
 import { isError } from '@conclave/wire';
 import { parseListenUrl } from '../api/listener-url.ts';
+import { durationText, parseDuration } from '../duration.ts';
 import type { ServerOptions } from '../member/server-options.ts';
 import type { InitialCluster } from '../membership/initial-cluster.ts';
 import {
@@ -13,18 +14,7 @@ import {
   type ValuesOf,
 } from '../settings.ts';
 import { readConfigFile } from './config-file.ts';
-import {
-  durationText,
-  type Environment,
-  type GivenFlags,
-  listOf,
-  parseDuration,
-  parseValue,
-  readArguments,
-  UsageError,
-  variablesOf,
-  withVariables,
-} from './flag.ts';
+import { type Environment, type GivenFlags, listOf, parseValue, readArguments, UsageError, variablesOf, withVariables } from './flag.ts';
 import type { LogSettings } from './log.ts';
 import { ignoredGates, rowsOf, unsupportedFlags } from './unsupported-flags.ts';
 

@@ -59,6 +59,12 @@ export class LeaseTable {
     return Array.from(this.#store.scan('leaseKeys', start, after(start)), (row) => new Uint8Array(row.key.subarray(idSize)));
   }
 
+  /** Returns the lowest key attached to a lease that is not below `from`. Its bytes are valid during this turn. */
+  firstKey(id: bigint, from: Uint8Array): Uint8Array | undefined {
+    const [row] = this.#store.scan('leaseKeys', rowKey(id, from), after(idBytes(id)), { limit: 1 });
+    return row?.key.subarray(idSize);
+  }
+
   // ---- writes: apply only -----------------------------------------------------------------------------------------------------
 
   /** Adds a lease, which must not exist. */

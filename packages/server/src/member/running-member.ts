@@ -1,4 +1,5 @@
 import type { Runtime } from '@conclave/wire';
+import { Access } from '../api/access.ts';
 import { answerPromotions } from '../api/cluster.ts';
 import { headerAt } from '../api/header.ts';
 import { LeaderGuard } from '../api/leader-guard.ts';
@@ -6,6 +7,8 @@ import type { ServedMember } from '../api/member.ts';
 import { type Applied, Applier } from '../apply/apply.ts';
 import { isOlderThanMembers } from '../apply/founding.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
+import { openTokens } from '../login/open-tokens.ts';
+import { Passwords } from '../login/passwords.ts';
 import { newMember } from '../membership/founders.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
@@ -66,6 +69,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   if (isOlderThanMembers(members, applier.appliedIndex, recovered.entries)) {
     applier.adopt(newMember(memberId, options.name, options.peerUrls));
   }
+  const tokens = await openTokens(runtime, applier.auth, settings);
+  const passwords = new Passwords(runtime, settings.bcryptCost);
   const compactor = new Compactor({ runtime, mvcc, applier, store, fatal });
   const defragmenter = new Defragmenter({ runtime, store, compactor, room });
   await defragmenter.runAtStart(settings.bootstrapDefragThresholdMegabytes * 2 ** 20);
@@ -114,6 +119,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   compactor.wake();
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
   const jobs = [
+    passwords,
     compactor,
     defragmenter,
     corruptionCheck,
@@ -141,6 +147,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     watches,
     jobs,
     memberTable: members,
+    access: new Access(applier, tokens, replica),
+    passwords,
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),
     databaseSize: () => store.size(),

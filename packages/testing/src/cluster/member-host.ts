@@ -57,6 +57,8 @@ export class MemberHost {
     this.#state.crash();
     const server = await startServer({
       ...settings,
+      // Higher costs are hashed on threads, for which virtual time does not wait.
+      bcryptCost: 4,
       name: this.name,
       runtime,
       network: calls.networkOf(this.machine),

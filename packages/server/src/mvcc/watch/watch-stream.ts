@@ -1,8 +1,8 @@
-import { type ResponseHeader, type WatchCreateRequest, WatchResponse, type WireErrorKey } from '@conclave/protocol';
+import { type KeyRange, type ResponseHeader, type WatchCreateRequest, WatchResponse, type WireErrorKey } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
 import { Outlet } from './outlet.ts';
 import type { WatchSource } from './source.ts';
-import { Watcher, watchedKeys, watchForm } from './watcher.ts';
+import { rangeOf, Watcher, watchedKeys, watchForm } from './watcher.ts';
 
 /** Watch id of responses that concern the whole stream, or a watch that was not created. */
 export const noWatch = -1n;
@@ -75,6 +75,12 @@ export class WatchStream {
     this.#watchers.delete(watchId);
     this.#host.remove(watcher);
     return true;
+  }
+
+  /** Returns the id and the keys of each watch that may still get events. */
+  ranges(): { readonly watchId: bigint; readonly range: KeyRange }[] {
+    const open = [...this.#watchers.values()].filter(({ state }) => state !== 'ended');
+    return open.map(({ id, keys }) => ({ watchId: id, range: rangeOf(keys) }));
   }
 
   /** Sends a reply to a request of the client: after the events that were written, and before those that are waiting. */

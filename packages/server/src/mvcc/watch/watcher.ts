@@ -1,4 +1,4 @@
-import { Event_EventType, type WatchCreateRequest, WatchCreateRequest_FilterType } from '@conclave/protocol';
+import { Event_EventType, KeyRange, type WatchCreateRequest, WatchCreateRequest_FilterType } from '@conclave/protocol';
 import { type EncodedEvent, encodeWatchId } from './event-encoding.ts';
 import type { Outlet } from './outlet.ts';
 
@@ -30,6 +30,11 @@ export function watchedKeys(key: Uint8Array, rangeEnd: Uint8Array): WatchedKeys 
   if (rangeEnd.length === 1 && rangeEnd[0] === 0) return { start, end: undefined, single: false };
   const end = keyString(rangeEnd);
   return start < end ? { start, end, single: false } : undefined;
+}
+
+/** Reverses {@link watchedKeys}. */
+export function rangeOf({ start, end = zeroKey, single }: WatchedKeys): KeyRange {
+  return KeyRange.fromWire(Buffer.from(start, 'latin1'), Buffer.from(single ? '' : end, 'latin1'));
 }
 
 /** The form in which a watcher wants its events. Watchers of equal keys and equal form share all bytes but the watch id. */

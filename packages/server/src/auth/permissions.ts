@@ -1,0 +1,56 @@
+import type { WireErrorKey } from '@conclave/protocol';
+import { type Account, type AuthTable, type Identity, root } from './auth-table.ts';
+import type { Need } from './rules.ts';
+
+/** The part of the lease table that permissions depend on. */
+interface AttachedKeys {
+  ids(): bigint[];
+  firstKey(id: bigint, from: Uint8Array): Uint8Array | undefined;
+}
+
+/** Judges the needs of requests by the applied users, roles and leases. */
+export class Permissions {
+  readonly #table: AuthTable;
+  readonly #leases: AttachedKeys;
+
+  constructor(table: AuthTable, leases: AttachedKeys) {
+    this.#table = table;
+    this.#leases = leases;
+  }
+
+  /** Returns why a caller is refused; undefined if it meets all needs, or authentication is disabled. */
+  denial(identity: Identity, needs: readonly Need[]): WireErrorKey | undefined {
+    if (!this.#table.isEnabled || needs.length === 0) return undefined;
+    if (identity.user === '') return 'user-empty';
+    const account = this.#table.users.get(identity.user);
+    if (account !== undefined && identity.authRevision < account.since) return 'auth-revision-old';
+    const unmet = needs.find((need) => !this.#meets(account ?? stranger, need));
+    if (unmet === undefined) return undefined;
+    return account === undefined && unmet.kind !== 'keys' && unmet.kind !== 'lease' ? 'user-not-found' : 'permission-denied';
+  }
+
+  #meets(account: Account, need: Need): boolean {
+    if (account.roles.includes(root)) return need.kind !== 'never';
+    switch (need.kind) {
+      case 'never':
+      case 'root':
+        return false;
+      case 'login':
+        return true;
+      case 'user':
+        return this.#table.users.get(need.name) === account;
+      case 'role':
+        return account.roles.includes(need.name);
+      case 'keys':
+        return this.#table.grantsOf(account)[need.use].covers(need.range);
+      case 'lease': {
+        const granted = this.#table.grantsOf(account)[need.use];
+        const ids = need.id === 'all' ? this.#leases.ids() : [need.id];
+        return ids.every((id) => granted.coversKeys((from) => this.#leases.firstKey(id, from)));
+      }
+    }
+  }
+}
+
+/** Account of a verified name that is not a user. As in etcd, such a caller counts as logged in, without roles. */
+const stranger: Account = { name: new Uint8Array(0), password: new Uint8Array(0), roles: [], options: undefined, since: 0 };

@@ -1,0 +1,149 @@
+import { timingSafeEqual } from 'node:crypto';
+import { createRequire } from 'node:module';
+import { availableParallelism } from 'node:os';
+import { Worker } from 'node:worker_threads';
+import { StatusCode } from '@conclave/protocol';
+import { type CallContext, type Runtime, StatusError } from '@conclave/wire';
+import { refusalBeforeLog } from '../refusal.ts';
+
+type Call = Pick<CallContext, 'peer' | 'isCancelled'>;
+
+interface Job {
+  readonly password: string;
+  /** A hash whose cost and salt are to be used, or the cost for a new salt. */
+  readonly salt: string | number;
+  readonly call: Call;
+  resolve(hash: string): void;
+  reject(error: unknown): void;
+}
+
+const minCost = 4;
+const maxCost = 31;
+const defaultCost = 10;
+
+/** bcrypt ignores the rest. */
+const maxPasswordBytes = 72;
+
+export const maxWaitingPerAddress = 1_000;
+const maxWaiting = 10_000;
+
+const workerSource = `
+const { parentPort, workerData } = require('node:worker_threads');
+const { hashSync } = require('node:module').createRequire(workerData)('bcryptjs');
+parentPort.on('message', ({ password, salt }) => parentPort.postMessage(hashSync(password, salt)));
+`;
+
+export function isBcryptHash(text: string): boolean {
+  return /^\$2[aby]\$(0[4-9]|[12]\d|3[01])\$[./A-Za-z0-9]{53}$/.test(text);
+}
+
+/**
+ * Hashes passwords with bcrypt on worker threads, which start on first use. Client addresses take turns, so a flood of logins
+ * from one does not lock out the others.
+ */
+export class Passwords {
+  readonly #runtime: Runtime;
+  readonly #cost: number;
+  /** Leaves a core to the event loop. */
+  readonly #maxRunning = Math.min(4, Math.max(1, availableParallelism() - 1));
+  /** Jobs by client address. The first address is served next. */
+  readonly #queues = new Map<string, Job[]>();
+  readonly #workers = new Set<Worker>();
+  readonly #idle: Worker[] = [];
+  #waiting = 0;
+  #running = 0;
+  #isStopped = false;
+
+  /** @param cost - replaced by the default if out of range, as in etcd */
+  constructor(runtime: Runtime, cost: number) {
+    this.#runtime = runtime;
+    this.#cost = Number.isInteger(cost) && cost >= minCost && cost <= maxCost ? cost : defaultCost;
+    if (this.#cost !== cost) runtime.log.warn({ cost }, `--bcrypt-cost must be ${minCost} to ${maxCost}; using ${defaultCost}`);
+  }
+
+  /** Rejects with StatusError: `too-many-requests`, or etcd's error for a password that is too long. */
+  async hash(password: string, call: Call): Promise<string> {
+    if (Buffer.byteLength(password) > maxPasswordBytes) {
+      throw new StatusError(StatusCode.UNKNOWN, `bcrypt: password length exceeds ${maxPasswordBytes} bytes`);
+    }
+    return await this.#enqueue(password, this.#cost, call);
+  }
+
+  /** Takes as long without a stored hash as with one, so that the time does not reveal whether a user exists. */
+  async matches(password: string, stored: Uint8Array | undefined, call: Call): Promise<boolean> {
+    const expected = Buffer.from(stored ?? []);
+    const isHash = isBcryptHash(expected.toString());
+    // Older releases of etcd accepted longer passwords. The extra character keeps a surrogate pair at the limit whole.
+    const actual = await this.#enqueue(password.slice(0, maxPasswordBytes + 1), isHash ? expected.toString() : this.#cost, call);
+    return isHash && timingSafeEqual(Buffer.from(actual), expected);
+  }
+
+  /** Ends the threads. Jobs that have not finished reject with `server-stopped`. */
+  stop(): void {
+    this.#isStopped = true;
+    for (const worker of this.#workers) void worker.terminate();
+  }
+
+  #enqueue(password: string, salt: Job['salt'], call: Call): Promise<string> {
+    const address = call.peer.replace(/:\d+$/, '');
+    const queue = this.#queues.get(address) ?? [];
+    if (queue.length >= maxWaitingPerAddress || this.#waiting >= maxWaiting) throw refusalBeforeLog('too-many-requests');
+    return new Promise((resolve, reject) => {
+      queue.push({ password, salt, call, resolve, reject });
+      this.#queues.set(address, queue);
+      this.#waiting++;
+      if (this.#running < this.#maxRunning) void this.#drain();
+    });
+  }
+
+  async #drain(): Promise<void> {
+    this.#running++;
+    for (let job = this.#next(); job !== undefined; job = this.#next()) await this.#run(job).then(job.resolve, job.reject);
+    this.#running--;
+  }
+
+  #next(): Job | undefined {
+    const [first] = this.#queues;
+    if (first === undefined) return undefined;
+    const [address, queue] = first;
+    this.#queues.delete(address);
+    if (queue.length > 1) this.#queues.set(address, queue);
+    this.#waiting--;
+    return queue.shift();
+  }
+
+  async #run({ password, salt, call }: Job): Promise<string> {
+    if (this.#isStopped) throw refusalBeforeLog('server-stopped');
+    if (call.isCancelled) throw refusalBeforeLog('request-canceled');
+    // A CommonJS bundle has `__filename` only.
+    const requireFrom = import.meta.url ?? __filename;
+    const cost = typeof salt === 'number' ? salt : Number(salt.split('$')[2]);
+    if (cost > minCost) return this.#ask(this.#idle.pop() ?? this.#startWorker(requireFrom), { password, salt });
+    // The lowest cost is for tests. It takes about a millisecond, and a cluster in virtual time cannot wait for a thread.
+    await new Promise<void>((resolve) => this.#runtime.timer(0, resolve));
+    const { hashSync }: typeof import('bcryptjs') = createRequire(requireFrom)('bcryptjs');
+    return hashSync(password, salt);
+  }
+
+  #startWorker(requireFrom: string): Worker {
+    const worker = new Worker(workerSource, { eval: true, workerData: requireFrom, execArgv: [], name: 'bcrypt' });
+    this.#workers.add(worker);
+    worker.on('error', (error) => this.#runtime.log.error({ error: String(error) }, 'the thread that hashes passwords failed'));
+    worker.on('exit', () => this.#workers.delete(worker));
+    return worker;
+  }
+
+  #ask(worker: Worker, task: Pick<Job, 'password' | 'salt'>): Promise<string> {
+    return new Promise((resolve, reject) => {
+      const onExit = (): void =>
+        reject(this.#isStopped ? refusalBeforeLog('server-stopped') : new Error('cannot hash the password: see the log of the server'));
+      worker.once('exit', onExit).once('message', (hash: string) => {
+        worker.off('exit', onExit).unref();
+        this.#idle.push(worker);
+        resolve(hash);
+      });
+      worker.ref();
+      worker.postMessage(task);
+    });
+  }
+}

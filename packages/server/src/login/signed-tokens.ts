@@ -1,0 +1,101 @@
+import { createPrivateKey, createPublicKey, createSecretKey, hash, type KeyObject } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { StatusCode } from '@conclave/protocol';
+import { isError, type Runtime, StatusError } from '@conclave/wire';
+import { SignJWT } from 'jose/jwt/sign';
+import { jwtVerify } from 'jose/jwt/verify';
+import type { Identity } from '../auth/auth-table.ts';
+import { decodeText } from '../decode-text.ts';
+import type { JwtOptions } from './token-options.ts';
+import { dropOldTokens, type Tokens } from './tokens.ts';
+
+interface Keys {
+  /** Undefined on a member that only verifies the tokens of another issuer. */
+  readonly signing: KeyObject | undefined;
+  readonly verifying: KeyObject;
+}
+
+/** JWTs with etcd's claims: `username`, `revision` and `exp`. The format ties their expiry to the wall clock. */
+export class SignedTokens implements Tokens {
+  readonly #runtime: Runtime;
+  readonly #options: JwtOptions;
+  readonly #keys: Keys;
+  /** By digest. A signature costs more than a put, so each is verified once. */
+  readonly #verified = new Map<string, Identity & { readonly expiresAt: number }>();
+
+  /** @throws TypeError for keys that cannot be read, or do not fit the method or each other */
+  constructor(runtime: Runtime, options: JwtOptions) {
+    this.#runtime = runtime;
+    this.#options = options;
+    this.#keys = readKeys(options);
+    if (options.unknown.length > 0) runtime.log.warn({ options: options.unknown }, 'ignoring unknown options of --auth-token');
+  }
+
+  async issue({ user, authRevision }: Identity): Promise<string> {
+    const { signing } = this.#keys;
+    if (signing === undefined) throw new StatusError(StatusCode.UNKNOWN, 'auth: token signing attempted with verify-only key');
+    const exp = Math.floor((this.#runtime.wall() + this.#options.ttlMs) / 1000);
+    const header = { alg: this.#options.signMethod, typ: 'JWT' };
+    return await new SignJWT({ exp, revision: authRevision, username: user }).setProtectedHeader(header).sign(signing);
+  }
+
+  identify(token: string): Identity | undefined {
+    const claims = this.#verified.get(hash('sha256', token));
+    return claims !== undefined && this.#runtime.wall() < claims.expiresAt ? claims : undefined;
+  }
+
+  async verify(token: string): Promise<boolean> {
+    const now = this.#runtime.wall();
+    const options = { algorithms: [this.#options.signMethod], currentDate: new Date(now) };
+    const verified = await jwtVerify(token, this.#keys.verifying, options).catch((error: unknown) => {
+      this.#runtime.log.debug({ error: String(error) }, 'refused a JWT');
+    });
+    if (verified === undefined) return false;
+    const { username, revision, exp = Number.POSITIVE_INFINITY } = verified.payload;
+    if (typeof username !== 'string' || username === '' || typeof revision !== 'number' || revision < 0) return false;
+    // Other issuers do not know the revision, and write a very large number.
+    const authRevision = Math.min(Math.floor(revision), Number.MAX_SAFE_INTEGER);
+    dropOldTokens(this.#verified, now);
+    this.#verified.set(hash('sha256', token), { user: username, authRevision, expiresAt: exp * 1000 });
+    return true;
+  }
+}
+
+function readKeys({ signMethod, privateKeyFile, publicKeyFile }: JwtOptions): Keys {
+  if (signMethod.startsWith('HS')) {
+    // Every byte of the file is part of the secret, as in etcd.
+    const secret = readKey(privateKeyFile, 'a secret', createSecretKey);
+    return { signing: secret, verifying: secret };
+  }
+  const readPublic = (file: string): KeyObject => readKey(file, 'a public key in PEM', (bytes) => createPublicKey(decodeText(bytes)));
+  const signing =
+    privateKeyFile === ''
+      ? undefined
+      : readKey(privateKeyFile, 'an unencrypted private key in PEM', (bytes) => createPrivateKey(decodeText(bytes)));
+  const verifying = readPublic(publicKeyFile || privateKeyFile);
+  checkFit(verifying, signMethod);
+  if (signing !== undefined && !readPublic(privateKeyFile).equals(verifying)) {
+    throw new TypeError(`--auth-token: ${publicKeyFile} is not the public key of ${privateKeyFile}`);
+  }
+  return { signing, verifying };
+}
+
+function readKey(file: string, content: string, parse: (bytes: Buffer) => KeyObject): KeyObject {
+  try {
+    const bytes = readFileSync(file);
+    if (bytes.length === 0) throw new Error('the file is empty');
+    return parse(bytes);
+  } catch (cause) {
+    throw new TypeError(`--auth-token: cannot read ${content} from ${file}: ${isError(cause) ? cause.message : String(cause)}`, { cause });
+  }
+}
+
+const curves: Readonly<Record<string, string>> = { ES256: 'prime256v1', ES384: 'secp384r1', ES512: 'secp521r1', EdDSA: 'ed25519' };
+
+/** Refuses a key at the start that would otherwise fail each login. */
+function checkFit({ asymmetricKeyType: type, asymmetricKeyDetails: details }: KeyObject, signMethod: string): void {
+  const curve = curves[signMethod];
+  const fits = curve === undefined ? type === 'rsa' && (details?.modulusLength ?? 0) >= 2048 : (details?.namedCurve ?? type) === curve;
+  const needed = curve === undefined ? 'an RSA key of at least 2048 bits' : `a key on the curve ${curve}`;
+  if (!fits) throw new TypeError(`--auth-token: ${signMethod} needs ${needed}`);
+}
