@@ -108,7 +108,11 @@ export type WireErrorKey =
   | 'session-expired'
   | 'election-no-leader'
   | 'election-not-leader'
-  | 'leader-key-missing';
+  | 'leader-key-missing'
+  | 'response-too-large'
+  | 'too-many-deletions'
+  | 'too-many-lease-keys'
+  | 'too-many-watches';
 
 /**
  * An error that a server can return.
@@ -262,6 +266,13 @@ const rows: Readonly<Record<WireErrorKey, Row>> = {
   'election-no-leader': [UNKNOWN, 'election: no leader'],
   'election-not-leader': [UNKNOWN, 'election: not leader'],
   'leader-key-missing': [UNKNOWN, '"leader" field must be provided'],
+
+  // Limits that only Conclave's server has. On the wire, a semicolon and the remedy follow the message. A response can turn out
+  // too large after its request has written; the server then states the outcome in a trailer.
+  'response-too-large': [RESOURCE_EXHAUSTED, 'etcdserver: response is too large', 'never', 'unknown'],
+  'too-many-deletions': [FAILED_PRECONDITION, 'etcdserver: too many keys to delete in one request'],
+  'too-many-lease-keys': [FAILED_PRECONDITION, 'etcdserver: too many keys attached to the lease'],
+  'too-many-watches': [RESOURCE_EXHAUSTED, 'etcdserver: too many watches on the stream'],
 };
 
 function toWireError([key, row]: [string, Row]): [WireErrorKey, WireError] {
@@ -293,6 +304,8 @@ const untranslated: ReadonlyMap<string, WireError> = new Map([
 // gRPC's own message for a request above the server's size limit. No handler has seen the request.
 const aboveReceiveLimit = /^grpc: received message (after decompression )?larger than max/;
 
+const remedy = /; the limit is .*/;
+
 // Format in which Go prints a status. Servers put it into the cancel reason of a watch that could not be created.
 const printedStatus = /^rpc error: code = \w+ desc = /;
 
@@ -317,7 +330,7 @@ export function findWireError(code: number | undefined, message: string): WireEr
     const meant = untranslated.get(text);
     if (meant !== undefined) return meant;
   }
-  const row = byMessage.get(text);
+  const row = byMessage.get(text.replace(remedy, ''));
   if (row === undefined || code === undefined || row.message.startsWith('etcdserver: ')) return row;
   return row.code === code ? row : undefined;
 }

@@ -6,7 +6,7 @@ export { findWireError, type RetryClass, type WireError, type WireErrorKey, type
 export { Permission, Permission_Type, Role, User, UserAddOptions } from './gen/auth.ts';
 export { Health, HealthCheckRequest, HealthCheckResponse, HealthCheckResponse_ServingStatus } from './gen/health.ts';
 export { Event, Event_EventType, KeyValue } from './gen/kv.ts';
-export { ClusterVersion, MemberAddition, MemberPublication, MemberRecord } from './gen/membership.ts';
+export { ClusterVersion, MemberAddition, MemberLimits, MemberPublication, MemberRecord } from './gen/membership.ts';
 export {
   AlarmMember,
   AlarmRequest,
@@ -136,4 +136,5 @@ export {
 export { Lock, LockRequest, LockResponse, UnlockRequest, UnlockResponse } from './gen/v3lock.ts';
 export { allKeys, compareBytes, KeyRange, prefixEnd } from './key-range.ts';
 export { PackedRange, PackedRangeChunk, unpackKeys } from './packed-range.ts';
+export { hasMoreOperations } from './txn-size.ts';
 export { etcdApiVersion, etcdClusterVersion } from './version.ts';

@@ -18,3 +18,9 @@ export function refusalBeforeLog(key: WireErrorKey): StatusError {
   const { code, message, outcome } = wireErrors[key];
   return new StatusError(code, message, outcome === 'unknown' ? { [outcomeTrailer]: 'not-applied' } : {});
 }
+
+/** Returns the error for a limit that etcd does not have. `remedy` begins with "the limit is". */
+export function overLimit(key: WireErrorKey, remedy: string, outcome: 'not-applied' | 'applied' = 'not-applied'): StatusError {
+  const { code, message } = wireErrors[key];
+  return new StatusError(code, `${message}; ${remedy}`, { [outcomeTrailer]: outcome });
+}

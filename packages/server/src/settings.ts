@@ -1,3 +1,4 @@
+import { totalmem } from 'node:os';
 import type { GrpcImplementation } from '@conclave/wire';
 import { tokenOptionsProblem } from './login/token-options.ts';
 import { maxBodyBytes } from './storage/wal/record.ts';
@@ -28,6 +29,16 @@ type Problem = string | undefined;
 
 /** A request is stored in one record of the log, next to 1 MiB for its sender and header. */
 const requestBytesMax = maxBodyBytes - 1024 * 1024;
+
+const responseBytesMin = 1024 * 1024;
+/** Keeps a response with its header below 2 GiB, the limit of protobuf. */
+const responseBytesMax = 2047 * 1024 * 1024;
+/** Keeps the rows of an entry, and the watches of a stream, below the 2^24 entries that a Map can have. */
+const countMax = 16_000_000;
+
+function outside(flag: string, value: number, [min, max]: readonly [number, number]): Problem {
+  return Number.isInteger(value) && value >= min && value <= max ? undefined : `--${flag} must be from ${min} to ${max} (set to ${value})`;
+}
 
 /** Settings with the same default as a flag and as an option of `startServer`. */
 export const memberSettings = {
@@ -78,6 +89,31 @@ export const memberSettings = {
     type: 'count',
     default: 128,
     help: 'Maximum operations in a transaction.',
+  },
+  /** Maximum bytes of a response with keys, 1 to 2047 MiB. 0 (default): a quarter of the memory, at most 2047 MiB. */
+  maxResponseBytes: {
+    flag: 'max-response-bytes',
+    type: 'count',
+    default: 0,
+    check: (bytes: number): Problem =>
+      bytes === 0 ? undefined : outside('max-response-bytes', bytes, [responseBytesMin, responseBytesMax]),
+    help: 'Maximum bytes of the response to a range, a deletion or a transaction. 0: a quarter of the memory, at most 2047 MiB.',
+  },
+  /** Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts. Default 2,000,000. */
+  maxDeleteKeys: {
+    flag: 'max-delete-keys',
+    type: 'count',
+    default: 2_000_000,
+    check: (keys: number): Problem => outside('max-delete-keys', keys, [1, countMax]),
+    help: 'Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts.',
+  },
+  /** Maximum watches on one stream. Default 1,000,000. */
+  maxWatchesPerStream: {
+    flag: 'max-watches-per-stream',
+    type: 'count',
+    default: 1_000_000,
+    check: (watches: number): Problem => outside('max-watches-per-stream', watches, [1, countMax]),
+    help: 'Maximum watches on one stream.',
   },
   /** Milliseconds between progress notifications for idle watches, at least 100. 0 stands for the default, 10 minutes. */
   watchProgressNotifyMs: {
@@ -358,6 +394,13 @@ const defaultQuotaBytes = 2 * 1024 * 1024 * 1024;
 /** Returns the limit that {@link MemberSettings.quotaBackendBytes} sets; 0: none. */
 export function quotaBytesOf({ quotaBackendBytes }: Pick<MemberSettings, 'quotaBackendBytes'>): number {
   return quotaBackendBytes === 0 ? defaultQuotaBytes : Math.max(0, quotaBackendBytes);
+}
+
+/** Returns the limit that {@link MemberSettings.maxResponseBytes} sets. The memory is that of the container, if it has less. */
+export function responseBytesOf({ maxResponseBytes }: Pick<MemberSettings, 'maxResponseBytes'>): number {
+  if (maxResponseBytes > 0) return maxResponseBytes;
+  const known = [totalmem(), process.constrainedMemory()].filter((bytes) => bytes > 0);
+  return Math.min(responseBytesMax, Math.floor(Math.min(...known) / 4));
 }
 
 /** Bytes that a connection accepts beyond {@link MemberSettings.maxRequestBytes}. */

@@ -27,7 +27,10 @@ export class StatusError extends Error {
 /** Handles a typed unary call. Returns the response or a promise of it, as a message or already encoded. */
 export type UnaryHandler<I, O> = (request: I, call: CallContext) => O | Uint8Array | Promise<O | Uint8Array>;
 
-/** Makes a route of a typed unary handler. A request that cannot be decoded fails with INTERNAL (13), as in gRPC. */
+/**
+ * Makes a route of a typed unary handler. A request that cannot be decoded fails with INTERNAL (13), as in gRPC, unless the
+ * decoder throws a {@link StatusError}.
+ */
 export function unaryRoute<I, O extends object>(
   input: Pick<MessageCodec<I>, 'decode'>,
   output: { encode(message: O): Uint8Array },
@@ -63,6 +66,7 @@ function decode<I>(input: Pick<MessageCodec<I>, 'decode'>, bytes: Uint8Array): I
   try {
     return input.decode(bytes);
   } catch (error) {
+    if (error instanceof StatusError) throw error;
     throw new StatusError(StatusCode.INTERNAL, `grpc: error unmarshalling request: ${isError(error) ? error.message : String(error)}`);
   }
 }

@@ -407,3 +407,62 @@ export function writeClusterVersion(writer: Writer, message: Init<ClusterVersion
     writer.small(10);
   }
 }
+
+/** Settings of the proposing member that decide the result of later entries. */
+export interface MemberLimits {
+  maxDeleteKeys: number;
+}
+
+export const MemberLimits: MessageType<MemberLimits> = {
+  typeName: 'conclavepb.MemberLimits',
+  create: createMemberLimits,
+  encode: (message) => encodeWith(writeMemberLimits, message),
+  decode: (bytes) => {
+    const message = emptyMemberLimits();
+    mergeMemberLimits(new Reader(bytes), message);
+    return message;
+  },
+};
+
+/** @internal */
+export function emptyMemberLimits(): MemberLimits {
+  return {
+    maxDeleteKeys: 0,
+  };
+}
+
+/** @internal */
+export function createMemberLimits(init?: Init<MemberLimits>): MemberLimits {
+  const message = emptyMemberLimits();
+  if (init === undefined) return message;
+  if (init.maxDeleteKeys !== undefined) message.maxDeleteKeys = init.maxDeleteKeys;
+  return message;
+}
+
+/** @internal */
+export function mergeMemberLimits(reader: Reader, message: MemberLimits): void {
+  while (reader.pos < reader.limit) {
+    const tag = reader.tag();
+    switch (tag) {
+      case 8:
+        message.maxDeleteKeys = reader.uint32();
+        break;
+      default:
+        switch (tag >>> 3) {
+          case 1:
+            throw reader.wrongWireType(tag, 'conclavepb.MemberLimits');
+          default:
+            reader.skip(tag);
+        }
+    }
+  }
+}
+
+/** @internal */
+export function writeMemberLimits(writer: Writer, message: Init<MemberLimits>): void {
+  const maxDeleteKeys = message.maxDeleteKeys;
+  if (maxDeleteKeys !== undefined && maxDeleteKeys !== 0) {
+    writer.uint32(maxDeleteKeys);
+    writer.small(8);
+  }
+}

@@ -11,7 +11,7 @@ import {
   type RequestOp,
   StatusCode,
   TxnRequest,
-  type TxnResponse,
+  TxnResponse,
   WatchCreateRequest,
   WatchCreateRequest_FilterType,
   WatchResponse,
@@ -70,7 +70,7 @@ export class Contention {
   async join(askedLease: bigint, value: Uint8Array): Promise<Joined> {
     const lease = await this.#orNewLease(askedLease);
     const key = withSuffix(this.keys.key, lease.toString(16));
-    const first = { requestRange: this.#firstByAge(RangeRequest_SortOrder.ASCEND) };
+    const first = { requestRange: { ...this.#firstByAge(RangeRequest_SortOrder.ASCEND), keysOnly: true } };
     const { header, responses } = await this.#txn({
       compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: 0 }],
       success: [{ requestPut: { key, value, lease } }, first],
@@ -86,7 +86,11 @@ export class Contention {
   /** Resolves once no older contender is left. Watches only the next older one, so that a release wakes a single call. */
   async waitForTurn({ rev }: Contender): Promise<void> {
     for (;;) {
-      const { header, kvs } = await this.read({ ...this.#firstByAge(RangeRequest_SortOrder.DESCEND), maxCreateRevision: rev - 1 });
+      const { header, kvs } = await this.read({
+        ...this.#firstByAge(RangeRequest_SortOrder.DESCEND),
+        maxCreateRevision: rev - 1,
+        keysOnly: true,
+      });
       if (kvs[0] === undefined) return;
       await this.eventsAfter(header?.revision ?? 0, { key: kvs[0].key, filters: [WatchCreateRequest_FilterType.NOPUT] });
     }
@@ -161,7 +165,7 @@ export class Contention {
 
   async #txn(request: Init<TxnRequest>, caller = this.#caller): Promise<TxnResponse> {
     const bytes = TxnRequest.encode(request);
-    return await serveTxn(this.#member, { request: TxnRequest.decode(bytes), bytes }, caller, this.#call);
+    return TxnResponse.decode(await serveTxn(this.#member, { request: TxnRequest.decode(bytes), bytes }, caller, this.#call));
   }
 }
 

@@ -2,18 +2,19 @@ import {
   type CompactionRequest,
   type CompactionResponse,
   type DeleteRangeRequest,
-  type DeleteRangeResponse,
   KV,
   type PutRequest,
   type PutResponse,
   type RangeRequest,
   type TxnRequest,
-  type TxnResponse,
 } from '@conclave/protocol';
 import { isPromise } from '@conclave/wire';
-import { checkDeleteRange, checkPut, checkRange, checkTxn } from '../apply/check.ts';
+import { checkDeleteRange, checkPut, checkRange, checkTxn, decodeTxn } from '../apply/check.ts';
 import { isReadOnlyTxn, isSerializableTxn } from '../apply/txn-plan.ts';
-import { encodeKvs, encodeRangeResponse, encodeRangeResponseSliced } from '../mvcc/range-response.ts';
+import { EncodedResponse } from '../mvcc/encoded-response.ts';
+import type { RangeResult } from '../mvcc/range-read.ts';
+import { encodeRangeResponse } from '../mvcc/range-response.ts';
+import { overLimit } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { CallSlicer, type Cancellable } from './call-slicer.ts';
 import { headerAt } from './header.ts';
@@ -26,6 +27,7 @@ import type { Caller, Received, RouteBinder, ServiceRoutes } from './route.ts';
 /** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
 export function kvRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof KV> {
   const { range, rangeStream, put, deleteRange, txn, compact } = KV.methods;
+  const txnInput = { ...txn.input, decode: (bytes: Uint8Array) => decodeTxn(bytes, member.limits.maxTxnOps) };
   return {
     range: bind.unary(range, (request, caller, call) => serveRange(member, request, caller, call), {
       onDenied: (_error, request) => checkRange(request),
@@ -33,10 +35,10 @@ export function kvRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes
     }),
     rangeStream: bind.streaming(rangeStream, (stream) => serveRangeStream(member, stream)),
     put: bind.proposal(put, (received, caller) => servePut(member, received, caller), { onDenied: (_error, request) => checkPut(request) }),
-    deleteRange: bind.proposal(deleteRange, (received, caller) => serveDeleteRange(member, received, caller), {
+    deleteRange: bind.proposal(deleteRange, (received, caller, call) => serveDeleteRange(member, received, caller, call), {
       onDenied: (_error, request) => checkDeleteRange(request),
     }),
-    txn: bind.proposal(txn, (received, caller, call) => serveTxn(member, received, caller, call), {
+    txn: bind.proposal({ ...txn, input: txnInput }, (received, caller, call) => serveTxn(member, received, caller, call), {
       onDenied: (_error, request) => checkTxn(request, member.limits.maxTxnOps),
     }),
     compact: bind.proposal(compact, (received, caller) => serveCompact(member, received, caller)),
@@ -61,10 +63,23 @@ function readRange(member: ServedMember, request: RangeRequest, call: Cancellabl
   // The revision in the header is that of the moment the read began, even if writes come in between its slices.
   const { revision } = member.mvcc;
   const slicer = new CallSlicer(member.runtime, call);
-  const before: Uint8Array[] = [];
-  const result = member.mvcc.range(request, slicer, { take: (kvs) => before.push(encodeKvs(kvs)) });
-  if (isPromise(result)) return result.then((rest) => encodeRangeResponseSliced(headerAt(member, revision), rest, slicer, before));
-  return encodeRangeResponse(headerAt(member, revision), result);
+  const sink = new EncodedResponse(member.limits.maxResponseBytes);
+  const result = member.mvcc.range(request, slicer, { sink });
+  if (!isPromise(result) && sink.isEmpty) return encodeRangeResponse(headerAt(member, revision), result);
+  sink.header = headerAt(member, revision);
+  const finish = (rest: RangeResult): Uint8Array | Promise<Uint8Array> => {
+    sink.endRange(rest);
+    return bytesOf(member, sink, call);
+  };
+  return isPromise(result) ? result.then(finish) : finish(result);
+}
+
+/** @throws StatusError `response-too-large`, which says whether the request has written */
+function bytesOf(member: ServedMember, response: EncodedResponse, call: Cancellable): Uint8Array | Promise<Uint8Array> {
+  if (!response.isDropped) return response.join(new CallSlicer(member.runtime, call));
+  const remedy = `the limit is ${response.maxBytes} bytes: ask for fewer keys at a time, or raise --max-response-bytes`;
+  if (!response.hasWritten) throw overLimit('response-too-large', remedy);
+  throw overLimit('response-too-large', `${remedy}. The request was applied, at revision ${response.header?.revision}`, 'applied');
 }
 
 function servePut(member: ServedMember, { request, bytes }: Received<PutRequest>, caller: Caller): Promise<PutResponse> {
@@ -73,13 +88,14 @@ function servePut(member: ServedMember, { request, bytes }: Received<PutRequest>
   return full === undefined ? propose(member, 'put', bytes, caller) : full.then(() => propose(member, 'put', bytes, caller));
 }
 
-export function serveDeleteRange(
+function serveDeleteRange(
   member: ServedMember,
   { request, bytes }: Received<DeleteRangeRequest>,
   caller: Caller,
-): Promise<DeleteRangeResponse> {
+  call: Cancellable,
+): Promise<Uint8Array> {
   checkDeleteRange(request);
-  return propose(member, 'deleteRange', bytes, caller);
+  return propose(member, 'deleteRange', bytes, caller).then((response) => bytesOf(member, response, call));
 }
 
 /** Keeps a txn that can only read out of the log. */
@@ -88,25 +104,26 @@ export function serveTxn(
   { request, bytes }: Received<TxnRequest>,
   caller: Caller,
   call: Cancellable,
-): Promise<TxnResponse> {
+): Promise<Uint8Array> {
   checkTxn(request, member.limits.maxTxnOps);
   if (isReadOnlyTxn(request)) return serveReadTxn(member, request, caller, call);
   const full = refuseWithoutSpace(member, txnCost(request));
-  return full === undefined ? propose(member, 'txn', bytes, caller) : full.then(() => propose(member, 'txn', bytes, caller));
+  const applied = full === undefined ? propose(member, 'txn', bytes, caller) : full.then(() => propose(member, 'txn', bytes, caller));
+  return applied.then((response) => bytesOf(member, response, call));
 }
 
 /**
  * Linearizes the txn unless all its reads are serializable. That is also true of a txn without reads: as in etcd, a member that
  * lags behind may answer a txn that has only conditions.
  */
-async function serveReadTxn(member: ServedMember, request: TxnRequest, caller: Caller, call: Cancellable): Promise<TxnResponse> {
-  const read = (): Promise<TxnResponse> => {
+async function serveReadTxn(member: ServedMember, request: TxnRequest, caller: Caller, call: Cancellable): Promise<Uint8Array> {
+  const read = (): Promise<EncodedResponse> => {
     member.access.check(caller, KV.methods.txn, request);
     return member.applier.readTxn(request, new CallSlicer(member.runtime, call));
   };
   const response = await (isSerializableTxn(request) ? read() : afterBarrier(member, read));
   response.header = headerAt(member, response.header?.revision ?? 0);
-  return response;
+  return bytesOf(member, response, call);
 }
 
 async function serveCompact(

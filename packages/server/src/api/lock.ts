@@ -1,8 +1,9 @@
 import { DeleteRangeRequest, Lock, type LockResponse, type UnlockResponse } from '@conclave/protocol';
+import { checkDeleteRange } from '../apply/check.ts';
 import { refusal } from '../refusal.ts';
 import { Contention, deniedAsUnknown, throwAsUnknown } from './contention.ts';
-import { serveDeleteRange } from './kv.ts';
 import type { ServedMember } from './member.ts';
+import { propose } from './propose.ts';
 import type { Caller, RouteBinder, ServiceRoutes } from './route.ts';
 
 /** `v3lockpb.Lock`. */
@@ -34,6 +35,7 @@ async function serveLock(queue: Contention, lease: bigint): Promise<LockResponse
 
 async function serveUnlock(member: ServedMember, key: Uint8Array, caller: Caller): Promise<UnlockResponse> {
   const request = DeleteRangeRequest.create({ key });
-  const { header } = await serveDeleteRange(member, { request, bytes: DeleteRangeRequest.encode(request) }, caller);
+  checkDeleteRange(request);
+  const { header } = await propose(member, 'deleteRange', DeleteRangeRequest.encode(request), caller);
   return { header };
 }

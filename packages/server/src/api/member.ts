@@ -59,6 +59,8 @@ interface ServiceLimits {
   readonly maxTxnOps: number;
   /** Maximum bytes of a request, and the target size of a RangeStream's chunks. */
   readonly maxRequestBytes: number;
+  readonly maxResponseBytes: number;
+  readonly maxWatchesPerStream: number;
   /** Maximum bytes in use in the database; 0: no limit. */
   readonly quotaBytes: number;
   readonly strictReconfigCheck: boolean;

@@ -210,6 +210,8 @@ class World {
         }),
       limits: {
         maxTxnOps: 128,
+        maxResponseBytes: 2 ** 30,
+        maxWatchesPerStream: 1_000_000,
         maxRequestBytes: 2000,
         strictReconfigCheck: true,
         maxLearners: 1,

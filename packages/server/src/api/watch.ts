@@ -9,6 +9,7 @@ import {
 } from '@conclave/protocol';
 import { StatusError } from '@conclave/wire';
 import { noWatch, type WatchStream } from '../mvcc/watch/watch-stream.ts';
+import { overLimit } from '../refusal.ts';
 import { headerAt, headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
 import type { Caller, RouteBinder, ServedStream, ServiceRoutes } from './route.ts';
@@ -78,14 +79,24 @@ class WatchCall {
   }
 
   #create(request: WatchCreateRequest): void {
-    const created = this.#watches.create(request);
-    const header = headerAt(this.#member, created.revision);
-    if ('refused' in created) {
-      const cancelReason = wireErrors[created.refused].message;
-      this.#watches.reply(WatchResponse.encode({ header, watchId: noWatch, created: true, canceled: true, cancelReason }));
-    } else {
-      this.#watches.reply(WatchResponse.encode({ header, watchId: created.watchId, created: true }));
+    const max = this.#member.limits.maxWatchesPerStream;
+    if (this.#watches.size >= max) {
+      const remedy = `the limit is ${max}: watch ranges instead of single keys, or raise --max-watches-per-stream`;
+      this.#refuse(overLimit('too-many-watches', remedy).message);
+      return;
     }
+    const created = this.#watches.create(request);
+    if ('refused' in created) this.#refuse(wireErrors[created.refused].message);
+    else
+      this.#watches.reply(
+        WatchResponse.encode({ header: headerAt(this.#member, created.revision), watchId: created.watchId, created: true }),
+      );
+  }
+
+  #refuse(cancelReason: string): void {
+    this.#watches.reply(
+      WatchResponse.encode({ header: headerNow(this.#member), watchId: noWatch, created: true, canceled: true, cancelReason }),
+    );
   }
 
   /** Sends no reply for an unknown watch. */

@@ -22,6 +22,7 @@ import { type Runtime, StatusError, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
+import { decoded } from '../../test/decoded-result.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import type { KvEvent } from '../mvcc/event.ts';
@@ -384,7 +385,8 @@ function plainResponse(response: Record<string, unknown>): object {
   return plain;
 }
 
-function plainApplied(applied: Applied): object {
+function plainApplied(result: Applied): object {
+  const applied = decoded(result);
   return applied.kind === 'failed' ? { error: applied.error.message } : plainResponse({ ...applied.response });
 }
 

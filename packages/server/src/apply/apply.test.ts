@@ -12,6 +12,7 @@ import {
 } from '@conclave/protocol';
 import type { Runtime } from '@conclave/wire';
 import { beforeEach, describe, expect, it } from 'vitest';
+import { type Decoded, decoded, joined } from '../../test/decoded-result.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
@@ -67,7 +68,7 @@ function apply(kind: RequestKind, body: Uint8Array, proposedIn = term): Applied 
 
 const put = (name: string, value = '', init: Init<PutRequest> = {}): Applied =>
   apply('put', PutRequest.encode({ key: bytes(name), value: bytes(value), ...init }));
-const txn = (init: Init<TxnRequest>): Applied => apply('txn', TxnRequest.encode(init));
+const txn = (init: Init<TxnRequest>): Decoded => decoded(apply('txn', TxnRequest.encode(init)));
 const grant = (id: bigint, ttl = 60): Applied => apply('leaseGrant', LeaseGrantRequest.encode({ id, ttl }));
 const revoke = (id: bigint, proposedIn = term): Applied => apply('leaseRevoke', LeaseRevokeRequest.encode({ id }), proposedIn);
 const compact = (revision: number): Applied => apply('compaction', CompactionRequest.encode({ revision }));
@@ -141,8 +142,8 @@ describe('a txn', () => {
     put('a', '2');
     put('a', '3');
     compact(3);
-    const old = (): Applied => txn({ success: [rangeOf('a', { revision: 2 }), putOf('b')] });
-    const at = (): Applied => txn({ success: [rangeOf('a', { revision: 3 })] });
+    const old = (): Decoded => txn({ success: [rangeOf('a', { revision: 2 }), putOf('b')] });
+    const at = (): Decoded => txn({ success: [rangeOf('a', { revision: 3 })] });
     const before = [old(), at()];
     while (!applier.compactStep(1));
     expect(before[0]).toMatchObject(isCompacted);
@@ -180,7 +181,7 @@ describe('a read-only txn', () => {
       { compare: [{ key: bytes('a'), version: 2 }], failure: [rangeOf('b')] },
       {},
     ]) {
-      expect({ kind: 'txn', response: await applier.readTxn(request(init), patient) }).toEqual(txn(init));
+      expect(decoded({ kind: 'txn', response: await applier.readTxn(request(init), patient) })).toEqual(txn(init));
     }
     await expect(applier.readTxn(request({ success: [rangeOf('a', { revision: 99 })] }), patient)).rejects.toMatchObject({ code: 11 });
     await expect(applier.readTxn(request({ success: [rangeOf('a', { revision: -2 })] }), patient)).rejects.toMatchObject({ code: 11 });
@@ -194,7 +195,7 @@ describe('a read-only txn', () => {
       success: [rangeOf('k', everything), rangeOf('k', everything)],
     };
     const { revision } = mvcc;
-    const response = await applier.readTxn(request(init), {
+    const encoded = await applier.readTxn(request(init), {
       isSpent: () => true,
       nextSlice: async () => {
         put('k100', '2');
@@ -202,6 +203,7 @@ describe('a read-only txn', () => {
         applier.compactStep(1000);
       },
     });
+    const response = TxnResponse.decode(joined(encoded));
     expect(response).toMatchObject({ succeeded: true, header: { revision } });
     for (const { responseRange } of response.responses) {
       expect(responseRange).toMatchObject({ count: 100, header: { revision } });
@@ -301,17 +303,7 @@ describe('the applied index', () => {
     const body = TxnRequest.encode(request);
     const entry = { kind: 'txn' as const, body, member: 1n, epoch: 1, counter: 2, term: 1, user: '', authRevision: 0 };
     const applied = applier.apply(2, 1, entry, false);
-    const empty = { kvs: [], count: 0 };
-    expect(applied).toMatchObject({
-      response: {
-        succeeded: true,
-        responses: [
-          { responsePut: {} },
-          { responseRange: empty },
-          { responseTxn: { responses: [{ responseRange: empty }, { responsePut: {} }] } },
-        ],
-      },
-    });
+    expect(applied).toMatchObject({ response: { isDropped: true, hasWritten: true } });
     expect([mvcc.revision, mvcc.get(bytes('b')) !== undefined, mvcc.get(bytes('c')) !== undefined]).toEqual([3, true, true]);
     expect(txn({ success: [rangeOf('a'), rangeOf('a', { revision: 9 })] })).toMatchObject({ kind: 'failed' });
   });

@@ -9,16 +9,18 @@ import {
   DeleteRangeRequest,
   DeleteRangeResponse,
   KeyRange,
+  KeyValue,
   LeaseGrantRequest,
   type LeaseGrantResponse,
   LeaseRevokeRequest,
   type LeaseRevokeResponse,
+  MemberLimits,
   MemberPublication,
   PutRequest,
   PutResponse,
   RangeRequest,
+  type RequestOp,
   ResponseHeader,
-  ResponseOp,
   TxnRequest,
   TxnResponse,
 } from '@conclave/protocol';
@@ -29,6 +31,7 @@ import { AuthTable } from '../auth/auth-table.ts';
 import { Permissions } from '../auth/permissions.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { ClusterMember, MemberTable } from '../membership/member-table.ts';
+import { EncodedResponse } from '../mvcc/encoded-response.ts';
 import { keyOf, leaseOf, valueIn } from '../mvcc/key-value.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
@@ -36,6 +39,8 @@ import type { WriteTxn } from '../mvcc/write-txn.ts';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { AlarmTable } from './alarm-table.ts';
+import { holds, RangeCondition } from './compare.ts';
+import { DeleteLimit } from './delete-limit.ts';
 import {
   EntryFormatError,
   entryVersion,
@@ -48,8 +53,9 @@ import {
 import { entryNeeds } from './entry-needs.ts';
 import { grantLease, revokeLease } from './lease-changes.ts';
 import { changeMembers, decideClusterVersion, type MembersChanged, publishMember } from './member-changes.ts';
-import { checkRevision, ownKv, rangeResponse, readTxn } from './read-txn.ts';
-import { hasPut, planTxn, type TxnPlan } from './txn-plan.ts';
+import { checkRevision, readTxn } from './read-txn.ts';
+import { hasPut, planTxn, stepsOf, type TxnPlan } from './txn-plan.ts';
+import { beginOperation, headerField, prevKvsTag, succeededField } from './txn-response.ts';
 
 /**
  * Result of an entry: the response, whose header has only the revision, or the error of a request that was refused. Its bytes are
@@ -57,8 +63,9 @@ import { hasPut, planTxn, type TxnPlan } from './txn-plan.ts';
  */
 export type Applied =
   | { readonly kind: 'put'; readonly response: PutResponse }
-  | { readonly kind: 'deleteRange'; readonly response: DeleteRangeResponse }
-  | { readonly kind: 'txn'; readonly response: TxnResponse }
+  | { readonly kind: 'deleteRange'; readonly response: EncodedResponse }
+  | { readonly kind: 'txn'; readonly response: EncodedResponse }
+  | { readonly kind: 'memberLimits'; readonly response: MemberLimits }
   | { readonly kind: 'compaction'; readonly response: CompactionResponse }
   | { readonly kind: 'leaseGrant'; readonly response: LeaseGrantResponse }
   | { readonly kind: 'leaseRevoke'; readonly response: LeaseRevokeResponse }
@@ -75,6 +82,8 @@ export interface ApplierOptions {
   readonly members: MemberTable;
   /** Highest version of entries to apply. Tests set a lower one to act as an older release. Default: {@link entryVersion}. */
   readonly entryVersion?: number;
+  /** Bytes above which a response is dropped. Has no effect on the state, so members may differ in it. Default: no limit. */
+  readonly maxResponseBytes?: number;
 }
 
 /** Requests in normal entries. The others are in entries that change the members. */
@@ -94,7 +103,10 @@ export class Applier {
   /** By kind of request. Changes of the members are applied by {@link changeMembers}. */
   static readonly #handlers: Readonly<Record<NormalKind, Handler>> = {
     put: (applier, { body }) => ({ kind: 'put', response: applier.#put(PutRequest.decode(body)) }),
-    deleteRange: (applier, { body }) => ({ kind: 'deleteRange', response: applier.#deleteRange(DeleteRangeRequest.decode(body)) }),
+    deleteRange: (applier, { body }, _, isAwaited) => ({
+      kind: 'deleteRange',
+      response: applier.#deleteRange(DeleteRangeRequest.decode(body), isAwaited),
+    }),
     txn: (applier, { body }, _, isAwaited) => ({ kind: 'txn', response: applier.#txn(TxnRequest.decode(body), isAwaited) }),
     compaction: (applier, { body }) => ({ kind: 'compaction', response: applier.#compact(CompactionRequest.decode(body)) }),
     leaseGrant: (applier, { body }) => {
@@ -114,6 +126,11 @@ export class Applier {
       return { kind: 'authLogin', response: { header: ResponseHeader.create({ revision: applier.#mvcc.revision }) } };
     },
     memberPublish: (applier, { body }) => publishMember(applier.#members, MemberPublication.decode(body)),
+    memberLimits: (applier, { member, body }) => {
+      const limits = MemberLimits.decode(body);
+      applier.deleteLimit.publish(member, limits);
+      return { kind: 'memberLimits', response: limits };
+    },
     clusterVersion: (applier, { body }) => applier.#decideClusterVersion(ClusterVersion.decode(body)),
     alarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body)) }),
   };
@@ -128,6 +145,8 @@ export class Applier {
   readonly auth: AuthTable;
   readonly permissions: Permissions;
   readonly #entryVersion: number;
+  readonly deleteLimit: DeleteLimit;
+  readonly #maxResponseBytes: number;
   #onCompaction: (() => void) | undefined;
   #appliedIndex: number;
   #appliedTerm: number;
@@ -142,6 +161,8 @@ export class Applier {
     this.auth = new AuthTable(options.store);
     this.permissions = new Permissions(this.auth, options.leases);
     this.#entryVersion = options.entryVersion ?? entryVersion;
+    this.deleteLimit = new DeleteLimit(options);
+    this.#maxResponseBytes = options.maxResponseBytes ?? Number.POSITIVE_INFINITY;
     this.#appliedIndex = options.store.durableIndex;
     this.#appliedTerm = storedTerm(options.store);
     this.#checkKnown();
@@ -175,8 +196,7 @@ export class Applier {
   /**
    * Applies the entry at `index`, appended in `term`. Each call must have the next index.
    *
-   * @param isAwaited - whether a caller waits for the result. If not, the reads of a txn are left out: a txn may read more than
-   * fits into memory, and a member that crashed on it must not crash again at every start.
+   * @param isAwaited - whether a caller waits for the result. If not, txns and deletions build no response.
    */
   apply(index: number, term: number, request: LoggedRequest, isAwaited = true): Applied {
     this.#begin(index, term);
@@ -233,6 +253,7 @@ export class Applier {
       // Users first: watches that have lost their permission must end before they see the new keys.
       this.auth.reload();
       this.#mvcc.reload();
+      this.#leases.reload();
       this.#members.reload();
       this.alarms.reload();
     });
@@ -242,8 +263,8 @@ export class Applier {
   }
 
   /** Evaluates a read-only txn without the log: see {@link readTxn}. */
-  readTxn(request: TxnRequest, slicer: Slicer): Promise<TxnResponse> {
-    return readTxn(this.#mvcc, request, slicer);
+  readTxn(request: TxnRequest, slicer: Slicer): Promise<EncodedResponse> {
+    return readTxn(this.#mvcc, request, { slicer, maxBytes: this.#maxResponseBytes });
   }
 
   /**
@@ -326,16 +347,25 @@ export class Applier {
   #put(request: PutRequest): PutResponse {
     this.#checkLease(request);
     this.#checkKept(request);
+    if (request.lease !== 0n) this.deleteLimit.checkAttachments([request]);
     const txn = this.#mvcc.begin();
     const response = this.#putIn(txn, request);
     txn.end();
     return response;
   }
 
-  #deleteRange(request: DeleteRangeRequest): DeleteRangeResponse {
+  #deleteRange(request: DeleteRangeRequest, isAwaited: boolean): EncodedResponse {
+    this.deleteLimit.checkDeletions([request]);
+    return this.#write(isAwaited, (txn, response) => this.#deleteIn(txn, request, response));
+  }
+
+  /** Makes the writes of a request whose response may be large. They are the same whether or not the response is dropped. */
+  #write(isAwaited: boolean, run: (txn: WriteTxn, response: EncodedResponse) => void): EncodedResponse {
+    const response = new EncodedResponse(isAwaited ? this.#maxResponseBytes : 0);
     const txn = this.#mvcc.begin();
-    const response = this.#deleteIn(txn, request);
-    txn.end();
+    run(txn, response);
+    response.hasWritten = txn.end().events.length > 0;
+    response.header = ResponseHeader.create({ revision: txn.revision });
     return response;
   }
 
@@ -346,15 +376,18 @@ export class Applier {
     const lease = request.ignoreLease && kept !== undefined ? leaseOf(kept) : request.lease;
     const previous = txn.put(request.key, value, lease);
     this.#moveLease(request.key, previous === undefined ? 0n : leaseOf(previous), lease);
-    const prevKv = request.prevKv && previous !== undefined ? ownKv(previous) : undefined;
+    // Decodes a copy: the bytes of the store are valid only until the end of the turn.
+    const prevKv = request.prevKv && previous !== undefined ? KeyValue.decode(new Uint8Array(previous)) : undefined;
     return PutResponse.create({ header: { revision: txn.revision }, prevKv });
   }
 
-  #deleteIn(txn: WriteTxn, request: DeleteRangeRequest): DeleteRangeResponse {
-    const deleted = txn.deleteRange(request.key, request.rangeEnd);
-    for (const kv of deleted) this.#moveLease(keyOf(kv), leaseOf(kv), 0n);
-    const prevKvs = request.prevKv ? deleted.map(ownKv) : [];
-    return DeleteRangeResponse.create({ header: { revision: txn.revision }, deleted: deleted.length, prevKvs });
+  #deleteIn(txn: WriteTxn, request: DeleteRangeRequest, response: EncodedResponse): void {
+    const fillCount = response.reserve();
+    const deleted = txn.deleteRange(request.key, request.rangeEnd, (kvs) => {
+      for (const kv of kvs) this.#moveLease(keyOf(kv), leaseOf(kv), 0n);
+      if (request.prevKv) response.take(kvs, prevKvsTag);
+    });
+    fillCount(DeleteRangeResponse.encode({ deleted }));
   }
 
   #compact(request: CompactionRequest): CompactionResponse {
@@ -365,56 +398,73 @@ export class Applier {
 
   // ---- txns -------------------------------------------------------------------------------------------------------------------
 
-  #txn(request: TxnRequest, isAwaited: boolean): TxnResponse {
+  #txn(request: TxnRequest, isAwaited: boolean): EncodedResponse {
     if (this.alarms.has(AlarmType.NOSPACE) && hasPut(request)) throw refusal('no-space');
-    const plan = planTxn(request, (compare) => this.#compared(compare));
-    this.#checkPlan(plan);
-    const txn = this.#mvcc.begin();
-    const response = this.#run(txn, plan, isAwaited);
-    txn.end();
-    response.header = ResponseHeader.create({ revision: txn.revision });
-    return response;
+    const plan = planTxn(request, (compare) => this.#holds(compare));
+    const steps = stepsOf(plan);
+    this.#checkSteps(steps);
+    this.deleteLimit.checkTxn(steps);
+    return this.#write(isAwaited, (txn, response) => this.#run(txn, plan, response));
   }
 
-  #compared({ key, rangeEnd }: Compare): readonly Uint8Array[] {
-    if (rangeEnd.length > 0) return this.#mvcc.rangeSync(RangeRequest.create({ key, rangeEnd })).kvs;
+  #holds(compare: Compare): boolean {
+    const { key, rangeEnd } = compare;
+    if (rangeEnd.length > 0) {
+      const condition = new RangeCondition(compare);
+      return condition.holdsAfter(this.#mvcc.rangeSync(RangeRequest.create({ key, rangeEnd }), condition));
+    }
     const kv = this.#mvcc.get(key);
-    return kv === undefined ? [] : [kv];
+    return holds(compare, kv === undefined ? [] : [kv]);
   }
 
-  /**
-   * Makes all checks of a txn before it writes, in the order of its operations, as etcd does since 3.6.
-   *
-   * @param deleted - ranges that earlier operations delete
-   */
-  #checkPlan({ operations }: TxnPlan, deleted: KeyRange[] = []): void {
-    for (const { request, txn } of operations) {
-      if (txn !== undefined) this.#checkPlan(txn, deleted);
-      const { requestPut, requestDeleteRange, requestRange } = request;
+  /** Makes etcd's checks of a txn before it writes, in the order of its operations, as etcd does since 3.6. */
+  #checkSteps(steps: readonly RequestOp[]): void {
+    // checkTxn lets a put follow a deletion up to the end of the keyspace, which removes the value that the put keeps. etcd
+    // panics there.
+    let deletedToEnd: KeyRange | undefined;
+    for (const { requestPut, requestDeleteRange, requestRange } of steps) {
       if (requestRange !== undefined) checkRevision(this.#mvcc, requestRange, this.#mvcc.revision);
-      if (requestDeleteRange !== undefined) deleted.push(KeyRange.fromWire(requestDeleteRange.key, requestDeleteRange.rangeEnd));
+      if (requestDeleteRange !== undefined) deletedToEnd = widenedToEnd(deletedToEnd, requestDeleteRange);
       if (requestPut === undefined) continue;
       this.#checkLease(requestPut);
       this.#checkKept(requestPut);
-      // checkTxn lets a put follow a deletion up to the end of the keyspace, which removes the value that the put keeps. etcd
-      // panics here.
-      if (keepsSomething(requestPut) && deleted.some((range) => range.contains(requestPut.key))) throw refusal('key-not-found');
+      if (keepsSomething(requestPut) && deletedToEnd?.contains(requestPut.key) === true) throw refusal('key-not-found');
     }
   }
 
   /** Runs the operations of the chosen branch. The headers of nested responses stay empty. */
-  #run(txn: WriteTxn, plan: TxnPlan, isAwaited: boolean): TxnResponse {
-    const responses = plan.operations.map(({ request, txn: nested }): ResponseOp => {
-      if (nested !== undefined) return ResponseOp.create({ responseTxn: this.#run(txn, nested, isAwaited) });
-      if (request.requestPut !== undefined) return ResponseOp.create({ responsePut: this.#putIn(txn, request.requestPut) });
-      if (request.requestDeleteRange !== undefined) {
-        return ResponseOp.create({ responseDeleteRange: this.#deleteIn(txn, request.requestDeleteRange) });
+  #run(txn: WriteTxn, plan: TxnPlan, response: EncodedResponse): void {
+    if (plan.succeeded) response.add(succeededField);
+    for (const { request, txn: nested } of plan.operations) {
+      if (nested === undefined) {
+        this.#runStep(txn, request, response);
+        continue;
       }
-      if (request.requestRange === undefined) throw new Error('a txn holds an operation without content');
-      if (!isAwaited) return ResponseOp.create({ responseRange: {} });
-      return ResponseOp.create({ responseRange: rangeResponse(txn.range(request.requestRange), txn.revision) });
-    });
-    return TxnResponse.create({ header: {}, succeeded: plan.succeeded, responses });
+      const end = beginOperation(response, 'txn');
+      response.add(headerField(0));
+      this.#run(txn, nested, response);
+      end();
+    }
+  }
+
+  #runStep(txn: WriteTxn, { requestPut, requestDeleteRange, requestRange }: RequestOp, response: EncodedResponse): void {
+    if (requestPut !== undefined) {
+      const responsePut = this.#putIn(txn, requestPut);
+      if (!response.isDropped) response.add(TxnResponse.encode({ responses: [{ responsePut }] }));
+    } else if (requestDeleteRange !== undefined) {
+      const end = beginOperation(response, 'deleteRange');
+      const fillHeader = response.reserve();
+      this.#deleteIn(txn, requestDeleteRange, response);
+      fillHeader(headerField(txn.revision));
+      end();
+    } else if (requestRange === undefined) {
+      throw new Error('a txn holds an operation without content');
+    } else if (!response.isDropped) {
+      const end = beginOperation(response, 'range');
+      response.add(headerField(txn.revision));
+      response.endRange(txn.range(requestRange, response));
+      end();
+    }
   }
 
   #checkLease(request: PutRequest): void {
@@ -454,4 +504,10 @@ function termBytes(term: number): Uint8Array {
 /** Returns whether the put keeps the value or the lease of the key, which then must exist. */
 function keepsSomething(request: PutRequest): boolean {
   return request.ignoreValue || request.ignoreLease;
+}
+
+/** Adds a deletion to a range if it reaches the end of the keyspace. */
+function widenedToEnd(range: KeyRange | undefined, { key, rangeEnd }: DeleteRangeRequest): KeyRange | undefined {
+  const deleted = KeyRange.fromWire(key, rangeEnd);
+  return deleted.end === undefined && range?.contains(key) !== true ? deleted : range;
 }

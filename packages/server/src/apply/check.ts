@@ -1,11 +1,12 @@
 import {
   type DeleteRangeRequest,
+  hasMoreOperations,
   type PutRequest,
   type RangeRequest,
   RangeRequest_SortOrder,
   RangeRequest_SortTarget,
   type RequestOp,
-  type TxnRequest,
+  TxnRequest,
 } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
 
@@ -43,6 +44,19 @@ export function checkTxn(request: TxnRequest, maxTxnOps: number): void {
   checkBranch(request.failure);
 }
 
+/** Limit of all conditions and operations in a txn and its nested txns, as a multiple of the limit for one branch. */
+const totalOpsFactor = 1024;
+
+/**
+ * Decodes a txn, unless it has too many operations in all: an empty one takes two bytes of a request, but a hundred of memory.
+ *
+ * @throws StatusError `too-many-operations`; DecodeError
+ */
+export function decodeTxn(bytes: Uint8Array, maxTxnOps: number): TxnRequest {
+  if (hasMoreOperations(bytes, maxTxnOps * totalOpsFactor)) throw refusal('too-many-operations');
+  return TxnRequest.decode(bytes);
+}
+
 function checkBranch(operations: readonly RequestOp[]): void {
   // Most branches have a single operation, which cannot conflict.
   if (operations.length > 1 || operations[0]?.requestTxn !== undefined) new BranchWrites().addBranch(operations);
@@ -76,6 +90,8 @@ function checkOperation(operation: RequestOp, maxTxnOps: number): void {
 class BranchWrites {
   readonly #puts = new Set<string>();
   readonly #deletes: Span[] = [];
+  /** Number of deletions when they were last sorted. */
+  #sorted = 0;
 
   addBranch(operations: readonly RequestOp[]): void {
     for (const { requestDeleteRange } of operations) if (requestDeleteRange !== undefined) this.#deletes.push(spanOf(requestDeleteRange));
@@ -91,12 +107,34 @@ class BranchWrites {
     other.addBranch(request.failure);
     for (const key of success.#puts) this.#put(key);
     for (const key of other.#puts) if (!success.#puts.has(key)) this.#put(key);
-    this.#deletes.push(...success.#deletes, ...other.#deletes);
+    for (const span of [...success.#deletes, ...other.#deletes]) this.#deletes.push(span);
   }
 
   #put(key: string): void {
-    if (this.#puts.has(key) || this.#deletes.some(({ start, end }) => start <= key && key < end)) throw refusal('duplicate-key');
+    if (this.#puts.has(key) || this.#isDeleted(key)) throw refusal('duplicate-key');
     this.#puts.add(key);
+  }
+
+  /** Searches by bisection, because nested txns can have tens of thousands of puts and of deletions. */
+  #isDeleted(key: string): boolean {
+    const spans = this.#deletes;
+    if (this.#sorted < spans.length) this.#sort();
+    let [low, high] = [0, spans.length];
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      if (spans[middle]!.start <= key) low = middle + 1;
+      else high = middle;
+    }
+    return low > 0 && key < spans[low - 1]!.end;
+  }
+
+  /** Sorts the deletions by their start, and drops those that end within an earlier one. The ends then ascend too. */
+  #sort(): void {
+    const spans = this.#deletes;
+    for (const span of spans.splice(0).sort((a, b) => (a.start < b.start ? -1 : Number(a.start > b.start)))) {
+      if (span.end > (spans.at(-1)?.end ?? '')) spans.push(span);
+    }
+    this.#sorted = spans.length;
   }
 }
 

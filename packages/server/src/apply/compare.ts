@@ -1,5 +1,6 @@
 import { type Compare, Compare_CompareResult, Compare_CompareTarget, compareBytes } from '@conclave/protocol';
 import { fieldsOf, leaseOf } from '../mvcc/key-value.ts';
+import type { KvSink, RangeResult } from '../mvcc/range-read.ts';
 
 /**
  * Returns whether a condition of a txn holds for all keys in its range. Without any key, numbers compare as 0, and a condition on
@@ -10,6 +11,31 @@ import { fieldsOf, leaseOf } from '../mvcc/key-value.ts';
 export function holds(compare: Compare, kvs: readonly Uint8Array[]): boolean {
   if (kvs.length > 0) return kvs.every((kv) => agrees(compare.result, differenceOf(compare, kv)));
   return compare.target !== Compare_CompareTarget.VALUE && agrees(compare.result, differenceOf(compare, undefined));
+}
+
+/** Evaluates a condition while its range is read, and ends the read once a key contradicts it. */
+export class RangeCondition implements KvSink {
+  readonly maxBytes = 0;
+  isDropped = false;
+  readonly #compare: Compare;
+
+  constructor(compare: Compare) {
+    this.#compare = compare;
+  }
+
+  take(kvs: readonly Uint8Array[]): void {
+    if (kvs.length > 0 && !holds(this.#compare, kvs)) this.drop();
+  }
+
+  drop(): void {
+    this.isDropped = true;
+  }
+
+  /** Returns whether the condition holds, given the result of the read. */
+  holdsAfter({ kvs, count }: RangeResult): boolean {
+    this.take(kvs);
+    return count === 0 ? holds(this.#compare, []) : !this.isDropped;
+  }
 }
 
 /** Returns the sign of the key's field minus the operand. A missing operand counts as 0 or empty. */

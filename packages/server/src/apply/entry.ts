@@ -45,6 +45,7 @@ const kinds = {
   alarm: { number: 13, since: 2 },
   authChange: { number: 14, since: 3 },
   authLogin: { number: 15, since: 3 },
+  memberLimits: { number: 16, since: 3 },
 } as const;
 
 /**

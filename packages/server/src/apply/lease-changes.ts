@@ -27,8 +27,7 @@ export function revokeLease(leases: LeaseTable, mvcc: Mvcc, { id }: LeaseRevokeR
   if (isOfEarlierTerm) throw refusal('leader-changed');
   if (!leases.has(id)) throw refusal('lease-not-found');
   const txn = mvcc.begin();
-  for (const key of leases.keysOf(id)) txn.deleteRange(key, noBytes);
-  leases.revoke(id);
+  leases.revoke(id, (key) => txn.deleteRange(key, noBytes));
   txn.end();
   return LeaseRevokeResponse.create({ header: { revision: txn.revision } });
 }

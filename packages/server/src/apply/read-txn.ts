@@ -1,9 +1,10 @@
-import { KeyValue, RangeRequest, RangeResponse, type RequestOp, ResponseOp, type TxnRequest, TxnResponse } from '@conclave/protocol';
+import { RangeRequest, type RequestOp, ResponseHeader, type TxnRequest } from '@conclave/protocol';
+import { EncodedResponse } from '../mvcc/encoded-response.ts';
 import type { Mvcc, Pin } from '../mvcc/mvcc.ts';
-import type { RangeResult } from '../mvcc/range-read.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
 import { refusal } from '../refusal.ts';
-import { holds } from './compare.ts';
+import { RangeCondition } from './compare.ts';
+import { beginOperation, headerField, succeededField } from './txn-response.ts';
 
 /**
  * Evaluates a read-only txn (`isReadOnlyTxn`) at the current revision, without the log. Pauses for other work as `slicer`
@@ -11,18 +12,27 @@ import { holds } from './compare.ts';
  *
  * Rejects with StatusError `compacted` or `future-revision`.
  */
-export async function readTxn(mvcc: Mvcc, request: TxnRequest, slicer: Slicer): Promise<TxnResponse> {
+export async function readTxn(
+  mvcc: Mvcc,
+  request: TxnRequest,
+  { slicer, maxBytes }: { readonly slicer: Slicer; readonly maxBytes: number },
+): Promise<EncodedResponse> {
   const pin = mvcc.pin(0);
   try {
     const succeeded = await allHold(mvcc, request, pin, slicer);
     const branch = succeeded ? request.success : request.failure;
-    const responses: ResponseOp[] = [];
+    const sink = new EncodedResponse(maxBytes);
+    if (succeeded) sink.add(succeededField);
     for (const range of branch.map(onlyRange)) checkRevision(mvcc, range, pin.revision);
     for (const range of branch.map(onlyRange)) {
-      const result = await mvcc.range(range, slicer, range.revision > 0 ? {} : { pin });
-      responses.push(ResponseOp.create({ responseRange: rangeResponse(result, pin.revision) }));
+      const end = beginOperation(sink, 'range');
+      sink.add(headerField(pin.revision));
+      sink.endRange(await mvcc.range(range, slicer, range.revision > 0 ? { sink } : { pin, sink }));
+      end();
+      if (sink.isDropped) break;
     }
-    return TxnResponse.create({ header: { revision: pin.revision }, succeeded, responses });
+    sink.header = ResponseHeader.create({ revision: pin.revision });
+    return sink;
   } finally {
     pin.release();
   }
@@ -39,19 +49,11 @@ export function checkRevision(mvcc: Mvcc, request: RangeRequest, current: number
   if (request.revision < mvcc.compactRevision) throw refusal('compacted');
 }
 
-export function rangeResponse(result: RangeResult, revision: number): RangeResponse {
-  return RangeResponse.create({ header: { revision }, kvs: result.kvs.map(ownKv), count: result.count, more: result.more });
-}
-
-/** Decodes a copy of a KeyValue: the bytes of the store are valid only until the end of the turn. */
-export function ownKv(kv: Uint8Array): KeyValue {
-  return KeyValue.decode(new Uint8Array(kv));
-}
-
 async function allHold(mvcc: Mvcc, request: TxnRequest, pin: Pin, slicer: Slicer): Promise<boolean> {
   for (const compare of request.compare) {
-    const { kvs } = await mvcc.range(RangeRequest.create({ key: compare.key, rangeEnd: compare.rangeEnd }), slicer, { pin });
-    if (!holds(compare, kvs)) return false;
+    const sink = new RangeCondition(compare);
+    const result = await mvcc.range(RangeRequest.create({ key: compare.key, rangeEnd: compare.rangeEnd }), slicer, { pin, sink });
+    if (!sink.holdsAfter(result)) return false;
   }
   return true;
 }

@@ -1,5 +1,4 @@
 import type { Compare, RequestOp, TxnRequest } from '@conclave/protocol';
-import { holds } from './compare.ts';
 
 /** The chosen branch of a txn, with the plans of the txns nested in it. */
 export interface TxnPlan {
@@ -14,21 +13,27 @@ interface PlannedOperation {
   readonly txn: TxnPlan | undefined;
 }
 
-/** Returns the KeyValues in the range of a condition, encoded. */
-export type ReadCompared = (compare: Compare) => readonly Uint8Array[];
-
 /**
  * Chooses the branches of a txn and its nested txns before anything is written: all conditions refer to the state before the txn.
  * Stops at the first condition that does not hold.
  */
-export function planTxn(request: TxnRequest, read: ReadCompared): TxnPlan {
-  const succeeded = request.compare.every((compare) => holds(compare, read(compare)));
+export function planTxn(request: TxnRequest, holds: (compare: Compare) => boolean): TxnPlan {
+  const succeeded = request.compare.every(holds);
   const branch = succeeded ? request.success : request.failure;
   const operations = branch.map((operation) => ({
     request: operation,
-    txn: operation.requestTxn && planTxn(operation.requestTxn, read),
+    txn: operation.requestTxn && planTxn(operation.requestTxn, holds),
   }));
   return { succeeded, operations };
+}
+
+/** Returns the reads and writes of a plan in the order in which they run. */
+export function stepsOf(plan: TxnPlan, steps: RequestOp[] = []): readonly RequestOp[] {
+  for (const { request, txn } of plan.operations) {
+    if (txn === undefined) steps.push(request);
+    else stepsOf(txn, steps);
+  }
+  return steps;
 }
 
 /** Returns whether both branches have only reads. Such a txn need not enter the log. */

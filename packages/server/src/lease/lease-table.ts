@@ -1,3 +1,4 @@
+import type { Row } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
 
 /** Called during apply for each lease that is granted or revoked. Must not write. */
@@ -21,6 +22,8 @@ export class LeaseTable {
   readonly counts = { granted: 0, revoked: 0 };
   readonly #store: Store;
   #listener: LeaseListener | undefined;
+  /** Numbers of attached keys, for the leases that were granted or counted since the table was opened. */
+  readonly #keyCounts = new Map<bigint, number>();
 
   /** Opens the table of a store, without reading it. */
   constructor(store: Store) {
@@ -65,6 +68,22 @@ export class LeaseTable {
     return row?.key.subarray(idSize);
   }
 
+  /** Returns the number of keys attached to an existing lease. */
+  keyCount(id: bigint): number {
+    let count = this.#keyCounts.get(id);
+    if (count !== undefined) return count;
+    count = 0;
+    const start = idBytes(id);
+    for (const _ of this.#store.scan('leaseKeys', start, after(start), { keysOnly: true })) count++;
+    this.#keyCounts.set(id, count);
+    return count;
+  }
+
+  /** Forgets the numbers of keys after a snapshot replaced the store. */
+  reload(): void {
+    this.#keyCounts.clear();
+  }
+
   // ---- writes: apply only -----------------------------------------------------------------------------------------------------
 
   /** Adds a lease, which must not exist. */
@@ -74,27 +93,45 @@ export class LeaseTable {
     view(ttl).setBigUint64(0, BigInt(ttlSeconds));
     this.#store.put('leases', idBytes(id), ttl);
     this.counts.granted++;
+    this.#keyCounts.set(id, 0);
     this.#listener?.granted(id, ttlSeconds);
   }
 
-  /** Removes a lease and its list of attached keys. The caller deletes the keys themselves, in the same entry. */
-  revoke(id: bigint): void {
-    for (const key of this.keysOf(id)) this.#store.delete('leaseKeys', rowKey(id, key));
+  /** Removes a lease and its list of attached keys. `deleteKey` is called for each of them, in bytewise order. */
+  revoke(id: bigint, deleteKey: (key: Uint8Array) => void): void {
+    const end = after(idBytes(id));
+    for (let from: Uint8Array | undefined = idBytes(id); from !== undefined; ) {
+      const rows: Row[] = [...this.#store.scan('leaseKeys', from, end, { limit: revokeBatchKeys })];
+      for (const { key } of rows) {
+        deleteKey(key.subarray(idSize));
+        this.#store.delete('leaseKeys', key);
+      }
+      from = rows[revokeBatchKeys - 1]?.key;
+    }
     this.#store.delete('leases', idBytes(id));
     this.counts.revoked++;
+    this.#keyCounts.delete(id);
     this.#listener?.revoked(id);
   }
 
   /** Attaches a key, which must not be attached to another lease. Copies it. */
   attach(id: bigint, key: Uint8Array): void {
     this.#store.put('leaseKeys', rowKey(id, key), nothing);
+    this.#count(id, 1);
   }
 
   detach(id: bigint, key: Uint8Array): void {
     this.#store.delete('leaseKeys', rowKey(id, key));
+    this.#count(id, -1);
+  }
+
+  #count(id: bigint, change: number): void {
+    const count = this.#keyCounts.get(id);
+    if (count !== undefined) this.#keyCounts.set(id, count + change);
   }
 }
 
+const revokeBatchKeys = 1000;
 const idSize = 8;
 const lowest = new Uint8Array(idSize);
 const nothing = new Uint8Array(0);

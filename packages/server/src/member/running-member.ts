@@ -14,7 +14,7 @@ import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
 import { WatchHub } from '../mvcc/watch/watch-hub.ts';
 import { Replica } from '../replica/replica.ts';
-import { grpcOverheadBytes, type MemberSettings, quotaBytesOf } from '../settings.ts';
+import { grpcOverheadBytes, type MemberSettings, quotaBytesOf, responseBytesOf } from '../settings.ts';
 import type { Fatal } from '../storage/contract.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import type { Peers } from '../transport/packet.ts';
@@ -22,6 +22,7 @@ import { AutoCompactor } from '../upkeep/auto-compactor.ts';
 import { Compactor } from '../upkeep/compactor.ts';
 import { CorruptionCheck } from '../upkeep/corruption-check.ts';
 import { Defragmenter } from '../upkeep/defragmenter.ts';
+import { LimitPublisher } from '../upkeep/limit-publisher.ts';
 import { SpaceKeeper } from '../upkeep/space-keeper.ts';
 import { VersionKeeper } from '../upkeep/version-keeper.ts';
 import type { MemberStorage } from './member-storage.ts';
@@ -65,7 +66,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   const mvcc = new Mvcc(store);
   const leases = new LeaseTable(store);
   const members = new MemberTable(store);
-  const applier = new Applier({ store, mvcc, leases, members, entryVersion: options.entryVersion });
+  const maxResponseBytes = responseBytesOf(settings);
+  const applier = new Applier({ store, mvcc, leases, members, maxResponseBytes, entryVersion: options.entryVersion });
   if (isOlderThanMembers(members, applier.appliedIndex, recovered.entries)) {
     applier.adopt(newMember(memberId, options.name, options.peerUrls));
   }
@@ -125,6 +127,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     corruptionCheck,
     new AutoCompactor({ runtime, settings, mvcc, replica }),
     new VersionKeeper({ runtime, members, replica }),
+    new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, applier, replica }),
     new SpaceKeeper({
       runtime,
       memberId,
@@ -159,6 +162,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     closePeers: () => peers?.close() ?? Promise.resolve(),
     limits: {
       maxTxnOps: settings.maxTxnOps,
+      maxResponseBytes,
+      maxWatchesPerStream: settings.maxWatchesPerStream,
       maxRequestBytes: settings.maxRequestBytes,
       quotaBytes,
       strictReconfigCheck: settings.strictReconfigCheck,

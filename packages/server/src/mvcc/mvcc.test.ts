@@ -5,9 +5,10 @@ import { beforeEach, describe, expect, it } from 'vitest';
 import { type Row, type ScanOptions, type Table, tables } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { EncodedResponse } from './encoded-response.ts';
 import { Mvcc } from './mvcc.ts';
 import type { RangeResult } from './range-read.ts';
-import { encodeKvs, encodeRangeResponse, encodeRangeResponseSliced } from './range-response.ts';
+import { encodeRangeResponse } from './range-response.ts';
 import type { Slicer } from './slicer.ts';
 
 const runtime: Runtime = {
@@ -285,25 +286,19 @@ describe('mvcc read in slices', () => {
           await store.flush();
           const asked = rangeOf({ ...init, revision: back === 0 ? 0 : mvcc.revision - back });
           const expected = mvcc.rangeSync(asked);
-          const expectedKvs = expected.kvs.map(plain);
           const expectedBytes = encodeRangeResponse(ResponseHeader.create(), expected);
           const pending = [...changes];
-          const before: Uint8Array[] = [];
-          const taken: unknown[] = [];
-          const take = (kvs: readonly Uint8Array[]): void => {
-            before.push(encodeKvs(kvs));
-            taken.push(...kvs.map(plain));
-          };
+          const sink = new EncodedResponse(2 ** 30);
           const result = await mvcc.range(
             asked,
             interrupted(async () => {
               for (const step of pending.shift() ?? []) await step();
             }),
-            isTaken ? { take } : {},
+            isTaken ? { sink } : {},
           );
           backend.spoil();
-          expect({ ...result, kvs: [...taken, ...result.kvs.map(plain)] }).toEqual({ ...expected, kvs: expectedKvs });
-          expect(await encodeRangeResponseSliced(ResponseHeader.create(), result, patient, before)).toEqual(expectedBytes);
+          sink.endRange(result);
+          expect(await sink.join(patient)).toEqual(expectedBytes);
           compactFully();
         },
       ),
@@ -645,12 +640,15 @@ describe('encodeRangeResponse', () => {
   });
 
   it('returns the same bytes in many short slices', async () => {
-    for (let at = 0; at < 2000; at++) put(`key${at}`, 'value');
+    for (let at = 0; at < 2000; at++) put(`key${at}`, 'value'.repeat(120));
     const header = ResponseHeader.create({ clusterId: 1n, memberId: 2n, revision: 4, raftTerm: 3 });
     const result = mvcc.rangeSync(rangeOf({ key: bytes('key'), rangeEnd: bytes('kez') }));
     let slices = 1;
     const slicer = { isSpent: () => true, nextSlice: async () => void slices++ };
-    expect(await encodeRangeResponseSliced(header, result, slicer)).toEqual(encodeRangeResponse(header, result));
+    const sink = new EncodedResponse(2 ** 30);
+    sink.header = header;
+    sink.endRange(mvcc.rangeSync(rangeOf({ key: bytes('key'), rangeEnd: bytes('kez') }), sink));
+    expect(Buffer.compare(await sink.join(slicer), encodeRangeResponse(header, result))).toBe(0);
     expect(slices).toBeGreaterThan(5);
   });
 });

@@ -6,7 +6,7 @@ import { eventOf, type KvEvent, type RevisionEvents } from './event.ts';
 import { HashRead } from './hash-read.ts';
 import { RangeCounts } from './range-counts.ts';
 import { RangeParts } from './range-parts.ts';
-import { RangeRead, type RangeResult, versionAt } from './range-read.ts';
+import { type KvSink, RangeRead, type RangeResult, versionAt } from './range-read.ts';
 import { Revisions } from './revisions.ts';
 import { logKey, pastPrefix, readLogKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
@@ -31,12 +31,8 @@ export interface CatchUpBounds {
 export interface RangeOptions {
   /** Reads at the revision of the pin, and ignores that of the request. */
   readonly pin?: Pin | undefined;
-  /**
-   * Called before each pause with the KeyValues found since the last one, if they are found in the order of the response. The
-   * result then has only the remaining ones. They may be views of storage. Without this, a read of a million KeyValues holds a
-   * million objects until its end, which costs the garbage collector a tenth of a second at a time.
-   */
-  readonly take?: (kvs: readonly Uint8Array[]) => void;
+  /** Without a sink, a read of a million KeyValues holds a million objects until its end. */
+  readonly sink?: KvSink;
 }
 
 /**
@@ -100,14 +96,14 @@ export class Mvcc {
    * @throws StatusError `compacted` or `future-revision`, always synchronously. The promise rejects when `slicer.nextSlice` does,
    * or when a snapshot replaces history.
    */
-  range(request: RangeRequest, slicer: Slicer, { pin, take }: RangeOptions = {}): RangeResult | Promise<RangeResult> {
-    const read = this.#open(request, pin);
-    return read.step(slicer) ? this.#resultOf(read, request) : this.#finish(request, read, slicer, read.isInOrder ? take : undefined);
+  range(request: RangeRequest, slicer: Slicer, { pin, sink }: RangeOptions = {}): RangeResult | Promise<RangeResult> {
+    const read = this.#open(request, pin, sink);
+    return read.step(slicer) ? this.#resultOf(read, request) : this.#finish(request, read, slicer);
   }
 
   /** Like {@link range}, but never yields. For ranges within an applied txn, and for small ones. */
-  rangeSync(request: RangeRequest): RangeResult {
-    const read = this.#open(request, undefined);
+  rangeSync(request: RangeRequest, sink?: KvSink): RangeResult {
+    const read = this.#open(request, undefined, sink);
     read.step();
     return read.result();
   }
@@ -120,6 +116,13 @@ export class Mvcc {
    */
   rangeParts(request: RangeRequest, slicer: Slicer): RangeParts {
     return new RangeParts(this.#open(request, undefined), slicer, this.#revisions);
+  }
+
+  /** Counts the live keys from `start` to before `end`, but no more than `limit`. */
+  countUpTo(start: Uint8Array, end: Uint8Array | undefined, limit: number): number {
+    let count = 0;
+    for (const _ of this.#store.scan('head', start, end, { keysOnly: true, limit })) count++;
+    return count;
   }
 
   /** Returns the live KeyValue of a key in wire form, a view of storage. undefined when the key does not exist. */
@@ -245,11 +248,11 @@ export class Mvcc {
     return new HashRead(this.#store, this.#revisions, this.#compaction, revision).run(slicer);
   }
 
-  #open(request: RangeRequest, pin: Pin | undefined): RangeRead {
+  #open(request: RangeRequest, pin: Pin | undefined, sink?: KvSink): RangeRead {
     this.counts.ranges++;
     if (pin !== undefined) this.#revisions.checkEpoch(pin.epoch);
     const revision = pin?.revision ?? this.#revisions.resolve(request.revision);
-    return new RangeRead(this.#store, this.#revisions, request, revision, this.#counts.of(request, revision));
+    return new RangeRead(this.#store, this.#revisions, request, { revision, total: this.#counts.of(request, revision), sink });
   }
 
   #resultOf(read: RangeRead, request: RangeRequest): RangeResult {
@@ -258,12 +261,11 @@ export class Mvcc {
     return read.result();
   }
 
-  async #finish(request: RangeRequest, read: RangeRead, slicer: Slicer, take: RangeOptions['take']): Promise<RangeResult> {
+  async #finish(request: RangeRequest, read: RangeRead, slicer: Slicer): Promise<RangeResult> {
     const unpin = this.#revisions.pin(read.revision);
     try {
       do {
-        if (take === undefined) read.keep();
-        else take(read.part());
+        read.keep();
         await slicer.nextSlice();
       } while (!read.step(slicer));
       read.keep();

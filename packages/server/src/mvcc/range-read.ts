@@ -1,7 +1,8 @@
-import { compareBytes, KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import type { Row } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
-import { fieldsOf, keyOf, valueIn, withoutValue, withoutValueAndLease } from './key-value.ts';
+import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
+import { KvSorter } from './kv-sorter.ts';
 import type { Revisions } from './revisions.ts';
 import {
   isPastOf,
@@ -27,6 +28,30 @@ export interface RangeResult {
   /** True when the limit has cut the result. */
   readonly more: boolean;
 }
+
+/** Receives the KeyValues of a large range while it is read, so that the read holds only a few at a time. */
+export interface KvSink {
+  /** Maximum bytes of the KeyValues that the read may hold in order to sort them. Above it, the read calls `drop`. */
+  readonly maxBytes: number;
+  /** True if no more KeyValues are wanted. The read then ends early, and its result means nothing. */
+  readonly isDropped: boolean;
+  /** Takes the next KeyValues, which may be views of storage. The last ones are left for the result. */
+  take(kvs: readonly Uint8Array[]): void;
+  drop(): void;
+}
+
+interface ReadOptions {
+  /** Already resolved, or pinned. */
+  readonly revision: number;
+  /** Number of keys in the range, if it is known. */
+  readonly total?: number | undefined;
+  readonly sink?: KvSink | undefined;
+}
+
+/** Bytes of KeyValues that are handled together when a large range is read or deleted. */
+export const batchBytes: number = 128 * 1024;
+// Bytes at which a part is complete even if it has fewer KeyValues than its reader expected.
+const partBytesMax = 16 * 1024 * 1024;
 
 /** The keys that a limit has cut off. Their range ends where that of the request does. */
 export interface RangeRest {
@@ -67,12 +92,15 @@ export class RangeRead {
   readonly #total: number | undefined;
   /** The last key within the limit. */
   #lastWanted: Uint8Array | undefined;
+  /** Bytes of `#kvs`. */
+  #bytes = 0;
+  readonly #sink: KvSink | undefined;
+  /** Set if KeyValues are not found in the order of the response. */
+  readonly #sorter: KvSorter | undefined;
+  /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
+  #sorted: Iterator<Uint8Array, undefined> | undefined;
 
-  /**
-   * @param revision - already resolved, or pinned
-   * @param total - number of keys in the range, if it is known
-   */
-  constructor(store: Store, revisions: Revisions, request: RangeRequest, revision: number, total?: number) {
+  constructor(store: Store, revisions: Revisions, request: RangeRequest, { revision, total, sink }: ReadOptions) {
     this.#store = store;
     this.#revisions = revisions;
     this.#epoch = revisions.epoch;
@@ -81,52 +109,60 @@ export class RangeRead {
     this.revision = revision;
     this.#total = total;
     this.#wanted = wantedOf(request);
+    this.#sink = sink;
+    if (this.#range !== undefined && !isInOrder(request)) this.#sorter = new KvSorter(request, sink?.maxBytes ?? Number.POSITIVE_INFINITY);
   }
 
   /**
    * Continues reading. Returns true at the end of the range, and false when the slice is spent or `room` KeyValues are collected.
    */
-  step(slicer?: Slicer, room: number = Number.POSITIVE_INFINITY): boolean {
+  step(slicer?: Slicer, room?: number): boolean {
     this.#revisions.checkEpoch(this.#epoch);
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;
-    const pause = new Pause(slicer, () => this.holds(room) || this.#isKnown);
-    const isAtEnd = this.revision === this.#revisions.current ? this.#stepHead(this.#range, pause) : this.#stepPast(this.#range, pause);
-    return isAtEnd || this.#isKnown;
+    const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
+    if (this.#sorted === undefined) {
+      const isAtEnd = this.revision === this.#revisions.current ? this.#stepHead(this.#range, pause) : this.#stepPast(this.#range, pause);
+      if (this.#endsEarly) return true;
+      if (!isAtEnd || this.#sorter === undefined) return isAtEnd;
+      this.#sorted = this.#sorter.sorted();
+    }
+    for (let kv = this.#sorted.next().value; kv !== undefined; kv = this.#sorted.next().value) {
+      this.#collect(kv);
+      if (pause.isDue(kv.length)) return this.#endsEarly;
+    }
+    return true;
   }
 
-  /** True when everything requested was found and the remaining keys need not be counted. */
-  get #isKnown(): boolean {
-    return this.#total !== undefined && this.#wanted <= 0;
+  /** True when the sink wants no more, or everything requested was found and the remaining keys need not be counted. */
+  get #endsEarly(): boolean {
+    return this.#sink?.isDropped === true || (this.#total !== undefined && this.#wanted <= 0);
   }
 
-  /** Copies what was read so far, so that it no longer depends on storage. Call this before returning to the event loop. */
+  /** Passes what was read so far to the sink, or else copies it out of storage. Call this before returning to the event loop. */
   keep(): void {
+    this.#sink?.take(this.part());
     for (; this.#owned < this.#kvs.length; this.#owned++) this.#kvs[this.#owned] = new Uint8Array(this.#kvs[this.#owned] as Uint8Array);
   }
 
-  /** Returns true if at least `kvs` KeyValues are collected. */
+  /** Returns true if a part of `kvs` KeyValues is collected. */
   holds(kvs: number): boolean {
-    return this.#kvs.length >= kvs;
+    return this.#kvs.length >= kvs || this.#bytes >= partBytesMax;
   }
 
-  /** True if KeyValues are found in the order of the response. */
-  get isInOrder(): boolean {
-    return isCutEarly(this.#request) && this.#request.sortTarget === RangeRequest_SortTarget.KEY;
-  }
-
-  /** Returns the collected KeyValues and removes them from the read. For reads in parts, in key order and without filters. */
+  /** Returns the collected KeyValues and removes them from the read. */
   part(): Uint8Array[] {
     const kvs = asRequested(this.#kvs, this.#request);
     this.#kvs = [];
     this.#owned = 0;
+    this.#bytes = 0;
     return kvs;
   }
 
   /** The keys that the limit has cut off, after the last step. undefined if there are none, or if they are not in key order. */
   get rest(): RangeRest | undefined {
     const { limit } = this.#request;
-    if (this.#lastWanted === undefined || !this.isInOrder) return undefined;
+    if (this.#lastWanted === undefined || !isInOrder(this.#request) || this.#sink?.isDropped === true) return undefined;
     const count = (this.#total ?? this.#count) - limit;
     return count > 0 ? { start: successor(this.#lastWanted), count } : undefined;
   }
@@ -135,10 +171,8 @@ export class RangeRead {
   result(): RangeResult {
     const request = this.#request;
     const count = this.#total ?? this.#count;
-    const matched = isCutEarly(request) ? count : this.#kvs.length;
-    let kvs = sorted(this.#kvs, request);
-    if (request.limit > 0 && kvs.length > request.limit) kvs = kvs.slice(0, request.limit);
-    return { kvs: asRequested(kvs, request), count, more: !request.countOnly && request.limit > 0 && matched > request.limit };
+    const matched = isCutEarly(request) ? count : (this.#sorter?.added ?? this.#kvs.length);
+    return { kvs: asRequested(this.#kvs, request), count, more: !request.countOnly && request.limit > 0 && matched > request.limit };
   }
 
   #readKey(): boolean {
@@ -194,9 +228,21 @@ export class RangeRead {
     this.#count++;
     if (kv === undefined || this.#wanted <= 0 || !passes(kv, this.#request)) return;
     this.#wanted--;
-    this.#kvs.push(kv);
     if (this.#wanted === 0) this.#lastWanted = new Uint8Array(keyOf(kv));
+    if (this.#sorter === undefined) this.#collect(kv);
+    else if (!this.#sorter.add(kv)) this.#sink?.drop();
   }
+
+  #collect(kv: Uint8Array): void {
+    this.#kvs.push(kv);
+    this.#bytes += kv.length;
+    if (this.#bytes >= batchBytes && this.#range !== undefined) this.#sink?.take(this.part());
+  }
+}
+
+/** Returns true if the scan finds exactly the KeyValues of the response, in their order. */
+function isInOrder(request: RangeRequest): boolean {
+  return isCutEarly(request) && request.sortTarget === RangeRequest_SortTarget.KEY;
 }
 
 /** Removes what keys_only leaves out: the value and, as in etcd since 3.7, the lease, unless the read was sorted by value. */
@@ -326,31 +372,6 @@ function passes(kv: Uint8Array, request: RangeRequest): boolean {
     (request.minCreateRevision === 0 || createRevision >= request.minCreateRevision) &&
     (request.maxCreateRevision === 0 || createRevision <= request.maxCreateRevision)
   );
-}
-
-/** Sorts KeyValues. With a target other than the key, they are sorted in ascending order even if no order was requested. */
-function sorted(kvs: Uint8Array[], request: RangeRequest): Uint8Array[] {
-  const { sortTarget, sortOrder } = request;
-  const isByKey = sortTarget === RangeRequest_SortTarget.KEY;
-  if (isByKey && sortOrder !== RangeRequest_SortOrder.DESCEND) return kvs;
-  if (isByKey) return kvs.toReversed();
-  const compare = comparatorOf(sortTarget);
-  return kvs.sort(sortOrder === RangeRequest_SortOrder.DESCEND ? (a, b) => compare(b, a) : compare);
-}
-
-function comparatorOf(target: number): (a: Uint8Array, b: Uint8Array) => number {
-  switch (target) {
-    case RangeRequest_SortTarget.VERSION:
-      return (a, b) => fieldsOf(a).version - fieldsOf(b).version;
-    case RangeRequest_SortTarget.CREATE:
-      return (a, b) => fieldsOf(a).createRevision - fieldsOf(b).createRevision;
-    case RangeRequest_SortTarget.MOD:
-      return (a, b) => fieldsOf(a).modRevision - fieldsOf(b).modRevision;
-    case RangeRequest_SortTarget.VALUE:
-      return (a, b) => compareBytes(valueIn(a), valueIn(b));
-    default:
-      return (a, b) => compareBytes(keyOf(a), keyOf(b));
-  }
 }
 
 function successor(key: Uint8Array): Uint8Array {

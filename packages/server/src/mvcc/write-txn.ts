@@ -2,7 +2,7 @@ import { Event_EventType, KeyRange, type RangeRequest } from '@conclave/protocol
 import type { Store } from '../storage/backend/store.ts';
 import type { KvEvent, RevisionEvents } from './event.ts';
 import { encodeKv, encodeTombstone, fieldsOf, keyOf } from './key-value.ts';
-import { RangeRead, type RangeResult } from './range-read.ts';
+import { batchBytes, type KvSink, RangeRead, type RangeResult } from './range-read.ts';
 import type { Revisions } from './revisions.ts';
 import { logKey, pastKey, pastValue } from './row.ts';
 
@@ -34,8 +34,8 @@ export class WriteTxn {
   }
 
   /** Like `Mvcc.rangeSync`. With `revision` 0, it sees the writes of this txn. */
-  range(request: RangeRequest): RangeResult {
-    const read = new RangeRead(this.#store, this.#revisions, request, this.#revisions.resolve(request.revision));
+  range(request: RangeRequest, sink: KvSink): RangeResult {
+    const read = new RangeRead(this.#store, this.#revisions, request, { revision: this.#revisions.resolve(request.revision), sink });
     read.step();
     return read.result();
   }
@@ -54,13 +54,21 @@ export class WriteTxn {
   }
 
   /**
-   * Deletes every key in the range. Returns the deleted KeyValues in key order, as views of storage. If
-   * no key matches, nothing changes.
+   * Deletes every key in the range, and returns their number. If no key matches, nothing changes.
+   *
+   * @param onDeleted - receives the deleted KeyValues in key order, a batch at a time, as views of storage
    */
-  deleteRange(key: Uint8Array, rangeEnd: Uint8Array): readonly Uint8Array[] {
-    const found = this.#live(KeyRange.fromWire(key, rangeEnd));
-    for (const kv of found) this.#delete(keyOf(kv));
-    return found;
+  deleteRange(key: Uint8Array, rangeEnd: Uint8Array, onDeleted?: (kvs: readonly Uint8Array[]) => void): number {
+    const range = KeyRange.fromWire(key, rangeEnd);
+    let count = 0;
+    for (let from = range.isEmpty() ? undefined : range.start; from !== undefined; ) {
+      const { kvs, next } = this.#liveBatch(range, from);
+      for (const kv of kvs) this.#delete(keyOf(kv));
+      onDeleted?.(kvs);
+      count += kvs.length;
+      from = next;
+    }
+    return count;
   }
 
   /** Ends the txn and returns its changes. */
@@ -72,11 +80,20 @@ export class WriteTxn {
     return changes;
   }
 
-  #live(range: KeyRange): Uint8Array[] {
-    if (range.isEmpty()) return [];
-    if (!range.isSingle) return Array.from(this.#store.scan('head', range.start, range.end), (row) => row.value);
-    const kv = this.#store.get('head', range.key);
-    return kv === undefined ? [] : [kv];
+  /** Returns the first KeyValues from a key on, and the key that follows them in the range. */
+  #liveBatch(range: KeyRange, from: Uint8Array): { readonly kvs: readonly Uint8Array[]; readonly next?: Uint8Array } {
+    if (range.isSingle) {
+      const kv = this.#store.get('head', range.key);
+      return { kvs: kv === undefined ? [] : [kv] };
+    }
+    const kvs: Uint8Array[] = [];
+    let bytes = 0;
+    for (const { key, value } of this.#store.scan('head', from, range.end)) {
+      if (bytes >= batchBytes) return { kvs, next: key };
+      kvs.push(value);
+      bytes += value.length;
+    }
+    return { kvs };
   }
 
   #delete(key: Uint8Array): void {

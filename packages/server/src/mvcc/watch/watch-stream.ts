@@ -68,6 +68,11 @@ export class WatchStream {
     return { watchId, revision };
   }
 
+  /** Number of watches that the client has created and not cancelled. */
+  get size(): number {
+    return this.#watchers.size;
+  }
+
   /** Ends a watch and frees its id. Returns false if there is no watch with this id. */
   cancel(watchId: bigint): boolean {
     const watcher = this.#watchers.get(watchId);

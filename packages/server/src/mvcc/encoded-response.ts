@@ -1,0 +1,118 @@
+import { ResponseHeader } from '@conclave/protocol';
+import type { KvSink, RangeResult } from './range-read.ts';
+import { encodeKvs, encodeTail } from './range-response.ts';
+import { allocate } from './slab.ts';
+import type { Slicer } from './slicer.ts';
+import { putVarint, varintSize } from './varint.ts';
+
+const headerTag = 0x0a;
+const noBytes = new Uint8Array(0);
+/** Largest response that is joined without a pause. */
+const unslicedBytesMax = 1024 * 1024;
+
+/**
+ * A response that is encoded while it is computed, because it may have any number of KeyValues. Its bytes are copies, and lie
+ * outside V8's heap. Above `maxBytes` it drops them and takes no more. It never throws, so its limit cannot affect a write.
+ */
+export class EncodedResponse implements KvSink {
+  /** Set last, when the revision is known. */
+  header: ResponseHeader | undefined;
+  /** Whether the request has changed keys. */
+  hasWritten = false;
+  readonly maxBytes: number;
+  /** Undefined once dropped. */
+  #parts: Uint8Array[] | undefined;
+  #size = 0;
+
+  /** @param maxBytes - limit of the fields after the header; 0 for a response that nobody waits for */
+  constructor(maxBytes: number) {
+    this.maxBytes = maxBytes;
+    this.#parts = maxBytes > 0 ? [] : undefined;
+  }
+
+  get isDropped(): boolean {
+    return this.#parts === undefined;
+  }
+
+  get isEmpty(): boolean {
+    return this.#parts?.length === 0;
+  }
+
+  drop(): void {
+    this.#parts = undefined;
+  }
+
+  /** Adds encoded fields, without copying them. */
+  add(fields: Uint8Array): void {
+    this.#parts?.push(fields);
+    this.#grow(fields.length);
+  }
+
+  /** Adds KeyValues as fields with the given tag; by default as those of a RangeResponse. */
+  take(kvs: readonly Uint8Array[], tag?: number): void {
+    if (kvs.length > 0 && !this.isDropped) this.add(encodeKvs(kvs, tag));
+  }
+
+  /** Adds the end of a RangeResponse: the KeyValues that were not taken yet, and the totals. */
+  endRange(result: RangeResult): void {
+    this.take(result.kvs);
+    this.add(encodeTail(result));
+  }
+
+  /** Keeps a place for bytes that depend on what follows them. Returns the function that fills it. */
+  reserve(): (bytes: Uint8Array) => void {
+    const at = (this.#parts?.push(noBytes) ?? 0) - 1;
+    return (bytes) => {
+      if (this.#parts !== undefined) this.#parts[at] = bytes;
+      this.#grow(bytes.length);
+    };
+  }
+
+  /** Begins a message in a field of a message in a field. Returns the function that ends both. */
+  nest(outerTag: number, innerTag: number): () => void {
+    const fill = this.reserve();
+    const start = this.#size;
+    return () => {
+      if (this.isDropped) return;
+      const inner = this.#size - start;
+      const outer = 1 + varintSize(inner) + inner;
+      const bytes = allocate(2 + varintSize(outer) + varintSize(inner));
+      putFieldStart(bytes, putFieldStart(bytes, 0, outerTag, outer), innerTag, inner);
+      fill(bytes);
+    };
+  }
+
+  /** Returns the whole message. Copies a large one in slices, because it would delay heartbeats. */
+  join(slicer: Slicer): Uint8Array | Promise<Uint8Array> {
+    const parts = this.#parts;
+    if (parts === undefined) throw new Error('the response was dropped');
+    const header = ResponseHeader.encode(this.header ?? {});
+    const bytes = allocate(1 + varintSize(header.length) + header.length + this.#size);
+    bytes.set(header, putFieldStart(bytes, 0, headerTag, header.length));
+    let at = bytes.length - this.#size;
+    const copy = (part: Uint8Array): void => {
+      bytes.set(part, at);
+      at += part.length;
+    };
+    if (this.#size > unslicedBytesMax) return copySliced(parts, copy, slicer).then(() => bytes);
+    parts.forEach(copy);
+    return bytes;
+  }
+
+  #grow(bytes: number): void {
+    this.#size += bytes;
+    if (this.#size > this.maxBytes) this.drop();
+  }
+}
+
+async function copySliced(parts: readonly Uint8Array[], copy: (part: Uint8Array) => void, slicer: Slicer): Promise<void> {
+  for (const part of parts) {
+    copy(part);
+    if (slicer.isSpent()) await slicer.nextSlice();
+  }
+}
+
+function putFieldStart(bytes: Uint8Array, at: number, tag: number, length: number): number {
+  bytes[at] = tag;
+  return putVarint(bytes, at + 1, length);
+}
