@@ -3,6 +3,7 @@
  * passes, because its entry is outdated.
  */
 export const differences: ReadonlyMap<string, string> = new Map([
+  ['alarm: one of an unknown type is listed', 'Members of an earlier release ignore it, and all members must have the same alarms.'],
   [
     'call: a known field with the wrong wire type is skipped',
     'The log contains requests as they were received. Members of an earlier release would fail to decode such a request.',

@@ -17,9 +17,6 @@ const refused: Readonly<Record<string, string>> = {
   // Not implemented yet.
   'sdk/AuthClient.enable': 'unimplemented',
   'sdk/AuthClient.disable': 'unimplemented',
-  'sdk/MaintenanceClient.validateDowngrade': 'unimplemented',
-  'sdk/MaintenanceClient.enableDowngrade': 'unimplemented',
-  'sdk/MaintenanceClient.cancelDowngrade': 'unimplemented',
   'sdk/MemberMaintenance.hash': 'unimplemented',
   'sdk/MemberMaintenance.snapshot': 'unimplemented',
   'sdk/RoleClient.add': 'unimplemented',
@@ -44,6 +41,7 @@ const pages = [
   'docs/guides/clusters.md',
   'docs/guides/elections.md',
   'docs/guides/locks.md',
+  'docs/guides/upkeep.md',
   'docs/reference/server.md',
   ...['recipes', 'sdk', 'server', 'testing'].map((name) => `packages/${name}/README.md`),
 ];

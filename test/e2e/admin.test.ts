@@ -17,9 +17,6 @@ const unsupported: Readonly<Record<string, (client: Client, address: string) => 
   'maintenance.snapshot': async (client, address) => {
     for await (const _ of client.maintenance.at(address).snapshot());
   },
-  'maintenance.validateDowngrade': (client) => client.maintenance.validateDowngrade('3.6'),
-  'maintenance.enableDowngrade': (client) => client.maintenance.enableDowngrade('3.6'),
-  'maintenance.cancelDowngrade': (client) => client.maintenance.cancelDowngrade(),
 };
 
 onEveryTarget('administration', (target) => {
@@ -127,24 +124,31 @@ onEveryTarget('administration', (target) => {
     expect((await member.status()).dbSizeBytes).toBeLessThan(Number(before.dbSizeBytes) - 3e6);
   });
 
-  if (isEtcd)
-    test('validates, enables and cancels a downgrade', async () => {
-      const { maintenance } = client;
-      if (target.name === 'etcd 3.4') {
-        await expect(maintenance.validateDowngrade('3.3')).rejects.toMatchObject({ code: 'unimplemented', outcome: 'not-applied' });
-        return;
-      }
-      expect(await maintenance.validateDowngrade('3.4')).toBe('3.5.0');
-      await expect(maintenance.validateDowngrade('3.1')).rejects.toMatchObject({ code: 'downgrade-version-invalid' });
-      await expect(maintenance.enableDowngrade('low')).rejects.toMatchObject({ code: 'downgrade-version-format', outcome: 'not-applied' });
-      await expect(maintenance.cancelDowngrade()).rejects.toMatchObject({ code: 'downgrade-not-in-progress', outcome: 'not-applied' });
-      // etcd applies these requests immediately, but never responds. Either side may notice the deadline first.
-      const noResponse = { code: expect.stringMatching(/^(deadline-exceeded|request-timeout)$/), outcome: 'unknown' };
-      await expect(maintenance.enableDowngrade('3.4', { deadlineMs: 500 })).rejects.toMatchObject(noResponse);
-      await expect(maintenance.validateDowngrade('3.4')).rejects.toMatchObject({ code: 'downgrade-in-progress' });
-      await expect(maintenance.cancelDowngrade({ deadlineMs: 500 })).rejects.toMatchObject(noResponse);
-      expect(await maintenance.validateDowngrade('3.4')).toBe('3.5.0');
-    });
+  test('validates, enables and cancels a downgrade', async () => {
+    const { maintenance } = client;
+    if (!isEtcd) {
+      expect(await maintenance.validateDowngrade('3.6')).toBe('3.7');
+      expect(await maintenance.enableDowngrade('3.6')).toBe('3.7');
+      await expect(maintenance.validateDowngrade('3.5')).rejects.toMatchObject({ code: 'downgrade-in-progress' });
+      expect(await maintenance.cancelDowngrade()).toBe('3.6');
+      expect(await maintenance.validateDowngrade('3.6')).toBe('3.7');
+      return;
+    }
+    if (target.name === 'etcd 3.4') {
+      await expect(maintenance.validateDowngrade('3.3')).rejects.toMatchObject({ code: 'unimplemented', outcome: 'not-applied' });
+      return;
+    }
+    expect(await maintenance.validateDowngrade('3.4')).toBe('3.5.0');
+    await expect(maintenance.validateDowngrade('3.1')).rejects.toMatchObject({ code: 'downgrade-version-invalid' });
+    await expect(maintenance.enableDowngrade('low')).rejects.toMatchObject({ code: 'downgrade-version-format', outcome: 'not-applied' });
+    await expect(maintenance.cancelDowngrade()).rejects.toMatchObject({ code: 'downgrade-not-in-progress', outcome: 'not-applied' });
+    // etcd applies these requests immediately, but never responds. Either side may notice the deadline first.
+    const noResponse = { code: expect.stringMatching(/^(deadline-exceeded|request-timeout)$/), outcome: 'unknown' };
+    await expect(maintenance.enableDowngrade('3.4', { deadlineMs: 500 })).rejects.toMatchObject(noResponse);
+    await expect(maintenance.validateDowngrade('3.4')).rejects.toMatchObject({ code: 'downgrade-in-progress' });
+    await expect(maintenance.cancelDowngrade({ deadlineMs: 500 })).rejects.toMatchObject(noResponse);
+    expect(await maintenance.validateDowngrade('3.4')).toBe('3.5.0');
+  });
 
   if (isEtcd)
     describe('requests that only etcd supports', () => {

@@ -116,14 +116,14 @@ export class MaintenanceClient {
 
   /**
    * Checks whether the cluster can be downgraded to the version `major.minor`, which must be the minor version before its current
-   * one. Changes nothing.
+   * one. Changes nothing. For conclave-server, `3.6` stands for its own previous release.
    *
    * @returns the version of the cluster
    * @throws ConclaveError `downgrade-version-invalid`, `downgrade-version-format`, `downgrade-in-progress`; `unimplemented`
    * before etcd 3.5; …
    * @example
    * ```ts
-   * console.log(await client.maintenance.validateDowngrade('3.4'));
+   * console.log(await client.maintenance.validateDowngrade('3.6'));
    * ```
    */
   validateDowngrade(version: string, options?: RequestOptions): Promise<string> {
@@ -141,7 +141,7 @@ export class MaintenanceClient {
    * @throws ConclaveError the same errors as {@link MaintenanceClient.validateDowngrade}
    * @example
    * ```ts
-   * await client.maintenance.enableDowngrade('3.4');
+   * await client.maintenance.enableDowngrade('3.6');
    * ```
    */
   enableDowngrade(version: string, options?: RequestOptions): Promise<string> {
@@ -153,7 +153,7 @@ export class MaintenanceClient {
    * answer.
    *
    * @returns the version of the cluster
-   * @throws ConclaveError `downgrade-not-in-progress`; `unimplemented` before etcd 3.5; …
+   * @throws ConclaveError `downgrade-not-in-progress` from etcd 3.5; `unimplemented` before etcd 3.5; …
    * @example
    * ```ts
    * await client.maintenance.cancelDowngrade();

@@ -4,7 +4,6 @@ import {
   type AlarmResponse,
   AlarmType,
   etcdApiVersion,
-  etcdClusterVersion,
   type HashKVRequest,
   type HashKVResponse,
   Maintenance,
@@ -15,6 +14,7 @@ import {
 import type { CallContext } from '@conclave/wire';
 import { afterBarrier } from './after-barrier.ts';
 import { CallSlicer } from './call-slicer.ts';
+import { serveDowngrade, shownVersions } from './downgrade.ts';
 import { headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
 import { propose } from './propose.ts';
@@ -32,7 +32,7 @@ export function maintenanceRoutes(member: ServedMember, bind: RouteBinder): Serv
     hashKv: bind.unary(hashKv, (request, _caller, call) => serveHashKv(member, request, call)),
     snapshot: unimplemented(snapshot),
     moveLeader: bind.unary(moveLeader, ({ targetId }) => serveMoveLeader(member, targetId)),
-    downgrade: unimplemented(downgrade),
+    downgrade: bind.unary(downgrade, (request, caller) => serveDowngrade(member, request, caller)),
   };
 }
 
@@ -55,6 +55,7 @@ async function serveMoveLeader(member: ServedMember, target: bigint): Promise<An
 function statusOf(member: ServedMember): StatusResponse {
   const { replica, limits } = member;
   const { total, inUse } = member.databaseSize();
+  const { storage, downgradeInfo } = shownVersions(member);
   return {
     header: headerNow(member),
     version: etcdApiVersion,
@@ -66,16 +67,19 @@ function statusOf(member: ServedMember): StatusResponse {
     errors: statusErrors(member),
     dbSizeInUse: inUse,
     isLearner: replica.isLearner,
-    storageVersion: etcdClusterVersion,
+    storageVersion: storage,
     dbSizeQuota: limits.quotaBytes,
-    downgradeInfo: { enabled: false, targetVersion: '' },
+    downgradeInfo,
   };
 }
 
 function statusErrors({ replica, applier }: ServedMember): string[] {
   const alarms = applier.alarms
     .list()
-    .map(({ memberId, alarm }) => `memberID:${memberId} alarm:${alarm === AlarmType.NOSPACE ? 'NOSPACE' : 'CORRUPT'} `);
+    .map(
+      ({ memberId, alarm }) =>
+        `${memberId === 0n ? '' : `memberID:${memberId} `}alarm:${alarm === AlarmType.NOSPACE ? 'NOSPACE' : 'CORRUPT'}`,
+    );
   return replica.leader === 0n ? [wireErrors['no-leader'].message, ...alarms] : alarms;
 }
 

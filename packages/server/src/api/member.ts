@@ -34,7 +34,7 @@ export interface ServedMember {
     | 'onCall'
   >;
   readonly mvcc: Pick<Mvcc, 'revision' | 'range' | 'rangeParts' | 'hashKv'>;
-  readonly applier: Pick<Applier, 'readTxn' | 'alarms' | 'allows' | 'auth' | 'permissions'>;
+  readonly applier: Pick<Applier, 'readTxn' | 'alarms' | 'allows' | 'auth' | 'permissions' | 'checkDowngrade'>;
   readonly leases: Pick<LeaseTable, 'has' | 'ids' | 'keysOf' | 'ttlSeconds'>;
   readonly watches: Pick<WatchHub, 'open'>;
   readonly access: Access;
@@ -51,6 +51,8 @@ export interface ServedMember {
   compactionDone(): Promise<void>;
   /** Returns the unused part of the database file to the file system. Rejects with StatusError. */
   defragment(): Promise<void>;
+  /** Whether a downgrade is on this member's disk, so that the previous release can open its data. */
+  isDowngradeDurable(): boolean;
   readonly limits: ServiceLimits;
 }
 

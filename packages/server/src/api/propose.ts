@@ -13,7 +13,7 @@ import type { Caller } from './route.ts';
 type ResponseTo<K extends RequestKind> = Extract<Applied, { readonly kind: K }>['response'];
 
 /** Requests of clients that change data. The others have functions of their own. */
-type WriteKind = Exclude<RequestKind, MembershipKind | 'memberPublish' | 'memberLimits' | 'clusterVersion'>;
+type WriteKind = Exclude<RequestKind, MembershipKind | 'memberPublish' | 'memberLimits' | 'clusterVersion' | 'diskAlarm'>;
 
 /**
  * Puts a request through the log and returns the response. Rejects with the StatusError of a request that was refused.

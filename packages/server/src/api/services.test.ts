@@ -203,6 +203,7 @@ class World {
       connectedSince: () => undefined,
       databaseSize: () => store.size(),
       isOutOfRoom: () => this.isOutOfRoom,
+      isDowngradeDurable: () => false,
       defragment: () => Promise.resolve(),
       compactionDone: () =>
         new Promise((resolve) => {
@@ -316,7 +317,6 @@ describe('the routes', () => {
       [
         "etcdserverpb.Maintenance/Hash",
         "etcdserverpb.Maintenance/Snapshot",
-        "etcdserverpb.Maintenance/Downgrade",
       ]
     `);
   });
@@ -863,7 +863,7 @@ test('Alarm lists raised alarms until they are cleared, and ignores unknown type
   const raised = { header: header(1), alarms: [{ memberId: 7n, alarm: 1 }] };
   expect(await world.ask(alarm, { action: 1, memberId: 7n, alarm: 1 })).toEqual(raised);
   expect(await world.ask(alarm, {})).toEqual(raised);
-  expect((await world.ask(status, {})).errors).toEqual(['memberID:7 alarm:NOSPACE ']);
+  expect((await world.ask(status, {})).errors).toEqual(['memberID:7 alarm:NOSPACE']);
   expect(await world.ask(alarm, { action: 2, memberId: 7n, alarm: 1 })).toEqual(raised);
   expect(await world.ask(alarm, {})).toEqual({ header: header(1), alarms: [] });
 });

@@ -9,6 +9,7 @@ export class AlarmTable {
   readonly #store: Store;
   #alarms: readonly AlarmMember[] = [];
   #types: ReadonlySet<number> = new Set();
+  #fullDisks: ReadonlySet<bigint> = new Set();
 
   constructor(store: Store) {
     this.#store = store;
@@ -25,6 +26,11 @@ export class AlarmTable {
     return this.#types.has(type);
   }
 
+  /** Whether a member has raised NOSPACE because its disk is full. It then clears the alarm itself. */
+  isAboutDisk(memberId: bigint): boolean {
+    return this.#fullDisks.has(memberId);
+  }
+
   /** Reads the alarms again after a snapshot replaced the store. */
   reload(): void {
     this.#read();
@@ -34,12 +40,13 @@ export class AlarmTable {
    * Applies a request. As in etcd, returns the alarms that it concerned: an alarm that was raised already is returned again, one
    * that was not raised when it should be cleared is not.
    */
-  apply({ action, memberId, alarm }: AlarmRequest): AlarmMember[] {
+  apply({ action, memberId, alarm }: AlarmRequest, isAboutDisk = false): AlarmMember[] {
     if (action === AlarmRequest_AlarmAction.GET) return this.list(alarm);
     const key = rowKey(memberId, alarm);
     const isRaised = this.#alarms.some((other) => other.alarm === alarm && other.memberId === memberId);
     if (action === AlarmRequest_AlarmAction.ACTIVATE && raisable.has(alarm)) {
-      if (!isRaised) this.#store.put('meta', key, AlarmMember.encode({ memberId, alarm }));
+      const row = Uint8Array.of(...AlarmMember.encode({ memberId, alarm }), ...(isAboutDisk ? aboutDisk : []));
+      if (!isRaised) this.#store.put('meta', key, row);
     } else if (action === AlarmRequest_AlarmAction.DEACTIVATE && isRaised) {
       this.#store.delete('meta', key);
     } else {
@@ -50,12 +57,17 @@ export class AlarmTable {
   }
 
   #read(): void {
-    this.#alarms = Array.from(this.#store.scan('meta', prefix, prefixEnd), ({ value }) => AlarmMember.decode(new Uint8Array(value)));
+    const rows = Array.from(this.#store.scan('meta', prefix, prefixEnd), ({ value }) => new Uint8Array(value));
+    this.#alarms = rows.map((row) => AlarmMember.decode(row));
+    this.#fullDisks = new Set(rows.filter((row) => row.at(-2) === aboutDisk[0]).map((row) => AlarmMember.decode(row).memberId));
     this.#types = new Set(this.#alarms.map(({ alarm }) => alarm));
   }
 }
 
 const raisable: ReadonlySet<number> = new Set([AlarmType.NOSPACE, AlarmType.CORRUPT]);
+
+/** Follows the AlarmMember in the row of an alarm about a full disk: field 15 with the value 1, which older releases skip. */
+const aboutDisk = [15 << 3, 1] as const;
 
 const prefix = new TextEncoder().encode('alarm/');
 const prefixEnd = new TextEncoder().encode('alarm0');

@@ -8,6 +8,7 @@ import {
   type Compare,
   DeleteRangeRequest,
   DeleteRangeResponse,
+  DowngradeResponse,
   KeyRange,
   KeyValue,
   LeaseGrantRequest,
@@ -41,6 +42,7 @@ import type { Store } from '../storage/backend/store.ts';
 import { AlarmTable } from './alarm-table.ts';
 import { holds, RangeCondition } from './compare.ts';
 import { DeleteLimit } from './delete-limit.ts';
+import { checkDowngrade, enableDowngrade } from './downgrade.ts';
 import {
   EntryFormatError,
   entryVersion,
@@ -73,6 +75,7 @@ export type Applied =
   | { readonly kind: 'authChange'; readonly response: { header: ResponseHeader } }
   | { readonly kind: 'authLogin'; readonly response: { header: ResponseHeader } }
   | MembersChanged
+  | { readonly kind: 'downgrade'; readonly response: DowngradeResponse }
   | { readonly kind: 'failed'; readonly error: StatusError };
 
 export interface ApplierOptions {
@@ -125,6 +128,11 @@ export class Applier {
       applier.auth.logIn(request, request.body);
       return { kind: 'authLogin', response: { header: ResponseHeader.create({ revision: applier.#mvcc.revision }) } };
     },
+    diskAlarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body), true) }),
+    downgrade: (applier) => {
+      enableDowngrade(applier.#store, applier.#members);
+      return { kind: 'downgrade', response: DowngradeResponse.create({}) };
+    },
     memberPublish: (applier, { body }) => publishMember(applier.#members, MemberPublication.decode(body)),
     memberLimits: (applier, { member, body }) => {
       const limits = MemberLimits.decode(body);
@@ -148,6 +156,7 @@ export class Applier {
   readonly deleteLimit: DeleteLimit;
   readonly #maxResponseBytes: number;
   #onCompaction: (() => void) | undefined;
+  #putsAtAlarm = 0;
   #appliedIndex: number;
   #appliedTerm: number;
 
@@ -245,6 +254,16 @@ export class Applier {
     return versionOf(kind) <= Math.min(this.#members.clusterVersion?.entryVersion ?? firstEntryVersion, this.#entryVersion);
   }
 
+  /** Checks that the previous release could run this cluster. @throws StatusError as {@link checkDowngrade} */
+  checkDowngrade(): void {
+    checkDowngrade(this.#store, this.#members);
+  }
+
+  /** Whether a key was put since the start, and since an alarm was last raised or cleared. */
+  get hasPutSinceAlarm(): boolean {
+    return this.#mvcc.counts.puts > this.#putsAtAlarm;
+  }
+
   /** Continues from the state in the store after a snapshot replaced it. */
   reload(): void {
     this.#store.reopen(() => {
@@ -300,7 +319,10 @@ export class Applier {
 
   #evaluate(request: LoggedRequest, term: number, isAwaited: boolean, change: ConfChange | undefined): Applied {
     const { kind } = request;
-    if (versionOf(kind) > this.#entryVersion) throw new EntryFormatError(`entry has kind ${kind}, which this program does not know`);
+    const since = versionOf(kind);
+    if (since > this.#entryVersion) throw new EntryFormatError(`entry has kind ${kind}, which this program does not know`);
+    // A request may have been proposed before a downgrade, and appended after it.
+    if (since > (this.#members.clusterVersion?.entryVersion ?? since)) return { kind: 'failed', error: refusal('not-capable') };
     const before = this.#mvcc.revision;
     try {
       const denial = this.auth.isEnabled ? this.permissions.denial(request, entryNeeds(request)) : undefined;
@@ -324,8 +346,9 @@ export class Applier {
     if (this.alarms.has(AlarmType.NOSPACE) && takesSpace.has(kind)) throw refusal('no-space');
   }
 
-  #alarm(request: AlarmRequest): AlarmResponse {
-    const alarms = this.alarms.apply(request);
+  #alarm(request: AlarmRequest, isAboutDisk = false): AlarmResponse {
+    const alarms = this.alarms.apply(request, isAboutDisk);
+    this.#putsAtAlarm = this.#mvcc.counts.puts;
     return AlarmResponse.create({ header: { revision: this.#mvcc.revision }, alarms });
   }
 

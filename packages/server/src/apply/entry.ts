@@ -46,12 +46,15 @@ const kinds = {
   authChange: { number: 14, since: 3 },
   authLogin: { number: 15, since: 3 },
   memberLimits: { number: 16, since: 3 },
+  downgrade: { number: 17, since: 3 },
+  diskAlarm: { number: 18, since: 3 },
 } as const;
 
 /**
  * Determines the type of the request message: a PutRequest for `put`, and so on. `memberAdd` has a MemberAddition, which includes
  * the id that the receiving member has chosen; `memberPublish` has a MemberPublication. `auth/auth-changes.ts` describes
  * `authChange`; `authLogin` has the SHA-256 digest of a simple token.
+ * `downgrade` has no message. `diskAlarm` has the AlarmRequest of a member whose disk is full.
  */
 export type RequestKind = keyof typeof kinds;
 

@@ -18,6 +18,7 @@ import {
 import { type ConfChange, type ConfState, decodeConfChange } from '@conclave/raft';
 import { VirtualRuntime } from '@conclave/testing';
 import { beforeEach, describe, expect, it } from 'vitest';
+import { authRows } from '../auth/auth-rows.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { confStateFrom, lowestId, MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
@@ -362,6 +363,40 @@ describe('the cluster version', () => {
     joiner.publish(a);
     expect(() => joiner.decide('1.2.0', entryVersion)).toThrow('the cluster has entries up to version 3, this program knows 1');
     expect(() => new Machine(older).apply('alarm', AlarmRequest.encode({}))).toThrow(EntryFormatError);
+  });
+});
+
+describe('a downgrade', () => {
+  const enable = (): string => machine.apply('downgrade', new Uint8Array(0));
+  const diskAlarm = AlarmRequest.encode({ action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE, memberId: 1n });
+  let id: bigint;
+  beforeEach(() => {
+    id = machine.found('a')[0]!;
+    machine.publish(id);
+    machine.decide('1.2.0', entryVersion);
+  });
+
+  it('is refused while the cluster uses TLS between members, or authentication', () => {
+    machine.update(id, ['https://a:2380']);
+    expect(enable()).toContain('change the peer URLs to http first');
+    machine.update(id, [url('a')]);
+    for (const { key, value } of authRows({ isEnabled: true, revision: 2, users: [], roles: [] })) machine.store.put('meta', key, value);
+    expect(enable()).toContain('disable authentication first');
+    expect(machine.members.clusterVersion?.entryVersion).toBe(entryVersion);
+  });
+
+  it('refuses entries of this release that follow it in the log, and a rise of the version', () => {
+    expect(enable()).toBe('ok');
+    expect(machine.apply('diskAlarm', diskAlarm)).toBe('not capable');
+    expect(machine.decide('1.2.0', entryVersion)).toBe('not capable');
+  });
+
+  it('keeps an alarm about a disk, and its reason', async () => {
+    machine.apply('diskAlarm', diskAlarm);
+    enable();
+    await machine.reopen();
+    expect(machine.applier.alarms.list()).toEqual([{ memberId: 1n, alarm: AlarmType.NOSPACE }]);
+    expect(machine.applier.alarms.isAboutDisk(1n)).toBe(true);
   });
 });
 

@@ -2,6 +2,7 @@ import {
   AlarmRequest_AlarmAction,
   AlarmType,
   Cluster,
+  DowngradeRequest_DowngradeAction,
   type Init,
   KV,
   Maintenance,
@@ -190,15 +191,11 @@ describe('a cluster', () => {
     expect(leader).toBe(world.at('a').memberId);
   });
 
-  it.each([
-    ['a', ['a']],
-    ['a', ['a', 'b', 'c']],
-    ['b', ['a', 'b', 'c']],
-    ['c', ['a', 'b', 'c']],
-  ])('accepts an entry of a new version on %s as soon as %j are ready', async (name, names) => {
-    await world.start(names);
+  it('accepts an entry of a new version as soon as all members are ready', async () => {
+    const names = ['a', 'b', 'c'];
+    await world.start(names, (name) => world.onDisk(name, new SimulatedDisk({ runtime: world.runtime, latencyMs: () => 5 })));
     const raise = { action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE, memberId: 1n };
-    expect(await world.call(name, Maintenance.methods.alarm, raise)).toMatchObject({ alarms: [{ memberId: 1n }] });
+    expect(await world.call(world.follower, Maintenance.methods.alarm, raise)).toMatchObject({ alarms: [{ memberId: 1n }] });
   });
 
   it('logs no entry of a new version until all members are of the new release', async () => {
@@ -307,5 +304,83 @@ describe('a cluster', () => {
   it('refuses a new member with the configuration of another cluster', async () => {
     await world.start(['a', 'b', 'c']);
     await expect(world.start(['d'])).rejects.toThrow('member count is unequal');
+  });
+});
+
+describe('a downgrade', () => {
+  const { downgrade, status } = Maintenance.methods;
+  const names = ['a', 'b', 'c'];
+  const validate = { action: DowngradeRequest_DowngradeAction.VALIDATE, version: '3.6' };
+  const enable = { ...validate, action: DowngradeRequest_DowngradeAction.ENABLE };
+  const cancel = { action: DowngradeRequest_DowngradeAction.CANCEL };
+  const older = newestEntryVersion - 1;
+  const isEnabled = async (): Promise<boolean | undefined> => (await world.ask('a', status, {})).downgradeInfo?.enabled;
+
+  async function restart(name: string, entryVersion: number): Promise<void> {
+    if (world.servers.has(name)) await world.stop(name);
+    await world.start([name], () => ({ ...world.onDisk(name), entryVersion }));
+    await world.runtime.advance(6000);
+  }
+
+  beforeEach(() => world.start(names, (name) => world.onDisk(name)));
+
+  it('survives restarts, lets members of the previous release start, and ends with the last of them', async () => {
+    await world.ask(world.follower, downgrade, enable);
+    for (const name of names) await restart(name, newestEntryVersion);
+    for (const name of names) {
+      expect(await world.ask(name, status, {})).toMatchObject({ storageVersion: '3.6.0', downgradeInfo: { enabled: true } });
+      await restart(name, older);
+    }
+    expect(await isEnabled()).toBe(false);
+  });
+
+  it('that is cancelled raises the version only when all members run this release again', async () => {
+    await world.ask('a', downgrade, enable);
+    await world.ask('b', downgrade, cancel);
+    await world.ask('c', downgrade, enable);
+    await world.stop('c');
+    await world.ask('a', downgrade, cancel);
+    expect(await isEnabled()).toBe(false);
+    await restart('c', older);
+    expect(await world.call('a', downgrade, validate)).toBe('not capable');
+    await restart('c', newestEntryVersion);
+    expect(await world.call('a', downgrade, validate)).toMatchObject({ version: '3.7' });
+    await expect(restart('c', older)).rejects.toThrow('this program knows 2');
+  });
+});
+
+describe('the alarm NOSPACE', () => {
+  const { alarm } = Maintenance.methods;
+  const { ACTIVATE, DEACTIVATE } = AlarmRequest_AlarmAction;
+  const large = { key: encoder.encode('a'), value: new Uint8Array(100_000) };
+  const raisedBy = async (): Promise<bigint[]> => {
+    await world.runtime.advance(6000);
+    return (await world.ask('a', alarm, {})).alarms.map(({ memberId }) => memberId);
+  };
+
+  it('is raised by a member that reaches its quota through puts to others, and after a disarm only by the next put', async () => {
+    await world.start(['a', 'b', 'c'], (name) => ({ quotaBackendBytes: name === 'c' ? 50_000 : 0 }));
+    const { memberId } = world.at('c');
+    for (let round = 0; round < 2; round++) {
+      await world.ask('a', KV.methods.put, large);
+      expect(await raisedBy()).toEqual([memberId]);
+      expect(await world.call('b', KV.methods.put, large)).toBe('mvcc: database space exceeded');
+      await world.ask('b', alarm, { action: DEACTIVATE, alarm: AlarmType.NOSPACE, memberId });
+      expect(await raisedBy()).toEqual([]);
+    }
+  });
+
+  it('outlasts a restart and the removal of its member, until it is disarmed', async () => {
+    await world.start(['a', 'b', 'c'], (name) => world.onDisk(name));
+    const { memberId } = world.at('c');
+    await world.ask('a', alarm, { action: ACTIVATE, alarm: AlarmType.NOSPACE, memberId });
+    await world.stop('c');
+    await world.start(['c'], (name) => world.onDisk(name));
+    expect(await raisedBy()).toEqual([memberId]);
+    await world.stop('c');
+    await world.ask('a', memberRemove, { id: memberId });
+    expect(await raisedBy()).toEqual([memberId]);
+    await world.ask('b', alarm, { action: DEACTIVATE, alarm: AlarmType.NOSPACE, memberId });
+    expect(await raisedBy()).toEqual([]);
   });
 });

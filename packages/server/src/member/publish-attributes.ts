@@ -1,5 +1,6 @@
 import { MemberPublication } from '@conclave/protocol';
 import type { Runtime } from '@conclave/wire';
+import { duePublication } from '../membership/downgrade-mark.ts';
 import type { RunningMember } from './running-member.ts';
 
 /** Milliseconds between attempts. */
@@ -10,27 +11,19 @@ const retryMs = 100;
  * until `failed` rejects. Does nothing if the list already has them.
  */
 export async function publishAttributes(
-  { runtime, replica, memberTable }: Pick<RunningMember, 'runtime' | 'replica' | 'memberTable'>,
+  { runtime, replica, memberTable, versionKeeper }: Pick<RunningMember, 'versionKeeper' | 'runtime' | 'replica' | 'memberTable'>,
   attributes: MemberPublication,
   failed: Promise<never>,
 ): Promise<void> {
-  const isPublished = (): boolean => {
-    const known = memberTable.get(attributes.id);
-    return (
-      known?.name === attributes.name &&
-      known.clientUrls.join() === attributes.clientUrls.join() &&
-      known.entryVersion === attributes.entryVersion &&
-      known.serverVersion === attributes.serverVersion
-    );
-  };
-  const body = MemberPublication.encode(attributes);
-  while (!isPublished()) {
+  for (let due = duePublication(memberTable, attributes); due !== undefined; due = duePublication(memberTable, attributes)) {
+    const body = MemberPublication.encode(due);
     const error = await Promise.race([failed, replica.propose('memberPublish', body).then(() => undefined, String)]);
     if (error === undefined) continue;
     // Before logging: if the member has failed, this throws.
     await Promise.race([failed, pause(runtime)]);
     runtime.log.warn({ error }, 'could not publish the member; retrying');
   }
+  versionKeeper.keepPublished(attributes);
 }
 
 /** Waits between attempts. A removed member refuses at once: without a pause, nothing else would run. */

@@ -31,6 +31,7 @@ import type { MemberStorage } from './member-storage.ts';
 export interface RunningMember extends ServedMember {
   readonly replica: Replica<Applied>;
   readonly watches: WatchHub;
+  readonly versionKeeper: VersionKeeper;
   /** Background jobs, started with the member. */
   readonly jobs: readonly { stop(): void }[];
   /** Compares the data with the other members. Rejects if another member has different data at the same revision. */
@@ -120,14 +121,15 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
+  const versionKeeper = new VersionKeeper({ runtime, members, store, replica });
   const jobs = [
     passwords,
     compactor,
     defragmenter,
     corruptionCheck,
     new AutoCompactor({ runtime, settings, mvcc, replica }),
-    new VersionKeeper({ runtime, members, replica }),
     new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, applier, replica }),
+    versionKeeper,
     new SpaceKeeper({
       runtime,
       memberId,
@@ -156,6 +158,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     connectedSince: (id) => connectedSince(peers, id),
     databaseSize: () => store.size(),
     isOutOfRoom: () => room.isShort && room.mayWait,
+    versionKeeper,
+    isDowngradeDurable: () => versionKeeper.isDowngradeDurable,
     defragment: () => defragmenter.run(),
     compactionDone: () => compactor.done(),
     checkBeforeServing: () => corruptionCheck.checkBeforeServing(),

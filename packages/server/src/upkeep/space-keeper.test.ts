@@ -13,16 +13,18 @@ let leader: bigint;
 let successor: bigint;
 let isRaised: boolean;
 let isAtQuota: boolean;
+let isAboutDisk: boolean;
 let isStuck: boolean;
 let done: string[];
 
 beforeEach(() => {
   runtime = new VirtualRuntime();
+  isAboutDisk = false;
   room = new DiskRoom(runtime, 'disk');
   [leader, successor, isRaised, isAtQuota, isStuck, done] = [self, self, false, false, false, []];
 });
 
-function keep(): SpaceKeeper {
+function keep({ hasOlderMembers = false } = {}): SpaceKeeper {
   return new SpaceKeeper({
     runtime,
     memberId: self,
@@ -30,7 +32,11 @@ function keep(): SpaceKeeper {
     isAtQuota: () => isAtQuota,
     isStuck: () => isStuck,
     giveUp: () => void done.push('gives up'),
-    applier: { alarms: { list: () => (isRaised ? [{ memberId: self, alarm: AlarmType.NOSPACE }] : []) } as never, allows: () => true },
+    applier: {
+      alarms: { list: () => (isRaised ? [{ memberId: self, alarm: AlarmType.NOSPACE }] : []), isAboutDisk: () => isAboutDisk } as never,
+      allows: (kind) => kind === 'alarm' || !hasOlderMembers,
+      hasPutSinceAlarm: false,
+    },
     replica: {
       get isLeader() {
         return leader === self;
@@ -43,7 +49,8 @@ function keep(): SpaceKeeper {
         leader = successor;
         return Promise.resolve();
       },
-      propose(_kind, body) {
+      propose(kind, body) {
+        isAboutDisk = kind === 'diskAlarm';
         isRaised = AlarmRequest.decode(body).action === AlarmRequest_AlarmAction.ACTIVATE;
         done.push(isRaised ? 'raises' : 'ends');
         return Promise.resolve({ kind: 'alarm', response: { alarms: [] } } as unknown as Applied);
@@ -99,12 +106,15 @@ test('a follower raises the alarm only while the others are no majority without 
   expect(await didIn(50)).toEqual(['ends']);
 });
 
-test('clears an alarm from before the start if there is space, unless the database has reached its quota', async () => {
-  isRaised = true;
-  keep();
+test.each([
+  ['about the disk', false],
+  ['of a cluster with older members', true],
+])('clears an alarm %s after a start with space, unless the database has reached its quota', async (_, hasOlderMembers) => {
+  [isRaised, isAboutDisk] = [true, !hasOlderMembers];
+  keep({ hasOlderMembers });
   expect(await didIn(1_000)).toEqual(['ends']);
-  [isRaised, isAtQuota] = [true, true];
-  keep();
+  [isRaised, isAboutDisk, isAtQuota] = [true, !hasOlderMembers, true];
+  keep({ hasOlderMembers });
   expect(await didIn(10_000)).toEqual([]);
 });
 

@@ -14,11 +14,13 @@ export interface SpaceKeeperOptions {
   readonly giveUp: () => void;
   /** Returns whether the database has reached its quota, which raises the same alarm. */
   readonly isAtQuota: () => boolean;
-  readonly applier: Pick<Applier, 'alarms' | 'allows'>;
+  readonly applier: Pick<Applier, 'alarms' | 'allows' | 'hasPutSinceAlarm'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'leader' | 'propose' | 'handOver'>;
 }
 
-/** Milliseconds between checks while the alarm may have to be cleared. */
+const { ACTIVATE, DEACTIVATE } = AlarmRequest_AlarmAction;
+
+/** Milliseconds between checks. */
 const checkMs = 1000;
 /**
  * Milliseconds between checks on a full disk. Members often have equal disks that fill up at the same time. Then leadership must
@@ -35,6 +37,9 @@ const fullCheckMs = 50;
  * A follower with a full disk normally raises no alarm. It continues with its reserved space and ends when that is used up, so
  * that its clients connect to the others. Only if the others are no majority without it does it raise the alarm as well, so that
  * the cluster can still be read.
+ *
+ * Any member raises the alarm when puts have brought its database to its quota, also if other members received them. The operator
+ * clears that alarm.
  */
 export class SpaceKeeper {
   readonly #options: SpaceKeeperOptions;
@@ -42,11 +47,10 @@ export class SpaceKeeper {
   #isChecking = false;
   #isStopped = false;
   /**
-   * Whether this member's alarm, if raised, is about its disk: then it is cleared once there is space. An alarm about the quota
-   * is cleared by the operator. True after a start, when the reason is unknown: an alarm is cleared then if the database is below
-   * its quota.
+   * Whether this member's alarm, if raised, counts as one about its disk although the table does not say so. A cluster with members
+   * of an older release cannot record the reason. Undefined until the first check, which assumes it in such a cluster.
    */
-  #isOurs = true;
+  #isOurs: boolean | undefined;
   /** Limits the handover to one each time the disk fills up: otherwise full members would pass leadership around forever. */
   #hasHandedOver = false;
   /** Time of the first of the last checks that all found the member stuck. */
@@ -81,7 +85,7 @@ export class SpaceKeeper {
     this.#isChecking = false;
     if (!room.isShort) this.#hasHandedOver = false;
     this.#endIfStuck();
-    if (room.isShort || this.#isOurs) this.#checkIn(room.isShort ? fullCheckMs : checkMs);
+    this.#checkIn(room.isShort ? fullCheckMs : checkMs);
   }
 
   /**
@@ -98,7 +102,7 @@ export class SpaceKeeper {
   }
 
   async #act(): Promise<void> {
-    const { room, applier, replica, memberId, isAtQuota } = this.#options;
+    const { room, applier, replica, memberId } = this.#options;
     if (replica.leader === 0n) return;
     const isRaised = applier.alarms.list(AlarmType.NOSPACE).some((alarm) => alarm.memberId === memberId);
     const endsWrites = (): boolean => replica.isLeader || room.mayWait;
@@ -109,22 +113,29 @@ export class SpaceKeeper {
         await replica.handOver();
       }
       if (!endsWrites() || !applier.allows('alarm')) return;
-      this.#isOurs = true;
-      await this.#setAlarm(true);
-    } else if (this.#isOurs) {
-      if (isRaised && !isAtQuota()) await this.#setAlarm(false);
-      this.#isOurs = false;
+      this.#isOurs = !applier.allows('diskAlarm');
+      await this.#propose(this.#isOurs ? 'alarm' : 'diskAlarm', ACTIVATE, 'disk full: raised the alarm NOSPACE, writes are refused');
+    } else {
+      await this.#actWithSpace(isRaised);
     }
   }
 
-  async #setAlarm(isRaised: boolean): Promise<void> {
+  async #actWithSpace(isRaised: boolean): Promise<void> {
+    const { applier, memberId, isAtQuota } = this.#options;
+    this.#isOurs ??= !applier.allows('diskAlarm');
+    if (isRaised && (this.#isOurs || applier.alarms.isAboutDisk(memberId)) && !isAtQuota()) {
+      await this.#propose('alarm', DEACTIVATE, 'disk space available: cleared the alarm NOSPACE');
+    }
+    this.#isOurs = false;
+    if (!isRaised && applier.hasPutSinceAlarm && isAtQuota() && applier.allows('alarm')) {
+      await this.#propose('alarm', ACTIVATE, 'the database has reached its quota: raised the alarm NOSPACE');
+    }
+  }
+
+  async #propose(kind: 'alarm' | 'diskAlarm', action: AlarmRequest['action'], message: string): Promise<void> {
     const { replica, memberId, runtime } = this.#options;
-    const action = isRaised ? AlarmRequest_AlarmAction.ACTIVATE : AlarmRequest_AlarmAction.DEACTIVATE;
-    const applied = await replica.propose('alarm', AlarmRequest.encode({ action, memberId, alarm: AlarmType.NOSPACE }));
+    const applied = await replica.propose(kind, AlarmRequest.encode({ action, memberId, alarm: AlarmType.NOSPACE }));
     if (applied.kind === 'failed') throw applied.error;
-    runtime.log.warn(
-      {},
-      isRaised ? 'disk full: raised the alarm NOSPACE, writes are refused' : 'disk space available: cleared the alarm NOSPACE',
-    );
+    runtime.log.warn({}, message);
   }
 }

@@ -1,22 +1,27 @@
-import { ClusterVersion } from '@conclave/protocol';
+import { ClusterVersion, MemberPublication } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied } from '../apply/apply.ts';
 import { agreedVersion } from '../apply/member-changes.ts';
+import { duePublication, isDowngrading } from '../membership/downgrade-mark.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Replica } from '../replica/replica.ts';
+import type { Store } from '../storage/backend/store.ts';
 
 export interface VersionKeeperOptions {
   readonly runtime: Runtime;
   readonly members: MemberTable;
+  readonly store: Pick<Store, 'flush'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose'>;
 }
 
-/** Milliseconds between checks of the leader, in addition to one after each change of the members. As in etcd. */
+/** Milliseconds between checks, in addition to one after each change of the members. As in etcd. */
 const checkMs = 5_000;
 
 /**
- * Raises the cluster version, through the log, to the highest that all members support. Runs on the leader. New kinds of entries
+ * Raises the cluster version, through the log, to the highest that all members support. The leader does that. New kinds of entries
  * are proposed only once all members can apply them, so a cluster can have members of two releases.
+ *
+ * On every member, it makes a downgrade durable, and publishes the member's own version again when a downgrade is cancelled.
  */
 export class VersionKeeper {
   readonly #options: VersionKeeperOptions;
@@ -24,11 +29,26 @@ export class VersionKeeper {
   #isProposing = false;
   #isCheckDue = false;
   #isStopped = false;
+  #own: MemberPublication | undefined;
+  #isPublishing = false;
+  /** The downgrade in progress. Each has its own object, so that the flush for a cancelled one does not count for the next. */
+  #downgrade: { isDurable: boolean } | undefined;
 
   constructor(options: VersionKeeperOptions) {
     this.#options = options;
     options.members.listen(() => this.#checkSoon());
     this.#arm();
+    if (isDowngrading(options.members)) this.#downgrade = { isDurable: true };
+  }
+
+  /** Whether the previous release can open this member's data: it would not replay the entries before the downgrade. */
+  get isDowngradeDurable(): boolean {
+    return this.#downgrade?.isDurable === true;
+  }
+
+  /** Publishes these attributes again whenever the member list has others. */
+  keepPublished(own: MemberPublication): void {
+    this.#own = own;
   }
 
   stop(): void {
@@ -46,6 +66,7 @@ export class VersionKeeper {
 
   /** Checks at the end of the turn, not during the apply that changed the members. */
   #checkSoon(): void {
+    if (!isDowngrading(this.#options.members)) this.#downgrade = undefined;
     if (this.#isCheckDue) return;
     this.#isCheckDue = true;
     this.#options.runtime.endOfTurn(() => {
@@ -55,15 +76,49 @@ export class VersionKeeper {
   }
 
   #check(): void {
+    if (this.#isStopped) return;
+    void this.#flushDowngrade();
+    void this.#publish();
+    this.#decide();
+  }
+
+  async #flushDowngrade(): Promise<void> {
+    const { members, store } = this.#options;
+    if (this.#downgrade !== undefined || !isDowngrading(members)) return;
+    const downgrade = { isDurable: false };
+    this.#downgrade = downgrade;
+    // The store reports a failed commit itself, and ends the member.
+    downgrade.isDurable = await store.flush().then(
+      () => true,
+      () => false,
+    );
+  }
+
+  async #publish(): Promise<void> {
     const { members, replica, runtime } = this.#options;
-    if (this.#isStopped || this.#isProposing || !replica.isLeader) return;
+    if (this.#own === undefined || this.#isPublishing || members.get(this.#own.id) === undefined) return;
+    const due = duePublication(members, this.#own);
+    if (due === undefined) return;
+    this.#isPublishing = true;
+    try {
+      await replica.propose('memberPublish', MemberPublication.encode(due));
+    } catch (error) {
+      runtime.log.warn({ error: String(error) }, 'could not publish the member; retrying');
+    }
+    this.#isPublishing = false;
+  }
+
+  #decide(): void {
+    const { members, replica, runtime } = this.#options;
+    if (this.#isProposing || !replica.isLeader) return;
     const version = agreedVersion(members);
     if (version === undefined) return;
     this.#isProposing = true;
     replica
       .propose('clusterVersion', ClusterVersion.encode(version))
       .then((applied) => {
-        if (applied.kind === 'failed') throw applied.error;
+        // Another member may have proposed the same first.
+        if (applied.kind === 'failed' && members.clusterVersion?.entryVersion !== version.entryVersion) throw applied.error;
         runtime.log.info({ 'cluster-version': version.version, 'entry-version': version.entryVersion }, 'decided the cluster version');
       })
       // For example after a leader change, or because a member was added. The next check tries again.
