@@ -8,14 +8,16 @@ import {
   etcdBinary,
   eventually,
   launchEtcd,
+  launchServer,
   type RunningProcess,
   ScratchDir,
+  type ServerOptions,
   targetTitle,
 } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 
 const targets: readonly { readonly name: string; readonly line?: EtcdLine; readonly skip?: string | undefined }[] = [
-  { name: 'conclave-server', skip: 'it does not support TLS yet' },
+  { name: 'conclave-server' },
   ...(['3.5', '3.4'] as const).map((line) => ({
     name: `etcd ${line}`,
     line,
@@ -24,7 +26,9 @@ const targets: readonly { readonly name: string; readonly line?: EtcdLine; reado
 ];
 
 for (const target of targets) {
-  const { line = '3.5', skip } = target;
+  const { line, skip } = target;
+  const start = (options: Pick<ServerOptions, 'tls'>) =>
+    line === undefined ? launchServer(options) : launchEtcd({ version: line, ...options });
   describe.skipIf(skip !== undefined)(`TLS on ${targetTitle(target)}`, () => {
     const authority = new CertificateAuthority('the authority');
     let files: ScratchDir;
@@ -53,7 +57,7 @@ for (const target of targets) {
     beforeAll(async () => {
       files = new ScratchDir('certificates');
       write(authority, ['127.0.0.1', 'localhost', 'etcd.example']);
-      server = await launchEtcd({ version: line, tls: serverTls() });
+      server = await start({ tls: serverTls() });
     });
     afterAll(async () => {
       await server?.[Symbol.asyncDispose]();
@@ -117,7 +121,7 @@ for (const target of targets) {
     describe('a server without TLS', () => {
       test('cannot be reached with TLS, and the error contains the reason', async () => {
         // The server closes the connection, which the client sees as one of several errors.
-        await using plain = await launchEtcd({ version: line });
+        await using plain = await start({});
         const error = await connect({ endpoints: `https://${plain.address}`, ...failing }).catch((reason: unknown) => reason);
         expect(error).toMatchObject({ code: 'unavailable', message: expect.stringMatching(/TLS|ECONNRESET|EPIPE/) });
       });
@@ -125,7 +129,7 @@ for (const target of targets) {
 
     describe('a server that requires client certificates', () => {
       test('accepts a client with a certificate, and rejects one without', async () => {
-        await using server = await launchEtcd({ version: line, tls: { ...serverTls(), clientCaFile: path('ca.pem') } });
+        await using server = await start({ tls: { ...serverTls(), clientCaFile: path('ca.pem') } });
         await using client = await connect({ endpoints: server.clientUrl, tls: clientTls() });
         await client.put('k', 'v');
         const error = await connect({ endpoints: server.clientUrl, tls: { ca: path('ca.pem') }, ...failing }).catch(
@@ -135,7 +139,7 @@ for (const target of targets) {
       });
 
       test('accepts a running client after the authority and all certificates have changed', async () => {
-        await using server = await launchEtcd({ version: line, tls: { ...serverTls(), clientCaFile: path('ca.pem') } });
+        await using server = await start({ tls: { ...serverTls(), clientCaFile: path('ca.pem') } });
         await using client: Client = await connect({ endpoints: server.clientUrl, tls: clientTls() });
         const lease = await client.lease.grant({ ttlSeconds: 30 });
         const observed: string[] = [];

@@ -2,6 +2,7 @@ import { totalmem } from 'node:os';
 import type { GrpcImplementation } from '@conclave/wire';
 import { tokenOptionsProblem } from './login/token-options.ts';
 import { maxBodyBytes } from './storage/wal/record.ts';
+import { cipherSuitesProblem } from './tls/cipher-suites.ts';
 
 /**
  * All settings of a member: one row for each flag of `conclave-server`. `--help`, the options of `startServer` and the table in
@@ -38,6 +39,17 @@ const countMax = 16_000_000;
 
 function outside(flag: string, value: number, [min, max]: readonly [number, number]): Problem {
   return Number.isInteger(value) && value >= min && value <= max ? undefined : `--${flag} must be from ${min} to ${max} (set to ${value})`;
+}
+
+/** Largest number of streams that HTTP/2 can announce. */
+export const streamsMax = 0xffff_ffff;
+
+/** Empty: the default. */
+type TlsVersion = '' | 'TLS1.2' | 'TLS1.3';
+type TlsVersions = Readonly<Record<'tlsMinVersion' | 'tlsMaxVersion', TlsVersion>>;
+
+function tlsVersionProblem(version: string): Problem {
+  return ['', 'TLS1.2', 'TLS1.3'].includes(version) ? undefined : `unexpected TLS version "${version}" (must be one of: TLS1.2, TLS1.3)`;
 }
 
 /** Settings with the same default as a flag and as an option of `startServer`. */
@@ -215,6 +227,224 @@ export const memberSettings = {
     default: 14_400_000,
     help: "Interval at which the leader compares the members' data. 0 (the default in etcd): never.",
   },
+  /** Maximum of open client connections. 0 (default): as many as the limit of open files allows. */
+  maxClientConnections: {
+    flag: 'max-client-connections',
+    type: 'count',
+    default: 0,
+    help: 'Maximum of open client connections. 0: as many as the limit of open files allows. Not in etcd.',
+  },
+  /** Maximum of open calls on one connection. 0: no limit. Default 4096. */
+  maxConcurrentStreams: {
+    flag: 'max-concurrent-streams',
+    type: 'count',
+    default: 4096,
+    check: (count: number): Problem => outside('max-concurrent-streams', count, [0, streamsMax]),
+    help: 'Maximum of open calls on one connection; clients queue further ones. 0: no limit, as in etcd by default.',
+  },
+  /** Milliseconds that a client with open calls must leave between pings. `grpc-js` allows any interval. Default 5000. */
+  grpcKeepaliveMinTimeMs: {
+    flag: 'grpc-keepalive-min-time',
+    type: 'duration',
+    default: 5000,
+    help: "Shortest interval at which a client with open calls may ping. 'grpc-js' allows any.",
+  },
+  /** Milliseconds of silence after which a client is pinged. 0: never. Default 2 hours. */
+  grpcKeepaliveIntervalMs: {
+    flag: 'grpc-keepalive-interval',
+    type: 'duration',
+    default: 7_200_000,
+    help: 'Silence after which a client is pinged. 0: never.',
+  },
+  /** Milliseconds for a client to answer a ping before its connection is closed. 0: no pings. Default 20,000. */
+  grpcKeepaliveTimeoutMs: {
+    flag: 'grpc-keepalive-timeout',
+    type: 'duration',
+    default: 20_000,
+    help: 'Time for a client to answer a ping before its connection is closed. 0: no pings.',
+  },
+  /** PEM file with the certificate for https:// and unixs:// client URLs, followed by its intermediates. */
+  certFile: {
+    flag: 'cert-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file with the certificate for https:// and unixs:// client URLs, followed by its intermediates.',
+  },
+  /** PEM file with the private key of `certFile`. */
+  keyFile: {
+    flag: 'key-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file with the private key of --cert-file.',
+  },
+  /** PEM file of authorities. Every TLS client must have a certificate from one of them. */
+  trustedCaFile: {
+    flag: 'trusted-ca-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file of authorities. Every TLS client must have a certificate from one of them.',
+  },
+  /** Require a certificate of every TLS client, and log it in by the common name. Default false. */
+  clientCertAuth: {
+    flag: 'client-cert-auth',
+    type: 'boolean',
+    default: false,
+    help: 'Require a certificate of every TLS client, and log it in by the common name.',
+  },
+  /** Revocation list of client certificates, as DER or PEM. */
+  clientCrlFile: {
+    flag: 'client-crl-file',
+    type: 'text',
+    default: '' as string,
+    help: 'Revocation list of client certificates, as DER or PEM.',
+  },
+  /** Host names or IP addresses. A client's certificate must be valid for one of them. Default: any. */
+  clientCertAllowedHostname: {
+    flag: 'client-cert-allowed-hostname',
+    type: 'list',
+    default: [],
+    help: "Host names or IP addresses. A client's certificate must be valid for one of them. Default: any.",
+  },
+  /** No effect: the gateway calls the member directly, without a certificate. */
+  clientCertFile: {
+    flag: 'client-cert-file',
+    type: 'text',
+    default: '' as string,
+    help: 'No effect: the gateway calls the member directly, without a certificate.',
+  },
+  /** No effect: the private key of `clientCertFile`. */
+  clientKeyFile: {
+    flag: 'client-key-file',
+    type: 'text',
+    default: '' as string,
+    help: 'No effect: the private key of --client-cert-file.',
+  },
+  /** Without `certFile`, serve clients with a self-signed certificate, and admit all. Default false. */
+  autoTls: {
+    flag: 'auto-tls',
+    type: 'boolean',
+    default: false,
+    help: 'Without --cert-file, serve clients with a self-signed certificate, and admit all.',
+  },
+  /** PEM file with the certificate for https:// peer URLs, followed by its intermediates. */
+  peerCertFile: {
+    flag: 'peer-cert-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file with the certificate for https:// peer URLs, followed by its intermediates.',
+  },
+  /** PEM file with the private key of `peerCertFile`. */
+  peerKeyFile: {
+    flag: 'peer-key-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file with the private key of --peer-cert-file.',
+  },
+  /** PEM file of authorities. Both ends of a TLS connection between members must have a certificate from one of them. */
+  peerTrustedCaFile: {
+    flag: 'peer-trusted-ca-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file of authorities. Both ends of a TLS connection between members must have a certificate from one of them.',
+  },
+  /** Require a certificate of every member that connects. `peerTrustedCaFile` implies it. Default false. */
+  peerClientCertAuth: {
+    flag: 'peer-client-cert-auth',
+    type: 'boolean',
+    default: false,
+    help: 'Require a certificate of every member that connects. --peer-trusted-ca-file implies it.',
+  },
+  /** Revocation list of members' certificates, as DER or PEM. */
+  peerCrlFile: {
+    flag: 'peer-crl-file',
+    type: 'text',
+    default: '' as string,
+    help: "Revocation list of members' certificates, as DER or PEM.",
+  },
+  /** Common names. A member's certificate must have one of them. Default: any. */
+  peerCertAllowedCn: {
+    flag: 'peer-cert-allowed-cn',
+    type: 'list',
+    default: [],
+    check: (names: readonly string[], { peerCertAllowedHostname }: { readonly peerCertAllowedHostname: readonly string[] }): Problem =>
+      names.length > 0 && peerCertAllowedHostname.length > 0
+        ? '--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive'
+        : undefined,
+    help: "Common names. A member's certificate must have one of them. Default: any.",
+  },
+  /** Host names or IP addresses. A member's certificate must be valid for one of them. Default: any. */
+  peerCertAllowedHostname: {
+    flag: 'peer-cert-allowed-hostname',
+    type: 'list',
+    default: [],
+    help: "Host names or IP addresses. A member's certificate must be valid for one of them. Default: any.",
+  },
+  /** Accept a member's certificate from an address that it does not list, as behind NAT. Default false. */
+  peerSkipClientSanVerification: {
+    flag: 'peer-skip-client-san-verification',
+    type: 'boolean',
+    default: false,
+    alias: 'experimental-peer-skip-client-san-verification',
+    help: "Accept a member's certificate from an address that it does not list, as behind NAT.",
+  },
+  /** PEM file with the certificate for connecting to other members. Default: `peerCertFile`. */
+  peerClientCertFile: {
+    flag: 'peer-client-cert-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file with the certificate for connecting to other members. Default: --peer-cert-file.',
+  },
+  /** PEM file with the private key of `peerClientCertFile`. */
+  peerClientKeyFile: {
+    flag: 'peer-client-key-file',
+    type: 'text',
+    default: '' as string,
+    help: 'PEM file with the private key of --peer-client-cert-file.',
+  },
+  /** Without `peerCertFile`, encrypt between members with self-signed certificates, and verify none. Default false. */
+  peerAutoTls: {
+    flag: 'peer-auto-tls',
+    type: 'boolean',
+    default: false,
+    help: 'Without --peer-cert-file, encrypt between members with self-signed certificates, and verify none.',
+  },
+  /** Years for which a self-signed certificate is valid, at least 1. Default 1. */
+  selfSignedCertValidity: {
+    flag: 'self-signed-cert-validity',
+    type: 'count',
+    default: 1,
+    check: (years: number, given: { readonly autoTls: boolean; readonly peerAutoTls: boolean }): Problem =>
+      years < 1 && (given.autoTls || given.peerAutoTls) ? `--self-signed-cert-validity must be at least 1 (set to ${years})` : undefined,
+    help: 'Years for which a self-signed certificate is valid.',
+  },
+  /** Lowest version of TLS for clients and members. Default `TLS1.2`. */
+  tlsMinVersion: {
+    flag: 'tls-min-version',
+    type: 'text',
+    default: 'TLS1.2' as TlsVersion,
+    check: (version: string): Problem => tlsVersionProblem(version),
+    help: "Lowest version of TLS for clients and members: 'TLS1.2' or 'TLS1.3'.",
+  },
+  /** Highest version of TLS. Default `TLS1.3`. */
+  tlsMaxVersion: {
+    flag: 'tls-max-version',
+    type: 'text',
+    default: '' as TlsVersion,
+    check: (version: string, { tlsMinVersion }: TlsVersions): Problem =>
+      version === 'TLS1.2' && tlsMinVersion === 'TLS1.3'
+        ? 'min version (TLS1.3) is greater than max version (TLS1.2)'
+        : tlsVersionProblem(version),
+    help: "Highest version of TLS: 'TLS1.2' or 'TLS1.3'. Default: 'TLS1.3'.",
+  },
+  /** Cipher suites of TLS 1.2 by Go's names, best first. Default: ECDHE with AES or ChaCha20. */
+  cipherSuites: {
+    flag: 'cipher-suites',
+    type: 'list',
+    default: [],
+    check: (names: readonly string[], { tlsMinVersion, tlsMaxVersion }: TlsVersions): Problem =>
+      cipherSuitesProblem(names, tlsMinVersion, tlsMaxVersion),
+    help: "Cipher suites of TLS 1.2 by Go's names, best first. Default: ECDHE with AES or ChaCha20.",
+  },
   /** Implementation of gRPC that serves clients. Default `built-in`. */
   grpc: {
     flag: 'grpc',
@@ -269,7 +499,7 @@ export const addressSettings = {
     flag: 'listen-client-urls',
     type: 'urls',
     default: ['http://localhost:2379'],
-    help: 'Where to serve clients: http:// with an IP address or localhost (both loopback addresses), or unix://. Port 0: any free port.',
+    help: 'Where to serve clients: http(s):// with an IP address or localhost (both loopback addresses), or unix(s)://. Port 0: any.',
   },
   advertise: {
     flag: 'advertise-client-urls',

@@ -1,4 +1,4 @@
-import { createPublicKey, generateKeyPairSync, type KeyObject, randomBytes, sign } from 'node:crypto';
+import { createPublicKey, generateKeyPairSync, type KeyObject, randomBytes, sign, X509Certificate } from 'node:crypto';
 import { isIPv4 } from 'node:net';
 
 /** A certificate and its private key as PEM. */
@@ -17,23 +17,44 @@ export class CertificateAuthority {
   readonly #name: string;
   readonly #key: KeyObject;
 
-  constructor(name: string) {
+  /** @param parent makes this an intermediate authority. Default: it is a root. */
+  constructor(name: string, parent?: CertificateAuthority) {
     this.#name = name;
     this.#key = newKey();
-    this.pem = certificate({ issuer: name, issuerKey: this.#key, subject: name, key: this.#key, extensions: [certifies] });
+    const issuer = parent ?? this;
+    this.pem = certificate({ issuer: issuer.#name, issuerKey: issuer.#key, subject: name, key: this.#key, extensions: [certifies] });
   }
 
   /**
    * @param hosts DNS names and IPv4 addresses of a server. Empty for a client certificate, which identifies the client by
    * `name`.
    */
-  issue(name: string, hosts: readonly string[] = []): IssuedCertificate {
+  issue(name: string, hosts: readonly string[] = [], { isExpired = false, usage }: Restrictions = {}): IssuedCertificate {
     const key = newKey();
     const extensions = hosts.length === 0 ? [] : [alternativeNames(hosts)];
-    const cert = certificate({ issuer: this.#name, issuerKey: this.#key, subject: name, key, extensions });
+    if (usage !== undefined) extensions.push(sequence(objectId('551d25'), octets(sequence(objectId(usages[usage])))));
+    const cert = certificate({ issuer: this.#name, issuerKey: this.#key, subject: name, key, extensions, isExpired });
     return { cert, key: key.export({ type: 'pkcs8', format: 'pem' }).toString() };
   }
+
+  /** Returns a list that revokes these certificates, as DER. */
+  revoke(...certs: readonly string[]): Buffer {
+    const entries = certs.map((cert) => sequence(der(0x02, Buffer.from(new X509Certificate(cert).serialNumber, 'hex')), past));
+    const revoked = entries.length === 0 ? [] : [sequence(...entries)];
+    return signed(sequence(der(0x02, Buffer.from([1])), algorithm, distinguishedName(this.#name), past, future, ...revoked), this.#key);
+  }
 }
+
+interface Restrictions {
+  readonly isExpired?: boolean;
+  /** The only end of a connection that may use the certificate. Default: both. */
+  readonly usage?: 'server' | 'client';
+}
+
+const usages = { server: '2b06010505070301', client: '2b06010505070302' };
+const algorithm = sequence(objectId('2a8648ce3d040302'));
+const past = generalizedTime('20200101000000Z');
+const future = generalizedTime('21200101000000Z');
 
 interface Contents {
   readonly issuer: string;
@@ -41,28 +62,34 @@ interface Contents {
   readonly subject: string;
   readonly key: KeyObject;
   readonly extensions: readonly Buffer[];
+  readonly isExpired?: boolean;
 }
 
 function newKey(): KeyObject {
   return generateKeyPairSync('ec', { namedCurve: 'P-256' }).privateKey;
 }
 
-function certificate({ issuer, issuerKey, subject, key, extensions }: Contents): string {
-  const algorithm = sequence(objectId('2a8648ce3d040302'));
+function certificate({ issuer, issuerKey, subject, key, extensions, isExpired }: Contents): string {
   const body = sequence(
     der(0xa0, der(0x02, Buffer.from([2]))),
     der(0x02, Buffer.concat([Buffer.from([1]), randomBytes(8)])),
     algorithm,
     distinguishedName(issuer),
-    sequence(generalizedTime('20200101000000Z'), generalizedTime('21200101000000Z')),
+    sequence(past, isExpired ? past : future),
     distinguishedName(subject),
     createPublicKey(key).export({ type: 'spki', format: 'der' }),
     ...(extensions.length === 0 ? [] : [der(0xa3, sequence(...extensions))]),
   );
-  const signed = sequence(body, algorithm, bitString(sign('sha256', body, issuerKey)));
   // Avoids an empty last line, which OpenSSL rejects.
-  const lines = signed.toString('base64').match(/.{1,64}/g) ?? [];
+  const lines =
+    signed(body, issuerKey)
+      .toString('base64')
+      .match(/.{1,64}/g) ?? [];
   return ['-----BEGIN CERTIFICATE-----', ...lines, '-----END CERTIFICATE-----', ''].join('\n');
+}
+
+function signed(body: Buffer, key: KeyObject): Buffer {
+  return sequence(body, algorithm, bitString(sign('sha256', body, key)));
 }
 
 /** The critical extension "basic constraints", which marks an authority. */

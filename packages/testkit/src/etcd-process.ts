@@ -35,7 +35,7 @@ export interface EtcdOptions {
 }
 
 /** Paths of PEM files. */
-interface EtcdTls {
+export interface EtcdTls {
   readonly certFile: string;
   readonly keyFile: string;
   /** Requires clients to have a certificate of these authorities. Default: accepts any client. */
@@ -74,7 +74,7 @@ export async function launchEtcd(options: EtcdOptions): Promise<RunningProcess> 
   return launch(recipe, options.flags);
 }
 
-function tlsFlags(tls: EtcdTls | undefined): readonly string[] {
+export function tlsFlags(tls: EtcdTls | undefined): readonly string[] {
   if (tls === undefined) return [];
   const clients = tls.clientCaFile === undefined ? [] : ['--client-cert-auth', '--trusted-ca-file', tls.clientCaFile];
   return ['--cert-file', tls.certFile, '--key-file', tls.keyFile, ...clients];

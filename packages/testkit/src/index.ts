@@ -4,7 +4,7 @@
  */
 
 export { commitPerEntry, StalledBackend } from './backend-faults.ts';
-export { CertificateAuthority } from './certificates.ts';
+export { CertificateAuthority, type IssuedCertificate } from './certificates.ts';
 export { checkHistory } from './checkers/check-history.ts';
 export { type Finding, showFinding } from './checkers/finding.ts';
 export { checkHashes, type HashSample } from './checkers/hashes.ts';
@@ -12,7 +12,7 @@ export { RaftSafety } from './checkers/raft-safety.ts';
 export { replay } from './checkers/replay.ts';
 export { type ClusterMember, type ClusterOptions, launchCluster, type MemberOptions, type ProcessCluster } from './cluster-process.ts';
 export { eventually, within } from './condition.ts';
-export { type EtcdLine, etcdBinary, etcdVersion, launchEtcd } from './etcd-process.ts';
+export { type EtcdLine, etcdBinary, etcdVersion, launchEtcd, untilHealthy } from './etcd-process.ts';
 export { freePort } from './free-port.ts';
 export {
   type Compare,
@@ -50,12 +50,12 @@ export { type ProcessFault, ProcessFaults } from './process-faults.ts';
 export { proofSize, repetitions } from './proof-size.ts';
 export { type Answer, type RawCallOptions, RawClient, RawStream } from './raw-client.ts';
 export { grpcFrame, rawGrpcCall } from './raw-http2.ts';
-export type { RunningProcess } from './running-process.ts';
+export { launch, type RunningProcess } from './running-process.ts';
 export { ScratchDir } from './scratch-dir.ts';
 export { type ScriptedClient, scriptedClient } from './scripted-client.ts';
 export { ScriptedCall, ScriptedStream, ScriptedTransport } from './scripted-transport.ts';
 export { ScriptedWatches } from './scripted-watch.ts';
-export { launchServer, serverScript } from './server-process.ts';
+export { launchServer, type ServerOptions, serverScript } from './server-process.ts';
 export { type RecordingOptions, recordingTransport } from './sim/recording-transport.ts';
 export { type TestTarget, targetTitle, testTargets } from './targets.ts';
 export { TcpProxy } from './tcp-proxy.ts';

@@ -4,12 +4,15 @@ import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { etcdApiVersion } from '@conclave/protocol';
+import { type EtcdTls, tlsFlags } from './etcd-process.ts';
 import { freePort } from './free-port.ts';
 import { launch, type ProcessRecipe, type RunningProcess } from './running-process.ts';
 
 export interface ServerOptions {
   /** Additional server flags. */
   readonly flags?: readonly string[];
+  /** Enables TLS on the client port. Default: plain TCP. */
+  readonly tls?: EtcdTls | undefined;
   /** Node options, which precede the script. */
   readonly nodeFlags?: readonly string[];
   /** Default: a new temporary directory, which is removed at the end. */
@@ -20,9 +23,11 @@ export interface ServerOptions {
 
 /** Starts the built `conclave-server` on a free port with a new data dir. Resolves when the server reports that it is ready. */
 export function launchServer(options: ServerOptions = {}): Promise<RunningProcess> {
+  const scheme = options.tls === undefined ? 'http' : 'https';
   const recipe: ProcessRecipe = {
     name: 'conclave-server',
     version: etcdApiVersion,
+    scheme,
     dataDir: options.dataDir,
     environment: options.environment,
     choosePort: freePort,
@@ -31,8 +36,9 @@ export function launchServer(options: ServerOptions = {}): Promise<RunningProces
       ...(options.nodeFlags ?? []),
       serverScript(),
       ...['--name', 'default', '--data-dir', dataDir],
-      ...['--listen-client-urls', `http://127.0.0.1:${port}`, '--advertise-client-urls', `http://127.0.0.1:${port}`],
+      ...['--listen-client-urls', `${scheme}://127.0.0.1:${port}`, '--advertise-client-urls', `${scheme}://127.0.0.1:${port}`],
       ...['--listen-peer-urls', 'http://127.0.0.1:0'],
+      ...tlsFlags(options.tls),
       ...flags,
     ],
     ready: untilAnnounced,

@@ -25,12 +25,14 @@ export type { GrpcServer, GrpcServerOptions } from './grpc.ts';
 /**
  * Creates a gRPC server on grpc-js.
  *
- * Pings of clients are always answered, and nghttp2 ends a flood of them. Silent clients are pinged every two hours, and
- * disconnected if they do not answer within 20 s.
+ * Pings of clients are always answered, and nghttp2 ends a flood of them.
  */
 export function grpcServer(options: GrpcServerOptions): GrpcServer {
   return new GrpcJsServer(options);
 }
+
+/** Longest delay of a timer, which grpc-js takes for never. */
+const neverMs = 2 ** 31 - 1;
 
 /** Property of a socket. A session exposes only a proxy of its socket, so a map by socket would not find it. */
 const certificateNameKey = Symbol('certificateName');
@@ -55,8 +57,8 @@ class GrpcJsServer implements GrpcServer {
       'grpc.max_receive_message_length': options.maxReceiveBytes,
       'grpc.max_send_message_length': -1,
       'grpc.max_concurrent_streams': options.maxConcurrentStreams ?? 4096,
-      'grpc.keepalive_time_ms': 2 * 60 * 60 * 1000,
-      'grpc.keepalive_timeout_ms': 20_000,
+      'grpc.keepalive_time_ms': Math.min(options.pingAfterMs ?? 2 * 60 * 60 * 1000, neverMs),
+      'grpc.keepalive_timeout_ms': Math.min(options.pingTimeoutMs ?? 20_000, neverMs),
       'grpc.enable_channelz': 0,
       interceptors: [(method, call) => new RoutedCall(this, method.path, call)],
     });
@@ -75,6 +77,8 @@ class GrpcJsServer implements GrpcServer {
       return;
     }
     Reflect.set(socket, certificateNameKey, certificateName);
+    // Node refuses HTTP/2 over TLS unless the handshake agreed on it, but the caller has decided.
+    if ('alpnProtocol' in socket) socket.alpnProtocol = 'h2';
     this.#sockets.add(socket);
     socket.once('close', () => this.#sockets.delete(socket));
     this.#accept(socket);

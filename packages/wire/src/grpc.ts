@@ -29,6 +29,12 @@ export interface GrpcServerOptions {
   readonly maxReceiveBytes: number;
   /** Limit for concurrent calls on one connection. Clients queue further calls. Default: 4,096. */
   readonly maxConcurrentStreams?: number;
+  /** Milliseconds of silence after which a client is pinged. `Infinity`: never. Default: 2 hours. */
+  readonly pingAfterMs?: number;
+  /** Milliseconds for a client to answer a ping before its connection is closed. Default: 20,000. */
+  readonly pingTimeoutMs?: number;
+  /** Milliseconds that a client with open calls must leave between pings. grpc-js allows any interval. Default: 5,000. */
+  readonly pingsApartMs?: number;
 }
 
 /**

@@ -50,7 +50,12 @@ beforeEach(async () => {
   isServing = true;
   server = new HttpServer(member, () => isServing);
   const refuse = { accept: () => undefined };
-  listener = await Listener.open({ runtime, urls: [{ kind: 'tcp', host: '127.0.0.1', port: 0 }], http1: server, http2: refuse });
+  listener = await Listener.open({
+    runtime,
+    urls: [{ kind: 'tcp', host: '127.0.0.1', port: 0, security: 'plain' }],
+    http1: server,
+    http2: refuse,
+  });
   base = listener.addresses[0]?.address ?? '';
 });
 afterEach(async () => {

@@ -157,11 +157,11 @@ function leaveStaleSocket(path: string): void {
 }
 
 test('parses the listen URLs of etcd', () => {
-  expect(parseListenUrl('http://[::1]:2379')).toEqual({ kind: 'tcp', host: '::1', port: 2379 });
-  expect(parseListenUrl('http://localhost:0')).toEqual({ kind: 'tcp', host: 'localhost', port: 0 });
-  expect(parseListenUrl('unix:///run/c.sock')).toEqual({ kind: 'unix', path: '/run/c.sock' });
-  expect(parseListenUrl('unix:/run/c.sock')).toEqual({ kind: 'unix', path: '/run/c.sock' });
-  expect(parseListenUrl('unix://c.sock')).toEqual({ kind: 'unix', path: 'c.sock' });
+  expect(parseListenUrl('https://[::1]:2379')).toEqual({ kind: 'tcp', host: '::1', port: 2379, security: 'tls' });
+  expect(parseListenUrl('http://localhost:0')).toEqual({ kind: 'tcp', host: 'localhost', port: 0, security: 'plain' });
+  expect(parseListenUrl('unix:///run/c.sock')).toEqual({ kind: 'unix', path: '/run/c.sock', security: 'plain' });
+  expect(parseListenUrl('unix:/run/c.sock')).toEqual({ kind: 'unix', path: '/run/c.sock', security: 'plain' });
+  expect(parseListenUrl('unixs://c.sock')).toEqual({ kind: 'unix', path: 'c.sock', security: 'tls' });
 });
 
 test('closes connections above the limit, which counts all addresses, and accepts new ones once others are closed', async () => {

@@ -2,24 +2,29 @@ import { rename, rm, stat } from 'node:fs/promises';
 import { connect, createServer, type Server, type Socket } from 'node:net';
 import type { Runtime } from '@conclave/wire';
 import { bind, bindLocalhost, hasCode } from '../bind.ts';
+import type { Credentials } from '../tls/credentials.ts';
+import { Handshakes, type Security, sharingPorts } from '../tls/handshakes.ts';
 import { connectionsMaxOf, processLimits } from './connection-limit.ts';
 import type { ListenUrl } from './listener-url.ts';
 
 /** Takes over a connection once its protocol is known. */
 export interface ConnectionHandler {
-  accept(socket: Socket): void;
+  /** @param certificateName the user that the client's certificate logs in */
+  accept(socket: Socket, certificateName?: string): void;
 }
 
 export interface ListenerOptions {
   readonly runtime: Runtime;
   readonly urls: readonly ListenUrl[];
+  /** Required for `https` and `unixs` URLs. */
+  readonly credentials?: Credentials | undefined;
   /** Handles HTTP/2 connections: gRPC. */
   readonly http2: ConnectionHandler;
   readonly http1: ConnectionHandler;
   /** Milliseconds within which a new connection must send its first bytes. Default 10,000. */
   readonly firstBytesMs?: number;
-  /** Maximum of open connections; further ones are closed at once. Default: as many as the process has file descriptors for. */
-  readonly connectionsMax?: number;
+  /** Maximum of open connections; further ones are closed at once. Default and upper bound: the free file descriptors. */
+  readonly connectionsMax?: number | undefined;
 }
 
 /** An address at which this member listens. */
@@ -31,12 +36,13 @@ export interface BoundAddress {
 }
 
 const firstBytesMsDefault = 10_000;
+const handshakesMax = 1024;
 /** Start of every HTTP/2 connection (RFC 9113, section 3.4). No HTTP/1 request starts with it. */
 const preface: Buffer = Buffer.from('PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n');
 
 /**
  * Listens for clients. Each port serves HTTP/2 and HTTP/1: the first bytes of a connection decide. A connection that sends
- * nothing, or only a part of the HTTP/2 preface, is closed after `firstBytesMs`.
+ * nothing, or only a part of the HTTP/2 preface, is closed after `firstBytesMs`. With TLS, the first decrypted bytes decide.
  */
 export class Listener {
   readonly #options: ListenerOptions;
@@ -44,6 +50,7 @@ export class Listener {
   readonly #addresses: BoundAddress[] = [];
   /** Connections whose protocol is not known yet. */
   readonly #undecided = new Set<Socket>();
+  readonly #handshakes: Handshakes | undefined;
   readonly #connectionsMax: number;
   #connections = 0;
   /** Set while connections are over the maximum: the warning is logged once. */
@@ -51,7 +58,8 @@ export class Listener {
 
   private constructor(options: ListenerOptions) {
     this.#options = options;
-    this.#connectionsMax = options.connectionsMax ?? connectionsMaxOf(processLimits());
+    this.#connectionsMax = Math.min(options.connectionsMax ?? Number.POSITIVE_INFINITY, connectionsMaxOf(processLimits()));
+    this.#handshakes = options.credentials && new Handshakes(options.runtime, options.credentials, handshakesMax);
   }
 
   /**
@@ -63,7 +71,8 @@ export class Listener {
   static async open(options: ListenerOptions): Promise<Listener> {
     const listener = new Listener(options);
     try {
-      for (const url of options.urls) await listener.#bind(url);
+      const ports = sharingPorts(options.urls, (url) => (url.kind === 'unix' ? url.path : `${url.host} ${url.port}`));
+      for (const url of ports) await listener.#bind(url);
     } catch (error) {
       await listener.close();
       throw error;
@@ -77,39 +86,41 @@ export class Listener {
 
   /** Stops accepting. Resolves when all accepted connections are closed, which is up to their handlers. */
   async close(): Promise<void> {
+    this.#handshakes?.close();
     for (const socket of this.#undecided) socket.destroy();
     await Promise.all(this.#servers.map((server) => new Promise<void>((resolve) => server.close(() => resolve()))));
   }
 
   async #bind(url: ListenUrl): Promise<void> {
+    if (url.security !== 'plain' && this.#handshakes === undefined) throw new TypeError('a URL with TLS needs a certificate');
     if (url.kind === 'unix') {
       await removeStaleSocket(url.path);
-      await this.#listen({ path: url.path });
+      await this.#listen({ path: url.path }, url.security);
       this.#addresses.push({ address: `unix:${url.path}`, port: undefined });
     } else if (url.host === 'localhost') {
-      await bindLocalhost(this.#options.runtime, url.port, (host, port) => this.#bindTcp(host, port));
+      await bindLocalhost(this.#options.runtime, url.port, (host, port) => this.#bindTcp(host, port, url.security));
     } else {
-      await this.#bindTcp(url.host, url.port);
+      await this.#bindTcp(url.host, url.port, url.security);
     }
   }
 
-  async #bindTcp(host: string, port: number): Promise<number> {
-    const server = await this.#listen({ host, port });
+  async #bindTcp(host: string, port: number, security: Security): Promise<number> {
+    const server = await this.#listen({ host, port }, security);
     const address = server.address();
     const bound = address !== null && typeof address === 'object' ? address.port : port;
     this.#addresses.push({ address: host.includes(':') ? `[${host}]:${bound}` : `${host}:${bound}`, port: bound });
     return bound;
   }
 
-  async #listen(where: Parameters<typeof bind>[1]): Promise<Server> {
-    const server = createServer({ noDelay: true }, (socket) => this.#accept(socket));
+  async #listen(where: Parameters<typeof bind>[1], security: Security): Promise<Server> {
+    const server = createServer({ noDelay: true }, (socket) => this.#accept(socket, security));
     await bind(server, where);
     server.on('error', (error) => this.#options.runtime.log.error({ error: error.message }, 'could not accept a connection'));
     this.#servers.push(server);
     return server;
   }
 
-  #accept(socket: Socket): void {
+  #accept(socket: Socket, security: Security): void {
     const { runtime, firstBytesMs = firstBytesMsDefault } = this.#options;
     const log = (error: Error): void => runtime.log.debug({ peer: socket.remoteAddress, error: error.message }, 'connection failed');
     // Stays for the socket's lifetime: an error event without a listener would end the process.
@@ -130,18 +141,22 @@ export class Listener {
       this.#undecided.delete(socket);
     };
     socket.once('close', decided);
-    this.#sniff(socket, (handler) => {
-      decided();
-      socket.off('close', decided);
-      handler.accept(socket);
-    });
+    const admit = (admitted: Socket, certificateName?: string): void =>
+      this.#sniff(admitted, (handler) => {
+        decided();
+        socket.off('close', decided);
+        handler.accept(admitted, certificateName);
+      });
+    if (security === 'plain') admit(socket);
+    else this.#handshakes?.accept(socket, security, admit);
   }
 
   #reject(socket: Socket): void {
     socket.destroy();
     if (this.#isOverloaded) return;
     this.#isOverloaded = true;
-    const advice = 'too many connections: closing new ones. Raise the limit of open files (ulimit -n, LimitNOFILE) or use fewer clients';
+    const advice =
+      'too many connections: closing new ones. Raise --max-client-connections or the limit of open files (ulimit -n, LimitNOFILE)';
     this.#options.runtime.log.warn({ connections: this.#connections }, advice);
   }
 
@@ -163,6 +178,8 @@ export class Listener {
     const onEnd = (): void => void socket.destroy();
     socket.on('readable', onReadable);
     socket.once('end', onEnd);
+    // Bytes that were put back raise no new event.
+    onReadable();
   }
 }
 

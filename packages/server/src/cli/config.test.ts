@@ -53,6 +53,36 @@ test('has the defaults of etcd', () => {
     initialCorruptCheck: false,
     // etcd's default is never.
     corruptCheckMs: 4 * 60 * 60 * 1000,
+    maxClientConnections: 0,
+    // etcd has no limit.
+    maxConcurrentStreams: 4096,
+    grpcKeepaliveMinTimeMs: 5000,
+    grpcKeepaliveIntervalMs: 7_200_000,
+    grpcKeepaliveTimeoutMs: 20_000,
+    certFile: '',
+    keyFile: '',
+    trustedCaFile: '',
+    clientCertAuth: false,
+    clientCrlFile: '',
+    clientCertAllowedHostname: [],
+    clientCertFile: '',
+    clientKeyFile: '',
+    autoTls: false,
+    peerCertFile: '',
+    peerKeyFile: '',
+    peerTrustedCaFile: '',
+    peerClientCertAuth: false,
+    peerCrlFile: '',
+    peerCertAllowedCn: [],
+    peerCertAllowedHostname: [],
+    peerSkipClientSanVerification: false,
+    peerClientCertFile: '',
+    peerClientKeyFile: '',
+    peerAutoTls: false,
+    selfSignedCertValidity: 1,
+    tlsMinVersion: 'TLS1.2',
+    tlsMaxVersion: '',
+    cipherSuites: [],
     grpc: 'built-in',
   });
 });
@@ -215,10 +245,6 @@ test('parses a retention as a duration, hours or revisions', () => {
   expect(retention('periodic', '5m')).toBe(300_000);
   expect(retention('revision', '1000')).toBe(1000);
   expect(retention('revision', '1ms')).toBe(1_000_000);
-});
-
-test('refuses https URLs because TLS is not supported', () => {
-  expect(refusal(['--listen-client-urls', 'https://127.0.0.1:1'])[1]).toMatch(/TLS is not supported/);
 });
 
 test('gives --version and --help precedence over everything except unknown flags', () => {

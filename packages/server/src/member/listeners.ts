@@ -5,13 +5,16 @@ import { type ConnectionHandler, Listener } from '../api/listener.ts';
 import type { ListenUrl } from '../api/listener-url.ts';
 import type { ServedMember } from '../api/member.ts';
 import { createRoutes } from '../api/routes.ts';
-import { grpcOverheadBytes, type MemberSettings } from '../settings.ts';
+import { grpcOverheadBytes, type MemberSettings, streamsMax } from '../settings.ts';
+import type { Credentials } from '../tls/credentials.ts';
 
 const stopReason = 'etcdserver: server stopped';
 
 export interface ListenersOptions {
   readonly member: ServedMember;
   readonly settings: MemberSettings;
+  /** Undefined if no address has TLS. */
+  readonly credentials: Credentials | undefined;
   /** Addresses for clients. */
   readonly urls: readonly ListenUrl[];
   /** Addresses for health checks only. */
@@ -65,19 +68,27 @@ export class Listeners {
   }
 
   async #bind(): Promise<void> {
-    const { member, settings, urls, metricsUrls } = this.#options;
+    const { member, settings, credentials, urls, metricsUrls } = this.#options;
     const { runtime } = member;
     const http1 = new HttpServer(member, () => this.#isServing);
     const http2 = await openGrpcServer(settings.grpc, {
       runtime,
       routes: this.#routes,
       maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes,
+      maxConcurrentStreams: settings.maxConcurrentStreams || streamsMax,
+      pingAfterMs:
+        Math.min(settings.grpcKeepaliveIntervalMs, settings.grpcKeepaliveTimeoutMs) > 0
+          ? settings.grpcKeepaliveIntervalMs
+          : Number.POSITIVE_INFINITY,
+      pingTimeoutMs: settings.grpcKeepaliveTimeoutMs,
+      pingsApartMs: settings.grpcKeepaliveMinTimeMs,
     });
     this.#servers = { http1, http2 };
-    const gate: ConnectionHandler = { accept: (socket) => (this.#isServing ? http2 : refuse).accept(socket) };
-    this.#listeners.push(await Listener.open({ runtime, urls, http1, http2: gate }));
+    const gate: ConnectionHandler = { accept: (socket, name) => (this.#isServing ? http2 : refuse).accept(socket, name) };
+    const connectionsMax = settings.maxClientConnections > 0 ? settings.maxClientConnections : undefined;
+    this.#listeners.push(await Listener.open({ runtime, credentials, urls, http1, http2: gate, connectionsMax }));
     this.#listeners.push(
-      await Listener.open({ runtime, urls: metricsUrls, http1: http1.forMetrics, http2: refuse, connectionsMax: probesMax }),
+      await Listener.open({ runtime, credentials, urls: metricsUrls, http1: http1.forMetrics, http2: refuse, connectionsMax: probesMax }),
     );
     for (const { address } of this.#listeners.flatMap(({ addresses }) => addresses)) {
       runtime.log.info({ address }, 'answering health checks');

@@ -9,7 +9,7 @@ export interface ServerOptions extends Partial<MemberSettings> {
   /** Directory of the log and the data, created if missing. Default: none; the server keeps everything in memory. */
   readonly dataDir?: string;
   /**
-   * Addresses at which to serve clients: `127.0.0.1:2379`, `http://[::1]:2379`, `localhost:0` (both loopback addresses, any free
+   * Addresses at which to serve clients: `127.0.0.1:2379`, `https://[::1]:2379`, `localhost:0` (both loopback addresses, any free
    * port), `unix:///run/conclave.sock`. Default: none; clients in this process connect by the server's `transport`.
    */
   readonly listen?: string | readonly string[];
@@ -79,5 +79,5 @@ export function firstStartOf(options: ServerOptions): FirstStart {
 export function urlsOf(addresses: ServerOptions['listen']): readonly string[] {
   if (addresses === undefined) return [];
   const list = typeof addresses === 'string' ? [addresses] : addresses;
-  return list.map((address) => (/^([a-z]+:\/\/|unix:)/.test(address) ? address : `http://${address}`));
+  return list.map((address) => (/^([a-z]+:\/\/|unixs?:)/.test(address) ? address : `http://${address}`));
 }

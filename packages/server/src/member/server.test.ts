@@ -153,7 +153,7 @@ test('answers pending requests when it closes', async () => {
 
 test('rejects invalid options before it creates anything', async () => {
   await expect(startServer({ heartbeatMs: 100, electionMs: 400 })).rejects.toThrow('should be at least as 5 times');
-  await expect(startServer({ listen: 'https://127.0.0.1:0' })).rejects.toThrow('TLS is not supported');
+  await expect(startServer({ listen: 'https://127.0.0.1:0' })).rejects.toThrow('(--cert-file, --key-file) must be provided');
   await expect(startServer({ listen: 'example.org:1' })).rejects.toThrow('expected IP in URL for binding');
 });
 

@@ -6,6 +6,7 @@ import { firstIdentity } from '../membership/first-identity.ts';
 import { checkUrl } from '../membership/member-url.ts';
 import { drainMs, type MemberSettings } from '../settings.ts';
 import type { Fatal } from '../storage/contract.ts';
+import { MemberTls } from '../tls/member-tls.ts';
 import { tcpPeerNetwork } from '../transport/tcp.ts';
 import { conclaveVersion } from '../version.ts';
 import { Listeners } from './listeners.ts';
@@ -141,8 +142,13 @@ class EmbeddedServer implements ConclaveServer {
     const urls = urlsOf(this.#options.listen).map(parseListenUrl);
     const metricsUrls = urlsOf(this.#options.listenMetrics).map(parseListenUrl);
     for (const url of this.#options.advertise ?? []) checkUrl(url);
-    const member = await this.#startMember();
-    const listeners = await Listeners.open({ member, settings: this.#settings, urls, metricsUrls });
+    const tls = new MemberTls(this.#runtime, this.#settings, {
+      client: urlsOf(this.#options.listen),
+      metrics: urlsOf(this.#options.listenMetrics),
+      peer: urlsOf(this.#options.listenPeers),
+    });
+    const member = await this.#startMember(tls);
+    const listeners = await Listeners.open({ member, settings: this.#settings, credentials: tls.client, urls, metricsUrls });
     this.#listeners = listeners;
     // The member may have failed, or have been removed, while they opened.
     if (this.#hasFailed) listeners.destroy();
@@ -156,18 +162,20 @@ class EmbeddedServer implements ConclaveServer {
     }
   }
 
-  async #startMember(): Promise<RunningMember> {
+  async #startMember(tls: MemberTls): Promise<RunningMember> {
     const { dataDir, storage: ports = {}, listenPeers, entryVersion = currentEntryVersion } = this.#options;
     const runtime = this.#runtime;
     const fatal = this.#fatal;
     const peerNetwork =
-      this.#options.peerNetwork ?? (listenPeers === undefined ? undefined : tcpPeerNetwork({ runtime, listen: urlsOf(listenPeers) }));
+      this.#options.peerNetwork ??
+      (listenPeers === undefined ? undefined : tcpPeerNetwork({ runtime, listen: urlsOf(listenPeers), credentials: tls.peer }));
     const firstStart = firstStartOf(this.#options);
     const founder = (): Promise<MemberStorage['identity']> =>
       firstIdentity(firstStart, peerNetwork && ((peerUrls) => peerNetwork.describeCluster(peerUrls)));
     const hasPeers = firstStart.initialClusterState === 'existing' || Object.keys(firstStart.initialCluster).length > 1;
     const storage = await openMemberStorage({ runtime, fatal, dataDir, founder, hasPeers, ports });
     this.#storage = storage;
+    await tls.selfSign(ports.disk === undefined ? dataDir : undefined);
     const recovered = await recoverOrFound(storage, firstStart);
     const removed = new MemberRemovedError(storage.identity.memberId);
     const onRemoved = (): void => void runtime.timer(removedGraceMs, () => this.#fail(removed), { background: true });

@@ -1,3 +1,4 @@
+import { isError } from '@conclave/wire';
 import { type FoundingConfig, foundersOf, type MemberIdentity } from './founders.ts';
 import { type ExistingCluster, InitialClusterError, type InitialConfig, joinCluster, refuseSecondFounding } from './initial-cluster.ts';
 
@@ -29,11 +30,12 @@ export async function firstIdentity(config: FirstStart, describeCluster: Describ
 
 /** Asks one member after the other: members that lag behind may not know of the new member yet. */
 async function joinFirst(describeCluster: DescribeCluster, urls: readonly string[], config: InitialConfig): Promise<MemberIdentity> {
-  let problem = new InitialClusterError(
-    'cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs',
-  );
+  const failures = ['cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs'];
+  let problem: InitialClusterError | undefined;
   for (const url of urls) {
-    const existing = await describeCluster([url]).catch(() => undefined);
+    const existing = await describeCluster([url]).catch(
+      (error: unknown) => void failures.push(isError(error) ? error.message : String(error)),
+    );
     if (existing === undefined) continue;
     try {
       return joinCluster(existing, config);
@@ -42,5 +44,5 @@ async function joinFirst(describeCluster: DescribeCluster, urls: readonly string
       problem = error;
     }
   }
-  throw problem;
+  throw problem ?? new InitialClusterError(failures.join('; '));
 }

@@ -3,7 +3,7 @@
  * answers with a welcome, or refuses with a reason and ends the connection. Both are bodies of frames. Data of another protocol,
  * such as HTTP or TLS, is not a frame of this size.
  *
- * There is neither encryption nor authentication: the network between the members must be trusted. The ids in a hello protect
+ * Encryption and authentication are left to TLS, which comes before the hello at an https URL. The ids in a hello protect
  * from mistakes, such as a member of another cluster or a reassigned address, but not from intruders.
  */
 import type { MemberId } from '@conclave/raft';

@@ -1,7 +1,8 @@
-import { connect } from 'node:net';
+import { isDeepStrictEqual } from 'node:util';
 import type { MemberId } from '@conclave/raft';
 import type { Runtime, Timer } from '@conclave/wire';
-import type { PeerAddressParts } from './address.ts';
+import type { Credentials } from '../tls/credentials.ts';
+import { dialPeer, type PeerAddressParts } from './address.ts';
 import { FramedSocket } from './framed-socket.ts';
 import { handshakeBytesMax, type Purpose, readWelcome, writeHello } from './handshake.ts';
 import type { PeerIdentity } from './network.ts';
@@ -25,6 +26,7 @@ const writeBytes = 256 * 1024;
 
 export interface PeerChannelOptions {
   readonly runtime: Runtime;
+  readonly credentials: Credentials;
   readonly self: PeerIdentity;
   readonly member: MemberId;
   readonly purpose: Exclude<Purpose, 'describe'>;
@@ -108,10 +110,7 @@ export class PeerChannel {
 
   /** Sets the addresses of the member. If they have changed, it is dialled again. */
   setAddresses(addresses: readonly PeerAddressParts[]): void {
-    const isSame =
-      addresses.length === this.#addresses.length &&
-      addresses.every(({ host, port }, at) => host === this.#addresses[at]?.host && port === this.#addresses[at].port);
-    if (isSame || this.#state === 'closed') return;
+    if (isDeepStrictEqual(addresses, this.#addresses) || this.#state === 'closed') return;
     this.#addresses = addresses;
     this.#addressAt = 0;
     this.#backoffMs = backoffMinMs;
@@ -170,18 +169,17 @@ export class PeerChannel {
     }
     this.#addressAt += 1;
     this.#state = 'dialling';
-    const { runtime, self, member, purpose } = this.#options;
+    const { runtime, credentials, self, member, purpose } = this.#options;
     const connection: FramedSocket = new FramedSocket({
-      socket: connect({ host: address.host, port: address.port, noDelay: true }),
+      socket: dialPeer(address, credentials, () => {
+        connection.write((writer) => writeHello(writer, { purpose, clusterId: self.clusterId, from: self.id, to: member }));
+      }),
       frameBytesMax: handshakeBytesMax,
       onFrame: (body) => (this.#state === 'dialling' ? this.#welcome(body) : this.#options.onFrame(body)),
       onEnd: (reason) => this.#lose(reason),
     });
     this.#connection = connection;
     this.#timer = runtime.timer(dialMs, () => connection.cut(`no answer within ${dialMs} ms`), { background: true });
-    connection.socket.once('connect', () => {
-      connection.write((writer) => writeHello(writer, { purpose, clusterId: self.clusterId, from: self.id, to: member }));
-    });
     connection.socket.on('drain', () => this.#flush());
   }
 

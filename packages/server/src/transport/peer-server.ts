@@ -2,6 +2,8 @@ import { createServer, type Server, type Socket } from 'node:net';
 import type { MemberId } from '@conclave/raft';
 import type { Runtime, Timer } from '@conclave/wire';
 import { bind, bindLocalhost } from '../bind.ts';
+import type { Credentials } from '../tls/credentials.ts';
+import { Handshakes, type Security, sharingPorts } from '../tls/handshakes.ts';
 import { parsePeerUrl } from './address.ts';
 import { FramedSocket } from './framed-socket.ts';
 import { type Hello, handshakeBytesMax, readHello, verdictOn, writeDescription, writeWelcome } from './handshake.ts';
@@ -21,6 +23,7 @@ const connectionsMax = 256;
 
 export interface PeerServerOptions {
   readonly runtime: Runtime;
+  readonly credentials: Credentials;
   readonly self: PeerIdentity;
   readonly frameBytesMax: number;
   /** Called with every frame of a member. A PeerFormatError thrown here ends the connection. */
@@ -35,7 +38,8 @@ export interface PeerServerOptions {
  */
 export class PeerServer {
   readonly #options: PeerServerOptions;
-  readonly #servers: Server[] = [];
+  readonly #servers = new Map<Server, Security>();
+  readonly #handshakes: Handshakes;
   readonly #newcomers = new Set<FramedSocket>();
   /** Connections by member and purpose. A new connection replaces the previous one. */
   readonly #connections = new Map<string, FramedSocket>();
@@ -44,6 +48,7 @@ export class PeerServer {
 
   private constructor(options: PeerServerOptions) {
     this.#options = options;
+    this.#handshakes = new Handshakes(options.runtime, options.credentials, newcomersMax);
   }
 
   /**
@@ -55,9 +60,9 @@ export class PeerServer {
   static async open(options: PeerServerOptions, urls: readonly string[]): Promise<PeerServer> {
     const server = new PeerServer(options);
     try {
-      for (const { host, port } of urls.map(parsePeerUrl)) {
-        if (host === 'localhost') await bindLocalhost(options.runtime, port, (each, bound) => server.#listen(each, bound));
-        else await server.#listen(host, port);
+      for (const { host, port, security } of sharingPorts(urls.map(parsePeerUrl), (url) => `${url.host} ${url.port}`)) {
+        if (host === 'localhost') await bindLocalhost(options.runtime, port, (each, bound) => server.#listen(each, bound, security));
+        else await server.#listen(host, port, security);
       }
     } catch (error) {
       await server.close();
@@ -68,10 +73,11 @@ export class PeerServer {
 
   /** The URLs at which it listens, with the ports that were bound. */
   get urls(): readonly string[] {
-    return this.#servers.map((server) => {
+    return [...this.#servers].map(([server, security]) => {
       const address = server.address();
       if (address === null || typeof address === 'string') throw new Error('a listening socket has no address');
-      return address.family === 'IPv6' ? `http://[${address.address}]:${address.port}` : `http://${address.address}:${address.port}`;
+      const host = address.family === 'IPv6' ? `[${address.address}]` : address.address;
+      return `${security === 'plain' ? 'http' : 'https'}://${host}:${address.port}`;
     });
   }
 
@@ -97,15 +103,19 @@ export class PeerServer {
 
   async close(): Promise<void> {
     this.#isClosed = true;
+    this.#handshakes.close();
     for (const connection of [...this.#newcomers, ...this.#connections.values()]) connection.abandon();
-    await Promise.all(this.#servers.map((server) => new Promise<void>((resolve) => server.close(() => resolve()))));
+    await Promise.all([...this.#servers.keys()].map((server) => new Promise<void>((resolve) => server.close(() => resolve()))));
   }
 
-  async #listen(host: string, port: number): Promise<number> {
-    const server = createServer({ noDelay: true }, (socket) => this.#accept(socket));
+  async #listen(host: string, port: number, security: Security): Promise<number> {
+    const server = createServer({ noDelay: true }, (socket) => {
+      if (security === 'plain') this.#accept(socket);
+      else this.#handshakes.accept(socket, security, (admitted) => this.#accept(admitted));
+    });
     await bind(server, { host, port });
     server.on('error', (error) => this.#options.runtime.log.error({ error: error.message }, 'cannot accept a peer connection'));
-    this.#servers.push(server);
+    this.#servers.set(server, security);
     const address = server.address();
     return address !== null && typeof address === 'object' ? address.port : port;
   }

@@ -321,12 +321,12 @@ describe('peer addresses', () => {
     const [a, b] = await pair();
     a.peers.setMembers([
       { id: 2n, urls: [b.url] },
-      { id: 3n, urls: ['https://127.0.0.1:1', 'http://127.0.0.1:70000', ''] },
+      { id: 3n, urls: ['ftp://127.0.0.1:1', 'http://127.0.0.1:70000', ''] },
       { id: 4n, urls: [] },
     ]);
     for (const id of [3n, 4n]) a.peers.send(heartbeat(1n, id, 1));
     await reaches(a, b);
-    expect(a.logs.join('\n')).toContain('a peer URL must have the form http://host:port: https://127.0.0.1:1');
+    expect(a.logs.join('\n')).toContain('a peer URL must have the form http(s)://host:port: ftp://127.0.0.1:1');
   });
 
   test('can be unknown: the member is answered on the connection that it made', async () => {

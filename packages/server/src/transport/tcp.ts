@@ -1,7 +1,9 @@
-import { connect } from 'node:net';
 import type { MemberId } from '@conclave/raft';
 import { isError, type Runtime, type Timer } from '@conclave/wire';
-import { type PeerAddressParts, parsePeerUrl } from './address.ts';
+import { defaultSettings } from '../settings.ts';
+import { Credentials } from '../tls/credentials.ts';
+import { policyOf } from '../tls/policy.ts';
+import { dialPeer, type PeerAddressParts, parsePeerUrl } from './address.ts';
 import { PeerFormatError } from './binary.ts';
 import { beatMs, FramedSocket } from './framed-socket.ts';
 import { descriptionBytesMax, handshakeBytesMax, readDescription, readWelcome, writeHello } from './handshake.ts';
@@ -32,6 +34,8 @@ export interface TcpPeerNetworkOptions {
    * URLs at which this member listens for others: `http://10.0.0.7:2380`, `http://localhost:2380`. Port 0 binds any free port.
    */
   readonly listen: readonly string[];
+  /** Certificates for `https` URLs. Default: none of its own, and trust in the public authorities. */
+  readonly credentials?: Credentials;
 }
 
 export interface TcpPeerNetwork extends PeerNetwork {
@@ -47,7 +51,7 @@ export interface TcpPeers extends Peers {
  * Connects members over TCP. Every member makes two connections to every other one: `control` for messages that must not wait
  * (heartbeats, votes, answers), and `bulk` for entries and snapshots. Each carries packets in one direction.
  *
- * Connections are neither encrypted nor authenticated, so this belongs in a trusted network. Data from strangers is refused or
+ * `http` URLs are neither encrypted nor authenticated, so they belong in a trusted network. Data from strangers is refused or
  * ends a connection; it cannot stop the member or make it hold much memory.
  *
  * @example
@@ -55,15 +59,17 @@ export interface TcpPeers extends Peers {
  * const peers = await network.open({ id, clusterId, describe });
  * peers.setMembers([{ id: other, urls: ['http://10.0.0.8:2380'] }]);
  */
-export function tcpPeerNetwork({ runtime, listen }: TcpPeerNetworkOptions): TcpPeerNetwork {
+export function tcpPeerNetwork(options: TcpPeerNetworkOptions): TcpPeerNetwork {
+  const { runtime, listen, credentials = new Credentials(runtime, policyOf('peer', defaultSettings, listen), defaultSettings) } = options;
   return {
-    open: (self) => OpenPeers.open(runtime, self, listen),
-    describeCluster: (urls) => describeCluster(runtime, urls),
+    open: (self) => OpenPeers.open({ runtime, listen, credentials }, self),
+    describeCluster: (urls) => describeCluster(runtime, credentials, urls),
   };
 }
 
 class OpenPeers implements TcpPeers {
   readonly #runtime: Runtime;
+  readonly #credentials: Credentials;
   readonly #self: PeerIdentity;
   readonly #members = new Map<MemberId, { readonly control: PeerChannel; readonly bulk: PeerChannel; readonly traffic: PeerTraffic }>();
   #server: PeerServer | undefined;
@@ -71,16 +77,18 @@ class OpenPeers implements TcpPeers {
   #beat: Timer | undefined;
   #isClosed = false;
 
-  private constructor(runtime: Runtime, self: PeerIdentity) {
+  private constructor(runtime: Runtime, credentials: Credentials, self: PeerIdentity) {
+    this.#credentials = credentials;
     this.#runtime = runtime;
     this.#self = self;
   }
 
-  static async open(runtime: Runtime, self: PeerIdentity, listen: readonly string[]): Promise<TcpPeers> {
-    const peers = new OpenPeers(runtime, self);
+  static async open({ runtime, listen, credentials }: Required<TcpPeerNetworkOptions>, self: PeerIdentity): Promise<TcpPeers> {
+    const peers = new OpenPeers(runtime, credentials, self);
     peers.#server = await PeerServer.open(
       {
         runtime,
+        credentials,
         self,
         frameBytesMax: wireFrameBytesMax,
         onFrame: (from, body) => peers.#receive(from, body),
@@ -154,6 +162,7 @@ class OpenPeers implements TcpPeers {
     const open = (purpose: 'control' | 'bulk', queueBytesMax: number): PeerChannel =>
       new PeerChannel({
         runtime: this.#runtime,
+        credentials: this.#credentials,
         self: this.#self,
         member,
         purpose,
@@ -240,11 +249,11 @@ function sendOn(channel: PeerChannel, packet: PeerPacket): void {
   for (const frame of packet.frames) sendOn(channel, { ...packet, frames: [frame] });
 }
 
-async function describeCluster(runtime: Runtime, urls: readonly string[]): Promise<ClusterDescription> {
+async function describeCluster(runtime: Runtime, credentials: Credentials, urls: readonly string[]): Promise<ClusterDescription> {
   const failures: string[] = [];
   for (const url of urls) {
     try {
-      return await describeAt(runtime, parsePeerUrl(url));
+      return await describeAt(runtime, credentials, parsePeerUrl(url));
     } catch (error) {
       failures.push(`${url}: ${isError(error) ? error.message : String(error)}`);
     }
@@ -252,7 +261,7 @@ async function describeCluster(runtime: Runtime, urls: readonly string[]): Promi
   throw new Error(`no member answered at the given peer URLs: ${failures.join('; ')}`);
 }
 
-async function describeAt(runtime: Runtime, { host, port }: PeerAddressParts): Promise<ClusterDescription> {
+async function describeAt(runtime: Runtime, credentials: Credentials, address: PeerAddressParts): Promise<ClusterDescription> {
   let answered: (description: ClusterDescription) => void = () => undefined;
   let failed: (error: Error) => void = () => undefined;
   const answer = new Promise<ClusterDescription>((resolve, reject) => {
@@ -261,7 +270,9 @@ async function describeAt(runtime: Runtime, { host, port }: PeerAddressParts): P
   });
   let isWelcome = false;
   const connection: FramedSocket = new FramedSocket({
-    socket: connect({ host, port, noDelay: true }),
+    socket: dialPeer(address, credentials, () => {
+      connection.write((writer) => writeHello(writer, { purpose: 'describe', clusterId: 0n, from: 0n, to: 0n }));
+    }),
     frameBytesMax: handshakeBytesMax,
     onFrame: (body) => {
       if (isWelcome) {
@@ -276,7 +287,6 @@ async function describeAt(runtime: Runtime, { host, port }: PeerAddressParts): P
     },
     onEnd: (reason) => failed(new Error(reason)),
   });
-  connection.write((writer) => writeHello(writer, { purpose: 'describe', clusterId: 0n, from: 0n, to: 0n }));
   const timer = runtime.timer(describeMs, () => connection.cut(`no answer within ${describeMs} ms`));
   try {
     return await answer;

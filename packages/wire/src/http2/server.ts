@@ -23,11 +23,7 @@ const unreadBytesMax = 16 * 1024 * 1024;
 const openHeaderBytesMax = 16 * 1024 * 1024;
 /** Time for a new connection to send its settings. */
 const settingsTimeoutMs = 10_000;
-/** Idle time after which a connection is pinged, and the time for its response. */
-const idleMs = 2 * 60 * 60 * 1_000;
-const pingTimeoutMs = 20_000;
-/** Shortest allowed intervals between pings: with open calls, and without. Same values as in etcd. */
-const pingsApartMs = 5_000;
+/** Shortest allowed interval between pings without open calls, as in etcd. */
 const idlePingsApartMs = 2 * 60 * 60 * 1_000;
 const pingStrikesMax = 2;
 
@@ -44,6 +40,9 @@ class Http2Server implements GrpcServer {
   readonly routes: Routes;
   readonly maxReceiveBytes: number;
   readonly streamsMax: number;
+  readonly pingAfterMs: number;
+  readonly pingTimeoutMs: number;
+  readonly pingsApartMs: number;
   readonly settings: ConnectionSettings;
   readonly deadlines: Deadlines;
   closingReason: string | undefined;
@@ -56,6 +55,9 @@ class Http2Server implements GrpcServer {
     this.routes = options.routes;
     this.maxReceiveBytes = options.maxReceiveBytes;
     this.streamsMax = options.maxConcurrentStreams ?? 4096;
+    this.pingAfterMs = options.pingAfterMs ?? 2 * 60 * 60 * 1_000;
+    this.pingTimeoutMs = options.pingTimeoutMs ?? 20_000;
+    this.pingsApartMs = options.pingsApartMs ?? 5_000;
     this.deadlines = new Deadlines(options.runtime, true);
     this.settings = {
       announced: [
@@ -303,7 +305,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
       this.#pingStrikes = 0;
       return;
     }
-    if (apartMs >= (this.streams.size === 0 ? idlePingsApartMs : pingsApartMs)) return;
+    if (apartMs >= (this.streams.size === 0 ? idlePingsApartMs : this.server.pingsApartMs)) return;
     if (++this.#pingStrikes > pingStrikesMax) this.fail(new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, 'too_many_pings'));
   }
 
@@ -324,11 +326,13 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
 
   /** Detects a client that is gone without closing the connection. */
   #watchIdleTime(): void {
-    const leftMs = idleMs - (this.runtime.monotonic() - this.heardAt);
+    const { pingAfterMs, pingTimeoutMs } = this.server;
+    if (pingAfterMs === Number.POSITIVE_INFINITY) return;
+    const leftMs = pingAfterMs - (this.runtime.monotonic() - this.heardAt);
     this.#timer = this.runtime.timer(
       Math.max(leftMs, 1),
       () => {
-        if (this.runtime.monotonic() - this.heardAt < idleMs) {
+        if (this.runtime.monotonic() - this.heardAt < pingAfterMs) {
           this.#watchIdleTime();
           return;
         }

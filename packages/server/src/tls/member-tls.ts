@@ -1,0 +1,59 @@
+import { join } from 'node:path';
+import type { Runtime } from '@conclave/wire';
+import type { MemberSettings } from '../settings.ts';
+import { Credentials } from './credentials.ts';
+import { isSecureUrl, policyOf, warnAboutGaps } from './policy.ts';
+
+/** The URLs at which a member listens. */
+export interface MemberUrls {
+  readonly client: readonly string[];
+  readonly metrics: readonly string[];
+  readonly peer: readonly string[];
+}
+
+/** The credentials of a member towards clients and towards the other members. */
+export class MemberTls {
+  /** Undefined if no URL for clients or metrics has TLS. */
+  readonly client: Credentials | undefined;
+  /** Exists without a certificate too, because any other member may have an https URL. */
+  readonly peer: Credentials;
+  readonly #runtime: Runtime;
+  readonly #urls: Omit<MemberUrls, 'metrics'>;
+  readonly #years: number;
+
+  /** @throws TypeError for flags that do not fit the URLs, and for files that are missing or invalid */
+  constructor(runtime: Runtime, settings: MemberSettings, urls: MemberUrls) {
+    this.#runtime = runtime;
+    this.#urls = { client: [...urls.client, ...urls.metrics], peer: urls.peer };
+    this.#years = settings.selfSignedCertValidity;
+    const client = policyOf('client', settings, this.#urls.client);
+    const peer = policyOf('peer', settings, urls.peer);
+    this.client = this.#urls.client.some(isSecureUrl) ? new Credentials(runtime, client, settings) : undefined;
+    this.peer = new Credentials(runtime, peer, settings);
+    for (const { side, pair, isSelfSigned, requiresCertificate } of [client, peer]) {
+      warnAboutGaps(runtime.log, side, settings);
+      const plain = urls[side].filter((url) => !isSecureUrl(url));
+      if (plain.length > 0 && (pair.length > 0 || isSelfSigned || requiresCertificate)) {
+        runtime.log.warn({ urls: plain }, `these ${side} URLs have no TLS and ask for no certificate: write https:// to protect them`);
+      }
+    }
+  }
+
+  /** Loads or makes the certificates of `--auto-tls` and `--peer-auto-tls`. The member must own `dataDir`, and not listen yet. */
+  async selfSign(dataDir: string | undefined): Promise<void> {
+    for (const side of ['client', 'peer'] as const) {
+      const credentials = this[side];
+      const hosts = [...new Set(this.#urls[side].filter(isSecureUrl).flatMap(hostsOf))];
+      if (credentials?.policy.isSelfSigned !== true || hosts.length === 0) continue;
+      const { selfSignedPair } = await import('./self-signed.ts');
+      const folder = dataDir === undefined ? undefined : join(dataDir, 'fixtures', side);
+      credentials.useSelfSigned(await selfSignedPair({ runtime: this.#runtime, folder, hosts, years: this.#years }));
+    }
+  }
+}
+
+/** Returns the hosts by which a listen URL is known to be reachable. */
+function hostsOf(url: string): readonly string[] {
+  const host = /^https:\/\/\[?(.*?)\]?:\d+\/?$/.exec(url)?.[1] ?? 'localhost';
+  return ['localhost', '0.0.0.0', '::'].includes(host) ? [host, 'localhost', '127.0.0.1', '::1'] : [host];
+}

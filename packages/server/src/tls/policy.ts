@@ -1,0 +1,119 @@
+import type { Logger } from '@conclave/wire';
+import { type MemberSettings, memberSettings } from '../settings.ts';
+import { brokenSuites } from './cipher-suites.ts';
+import type { FlagFile } from './reloaded.ts';
+
+/** The TLS flags of one side of a member: towards clients, or towards the other members. */
+export interface TlsPolicy {
+  readonly side: 'client' | 'peer';
+  /** Certificate and key. Empty without them. */
+  readonly pair: readonly FlagFile[];
+  /** Certificate and key for dialling, if they differ from `pair`. */
+  readonly diallingPair: readonly FlagFile[];
+  readonly authorities: FlagFile | undefined;
+  readonly revoked: FlagFile | undefined;
+  readonly isSelfSigned: boolean;
+  readonly requiresCertificate: boolean;
+  /** Whether the common name of a certificate logs its holder in. */
+  readonly namesUser: boolean;
+  /** Whether a certificate must match the address that its connection comes from. */
+  readonly checksAddress: boolean;
+  readonly allowedNames: readonly string[];
+  readonly allowedHosts: readonly string[];
+}
+
+const settingNames = {
+  client: {
+    pair: ['certFile', 'keyFile'],
+    diallingPair: ['clientCertFile', 'clientKeyFile'],
+    auto: 'autoTls',
+    auth: 'clientCertAuth',
+    authorities: 'trustedCaFile',
+    revoked: 'clientCrlFile',
+    hosts: 'clientCertAllowedHostname',
+    filters: ['clientCrlFile', 'clientCertAllowedHostname'],
+  },
+  peer: {
+    pair: ['peerCertFile', 'peerKeyFile'],
+    diallingPair: ['peerClientCertFile', 'peerClientKeyFile'],
+    auto: 'peerAutoTls',
+    auth: 'peerClientCertAuth',
+    authorities: 'peerTrustedCaFile',
+    revoked: 'peerCrlFile',
+    hosts: 'peerCertAllowedHostname',
+    filters: ['peerCrlFile', 'peerCertAllowedHostname', 'peerCertAllowedCn'],
+  },
+} as const;
+
+type Name = keyof typeof memberSettings;
+
+export function isSecureUrl(url: string): boolean {
+  return /^(https|unixs):/.test(url);
+}
+
+/**
+ * Returns the policy of a side that listens at `urls`.
+ *
+ * @throws TypeError if a URL needs a certificate and there is none, or a certificate lacks its key
+ */
+export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls: readonly string[]): TlsPolicy {
+  const names = settingNames[side];
+  const pair = filesOf(settings, names.pair);
+  const isSelfSigned = settings[names.auto] && pair.length === 0;
+  const secure = urls.find(isSecureUrl);
+  if (secure !== undefined && pair.length === 0 && !isSelfSigned) {
+    throw new TypeError(`TLS key/cert (${flagsOf(names.pair)}) must be provided for ${side} url ${secure} with HTTPS scheme`);
+  }
+  // As in etcd, a self-signed certificate turns every check of the other end off.
+  const fileOf = (name: Name): FlagFile | undefined => (isSelfSigned ? undefined : filesOf(settings, [name])[0]);
+  const authorities = fileOf(names.authorities);
+  return {
+    side,
+    pair,
+    diallingPair: filesOf(settings, names.diallingPair),
+    authorities,
+    revoked: fileOf(names.revoked),
+    isSelfSigned,
+    requiresCertificate: !isSelfSigned && (settings[names.auth] || authorities !== undefined),
+    namesUser: side === 'client' && settings.clientCertAuth,
+    checksAddress: side === 'peer' && !settings.peerSkipClientSanVerification,
+    allowedNames: side === 'peer' ? settings.peerCertAllowedCn : [],
+    allowedHosts: settings[names.hosts],
+  };
+}
+
+/** Warns about flags that protect less than they seem to. */
+export function warnAboutGaps(log: Logger, side: TlsPolicy['side'], settings: MemberSettings): void {
+  const names = settingNames[side];
+  const isGiven = (name: Name): boolean => settings[name] !== false && String(settings[name]) !== '';
+  const ignore = (ignored: readonly Name[], reason: string): void => {
+    if (ignored.some(isGiven)) log.warn({}, `ignoring ${flagsOf(ignored.filter(isGiven))}: ${reason}`);
+  };
+  const hasPair = names.pair.some(isGiven);
+  if (hasPair) ignore([names.auto], 'a certificate is given');
+  if (!hasPair && isGiven(names.auto)) {
+    ignore([names.auth, names.authorities, ...names.filters], `${flagsOf([names.auto])} encrypts but admits every ${side}`);
+  } else if (!isGiven(names.authorities)) {
+    const without = `without ${flagsOf([names.authorities])}`;
+    if (isGiven(names.auth)) log.warn({}, `${without}, ${flagsOf([names.auth])} admits certificates of all public authorities`);
+    else ignore(names.filters, `${without}, no ${side} is asked for a certificate`);
+  }
+  if (side === 'peer') return;
+  ignore(names.diallingPair, 'the gateway calls the member directly, without a certificate');
+  const suites = settings.cipherSuites.filter((name) => brokenSuites.includes(name));
+  if (suites.length > 0) log.warn({ suites }, 'ignoring cipher suites with RC4 or 3DES: Node does not offer them');
+}
+
+/** Returns the files of flags that are given together or not at all. */
+function filesOf(settings: MemberSettings, names: readonly Name[]): readonly FlagFile[] {
+  const files = names.map((name) => ({ flag: memberSettings[name].flag, path: String(settings[name]) })).filter(({ path }) => path !== '');
+  if (files.length > 0 && files.length < names.length) throw new TypeError(`${flagsOf(names)} must both be present or both absent`);
+  // Errors name the path, which here would be a private key.
+  if (files.some(({ path }) => path.includes('-----BEGIN')))
+    throw new TypeError(`${flagsOf(names)}: give the path of a file, not its contents`);
+  return files;
+}
+
+function flagsOf(names: readonly Name[]): string {
+  return names.map((name) => `--${memberSettings[name].flag}`).join(', ');
+}

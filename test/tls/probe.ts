@@ -1,0 +1,50 @@
+import { connect as connectPlainly, type Socket } from 'node:net';
+import { type ConnectionOptions, connect } from 'node:tls';
+import { type Runtime, systemRuntime } from '@conclave/wire';
+
+const versionRequest = 'GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n';
+
+export interface Admission {
+  /** Common name of the server's certificate. */
+  readonly name: string;
+  readonly serial: string;
+  readonly version: string | null;
+  readonly suite: string;
+  readonly answer: string;
+}
+
+/** Sends a request with TLS to 127.0.0.1, or to a socket file. Returns undefined if the connection ends without an answer. */
+export async function probe(options: ConnectionOptions, request: string | Buffer = versionRequest): Promise<Admission | undefined> {
+  let session: Omit<Admission, 'answer'> | undefined;
+  const socket = connect({ host: '127.0.0.1', ...options }, () => {
+    const { subject, serialNumber } = socket.getPeerCertificate();
+    session = { name: subject?.CN, serial: serialNumber, version: socket.getProtocol(), suite: socket.getCipher().standardName };
+  });
+  const answer = await firstAnswer(socket, request);
+  return session === undefined || answer === '' ? undefined : { ...session, answer };
+}
+
+/** Sends a request without TLS. Returns the start of the answer, which is empty if there is none. */
+export function probePlainly(port: number, request: string | Buffer = versionRequest): Promise<string> {
+  return firstAnswer(connectPlainly({ host: '127.0.0.1', port }), request);
+}
+
+function firstAnswer(socket: Socket, request: string | Buffer): Promise<string> {
+  return new Promise<string>((resolve) => {
+    socket.on('error', () => resolve(''));
+    socket.on('close', () => resolve(''));
+    socket.once('data', (data) => resolve(data.toString('latin1')));
+    socket.write(request);
+  }).finally(() => socket.destroy());
+}
+
+export function portOf(address: string | undefined): number {
+  return Number(address?.split(':').at(-1));
+}
+
+/** Returns a runtime that keeps its log. */
+export function loggingRuntime(): Runtime & { readonly lines: string[] } {
+  const lines: string[] = [];
+  const keep = (fields: object, message: string): void => void lines.push(`${message} ${Object.values(fields).join(' ')}`);
+  return { ...systemRuntime({ debug: keep, info: keep, warn: keep, error: keep }), lines };
+}
