@@ -44,10 +44,11 @@ module.exports = {
     room('auth', 'storage/'),
     room('login', 'auth/'),
     room('apply', 'auth/', 'mvcc/', 'lease/', 'membership/', 'storage/'),
+    room('backup', 'auth/', 'mvcc/', 'lease/', 'storage/'),
     room('tls'),
     room('transport', 'tls/'),
     room('replica', 'apply/', 'lease/lease-table\\.ts', 'storage/contract\\.ts', 'transport/packet\\.ts'),
-    room('api', 'tls/', 'login/', 'auth/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
+    room('api', 'backup/', 'tls/', 'login/', 'auth/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

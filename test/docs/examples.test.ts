@@ -17,8 +17,6 @@ const refused: Readonly<Record<string, string>> = {
   // Not implemented yet.
   'sdk/AuthClient.enable': 'unimplemented',
   'sdk/AuthClient.disable': 'unimplemented',
-  'sdk/MemberMaintenance.hash': 'unimplemented',
-  'sdk/MemberMaintenance.snapshot': 'unimplemented',
   'sdk/RoleClient.add': 'unimplemented',
   'sdk/RoleClient.delete': 'unimplemented',
   'sdk/RoleClient.get': 'unimplemented',

@@ -1,23 +1,15 @@
 // Tests of the maintenance, cluster, user and role requests on every server.
-import { execFileSync } from 'node:child_process';
 import { createWriteStream, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { pipeline } from 'node:stream/promises';
 import { AlarmRequest_AlarmAction, AlarmType, Auth, Maintenance } from '@conclave/protocol';
 import { allKeys, type Client, connect, fromKey, type Permission, prefix, range, type SnapshotProgress } from '@conclave/sdk';
-import { type EtcdLine, etcdBinary, eventually, launchCluster, RawClient, type RunningProcess, ScratchDir } from '@conclave/testkit';
+import { verifyBackup } from '@conclave/server';
+import { etcdBinary, eventually, launchCluster, RawClient, type RunningProcess, ScratchDir } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { type Connection, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { beforeAll, describe, expect, test } from 'vitest';
-
-/** Requests that conclave-server does not support yet. Their tests run on etcd only. */
-const unsupported: Readonly<Record<string, (client: Client, address: string) => Promise<unknown>>> = {
-  'maintenance.hash': (client, address) => client.maintenance.at(address).hash(),
-  'maintenance.snapshot': async (client, address) => {
-    for await (const _ of client.maintenance.at(address).snapshot());
-  },
-};
 
 onEveryTarget('administration', (target) => {
   const isEtcd = target.name.startsWith('etcd');
@@ -40,6 +32,31 @@ onEveryTarget('administration', (target) => {
       expect(status.dbSizeBytes).toBeGreaterThanOrEqual(status.dbSizeInUseBytes);
       expect(status.raftAppliedIndex).toBeLessThanOrEqual(status.raftIndex);
       expect(status.raftTerm).toBeGreaterThan(0n);
+    });
+
+    test('returns the hash of the backend', async () => {
+      expect(await member().hash()).toBe(await member().hash());
+    });
+
+    test('takes a snapshot with progress, and saves a valid backup', async () => {
+      using scratch = new ScratchDir('snapshot');
+      const value = 'x'.repeat(100_000);
+      for (let n = 0; n < 40; n++) await client.put(`big/${n}`, value);
+      const { revision } = await client.put('last', 'one');
+      const { kvs } = await client.list(allKeys());
+      const progress: SnapshotProgress[] = [];
+      const file = join(scratch.path, 'snapshot.db');
+      await pipeline(member().snapshot({ onProgress: (report) => progress.push(report) }), createWriteStream(file));
+      expect(statSync(file).size % 512).toBe(32);
+      expect(statSync(file).size).toBe(progress.at(-1)?.receivedBytes);
+      expect(progress.length).toBeGreaterThan(10);
+      expect(progress.at(-1)?.remainingBytes).toBe(0);
+      for (const [at, { remainingBytes }] of progress.entries()) {
+        if (at > 0) expect(remainingBytes).toBeLessThanOrEqual(progress[at - 1]?.remainingBytes ?? 0);
+      }
+      const found = await verifyBackup(file);
+      expect(BigInt(found.revision)).toBe(revision);
+      expect(found.totalKeys).toBeGreaterThanOrEqual(kvs.length);
     });
 
     test('returns the same hash of the keys at a revision after later writes', async () => {
@@ -105,13 +122,6 @@ onEveryTarget('administration', (target) => {
     });
   });
 
-  if (!isEtcd)
-    describe('requests that conclave-server does not support yet', () => {
-      test.each(Object.entries(unsupported))('%s is rejected', async (_name, call) => {
-        await expect(call(client, server.address)).rejects.toMatchObject({ code: 'unimplemented', outcome: 'not-applied' });
-      });
-    });
-
   test('defragments a member', async () => {
     const member = client.maintenance.at(server.address);
     const { revision: first } = await client.put('large', '');
@@ -149,43 +159,6 @@ onEveryTarget('administration', (target) => {
     await expect(maintenance.cancelDowngrade({ deadlineMs: 500 })).rejects.toMatchObject(noResponse);
     expect(await maintenance.validateDowngrade('3.4')).toBe('3.5.0');
   });
-
-  if (isEtcd)
-    describe('requests that only etcd supports', () => {
-      const etcdctl = (...args: string[]): string =>
-        execFileSync(etcdBinary(target.name.slice('etcd '.length) as EtcdLine, 'etcdctl') ?? '', args, {
-          encoding: 'utf8',
-          env: { ETCDCTL_API: '3', PATH: '' },
-          stdio: ['ignore', 'pipe', 'ignore'],
-        });
-
-      test('returns the hash of the backend', async () => {
-        expect(await member().hash()).toBe(await member().hash());
-      });
-
-      test('takes a snapshot that etcdctl reads and restores', async () => {
-        using scratch = new ScratchDir('snapshot');
-        const value = 'x'.repeat(100_000);
-        for (let n = 0; n < 40; n++) await client.put(`big/${n}`, value);
-        const { revision } = await client.put('last', 'one');
-        const { kvs } = await client.list(allKeys());
-        const progress: SnapshotProgress[] = [];
-        const file = join(scratch.path, 'snapshot.db');
-        await pipeline(member().snapshot({ onProgress: (report) => progress.push(report) }), createWriteStream(file));
-        expect(statSync(file).size % 512).toBe(32);
-        expect(statSync(file).size).toBe(progress.at(-1)?.receivedBytes);
-        expect(progress.length).toBeGreaterThan(10);
-        expect(progress.at(-1)?.remainingBytes).toBe(0);
-        for (const [at, { remainingBytes }] of progress.entries()) {
-          if (at > 0) expect(remainingBytes).toBeLessThanOrEqual(progress[at - 1]?.remainingBytes ?? 0);
-        }
-        const found = JSON.parse(etcdctl('snapshot', 'status', file, '-w', 'json')) as { revision: number; totalKey: number };
-        expect(BigInt(found.revision)).toBe(revision);
-        expect(found.totalKey).toBeGreaterThanOrEqual(kvs.length);
-        // Restoring verifies the checksum, which `status` does not.
-        etcdctl('snapshot', 'restore', file, '--data-dir', join(scratch.path, 'restored'));
-      });
-    });
 
   describe('users and roles', () => {
     test('adds, changes and deletes users and roles', async () => {

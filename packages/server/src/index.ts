@@ -1,5 +1,14 @@
+export { BackupError, type BackupErrorCode } from './backup/backup-error.ts';
 export { type ClusterOptions, type ConclaveCluster, startCluster } from './member/cluster.ts';
 export type { StoragePorts } from './member/member-storage.ts';
+export {
+  type BackupStatus,
+  type RestoredMember,
+  type RestoreOptions,
+  restoreBackup,
+  type VerifyOptions,
+  verifyBackup,
+} from './member/restore.ts';
 export { type ConclaveServer, MemberRemovedError, startServer } from './member/server.ts';
 export type { ServerOptions } from './member/server-options.ts';
 export { defaultSettings, type PublicSettings as MemberSettings } from './settings.ts';

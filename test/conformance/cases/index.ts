@@ -1,4 +1,5 @@
 import type { Case } from '../case.ts';
+import { backupCases } from './backup.ts';
 import { callCases } from './call.ts';
 import { compactCases } from './compact.ts';
 import { contentionCases } from './contention.ts';
@@ -27,6 +28,7 @@ export const cases: readonly Case[] = [
   ...txnCompareCases,
   ...compactCases,
   ...longKeyCases,
+  ...backupCases,
   ...watchCases,
   ...leaseCases,
   ...contentionCases,

@@ -13,24 +13,26 @@ import {
 } from '@conclave/protocol';
 import type { CallContext } from '@conclave/wire';
 import { afterBarrier } from './after-barrier.ts';
+import { BackupCalls } from './backup-calls.ts';
 import { CallSlicer } from './call-slicer.ts';
 import { serveDowngrade, shownVersions } from './downgrade.ts';
 import { headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
 import { propose } from './propose.ts';
-import { type Answer, type Caller, type RouteBinder, type ServiceRoutes, unimplemented } from './route.ts';
+import type { Answer, Caller, RouteBinder, ServiceRoutes } from './route.ts';
 
 /** `etcdserverpb.Maintenance`. */
 export function maintenanceRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof Maintenance> {
   const { alarm, status, defragment, hash, hashKv, snapshot, moveLeader, downgrade } = Maintenance.methods;
+  const backups = new BackupCalls(member);
   return {
     alarm: bind.unary(alarm, (request, caller) => serveAlarm(member, request, caller)),
     status: bind.unary(status, () => statusOf(member), { learnerServes: true }),
     // The answer has no header, as in etcd.
     defragment: bind.unary(defragment, () => member.defragment().then(() => ({}))),
-    hash: unimplemented(hash),
+    hash: bind.unary(hash, (_request, _caller, call) => backups.hash(call)),
     hashKv: bind.unary(hashKv, (request, _caller, call) => serveHashKv(member, request, call)),
-    snapshot: unimplemented(snapshot),
+    snapshot: bind.streaming(snapshot, (stream) => backups.snapshot(stream), { learnerServes: true }),
     moveLeader: bind.unary(moveLeader, ({ targetId }) => serveMoveLeader(member, targetId)),
     downgrade: bind.unary(downgrade, (request, caller) => serveDowngrade(member, request, caller)),
   };

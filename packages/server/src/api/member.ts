@@ -1,5 +1,6 @@
 import type { Runtime } from '@conclave/wire';
 import type { Applied, Applier } from '../apply/apply.ts';
+import type { StateView } from '../backup/export-state.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { Passwords } from '../login/passwords.ts';
 import type { MemberTable } from '../membership/member-table.ts';
@@ -45,6 +46,8 @@ export interface ServedMember {
   connectedSince(id: bigint): number | undefined;
   /** Returns the bytes of the database file and how many of them are in use; both above 0. */
   databaseSize(): { readonly total: number; readonly inUse: number };
+  /** Returns a view of everything that is applied now. The caller closes it. */
+  stateView(): StateView;
   /** Whether the disk is full and the cluster needs this member for its majority. Writes that need space are refused then. */
   isOutOfRoom(): boolean;
   /** Resolves once all rows that were compacted before the call are removed from storage, durably. */

@@ -124,15 +124,6 @@ function wantsLeader(call: CallContext): boolean {
   return call.metadata('hasleader') === 'true';
 }
 
-/** A route that answers UNIMPLEMENTED, as a server without this procedure does. */
-export function unimplemented(method: MethodDescriptor<unknown, unknown>): Route {
-  const message = `${method.path} is not implemented by this server`;
-  if (!method.clientStreaming && !method.serverStreaming) {
-    return { kind: 'unary', handle: (_request, _call, reply) => reply.fail(StatusCode.UNIMPLEMENTED, message) };
-  }
-  return { kind: 'stream', handle: (stream) => stream.end(StatusCode.UNIMPLEMENTED, message) };
-}
-
 /** The answering end of one streaming call, with typed messages and one place that hears of its end. */
 export class ServedStream<I, O> {
   readonly #method: MethodDescriptor<I, O, boolean, true>;

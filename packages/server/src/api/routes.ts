@@ -13,7 +13,7 @@ import { RouteBinder } from './route.ts';
 import { watchRoutes } from './watch.ts';
 
 /**
- * Returns the routes of all procedures in the protocol, by path. Procedures without an implementation answer UNIMPLEMENTED.
+ * Returns the routes of all procedures in the protocol, by path.
  *
  * @example
  * const routes = createRoutes(member);

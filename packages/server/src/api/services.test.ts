@@ -201,6 +201,7 @@ class World {
       leaderGuard: this.leaderGuard,
       memberTable: this.members,
       connectedSince: () => undefined,
+      stateView: () => store.view(),
       databaseSize: () => store.size(),
       isOutOfRoom: () => this.isOutOfRoom,
       isDowngradeDurable: () => false,
@@ -301,24 +302,16 @@ describe('the routes', () => {
     }
   });
 
-  test('answer UNIMPLEMENTED for exactly the procedures without an implementation', async () => {
+  test('answer UNIMPLEMENTED for no procedure', async () => {
     const missing: string[] = [];
     for (const method of methods) {
       const caller = world.open(method);
       await caller.send(method.input.encode({}) as never).catch(() => undefined);
-      if (caller.end?.code === 12) {
-        expect(caller.end.message).toBe(`${method.path} is not implemented by this server`);
-        missing.push(method.path.slice(1));
-      }
+      if (caller.end?.code === 12) missing.push(method.path);
       caller.stream.cancel();
       await world.runtime.advance(0);
     }
-    expect(missing).toMatchInlineSnapshot(`
-      [
-        "etcdserverpb.Maintenance/Hash",
-        "etcdserverpb.Maintenance/Snapshot",
-      ]
-    `);
+    expect(missing).toEqual([]);
   });
 
   test('answer INTERNAL to a request that does not decode', async () => {

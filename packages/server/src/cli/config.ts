@@ -102,20 +102,27 @@ function checkUnsupported({ values }: GivenFlags): readonly string[] {
   return warnings;
 }
 
-/** Returns the text of `--help`. */
-export function usage(): string {
-  const lines = settings.map((setting) => {
+/** Lists flags with their defaults and descriptions. */
+export function flagsHelp(flags: readonly Setting[]): string {
+  const lines = flags.map((setting) => {
     const { flag, alias, help } = setting;
     const value = defaultText(setting);
     return `  --${flag}${alias === undefined ? '' : `, --${alias}`}${value === '' ? '' : ` '${value}'`}\n    ${help}`;
   });
+  return lines.join('\n');
+}
+
+/** Returns the text of `--help`. */
+export function usage(): string {
   const head = [
     'Usage: conclave-server [flags]',
+    '       conclave-server restore FILE [flags]   create a data directory from a backup',
+    '       conclave-server verify FILE [flags]    check a backup',
     '',
     'Each flag is shown with its default. It can also be set by an environment variable: --data-dir by ETCD_DATA_DIR.',
     "A flag takes precedence over its variable. etcd's other flags are ignored or refused, with a message that says why.",
   ];
-  return `${head.join('\n')}\n\n${lines.join('\n')}\n  --version\n    Show the versions.\n  --help\n    Show this help.\n`;
+  return `${head.join('\n')}\n\n${flagsHelp(settings)}\n  --version\n    Show the versions.\n  --help\n    Show this help.\n`;
 }
 
 /** Returns the table of flags in docs/reference/server.md. */
@@ -167,7 +174,10 @@ function optionsOf(given: GivenFlags): ServerOptions & MemberSettings {
 }
 
 /** Returns the value of each row: the given one, or the default. */
-function valuesOf<Rows extends Readonly<Record<string, Setting>>>(rows: Rows, { values }: Pick<GivenFlags, 'values'>): ValuesOf<Rows> {
+export function valuesOf<Rows extends Readonly<Record<string, Setting>>>(
+  rows: Rows,
+  { values }: Pick<GivenFlags, 'values'>,
+): ValuesOf<Rows> {
   const entries = Object.entries(rows).map(([name, { flag, default: fallback }]) => [name, values.has(flag) ? values.get(flag) : fallback]);
   return Object.fromEntries(entries) as ValuesOf<Rows>;
 }
@@ -196,13 +206,13 @@ const hourMs = 3_600_000;
 const nanosecondsPerMs = 1_000_000;
 
 /** Returns the founders without `--initial-cluster`, as etcd does: this member, with its peer URLs if it was given a name. */
-function defaultCluster(name: string, peerUrls: readonly string[]): string {
+export function defaultCluster(name: string, peerUrls: readonly string[]): string {
   if (name === addressSettings.name.default) return `${name}=${addressSettings.peerUrls.default.join()}`;
   return name === '' ? '' : peerUrls.map((url) => `${name}=${url}`).join(',');
 }
 
 /** Parses `name=url,...`, where a name may appear several times. Does not check the URLs: most starts ignore them. */
-function parseCluster(text: string): InitialCluster {
+export function parseCluster(text: string): InitialCluster {
   const urlsByName = new Map<string, string[]>();
   for (const entry of listOf(text)) {
     const equals = entry.indexOf('=');

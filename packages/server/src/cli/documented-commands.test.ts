@@ -1,6 +1,7 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
+import { isBackupCommand, parseBackupCommand } from './backup-commands.ts';
 import { parseConfig } from './config.ts';
 
 const pages = ['README.md', join('packages', 'server', 'README.md')];
@@ -20,5 +21,6 @@ test('finds the commands in the documentation', () => {
 test.for(commands)('accepts the documented command: conclave-server %s', (command) => {
   // The page explains the omitted part.
   const args = command.replace('--initial-cluster ...', '--initial-cluster m4=http://10.0.0.4:2380').split(/\s+/);
-  expect(parseConfig(args, {})).toMatchObject({ kind: 'serve', warnings: [] });
+  if (isBackupCommand(args[0])) expect(parseBackupCommand(args[0], args.slice(1)).kind).toBe(args[0]);
+  else expect(parseConfig(args, {})).toMatchObject({ kind: 'serve', warnings: [] });
 });

@@ -8,6 +8,7 @@ const codes: Readonly<Record<string, number>> = {
   'wal-corrupt': corrupt,
   'snapshot-corrupt': corrupt,
   'state-corrupt': corrupt,
+  'backup-corrupt': corrupt,
   ENOSPC: diskFull,
   EDQUOT: diskFull,
 };

@@ -4,6 +4,7 @@ import { isError, type Runtime, systemRuntime } from '@conclave/wire';
 import { type ConclaveServer, MemberRemovedError, startServer } from '../member/server.ts';
 import type { ServerOptions } from '../member/server-options.ts';
 import { conclaveVersion } from '../version.ts';
+import { isBackupCommand, runBackupCommand } from './backup-commands.ts';
 import { parseConfig, usage } from './config.ts';
 import { exitCodeOf } from './exit-code.ts';
 import { UsageError } from './flag.ts';
@@ -11,6 +12,13 @@ import { openLog } from './log.ts';
 
 /** Runs `conclave-server`: a member with the settings of its flags. */
 async function main(): Promise<void> {
+  const [name, ...argv] = process.argv.slice(2);
+  if (isBackupCommand(name)) {
+    const { code, text } = await runBackupCommand(name, argv);
+    (code === 0 ? process.stdout : process.stderr).write(text);
+    process.exitCode = code;
+    return;
+  }
   const command = parseConfig(process.argv.slice(2), process.env);
   if (command.kind === 'version') {
     process.stdout.write(`etcd Version: ${etcdApiVersion}\nConclave Version: ${conclaveVersion}\nNode Version: ${process.version}\n`);

@@ -48,8 +48,10 @@ export class LeaseTable {
 
   /** Calls `visit` for each lease, by ascending id as an unsigned number. `visit` must not write. */
   forEach(visit: (id: bigint, ttlSeconds: number) => void): void {
-    for (const row of this.#store.scan('leases', lowest, undefined))
-      visit(view(row.key).getBigInt64(0), Number(view(row.value).getBigUint64(0)));
+    for (const row of this.#store.scan('leases', lowest, undefined)) {
+      const { id, ttlSeconds } = leaseOfRow(row);
+      visit(id, ttlSeconds);
+    }
   }
 
   ids(): bigint[] {
@@ -129,6 +131,11 @@ export class LeaseTable {
     const count = this.#keyCounts.get(id);
     if (count !== undefined) this.#keyCounts.set(id, count + change);
   }
+}
+
+/** Decodes a row of the table `leases`. */
+export function leaseOfRow({ key, value }: Row): { readonly id: bigint; readonly ttlSeconds: number } {
+  return { id: view(key).getBigInt64(0), ttlSeconds: Number(view(value).getBigUint64(0)) };
 }
 
 const revokeBatchKeys = 1000;

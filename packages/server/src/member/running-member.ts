@@ -157,6 +157,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),
     databaseSize: () => store.size(),
+    stateView: () => store.view(),
     isOutOfRoom: () => room.isShort && room.mayWait,
     versionKeeper,
     isDowngradeDurable: () => versionKeeper.isDowngradeDurable,

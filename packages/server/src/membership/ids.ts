@@ -32,6 +32,14 @@ export function clusterIdOf(memberIds: readonly bigint[]): bigint {
   return firstBytes(bytes);
 }
 
+/**
+ * Returns the id of a cluster that begins with a backup. Unlike in etcd it also depends on the data, so members of the old
+ * cluster, and members restored from another backup, are refused even if they have the same URLs and token.
+ */
+export function restoredClusterIdOf(foundersClusterId: bigint, backupHash: number, revision: number): bigint {
+  return firstBytes(`${foundersClusterId} ${backupHash} ${revision}`);
+}
+
 function firstBytes(data: string | Uint8Array): bigint {
   return createHash('sha1').update(data).digest().readBigUInt64BE(0);
 }

@@ -1,3 +1,4 @@
+import type { Row } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { fieldsOf, isTombstone, keyOf } from './key-value.ts';
 import { neverCompacted, type Revisions } from './revisions.ts';
@@ -37,18 +38,24 @@ export class Compaction {
   constructor(store: Store, revisions: Revisions) {
     this.#store = store;
     this.#revisions = revisions;
-    this.#cursor = this.#storedCursor();
+    this.#cursor = Compaction.storedCursor(store);
   }
 
   /** Reads the cursor again after a snapshot has replaced history, and with it the progress of its compaction. */
   reload(): void {
-    this.#cursor = this.#storedCursor();
+    this.#cursor = Compaction.storedCursor(this.#store);
   }
 
   /** Returns the compact revision in the store. */
   static storedRevision(store: Pick<Store, 'get'>): number {
     const row = store.get('meta', compactedRow);
     return row === undefined ? neverCompacted : readLogKey(row).main;
+  }
+
+  /** Returns the cursor in the store; undefined if no compacted rows are left. */
+  static storedCursor(store: Pick<Store, 'get'>): Uint8Array | undefined {
+    const cursor = store.get('meta', cursorRow);
+    return cursor && new Uint8Array(cursor);
   }
 
   get isDone(): boolean {
@@ -129,27 +136,26 @@ export class Compaction {
     return pastSubOf(newest.value);
   }
 
-  /**
-   * Returns true if a row of `log` survives the compaction that was decided, even while that is in progress. The result depends
-   * only on the logical state, so it is the same on every member.
-   */
-  survives(position: Uint8Array, kv: Uint8Array, compacted: number): boolean {
-    const { main, sub } = readLogKey(position);
-    if (main >= compacted) return true;
-    if (isTombstone(kv)) return false;
-    const prefix = pastPrefix(keyOf(kv));
-    const [newest] = this.#store.scan('past', pastAt(prefix, compacted), pastAfter(prefix), { limit: 1 });
-    if (newest === undefined) throw new Error(`table past has no row for revision ${main} of table log`);
-    return pastMainOf(newest.key) === main && pastSubOf(newest.value) === sub;
-  }
-
-  #storedCursor(): Uint8Array | undefined {
-    const cursor = this.#store.get('meta', cursorRow);
-    return cursor && new Uint8Array(cursor);
-  }
-
   #moveTo(cursor: Uint8Array): void {
     this.#cursor = cursor;
     this.#store.put('meta', cursorRow, cursor);
   }
+}
+
+/**
+ * Returns true if a row of `log` survives the compaction that was decided, even while that is in progress. The result depends
+ * only on the logical state, so it is the same on every member.
+ */
+export function survives(store: Pick<Store, 'scan'>, row: Row, compacted: number): boolean {
+  return readLogKey(row.key).main >= compacted || isLiveAt(store, row, compacted);
+}
+
+/** Returns true if a read at `revision` returns this row of `log`, which must not be newer than that. */
+export function isLiveAt(store: Pick<Store, 'scan'>, { key, value }: Row, revision: number): boolean {
+  if (isTombstone(value)) return false;
+  const { main, sub } = readLogKey(key);
+  const prefix = pastPrefix(keyOf(value));
+  const [newest] = store.scan('past', pastAt(prefix, revision), pastAfter(prefix), { limit: 1 });
+  if (newest === undefined) throw new Error(`table past has no row for revision ${main} of table log`);
+  return pastMainOf(newest.key) === main && pastSubOf(newest.value) === sub;
 }

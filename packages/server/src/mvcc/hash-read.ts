@@ -1,10 +1,18 @@
 import type { HashKVResponse } from '@conclave/protocol';
+import type { Row } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
-import type { Compaction } from './compaction.ts';
+import { type Compaction, isLiveAt, survives } from './compaction.ts';
 import { crc32c } from './crc32c.ts';
+import { etcdRow } from './etcd-row.ts';
 import type { Revisions } from './revisions.ts';
 import { logKey, readLogKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
+
+/** `etcd`: the checksum that etcd computes for the same history. `stored`: the checksum of members below entry version 3. */
+export type HashKind = 'etcd' | 'stored';
+
+/** etcd's checksum of an empty history: it begins with the name of the bucket. */
+const emptyHash = crc32c(0, new TextEncoder().encode('key'));
 
 /** Computes a checksum of history. The compact revision is fixed at the start, and pinned until the end. */
 export class HashRead {
@@ -14,41 +22,72 @@ export class HashRead {
   readonly #revision: number;
   readonly #compacted: number;
   readonly #epoch: number;
-  #hash = 0;
-  /** The next row of `log` to read. */
-  #cursor: Uint8Array = logKey(0, 0);
 
   constructor(store: Store, revisions: Revisions, compaction: Compaction, revision: number) {
     this.#store = store;
     this.#revisions = revisions;
     this.#compaction = compaction;
-    this.#revision = revisions.resolve(revision);
+    // As in etcd, a negative revision selects no rows.
+    this.#revision = revision < 0 ? revision : revisions.resolve(revision);
     this.#compacted = revisions.compacted;
     this.#epoch = revisions.epoch;
   }
 
-  async run(slicer: Slicer): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
+  async run(slicer: Slicer, kind: HashKind): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
     const unpin = this.#revisions.pin(this.#compacted);
     try {
-      while (!this.#step(slicer)) await slicer.nextSlice();
+      const hash = await (kind === 'etcd' ? this.#etcdHash(slicer) : this.#storedHash(slicer));
+      return { hash, compactRevision: this.#compacted, hashRevision: this.#revision };
     } finally {
       unpin();
     }
-    return { hash: this.#hash, compactRevision: this.#compacted, hashRevision: this.#revision };
   }
 
-  #step(slicer: Slicer): boolean {
-    this.#revisions.checkEpoch(this.#epoch);
-    for (const { key, value } of this.#store.scan('log', this.#cursor, logKey(this.#revision + 1, 0))) {
-      if (slicer.isSpent()) {
-        this.#cursor = new Uint8Array(key);
-        return false;
-      }
-      // Only rows that compaction may not have reached yet have to be checked. All later ones survive.
-      const survives =
-        readLogKey(key).main >= this.#compacted || this.#compaction.isDone || this.#compaction.survives(key, value, this.#compacted);
-      if (survives) this.#hash = crc32c(crc32c(this.#hash, key), value);
-    }
-    return true;
+  async #storedHash(slicer: Slicer): Promise<number> {
+    let hash = 0;
+    await this.#forEachRow(slicer, (row) => {
+      if (this.#compaction.isDone || survives(this.#store, row, this.#compacted)) hash = withRow(hash, row);
+    });
+    return hash;
   }
+
+  /**
+   * Up to the compact revision, etcd sums only the versions that are still live at the hashed revision. If no key at all is live
+   * then, it sums every put that compaction has left. Both sums are kept until a live key decides.
+   */
+  async #etcdHash(slicer: Slicer): Promise<number> {
+    let hash = emptyHash;
+    let withoutLiveKeys = this.#compacted > 0 ? emptyHash : undefined;
+    await this.#forEachRow(slicer, (row) => {
+      const isRecent = readLogKey(row.key).main > this.#compacted;
+      const isLive = (!isRecent || withoutLiveKeys !== undefined) && isLiveAt(this.#store, row, this.#revision);
+      if (isRecent || isLive) hash = withRow(hash, etcdRow(row));
+      if (isLive) withoutLiveKeys = undefined;
+      if (withoutLiveKeys === undefined) return;
+      if (isRecent || isLiveAt(this.#store, row, this.#compacted)) withoutLiveKeys = withRow(withoutLiveKeys, etcdRow(row));
+    });
+    return withoutLiveKeys ?? hash;
+  }
+
+  async #forEachRow(slicer: Slicer, visit: (row: Row) => void): Promise<void> {
+    let cursor = this.#step(logKey(0, 0), slicer, visit);
+    while (cursor !== undefined) {
+      await slicer.nextSlice();
+      cursor = this.#step(cursor, slicer, visit);
+    }
+  }
+
+  /** Visits rows of `log` until the slice is spent. Returns the key of the next row, or undefined at the end. */
+  #step(cursor: Uint8Array, slicer: Slicer, visit: (row: Row) => void): Uint8Array | undefined {
+    this.#revisions.checkEpoch(this.#epoch);
+    for (const row of this.#store.scan('log', cursor, logKey(Math.max(0, this.#revision) + 1, 0))) {
+      if (slicer.isSpent()) return new Uint8Array(row.key);
+      visit(row);
+    }
+    return undefined;
+  }
+}
+
+function withRow(hash: number, { key, value }: Row): number {
+  return crc32c(crc32c(hash, key), value);
 }

@@ -3,7 +3,7 @@ import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { Compaction } from './compaction.ts';
 import { eventOf, type KvEvent, type RevisionEvents } from './event.ts';
-import { HashRead } from './hash-read.ts';
+import { type HashKind, HashRead } from './hash-read.ts';
 import { RangeCounts } from './range-counts.ts';
 import { RangeParts } from './range-parts.ts';
 import { type KvSink, RangeRead, type RangeResult, versionAt } from './range-read.ts';
@@ -239,13 +239,17 @@ export class Mvcc {
   // ---- integrity --------------------------------------------------------------------------------------------------------------
 
   /**
-   * Returns a checksum of the history up to `revision` (0: the current one) that reads can still ask for. Members that applied
+   * Returns a checksum of the history up to `revision` (0: the current one), by default that of etcd. Members that applied
    * the same entries return the same checksum, however many compacted rows each has removed.
    *
    * @throws StatusError `compacted` or `future-revision`, before anything is read.
    */
-  hashKv(revision: number, slicer: Slicer): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
-    return new HashRead(this.#store, this.#revisions, this.#compaction, revision).run(slicer);
+  hashKv(
+    revision: number,
+    slicer: Slicer,
+    kind: HashKind = 'etcd',
+  ): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
+    return new HashRead(this.#store, this.#revisions, this.#compaction, revision).run(slicer, kind);
   }
 
   #open(request: RangeRequest, pin: Pin | undefined, sink?: KvSink): RangeRead {
@@ -292,9 +296,9 @@ export type AppliedListener = (changes: RevisionEvents) => void;
 /**
  * Returns the revision of the last row in `log`. The revision is stored nowhere else, so there is no second value
  * that could differ. Compaction never removes the last row, because it keeps the last version of a live key, and a
- * deletion at the compact revision.
+ * deletion at the compact revision. Only a restored backup can be compacted beyond its last row, and is then at that revision.
  */
-export function currentRevision(store: Pick<Store, 'scan'>): number {
-  for (const row of store.scan('log', logKey(0, 0), undefined, { reverse: true, limit: 1 })) return readLogKey(row.key).main;
-  return 1;
+export function currentRevision(store: Pick<Store, 'get' | 'scan'>): number {
+  const [last] = store.scan('log', logKey(0, 0), undefined, { reverse: true, limit: 1 });
+  return Math.max(last === undefined ? 1 : readLogKey(last.key).main, Compaction.storedRevision(store));
 }

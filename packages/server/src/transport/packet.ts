@@ -56,7 +56,7 @@ export interface PeerAnswer {
   readonly body: Uint8Array;
 }
 
-export type PeerMethod = 'leaseRenew' | 'leaseTimeToLive' | 'hashKv' | 'memberPromote' | 'ping';
+export type PeerMethod = 'leaseRenew' | 'leaseTimeToLive' | 'hashKv' | 'memberPromote' | 'ping' | 'hashKvAsEtcd';
 
 /**
  * The unit that travels between members: frames for one member (possibly none), with the state of the sender. That state exposes

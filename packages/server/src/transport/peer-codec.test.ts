@@ -77,6 +77,7 @@ const methodSet: Readonly<Record<PeerMethod, true>> = {
   leaseRenew: true,
   leaseTimeToLive: true,
   hashKv: true,
+  hashKvAsEtcd: true,
   memberPromote: true,
   ping: true,
 };

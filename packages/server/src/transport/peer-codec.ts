@@ -46,7 +46,10 @@ const messageTypes = {
 
 const entryTypes = { normal: 0, confChange: 1 } as const satisfies Record<EntryType, number>;
 
-const methods = { leaseRenew: 1, leaseTimeToLive: 2, hashKv: 3, memberPromote: 4, ping: 5 } as const satisfies Record<PeerMethod, number>;
+const methods = { leaseRenew: 1, leaseTimeToLive: 2, hashKv: 3, memberPromote: 4, ping: 5, hashKvAsEtcd: 6 } as const satisfies Record<
+  PeerMethod,
+  number
+>;
 
 const kindOf = namesOf(frameKinds);
 const messageTypeOf = namesOf(messageTypes);

@@ -8,10 +8,11 @@ import { CorruptionCheck } from './corruption-check.ts';
 type Handler = (body: Uint8Array, from: bigint) => Promise<Uint8Array>;
 
 /** Creates the members 1, 2, … with these hashes of their data. Member 1 leads. undefined: the member does not answer. */
-function cluster(hashes: readonly (number | undefined)[], compactRevisions: readonly number[] = []) {
+function cluster(hashes: readonly (number | undefined)[], compactRevisions: readonly number[] = [], entryVersions: readonly number[] = []) {
   const runtime = new VirtualRuntime();
   const raised: bigint[] = [];
-  const handlers = new Map<bigint, Handler>();
+  const handlers = new Map<string, Handler>();
+  const kinds: unknown[] = [];
   const list = hashes.map((_, at) => ({ id: BigInt(at + 1) }));
   const checks = hashes.map((hash, at) => {
     const memberId = BigInt(at + 1);
@@ -19,19 +20,22 @@ function cluster(hashes: readonly (number | undefined)[], compactRevisions: read
       runtime,
       memberId,
       intervalMs: 1000,
-      members: { list: () => list as never },
+      members: { list: () => list as never, clusterVersion: { version: '0.1.0', entryVersion: entryVersions[at] ?? 3 } },
       mvcc: {
         revision: 5,
-        hashKv: (revision) => Promise.resolve({ hash: hash ?? 0, hashRevision: revision, compactRevision: compactRevisions[at] ?? -1 }),
+        hashKv: (revision, _slicer, kind) => {
+          kinds.push(kind);
+          return Promise.resolve({ hash: hash ?? 0, hashRevision: revision, compactRevision: compactRevisions[at] ?? -1 });
+        },
       },
       applier: { alarms: { list: () => raised.map((id) => ({ memberId: id, alarm: AlarmType.CORRUPT })) } as never },
       replica: {
         isLeader: at === 0,
-        onCall: (_method, handler) => handlers.set(memberId, handler),
-        call: (member, _method, body) => {
+        onCall: (method, handler) => handlers.set(`${memberId} ${method}`, handler),
+        call: (member, method, body) => {
           if (hashes[Number(member) - 1] === undefined) return Promise.reject(new StatusError(14, 'etcdserver: request timed out'));
           expect(HashKVRequest.decode(body).revision).toBe(5);
-          return handlers.get(member)?.(body, memberId) ?? Promise.resolve(HashKVResponse.encode({}));
+          return handlers.get(`${member} ${method}`)?.(body, memberId) ?? Promise.resolve(HashKVResponse.encode({}));
         },
         propose: (_kind, body): Promise<Applied> => {
           raised.push(AlarmRequest.decode(body).memberId);
@@ -40,7 +44,7 @@ function cluster(hashes: readonly (number | undefined)[], compactRevisions: read
       },
     });
   });
-  return { runtime, raised, checks };
+  return { runtime, raised, checks, kinds };
 }
 
 it('raises no alarm for members that agree, do not answer, or have compacted another revision', async () => {
@@ -76,4 +80,12 @@ it('rejects the check before serving if a peer has different data', async () => 
   await expect(checks[2]?.checkBeforeServing()).rejects.toThrow('member 3 found data inconsistency with peer 1');
   const { checks: sound } = cluster([7, undefined, 7]);
   await sound[2]?.checkBeforeServing();
+});
+
+it("compares etcd's hash from cluster version 3 on, as far as the asking member knows", async () => {
+  const { checks, kinds } = cluster([7, 7, 7], [], [2, 3, 2]);
+  await checks[0]?.compare();
+  expect(kinds.splice(0)).toEqual(['stored', 'stored', 'stored']);
+  await checks[1]?.compare();
+  expect(kinds).toEqual(['etcd', 'etcd', 'etcd']);
 });

@@ -3,19 +3,26 @@ import { type Runtime, StatusError, type Timer } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { MemberTable } from '../membership/member-table.ts';
+import type { HashKind } from '../mvcc/hash-read.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import type { Replica } from '../replica/replica.ts';
 
 export interface CorruptionCheckOptions {
   readonly runtime: Runtime;
   readonly memberId: bigint;
-  readonly members: Pick<MemberTable, 'list'>;
+  readonly members: Pick<MemberTable, 'list' | 'clusterVersion'>;
   readonly mvcc: Pick<Mvcc, 'revision' | 'hashKv'>;
   readonly applier: Pick<Applier, 'alarms'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose' | 'call' | 'onCall'>;
   /** Milliseconds between comparisons; 0: none. */
   readonly intervalMs: number;
 }
+
+/** The caller names the kind of hash, because members learn of a new cluster version at different times. */
+const peerMethods = { stored: 'hashKv', etcd: 'hashKvAsEtcd' } as const satisfies Record<HashKind, string>;
+
+/** Entry version from which members can compute etcd's hash. */
+const etcdHashSince = 3;
 
 /** Hash of a member's data at a revision. At the same revision and compaction, it is equal on all members. */
 interface DataHash {
@@ -35,7 +42,11 @@ export class CorruptionCheck {
 
   constructor(options: CorruptionCheckOptions) {
     this.#options = options;
-    options.replica.onCall('hashKv', async (body) => HashKVResponse.encode(await this.#hash(HashKVRequest.decode(body).revision)));
+    for (const kind of ['stored', 'etcd'] as const) {
+      options.replica.onCall(peerMethods[kind], async (body) =>
+        HashKVResponse.encode(await this.#hash(HashKVRequest.decode(body).revision, kind)),
+      );
+    }
     if (options.intervalMs > 0) this.#arm();
   }
 
@@ -82,13 +93,14 @@ export class CorruptionCheck {
   async #ask(): Promise<ReadonlyMap<bigint, DataHash>> {
     const { members, memberId, mvcc, runtime } = this.#options;
     const { revision } = mvcc;
-    const own = await this.#hash(revision);
+    const kind = (members.clusterVersion?.entryVersion ?? 0) >= etcdHashSince ? 'etcd' : 'stored';
+    const own = await this.#hash(revision, kind);
     const hashes = new Map<bigint, DataHash>([[memberId, own]]);
     const others = members.list().filter(({ id }) => id !== memberId);
     await Promise.all(
       others.map(async ({ id }) => {
         try {
-          const hash = HashKVResponse.decode(await this.#options.replica.call(id, 'hashKv', HashKVRequest.encode({ revision })));
+          const hash = HashKVResponse.decode(await this.#options.replica.call(id, peerMethods[kind], HashKVRequest.encode({ revision })));
           // After different compactions, equal data has different hashes.
           if (hash.compactRevision === own.compactRevision) hashes.set(id, hash);
         } catch (error) {
@@ -100,8 +112,8 @@ export class CorruptionCheck {
     return hashes;
   }
 
-  #hash(revision: number): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
-    return this.#options.mvcc.hashKv(revision, new CallSlicer(this.#options.runtime, { isCancelled: this.#isStopped }));
+  #hash(revision: number, kind: HashKind): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
+    return this.#options.mvcc.hashKv(revision, new CallSlicer(this.#options.runtime, { isCancelled: this.#isStopped }), kind);
   }
 
   async #alarm(memberId: bigint): Promise<void> {

@@ -171,6 +171,26 @@ export class BufferedStore implements Store {
     this.#notifyRoom();
   }
 
+  /** Returns a view of everything that is applied now. It waits for no commit, so it also works on a full disk. */
+  view(): BackendView {
+    this.#checkReadable('meta');
+    if (this.#isMidEntry) throw new Error('the state cannot be viewed in the middle of an entry');
+    const newer = this.#flushing === undefined ? [this.#filling.copy(tables)] : [this.#filling.copy(tables), this.#flushing];
+    const committed = this.committed();
+    return {
+      get(table, key) {
+        const slot = newer.map((generation) => generation.rows(table).get(key)).find((found) => found !== undefined);
+        return slot === undefined ? committed.get(table, key) : slot.value;
+      },
+      scan(table, start, end, options = {}) {
+        const { reverse = false, keysOnly = false } = options;
+        const layers = newer.map((generation) => generation.rows(table)[reverse ? 'descending' : 'ascending'](start, end));
+        return mergeLayers([...layers, committed.scan(table, start, end, { reverse, keysOnly })[Symbol.iterator]()], options);
+      },
+      close: () => committed.close(),
+    };
+  }
+
   /** Returns a view of the state that is committed now. */
   committed(): BackendView {
     if (!this.isReadable) throw new Error('the state is being replaced');
@@ -247,7 +267,7 @@ export class BufferedStore implements Store {
 
   async #replace(index: number, write: (commit: (changes: Changes) => Promise<void>) => Promise<void>): Promise<void> {
     await this.#whenFlushed();
-    this.#filling = this.#filling.localOnly();
+    this.#filling = this.#filling.copy(['local']);
     this.#isDirty = this.#filling.rows('local').size > 0;
     try {
       await write(async (changes) => {
@@ -372,9 +392,12 @@ class Generation {
     return this.#tables.get(table)!;
   }
 
-  localOnly(): Generation {
+  /** Returns a generation with the rows of these tables. It shares their bytes. */
+  copy(names: readonly Table[]): Generation {
     const kept = new Generation();
-    for (const { key, value } of this.rows('local').ascending(emptyKey, undefined)) kept.bytes += kept.rows('local').set(key, value);
+    for (const table of names) {
+      for (const { key, value } of this.rows(table).ascending(emptyKey, undefined)) kept.bytes += kept.rows(table).set(key, value);
+    }
     return kept;
   }
 

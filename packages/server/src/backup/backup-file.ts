@@ -1,0 +1,66 @@
+import { createHash } from 'node:crypto';
+import { type FileHandle, open, stat } from 'node:fs/promises';
+import { isError } from '@conclave/wire';
+import type { Slicer } from '../mvcc/slicer.ts';
+import { BackupError, damaged } from './backup-error.ts';
+import { BoltReader } from './bolt-reader.ts';
+import { EtcdDatabase } from './etcd-database.ts';
+
+const checksumBytes = 32;
+/** A database has a multiple of this size, so the size of a file tells whether a checksum follows. */
+const sectorBytes = 512;
+
+export interface BackupFile {
+  readonly database: EtcdDatabase;
+  /** Size of the database, without its checksum. */
+  readonly totalBytes: number;
+}
+
+/**
+ * Opens a backup, compares its checksum, and keeps the file open during `use`.
+ *
+ * @throws BackupError
+ */
+export async function withBackupFile<T>(
+  path: string,
+  { skipHashCheck, slicer }: { readonly skipHashCheck: boolean; readonly slicer: Slicer },
+  use: (file: BackupFile) => Promise<T>,
+): Promise<T> {
+  const handle = await openFile(path);
+  try {
+    const { size } = await handle.stat();
+    const reader = new BoltReader({ path, fd: handle.fd, size }, slicer);
+    if (!skipHashCheck) await compareChecksum(path, handle, size);
+    return await use({ database: new EtcdDatabase(path, await reader.buckets()), totalBytes: reader.totalBytes });
+  } finally {
+    await handle.close();
+  }
+}
+
+async function openFile(path: string): Promise<FileHandle> {
+  try {
+    // Opening a pipe would wait for its writer.
+    const found = await stat(path);
+    if (found.isDirectory()) throw new Error('it is a folder. For a data dir of etcd, name its member/snap/db, with --skip-hash-check');
+    if (!found.isFile()) throw new Error('it is a pipe or a device. Save the backup to a file first');
+    return await open(path, 'r');
+  } catch (cause) {
+    throw new BackupError('backup-unreadable', `cannot read ${path}: ${isError(cause) ? cause.message : String(cause)}`, { cause });
+  }
+}
+
+async function compareChecksum(path: string, handle: FileHandle, size: number): Promise<void> {
+  if (size % sectorBytes === 0) {
+    throw new BackupError('backup-unchecked', `${path} has no checksum. If it is a copy of etcd's member/snap/db, add --skip-hash-check`);
+  }
+  if (size % sectorBytes !== checksumBytes) throw damaged(path, 'bytes are missing or were added');
+  const end = size - checksumBytes;
+  const hash = createHash('sha256');
+  const buffer = Buffer.alloc(1 << 20);
+  for (let at = 0; at < end; at += buffer.length) {
+    const { bytesRead } = await handle.read(buffer, 0, Math.min(buffer.length, end - at), at);
+    hash.update(buffer.subarray(0, bytesRead));
+  }
+  await handle.read(buffer, 0, checksumBytes, end);
+  if (!hash.digest().equals(buffer.subarray(0, checksumBytes))) throw damaged(path, 'its content does not match its SHA-256 checksum');
+}

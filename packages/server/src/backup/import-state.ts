@@ -1,0 +1,52 @@
+import { type AuthState, authRows } from '../auth/auth-rows.ts';
+import { LeaseTable } from '../lease/lease-table.ts';
+import { Compaction } from '../mvcc/compaction.ts';
+import { encodeKv, encodeTombstone, keyOf, leaseOf } from '../mvcc/key-value.ts';
+import { neverCompacted, Revisions } from '../mvcc/revisions.ts';
+import { logKey, pastKey, pastValue } from '../mvcc/row.ts';
+import type { Store } from '../storage/backend/store.ts';
+import type { EtcdDatabase, HistoryRow } from './etcd-database.ts';
+
+export interface ImportOptions {
+  /** Log index to which the rows belong. */
+  readonly index: number;
+  /** If it is above the last row of history, it also becomes the current revision. */
+  readonly compactRevision: number;
+  readonly auth: AuthState;
+}
+
+/** Writes history, leases, users and roles into a store that has none. Resolves when they are durable. */
+export async function importState(database: EtcdDatabase, store: Store, { index, compactRevision, auth }: ImportOptions): Promise<void> {
+  const endBatch = async (): Promise<void> => {
+    store.applied(index);
+    if (store.isFull) await store.flush();
+  };
+  const leases = new LeaseTable(store);
+  for await (const batch of database.leases()) {
+    for (const { id, ttlSeconds } of batch) leases.grant(id, ttlSeconds);
+    await endBatch();
+  }
+  for await (const batch of database.history()) {
+    for (const row of batch) if (row.kv.key.length > 0) importRow(store, leases, row);
+    await endBatch();
+  }
+  // etcd may have been in the middle of a compaction. The member removes what is left when it runs.
+  if (compactRevision !== neverCompacted) new Compaction(store, new Revisions(compactRevision, neverCompacted)).schedule(compactRevision);
+  for (const { key, value } of authRows(auth)) store.put('meta', key, value);
+  store.applied(index);
+  await store.flush();
+}
+
+function importRow(store: Store, leases: LeaseTable, { main, sub, isDeletion, kv }: HistoryRow): void {
+  const stored = isDeletion ? encodeTombstone(kv.key, main) : encodeKv(kv);
+  const key = keyOf(stored);
+  const previous = store.get('head', key);
+  const previousLease = previous === undefined ? 0n : leaseOf(previous);
+  if (previousLease !== 0n) leases.detach(previousLease, key);
+  // An old version may name a lease that has ended since.
+  if (kv.lease !== 0n && leases.has(kv.lease)) leases.attach(kv.lease, key);
+  if (isDeletion) store.delete('head', key);
+  else store.put('head', key, stored);
+  store.put('log', logKey(main, sub), stored);
+  store.put('past', pastKey(key, main), pastValue(sub, isDeletion));
+}

@@ -1,0 +1,126 @@
+import { cpSync, readFileSync, rmSync } from 'node:fs';
+import { writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { allKeys, type Client, connect } from '@conclave/sdk';
+import { ScratchDir } from '@conclave/testkit';
+import { systemRuntime } from '@conclave/wire';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { createDataDir } from '../backup/new-data-dir.ts';
+import { inProcessPeers } from '../transport/in-process.ts';
+import { startCluster } from './cluster.ts';
+import { restoreBackup, verifyBackup } from './restore.ts';
+import { type ConclaveServer, startServer } from './server.ts';
+
+const dir = new ScratchDir('restore');
+afterAll(() => dir[Symbol.dispose]());
+
+const file = join(dir.path, 'backup.db');
+const longKey = 'long'.repeat(1000);
+let original: { readonly clusterId: bigint; readonly content: unknown; readonly hash: number };
+
+function clientOf({ name, transport }: ConclaveServer): Promise<Client> {
+  return connect({ endpoints: name, transport });
+}
+
+/** Returns the keys at each revision of the backup that is not compacted, and the hash of their history. */
+async function contentOf(server: ConclaveServer): Promise<unknown> {
+  await using client = await clientOf(server);
+  const lists = await Promise.all([4n, 5n, 6n, 7n].map(async (revision) => (await client.list(allKeys(), { revision })).kvs));
+  return { lists, hash: await client.maintenance.at(server.name).hashKv() };
+}
+
+beforeAll(async () => {
+  await using server = await startServer();
+  await using client = await clientOf(server);
+  await client.put('gone', 'soon');
+  await client.put('kept', '1');
+  await client.delete('gone');
+  await client.put('kept', '2');
+  await client.put(longKey, 'x');
+  await client.put('last', '');
+  await client.compact(4n);
+  const member = client.maintenance.at(server.name);
+  await writeFile(file, member.snapshot());
+  original = { clusterId: server.clusterId, content: await contentOf(server), hash: await member.hash() };
+});
+
+test('Hash returns the hash of a backup', async () => {
+  expect(await verifyBackup(file)).toMatchObject({ hash: original.hash, revision: 7 });
+});
+
+test('three restored members form a cluster, and a member that is added later receives the restored data', async () => {
+  const dataDir = join(dir.path, 'three');
+  const initialCluster = Object.fromEntries(['m1', 'm2', 'm3'].map((name) => [name, [`http://${name}:2380`]]));
+  for (const [name, peerUrls] of Object.entries(initialCluster)) {
+    await restoreBackup(file, { dataDir: join(dataDir, name), name, peerUrls, initialCluster });
+  }
+  const shared = { peerNetwork: inProcessPeers(systemRuntime()), strictReconfigCheck: false };
+  await using cluster = await startCluster({ ...shared, dataDir });
+  await using client = await clientOf(await cluster.leader());
+  const peerUrls = ['http://m4:2380'];
+  await client.cluster.add(peerUrls);
+  // The reads also make every member apply the addition.
+  for (const member of cluster.members) expect(await contentOf(member)).toEqual(original.content);
+  const joining = { name: 'm4', peerUrls, initialCluster: { ...initialCluster, m4: peerUrls }, initialClusterState: 'existing' } as const;
+  await using added = await startServer({ ...shared, ...joining });
+  expect(await contentOf(added)).toEqual(original.content);
+  expect((await client.put('next', 'write')).revision).toBe(8n);
+});
+
+test('a bump raises the revision and compacts there, and outlasts a restart and another backup', async () => {
+  const [dataDir, again] = [join(dir.path, 'bumped'), join(dir.path, 'bumped.db')];
+  const bumped = await restoreBackup(file, { dataDir, bumpRevision: 2 ** 40 });
+  const revision = 2 ** 40 + 7;
+  await (await startServer({ dataDir })).close();
+  await using server = await startServer({ dataDir });
+  await using client = await clientOf(server);
+  expect(bumped).toEqual({ memberId: server.memberId, clusterId: server.clusterId, revision });
+  expect(await client.get('kept')).toMatchObject({ value: '2', modRevision: 5n, version: 2n });
+  await expect(client.get('kept', { revision: revision - 1 })).rejects.toMatchObject({ code: 'compacted' });
+  await writeFile(again, client.maintenance.at(server.name).snapshot());
+  expect(await verifyBackup(again)).toMatchObject({ revision });
+  expect((await client.put('next', 'write')).revision).toBe(BigInt(revision + 1));
+  const second = await restoreBackup(again, { dataDir: join(dir.path, 'bumped again') });
+  expect(second.revision).toBe(revision);
+  // All three have the same URLs and token.
+  expect(new Set([original.clusterId, bumped.clusterId, second.clusterId]).size).toBe(3);
+});
+
+test('restores from the data dir of a killed member, with the writes that only its log has', async () => {
+  const [running, killed, dataDir] = [join(dir.path, 'running'), join(dir.path, 'killed'), join(dir.path, 'rescued')];
+  await using old = await startServer({ dataDir: running, storage: { bounds: { flushDelayMs: 3_600_000 } } });
+  await using writer = await clientOf(old);
+  const lease = await writer.lease.grant({ ttlSeconds: 600 });
+  await writer.put('leased', 'in the log', { lease });
+  await writer.cluster.addLearner(['http://m2:2380']);
+  await expect(restoreBackup(running, { dataDir })).rejects.toMatchObject({ code: 'data-dir-locked' });
+  cpSync(running, killed, { recursive: true, filter: (path) => !path.endsWith('.tmp') });
+  const state = (): Buffer => readFileSync(join(killed, 'member', 'state', 'data.mdb'));
+  const before = state();
+  expect(before.includes('in the log')).toBe(false);
+  await restoreBackup(killed, { dataDir });
+  expect(state().equals(before)).toBe(true);
+  await using server = await startServer({ dataDir });
+  await using client = await clientOf(server);
+  expect(await client.cluster.members()).toHaveLength(1);
+  expect((await client.get('leased'))?.value).toBe('in the log');
+  await client.lease.revoke(lease.id);
+  expect(await client.get('leased')).toBeUndefined();
+});
+
+test('a restored member that has lost its state refuses to start', async () => {
+  const dataDir = join(dir.path, 'lost');
+  await restoreBackup(file, { dataDir });
+  rmSync(join(dataDir, 'member', 'state'), { recursive: true });
+  await expect(startServer({ dataDir })).rejects.toMatchObject({ code: 'snapshot-corrupt' });
+});
+
+test('neither a server nor another restore takes a folder with an unfinished restore', async () => {
+  const dataDir = join(dir.path, 'unfinished');
+  const restoring = createDataDir(dataDir, async () => {
+    await expect(restoreBackup(file, { dataDir })).rejects.toThrow('another restore is running in it, or was interrupted');
+    await expect(startServer({ dataDir })).rejects.toThrow('unfinished-restore');
+    throw new Error('given up');
+  });
+  await expect(restoring).rejects.toThrow(/^given up$/);
+});

@@ -1,0 +1,196 @@
+import { decodeConfChange, type Entry, noMember } from '@conclave/raft';
+import { KnownOptions, type Runtime, systemRuntime } from '@conclave/wire';
+import { CallSlicer } from '../api/call-slicer.ts';
+import { Applier } from '../apply/apply.ts';
+import { decodeEntry } from '../apply/entry.ts';
+import { BackupError } from '../backup/backup-error.ts';
+import { withBackupFile } from '../backup/backup-file.ts';
+import { EtcdDatabase } from '../backup/etcd-database.ts';
+import { exportState } from '../backup/export-state.ts';
+import { importState } from '../backup/import-state.ts';
+import { copyDataDir, createDataDir, isDataDir } from '../backup/new-data-dir.ts';
+import { LeaseTable } from '../lease/lease-table.ts';
+import { type Founders, foundersOf } from '../membership/founders.ts';
+import { restoredClusterIdOf } from '../membership/ids.ts';
+import { MemberTable } from '../membership/member-table.ts';
+import { Mvcc } from '../mvcc/mvcc.ts';
+import type { Store } from '../storage/backend/store.ts';
+import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
+import { firstStartOf, type ServerOptions } from './server-options.ts';
+
+/** Options of {@link verifyBackup}. */
+export interface VerifyOptions extends Pick<ServerOptions, 'runtime'> {
+  /** Accepts a file whose checksum is missing or wrong. A copy of etcd's `member/snap/db` has none. Default: false. */
+  readonly skipHashCheck?: boolean;
+}
+
+/** The figures that `etcdctl snapshot status` shows for a backup. */
+export interface BackupStatus {
+  /** CRC-32C of all rows. */
+  readonly hash: number;
+  /** Revision of the last change that the backup holds; 0 without one. */
+  readonly revision: number;
+  /** Number of rows: versions of keys, deletions, leases, users, roles, and a few of bookkeeping. */
+  readonly totalKeys: number;
+  /** Size of the database, without its checksum. */
+  readonly totalBytes: number;
+}
+
+/** Options of {@link restoreBackup}. Names, URLs and the token describe the new cluster, as they do for `startServer`. */
+export interface RestoreOptions extends VerifyOptions, Pick<ServerOptions, 'name' | 'peerUrls' | 'initialCluster' | 'clusterToken'> {
+  /** Data directory to create. It must be missing or empty. */
+  readonly dataDir: string;
+  /**
+   * Raises the revision by this number and compacts there. Revisions and fencing tokens then stay above those that were handed
+   * out after the backup, and watchers start over. Default: 0, which keeps the revision and the history.
+   */
+  readonly bumpRevision?: number;
+}
+
+/** A member whose data directory is ready for `startServer`. */
+export interface RestoredMember {
+  readonly memberId: bigint;
+  /** Equal on members that were restored from the same backup, with the same cluster, token and bump. */
+  readonly clusterId: bigint;
+  readonly revision: number;
+}
+
+const verifyOptions = new KnownOptions<VerifyOptions>('verifyBackup', { runtime: true, skipHashCheck: true });
+const restoreOptions = new KnownOptions<RestoreOptions>('restoreBackup', {
+  runtime: true,
+  skipHashCheck: true,
+  name: true,
+  peerUrls: true,
+  initialCluster: true,
+  clusterToken: true,
+  dataDir: true,
+  bumpRevision: true,
+});
+
+/**
+ * Checks a backup of Conclave or etcd: its checksum, its pages and every row.
+ *
+ * @throws BackupError `backup-unreadable`, `backup-foreign`, `backup-corrupt`, `backup-unchecked`
+ *
+ * @example
+ * const { revision } = await verifyBackup('backup.db');
+ */
+export async function verifyBackup(file: string, options: VerifyOptions = {}): Promise<BackupStatus> {
+  verifyOptions.warn(options);
+  const { runtime = systemRuntime(), skipHashCheck = false } = options;
+  const slicer = new CallSlicer(runtime, { isCancelled: false });
+  return await withBackupFile(file, { skipHashCheck, slicer }, async ({ database, totalBytes }) => {
+    const { hash, lastRevision, rows } = await database.check();
+    return { hash, revision: lastRevision, totalKeys: rows, totalBytes };
+  });
+}
+
+/**
+ * Creates the data directory of one member of a new cluster, completely or not at all. The source stays unchanged.
+ *
+ * @param source - a backup of Conclave or etcd, or the data directory of a stopped member of Conclave
+ * @throws BackupError; StorageError `data-dir-locked` if the source is in use; TypeError for an invalid option
+ *
+ * @example
+ * await restoreBackup('backup.db', { dataDir: 'restored', bumpRevision: 1_000_000_000 });
+ * await using server = await startServer({ dataDir: 'restored' });
+ */
+export async function restoreBackup(source: string, options: RestoreOptions): Promise<RestoredMember> {
+  restoreOptions.warn(options);
+  const { runtime = systemRuntime(), skipHashCheck = false, bumpRevision = 0 } = options;
+  if (!options.dataDir) throw new TypeError('restoreBackup needs the option dataDir');
+  if (!Number.isSafeInteger(bumpRevision) || bumpRevision < 0) throw new TypeError('bumpRevision must be a whole number of at least 0');
+  const founders = foundersOf(firstStartOf(options));
+  const slicer = new CallSlicer(runtime, { isCancelled: false });
+  return await createDataDir(options.dataDir, async ({ dataDir, scratchDir }) => {
+    const write = (database: EtcdDatabase): Promise<RestoredMember> => writeMember(database, { runtime, dataDir, founders, bumpRevision });
+    if (!isDataDir(source)) return withBackupFile(source, { skipHashCheck, slicer }, ({ database }) => write(database));
+    await copyDataDir(source, scratchDir);
+    const founder = () => Promise.reject(new BackupError('backup-foreign', `${source} has no data: no member has ever run in it`));
+    return withStorage({ runtime, dataDir: scratchDir, founder }, async ({ store, recovered }) => {
+      await applyAll(store, recovered.entries);
+      return write(new EtcdDatabase(source, exportState(store, slicer)));
+    });
+  });
+}
+
+/** The restored state counts as a snapshot at the start of the log, so a member that joins later receives it as one. */
+const start = { index: 1, term: 1 } as const;
+
+/**
+ * A restored cluster begins at this version, so that users can log in before all members have started. It also keeps out older
+ * releases, which would ignore the users.
+ */
+const restoredVersion = { version: '0.1.0', entryVersion: 3 } as const;
+
+/** A bump leaves half of all revisions for later writes. */
+const bumpedRevisionMax = 2 ** 52;
+
+interface NewMember {
+  readonly runtime: Runtime;
+  readonly dataDir: string;
+  readonly founders: Founders;
+  readonly bumpRevision: number;
+}
+
+async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders, bumpRevision }: NewMember): Promise<RestoredMember> {
+  const summary = await database.check();
+  const revision = Math.max(1, summary.lastRevision, summary.compactRevision) + bumpRevision;
+  if (bumpRevision > 0 && revision > bumpedRevisionMax) {
+    throw new TypeError(`a bump of ${bumpRevision} raises the revision above ${bumpedRevisionMax}: choose a smaller one`);
+  }
+  const compactRevision = bumpRevision > 0 ? revision : summary.compactRevision;
+  const identity = { ...founders.identity, clusterId: restoredClusterIdOf(founders.identity.clusterId, summary.hash, revision) };
+  await withStorage({ runtime, dataDir, founder: () => Promise.resolve(identity) }, async ({ store, log }) => {
+    const hardState = { term: start.term, vote: noMember, commit: start.index };
+    await new Promise<void>((resolve) => log.append({ snapshot: start, entries: [], hardState }, resolve));
+    const members = new MemberTable(store);
+    for (const member of founders.members) members.add(member);
+    members.setClusterVersion(restoredVersion);
+    applierOf(store).applyEmpty(start.index, start.term);
+    await importState(database, store, { index: start.index, compactRevision, auth: summary.auth });
+  });
+  return { ...identity, revision };
+}
+
+/** Applies the rest of a log, also beyond its commit index: a write may be acknowledged before that index is stored. */
+async function applyAll(store: Store, entries: readonly Entry[]): Promise<void> {
+  const applier = applierOf(store);
+  for (const { index, term, type, data } of entries) {
+    if (type === 'confChange') {
+      const change = decodeConfChange(data);
+      applier.applyMembership(index, term, change, decodeEntry(change.context));
+    } else if (data.length > 0) {
+      applier.apply(index, term, decodeEntry(data), false);
+    } else {
+      applier.applyEmpty(index, term);
+    }
+    if (store.isFull) await store.flush();
+  }
+}
+
+function applierOf(store: Store): Applier {
+  return new Applier({ store, mvcc: new Mvcc(store), leases: new LeaseTable(store), members: new MemberTable(store) });
+}
+
+/** Keeps a member's storage open during `use`. Rejects when the disk fails or is full. */
+async function withStorage<T>(
+  options: Pick<MemberStorageOptions, 'runtime' | 'dataDir' | 'founder'>,
+  use: (storage: MemberStorage) => Promise<T>,
+): Promise<T> {
+  let fail: (cause: Error) => void = () => undefined;
+  const fatal = (cause: Error): never => {
+    fail(cause);
+    throw cause;
+  };
+  const storage = await openMemberStorage({ ...options, fatal, ports: {} });
+  try {
+    storage.giveUpRoom();
+    return await new Promise<T>((resolve, reject) => {
+      fail = reject;
+      use(storage).then(resolve, reject);
+    });
+  } finally {
+    await storage.log.close().finally(() => storage.close());
+  }
+}
