@@ -49,6 +49,8 @@ module.exports = {
     room('transport', 'tls/'),
     room('replica', 'apply/', 'lease/lease-table\\.ts', 'storage/contract\\.ts', 'transport/packet\\.ts'),
     room('api', 'backup/', 'tls/', 'login/', 'auth/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
+    room('metrics', 'api/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'storage/contract\\.ts', 'transport/packet\\.ts', 'version\\.ts'),
+    room('http', 'metrics/', 'api/'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

@@ -135,6 +135,40 @@ export const memberSettings = {
     default: 600_000,
     help: 'Interval of progress notifications for idle watches that requested them. 0: the default.',
   },
+  /** Serve the API as JSON over HTTP, below `/v3/`. Default true. */
+  enableGrpcGateway: {
+    flag: 'enable-grpc-gateway',
+    type: 'boolean',
+    default: true,
+    help: 'Serve the API as JSON over HTTP, below /v3/.',
+  },
+  /** Origins of the web pages that may use the gateway, such as `https://app.example`, or `*` for all. Default: none. */
+  cors: {
+    flag: 'cors',
+    type: 'list',
+    default: [] as readonly string[],
+    check: (origins: readonly string[]): Problem => {
+      const invalid = origins.find((origin) => !/^(\*?|[a-z][\w+.-]*:\/\/[^\s/*]+\/?)$/i.test(origin));
+      return invalid === undefined ? undefined : `invalid origin "${invalid}" in --cors: write it as https://app.example, or * for all`;
+    },
+    help: "Origins of the web pages that may use the gateway: 'https://app.example'. '*' (the default in etcd): all.",
+  },
+  /** Host names that HTTP requests without TLS may name. Default `*`: all. */
+  hostWhitelist: {
+    flag: 'host-whitelist',
+    type: 'list',
+    default: ['*'] as readonly string[],
+    help: "Host names that HTTP requests without TLS may name. '*': all.",
+  },
+  /** `extensive` adds the durations of calls to `/metrics`. Default `basic`. */
+  metrics: {
+    flag: 'metrics',
+    type: 'text',
+    default: 'basic' as 'basic' | 'extensive',
+    check: (level: string): Problem =>
+      ['basic', 'extensive'].includes(level) ? undefined : `unknown metrics "${level}": use basic or extensive`,
+    help: "'extensive' adds the durations of calls to /metrics.",
+  },
   /** Refuse a change of the members while too few of them are started or connected to survive it. Default true. */
   strictReconfigCheck: {
     flag: 'strict-reconfig-check',
@@ -513,11 +547,17 @@ export const addressSettings = {
     default: ['http://localhost:2380'],
     help: 'Where to serve the other members.',
   },
+  listenHttp: {
+    flag: 'listen-client-http-urls',
+    type: 'urls',
+    default: [],
+    help: 'Where to serve HTTP: the JSON gateway, health checks and metrics. With it, the client URLs serve only gRPC.',
+  },
   listenMetrics: {
     flag: 'listen-metrics-urls',
     type: 'urls',
     default: [],
-    help: 'Where to serve only /health, /livez and /readyz, which the client URLs serve as well. There are no metrics yet.',
+    help: 'Where to serve only /metrics, /health, /livez and /readyz, which the client URLs serve as well.',
   },
   peerUrls: {
     flag: 'initial-advertise-peer-urls',

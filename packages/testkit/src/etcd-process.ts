@@ -55,6 +55,7 @@ export async function launchEtcd(options: EtcdOptions): Promise<RunningProcess> 
   const scheme = tls === undefined ? 'http' : 'https';
   // The client port may require certificates, so health is checked on a separate port.
   const healthUrl = tls === undefined ? undefined : `http://127.0.0.1:${await freePort()}`;
+  const httpUrl = options.flags?.find((flag) => flag.startsWith('--listen-client-http-urls='))?.split('=')[1];
   const recipe: ProcessRecipe = {
     name: `etcd ${etcdVersion(options.version)}`,
     version: etcdVersion(options.version),
@@ -69,7 +70,7 @@ export async function launchEtcd(options: EtcdOptions): Promise<RunningProcess> 
       ...['--listen-peer-urls', peerUrl, '--initial-advertise-peer-urls', peerUrl, '--initial-cluster', `default=${peerUrl}`],
       ...flags,
     ],
-    ready: (_child, port) => untilHealthy(`${healthUrl ?? `http://127.0.0.1:${port}`}/health`, '"health":"true"'),
+    ready: (_child, port) => untilHealthy(`${healthUrl ?? httpUrl ?? `http://127.0.0.1:${port}`}/health`, '"health":"true"'),
   };
   return launch(recipe, options.flags);
 }

@@ -547,7 +547,8 @@ class Pipe {
     if (this.#stopped || this.#onFinish !== undefined) return false;
     this.#queue.push(new Uint8Array(bytes));
     this.#bufferedBytes += bytes.length;
-    this.#wantsDrain ||= this.#bufferedBytes >= this.#highWaterMark;
+    // Empty messages fill the queue too.
+    this.#wantsDrain ||= Math.max(this.#bufferedBytes, this.#queue.length) >= this.#highWaterMark;
     this.#schedule();
     return !this.#wantsDrain;
   }

@@ -9,8 +9,13 @@ const reservedDescriptors = 150;
  * @param limits contents of /proc/self/limits; undefined on systems without it, where connections are not limited
  */
 export function connectionsMaxOf(limits: string | undefined): number {
-  const descriptors = Number(/^Max open files\s+(\d+)/m.exec(limits ?? '')?.[1] ?? Number.POSITIVE_INFINITY);
+  const descriptors = descriptorLimitOf(limits);
   return descriptors - Math.min(reservedDescriptors, Math.ceil(descriptors / 2));
+}
+
+/** Returns the maximum of open file descriptors; `Infinity` if it is unknown. */
+export function descriptorLimitOf(limits: string | undefined): number {
+  return Number(/^Max open files\s+(\d+)/m.exec(limits ?? '')?.[1] ?? Number.POSITIVE_INFINITY);
 }
 
 export function processLimits(): string | undefined {

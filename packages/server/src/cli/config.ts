@@ -161,7 +161,10 @@ function optionsOf(given: GivenFlags): ServerOptions & MemberSettings {
   if (given.values.has(addressSettings.listen.flag) && listen.length > 0 && !given.values.has(addressSettings.advertise.flag)) {
     throw new UsageError(1, '--advertise-client-urls is required when --listen-client-urls is set explicitly');
   }
-  for (const url of [...listen, ...address.listenPeers, ...address.listenMetrics]) checkBinding(url);
+  for (const url of [...listen, ...address.listenPeers, ...address.listenHttp, ...address.listenMetrics]) checkBinding(url);
+  const shared = address.listenHttp.find((url) => listen.includes(url) && !url.endsWith(':0'));
+  if (shared !== undefined)
+    throw new UsageError(1, `cannot bind both --listen-client-urls and --listen-client-http-urls on the same url ${shared}`);
   return {
     ...member,
     ...address,

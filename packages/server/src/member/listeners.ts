@@ -1,23 +1,27 @@
 import type { GrpcImplementation, Loopback, LoopbackServer, Routes } from '@conclave/wire';
 import type { GrpcServer, GrpcServerOptions } from '@conclave/wire/grpc-server';
-import { HttpServer } from '../api/http-server.ts';
+import { connectionsMaxOf, processLimits } from '../api/connection-limit.ts';
 import { type ConnectionHandler, Listener } from '../api/listener.ts';
 import type { ListenUrl } from '../api/listener-url.ts';
-import type { ServedMember } from '../api/member.ts';
 import { createRoutes } from '../api/routes.ts';
+import { HttpServer } from '../http/http-server.ts';
+import type { MeasuredMember } from '../metrics/measured-member.ts';
+import { Metrics } from '../metrics/metrics.ts';
 import { grpcOverheadBytes, type MemberSettings, streamsMax } from '../settings.ts';
 import type { Credentials } from '../tls/credentials.ts';
 
 const stopReason = 'etcdserver: server stopped';
 
 export interface ListenersOptions {
-  readonly member: ServedMember;
+  readonly member: MeasuredMember;
   readonly settings: MemberSettings;
   /** Undefined if no address has TLS. */
   readonly credentials: Credentials | undefined;
   /** Addresses for clients. */
   readonly urls: readonly ListenUrl[];
-  /** Addresses for health checks only. */
+  /** Addresses for HTTP only. With them, `urls` serve only gRPC. */
+  readonly httpUrls: readonly ListenUrl[];
+  /** Addresses for health checks and metrics only. */
   readonly metricsUrls: readonly ListenUrl[];
 }
 
@@ -38,8 +42,9 @@ interface Servers {
  */
 export class Listeners {
   readonly #options: ListenersOptions;
+  readonly #metrics: Metrics;
   readonly #routes: Routes;
-  /** The listener for clients, then the one for health checks. */
+  /** The listener for clients, then those for HTTP and for metrics. */
   readonly #listeners: Listener[] = [];
   /** Undefined without sockets. */
   #servers: Servers | undefined;
@@ -47,7 +52,8 @@ export class Listeners {
 
   private constructor(options: ListenersOptions) {
     this.#options = options;
-    this.#routes = createRoutes(options.member);
+    this.#metrics = new Metrics(options.member, options.settings, createRoutes(options.member));
+    this.#routes = this.#metrics.routes;
   }
 
   /**
@@ -57,7 +63,7 @@ export class Listeners {
    */
   static async open(options: ListenersOptions): Promise<Listeners> {
     const listeners = new Listeners(options);
-    if (options.urls.length + options.metricsUrls.length === 0) return listeners;
+    if (options.urls.length + options.httpUrls.length + options.metricsUrls.length === 0) return listeners;
     try {
       await listeners.#bind();
       return listeners;
@@ -68,9 +74,16 @@ export class Listeners {
   }
 
   async #bind(): Promise<void> {
-    const { member, settings, credentials, urls, metricsUrls } = this.#options;
+    const { member, settings, credentials, urls, httpUrls, metricsUrls } = this.#options;
     const { runtime } = member;
-    const http1 = new HttpServer(member, () => this.#isServing);
+    const http1 = new HttpServer({
+      member,
+      settings,
+      routes: this.#routes,
+      metrics: this.#metrics,
+      isServing: () => this.#isServing,
+      isAuthEnabled: () => member.applier.auth.isEnabled,
+    });
     const http2 = await openGrpcServer(settings.grpc, {
       runtime,
       routes: this.#routes,
@@ -85,12 +98,15 @@ export class Listeners {
     });
     this.#servers = { http1, http2 };
     const gate: ConnectionHandler = { accept: (socket, name) => (this.#isServing ? http2 : refuse).accept(socket, name) };
-    const connectionsMax = settings.maxClientConnections > 0 ? settings.maxClientConnections : undefined;
-    this.#listeners.push(await Listener.open({ runtime, credentials, urls, http1, http2: gate, connectionsMax }));
+    const isSplit = httpUrls.length > 0;
+    // Two listeners share the file descriptors.
+    const connectionsMax = settings.maxClientConnections || connectionsMaxOf(processLimits()) / (isSplit ? 2 : 1);
+    this.#listeners.push(await Listener.open({ runtime, credentials, urls, http1: isSplit ? refuse : http1, http2: gate, connectionsMax }));
+    this.#listeners.push(await Listener.open({ runtime, credentials, urls: httpUrls, http1, http2: refuse, connectionsMax }));
     this.#listeners.push(
       await Listener.open({ runtime, credentials, urls: metricsUrls, http1: http1.forMetrics, http2: refuse, connectionsMax: probesMax }),
     );
-    for (const { address } of this.#listeners.flatMap(({ addresses }) => addresses)) {
+    for (const { address } of this.#listeners.slice(isSplit ? 1 : 0).flatMap(({ addresses }) => addresses)) {
       runtime.log.info({ address }, 'answering health checks');
     }
   }
@@ -112,7 +128,8 @@ export class Listeners {
   async close(graceMs: number): Promise<void> {
     const inProcessClosed = this.#inProcess?.close(graceMs, stopReason);
     const listenersClosed = this.#listeners.map((listener) => listener.close());
-    await this.#servers?.http2.close(graceMs, stopReason);
+    await Promise.all([this.#servers?.http2.close(graceMs, stopReason), this.#servers?.http1.drain(graceMs, stopReason)]);
+    this.#metrics.stop();
     this.#servers?.http1.close();
     await Promise.all(listenersClosed);
     await inProcessClosed;
@@ -120,6 +137,7 @@ export class Listeners {
 
   /** Closes at once, without answering pending calls. */
   destroy(): void {
+    this.#metrics.stop();
     this.#servers?.http2.destroy();
     this.#servers?.http1.close();
     for (const listener of this.#listeners) void listener.close();

@@ -3,7 +3,6 @@ import { Access } from '../api/access.ts';
 import { answerPromotions } from '../api/cluster.ts';
 import { headerAt } from '../api/header.ts';
 import { LeaderGuard } from '../api/leader-guard.ts';
-import type { ServedMember } from '../api/member.ts';
 import { type Applied, Applier } from '../apply/apply.ts';
 import { isOlderThanMembers } from '../apply/founding.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
@@ -11,6 +10,7 @@ import { openTokens } from '../login/open-tokens.ts';
 import { Passwords } from '../login/passwords.ts';
 import { newMember } from '../membership/founders.ts';
 import { MemberTable } from '../membership/member-table.ts';
+import type { MeasuredMember } from '../metrics/measured-member.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
 import { WatchHub } from '../mvcc/watch/watch-hub.ts';
 import { Replica } from '../replica/replica.ts';
@@ -28,9 +28,7 @@ import { VersionKeeper } from '../upkeep/version-keeper.ts';
 import type { MemberStorage } from './member-storage.ts';
 
 /** The parts of a member, without its storage and its listeners. */
-export interface RunningMember extends ServedMember {
-  readonly replica: Replica<Applied>;
-  readonly watches: WatchHub;
+export interface RunningMember extends MeasuredMember {
   readonly versionKeeper: VersionKeeper;
   /** Background jobs, started with the member. */
   readonly jobs: readonly { stop(): void }[];
@@ -156,6 +154,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     passwords,
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),
+    trafficWith: (id) => peers?.trafficWith?.(id),
+    diskCounts: { log: log.counts, commits: store.commits },
     databaseSize: () => store.size(),
     stateView: () => store.view(),
     isOutOfRoom: () => room.isShort && room.mayWait,

@@ -13,7 +13,9 @@ export interface ServerOptions extends Partial<MemberSettings> {
    * port), `unix:///run/conclave.sock`. Default: none; clients in this process connect by the server's `transport`.
    */
   readonly listen?: string | readonly string[];
-  /** Further addresses, which serve only `/health`, `/livez` and `/readyz`. `listen` serves these too. Default: none. */
+  /** Addresses for HTTP: the JSON gateway, health checks and metrics. With them, `listen` serves only gRPC. Default: none. */
+  readonly listenHttp?: string | readonly string[];
+  /** Further addresses, which serve only `/metrics`, `/health`, `/livez` and `/readyz`. `listen` serves these too. Default: none. */
   readonly listenMetrics?: string | readonly string[];
   /** Client URLs in the member list. Port 0 stands for the port in use. Default: the URLs of `listen`. */
   readonly advertise?: readonly string[];

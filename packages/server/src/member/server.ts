@@ -140,15 +140,16 @@ class EmbeddedServer implements ConclaveServer {
 
   async start(): Promise<void> {
     const urls = urlsOf(this.#options.listen).map(parseListenUrl);
+    const httpUrls = urlsOf(this.#options.listenHttp).map(parseListenUrl);
     const metricsUrls = urlsOf(this.#options.listenMetrics).map(parseListenUrl);
     for (const url of this.#options.advertise ?? []) checkUrl(url);
     const tls = new MemberTls(this.#runtime, this.#settings, {
-      client: urlsOf(this.#options.listen),
+      client: [...urlsOf(this.#options.listen), ...urlsOf(this.#options.listenHttp)],
       metrics: urlsOf(this.#options.listenMetrics),
       peer: urlsOf(this.#options.listenPeers),
     });
     const member = await this.#startMember(tls);
-    const listeners = await Listeners.open({ member, settings: this.#settings, credentials: tls.client, urls, metricsUrls });
+    const listeners = await Listeners.open({ member, settings: this.#settings, credentials: tls.client, urls, httpUrls, metricsUrls });
     this.#listeners = listeners;
     // The member may have failed, or have been removed, while they opened.
     if (this.#hasFailed) listeners.destroy();

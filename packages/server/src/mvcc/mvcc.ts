@@ -217,6 +217,11 @@ export class Mvcc {
     this.#compaction.schedule(revision);
   }
 
+  /** Reads in progress that keep a revision from being removed. */
+  get openReads(): number {
+    return this.#revisions.pinCount;
+  }
+
   /** Versions of keys that compaction has removed since the start. */
   get compactedVersions(): number {
     return this.#compaction.removedVersions;

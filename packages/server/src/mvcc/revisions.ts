@@ -93,6 +93,10 @@ export class Revisions {
     return false;
   }
 
+  get pinCount(): number {
+    return [...this.#pins.values()].reduce((sum, reads) => sum + reads, 0);
+  }
+
   #unpin(revision: number): void {
     const reads = this.#pins.get(revision) ?? 0;
     if (reads > 1) this.#pins.set(revision, reads - 1);

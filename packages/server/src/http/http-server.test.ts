@@ -2,11 +2,13 @@ import { connect } from 'node:net';
 import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType } from '@conclave/protocol';
 import { StatusError, systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
+import { Listener } from '../api/listener.ts';
 import { AlarmTable } from '../apply/alarm-table.ts';
+import { defaultSettings } from '../settings.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
-import { type HttpMember, HttpServer } from './http-server.ts';
-import { Listener } from './listener.ts';
+import type { HealthMember } from './health-checks.ts';
+import { HttpServer } from './http-server.ts';
 
 const runtime = systemRuntime();
 const fatal = (cause: Error): never => {
@@ -22,7 +24,7 @@ let listener: Listener;
 let server: HttpServer;
 let base: string;
 
-const member: HttpMember = {
+const member: HealthMember = {
   runtime,
   replica: {
     get leader() {
@@ -48,7 +50,15 @@ beforeEach(async () => {
   barrierError = undefined;
   readError = undefined;
   isServing = true;
-  server = new HttpServer(member, () => isServing);
+  const metrics = { scrape: () => Promise.resolve(''), variables: () => ({}), versions: () => ({}) };
+  server = new HttpServer({
+    member,
+    settings: defaultSettings,
+    routes: new Map(),
+    metrics,
+    isServing: () => isServing,
+    isAuthEnabled: () => false,
+  });
   const refuse = { accept: () => undefined };
   listener = await Listener.open({
     runtime,
@@ -111,10 +121,7 @@ test('is live but not ready before it serves clients', async () => {
   expect(await get('/livez')).toEqual([200, 'ok\n']);
   expect((await get('/readyz'))[1]).toContain('[-]linearizable_read failed: the member does not serve clients yet\n');
   expect((await get('/health'))[0]).toBe(503);
-});
-
-test('answers /version with the version of the API', async () => {
-  expect(await get('/version')).toEqual([200, '{"etcdserver":"3.7.0","etcdcluster":"3.7.0","storage":"3.7.0"}']);
+  expect(await get('/v3/kv/range', 'POST')).toEqual([503, '{"code":14,"message":"the member does not serve clients yet"}']);
 });
 
 test('answers 404 for other paths and 405 for other methods', async () => {

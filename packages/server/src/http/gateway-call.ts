@@ -1,0 +1,118 @@
+import type { Readable } from 'node:stream';
+import type { DescMethod } from '@bufbuild/protobuf';
+import { StatusCode } from '@conclave/protocol';
+import { type CallEnd, type CallOptions, type ClientStream, type Connection, type Runtime, StatusError } from '@conclave/wire';
+import { jsonRequests } from './json-requests.ts';
+import { jsonResponse } from './json-response.ts';
+
+export type CallStatus = Pick<CallEnd, 'code' | 'message'>;
+
+/** Carries one call between the gateway and its client: an HTTP request with its response, or a WebSocket. */
+export interface Exchange {
+  readonly input: Readable;
+  /** Sends a part of a message. Returns a promise if the client has to read before the next part. */
+  write(text: string, endsMessage: boolean): Promise<void> | undefined;
+  end(status: CallStatus): void;
+  /** Calls the listener when the exchange is over, or its client is gone. */
+  onClose(listener: () => void): void;
+}
+
+export interface GatewayHost {
+  readonly runtime: Runtime;
+  /** In-process connection to the routes that also serve gRPC. */
+  readonly connection: Connection;
+  /** Maximum bytes of a request in protobuf. */
+  readonly maxReceiveBytes: number;
+}
+
+/** Milliseconds within which the only request of a call must have arrived. */
+const bodyMs = 60_000;
+
+/** Relays one call between JSON and gRPC. Reads from each side only as fast as the other side takes the messages. */
+export class GatewayCall {
+  readonly #host: GatewayHost;
+  readonly #method: DescMethod;
+  readonly #exchange: Exchange;
+  readonly #stream: ClientStream;
+  /** Resolves once the last response is written. */
+  #written: Promise<void> = Promise.resolve();
+  #onRoom: (() => void) | undefined;
+  #isEnded = false;
+
+  constructor(host: GatewayHost, method: DescMethod, { exchange, ...options }: CallOptions & { readonly exchange: Exchange }) {
+    this.#host = host;
+    this.#method = method;
+    this.#exchange = exchange;
+    this.#stream = host.connection.stream(`/${method.parent.typeName}/${method.name}`, options, {
+      onMessage: (bytes) => {
+        this.#written = this.#respond(bytes).catch((error: unknown) => this.#fail(error));
+      },
+      onDrain: () => this.#onRoom?.(),
+      onEnd: (status) => this.#end(status),
+    });
+    exchange.onClose(() => this.#stream.cancel());
+    void this.#read();
+  }
+
+  async #read(): Promise<void> {
+    const { input } = this.#exchange;
+    const requests = jsonRequests(input.iterator({ destroyOnReturn: false }), this.#method.input, this.#host.maxReceiveBytes);
+    try {
+      if (this.#method.methodKind === 'bidi_streaming') await this.#forwardAll(requests);
+      else this.#stream.write(await this.#firstOf(requests));
+      this.#stream.halfClose();
+    } catch (error) {
+      this.#fail(error);
+    }
+    // Discards the rest: many clients read the response only after they have sent everything.
+    input.resume();
+  }
+
+  async #forwardAll(requests: AsyncIterable<Uint8Array>): Promise<void> {
+    for await (const request of requests) {
+      if (this.#isEnded) return;
+      if (this.#stream.write(request)) continue;
+      await new Promise<void>((resolve) => {
+        this.#onRoom = resolve;
+      });
+    }
+  }
+
+  /** Returns the first request. An empty body stands for `{}`. */
+  async #firstOf(requests: AsyncIterable<Uint8Array>): Promise<Uint8Array> {
+    const late = { code: StatusCode.DEADLINE_EXCEEDED, message: `the request did not arrive within ${bodyMs / 1000} s` };
+    const timer = this.#host.runtime.timer(bodyMs, () => this.#end(late), { background: true });
+    try {
+      for await (const request of requests) return request;
+      return new Uint8Array(0);
+    } finally {
+      timer.cancel();
+    }
+  }
+
+  /** Writes a short response at once. Between the parts of a long one, other work gets its turn. */
+  async #respond(bytes: Uint8Array): Promise<void> {
+    const parts = jsonResponse(this.#method.output, bytes, this.#method.methodKind !== 'unary');
+    this.#stream.pause();
+    for (;;) {
+      const { value, done = false } = parts.next();
+      const room = this.#exchange.write(value, done);
+      if (room !== undefined) await room;
+      if (done) break;
+      await new Promise<void>((resolve) => this.#host.runtime.endOfTurn(resolve));
+    }
+    this.#stream.resume();
+  }
+
+  #fail(error: unknown): void {
+    this.#end(error instanceof StatusError ? error : { code: StatusCode.INTERNAL, message: String(error) });
+  }
+
+  #end({ code, message }: CallStatus): void {
+    if (this.#isEnded) return;
+    this.#isEnded = true;
+    this.#stream.cancel();
+    this.#onRoom?.();
+    void this.#written.then(() => this.#exchange.end({ code, message }));
+  }
+}

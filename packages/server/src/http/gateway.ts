@@ -1,0 +1,129 @@
+import type { IncomingHttpHeaders, IncomingMessage, ServerResponse } from 'node:http';
+import { createFileRegistry, type DescMethod, fromBinary } from '@bufbuild/protobuf';
+import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
+import { StatusCode } from '@conclave/protocol';
+import { descriptorSet } from '@conclave/protocol/descriptors';
+import type { Metadata } from '@conclave/wire';
+import { json, send } from './answer.ts';
+import { type CallStatus, type Exchange, GatewayCall, type GatewayHost } from './gateway-call.ts';
+import { gatewayPaths } from './gateway-paths.ts';
+
+const registry = createFileRegistry(fromBinary(FileDescriptorSetSchema, Buffer.from(descriptorSet, 'base64')));
+
+/** Returns the procedure at a URL below `/v3/` or `/v3beta/`. */
+export function methodAt(url: string): DescMethod | undefined {
+  const path = /^\/\w+\/([^?]*)/.exec(url)?.[1] ?? '';
+  if (!Object.hasOwn(gatewayPaths, path)) return undefined;
+  const [, service = '', name] = gatewayPaths[path]!.path.split('/');
+  return registry.getService(service)?.methods.find((method) => method.name === name);
+}
+
+/** Serves an HTTP request to the JSON gateway. */
+export function serveRequest(host: GatewayHost, request: IncomingMessage, response: ServerResponse): void {
+  const open = (isStream: boolean): Exchange => new HttpExchange(request, response, isStream);
+  const url = request.url ?? '';
+  if (request.method === 'POST' || methodAt(url) === undefined) startCall(host, { url, headers: request.headers }, open);
+  else open(false).end({ code: StatusCode.UNIMPLEMENTED, message: 'Method Not Allowed' });
+}
+
+/** Starts the call that a request names, or tells its client why there is none. */
+export function startCall(
+  host: GatewayHost,
+  { url = '', headers }: Pick<IncomingMessage, 'url' | 'headers'>,
+  open: (isStream: boolean) => Exchange,
+): void {
+  const method = methodAt(url);
+  const timeout = String(headers['grpc-timeout'] ?? '');
+  const deadline = host.runtime.monotonic() + millisecondsOf(timeout);
+  if (method === undefined) open(false).end({ code: StatusCode.NOT_FOUND, message: 'Not Found' });
+  else if (Number.isNaN(deadline)) open(false).end({ code: StatusCode.INVALID_ARGUMENT, message: `invalid grpc-timeout: ${timeout}` });
+  else new GatewayCall(host, method, { exchange: open(method.methodKind !== 'unary'), metadata: metadataOf(headers), deadline });
+}
+
+const unitMs: Readonly<Record<string, number>> = { H: 3_600_000, M: 60_000, S: 1_000, m: 1, u: 1e-3, n: 1e-6 };
+
+/** Returns `Infinity` without a timeout or for a timeout of 0, and `NaN` for an invalid one. */
+function millisecondsOf(timeout: string): number {
+  if (timeout === '') return Number.POSITIVE_INFINITY;
+  const unit = unitMs[timeout.slice(-1)];
+  if (unit === undefined || !/^\d+.$/.test(timeout)) return Number.NaN;
+  return Number.parseInt(timeout, 10) * unit || Number.POSITIVE_INFINITY;
+}
+
+function metadataOf(headers: IncomingHttpHeaders): Metadata {
+  const prefix = 'grpc-metadata-';
+  const passed = Object.entries(headers).filter(([name]) => name === 'authorization' || name.startsWith(prefix));
+  return Object.fromEntries(passed.map(([name, value]) => [name.replace(prefix, ''), String(value)]));
+}
+
+/** HTTP status by gRPC status, as `google.rpc.Code` defines it. All others are 500. */
+const httpStatus: Readonly<Record<number, number>> = {
+  [StatusCode.CANCELLED]: 499,
+  [StatusCode.INVALID_ARGUMENT]: 400,
+  [StatusCode.DEADLINE_EXCEEDED]: 504,
+  [StatusCode.NOT_FOUND]: 404,
+  [StatusCode.ALREADY_EXISTS]: 409,
+  [StatusCode.PERMISSION_DENIED]: 403,
+  [StatusCode.RESOURCE_EXHAUSTED]: 429,
+  [StatusCode.FAILED_PRECONDITION]: 400,
+  [StatusCode.ABORTED]: 409,
+  [StatusCode.OUT_OF_RANGE]: 400,
+  [StatusCode.UNIMPLEMENTED]: 501,
+  [StatusCode.UNAVAILABLE]: 503,
+  [StatusCode.UNAUTHENTICATED]: 401,
+};
+
+/** Sends the responses of a stream as lines, each in one HTTP chunk: some clients parse chunks instead of lines. */
+class HttpExchange implements Exchange {
+  readonly input: IncomingMessage;
+  readonly #response: ServerResponse;
+  readonly #isStream: boolean;
+  #line: Buffer[] = [];
+
+  constructor(request: IncomingMessage, response: ServerResponse, isStream: boolean) {
+    this.input = request;
+    this.#response = response;
+    this.#isStream = isStream;
+    response.setHeader('content-type', 'application/json');
+  }
+
+  write(text: string, endsMessage: boolean): Promise<void> | undefined {
+    if (this.#isStream) {
+      this.#line.push(Buffer.from(endsMessage ? `${text}\n` : text));
+      return endsMessage ? this.#send(Buffer.concat(this.#line.splice(0))) : undefined;
+    }
+    if (!endsMessage) return this.#send(text);
+    this.#response.end(text);
+    return undefined;
+  }
+
+  #send(chunk: string | Buffer): Promise<void> | undefined {
+    if (this.#response.write(chunk)) return undefined;
+    return new Promise((resolve) => void this.#response.once('drain', resolve));
+  }
+
+  end(status: CallStatus): void {
+    const response = this.#response;
+    if (response.writableEnded) return;
+    if (status.code === StatusCode.OK) {
+      response.end();
+      return;
+    }
+    const code = httpStatus[status.code] ?? 500;
+    if (this.#isStream) {
+      // Has no effect once a response was sent.
+      response.statusCode = code;
+      response.write(`${JSON.stringify({ error: status })}\n`);
+      response.end();
+    } else if (response.headersSent) {
+      response.destroy();
+    } else {
+      if (code === 401) response.setHeader('www-authenticate', status.message.replace(/[^ -~]/g, '?'));
+      send(response, json(code, status));
+    }
+  }
+
+  onClose(listener: () => void): void {
+    this.#response.once('close', listener);
+  }
+}

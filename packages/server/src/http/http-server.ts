@@ -1,0 +1,212 @@
+import { createServer, IncomingMessage, type Server, type ServerResponse } from 'node:http';
+import type { Socket } from 'node:net';
+import { StatusCode } from '@conclave/protocol';
+import { type LoopbackServer, loopback, type Routes, type Runtime, type Timer } from '@conclave/wire';
+import type { ConnectionHandler } from '../api/listener.ts';
+import type { Metrics } from '../metrics/metrics.ts';
+import { grpcOverheadBytes, type MemberSettings } from '../settings.ts';
+import { type Answer, json, plain, send } from './answer.ts';
+import { BrowserGuard } from './browser-guard.ts';
+import type { GatewayHost } from './gateway-call.ts';
+import { HealthChecks, type HealthMember } from './health-checks.ts';
+
+export interface HttpServerOptions {
+  readonly member: HealthMember;
+  readonly settings: MemberSettings;
+  readonly routes: Routes;
+  readonly metrics: Pick<Metrics, 'scrape' | 'variables' | 'versions'>;
+  readonly isServing: () => boolean;
+  readonly isAuthEnabled: () => boolean;
+}
+
+/** Milliseconds within which a new connection must send a request, and within which a page must be sent. */
+const requestMs = 10_000;
+/** Milliseconds after which an idle connection is closed, and after which TCP checks that a silent client still exists. */
+const idleMs = 60_000;
+/** Maximum of unanswered requests on a connection. One more closes it. */
+const pipelinedMax = 128;
+const serverOptions = { maxHeaderSize: 16 * 1024, keepAliveTimeout: idleMs };
+
+interface HttpConnection {
+  readonly socket: Socket;
+  readonly certificateName: string | undefined;
+  /** Closes the connection. Node enforces its own timeouts only in a server that listens itself. */
+  timer: Timer | undefined;
+  unanswered: number;
+  /** Resolves once all requests so far are answered. */
+  answered: Promise<void>;
+}
+
+/**
+ * Answers HTTP/1 requests with etcd's paths and responses: health checks, `/version`, `/metrics`, `/debug/vars`, and the JSON
+ * gateway below `/v3/`. All but the gateway answer as soon as the process listens.
+ */
+export class HttpServer {
+  /** Handles connections at `--listen-metrics-urls`: answers only health checks and `/metrics`. */
+  readonly forMetrics: ConnectionHandler;
+  readonly #options: HttpServerOptions;
+  readonly #runtime: Runtime;
+  readonly #health: HealthChecks;
+  readonly #guard: BrowserGuard;
+  readonly #server: Server;
+  readonly #gateway: GatewayHost;
+  readonly #gatewayCalls: LoopbackServer;
+  #gatewayModule: typeof import('./gateway.ts') | undefined;
+  readonly #connections = new Map<Socket, HttpConnection>();
+
+  constructor(options: HttpServerOptions) {
+    const { member, settings, routes, isServing } = options;
+    const { runtime } = member;
+    this.#options = options;
+    this.#runtime = runtime;
+    this.#health = new HealthChecks(member, isServing);
+    this.#guard = new BrowserGuard(settings);
+    const network = loopback({ runtime, highWaterMark: 64 * 1024 });
+    this.#gatewayCalls = network.serve('gateway', routes);
+    this.#gateway = { runtime, connection: network.transport('gateway'), maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes };
+    const requestClass = upgradingOnly((request) => this.#isWebSocket(request));
+    this.#server = createServer({ ...serverOptions, IncomingMessage: requestClass }, (request, response) =>
+      this.#inOrder(response, () => this.#serveClient(request, response)),
+    );
+    this.#server.on('upgrade', (request, _socket, head) => this.#upgrade(request, head));
+    const metricsServer = createServer(serverOptions, (request, response) =>
+      this.#inOrder(response, async () => send(response, await this.#page(request, false))),
+    );
+    this.forMetrics = { accept: (socket) => this.#accept(metricsServer, socket, undefined) };
+  }
+
+  accept(socket: Socket, certificateName?: string): void {
+    this.#accept(this.#server, socket, certificateName);
+  }
+
+  /** Ends the streams of the gateway with `reason`, refuses new calls, and waits up to `graceMs` for the others. */
+  drain(graceMs: number, reason: string): Promise<void> {
+    return this.#gatewayCalls.close(graceMs, reason);
+  }
+
+  /** Closes every connection. */
+  close(): void {
+    for (const socket of this.#connections.keys()) socket.destroy();
+  }
+
+  #accept(server: Server, socket: Socket, certificateName: string | undefined): void {
+    const connection: HttpConnection = { socket, certificateName, timer: undefined, unanswered: 0, answered: Promise.resolve() };
+    this.#connections.set(socket, connection);
+    this.#closeAfter(connection, requestMs);
+    socket.setKeepAlive(true, idleMs);
+    socket.once('close', () => {
+      connection.timer?.cancel();
+      this.#connections.delete(socket);
+    });
+    server.emit('connection', socket);
+  }
+
+  #closeAfter(connection: HttpConnection, ms: number): void {
+    connection.timer?.cancel();
+    if (!connection.socket.destroyed) connection.timer = this.#runtime.timer(ms, () => connection.socket.destroy(), { background: true });
+  }
+
+  /** Serves the requests of a connection one by one, as etcd does. Node would serve pipelined requests all at once. */
+  #inOrder(response: ServerResponse, serve: () => Promise<void>): void {
+    const { socket } = response.req;
+    const connection = this.#connections.get(socket);
+    if (connection === undefined || ++connection.unanswered > pipelinedMax) {
+      socket.destroy();
+      return;
+    }
+    const answer = async (): Promise<void> => {
+      if (socket.destroyed) return;
+      this.#closeAfter(connection, requestMs);
+      response.setHeader('x-content-type-options', 'nosniff');
+      await Promise.all([new Promise((resolve) => void response.once('close', resolve)), serve()]);
+      connection.unanswered--;
+      this.#closeAfter(connection, idleMs);
+    };
+    connection.answered = connection.answered.then(answer).catch((error: unknown) => this.#fail(response.req, error));
+  }
+
+  #fail(request: IncomingMessage, error: unknown): void {
+    this.#runtime.log.error({ path: targetOf(request).path, error: String(error) }, 'HTTP request failed');
+    request.socket.destroy();
+  }
+
+  async #serveClient(request: IncomingMessage, response: ServerResponse): Promise<void> {
+    const misdirected = this.#guard.hostRefusal(request);
+    if (misdirected !== undefined) return send(response, misdirected);
+    for (const [name, value] of Object.entries(this.#guard.corsHeaders(request))) response.setHeader(name, value);
+    if (request.method === 'OPTIONS') return send(response, plain(200, ''));
+    if (!this.#isForGateway(request)) return send(response, await this.#page(request, true));
+    const refusal = this.#gatewayRefusal(request);
+    if (refusal !== undefined) return send(response, refusal);
+    // Watches and locks wait without a limit.
+    this.#connections.get(request.socket)?.timer?.cancel();
+    this.#gatewayModule ??= await import('./gateway.ts');
+    if (!request.socket.destroyed) this.#gatewayModule.serveRequest(this.#gateway, request, response);
+  }
+
+  async #page(request: IncomingMessage, isClientUrl: boolean): Promise<Answer> {
+    const { metrics } = this.#options;
+    const { path, query } = targetOf(request);
+    if (path === '/metrics') {
+      return { status: 200, type: 'text/plain; version=0.0.4; charset=utf-8', body: await metrics.scrape(this.#health.counts) };
+    }
+    let page: (() => Answer | Promise<Answer>) | undefined = this.#health.at(path, query);
+    if (isClientUrl && path === '/version') page = () => json(200, metrics.versions());
+    if (isClientUrl && path === '/debug/vars') page = () => json(200, metrics.variables());
+    if (page === undefined) return plain(404, '404 page not found\n');
+    return request.method === 'GET' ? page() : { ...plain(405, 'Method Not Allowed\n'), headers: { allow: 'GET' } };
+  }
+
+  #isForGateway({ url = '' }: IncomingMessage): boolean {
+    return this.#options.settings.enableGrpcGateway && /^\/v3(beta)?\//.test(url);
+  }
+
+  #gatewayRefusal(request: IncomingMessage): Answer | undefined {
+    const { isServing, isAuthEnabled } = this.#options;
+    if (!isServing()) return json(503, { code: StatusCode.UNAVAILABLE, message: 'the member does not serve clients yet' });
+    // A certificate never logs in here (CVE-2018-16886). etcd tells clients that may expect it to.
+    if (this.#connections.get(request.socket)?.certificateName !== undefined && isAuthEnabled()) {
+      return plain(400, 'CommonName of client sending a request against gateway will be ignored and not used as expected\n');
+    }
+    return this.#guard.originRefusal(request);
+  }
+
+  /** Accepts a WebSocket handshake. A refused one is served as an ordinary request, whose response gives the reason. */
+  #isWebSocket(request: IncomingMessage): boolean {
+    if (request.headers.upgrade?.toLowerCase() !== 'websocket' || !this.#isForGateway(request)) return false;
+    const refusal = this.#guard.hostRefusal(request) ?? this.#gatewayRefusal(request);
+    return refusal === undefined && this.#connections.get(request.socket)?.unanswered === 0;
+  }
+
+  #upgrade(request: IncomingMessage, head: Buffer): void {
+    this.#connections.get(request.socket)?.timer?.cancel();
+    import('./websocket.ts')
+      .then(({ serveWebSocket }) => serveWebSocket(this.#gateway, request, head))
+      .catch((error: unknown) => this.#fail(request, error));
+  }
+}
+
+/**
+ * Returns a class of requests that Node upgrades only if `accepts` agrees. Node 20 has no option for this, and would also hand
+ * over requests with `Upgrade: h2c`, which Java's HTTP client sends by default.
+ */
+function upgradingOnly(accepts: (request: IncomingMessage) => boolean): typeof IncomingMessage {
+  return class extends IncomingMessage {
+    #isAccepted: boolean | undefined;
+
+    get upgrade(): boolean {
+      this.#isAccepted ??= accepts(this);
+      return this.#isAccepted;
+    }
+
+    set upgrade(_byNode: boolean) {
+      // The getter decides.
+    }
+  };
+}
+
+/** Splits a request target. `URL` would throw on some of what clients send. */
+function targetOf({ url = '/' }: IncomingMessage): { readonly path: string; readonly query: URLSearchParams } {
+  const [path = '', ...query] = url.split('?');
+  return { path, query: new URLSearchParams(query.join('?')) };
+}

@@ -1,0 +1,38 @@
+import { Readable } from 'node:stream';
+import { fromBinary, toJson } from '@bufbuild/protobuf';
+import { AuthRoleAddRequest, TxnResponse } from '@conclave/protocol';
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { methodAt } from './gateway.ts';
+import { jsonRequests } from './json-requests.ts';
+import { jsonResponse } from './json-response.ts';
+
+test('reads the same requests wherever their bytes are split', async () => {
+  const name = fc.string({ unit: fc.constantFrom('"', '\\', '{', '}', ']', 'é', '😀', ' 12345678901234567,') });
+  const property = fc.asyncProperty(fc.array(name), fc.integer({ min: 1, max: 30 }), async (names, size) => {
+    const body = Buffer.from(names.map((each) => JSON.stringify({ other: [{}], name: each })).join(' '.repeat(size % 2)));
+    const chunks = Array.from({ length: Math.ceil(body.length / size) }, (_, at) => body.subarray(at * size, (at + 1) * size));
+    const read: string[] = [];
+    for await (const bytes of jsonRequests(Readable.from(chunks), methodAt('/v3/auth/role/add')!.input, 1000)) {
+      read.push(AuthRoleAddRequest.decode(bytes).name);
+    }
+    expect(read).toEqual(names);
+  });
+  await fc.assert(property);
+});
+
+test('writes a long response in short parts, which add up to the JSON of protobuf-es', () => {
+  const type = methodAt('/v3/kv/txn')!.output;
+  const kvs = Array.from({ length: 2000 }, (_, at) => ({ key: Buffer.alloc(at % 200, at), version: at, lease: BigInt(-at) << 50n }));
+  const responses = [{ responsePut: {} }, { responseTxn: { responses: [{ responseRange: { kvs, more: true } }] } }];
+  const bytes = TxnResponse.encode({ header: { clusterId: 2n ** 64n - 1n }, responses });
+  const parts = jsonResponse(type, bytes, false);
+  let text = '';
+  for (let isDone = false; !isDone; ) {
+    const { value, done = false } = parts.next();
+    expect(value.length).toBeLessThan(66_000);
+    text += value;
+    isDone = done;
+  }
+  expect(JSON.parse(text)).toEqual(toJson(type, fromBinary(type, bytes), { useProtoFieldName: true }));
+});

@@ -1,0 +1,46 @@
+import type { Histogram } from '../histogram.ts';
+
+export type Labels = Readonly<Record<string, string>>;
+
+/** Collects samples in any order, and writes them in the text format of Prometheus. */
+export class MetricsPage {
+  readonly #families = new Map<string, string[]>();
+
+  counter(name: string, help: string): (value: number, labels?: Labels) => void {
+    return (value, labels) => void this.#family(name, help, 'counter').push(sample(name, value, labels));
+  }
+
+  gauge(name: string, help: string): (value: number | boolean, labels?: Labels) => void {
+    return (value, labels) => void this.#family(name, help, 'gauge').push(sample(name, Number(value), labels));
+  }
+
+  histogram(name: string, help: string): (value: Histogram, labels?: Labels) => void {
+    return ({ bounds, counts, sumSeconds }, labels) => {
+      const lines = this.#family(name, help, 'histogram');
+      let total = 0;
+      for (const [at, count] of counts.entries()) {
+        total += count;
+        lines.push(sample(`${name}_bucket`, total, { ...labels, le: String(bounds[at] ?? '+Inf') }));
+      }
+      lines.push(sample(`${name}_sum`, sumSeconds, labels), sample(`${name}_count`, total, labels));
+    };
+  }
+
+  get text(): string {
+    return [...this.#families.keys()]
+      .sort()
+      .map((name) => this.#families.get(name)?.join(''))
+      .join('');
+  }
+
+  #family(name: string, help: string, type: string): string[] {
+    const lines = this.#families.get(name) ?? [`# HELP ${name} ${help}\n# TYPE ${name} ${type}\n`];
+    this.#families.set(name, lines);
+    return lines;
+  }
+}
+
+function sample(name: string, value: number, labels: Labels = {}): string {
+  const pairs = Object.entries(labels).map(([label, text]) => `${label}="${text.replace(/["\\]/g, '\\$&').replaceAll('\n', '\\n')}"`);
+  return `${name}${pairs.length === 0 ? '' : `{${pairs.join()}}`} ${value === Number.POSITIVE_INFINITY ? '+Inf' : value}\n`;
+}
