@@ -4,6 +4,9 @@
  */
 export const differences: ReadonlyMap<string, string> = new Map([
   ['alarm: one of an unknown type is listed', 'Members of an earlier release ignore it, and all members must have the same alarms.'],
+  ['login: a user added with only a hash has the empty password', 'Anyone could log in as that user. We use the hash.'],
+  ['jwt: still serves for administration after the password has changed', 'A stolen token of root could add another root.'],
+  ['permissions: a watch goes on after its permission is revoked', 'Revoking would have no effect while the stream stays open.'],
   [
     'call: a known field with the wrong wire type is skipped',
     'The log contains requests as they were received. Members of an earlier release would fail to decode such a request.',

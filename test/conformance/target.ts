@@ -3,6 +3,8 @@ import type { Connection } from '@conclave/wire';
 /** Server settings for cases. Each target translates them to its own options. */
 export interface Settings {
   readonly progressNotifyIntervalMs?: number;
+  readonly bcryptCost?: number;
+  readonly authToken?: string;
   readonly maxTxnOps?: number;
   readonly maxRequestBytes?: number;
 }

@@ -14,20 +14,6 @@ import { entryPointsOf, publicSymbols } from './public-symbols.ts';
 /** Error codes of the calls that the test server refuses. The test fails if a listed call succeeds. */
 const refused: Readonly<Record<string, string>> = {
   'sdk/ClusterClient.promote': 'learner-not-ready',
-  // Not implemented yet.
-  'sdk/AuthClient.enable': 'unimplemented',
-  'sdk/AuthClient.disable': 'unimplemented',
-  'sdk/RoleClient.add': 'unimplemented',
-  'sdk/RoleClient.delete': 'unimplemented',
-  'sdk/RoleClient.get': 'unimplemented',
-  'sdk/RoleClient.grantPermission': 'unimplemented',
-  'sdk/RoleClient.revokePermission': 'unimplemented',
-  'sdk/UserClient.add': 'unimplemented',
-  'sdk/UserClient.delete': 'unimplemented',
-  'sdk/UserClient.get': 'unimplemented',
-  'sdk/UserClient.changePassword': 'unimplemented',
-  'sdk/UserClient.grantRole': 'unimplemented',
-  'sdk/UserClient.revokeRole': 'unimplemented',
 };
 
 /** Time after which a running example is ended. Examples in virtual time end by themselves, and get more. */
@@ -40,6 +26,7 @@ const pages = [
   'docs/guides/elections.md',
   'docs/guides/locks.md',
   'docs/guides/upkeep.md',
+  'docs/guides/users.md',
   'docs/reference/server.md',
   ...['recipes', 'sdk', 'server', 'testing'].map((name) => `packages/${name}/README.md`),
 ];
@@ -98,6 +85,7 @@ describe('examples run', () => {
     printed = [];
     await using stage = new Stage();
     const module = (await import(resolve(file))) as { example(given: unknown): Promise<void> };
+    if (/^sdk\/(User|Role)Client\.(?!add)/.test(name)) await stage.addReader();
     let isEnded = false;
     const running = module.example(await stage.give(givens)).catch((error: unknown) => {
       if (isEnded && isConclaveError(error)) return undefined;

@@ -60,6 +60,15 @@ export class Stage implements AsyncDisposable {
     return given;
   }
 
+  /** Adds the user and the role that examples change. */
+  async addReader(): Promise<void> {
+    const { users, roles } = await this.#connected();
+    await roles.add('reader');
+    await roles.grantPermission('reader', { type: 'read', target: prefix('config/') });
+    await users.add('ann', { password: 'secret' });
+    await users.grantRole('ann', 'reader');
+  }
+
   /** Ends examples that would run forever. */
   async end(): Promise<void> {
     this.#shutdown.abort();
@@ -99,7 +108,7 @@ export class Stage implements AsyncDisposable {
   }
 
   async #ofServer(): Promise<Client> {
-    const server = await startServer({ advertise: ['http://127.0.0.1:2379'] });
+    const server = await startServer({ advertise: ['http://127.0.0.1:2379'], bcryptCost: 4 });
     this.#server = server;
     const client = await connect({ endpoints: server.name, transport: server.transport });
     for (const [name, value] of Object.entries(stored)) await client.put(name, value);

@@ -7,6 +7,8 @@ const unit = (file: string, test?: string): Finder => ({
   ...(test !== undefined && { test }),
 });
 
+const conformance = (test: string): Finder => ({ file: 'test/conformance/conformance.test.ts', test, environment: { ETCD_BIN_DIR: '' } });
+
 /** Bugs in the server, outside the raft core. */
 export const serverMutants: readonly Mutant[] = [
   {
@@ -196,6 +198,24 @@ export const serverMutants: readonly Mutant[] = [
       server('replica/peer-guard', '    this.#refuse(from, peer, incarnation, durableIndex);\n    return false;', '    return true;'),
     ],
     finders: [unit('replica/peer-guard')],
+  },
+  {
+    name: 'auth-skips-nested-txns',
+    origin: 'etcd CVE-2026-33343: the operations of a nested txn are not checked',
+    edits: [server('auth/rules', '...(requestTxn ? toTransact(requestTxn) : []),', '')],
+    finders: [conformance('denials: keys')],
+  },
+  {
+    name: 'auth-takes-open-watch-for-one-key',
+    origin: 'etcd GHSA-xg4h-6gfc-h4m8: a user who may read one key watches all keys from there on',
+    edits: [server('auth/rules', ': key, rangeEnd });', ': key, rangeEnd: rangeEnd[0] === 0 ? new Uint8Array(0) : rangeEnd });')],
+    finders: [conformance('denials: range streams')],
+  },
+  {
+    name: 'auth-stale-after-snapshot',
+    origin: 'etcd #14571: a member keeps its old permissions after it has installed a snapshot',
+    edits: [server('apply/apply', 'this.auth.reload();', '')],
+    finders: [unit('member/users', 'from a snapshot')],
   },
   {
     name: 'removed-member-comes-back',

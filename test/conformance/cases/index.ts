@@ -1,14 +1,17 @@
 import type { Case } from '../case.ts';
+import { authCases } from './auth.ts';
 import { backupCases } from './backup.ts';
 import { callCases } from './call.ts';
 import { compactCases } from './compact.ts';
 import { contentionCases } from './contention.ts';
 import { deleteRangeCases } from './delete-range.ts';
+import { denialCases } from './denials.ts';
 import { headerCases } from './header.ts';
 import { leaseCases } from './lease.ts';
 import { longKeyCases } from './long-keys.ts';
 import { maintenanceCases } from './maintenance.ts';
 import { membershipCases } from './membership.ts';
+import { permissionCases } from './permissions.ts';
 import { putCases } from './put.ts';
 import { rangeCases } from './range.ts';
 import { rangeStreamCases } from './range-stream.ts';
@@ -35,6 +38,9 @@ export const cases: readonly Case[] = [
   ...upkeepCases,
   ...membershipCases,
   ...maintenanceCases,
+  ...authCases,
+  ...permissionCases,
+  ...denialCases,
   ...callCases,
 ];
 

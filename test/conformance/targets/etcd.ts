@@ -17,11 +17,13 @@ export function etcdTarget(line: EtcdLine): Target | undefined {
 
 function flagsOf(settings: Settings, line: EtcdLine): readonly string[] {
   const flags: string[] = [];
-  const { progressNotifyIntervalMs, maxTxnOps, maxRequestBytes } = settings;
+  const { progressNotifyIntervalMs, maxTxnOps, maxRequestBytes, bcryptCost, authToken } = settings;
   // Experimental before 3.6. Only 3.7 no longer accepts the old name.
   const progressFlag = `--${line === '3.7' ? '' : 'experimental-'}watch-progress-notify-interval`;
   if (progressNotifyIntervalMs !== undefined) flags.push(progressFlag, `${progressNotifyIntervalMs}ms`);
   if (maxTxnOps !== undefined) flags.push('--max-txn-ops', `${maxTxnOps}`);
   if (maxRequestBytes !== undefined) flags.push('--max-request-bytes', `${maxRequestBytes}`);
+  if (bcryptCost !== undefined) flags.push('--bcrypt-cost', `${bcryptCost}`);
+  if (authToken !== undefined) flags.push('--auth-token', authToken);
   return flags;
 }

@@ -65,11 +65,13 @@ async function startStalled(settings: Settings): Promise<StartedTarget> {
 }
 
 async function startServing(settings: Settings, storage: StoragePorts, dataDir?: string): Promise<StartedTarget> {
-  const { progressNotifyIntervalMs, maxTxnOps, maxRequestBytes } = settings;
+  const { progressNotifyIntervalMs, maxTxnOps, maxRequestBytes, bcryptCost, authToken } = settings;
   const server = await startServer({
     storage,
     ...(dataDir !== undefined && { dataDir }),
     ...(progressNotifyIntervalMs !== undefined && { watchProgressNotifyMs: progressNotifyIntervalMs }),
+    ...(bcryptCost !== undefined && { bcryptCost }),
+    ...(authToken !== undefined && { authToken }),
     ...(maxTxnOps !== undefined && { maxTxnOps }),
     ...(maxRequestBytes !== undefined && { maxRequestBytes }),
   });

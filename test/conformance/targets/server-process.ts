@@ -15,9 +15,11 @@ export const serverProcessTarget: Target = {
 
 function flagsOf(settings: Settings): readonly string[] {
   const flags: string[] = [];
-  const { progressNotifyIntervalMs, maxTxnOps, maxRequestBytes } = settings;
+  const { progressNotifyIntervalMs, maxTxnOps, maxRequestBytes, bcryptCost, authToken } = settings;
   if (progressNotifyIntervalMs !== undefined) flags.push('--watch-progress-notify-interval', `${progressNotifyIntervalMs}ms`);
   if (maxTxnOps !== undefined) flags.push('--max-txn-ops', `${maxTxnOps}`);
   if (maxRequestBytes !== undefined) flags.push('--max-request-bytes', `${maxRequestBytes}`);
+  if (bcryptCost !== undefined) flags.push('--bcrypt-cost', `${bcryptCost}`);
+  if (authToken !== undefined) flags.push('--auth-token', authToken);
   return flags;
 }

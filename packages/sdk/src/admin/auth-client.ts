@@ -22,7 +22,7 @@ export class AuthClient {
   /**
    * Enables authentication: from now on, every call needs credentials. Requires a user `root` with the role `root`.
    *
-   * @throws ConclaveError `root-user-missing`, `root-role-missing`, `unimplemented`, …
+   * @throws ConclaveError `root-user-missing`, `root-role-missing`, …
    * @example
    * ```ts
    * await client.users.add('root', { password: 'secret' });
@@ -38,7 +38,7 @@ export class AuthClient {
   /**
    * Disables authentication: from now on, calls need no credentials. Users and roles are kept.
    *
-   * @throws ConclaveError `permission-denied`, `unimplemented`, …
+   * @throws ConclaveError `permission-denied`, …
    * @example
    * ```ts
    * await client.auth.disable();

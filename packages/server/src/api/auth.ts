@@ -33,7 +33,7 @@ export function authRoutes(member: ServedMember, bind: RouteBinder): ServiceRout
     bind.unary(method, (request, caller) =>
       afterBarrier(member, () => {
         member.access.check(caller, method, request);
-        return { ...answer(request), header: headerNow(member) };
+        return Object.assign(answer(request), { header: headerNow(member) });
       }),
     );
   return {
@@ -78,9 +78,13 @@ async function hashOf(member: ServedMember, request: ChangeRequests['userChangeP
 /** Characters of a name in the log. The names of failed logins come from strangers. */
 const maxLoggedName = 100;
 
+/** Characters of name and password together. Bounds the memory of logins that wait for a thread. */
+const maxLoginLength = 8_192;
+
 async function authenticate(member: ServedMember, request: AuthenticateRequest, call: CallContext): Promise<AuthenticateResponse> {
   const { auth } = member.applier;
   const { name: user, password } = request;
+  if (user.length + password.length > maxLoginLength) throw refusal('request-too-large');
   await afterBarrier(member, () => undefined);
   // Clients with a password call this first. This error tells them to continue without a token.
   if (!auth.isEnabled) throw refusal('authentication-not-enabled');

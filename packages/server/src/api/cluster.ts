@@ -33,8 +33,12 @@ export function clusterRoutes(member: ServedMember, bind: RouteBinder): ServiceR
     memberAdd: bind.unary(memberAdd, (request, caller) => serveAdd(member, request, caller)),
     memberRemove: bind.proposal(memberRemove, (received, caller) => serveRemove(member, received, caller)),
     memberUpdate: bind.proposal(memberUpdate, (received, caller) => serveUpdate(member, received, caller)),
-    memberList: bind.unary(memberList, ({ linearizable }) => {
-      return linearizable ? afterBarrier(member, () => listMembers(member)) : listMembers(member);
+    memberList: bind.unary(memberList, (request, caller) => {
+      const list = (): MemberListResponse => {
+        member.access.check(caller, memberList, request);
+        return listMembers(member);
+      };
+      return request.linearizable ? afterBarrier(member, list) : list();
     }),
     memberPromote: bind.proposal(memberPromote, (received, caller) => servePromote(member, received, caller)),
   };

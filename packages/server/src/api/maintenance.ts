@@ -42,7 +42,10 @@ export function maintenanceRoutes(member: ServedMember, bind: RouteBinder): Serv
 async function serveAlarm(member: ServedMember, request: AlarmRequest, caller: Caller): Promise<AlarmResponse> {
   const { action, alarm } = request;
   if (action === AlarmRequest_AlarmAction.GET) {
-    return afterBarrier(member, () => ({ header: headerNow(member), alarms: member.applier.alarms.list(alarm) }));
+    return afterBarrier(member, () => {
+      member.access.check(caller, Maintenance.methods.alarm, request);
+      return { header: headerNow(member), alarms: member.applier.alarms.list(alarm) };
+    });
   }
   return propose(member, 'alarm', AlarmRequest.encode(request), caller);
 }

@@ -249,8 +249,6 @@ export class Applier {
 
   /** Returns whether all members can apply entries of this kind. If not, it must not be proposed. */
   allows(kind: RequestKind): boolean {
-    // A cluster restored from a backup has no version until all its members have started. Its users must log in before that.
-    if (kind === 'authLogin' && this.auth.isEnabled) return true;
     return versionOf(kind) <= Math.min(this.#members.clusterVersion?.entryVersion ?? firstEntryVersion, this.#entryVersion);
   }
 

@@ -11,7 +11,7 @@ export interface Tokens {
 }
 
 /** Maximum of tokens that a member remembers. */
-export const maxTokens = 100_000;
+const maxTokens = 100_000;
 
 /** Makes room for a token: deletes tokens from the start of the map while they have expired or are too many. */
 export function dropOldTokens(tokens: Map<string, { readonly expiresAt: number }>, now: number): void {

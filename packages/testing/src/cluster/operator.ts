@@ -51,7 +51,8 @@ const readMs = 500;
  */
 async function leads(client: Client): Promise<boolean> {
   try {
-    await client.get('\0', { deadlineMs: readMs });
+    // This read needs no login.
+    await client.auth.status({ deadlineMs: readMs });
     return true;
   } catch {
     // Any error means that this member is not the leader. The caller tries again.

@@ -1,0 +1,66 @@
+import { generateKeyPairSync, type KeyObject } from 'node:crypto';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { VirtualRuntime } from '@conclave/testing';
+import { ScratchDir } from '@conclave/testkit';
+import { afterAll, expect, test } from 'vitest';
+import { startServer } from '../member/server.ts';
+import { SignedTokens } from './signed-tokens.ts';
+
+const dir = new ScratchDir('jwt');
+afterAll(() => dir[Symbol.dispose]());
+
+function write(name: string, content: string | Uint8Array): string {
+  writeFileSync(join(dir.path, name), content);
+  return join(dir.path, name);
+}
+
+/** Saves the private key as a Windows editor may. */
+function files(name: string, { privateKey, publicKey }: { readonly privateKey: KeyObject; readonly publicKey: KeyObject }) {
+  const pem = `\ufeff${privateKey.export({ type: 'pkcs8', format: 'pem' })}`.replaceAll('\n', '\r\n');
+  return {
+    key: write(`${name}.key`, Buffer.from(pem, 'utf16le')),
+    pub: write(`${name}.pub`, publicKey.export({ type: 'spki', format: 'pem' })),
+  };
+}
+
+const rsa = files('rsa', generateKeyPairSync('rsa', { modulusLength: 2048 }));
+const ec = (namedCurve: string) => files(namedCurve, generateKeyPairSync('ec', { namedCurve }));
+const ed = files('ed', generateKeyPairSync('ed25519'));
+const keysByMethod = { RS256: rsa, PS384: rsa, ES256: ec('P-256'), ES384: ec('P-384'), ES512: ec('P-521'), EdDSA: ed };
+
+test.each(Object.entries(keysByMethod))(
+  '%s: the public key verifies a token until it expires, and issues none',
+  async (signMethod, { key, pub }) => {
+    const time = new VirtualRuntime();
+    const options = { signMethod, privateKeyFile: '', publicKeyFile: '', ttlMs: 60_000, unknown: [] };
+    const identity = { user: 'ann', authRevision: 7 };
+    const token = await new SignedTokens(time, { ...options, privateKeyFile: key }).issue(identity);
+    const verifier = new SignedTokens(time, { ...options, publicKeyFile: pub });
+    const forged = await new SignedTokens(time, { ...options, signMethod: 'HS256', privateKeyFile: pub }).issue(identity);
+    expect([await verifier.verify(token), await verifier.verify(forged)]).toEqual([true, false]);
+    time.stepWall(58_000);
+    expect(verifier.identify(token)).toMatchObject(identity);
+    time.stepWall(2_000);
+    expect([verifier.identify(token), await verifier.verify(token)]).toEqual([undefined, false]);
+    await expect(verifier.issue(identity)).rejects.toThrow('verify-only key');
+  },
+);
+
+test.each([
+  ['use simple or jwt', 'oauth'],
+  ['as name=value', 'jwt,RS256'],
+  ['ttl is given twice', 'jwt,ttl=1s,ttl=2s'],
+  ['set sign-method to one of', `jwt,priv-key=${rsa.key},sign-method=none`],
+  ['set priv-key', 'jwt,sign-method=RS256'],
+  ['needs priv-key', `jwt,pub-key=${rsa.pub},sign-method=HS256`],
+  ['is not a duration', `jwt,priv-key=${rsa.key},sign-method=RS256,ttl=5`],
+  ['no such file', `jwt,priv-key=${rsa.key}.missing,sign-method=RS256`],
+  ['the file is empty', `jwt,priv-key=${write('empty', '')},sign-method=HS256`],
+  ['cannot read an unencrypted private key', `jwt,priv-key=${rsa.pub},sign-method=RS256`],
+  ['needs a key on the curve prime256v1', `jwt,priv-key=${keysByMethod.ES384.key},sign-method=ES256`],
+  ['needs an RSA key', `jwt,priv-key=${ed.key},sign-method=RS256`],
+  ['is not the public key of', `jwt,priv-key=${ed.key},pub-key=${rsa.pub},sign-method=RS256`],
+])('a server refuses to start with an unusable --auth-token: %s', async (reason, authToken) => {
+  await expect(startServer({ authToken })).rejects.toThrow(reason);
+});
