@@ -1,8 +1,11 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { Election, Lock } from '@conclave/protocol';
 import { campaign, leader, lock, tryLock } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
-import { type EtcdLine, etcdBinary, eventually, type RunningProcess, testTargets, within } from '@conclave/testkit';
+import { type EtcdLine, etcdBinary, eventually, RawClient, type RunningProcess, testTargets, within } from '@conclave/testkit';
+import { systemRuntime } from '@conclave/wire';
+import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
 
 const lines: readonly EtcdLine[] = ['3.5', '3.4'];
@@ -47,6 +50,7 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
   describe.each(tools)('%s', (line) => {
     let server: RunningProcess;
     let client: Client;
+    let raw: RawClient;
     let running: Tool[] = [];
     let mine = '';
 
@@ -62,8 +66,10 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
     beforeAll(async () => {
       server = await target.start();
       client = await connect({ endpoints: server.address });
+      raw = new RawClient(grpcTransport({ runtime: systemRuntime() })(server.address));
     });
     afterAll(async () => {
+      raw?.connection.close();
       await client?.close();
       await server?.[Symbol.asyncDispose]();
     });
@@ -108,6 +114,37 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
       await contenders(2);
       await second.interrupt();
       await (await within('the lock', third)).release();
+    });
+
+    it('the Lock service waits for etcdctl lock, and lock() for the service', async () => {
+      const first = etcdctl('lock', mine);
+      await first.prints(`${mine}/`);
+      const second = raw.unary(Lock.methods.lock, { name: Buffer.from(mine) }, { timeoutMs: 60_000 });
+      await contenders(2);
+      const { revision } = await client.list(prefix(mine));
+      await first.interrupt();
+      const { header, key } = (await second).response!;
+      expect(header?.revision).toBeGreaterThan(revision);
+      expect(await tryLock(client, mine)).toBeUndefined();
+      await raw.unary(Lock.methods.unlock, { key });
+      await (await lock(client, mine)).release();
+    });
+
+    it('the Election service waits for campaign(), and etcdctl elect for the service', async () => {
+      const first = await campaign(client, mine, { value: 'recipe' });
+      const second = raw.unary(
+        Election.methods.campaign,
+        { name: Buffer.from(mine), value: Buffer.from('service') },
+        { timeoutMs: 60_000 },
+      );
+      await contenders(2);
+      const third = etcdctl('elect', mine, 'their-proposal');
+      expect(await Promise.race([second, contenders(3)])).toBeUndefined();
+      await first.resign();
+      const { response } = await second;
+      expect([(await leader(client, mine))?.value, third.output]).toEqual(['service', '']);
+      await raw.unary(Election.methods.resign, { leader: response?.leader });
+      await third.prints('their-proposal');
     });
 
     it('campaign() waits for etcdctl elect, and leader() returns its proposal', async () => {

@@ -35,7 +35,7 @@ const responseBytesMin = 1024 * 1024;
 /** Keeps a response with its header below 2 GiB, the limit of protobuf. */
 const responseBytesMax = 2047 * 1024 * 1024;
 /** Keeps the rows of an entry, and the watches of a stream, below the 2^24 entries that a Map can have. */
-const countMax = 16_000_000;
+export const countMax = 16_000_000;
 
 function outside(flag: string, value: number, [min, max]: readonly [number, number]): Problem {
   return Number.isInteger(value) && value >= min && value <= max ? undefined : `--${flag} must be from ${min} to ${max} (set to ${value})`;
@@ -111,13 +111,16 @@ export const memberSettings = {
       bytes === 0 ? undefined : outside('max-response-bytes', bytes, [responseBytesMin, responseBytesMax]),
     help: 'Maximum bytes of the response to a range, a deletion or a transaction. 0: a quarter of the memory, at most 2047 MiB.',
   },
-  /** Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts. Default 2,000,000. */
+  /**
+   * Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts. 0 (default): as many as
+   * fit into Node's heap.
+   */
   maxDeleteKeys: {
     flag: 'max-delete-keys',
     type: 'count',
-    default: 2_000_000,
-    check: (keys: number): Problem => outside('max-delete-keys', keys, [1, countMax]),
-    help: 'Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts.',
+    default: 0,
+    check: (keys: number): Problem => outside('max-delete-keys', keys, [0, countMax]),
+    help: 'Maximum keys that a request deletes or a lease holds; the lowest of all members counts. 0: as many as fit into the heap.',
   },
   /** Maximum watches on one stream. Default 1,000,000. */
   maxWatchesPerStream: {

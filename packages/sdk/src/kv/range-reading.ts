@@ -108,6 +108,7 @@ export class RangeReading {
       if (!isPinned) this.#revision = page.header?.revision ?? 0;
       return page;
     } catch (error) {
+      if (limit > 1 && isConclaveError(error, 'response-too-large')) return await this.#page(Math.ceil(limit / growthMax));
       // This member has not reached the revision of the first page. A linearizable read makes it catch up.
       if (serializable !== true || !isPinned || !isConclaveError(error, 'future-revision')) throw error;
       return await readPackedRange(this.#engine, { ...request, serializable: false }, this.#options);

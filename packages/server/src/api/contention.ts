@@ -15,6 +15,7 @@ import {
   WatchCreateRequest,
   WatchCreateRequest_FilterType,
   WatchResponse,
+  wireErrors,
 } from '@conclave/protocol';
 import { type CallContext, StatusError } from '@conclave/wire';
 import { refusal } from '../refusal.ts';
@@ -55,7 +56,8 @@ export class Contention {
   readonly #member: ServedMember;
   readonly #caller: Caller;
   readonly #call: Call;
-  #interrupt: ((error: Error) => void) | undefined;
+  #rejectWait: ((error: Error) => void) | undefined;
+  readonly #interrupt = (error: Error): void => this.#rejectWait?.(error);
 
   constructor(member: ServedMember, name: Uint8Array, { caller, call }: { readonly caller: Caller; readonly call: Call }) {
     const prefix = withSuffix(name, '/');
@@ -63,7 +65,7 @@ export class Contention {
     this.#member = member;
     this.#caller = caller;
     this.#call = call;
-    call.onCancel(() => this.#interrupt?.(refusal('request-canceled')));
+    call.onCancel(() => this.#interrupt(refusal('request-canceled')));
   }
 
   /** Adds the key of a lease to the queue. A key that exists keeps its place and its value. */
@@ -139,18 +141,20 @@ export class Contention {
     let deliver: (response: Uint8Array) => void;
     const delivered = new Promise<Uint8Array>((resolve, reject) => {
       deliver = resolve;
-      this.#interrupt = reject;
+      this.#rejectWait = reject;
     });
     const watches = this.#member.watches.open((response) => {
       deliver(response);
       return false;
     });
+    this.#member.waitingCalls.add(this.#interrupt);
     try {
       watches.create(WatchCreateRequest.create({ ...keys, startRevision: revision + 1 }));
       const { events } = WatchResponse.decode(await delivered);
       this.#member.access.checkRead(this.#caller, this.keys.key, this.keys.rangeEnd);
       return events;
     } finally {
+      this.#member.waitingCalls.delete(this.#interrupt);
       watches.close();
     }
   }
@@ -174,6 +178,8 @@ export class Contention {
  * that of one step, and earlier steps may have written.
  */
 export function throwAsUnknown(error: unknown): never {
+  // A stopping etcd closes the connection, which its callers see as UNAVAILABLE.
+  if (error instanceof StatusError && error.message === wireErrors['server-stopped'].message) throw refusal('server-stopped');
   throw error instanceof StatusError ? new StatusError(StatusCode.UNKNOWN, error.message) : error;
 }
 

@@ -41,6 +41,8 @@ export interface ServedMember {
   readonly access: Access;
   readonly passwords: Passwords;
   readonly leaderGuard: LeaderGuard;
+  /** Functions that end the calls which wait for a lock or an election. A stopping member calls them instead of waiting. */
+  readonly waitingCalls: Set<(error: Error) => void>;
   readonly memberTable: Pick<MemberTable, 'list' | 'get' | 'clusterVersion'>;
   /** Returns since when the other member has been connected, on `runtime.monotonic()`; undefined: it is not connected. */
   connectedSince(id: bigint): number | undefined;

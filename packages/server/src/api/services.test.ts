@@ -198,6 +198,7 @@ class World {
       watches: { open: (write) => this.#openWatches(write) },
       access: new Access(applier, new SimpleTokens(runtime, applier.auth, 300_000), replica),
       passwords: new Passwords(runtime, 4),
+      waitingCalls: new Set(),
       leaderGuard: this.leaderGuard,
       memberTable: this.members,
       connectedSince: () => undefined,

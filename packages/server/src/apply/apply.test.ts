@@ -317,3 +317,21 @@ describe('the applied index', () => {
     expect(() => applier.applyEmpty(2, 1)).toThrow('of term 1 after term 2');
   });
 });
+
+describe('the keys of a lease', () => {
+  it('are counted again after the state was replaced', () => {
+    grant(1n);
+    put('a', '', { lease: 1n });
+    new LeaseTable(store).attach(1n, bytes('b'));
+    store.reopen = (reload) => reload();
+    applier.reload();
+    expect(leases.keyCount(1n)).toBe(2);
+  });
+
+  it.each([1000, 2001])('are all deleted in one revision, if there are %i', (count) => {
+    grant(1n);
+    txn({ success: Array.from({ length: count }, (_, at) => putOf(`k${at}`, { lease: 1n })) });
+    revoke(1n);
+    expect([mvcc.revision, mvcc.countUpTo(bytes('k'), undefined, 1), leases.keysOf(1n)]).toEqual([3, 0, []]);
+  });
+});

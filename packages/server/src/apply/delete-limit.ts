@@ -7,9 +7,6 @@ import { overLimit } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { versionOf } from './entry.ts';
 
-/** Limit of a member that has published none. It decides the result of entries, so it must never change. */
-const unpublishedMaxKeys = 2_000_000;
-
 interface State {
   readonly store: Store;
   readonly mvcc: Mvcc;
@@ -34,10 +31,10 @@ export class DeleteLimit {
     state.members.listen(() => this.#changed());
   }
 
-  /** Returns the limit that counts for a member. */
-  of(member: bigint): number {
+  /** Returns the limit of a member; undefined if it has published none. */
+  of(member: bigint): number | undefined {
     const row = this.#state.store.get('meta', rowKey(member));
-    return row === undefined ? unpublishedMaxKeys : MemberLimits.decode(row).maxDeleteKeys;
+    return row === undefined ? undefined : MemberLimits.decode(row).maxDeleteKeys;
   }
 
   /** Stores the limit of a member. For apply only. */
@@ -83,7 +80,7 @@ export class DeleteLimit {
   checkAttachments(puts: readonly PutRequest[]): void {
     const { leases, mvcc } = this.#state;
     const max = this.#maxKeys;
-    if (puts.every(({ lease }) => leases.keyCount(lease) + puts.length <= max)) return;
+    if (max === Number.POSITIVE_INFINITY || puts.every(({ lease }) => leases.keyCount(lease) + puts.length <= max)) return;
     const counts = new Map<bigint, number>();
     for (const { key, lease } of puts) {
       const kv = mvcc.get(key);
@@ -97,7 +94,7 @@ export class DeleteLimit {
   get #maxKeys(): number {
     const { members } = this.#state;
     if ((members.clusterVersion?.entryVersion ?? 0) < versionOf('memberLimits')) return Number.POSITIVE_INFINITY;
-    this.#cached ??= Math.min(...members.list().map(({ id }) => this.of(id)));
+    this.#cached ??= Math.min(...members.list().map(({ id }) => this.of(id) ?? Number.POSITIVE_INFINITY));
     return this.#cached;
   }
 

@@ -126,7 +126,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     defragmenter,
     corruptionCheck,
     new AutoCompactor({ runtime, settings, mvcc, replica }),
-    new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, applier, replica }),
+    new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, usedBytes: () => store.size().inUse, applier, replica }),
     versionKeeper,
     new SpaceKeeper({
       runtime,
@@ -152,6 +152,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     memberTable: members,
     access: new Access(applier, tokens, replica),
     passwords,
+    waitingCalls: new Set(),
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),
     trafficWith: (id) => peers?.trafficWith?.(id),

@@ -4,6 +4,7 @@ import { entryVersion as currentEntryVersion } from '../apply/entry.ts';
 import { recoverOrFound } from '../apply/founding.ts';
 import { firstIdentity } from '../membership/first-identity.ts';
 import { checkUrl } from '../membership/member-url.ts';
+import { refusal } from '../refusal.ts';
 import { drainMs, type MemberSettings } from '../settings.ts';
 import type { Fatal } from '../storage/contract.ts';
 import { MemberTls } from '../tls/member-tls.ts';
@@ -221,6 +222,7 @@ class EmbeddedServer implements ConclaveServer {
   }
 
   async #close(): Promise<void> {
+    for (const end of this.#member?.waitingCalls ?? []) end(refusal('server-stopped'));
     await this.#listeners?.close(drainMs);
     this.#stopJobs();
     await this.#member?.replica.stop(drainMs);

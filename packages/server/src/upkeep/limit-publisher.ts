@@ -1,30 +1,47 @@
+import { getHeapStatistics } from 'node:v8';
 import { MemberLimits } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { Replica } from '../replica/replica.ts';
+import { countMax } from '../settings.ts';
 
 export interface LimitPublisherOptions {
   readonly runtime: Runtime;
   readonly memberId: bigint;
+  /** 0: as many as fit into the heap. */
   readonly maxDeleteKeys: number;
+  /** Returns the bytes in use in the database. */
+  readonly usedBytes: () => number;
   readonly applier: Pick<Applier, 'deleteLimit' | 'allows'>;
   readonly replica: Pick<Replica<Applied>, 'propose'>;
 }
 
-const retryMs = 1_000;
+const checkMs = 1_000;
+/** Heap that a deleted key of ordinary length takes until its entry is stored. */
+const heapBytesPerKey = 1280;
+/** Part of the heap for new objects and for the member's other work. */
+const heapReserveBytes = 96 * 1024 * 1024;
+const defaultKeysMin = 10_000;
+/** Far less than any key takes in the database. */
+const storedBytesPerKey = 16;
 
-/** Puts this member's `--max-delete-keys` through the log whenever the applied state has another value for it. */
+/**
+ * Puts this member's `--max-delete-keys` through the log whenever the applied state has another value for it. The default is
+ * first published when the database approaches that many keys: until then, deletions need not count their keys.
+ */
 export class LimitPublisher {
   readonly #options: LimitPublisherOptions;
-  /** Set from the moment a proposal is due until it has ended. */
+  readonly #maxKeys: number;
+  #published: number | undefined;
   #timer: Timer | undefined;
-  #isDue = false;
+  #isProposing = false;
   #isStopped = false;
 
   constructor(options: LimitPublisherOptions) {
     this.#options = options;
-    options.applier.deleteLimit.listen(() => this.#check());
-    this.#check();
+    this.#maxKeys = options.maxDeleteKeys || keysWithinHeap();
+    options.applier.deleteLimit.listen(() => this.#stateChanged());
+    this.#stateChanged();
   }
 
   stop(): void {
@@ -32,25 +49,34 @@ export class LimitPublisher {
     this.#timer?.cancel();
   }
 
-  #check(): void {
-    const { applier, memberId, maxDeleteKeys } = this.#options;
-    this.#isDue = applier.allows('memberLimits') && applier.deleteLimit.of(memberId) !== maxDeleteKeys;
-    this.#schedule(0);
+  #stateChanged(): void {
+    this.#published = this.#options.applier.deleteLimit.of(this.#options.memberId);
+    this.#checkIn(0);
   }
 
-  #schedule(delayMs: number): void {
-    if (!this.#isDue || this.#isStopped) return;
-    this.#timer ??= this.#options.runtime.timer(delayMs, () => void this.#publish(), { background: true });
+  #checkIn(delayMs: number): void {
+    const { runtime, applier } = this.#options;
+    this.#timer?.cancel();
+    if (this.#isStopped || this.#isProposing || this.#published === this.#maxKeys || !applier.allows('memberLimits')) return;
+    this.#timer = runtime.timer(delayMs, () => void this.#check(), { background: true });
   }
 
-  async #publish(): Promise<void> {
-    const { replica, runtime, maxDeleteKeys } = this.#options;
+  async #check(): Promise<void> {
+    const { replica, runtime, maxDeleteKeys, usedBytes } = this.#options;
+    this.#isProposing = true;
     try {
-      await replica.propose('memberLimits', MemberLimits.encode({ maxDeleteKeys }));
+      if (maxDeleteKeys > 0 || this.#published !== undefined || usedBytes() >= this.#maxKeys * storedBytesPerKey) {
+        await replica.propose('memberLimits', MemberLimits.encode({ maxDeleteKeys: this.#maxKeys }));
+      }
     } catch (error) {
       runtime.log.warn({ error: String(error) }, 'could not publish --max-delete-keys; retrying');
     }
-    this.#timer = undefined;
-    this.#schedule(retryMs);
+    this.#isProposing = false;
+    this.#checkIn(checkMs);
   }
+}
+
+function keysWithinHeap(): number {
+  const keys = Math.floor((getHeapStatistics().heap_size_limit - heapReserveBytes) / heapBytesPerKey);
+  return Math.min(countMax, Math.max(defaultKeysMin, keys));
 }
