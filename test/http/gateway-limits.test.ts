@@ -4,13 +4,14 @@ import { connect } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { startServer } from '@conclave/server';
 import { eventually } from '@conclave/testkit';
-import { systemRuntime } from '@conclave/wire';
+import { silentLog, systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { WebSocket } from 'ws';
 import { ask, base64, linesOf, open, Scrape } from './http-client.ts';
 import { type HttpEndpoint, startOurs } from './targets.ts';
 
 const key = base64('key');
+const root = { name: 'root', password: 'secret', user: 'root', role: 'root' };
 let server: HttpEndpoint;
 let url: string;
 beforeEach(async () => {
@@ -41,6 +42,7 @@ test('refuses invalid values of the HTTP flags', async () => {
 
 test.each([
   ['long', `{"key":"${'A'.repeat(4_200_000)}`, 429, '--max-request-bytes'],
+  ['wide', `{"other":[${'{},'.repeat(140_000)}`, 429, '262144 values'],
   ['deep', `{"other":${'['.repeat(600)}`, 400, '512 levels'],
 ])('the gateway refuses a request that is too %s before its end', async (_, start, status, reason) => {
   const endless = request(`${url}/v3/kv/put`, { method: 'POST' });
@@ -152,8 +154,17 @@ test('a server that stops tells the streams of the gateway', async () => {
   expect(last).toBe('{"error":{"code":14,"message":"etcdserver: server stopped"}}');
 });
 
+test("a refused login is logged with the address of the gateway's client", async () => {
+  const warnings: object[] = [];
+  const runtime = systemRuntime({ ...silentLog, warn: (fields) => void warnings.push(fields) });
+  await using logging = await startServer({ listen: '127.0.0.1:0', runtime, bcryptCost: 4 });
+  const auth = `http://${logging.endpoints[0]}/v3/auth`;
+  for (const path of ['user/add', 'role/add', 'user/grant', 'enable']) await ask(`${auth}/${path}`, root);
+  await ask(`${auth}/authenticate`, { name: 'root', password: 'wrong' });
+  expect(warnings).toContainEqual({ user: 'root', peer: expect.stringMatching(/^127\.0\.0\.1:\d+$/) });
+});
+
 test('a WebSocket takes its token from the subprotocol or the header, and never from a cookie', async () => {
-  const root = { name: 'root', password: 'secret', user: 'root', role: 'root' };
   for (const path of ['user/add', 'role/add', 'user/grant', 'enable']) await ask(`${url}/v3/auth/${path}`, root);
   const { token } = JSON.parse((await ask(`${url}/v3/auth/authenticate`, root)).body);
   const put = async (protocols: string[], headers: Record<string, string>): Promise<string> => {

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 import type { RequestOptions } from 'node:http';
-import { freePort } from '@conclave/testkit';
+import { eventually, freePort } from '@conclave/testkit';
 import { ask, base64, linesOf, open } from './http-client.ts';
 
 /** Fields whose values differ between runs. Only their types are recorded. */
@@ -53,6 +53,7 @@ const [a, b, z] = [base64('a'), base64('b'), base64('z')];
 
 /** Calls every path of the gateway of a new server. Returns the answers, in which `@7` stands for a header with revision 7. */
 export async function tourGateway(url: string): Promise<string[]> {
+  await eventually('the cluster version', async () => !/not_decided|unknown|"3\.0\./.test((await ask(`${url}/version`)).body));
   const tour = new Tour(url);
   for (const part of [keys, encodings, mistakes, watches, leases, recipes, maintenance, members, users]) await part(tour);
   return tour.lines;

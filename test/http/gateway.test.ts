@@ -5,6 +5,7 @@ import { eventually, freePort } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { WebSocket } from 'ws';
 import { gatewayPaths } from '../../packages/server/src/http/gateway-paths.ts';
+import { CertificateFiles } from '../tls/certificate-files.ts';
 import { tourGateway } from './gateway-tour.ts';
 import { ask, base64, Scrape } from './http-client.ts';
 import { type HttpEndpoint, httpTargets, startOurs } from './targets.ts';
@@ -101,6 +102,25 @@ for (const { version, title, isSkipped, start } of httpTargets) {
       });
       expect((await Scrape.of(url)).sum('etcd_server_id', { server_id: id })).toBe(1);
       expect((await ask(`${url}/debug/vars`, '')).status).toBe(405);
+    });
+
+    test('with TLS, any host is accepted, and a client certificate never logs in', async () => {
+      using files = new CertificateFiles();
+      const { authority, caFile } = files;
+      await using secure = await start(['--host-whitelist=etcd.example'], { ...files.pair('root'), clientCaFile: caFile });
+      const gateway = `${secure.clientUrl}/v3`;
+      const named = { ca: authority.pem, ...authority.issue('root') };
+      // etcd recognises the calls of its own gateway by this header.
+      const nameless = { ca: authority.pem, ...authority.issue(''), headers: { accept: '*/*' } };
+      const root = { name: 'root', password: 'secret', user: 'root', role: 'root' };
+      for (const path of ['user/add', 'role/add', 'user/grant', 'enable']) await ask(`${gateway}/auth/${path}`, root, named);
+      const body = 'CommonName of client sending a request against gateway will be ignored and not used as expected\n';
+      expect(await ask(`${gateway}/kv/put`, { key }, named)).toMatchObject({ status: 400, body });
+      await expect(once(new WebSocket(`${gateway}/watch`, named), 'open')).rejects.toThrow('400');
+      expect((await ask(`${gateway}/kv/put`, { key }, nameless)).body).toContain('user name is empty');
+      const { token } = JSON.parse((await ask(`${gateway}/auth/authenticate`, root, nameless)).body);
+      expect((await ask(`${gateway}/kv/put`, { key }, { ...nameless, headers: { authorization: token } })).status).toBe(200);
+      for (const path of ['metrics', 'health']) expect((await ask(`${secure.clientUrl}/${path}`, undefined, named)).status).toBe(200);
     });
 
     test('flags turn the gateway off, allow every origin, and add an address for metrics', async () => {

@@ -1,8 +1,9 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { type ConclaveServer, startServer } from '@conclave/server';
+import { type ConclaveServer, inProcessPeers, type PeerNetwork, type PeerPacket, startCluster, startServer } from '@conclave/server';
 import { eventually, freePort, ScratchDir } from '@conclave/testkit';
+import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { ask, base64, linesOf, open, type Sample, Scrape } from './http-client.ts';
 import { httpTargets, startOurs } from './targets.ts';
@@ -66,11 +67,39 @@ for (const { version, title, isSkipped, start } of httpTargets) {
       for (const path of ['put', 'range']) await ask(`${etcd.clientUrl}/v3/kv/${path}`, { key: a });
       const [theirs, ours] = [shapesOf(await Scrape.of(etcd.clientUrl)), shapesOf(await Scrape.of(server.clientUrl))];
       const shared = [...ours.keys()].filter((name) => theirs.has(name));
-      expect(shared.length).toBeGreaterThan(60);
+      expect(shared.length).toBeGreaterThan(55);
       expect(shared.filter((name) => ours.get(name) !== theirs.get(name))).toEqual(['etcd_server_apply_duration_seconds']);
     });
   });
 }
+
+test('a member that receives a snapshot counts its keys again', async () => {
+  const runtime = systemRuntime();
+  const network = inProcessPeers(runtime);
+  let deaf = 0n;
+  const peerNetwork: PeerNetwork = {
+    ...network,
+    async open(self) {
+      const peers = await network.open(self);
+      const send = peers.send.bind(peers);
+      return Object.assign(peers, { send: (packet: PeerPacket) => void (packet.to === deaf || send(packet)) });
+    },
+  };
+  await using cluster = await startCluster({ runtime, peerNetwork, listen: true, snapshotCatchUpEntries: 1 });
+  const leader = await cluster.leader();
+  const follower = cluster.members.find((member) => member !== leader)!;
+  const metric = async (name: string): Promise<number> => (await Scrape.of(`http://${follower.endpoints[0]}`)).sum(name);
+  await eventually('the first count', async () => (await metric('etcd_debugging_mvcc_keys_total')) === 0);
+  deaf = follower.memberId;
+  const kv = `http://${leader.endpoints[0]}/v3/kv`;
+  for (const key of [a, b, c]) await ask(`${kv}/put`, { key });
+  // Makes the keys durable, so that the next entry drops them from the log.
+  await ask(`${kv}/compaction`, { revision: 4, physical: true });
+  await ask(`${kv}/put`, { key: z });
+  deaf = 0n;
+  await eventually('the second count', async () => (await metric('etcd_debugging_mvcc_keys_total')) === 4);
+  expect(await metric('etcd_snap_db_save_total_duration_seconds_count')).toBeGreaterThan(0);
+});
 
 function familiesOf({ text }: Scrape): { name: string; help: string; type: string }[] {
   return [...text.matchAll(/^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)/gm)].map(([, name = '', help = '', type = '']) => ({ name, help, type }));

@@ -106,7 +106,7 @@ export type Transport = (address: string) => Connection;
 /** The call as its handler sees it. Properties that are expensive are computed on first use. */
 export interface CallContext {
   readonly path: string;
-  /** Address of the client, for logs. `loopback` within the process. */
+  /** Address of the client, for logs. Within the process `loopback`, or the metadata `:peer` of a relayed call. */
   readonly peer: string;
   /** Common name of the client's verified certificate, if the server lets clients log in by it. Never empty. */
   readonly certificateName?: string | undefined;

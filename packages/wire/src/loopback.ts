@@ -415,7 +415,6 @@ class LoopbackCall implements ClientStream {
 }
 
 class ServerSide implements ServerStream {
-  readonly peer = 'loopback';
   readonly deadline: number;
   readonly #call: LoopbackCall;
   readonly #metadata: Metadata;
@@ -435,6 +434,10 @@ class ServerSide implements ServerStream {
 
   get path(): string {
     return this.#call.path;
+  }
+
+  get peer(): string {
+    return this.metadata(':peer') ?? 'loopback';
   }
 
   get isCancelled(): boolean {

@@ -2,6 +2,7 @@ import type { Readable } from 'node:stream';
 import type { DescMethod } from '@bufbuild/protobuf';
 import { StatusCode } from '@conclave/protocol';
 import { type CallEnd, type CallOptions, type ClientStream, type Connection, type Runtime, StatusError } from '@conclave/wire';
+import { CallSlicer } from '../api/call-slicer.ts';
 import { jsonRequests } from './json-requests.ts';
 import { jsonResponse } from './json-response.ts';
 
@@ -69,7 +70,9 @@ export class GatewayCall {
   }
 
   async #forwardAll(requests: AsyncIterable<Uint8Array>): Promise<void> {
+    const slicer = new CallSlicer(this.#host.runtime, { isCancelled: false });
     for await (const request of requests) {
+      if (slicer.isSpent()) await slicer.nextSlice();
       if (this.#isEnded) return;
       if (this.#stream.write(request)) continue;
       await new Promise<void>((resolve) => {

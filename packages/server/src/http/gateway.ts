@@ -1,4 +1,4 @@
-import type { IncomingHttpHeaders, IncomingMessage, ServerResponse } from 'node:http';
+import type { IncomingMessage, ServerResponse } from 'node:http';
 import { createFileRegistry, type DescMethod, fromBinary } from '@bufbuild/protobuf';
 import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
 import { StatusCode } from '@conclave/protocol';
@@ -21,23 +21,18 @@ export function methodAt(url: string): DescMethod | undefined {
 /** Serves an HTTP request to the JSON gateway. */
 export function serveRequest(host: GatewayHost, request: IncomingMessage, response: ServerResponse): void {
   const open = (isStream: boolean): Exchange => new HttpExchange(request, response, isStream);
-  const url = request.url ?? '';
-  if (request.method === 'POST' || methodAt(url) === undefined) startCall(host, { url, headers: request.headers }, open);
+  if (request.method === 'POST' || methodAt(request.url ?? '') === undefined) startCall(host, request, open);
   else open(false).end({ code: StatusCode.UNIMPLEMENTED, message: 'Method Not Allowed' });
 }
 
 /** Starts the call that a request names, or tells its client why there is none. */
-export function startCall(
-  host: GatewayHost,
-  { url = '', headers }: Pick<IncomingMessage, 'url' | 'headers'>,
-  open: (isStream: boolean) => Exchange,
-): void {
-  const method = methodAt(url);
-  const timeout = String(headers['grpc-timeout'] ?? '');
+export function startCall(host: GatewayHost, request: IncomingMessage, open: (isStream: boolean) => Exchange): void {
+  const method = methodAt(request.url ?? '');
+  const timeout = String(request.headers['grpc-timeout'] ?? '');
   const deadline = host.runtime.monotonic() + millisecondsOf(timeout);
   if (method === undefined) open(false).end({ code: StatusCode.NOT_FOUND, message: 'Not Found' });
   else if (Number.isNaN(deadline)) open(false).end({ code: StatusCode.INVALID_ARGUMENT, message: `invalid grpc-timeout: ${timeout}` });
-  else new GatewayCall(host, method, { exchange: open(method.methodKind !== 'unary'), metadata: metadataOf(headers), deadline });
+  else new GatewayCall(host, method, { exchange: open(method.methodKind !== 'unary'), metadata: metadataOf(request), deadline });
 }
 
 const unitMs: Readonly<Record<string, number>> = { H: 3_600_000, M: 60_000, S: 1_000, m: 1, u: 1e-3, n: 1e-6 };
@@ -50,10 +45,15 @@ function millisecondsOf(timeout: string): number {
   return Number.parseInt(timeout, 10) * unit || Number.POSITIVE_INFINITY;
 }
 
-function metadataOf(headers: IncomingHttpHeaders): Metadata {
+function metadataOf({ headers, socket: { remoteAddress, remotePort } }: IncomingMessage): Metadata {
   const prefix = 'grpc-metadata-';
   const passed = Object.entries(headers).filter(([name]) => name === 'authorization' || name.startsWith(prefix));
-  return Object.fromEntries(passed.map(([name, value]) => [name.replace(prefix, ''), String(value)]));
+  const host = remoteAddress?.includes(':') ? `[${remoteAddress}]` : remoteAddress;
+  return {
+    ...Object.fromEntries(passed.map(([name, value]) => [name.replace(prefix, ''), String(value)])),
+    // Logins are limited and logged by address.
+    ':peer': host === undefined ? 'unix' : `${host}:${remotePort}`,
+  };
 }
 
 /** HTTP status by gRPC status, as `google.rpc.Code` defines it. All others are 500. */

@@ -6,6 +6,8 @@ import { isError, StatusError } from '@conclave/wire';
 const depthMax = 512;
 /** Length of a request in JSON, as a multiple of its limit in protobuf: room for base64, names and indentation. */
 export const jsonFactor = 2;
+/** Divides the limit of a request's length into the limit of its values. Parsing a million `{}` would block the member. */
+const lengthPerValue = 16;
 /** Length at which an error message is cut: it may quote the request. */
 const messageLengthMax = 300;
 
@@ -52,6 +54,7 @@ class ObjectSplitter {
   readonly #lengthMax: number;
   #text = '';
   #depth = 0;
+  #values = 0;
   #isInString = false;
   #isEscaped = false;
   #isFirst = true;
@@ -75,6 +78,7 @@ class ObjectSplitter {
       if (this.isInObject) return;
       yield this.#text;
       this.#text = '';
+      this.#values = 0;
       this.#isFirst = false;
     }
     if (this.#isFirst) throw new Error('the request must be a JSON object, such as {"key":"Zm9v"}');
@@ -83,8 +87,10 @@ class ObjectSplitter {
 
   #keep(text: string): void {
     this.#text += text;
-    if (this.#text.length <= this.#lengthMax) return;
-    const message = `the request has more than ${this.#lengthMax} characters: send less, or raise --max-request-bytes`;
+    const valuesMax = Math.floor(this.#lengthMax / lengthPerValue);
+    if (this.#text.length <= this.#lengthMax && this.#values <= valuesMax) return;
+    const limit = this.#values > valuesMax ? `${valuesMax} values` : `${this.#lengthMax} characters`;
+    const message = `the request has more than ${limit}: send less, or raise --max-request-bytes`;
     throw new StatusError(StatusCode.RESOURCE_EXHAUSTED, message);
   }
 
@@ -95,11 +101,16 @@ class ObjectSplitter {
       if (this.#isEscaped) this.#isEscaped = false;
       else if (char === '"') this.#isInString = !this.#isInString;
       else if (this.#isInString) this.#isEscaped = char === '\\';
-      else if (char === '{' || char === '[') this.#depth++;
-      else if (char === '}' || char === ']') this.#depth--;
+      else this.#count(char);
       if (this.#depth === 0) return at + 1;
-      if (this.#depth > depthMax) throw new Error(`the request is nested more than ${depthMax} levels deep`);
     }
     return text.length;
+  }
+
+  #count(char: string | undefined): void {
+    const opens = char === '{' || char === '[';
+    if (opens || char === ',') this.#values++;
+    if (char === '}' || char === ']') this.#depth--;
+    if (opens && ++this.#depth > depthMax) throw new Error(`the request is nested more than ${depthMax} levels deep`);
   }
 }

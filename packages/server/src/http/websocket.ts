@@ -18,10 +18,10 @@ export function serveWebSocket(host: GatewayHost, request: IncomingMessage, head
   });
   // Browsers cannot set headers on a WebSocket, so they pass the token as a subprotocol.
   const token = /^Bearer,\s*(.+)/.exec(request.headers['sec-websocket-protocol'] ?? '')?.[1];
-  const headers = token === undefined ? request.headers : { ...request.headers, authorization: token };
+  if (token !== undefined) request.headers.authorization = token;
   server.handleUpgrade(request, request.socket, head, (socket) => {
     answerPings(socket);
-    startCall(host, { url: request.url, headers }, (isStream) => exchangeOn(socket, isStream));
+    startCall(host, request, (isStream) => exchangeOn(socket, isStream));
   });
 }
 
