@@ -44,6 +44,9 @@ const targets: readonly Target[] = [
   }),
 ];
 
+// Generated before the tests: it blocks the event loop, which renews their leases.
+const { privateKey, publicKey } = generateKeyPairSync('rsa', { modulusLength: 2048 });
+
 const root = { username: 'root', password: 'of all evil' };
 const user = { username: 'app', password: 'secret' };
 
@@ -132,7 +135,6 @@ describe.concurrent.each(targets)('authentication', (target) => {
       const tokenTtlSeconds = tokens === 'simple' && line !== undefined ? 1 : 2;
       const ttl = ['--auth-token-ttl', `${tokenTtlSeconds}`];
       if (tokens === 'simple') return ['--bcrypt-cost', '4', ...ttl];
-      const { privateKey, publicKey } = generateKeyPairSync('rsa', { modulusLength: 2048 });
       const [privateFile, publicFile] = [join(files.path, 'jwt.key'), join(files.path, 'jwt.pub')];
       writeFileSync(privateFile, privateKey.export({ type: 'pkcs1', format: 'pem' }));
       writeFileSync(publicFile, publicKey.export({ type: 'spki', format: 'pem' }));
@@ -366,13 +368,13 @@ describe.concurrent.each(targets)('authentication', (target) => {
         const old = { key: Buffer.from('old/'), rangeEnd: Buffer.from('old0') };
         await administrator.do(Auth.methods.roleGrantPermission, { name: 'app', perm: { permType: Permission_Type.READWRITE, ...old } });
         await using client = await connect({ endpoints: own.address, credentials: user });
-        const leases = await Promise.all(Array.from({ length: 6 }, () => client.lease.grant({ ttlSeconds: 3 })));
+        const leases = await Promise.all(Array.from({ length: 6 }, () => client.lease.grant({ ttlSeconds: 6 })));
         for (const [at, lease] of leases.entries()) await client.put(`${at % 2 === 0 ? 'old' : 'app'}/${at}`, 'v', { lease });
         await administrator.do(Auth.methods.roleRevokePermission, { role: 'app', ...old });
         const states = (): string => leases.map(({ state }) => state).join(' ');
         await eventually('half of the leases are lost', () => states().split('lost').length === 4);
         // The other leases would expire in this time if the client did not renew them.
-        await pause(3_000);
+        await pause(6_000);
         expect(states()).toBe('lost held lost held lost held');
         expect(leases[0]?.signal.reason).toMatchObject({ code: 'lease-lost', cause: { code: 'permission-denied' } });
       },
