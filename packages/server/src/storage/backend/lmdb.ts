@@ -287,6 +287,17 @@ export class LmdbBackend implements Backend {
   }
 }
 
+/**
+ * Creates an empty database without waiting for the disk. A new {@link LmdbBackend} would block the thread for two flushes a table.
+ * The caller must flush the file before it relies on it.
+ */
+export function createUnflushed(path: string): Promise<void> {
+  mkdirSync(path, { mode: 0o700 });
+  const root = open(path, { ...environment, noSync: true });
+  for (const name of tables) root.openDB({ name, ...encodings });
+  return root.close();
+}
+
 const encodings = { keyEncoding: 'binary', encoding: 'binary' } as const;
 
 const encoder = {
@@ -300,7 +311,7 @@ const encoder = {
 const reading: DatabaseOptions = { ...encodings, encoder } as DatabaseOptions;
 
 /**
- * The environment is never opened with other options. `overlappingSync` would resolve commits before they are durable, and
+ * Rows are never written with other options. `overlappingSync` would resolve commits before they are durable, and
  * trusts the page cache after a crash. `noSync`, `noMetaSync` and `useWritemap` give up durability or protection from
  * stray writes. All four stay off.
  */

@@ -2,7 +2,7 @@ import { rmSync } from 'node:fs';
 import { type FileHandle, open, rename, rm, statfs, truncate } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Backend, BackendView, Changes, Row, ScanOptions, Table } from './backend.ts';
-import { LmdbBackend, type LmdbBackendOptions, syncFolder } from './lmdb.ts';
+import { createUnflushed, LmdbBackend, type LmdbBackendOptions, syncFolder } from './lmdb.ts';
 import { RollingCopy } from './rolling-copy.ts';
 
 export interface ShrinkableBackendOptions extends LmdbBackendOptions {
@@ -121,6 +121,7 @@ export class ShrinkableBackend implements Backend {
     const { stepBytes = 2 << 20 } = this.#options;
     // Rows of an earlier copy, whose removal has failed, must not get into this one.
     await rm(this.#copyPath, { recursive: true, force: true });
+    await createUnflushed(this.#copyPath);
     const target = new LmdbBackend({ ...this.#options, path: this.#copyPath, onShortage: ignore });
     const source = this.#current;
     const copy = new RollingCopy(source, stepBytes);
@@ -160,6 +161,7 @@ export class ShrinkableBackend implements Backend {
     await target.close();
     // Cuts off the space that was reserved for further steps.
     await truncate(join(this.#copyPath, 'data.mdb'), pagesEnd);
+    await sync(join(this.#copyPath, 'data.mdb'));
     const old = this.#current;
     const oldFile = await open(join(path, 'data.mdb'));
     let isRenamed = false;
@@ -168,7 +170,7 @@ export class ShrinkableBackend implements Backend {
       isRenamed = true;
       // The old environment stays open for its views, and two cannot share a table of readers.
       await rename(join(this.#copyPath, 'lock.mdb'), join(path, 'lock.mdb'));
-      syncFolder(path);
+      await sync(path);
       this.#current = this.#open();
     } catch (cause) {
       // After EIO it is unknown which file has the name.
@@ -204,6 +206,12 @@ export class ShrinkableBackend implements Backend {
     if (bavail * bsize >= bytes + spareBytes) return;
     throw Object.assign(new Error(`${bytes + spareBytes} bytes are needed, ${bavail * bsize} are free`), { code: 'ENOSPC' });
   }
+}
+
+/** Makes a file or a folder durable, on another thread. */
+async function sync(path: string): Promise<void> {
+  const handle = await open(path);
+  await handle.sync().finally(() => handle.close());
 }
 
 function ignore(): void {}
