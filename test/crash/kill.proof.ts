@@ -1,9 +1,13 @@
+import { watch } from 'node:fs';
+import { join } from 'node:path';
 import { type Client, connect, isConclaveError, prefix, put } from '@conclave/sdk';
-import { launchServer, proofSize, type RunningProcess } from '@conclave/testkit';
+import { launchServer, proofSize, type RunningProcess, within } from '@conclave/testkit';
 import { describe, expect, it } from 'vitest';
 
 const rounds = proofSize(50, 200);
 const writers = 8;
+/** Names that appear in the folder of the state when a defragmentation begins, and when it replaces the files. */
+const moments = ['defragment', 'data.mdb', 'lock.mdb'];
 
 /** Record of a writer, which writes increasing numbers to its own key. */
 interface Ledger {
@@ -31,6 +35,7 @@ describe('a server that is killed under load', () => {
       while (ledgers.reduce((sum, { acknowledged }, at) => sum + acknowledged - (before[at] ?? 0), 0) < quota) {
         await new Promise((resolve) => setImmediate(resolve));
       }
+      if (round % 5 === 4) await defragmentUntil(server, client, moments[round % moments.length]!);
       await server.kill();
       await client.close();
       await Promise.all(load);
@@ -47,6 +52,18 @@ describe('a server that is killed under load', () => {
     expect(acknowledgements).toBeGreaterThan(rounds * 20);
   });
 });
+
+/** Starts a defragmentation, and resolves at the moment in which it creates or replaces this name. */
+async function defragmentUntil(server: RunningProcess, client: Client, name: string): Promise<void> {
+  const watcher = watch(join(server.dataDir, 'member', 'state'));
+  const reached = new Promise<void>((resolve, reject) => {
+    watcher.on('change', (event, changed) => {
+      if (event === 'rename' && changed === name) resolve();
+    });
+    client.maintenance.at(server.address).defragment({ deadlineMs: 60_000 }).catch(reject);
+  });
+  await within(`a defragmentation reaches ${name}`, reached, 60_000).finally(() => watcher.close());
+}
 
 /** Writes increasing numbers, each to two keys in one transaction, until the connection ends. */
 async function write(client: Client, name: string, ledger: Ledger): Promise<void> {

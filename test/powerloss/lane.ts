@@ -1,4 +1,5 @@
-import { within } from '@conclave/testkit';
+import { Maintenance } from '@conclave/protocol';
+import { type RawClient, within } from '@conclave/testkit';
 import type { CrashDisk, ImageStore } from './crash-disk.ts';
 import { type Bounds, Ledger } from './ledger.ts';
 import { RecycledSegments, type Subject } from './subject.ts';
@@ -23,6 +24,7 @@ export interface LaneReport {
   readonly steps: number;
   readonly recycled: number;
   readonly lives: number;
+  readonly defragmentations: number;
   readonly hasInstalled: boolean;
 }
 
@@ -56,6 +58,7 @@ export class Lane implements AsyncDisposable {
   #ledger = new Ledger(0);
   #steps = 0;
   #lives = 0;
+  #defragmentations = 0;
   #startMs = 500;
   #hasInstalled = false;
 
@@ -67,7 +70,13 @@ export class Lane implements AsyncDisposable {
 
   get report(): LaneReport {
     const hasInstalled = this.#hasInstalled || this.#subject.hasInstalled;
-    return { steps: this.#steps + this.#ledger.total, recycled: this.#segments.count, lives: this.#lives, hasInstalled };
+    return {
+      steps: this.#steps + this.#ledger.total,
+      recycled: this.#segments.count,
+      lives: this.#lives,
+      defragmentations: this.#defragmentations,
+      hasInstalled,
+    };
   }
 
   /** Runs until `goOn` returns false. @throws Loss */
@@ -124,6 +133,7 @@ export class Lane implements AsyncDisposable {
     const load = this.#ledger.write(clients);
     // The result is awaited below. Until then, a rejection must not count as unhandled.
     load.catch(() => {});
+    const defragmenting = this.#lives % 2 === 1 ? clients.map((client) => this.#defragment(client)) : [];
     for (let cut = 0; cut < cutsPerLife; cut++) {
       if (cut % 2 === 1) this.#subject.disturb();
       // The first cut follows the first step, when the log has little more than the entries of the start.
@@ -136,8 +146,13 @@ export class Lane implements AsyncDisposable {
     }
     this.#ledger.stop();
     await this.#subject.kill();
-    await within('the writers end after the kill', load, 60_000);
+    await within('the writers end after the kill', Promise.all([load, ...defragmenting]), 60_000);
     for (const { connection } of clients) connection.close();
+  }
+
+  /** Defragments a member again and again, until it is killed. */
+  async #defragment(client: RawClient): Promise<void> {
+    while ((await client.unary(Maintenance.methods.defragment, {})).code === 0) this.#defragmentations++;
   }
 
   async #seenAfterKill(): Promise<Bounds> {

@@ -60,6 +60,7 @@ async function prove(store: ImageStore, { what, images, lanes: laneCount, subjec
   const shown = [...stages].map(([stage, count]) => `${count} during ${stage}`).join(', ');
   say(`${what}: ${images} images (${shown}) in ${((performance.now() - startedAt) / 1000).toFixed(0)} s`);
   say(`  ${sum(({ report }) => report.steps)} acknowledged changes in ${sum(({ report }) => report.lives)} server runs, none lost`);
+  say(`  ${sum(({ report }) => report.defragmentations)} defragmentations ended meanwhile`);
   const recycled = sum(({ report }) => report.recycled);
   const hasInstalled = lanes.some(({ report }) => report.hasInstalled);
   say(`  ${recycled} log segments were reused${hasInstalled ? ', and members received snapshots' : ''}`);
