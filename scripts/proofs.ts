@@ -53,6 +53,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
       whole: [...onSources, 'test/soak/main.ts', '--minutes', '3'],
     },
     { name: 'conformance', args: [...onSources, 'scripts/conformance.ts', '--all', '--rest'] },
+    { name: 'upgrade', args: [...onSources, 'test/upgrade/main.ts'], whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', '07f0b86'] },
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/fleet'] },
     {

@@ -117,6 +117,10 @@ const tasks = {
     ensureBuilt();
     script('test/powerloss/main.ts', args);
   },
+  upgrade: () => {
+    ensureBuilt();
+    script('test/upgrade/main.ts', args);
+  },
   soak: () => {
     ensureBuilt();
     script('test/soak/main.ts', args);

@@ -42,6 +42,8 @@ export interface MemberOptions {
   readonly environment?: Readonly<Record<string, string>>;
   /** Node options. Only for conclave-server. */
   readonly nodeFlags?: readonly string[];
+  /** Returns the script of conclave-server, at every start. Default: that of this checkout. */
+  readonly script?: () => string;
   /** Additional flags, which follow those of all members. */
   readonly flags?: readonly string[];
 }
@@ -229,7 +231,9 @@ export class ProcessCluster implements AsyncDisposable {
 
   #recipe(address: MemberAddress, options: MemberOptions, isLearner: boolean): MemberRecipe {
     const { kind, version = '3.5' } = this.#options;
-    const program = kind === 'etcd' ? [etcdBinaryOf(version)] : [process.execPath, ...(options.nodeFlags ?? []), serverScript()];
+    const { script = serverScript } = options;
+    const program = (): string[] =>
+      kind === 'etcd' ? [etcdBinaryOf(version)] : [process.execPath, ...(options.nodeFlags ?? []), script()];
     return {
       name: kind === 'etcd' ? `etcd ${etcdVersion(version)} ${address.name}` : `conclave-server ${address.name}`,
       version: kind === 'etcd' ? etcdVersion(version) : etcdApiVersion,
@@ -237,7 +241,7 @@ export class ProcessCluster implements AsyncDisposable {
       environment: options.environment,
       choosePort: () => Promise.resolve(address.clientPort),
       command: (dataDir, port, flags) => [
-        ...program,
+        ...program(),
         ...['--data-dir', dataDir, '--log-level', kind === 'etcd' ? 'error' : 'info'],
         ...['--listen-client-urls', `http://127.0.0.1:${port}`, '--advertise-client-urls', `http://127.0.0.1:${port}`],
         ...flags,
