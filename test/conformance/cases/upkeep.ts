@@ -99,6 +99,10 @@ const downgrades: readonly Case[] = [
       assert.equal((await t.ok(methods.downgrade, { action: ENABLE, version: previous })).version, current);
       assert.deepEqual((await t.ok(methods.status, {})).downgradeInfo, { enabled: true, targetVersion });
       await eventually('the storage is ready', async () => (await t.ok(methods.status, {})).storageVersion === targetVersion, 30_000);
+      if (t.server.address !== undefined) {
+        const { etcdcluster, storage } = (await (await fetch(`http://${t.server.address}/version`)).json()) as Record<string, string>;
+        assert.deepEqual([etcdcluster, storage], [targetVersion, targetVersion]);
+      }
       await t.fails(methods.downgrade, { action: ENABLE, version: previous }, 'downgrade-version-invalid');
       await t.fails(methods.downgrade, { action: ENABLE, version: older }, 'downgrade-in-progress');
       await t.write('a=1');
