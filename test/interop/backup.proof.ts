@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
-import { Auth, allKeys, type Init, KV, Lease, Maintenance, type MethodDescriptor, Watch } from '@conclave/protocol';
+import { allKeys, type Init, KV, Lease, Maintenance, type MethodDescriptor, Watch } from '@conclave/protocol';
 import { restoreBackup, startServer } from '@conclave/server';
 import { VirtualRuntime } from '@conclave/testing';
 import { type EtcdLine, etcdBinary, launchEtcd, proofSize, RawClient, ScratchDir, serverScript } from '@conclave/testkit';
@@ -10,7 +10,7 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterAll, describe, expect, test } from 'vitest';
 
-const methods = { ...KV.methods, ...Lease.methods, ...Maintenance.methods, ...Auth.methods };
+const methods = { ...KV.methods, ...Lease.methods, ...Maintenance.methods };
 const leaseIds = [7n, -5n, 2n ** 62n];
 
 const dir = new ScratchDir('backups');
@@ -77,7 +77,7 @@ function shown(value: unknown): string {
 }
 
 async function startOurs(dataDir: string): Promise<Side> {
-  const server = await startServer({ dataDir, listen: '127.0.0.1:0' });
+  const server = await startServer({ dataDir, listen: '127.0.0.1:0', bcryptCost: 4 });
   return new Side(server, server.endpoints[0]!);
 }
 
@@ -120,7 +120,7 @@ describe.each(lines)('backups and etcd %s', (line) => {
 
   async function save(side: Side, ...flags: string[]): Promise<string> {
     const file = newPath();
-    await output(etcdctl, '--endpoints', side.address, ...flags, 'snapshot', 'save', file);
+    await output(etcdctl, '--endpoints', side.address, '--dial-timeout=60s', ...flags, 'snapshot', 'save', file);
     return file;
   }
 
@@ -202,6 +202,22 @@ describe.each(lines)('backups and etcd %s', (line) => {
     await etcd[Symbol.asyncDispose]();
     await using restored = await restoreInOurs(join(dataDir, 'member', 'snap', 'db'), { skipHashCheck: true });
     expect(await restored.content()).toEqual(expected);
+  });
+
+  test('users, passwords and roles carry over in both directions', async () => {
+    const run = (side: Side, command: string): Promise<string> => output(etcdctl, '--endpoints', side.address, '--command-timeout=60s', '--dial-timeout=60s', ...command.split(' '));
+    const root = '--user=root:secret';
+    await using first = await startOurs(newPath());
+    const setup = ['user add root:secret', 'user add änn:hers', 'role add app', 'role grant-permission app write app/ --prefix'];
+    for (const command of [...setup, 'user grant-role änn app', 'auth enable']) await run(first, command);
+    await using etcd = await restoreInEtcd(await save(first, root));
+    for (const command of ['user add bob:his', 'user grant-role bob app']) await run(etcd, `${root} ${command}`);
+    await using last = await restoreInOurs(await save(etcd, root));
+    for (const side of [etcd, last]) {
+      for (const user of ['änn:hers', 'bob:his']) expect(await run(side, `--user=${user} put app/1 x`)).toBe('OK\n');
+      await expect(run(side, '--user=bob:his put other x')).rejects.toThrow('permission denied');
+      await expect(run(side, 'put app/1 x')).rejects.toThrow('user name is empty');
+    }
   });
 
   test('a bumped revision carries over in both directions', async () => {

@@ -7,7 +7,7 @@
  * auth/revision      auth revision, u64 big endian
  * auth/user/<name>   authpb.User, with the bcrypt hash of the password
  * auth/role/<name>   authpb.Role
- * auth/since/<name>  auth revision that added the user or last changed the password, u64 big endian; missing after a restore
+ * auth/since/<name>  auth revision that added the user or last changed the password, u64 big endian
  * ```
  */
 import { prefixEnd, Role, User } from '@conclave/protocol';

@@ -1,4 +1,4 @@
-import { type AuthState, authRows } from '../auth/auth-rows.ts';
+import { type AuthState, authRows, encodeRevision, namedKey } from '../auth/auth-rows.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { Compaction } from '../mvcc/compaction.ts';
 import { encodeKv, encodeTombstone, keyOf, leaseOf } from '../mvcc/key-value.ts';
@@ -33,6 +33,8 @@ export async function importState(database: EtcdDatabase, store: Store, { index,
   // etcd may have been in the middle of a compaction. The member removes what is left when it runs.
   if (compactRevision !== neverCompacted) new Compaction(store, new Revisions(compactRevision, neverCompacted)).schedule(compactRevision);
   for (const { key, value } of authRows(auth)) store.put('meta', key, value);
+  // A backup does not say when passwords were changed. Every older JWT must be void, or one that was revoked would work again.
+  for (const { name } of auth.users) store.put('meta', namedKey('since', name), encodeRevision(auth.revision));
   store.applied(index);
   await store.flush();
 }

@@ -1,8 +1,10 @@
 import { cpSync, readFileSync, rmSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { allKeys, type Client, connect } from '@conclave/sdk';
-import { ScratchDir } from '@conclave/testkit';
+import { buffer } from 'node:stream/consumers';
+import { Auth, KV } from '@conclave/protocol';
+import { allKeys, type Client, connect, prefix } from '@conclave/sdk';
+import { RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { createDataDir } from '../backup/new-data-dir.ts';
@@ -48,7 +50,7 @@ test('Hash returns the hash of a backup', async () => {
   expect(await verifyBackup(file)).toMatchObject({ hash: original.hash, revision: 7 });
 });
 
-test('three restored members form a cluster, and a member that is added later receives the restored data', async () => {
+test('three restored members form a cluster, and a learner that is added later sends the same backup', async () => {
   const dataDir = join(dir.path, 'three');
   const initialCluster = Object.fromEntries(['m1', 'm2', 'm3'].map((name) => [name, [`http://${name}:2380`]]));
   for (const [name, peerUrls] of Object.entries(initialCluster)) {
@@ -58,12 +60,13 @@ test('three restored members form a cluster, and a member that is added later re
   await using cluster = await startCluster({ ...shared, dataDir });
   await using client = await clientOf(await cluster.leader());
   const peerUrls = ['http://m4:2380'];
-  await client.cluster.add(peerUrls);
+  await client.cluster.addLearner(peerUrls);
   // The reads also make every member apply the addition.
   for (const member of cluster.members) expect(await contentOf(member)).toEqual(original.content);
   const joining = { name: 'm4', peerUrls, initialCluster: { ...initialCluster, m4: peerUrls }, initialClusterState: 'existing' } as const;
   await using added = await startServer({ ...shared, ...joining });
-  expect(await contentOf(added)).toEqual(original.content);
+  await using learner = await clientOf(added);
+  expect(readFileSync(file).equals(await buffer(learner.maintenance.at(added.name).snapshot()))).toBe(true);
   expect((await client.put('next', 'write')).revision).toBe(8n);
 });
 
@@ -106,6 +109,35 @@ test('restores from the data dir of a killed member, with the writes that only i
   expect((await client.get('leased'))?.value).toBe('in the log');
   await client.lease.revoke(lease.id);
   expect(await client.get('leased')).toBeUndefined();
+});
+
+test('users keep their passwords and permissions, and a revoked JWT stays void', async () => {
+  const [dataDir, backup, secret] = [join(dir.path, 'users'), join(dir.path, 'users.db'), join(dir.path, 'secret')];
+  await writeFile(secret, 'secret'.repeat(10));
+  const options = { authToken: `jwt,priv-key=${secret},sign-method=HS256,ttl=1h`, bcryptCost: 4 };
+  const as = ({ name, transport }: ConclaveServer, username: string, password: string): Promise<Client> =>
+    connect({ endpoints: name, transport, credentials: { username, password } });
+  const raw = (server: ConclaveServer): RawClient => new RawClient(server.transport(server.name));
+  await using old = await startServer(options);
+  await using setup = await clientOf(old);
+  for (const name of ['root', 'ann']) {
+    await setup.users.add(name, { password: 'first' });
+    await setup.roles.add(name);
+    await setup.users.grantRole(name, name);
+  }
+  await setup.roles.grantPermission('ann', { type: 'write', target: prefix('ann/') });
+  await setup.auth.enable();
+  const { token } = (await raw(old).unary(Auth.methods.authenticate, { name: 'ann', password: 'first' })).response!;
+  await using root = await as(old, 'root', 'first');
+  await root.users.changePassword('ann', 'second');
+  await writeFile(backup, root.maintenance.at(old.name).snapshot());
+  await restoreBackup(backup, { dataDir });
+  await using server = await startServer({ ...options, dataDir });
+  await using ann = await as(server, 'ann', 'second');
+  await ann.put('ann/1', '');
+  await expect(ann.put('bob/1', '')).rejects.toMatchObject({ code: 'permission-denied' });
+  const { message } = await raw(server).unary(KV.methods.put, { key: Buffer.from('ann/2') }, { metadata: { token } });
+  expect(message).toMatch(/invalid auth token|revision of auth store is old/);
 });
 
 test('a restored member that has lost its state refuses to start', async () => {
