@@ -52,7 +52,8 @@ onEveryTarget('administration', (target) => {
       expect(progress.length).toBeGreaterThan(10);
       expect(progress.at(-1)?.remainingBytes).toBe(0);
       for (const [at, { remainingBytes }] of progress.entries()) {
-        if (at > 0) expect(remainingBytes).toBeLessThanOrEqual(progress[at - 1]?.remainingBytes ?? 0);
+        // Before the first bytes, the size may be an estimate.
+        if (progress[at - 1]?.receivedBytes) expect(remainingBytes).toBeLessThanOrEqual(progress[at - 1]?.remainingBytes ?? 0);
       }
       const found = await verifyBackup(file);
       expect(BigInt(found.revision)).toBe(revision);

@@ -110,6 +110,7 @@ describe.each([
   },
   // conclave-server does not support snapshots yet.
   { page: 'upkeep', servers: [etcd], says: ['default 3.5.', 'true'] },
+  { page: 'backups', servers: [ours, etcd], says: [' 0\nrevision ', ' bytes\n'] },
   // The program starts its own server.
   { page: 'testing', servers: [ours], says: ['# fail 0', '# pass 9'] },
 ])('the guide docs/guides/$page.md', ({ page, servers, says }) => {

@@ -192,7 +192,7 @@ describe.each(lines)('backups and etcd %s', (line) => {
       for (let at = compacted + 1; at <= revision; at++) expect(await ours.hashKv(at), `revision ${at}`).toEqual(await etcd.hashKv(at));
       if (revision - (seed % 4) <= compacted) continue;
       compacted = revision - (seed % 4);
-      for (const side of [ours, etcd]) await side.call(methods.compact, { revision: compacted, physical: side === etcd });
+      for (const side of [ours, etcd]) await side.call(methods.compact, { revision: compacted, physical: side === etcd || seed % 3 > 0 });
     }
     // Older releases of etcd keep no row at all after this.
     await etcd.call(methods.put, { key: Buffer.from('last') });
@@ -205,7 +205,8 @@ describe.each(lines)('backups and etcd %s', (line) => {
   });
 
   test('users, passwords and roles carry over in both directions', async () => {
-    const run = (side: Side, command: string): Promise<string> => output(etcdctl, '--endpoints', side.address, '--command-timeout=60s', '--dial-timeout=60s', ...command.split(' '));
+    const run = (side: Side, command: string): Promise<string> =>
+      output(etcdctl, '--endpoints', side.address, '--command-timeout=60s', '--dial-timeout=60s', ...command.split(' '));
     const root = '--user=root:secret';
     await using first = await startOurs(newPath());
     const setup = ['user add root:secret', 'user add änn:hers', 'role add app', 'role grant-permission app write app/ --prefix'];

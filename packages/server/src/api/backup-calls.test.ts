@@ -1,11 +1,12 @@
 import { KV, Maintenance, type SnapshotRequest, type SnapshotResponse, StatusCode } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { RawClient, type RawStream } from '@conclave/testkit';
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
 import { type ClusterOptions, startCluster } from '../member/cluster.ts';
 import type { Backend } from '../storage/backend/backend.ts';
 import { inProcessPeers } from '../transport/in-process.ts';
 import type { PeerNetwork } from '../transport/network.ts';
+import { CallSlicer } from './call-slicer.ts';
 
 type Snapshot = RawStream<SnapshotRequest, SnapshotResponse>;
 
@@ -128,4 +129,21 @@ test('a member that has not applied an acknowledged write sends its snapshot onl
   await put('acknowledged');
   runtime.timer(200, () => deaf.clear());
   expect((await read(open(lagging.name))).includes('acknowledged')).toBe(true);
+});
+
+test('a snapshot that takes long to measure begins with an empty message after a second', async () => {
+  await using world = await start();
+  const { runtime, put, open, read } = world;
+  await put('a');
+  const quick = await read(open());
+  using _spent = vi.spyOn(CallSlicer.prototype, 'isSpent').mockReturnValue(true);
+  using _slow = vi
+    .spyOn(CallSlicer.prototype, 'nextSlice')
+    .mockImplementation(() => new Promise((resolve) => runtime.timer(5000, resolve)));
+  const stream = open();
+  stream.resume();
+  await runtime.advance(1100);
+  const { blob, remainingBytes } = await stream.next();
+  expect([blob.length, remainingBytes > 0]).toEqual([0, true]);
+  expect((await read(stream)).equals(quick)).toBe(true);
 });

@@ -4,6 +4,7 @@ import type { Store } from '../storage/backend/store.ts';
 import { type Compaction, isLiveAt, survives } from './compaction.ts';
 import { crc32c } from './crc32c.ts';
 import { etcdRow } from './etcd-row.ts';
+import { keyOf } from './key-value.ts';
 import type { Revisions } from './revisions.ts';
 import { logKey, readLogKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
@@ -13,6 +14,8 @@ export type HashKind = 'etcd' | 'stored';
 
 /** etcd's checksum of an empty history: it begins with the name of the bucket. */
 const emptyHash = crc32c(0, new TextEncoder().encode('key'));
+
+const filterSlots = 1 << 20;
 
 /** Computes a checksum of history. The compact revision is fixed at the start, and pinned until the end. */
 export class HashRead {
@@ -56,11 +59,12 @@ export class HashRead {
    * then, it sums every put that compaction has left. Both sums are kept until a live key decides.
    */
   async #etcdHash(slicer: Slicer): Promise<number> {
+    const isUntouched = await this.#untouchedFilter(slicer);
     let hash = emptyHash;
     let withoutLiveKeys = this.#compacted > 0 ? emptyHash : undefined;
     await this.#forEachRow(slicer, (row) => {
       const isRecent = readLogKey(row.key).main > this.#compacted;
-      const isLive = (!isRecent || withoutLiveKeys !== undefined) && isLiveAt(this.#store, row, this.#revision);
+      const isLive = (!isRecent || withoutLiveKeys !== undefined) && (isUntouched(row) || isLiveAt(this.#store, row, this.#revision));
       if (isRecent || isLive) hash = withRow(hash, etcdRow(row));
       if (isLive) withoutLiveKeys = undefined;
       if (withoutLiveKeys === undefined) return;
@@ -69,8 +73,23 @@ export class HashRead {
     return withoutLiveKeys ?? hash;
   }
 
-  async #forEachRow(slicer: Slicer, visit: (row: Row) => void): Promise<void> {
-    let cursor = this.#step(logKey(0, 0), slicer, visit);
+  /**
+   * Returns a test for rows that are certainly live: a finished compaction has kept them, and their key has not changed since.
+   * This saves a seek in `past` for most rows. Changed keys are noted by their hash, so the test misses a few live rows.
+   */
+  async #untouchedFilter(slicer: Slicer): Promise<(row: Row) => boolean> {
+    if (this.#compacted <= 0 || this.#revision < 0 || !this.#compaction.isDone) return () => false;
+    const changed = new Uint8Array(filterSlots);
+    const slotOf = ({ value }: Row): number => crc32c(0, keyOf(value)) % filterSlots;
+    const note = (row: Row): void => {
+      changed[slotOf(row)] = 1;
+    };
+    await this.#forEachRow(slicer, note, this.#compacted);
+    return (row) => changed[slotOf(row)] === 0;
+  }
+
+  async #forEachRow(slicer: Slicer, visit: (row: Row) => void, fromRevision = 0): Promise<void> {
+    let cursor = this.#step(logKey(fromRevision, 0), slicer, visit);
     while (cursor !== undefined) {
       await slicer.nextSlice();
       cursor = this.#step(cursor, slicer, visit);

@@ -5,6 +5,7 @@ import { beforeEach, describe, expect, it } from 'vitest';
 import { type Row, type ScanOptions, type Table, tables } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { crc32c } from './crc32c.ts';
 import { EncodedResponse } from './encoded-response.ts';
 import { Mvcc } from './mvcc.ts';
 import type { RangeResult } from './range-read.ts';
@@ -221,6 +222,16 @@ describe('mvcc compaction', () => {
     put('k0', 'x');
     expect((await mvcc.hashKv(0, patient)).hash).not.toBe(expected.hash);
     expect(await mvcc.hashKv(30, patient)).toEqual(at30);
+  });
+
+  it('sums the rows that will be left, as they are stored, for members below entry version 3', async () => {
+    for (let at = 0; at < 20; at++) put(`k${at % 7}`, String(at));
+    remove('k1');
+    compact(15);
+    const { hash } = await mvcc.hashKv(0, patient, 'stored');
+    while (!mvcc.compactStep(2));
+    const rows = [...store.scan('log', Uint8Array.of(0), undefined)];
+    expect(hash).toBe(crc32c(0, Buffer.concat(rows.flatMap(({ key, value }) => [key, value]))));
   });
 
   it('waits for a checksum in progress', async () => {
