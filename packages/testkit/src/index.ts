@@ -55,7 +55,7 @@ export { ScratchDir } from './scratch-dir.ts';
 export { type ScriptedClient, scriptedClient } from './scripted-client.ts';
 export { ScriptedCall, ScriptedStream, ScriptedTransport } from './scripted-transport.ts';
 export { ScriptedWatches } from './scripted-watch.ts';
-export { launchServer, type ServerOptions, serverScript } from './server-process.ts';
+export { launchServer, type ServerOptions, serverScript, untilAnnounced } from './server-process.ts';
 export { type RecordingOptions, recordingTransport } from './sim/recording-transport.ts';
 export { type TestTarget, targetTitle, testTargets } from './targets.ts';
 export { TcpProxy } from './tcp-proxy.ts';
