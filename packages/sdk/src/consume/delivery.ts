@@ -71,7 +71,7 @@ export class DeliveryQueue {
       // are delivered again.
       if (taken.length > 0 && (step.events.length === 0 || taken.length + step.events.length > eventsMax)) break;
       this.#steps.shift();
-      taken.push(...step.events);
+      for (const event of step.events) taken.push(event);
       revision = step.revision;
     }
     this.#size -= taken.length;

@@ -152,11 +152,11 @@ export function encodeBodies(header: Uint8Array, events: readonly Uint8Array[], 
 }
 
 function body(before: Uint8Array, events: readonly Uint8Array[], isFragment: boolean): ResponseBody {
-  const after = concat(...(isFragment ? [fragmentField] : []), ...events);
+  const after = concat(isFragment ? [fragmentField, ...events] : events);
   return { before, after, whole: undefined };
 }
 
-function concat(...parts: Uint8Array[]): Uint8Array {
+function concat(parts: readonly Uint8Array[]): Uint8Array {
   if (parts.length === 1) return parts[0]!;
   let size = 0;
   for (const part of parts) size += part.length;
