@@ -132,6 +132,14 @@ describe.each([
     expect(states).toEqual(['connecting', 'ready']);
   });
 
+  // grpc-js reports the same for about one in 600 connections that end right after a GOAWAY.
+  if (name === 'grpc-js') {
+    test('ends a call as unavailable when its stream closes without an error or a status', async () => {
+      const end = await call(connectTo(`127.0.0.1:${await peer((stream) => stream.close())}`));
+      expect([end.code, end.notProcessed]).toEqual([14, false]);
+    });
+  }
+
   describe('notProcessed', () => {
     test('is true when the connection was refused', async () => {
       const server = createServer();

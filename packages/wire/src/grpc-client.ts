@@ -383,6 +383,7 @@ abstract class OpenCall implements Call, GivenUpCall, InterceptingListener {
     this.#resets?.remove(this);
     this.#trailers = status.code === 0 || Object.keys(status.metadata.getMap()).length > 0;
     if (this.#isLate(status)) this.#finish(new GrpcEnd(StatusCode.DEADLINE_EXCEEDED, 'context deadline exceeded', noMetadata, false));
+    else if (this.#isDropped(status)) this.#finish(new GrpcEnd(StatusCode.UNAVAILABLE, 'Connection dropped', noMetadata, false));
     else
       this.#finish(
         new GrpcEnd(status.code, explainHttpStatus(status.details), status.metadata, status.code !== 0 && this.#neverSeen(status)),
@@ -398,6 +399,11 @@ abstract class OpenCall implements Call, GivenUpCall, InterceptingListener {
     this.#finish(new GrpcEnd(code, message, noMetadata, false));
     this.letGo();
     this.#resets?.add(this);
+  }
+
+  /** Whether the connection ended after a GOAWAY. Node may then close the stream first, which grpc-js calls an internal error. */
+  #isDropped({ details }: StatusObject): boolean {
+    return !this.#trailers && details.startsWith('Received RST_STREAM with code 0 ');
   }
 
   /** Whether the server reported that the deadline passed. Go servers do so with RST_STREAM(CANCEL), without a status. */
