@@ -86,3 +86,19 @@ test('reads the configuration file of the reference', () => {
   const [, content = ''] = /```yaml\n(.*?)```/s.exec(readFileSync('docs/reference/server.md', 'utf8')) ?? [];
   expect(read(content)).toMatchObject({ options: { name: 'm1', watchProgressNotifyMs: 5000 }, warnings: [] });
 });
+
+test("reads etcd's sections of TLS settings as the flags that they stand for", () => {
+  const common = ['cert-file', 'key-file', 'client-cert-file', 'client-key-file', 'trusted-ca-file'];
+  const section = (side: string) => ({
+    ...Object.fromEntries(common.map((key) => [key, `${side}${key}`])),
+    'client-cert-auth': true,
+    'auto-tls': true,
+  });
+  const file = {
+    'client-transport-security': { ...section(''), 'allowed-hostname': ['a', 'b'] },
+    'peer-transport-security': { ...section('peer-'), 'allowed-cn': ['c'], 'skip-client-san-verification': true },
+  };
+  const flags = ['', 'peer-'].flatMap((side) => Object.entries(section(side)).map(([key, value]) => `--${side}${key}=${value}`));
+  flags.push('--client-cert-allowed-hostname=a,b', '--peer-cert-allowed-cn=c', '--peer-skip-client-san-verification');
+  expect(read(JSON.stringify(file))).toEqual(parseConfig(flags, {}));
+});

@@ -1,5 +1,6 @@
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
+import { isMap } from 'node:util/types';
 import { isError } from '@conclave/wire';
 import { decodeText } from '../decode-text.ts';
 import type { Setting } from '../settings.ts';
@@ -95,9 +96,9 @@ function entriesOf(content: unknown, path: string): readonly Entry[] {
 /** Returns the keys of a map that have a value. */
 function pairsOf(map: unknown, where: string): readonly (readonly [string, unknown])[] {
   if (map === null) return [];
-  if (!(map instanceof Map)) throw new UsageError(1, `${where} must be YAML with lines of the form "key: value"`);
+  if (!isMap(map)) throw new UsageError(1, `${where} must be YAML with lines of the form "key: value"`);
   const isEmpty = (value: unknown): boolean => value === null || value === '' || (Array.isArray(value) && value.length === 0);
-  return [...(map as Map<unknown, unknown>)].filter(([, value]) => !isEmpty(value)).map(([key, value]) => [String(key), value]);
+  return [...map].filter(([, value]) => !isEmpty(value)).map(([key, value]) => [String(key), value]);
 }
 
 /** Returns the value as the command line would have it; undefined if it is nested. */
