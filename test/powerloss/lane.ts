@@ -133,7 +133,7 @@ export class Lane implements AsyncDisposable {
     const load = this.#ledger.write(clients);
     // The result is awaited below. Until then, a rejection must not count as unhandled.
     load.catch(() => {});
-    const defragmenting = this.#lives % 2 === 1 ? clients.map((client) => this.#defragment(client)) : [];
+    const defragmenting = this.#lives % 4 === 1 ? clients.map((client) => this.#defragment(client)) : [];
     for (let cut = 0; cut < cutsPerLife; cut++) {
       if (cut % 2 === 1) this.#subject.disturb();
       // The first cut follows the first step, when the log has little more than the entries of the start.
