@@ -1,9 +1,11 @@
 import { Cluster } from '@conclave/protocol';
-import { type ClusterMember, type EtcdLine, etcdBinary, eventually, launchCluster, type ProcessCluster, within } from '@conclave/testkit';
+import { type ClusterMember, type EtcdLine, etcdBinary, eventually, type ProcessCluster, within } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Etcdctl } from './etcdctl.ts';
+import { certificateFlags, launchSecuredCluster } from './secured-cluster.ts';
 
-// Runs the same etcdctl commands on a cluster of conclave-server and on a cluster of etcd, and compares the output.
+// Runs the same etcdctl commands on a cluster of conclave-server and on a cluster of etcd, and compares the output. Both
+// have TLS and users, and root logs in by its certificate.
 
 const lines = (['3.5', '3.4'] as const).filter(
   (line) => etcdBinary(line, 'etcd') !== undefined && etcdBinary(line, 'etcdctl') !== undefined,
@@ -29,7 +31,7 @@ interface Step {
 }
 
 const unhealthy = 'unhealthy cluster';
-const free = (port: number): string => `http://127.0.0.1:${port}`;
+const free = (port: number): string => `https://127.0.0.1:${port}`;
 
 class Driven {
   readonly cluster: ProcessCluster;
@@ -44,7 +46,7 @@ class Driven {
   }
 
   static async start(line: EtcdLine, kind: 'etcd' | 'conclave'): Promise<Driven> {
-    const cluster = await launchCluster({ kind, version: line });
+    const cluster = await launchSecuredCluster(kind, line);
     const leader = await cluster.leader();
     const [follower, other] = cluster.members.filter((member) => member !== leader);
     const driven = new Driven(line, cluster);
@@ -88,7 +90,7 @@ class Driven {
       .replaceAll('$NEW', this.#new)
       .replaceAll(/\$(\w+)/g, (_, part: string) => hex(this.member(part as Part).id))
       .replaceAll(/@(\w+)/g, (_, part: string) => this.#peerUrls.get(part as Part) ?? '');
-    const { stdout, stderr, code } = await new Etcdctl(this.#line, address).run(filled.split(' '));
+    const { stdout, stderr, code } = await new Etcdctl(this.#line, address, certificateFlags('root')).run(filled.split(' '));
     this.#new = /^Member ([0-9a-f ]{16}) added/.exec(stdout)?.[1]?.trim() ?? this.#new;
     return `etcdctl ${run}\n${this.#plain(stdout)}\n${this.#plain(stderr)}\nexit ${code}`;
   }
@@ -112,7 +114,7 @@ class Driven {
         .map((line) =>
           line.replace(/(ETCD_INITIAL_CLUSTER=")([^"]*)/, (_, name: string, all: string) => name + all.split(',').sort().join()),
         )
-        .map((line) => line.replaceAll(/\b[0-9a-f]{15,16}\b/g, '<id>').replaceAll(/\b\d+(\.\d+)?(ns|µs|ms|s)\b/g, '<time>'))
+        .map((line) => line.replaceAll(/\b[0-9a-f]{12,16}\b/g, '<id>').replaceAll(/\b\d+(\.\d+)?(ns|µs|ms|s)\b/g, '<time>'))
         .map((line) =>
           line.replaceAll(/, 3\.\d+\.\d+, [\d.]+ [kM]B, (true|false), (true|false), \d+, \d+, \d+/g, ', <version>, <size>, $1, $2, <raft>'),
         )
@@ -139,7 +141,9 @@ describe.each(lines)('etcdctl %s', (line) => {
 
   async function same(steps: readonly Step[]): Promise<void> {
     for (const step of steps) {
-      const [expected, actual] = await Promise.all([theirs.do(step), ours.do(step)]);
+      // A follower of etcd forwards a promotion without the caller's certificate, so it times out there.
+      const at = step.run.startsWith('member promote') ? 'leader' : step.at;
+      const [expected, actual] = await Promise.all([theirs.do({ ...step, at }), ours.do(step)]);
       expect(actual).toBe(expected);
     }
   }
@@ -152,10 +156,7 @@ describe.each(lines)('etcdctl %s', (line) => {
       { at: 'other', run: 'endpoint health --cluster' },
     ]));
 
-  // etcdctl 3.4 sends the whole URL as the `:authority` header here, which Node's HTTP/2 rejects.
-  if (line !== '3.4') {
-    it('reads the status of all members by their published URLs', () => same([{ at: 'other', run: 'endpoint status --cluster' }]));
-  }
+  it('reads the status of all members by their published URLs', () => same([{ at: 'other', run: 'endpoint status --cluster' }]));
 
   it('gets the same errors for invalid changes from leader and followers', async () => {
     for (const at of ['leader', 'follower'] as const) {

@@ -1,37 +1,57 @@
-import { type EtcdLine, etcdBinary, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
+// Runs every verb of etcdctl on three members of conclave-server and of etcd, with mutual TLS and users, and compares the output.
+// Changes of members and of the leader are in cluster.proof.ts.
+import { AlarmRequest_AlarmAction, AlarmType, Maintenance } from '@conclave/protocol';
+import { type ClusterMember, type EtcdLine, etcdBinary, eventually, type ProcessCluster, proofSize } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Etcdctl, type Finished } from './etcdctl.ts';
+import { certificateFlags, launchSecuredCluster, rootLogin } from './secured-cluster.ts';
 
-/** Arguments of etcdctl, and its input. `$LEASE` is replaced by the id that `lease grant` printed last. */
+/**
+ * Arguments of etcdctl, and its input. `$LEASE` is replaced by the id that `lease grant` printed last, and `$FILE` by a path.
+ * Root runs it, logged in by password, unless it has another `--user`.
+ */
 type Step = string | { readonly run: string; readonly type: string };
 
 const lines = (['3.5', '3.4'] as const).filter(
   (line) => etcdBinary(line, 'etcd') !== undefined && etcdBinary(line, 'etcdctl') !== undefined,
 );
 
-/** Server with an etcdctl that is connected to it. */
+/** A cluster, with an etcdctl that is connected to a follower. */
 class Driven {
-  readonly running: RunningProcess;
+  readonly cluster: ProcessCluster;
+  readonly follower: ClusterMember;
   readonly tool: Etcdctl;
   #lease = '';
 
-  constructor(line: EtcdLine, running: RunningProcess) {
-    this.running = running;
-    this.tool = new Etcdctl(line, running.address);
+  private constructor(line: EtcdLine, cluster: ProcessCluster, follower: ClusterMember) {
+    this.cluster = cluster;
+    this.follower = follower;
+    this.tool = new Etcdctl(line, `https://${follower.endpoint}`, [
+      ...certificateFlags('nobody'),
+      `--user=${rootLogin}`,
+      '--dial-timeout=15s',
+      '--command-timeout=15s',
+    ]);
+  }
+
+  static async start(kind: 'conclave' | 'etcd', line: EtcdLine): Promise<Driven> {
+    const cluster = await launchSecuredCluster(kind, line);
+    const leader = await cluster.leader();
+    return new Driven(line, cluster, cluster.members.find((member) => member !== leader)!);
   }
 
   async do(step: Step): Promise<string> {
     const [command, typed] = typeof step === 'string' ? [step, ''] : [step.run, step.type];
     const args = this.fill(command)
       .split(' ')
-      .map((arg) => arg.replaceAll('_', ' '));
+      .map((arg) => (arg === '_' ? ' ' : arg));
     const finished = await this.tool.run(args, this.fill(typed));
     this.#lease = /^lease ([0-9a-f]+) granted/.exec(finished.stdout)?.[1] ?? this.#lease;
     return `etcdctl ${command}\n${this.shown(finished)}`;
   }
 
   fill(text: string): string {
-    return text.replaceAll('$LEASE', this.#lease);
+    return text.replaceAll('$LEASE', this.#lease).replaceAll('$FILE', `${this.follower.dataDir}.saved`);
   }
 
   /** Formats output and exit code, without the parts that differ between two servers. */
@@ -44,7 +64,9 @@ class Driven {
       .split('\n')
       .filter((line) => !line.startsWith('{"level"'))
       .join('\n')
-      .replaceAll(this.running.address, 'ADDRESS')
+      .replaceAll(this.follower.dataDir, 'FILE')
+      .replaceAll(/\bm[123]\b/g, 'NAME')
+      .replaceAll(/memberID:\d+/g, 'memberID:N')
       .replaceAll(this.#lease === '' ? '\0' : this.#lease, 'LEASE')
       .replaceAll(
         /"(cluster_id|member_id|raft_term|leader|raftIndex|raftTerm|raftAppliedIndex|dbSize|dbSizeInUse|hash|ID|id|lease|ttl)":\d+/g,
@@ -52,8 +74,8 @@ class Driven {
       )
       .replaceAll(/"(ClusterID|MemberID|RaftTerm|Leader|RaftIndex|RaftAppliedIndex|DBSize|DBSizeInUse|ID|Lease)" : \d+/g, '"$1" : N')
       .replaceAll(/\b\d+(\.\d+)?(ns|µs|ms|s)\b/g, 'TIME')
-      .replaceAll(/\b[0-9a-f]{15,16}\b/g, 'ID')
-      .replaceAll(/http:\/\/(127\.0\.0\.1|localhost):\d+/g, 'URL')
+      .replaceAll(/\b[0-9a-f]{12,16}\b/g, 'ID')
+      .replaceAll(/https:\/\/(127\.0\.0\.1|localhost):\d+/g, 'URL')
       .replaceAll(/[─-]{2,}/g, '--')
       .replaceAll(/ {2,}/g, ' ');
   }
@@ -64,23 +86,25 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
   let theirs: Driven;
 
   beforeAll(async () => {
-    ours = new Driven(line, await launchServer());
-    theirs = new Driven(line, await launchEtcd({ version: line }));
+    [ours, theirs] = await Promise.all([Driven.start('conclave', line), Driven.start('etcd', line)]);
   });
   afterAll(async () => {
-    await ours?.running[Symbol.asyncDispose]();
-    await theirs?.running[Symbol.asyncDispose]();
+    await ours?.cluster[Symbol.asyncDispose]();
+    await theirs?.cluster[Symbol.asyncDispose]();
   });
 
-  /** Defines a test that runs each step on both servers, and compares output and exit code. */
-  const same = (name: string, ...steps: readonly Step[]): void => {
-    it(name, async () => {
-      for (const step of steps) {
-        const [actual, expected] = await Promise.all([ours.do(step), theirs.do(step)]);
-        expect(actual).toBe(expected);
-      }
-    });
-  };
+  /** Runs each step on both clusters, and compares output and exit code. Returns our output. */
+  async function compare(...steps: readonly Step[]): Promise<string> {
+    let output = '';
+    for (const step of steps) {
+      const [actual, expected] = await Promise.all([ours.do(step), theirs.do(step)]);
+      expect.soft(actual).toBe(expected);
+      output += `${actual}\n`;
+    }
+    return output;
+  }
+
+  const same = (name: string, ...steps: readonly Step[]): void => it(name, async () => void (await compare(...steps)));
 
   same(
     'put',
@@ -155,6 +179,10 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
     { run: 'txn', type: '\n\nput t 1\nput t 2\n\n\n' },
     { run: 'txn', type: 'nonsense\n\nput t 1\n\n\n' },
   );
+  // Runs before the leases, whose ids differ and are part of the hash.
+  it('endpoint hashkv', async () => {
+    expect(await compare('endpoint hashkv', 'endpoint hashkv --cluster --rev=5')).toMatch(/(URL, \d+\n){3}exit 0/);
+  });
   same(
     'lease',
     'lease list',
@@ -190,14 +218,117 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
   );
   same('member list', 'member list', 'member list -w json', 'member list -w table', 'member list -w fields');
   same('endpoint', 'endpoint health', 'endpoint health --cluster', 'endpoint health -w json');
-  same('alarms, users and roles', 'alarm list', 'alarm disarm', 'user list', 'role list', ...(line === '3.4' ? [] : ['auth status']));
+  same('version', 'version');
+  same('defrag', 'defrag', 'defrag --cluster', 'get a');
+  same(
+    'role',
+    'role add app',
+    'role add app',
+    'role grant-permission app readwrite app/ --prefix',
+    'role grant-permission app read a',
+    'role grant-permission app write b d',
+    'role grant-permission app read zz --from-key',
+    'role grant-permission nothing read a',
+    'role get app',
+    'role get app -w json',
+    'role get nothing',
+    'role revoke-permission app b d',
+    'role revoke-permission app b d',
+    'role add spare',
+    'role list',
+    'role delete spare',
+    'role delete spare',
+    'role delete root',
+  );
+  same(
+    'user',
+    'user add bob:first',
+    'user add bob:again',
+    'user add alice --no-password',
+    'user grant-role alice app',
+    'user grant-role bob app',
+    'user grant-role bob nothing',
+    { run: 'user passwd bob --interactive=false', type: 'second\n' },
+    'user get bob',
+    'user get bob --detail',
+    'user get nothing',
+    'user list',
+    'user list -w json',
+    'user revoke-role bob root',
+    'user delete root',
+  );
+
+  it('users with few rights, by password and by certificate', async () => {
+    for (const login of ['--user=bob:second', `--user= ${certificateFlags('alice').join(' ')}`]) {
+      const as = (...commands: string[]) => compare(...commands.map((command) => `${login} ${command}`));
+      expect(await as('put app/1 x', 'get app/ --prefix', 'get a')).not.toContain('Error');
+      expect((await as('put a x', 'get a z', 'del b', 'user list', 'role add x', 'auth disable')).match(/permission denied/g)).toHaveLength(
+        6,
+      );
+    }
+    await compare(
+      '--user=bob:first get a',
+      '--user= get a',
+      'user revoke-role bob app',
+      '--user=bob:second get a',
+      'user delete bob',
+      '--user=bob:second get a',
+    );
+  });
+
+  const authStatus = line === '3.4' ? [] : ['auth status'];
+  same('auth', ...authStatus, 'auth disable', '--user= get a', ...authStatus, '--user= auth enable', '--user= get a', 'get a');
+
+  it('alarm', async () => {
+    await compare('alarm list', 'alarm disarm');
+    for (const { follower } of [ours, theirs]) {
+      await follower.call(Maintenance.methods.alarm, {
+        action: AlarmRequest_AlarmAction.ACTIVATE,
+        alarm: AlarmType.NOSPACE,
+        memberId: follower.id,
+      });
+    }
+    expect(await compare('alarm list', 'put a 1', 'alarm disarm', 'put a 1')).toContain('database space exceeded');
+  });
+
+  it('snapshot', async () => {
+    expect(await compare('snapshot save $FILE')).toContain('Snapshot saved');
+    const [actual, expected] = await Promise.all(
+      [ours, theirs].map(async ({ tool, follower }) => {
+        const file = `${follower.dataDir}.saved`;
+        // Hash, number of rows and size include the members and the layout of the file.
+        const [, revision] = (await tool.run(['snapshot', 'status', file])).stdout.split(', ');
+        const { stdout, code } = await tool.run(['snapshot', 'restore', file, `--data-dir=${file}.restored`]);
+        return { revision, stdout, code };
+      }),
+    );
+    expect(actual).toEqual({ ...expected, code: 0 });
+  });
+
+  it('make-mirror copies keys and their changes, to etcd and from it', async () => {
+    const destination = [...certificateFlags('root').map((flag) => flag.replace('--', '--dest-')), '--dest-prefix=copy/'];
+    await compare('put source/1 old');
+    await using there = ours.tool.start(['make-mirror', '--prefix=source/', ...destination, `https://${theirs.follower.endpoint}`]);
+    await using back = theirs.tool.start(['make-mirror', '--prefix=source/', ...destination, `https://${ours.follower.endpoint}`]);
+    const copied = async (text: string): Promise<void> => {
+      for (const { tool } of [ours, theirs])
+        await eventually(`the copy is ${text}`, async () => (await tool.run(['get', '--prefix', 'copy/'])).stdout === text);
+    };
+    await copied('copy/1\nold\n');
+    await compare('put source/2 new', 'del source/1');
+    await copied('copy/2\nnew\n');
+    expect(ours.plain(there.stderr)).toBe(theirs.plain(back.stderr));
+  });
+
   same('invalid arguments', 'nonsense', 'get a b c', 'put a b c', '--nonsense get a', 'get a --sort-by=nonsense');
 
   it('endpoint status', async () => {
     const { stdout, code } = await ours.tool.run(['endpoint', 'status']);
     expect(code).toBe(0);
     // Endpoint, id, version, size, is leader, is learner, term, index, applied index, errors.
-    expect(stdout).toMatch(/^127\.0\.0\.1:\d+, [0-9a-f]{15,16}, \d+\.\d+\.\d+, \d+(\.\d+)? [kM]?B, true, false, \d+, \d+, \d+, \n$/);
+    expect(stdout).toMatch(
+      /^https:\/\/127\.0\.0\.1:\d+, [0-9a-f]{12,16}, \d+\.\d+\.\d+, \d+(\.\d+)? [kM]?B, (true|false), false, \d+, \d+, \d+, \n$/,
+    );
     const [fields, expected] = await Promise.all(
       [ours, theirs].map(async (one) =>
         Object.keys(
@@ -208,11 +339,6 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
     expect(fields).toEqual(expect.arrayContaining(expected ?? []));
     // With --cluster, etcdctl 3.4 sends whole URLs as `:authority`.
     expect((await ours.tool.run(['endpoint', 'status', '--cluster', '-w', 'table'])).code).toBe(0);
-  });
-
-  it('endpoint hashkv', async () => {
-    const { stdout, code } = await ours.tool.run(['endpoint', 'hashkv']);
-    expect([code, /^127\.0\.0\.1:\d+, \d+\n$/.test(stdout)]).toEqual([0, true]);
   });
 
   it('watch', async () => {
@@ -329,12 +455,23 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
     await listener.prints('two');
     await second.interrupt();
   });
-});
 
-describe.skipIf(etcdBinary('3.5', 'etcdctl') === undefined)('etcdctl check perf', () => {
-  it('passes with the small load on conclave-server', { timeout: 120_000 }, async () => {
-    await using server = await launchServer();
-    const { stdout, stderr } = await new Etcdctl('3.5', server.address).run(['check', 'perf', '--load', 's'], '', 100_000);
+  // etcdctl reads /metrics here without --cacert. 3.4 also presents no certificate, so both clusters refuse it.
+  it('check datascale', async () => {
+    const [actual, expected] = await Promise.all(
+      [ours, theirs].map(async (one) => {
+        const { stdout, code } = await one.tool.run(['check', 'datascale', '--load', 's', '--insecure-skip-tls-verify'], '', 300_000);
+        return [stdout.match(/(PASS|FAIL): [A-Za-z ]+/g), code];
+      }),
+    );
+    expect(actual).toEqual(expected);
+    if (line !== '3.4') expect(actual).toEqual([[expect.stringContaining('PASS')], 0]);
+  });
+
+  // Takes a minute.
+  it.runIf(lines.indexOf(line) < proofSize(1, 2))('check perf passes with the small load', async () => {
+    await theirs.cluster[Symbol.asyncDispose]();
+    const { stdout, stderr } = await ours.tool.run(['check', 'perf', '--load', 's'], '', 300_000);
     const results = `${stdout}${stderr}`.split(/[\r\n]/).filter((one) => /^(PASS|FAIL|Slowest|Stddev|Throughput)/.test(one));
     console.log(results.join('\n'));
     expect(results.some((one) => one.startsWith('PASS: Throughput'))).toBe(true);

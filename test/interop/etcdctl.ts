@@ -11,13 +11,14 @@ export interface Finished {
 /** Runs etcdctl with the given endpoints. */
 export class Etcdctl {
   readonly #binary: string;
-  readonly #address: string;
+  readonly #flags: readonly string[];
 
-  constructor(line: EtcdLine, address: string) {
+  /** @param flags precede the arguments of every command */
+  constructor(line: EtcdLine, address: string, flags: readonly string[] = []) {
     const binary = etcdBinary(line, 'etcdctl');
     if (binary === undefined) throw new Error(`etcdctl ${line} is not installed`);
     this.#binary = binary;
-    this.#address = address;
+    this.#flags = ['--endpoints', address, ...flags];
   }
 
   /** Runs a command until it exits. */
@@ -34,7 +35,7 @@ export class Etcdctl {
   start(args: readonly string[]): RunningEtcdctl {
     const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('ETCDCTL_')));
     return new RunningEtcdctl(
-      spawn(this.#binary, ['--endpoints', this.#address, ...args], {
+      spawn(this.#binary, [...this.#flags, ...args], {
         stdio: ['pipe', 'pipe', 'pipe'],
         env: { ...env, ETCDCTL_API: '3' },
       }),

@@ -140,6 +140,18 @@ for (const line of [undefined, newest] as const) {
       });
     });
 
+    test('checks certificates at --listen-client-http-urls too', async () => {
+      const [port, revoked] = [await freePort(), authority.issue('a')];
+      const crl = files.write('split.crl', authority.revoke(revoked.cert));
+      await using _server = await start({
+        ...trusting(caFile),
+        'client-crl-file': crl,
+        'listen-client-http-urls': `https://127.0.0.1:${port}`,
+      });
+      const admissions = await Promise.all([authority.issue('b'), revoked, {}].map((pair) => probe({ port, ca, ...pair })));
+      expect(admissions.map(Boolean)).toEqual([true, false, false]);
+    });
+
     test('trusts an intermediate authority without its root', async () => {
       const intermediate = new CertificateAuthority('intermediate', authority);
       await using server = await start(trusting(files.write('intermediate.pem', intermediate.pem)));
@@ -258,7 +270,11 @@ for (const line of [undefined, newest] as const) {
         (await request(`https://127.0.0.1:${port}${path}`, { dispatcher, ...(body && { method: 'POST', body }) })).body.text();
       for (const port of [server.port, server.metricsPort]) {
         expect(await text(port, '/health')).toContain('"health":"true"');
+        expect(await text(port, '/metrics')).toContain('etcd_server_has_leader 1');
       }
+      const value = 'QUJD'.repeat(100_000);
+      await text(server.port, '/v3/kv/put', JSON.stringify({ key: 'aw==', value }));
+      expect((await text(server.port, '/v3/kv/range', '{"key":"aw=="}')).includes(value)).toBe(true);
     });
 
     test.for(implementations)('announces its limit of streams, and drops a client that answers no ping %o', async (flags) => {

@@ -8,10 +8,10 @@ import {
   type MethodDescriptor,
   type StatusResponse,
 } from '@conclave/protocol';
-import { systemRuntime } from '@conclave/wire';
+import { systemRuntime, type Transport } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { eventually, within } from './condition.ts';
-import { type EtcdLine, etcdBinaryOf, etcdVersion, untilHealthy } from './etcd-process.ts';
+import { type EtcdLine, etcdBinaryOf, etcdVersion, tlsFlags, untilHealthy } from './etcd-process.ts';
 import { freePort } from './free-port.ts';
 import { PeerLinks } from './net-links.ts';
 import { type Answer, RawClient } from './raw-client.ts';
@@ -30,6 +30,8 @@ export interface ClusterOptions {
   readonly electionMs?: number;
   /** Additional flags of all members. */
   readonly flags?: readonly string[];
+  /** Enables mutual TLS on all ports. The members and the calls of this class share the one certificate. Default: plain TCP. */
+  readonly tls?: { readonly caFile: string; readonly certFile: string; readonly keyFile: string };
   /** Connects the members through {@link ProcessCluster.links}. Default: false. */
   readonly hasLinks?: boolean;
   /** Returns options of a single member. Called once, before its first start. */
@@ -47,8 +49,6 @@ export interface MemberOptions {
   /** Additional flags, which follow those of all members. */
   readonly flags?: readonly string[];
 }
-
-const transport = grpcTransport({ runtime: systemRuntime() });
 
 /**
  * Starts a cluster of server processes on this machine, conclave-server or stock etcd. Resolves when every member reports
@@ -111,7 +111,7 @@ export class ProcessCluster implements AsyncDisposable {
   /** Starts the founding members. Called once by {@link launchCluster}. */
   async found(size: number): Promise<void> {
     const addresses = await Promise.all(Array.from({ length: size }, () => this.#newAddress()));
-    const initialCluster = addresses.map(({ name, advertisedPort }) => `${name}=${peerUrl(advertisedPort)}`).join(',');
+    const initialCluster = addresses.map(({ name, advertisedPort }) => `${name}=${this.#url(advertisedPort)}`).join(',');
     const starts = addresses.map((address) =>
       this.#start(address, ['--initial-cluster', initialCluster, '--initial-cluster-state', 'new']),
     );
@@ -132,7 +132,7 @@ export class ProcessCluster implements AsyncDisposable {
    */
   async add({ isLearner = false }: { readonly isLearner?: boolean } = {}): Promise<ClusterMember> {
     const address = await this.#newAddress();
-    const url = peerUrl(address.advertisedPort);
+    const url = this.#url(address.advertisedPort);
     const members = await this.#change(
       () => this.call(Cluster.methods.memberAdd, { peerUrls: [url], isLearner }),
       (now) => now.some(({ peerUrls }) => peerUrls.includes(url)),
@@ -153,7 +153,7 @@ export class ProcessCluster implements AsyncDisposable {
   /** Changes the peer address of a member: updates the cluster, and restarts the member with the new address. */
   async move(member: ClusterMember): Promise<void> {
     const { id } = member;
-    const url = peerUrl(await freePort());
+    const url = this.#url(await freePort());
     await this.#change(
       () => this.call(Cluster.methods.memberUpdate, { id, peerUrls: [url] }),
       (members) => members.some((other) => other.id === id && other.peerUrls.includes(url)),
@@ -199,6 +199,10 @@ export class ProcessCluster implements AsyncDisposable {
     await this.links?.[Symbol.asyncDispose]();
   }
 
+  #url(port: number): string {
+    return `${this.#options.tls === undefined ? 'http' : 'https'}://127.0.0.1:${port}`;
+  }
+
   async #newAddress(): Promise<MemberAddress> {
     const name = `m${++this.#named}`;
     const [clientPort, peerPort] = [await freePort(), await freePort()];
@@ -207,12 +211,14 @@ export class ProcessCluster implements AsyncDisposable {
   }
 
   async #start(address: MemberAddress, clusterFlags: readonly string[], isLearner = false): Promise<ClusterMember> {
-    const { heartbeatMs = 100, electionMs = 1000, flags = [], member: optionsOf } = this.#options;
+    const { heartbeatMs = 100, electionMs = 1000, flags = [], tls, member: optionsOf } = this.#options;
     const options = optionsOf?.(address.name) ?? {};
     const allFlags = [
       ...['--name', address.name, '--initial-cluster-token', 'conclave-test'],
-      ...['--listen-peer-urls', peerUrl(address.peerPort), '--initial-advertise-peer-urls', peerUrl(address.advertisedPort)],
+      ...['--listen-peer-urls', this.#url(address.peerPort), '--initial-advertise-peer-urls', this.#url(address.advertisedPort)],
       ...['--heartbeat-interval', String(heartbeatMs), '--election-timeout', String(electionMs)],
+      ...tlsFlags(tls && { ...tls, clientCaFile: tls.caFile }),
+      ...(tls ? ['--peer-cert-file', tls.certFile, '--peer-key-file', tls.keyFile, '--peer-trusted-ca-file', tls.caFile] : []),
       ...clusterFlags,
       ...flags,
       ...(options.flags ?? []),
@@ -230,24 +236,30 @@ export class ProcessCluster implements AsyncDisposable {
   }
 
   #recipe(address: MemberAddress, options: MemberOptions, isLearner: boolean): MemberRecipe {
-    const { kind, version = '3.5' } = this.#options;
+    const { kind, version = '3.5', tls } = this.#options;
     const { script = serverScript } = options;
     const program = (): string[] =>
       kind === 'etcd' ? [etcdBinaryOf(version)] : [process.execPath, ...(options.nodeFlags ?? []), script()];
     return {
       name: kind === 'etcd' ? `etcd ${etcdVersion(version)} ${address.name}` : `conclave-server ${address.name}`,
       version: kind === 'etcd' ? etcdVersion(version) : etcdApiVersion,
+      transport: grpcTransport({ runtime: systemRuntime(), tls: tls && { ca: tls.caFile, cert: tls.certFile, key: tls.keyFile } }),
       dataDir: options.dataDir,
       environment: options.environment,
       choosePort: () => Promise.resolve(address.clientPort),
       command: (dataDir, port, flags) => [
         ...program(),
         ...['--data-dir', dataDir, '--log-level', kind === 'etcd' ? 'error' : 'info'],
-        ...['--listen-client-urls', `http://127.0.0.1:${port}`, '--advertise-client-urls', `http://127.0.0.1:${port}`],
+        ...['--listen-client-urls', this.#url(port), '--advertise-client-urls', this.#url(port)],
         ...flags,
       ],
       ready: async (child, port) => {
         if (kind === 'conclave') return untilAnnounced(child);
+        if (tls !== undefined) {
+          // `fetch` has no certificate. etcd answers calls once it has joined.
+          await eventually('etcd answers', () => [...this.#members, ...this.#removed].find(({ name }) => name === address.name)?.status());
+          return;
+        }
         // A learner of etcd never reports healthy, because it serves no linearizable reads.
         await untilHealthy(`http://127.0.0.1:${port}/${isLearner ? 'version' : 'health'}`, isLearner ? 'etcdserver' : '"health":"true"');
       },
@@ -290,6 +302,7 @@ export class ProcessCluster implements AsyncDisposable {
 }
 
 interface MemberRecipe {
+  readonly transport: Transport;
   readonly name: string;
   readonly version: string;
   readonly dataDir: string | undefined;
@@ -391,7 +404,7 @@ export class ClusterMember implements AsyncDisposable {
 
   /** Calls this member over a new connection. */
   async call<I, O>(method: MethodDescriptor<I, O, false, false>, request: Init<I>, timeoutMs = 5000): Promise<Answer<O>> {
-    const connection = transport(this.endpoint);
+    const connection = this.#recipe.transport(this.endpoint);
     try {
       return await new RawClient(connection).unary(method, request, { timeoutMs });
     } finally {
@@ -408,8 +421,4 @@ export class ClusterMember implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#process?.[Symbol.asyncDispose]();
   }
-}
-
-function peerUrl(port: number): string {
-  return `http://127.0.0.1:${port}`;
 }
