@@ -456,8 +456,8 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
     await second.interrupt();
   });
 
-  // etcdctl reads /metrics here without --cacert. 3.4 also presents no certificate, so both clusters refuse it.
-  it('check datascale', async () => {
+  // etcdctl reads /metrics here without --cacert. Runs only with `--whole`, because it writes 10,000 keys to each cluster.
+  it.runIf(proofSize(0, 1) > 0)('check datascale', async () => {
     const [actual, expected] = await Promise.all(
       [ours, theirs].map(async (one) => {
         const { stdout, code } = await one.tool.run(['check', 'datascale', '--load', 's', '--insecure-skip-tls-verify'], '', 300_000);
@@ -465,7 +465,7 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
       }),
     );
     expect(actual).toEqual(expected);
-    if (line !== '3.4') expect(actual).toEqual([[expect.stringContaining('PASS')], 0]);
+    expect(actual).toEqual([[expect.stringContaining('PASS')], 0]);
   });
 
   // Takes a minute.
