@@ -17,15 +17,15 @@ import {
   type RequestOp,
   Watch,
 } from '@conclave/protocol';
-import { eventually, launchCluster, launchServer, type ProcessCluster, RawClient, ScratchDir } from '@conclave/testkit';
+import { eventually, launchCluster, launchServer, type ProcessCluster, proofSize, RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 
 const mib = 1024 * 1024;
 const nodeFlags = ['--max-old-space-size=96', '--max-semi-space-size=16'];
-const smallKeys = 80_000;
-const limit = 10_000;
+const smallKeys = proofSize(45_000, 120_000);
+const limit = proofSize(2500, 20_000);
 const patient = { timeoutMs: 120_000 };
 const { range, txn, put, deleteRange } = KV.methods;
 const transport = grpcTransport({ runtime: systemRuntime() });
