@@ -35,7 +35,11 @@ onEveryTarget('administration', (target) => {
     });
 
     test('returns the hash of the backend', async () => {
-      expect(await member().hash()).toBe(await member().hash());
+      // A new etcd may still be storing its cluster version.
+      await eventually('the hash repeats', async () => new Set([await member().hash(), await member().hash()]).size === 1);
+      const before = await member().hash();
+      await client.put('hashed', '');
+      expect(await member().hash()).not.toBe(before);
     });
 
     test('takes a snapshot with progress, and saves a valid backup', async () => {

@@ -6,7 +6,7 @@ import { etcdKey, etcdRow } from '../mvcc/etcd-row.ts';
 import { neverCompacted } from '../mvcc/revisions.ts';
 import { logKey } from '../mvcc/row.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
-import type { BackendView, Row, Table } from '../storage/backend/backend.ts';
+import type { BackendView, Row } from '../storage/backend/backend.ts';
 import type { Buckets, RowBatches } from './bolt-format.ts';
 import { type BucketName, bucketNames, encodeLease, type RowName } from './etcd-schema.ts';
 
@@ -61,7 +61,7 @@ function compactionRows(compacted: number): Row[] {
 }
 
 /** Yields copies of all rows of a table. No scan is open between two batches. */
-async function* batchesOf(state: State, table: Table, slicer: Slicer): AsyncGenerator<readonly Row[]> {
+async function* batchesOf(state: State, table: 'log' | 'leases', slicer: Slicer): AsyncGenerator<readonly Row[]> {
   for (let start: Uint8Array = Uint8Array.of(0); ; ) {
     const rows: Row[] = [];
     let bytes = 0;

@@ -2,7 +2,7 @@ import { cpSync, readFileSync, rmSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
-import { Auth, KV } from '@conclave/protocol';
+import { Auth } from '@conclave/protocol';
 import { allKeys, type Client, connect, prefix } from '@conclave/sdk';
 import { RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
@@ -138,8 +138,8 @@ test('users keep their passwords and permissions, and a revoked JWT stays void',
   await using ann = await as(server, 'ann', 'second');
   await ann.put('ann/1', '');
   await expect(ann.put('bob/1', '')).rejects.toMatchObject({ code: 'permission-denied' });
-  const { message } = await raw(server).unary(KV.methods.put, { key: Buffer.from('ann/2') }, { metadata: { token } });
-  expect(message).toMatch(/invalid auth token|revision of auth store is old/);
+  const { message } = await raw(server).unary(Auth.methods.userGet, { name: 'ann' }, { metadata: { token } });
+  expect(message).toContain('revision of auth store is old');
 });
 
 test('a restored member that has lost its state refuses to start', async () => {
