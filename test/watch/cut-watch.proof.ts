@@ -6,7 +6,8 @@ const count = proofSize(1_000, 4_000);
 const distances = [1, 9, 33, 101, 257, 499, 1_009, 2_003, 4_001, 8_009, 16_001, 32_003, 64_007, 128_021];
 const kinds: readonly Cuts[] = [1, 5, proofSize(15, 50)].flatMap((times) => distances.map((every) => ({ every, times })));
 
-test.each(testTargets().filter(({ skip }) => skip === undefined))(
+// Concurrent, because the watches mostly wait to connect again.
+test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
   'watches on $name lose and repeat no events when their connections are cut at many different offsets',
   async ({ start, name }) => {
     await using server = await start();
