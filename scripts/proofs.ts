@@ -37,6 +37,7 @@ const repeating = [
   'packages/testkit/src/checkers/broken-histories.test.ts',
   'test/e2e/fleet.test.ts',
   'test/e2e/services-trouble.test.ts',
+  'test/tls/connections.test.ts',
 ];
 
 /**

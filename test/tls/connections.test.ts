@@ -6,7 +6,7 @@ import { Duplex } from 'node:stream';
 import { connect as connectSecurely } from 'node:tls';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, freePort, grpcFrame, launchServer } from '@conclave/testkit';
+import { eventually, freePort, grpcFrame, launchServer, repetitions } from '@conclave/testkit';
 import { type Runtime, systemRuntime } from '@conclave/wire';
 import { afterAll, afterEach, expect, test } from 'vitest';
 import { CertificateFiles } from './certificate-files.ts';
@@ -109,24 +109,28 @@ test.each(['built-in', 'grpc-js'] as const)(
   },
 );
 
-test('with a heap of 64 MiB, serves old and new clients while more connections arrive than its limits allow', async () => {
-  const plainPort = await freePort();
-  const port = await freePort();
-  await using server = await launchServer({
-    tls: pair,
-    nodeFlags: ['--max-old-space-size=64'],
-    flags: ['--max-client-connections=1200', `--listen-client-urls=https://127.0.0.1:${port},http://127.0.0.1:${plainPort}`],
-  });
-  await using client = await connect({ endpoints: `https://127.0.0.1:${port}`, tls: { ca } });
-  const stallUntil = (warning: string, at: number, bytes: string | Buffer) =>
-    eventually(`the server logs "${warning}"`, async () => {
-      if (sockets.length < 10_000) await Promise.all(Array.from({ length: 100 }, () => stall(at, bytes)));
-      return server.output.includes(warning);
+// Runs with the proofs, because it opens thousands of connections.
+test.runIf(repetitions(0, 1) > 0)(
+  'with a heap of 64 MiB, serves old and new clients while more connections arrive than its limits allow',
+  async () => {
+    const plainPort = await freePort();
+    const port = await freePort();
+    await using server = await launchServer({
+      tls: pair,
+      nodeFlags: ['--max-old-space-size=64'],
+      flags: ['--max-client-connections=1200', `--listen-client-urls=https://127.0.0.1:${port},http://127.0.0.1:${plainPort}`],
     });
-  await stallUntil('more than 1024 handshakes at once', port, unfinished);
-  await eventually('a new client is served', () => probe({ port, ca }));
-  await stallUntil('too many connections', plainPort, 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0');
-  await eventually('the excess is closed', () => openCount() < 1200);
-  await client.put('k', 'v');
-  expect((await client.get('k'))?.value).toBe('v');
-});
+    await using client = await connect({ endpoints: `https://127.0.0.1:${port}`, tls: { ca } });
+    const stallUntil = (warning: string, at: number, bytes: string | Buffer) =>
+      eventually(`the server logs "${warning}"`, async () => {
+        if (sockets.length < 10_000) await Promise.all(Array.from({ length: 100 }, () => stall(at, bytes)));
+        return server.output.includes(warning);
+      });
+    await stallUntil('more than 1024 handshakes at once', port, unfinished);
+    await eventually('a new client is served', () => probe({ port, ca }));
+    await stallUntil('too many connections', plainPort, 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0');
+    await eventually('the excess is closed', () => openCount() < 1200);
+    await client.put('k', 'v');
+    expect((await client.get('k'))?.value).toBe('v');
+  },
+);

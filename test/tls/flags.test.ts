@@ -73,7 +73,9 @@ async function startOn(line: EtcdLine | undefined, flags: Flags): Promise<Starte
 function startOurs(argv: readonly string[]): Promise<AsyncDisposable> {
   const command = parseConfig(argv, {});
   if (command.kind !== 'serve') throw new Error(`not serve but ${command.kind}`);
-  return startServer(command.options);
+  // A member in memory starts several times faster.
+  const { dataDir: _, ...inMemory } = command.options;
+  return startServer(inMemory.autoTls ? command.options : inMemory);
 }
 
 const newest = etcdBinary('3.7', 'etcd') === undefined ? '3.5' : '3.7';

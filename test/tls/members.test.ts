@@ -52,7 +52,9 @@ test.each<[string, ServerOptions]>([
   ],
 ])('a member joins and receives a snapshot with %s', async (name, options) => {
   const runtime = loggingRuntime();
-  await using client = await clientOf(await joinOne(options, { ...options, runtime, dataDir: join(files.path, name) }));
+  await using client = await clientOf(
+    await joinOne(options, { ...options, runtime, ...(options.peerAutoTls && { dataDir: join(files.path, name) }) }),
+  );
   expect((await client.get('k0', { serializable: true }))?.value).toHaveLength(50_000);
   expect(runtime.lines.join('\n')).toContain('receiving a snapshot');
 });
