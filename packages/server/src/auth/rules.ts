@@ -129,17 +129,30 @@ function toDelete({ key, rangeEnd, prevKv }: DeleteRangeRequest): Need[] {
   return toChange(KeyRange.fromWire(key, rangeEnd), prevKv);
 }
 
-/** Includes both branches, so that a refusal does not reveal the result of the conditions. */
-function toTransact({ compare, success, failure }: TxnRequest): Need[] {
-  return [...anyUser(), ...compare.flatMap(toRead), ...success.flatMap(toOperate), ...failure.flatMap(toOperate)];
+/**
+ * Includes both branches, so that a refusal does not reveal the result of the conditions. Runs before the caller and the size of
+ * the txn are checked, so it must not copy needs from one level of nesting to the next.
+ */
+function toTransact(request: TxnRequest): Need[] {
+  const needs = anyUser();
+  const txns = [request];
+  for (const { compare, success, failure } of txns) {
+    for (const condition of compare) needs.push(...toRead(condition));
+    for (const operation of [...success, ...failure]) {
+      needs.push(...toOperate(operation));
+      if (operation.requestTxn) txns.push(operation.requestTxn);
+    }
+  }
+  // Each need for a lease reads the store.
+  const leases = new Set<bigint | 'all'>();
+  return needs.filter((need) => need.kind !== 'lease' || (!leases.has(need.id) && leases.add(need.id)));
 }
 
-function toOperate({ requestRange, requestPut, requestDeleteRange, requestTxn }: RequestOp): Need[] {
+function toOperate({ requestRange, requestPut, requestDeleteRange }: RequestOp): Need[] {
   return [
     ...(requestRange ? toRead(requestRange) : []),
     ...(requestPut ? toPut(requestPut) : []),
     ...(requestDeleteRange ? toDelete(requestDeleteRange) : []),
-    ...(requestTxn ? toTransact(requestTxn) : []),
   ];
 }
 
