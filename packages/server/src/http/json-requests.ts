@@ -1,4 +1,4 @@
-import { type DescMessage, fromJsonString, toBinary } from '@bufbuild/protobuf';
+import { type DescMessage, fromJsonString, ScalarType, toBinary } from '@bufbuild/protobuf';
 import { StatusCode } from '@conclave/protocol';
 import { isError, StatusError } from '@conclave/wire';
 
@@ -10,6 +10,8 @@ export const jsonFactor = 2;
 const lengthPerValue = 16;
 /** Length at which an error message is cut: it may quote the request. */
 const messageLengthMax = 300;
+/** Maximum length of a string that holds an integer. `BigInt` takes seconds for millions of digits. */
+const integerLengthMax = 1_000;
 
 /**
  * Reads a sequence of JSON objects, and yields each as a protobuf message of at most `bytesMax`. As in etcd, anything else after
@@ -33,9 +35,23 @@ export async function* jsonRequests(input: AsyncIterable<Uint8Array>, type: Desc
 }
 
 function encode(text: string, type: DescMessage, bytesMax: number): Uint8Array {
+  if (text.length > integerLengthMax) checkIntegers(JSON.parse(text), type);
   const bytes = toBinary(type, fromJsonString(type, quoteLongIntegers(text), { ignoreUnknownFields: true, recursionLimit: depthMax }));
   if (bytes.length <= bytesMax) return bytes;
   throw new StatusError(StatusCode.RESOURCE_EXHAUSTED, `grpc: received message larger than max (${bytes.length} vs. ${bytesMax})`);
+}
+
+/** Refuses overlong strings in 64-bit fields. Needs the type, because digits are also valid base64. */
+function checkIntegers(json: unknown, type: DescMessage): void {
+  if (typeof json !== 'object' || json === null) return;
+  for (const [name, value] of Object.entries(json)) {
+    const field = type.fields.find((each) => each.name === name || each.jsonName === name);
+    const isInteger = field?.scalar === ScalarType.INT64 || field?.scalar === ScalarType.UINT64;
+    if (isInteger && typeof value === 'string' && value.length > integerLengthMax) {
+      throw new Error(`${field.name} is too long for a 64-bit integer`);
+    }
+    if (field?.message !== undefined) for (const element of [value].flat()) checkIntegers(element, field.message);
+  }
 }
 
 /** Turns integers that `JSON.parse` might round into strings. Clients in other languages send the ids of leases as numbers. */

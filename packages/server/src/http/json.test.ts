@@ -36,3 +36,13 @@ test('writes a long response in short parts, which add up to the JSON of protobu
   }
   expect(JSON.parse(text)).toEqual(toJson(type, fromBinary(type, bytes), { useProtoFieldName: true }));
 });
+
+test('refuses an integer of many digits before it is converted, and accepts the same digits as base64', async () => {
+  const digits = '9'.repeat(10_000);
+  const read = (request: object) =>
+    jsonRequests(Readable.from([Buffer.from(JSON.stringify(request))]), methodAt('/v3/kv/txn')!.input, 100_000).next();
+  await expect(read({ compare: [{ modRevision: digits }] })).rejects.toThrow('mod_revision is too long for a 64-bit integer');
+  await expect(read({ success: [{ request_put: { lease: digits } }] })).rejects.toThrow('lease is too long for a 64-bit integer');
+  const { value } = await read({ lease: digits, failure: null, success: [{ request_put: { value: digits, lease: '1' } }] });
+  expect(value.length).toBeGreaterThan(7_500);
+});
