@@ -3,7 +3,8 @@ import { generateKeyPairSync } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Auth, type Init, type MethodDescriptor, Permission_Type } from '@conclave/protocol';
-import { type ConnectOptions, connect, prefix } from '@conclave/sdk';
+import { type ConnectOptions, connect, type Lease, prefix } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
 import {
   type EtcdLine,
   etcdBinary,
@@ -22,6 +23,9 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 
 /** Time after which every unused token has expired. */
 const tokensExpiredMs = 2_500;
+
+/** TTL of all leases. They are renewed every three seconds, when the token has expired, and survive a stall of six. */
+const ttlSeconds = 9;
 
 interface Target {
   readonly name: string;
@@ -121,40 +125,56 @@ function countingTransport(): { readonly transport: Transport; count(method: str
 
 const pause = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
-// The tests mostly wait for tokens to expire, so the servers are tested at the same time.
+/** Resolves once the server has accepted another renewal of a lease. Rejects if the lease is lost. */
+async function nextRenewal(lease: Lease): Promise<void> {
+  const expiry = (): number => performance.now() + lease.remaining();
+  const before = expiry();
+  await eventually('the lease is renewed or lost', () => lease.state !== 'held' || expiry() > before + 1_000);
+  expect(lease.state).toBe('held');
+}
+
+// The first start of a server loads modules, which also blocks the event loop.
+beforeAll(async () => (await startServer({ listen: '127.0.0.1:0' })).close());
+
+// The tests mostly wait for tokens to expire, so they run at the same time.
 describe.concurrent.each(targets)('authentication', (target) => {
   const { line, tokens, skip } = target;
-  describe.skipIf(skip !== undefined)(`on ${targetTitle(target)}`, { concurrent: false }, () => {
+  describe.skipIf(skip !== undefined)(`on ${targetTitle(target)}`, () => {
     let files: ScratchDir;
     let server: RunningProcess;
-    let administrator: Administrator;
+    let authToken = 'simple';
+    // etcd checks once a second whether simple tokens have expired, and rounds the expiry time of a JWT down to a second.
+    const authTokenTtlSeconds = tokens === 'simple' && line !== undefined ? 1 : 2;
 
-    /** Returns flags for fast password checks, and tokens that live one to two seconds. */
-    function flags(): readonly string[] {
-      // etcd checks once a second whether simple tokens have expired, and rounds the expiry time of a JWT down to a second.
-      const tokenTtlSeconds = tokens === 'simple' && line !== undefined ? 1 : 2;
-      const ttl = ['--auth-token-ttl', `${tokenTtlSeconds}`];
-      if (tokens === 'simple') return ['--bcrypt-cost', '4', ...ttl];
-      const [privateFile, publicFile] = [join(files.path, 'jwt.key'), join(files.path, 'jwt.pub')];
-      writeFileSync(privateFile, privateKey.export({ type: 'pkcs1', format: 'pem' }));
-      writeFileSync(publicFile, publicKey.export({ type: 'spki', format: 'pem' }));
-      const kind = `jwt,pub-key=${publicFile},priv-key=${privateFile},sign-method=RS256,ttl=${tokenTtlSeconds}s`;
-      return ['--bcrypt-cost', '4', '--auth-token', kind];
+    /** Starts a process with fast password checks, and tokens that live one to two seconds. */
+    function launch(): Promise<RunningProcess> {
+      const flags = ['--bcrypt-cost', '4', '--auth-token', authToken, '--auth-token-ttl', `${authTokenTtlSeconds}`];
+      return line === undefined ? launchServer({ flags }) : launchEtcd({ version: line, flags });
     }
 
-    const launch = () => (line === undefined ? launchServer({ flags: flags() }) : launchEtcd({ version: line, flags: flags() }));
+    /** Starts a server for a test that changes users or roles, which would end the JWTs of other tests. */
+    async function startOwn(): Promise<AsyncDisposable & { readonly address: string }> {
+      if (line !== undefined) return launch();
+      const own = await startServer({ listen: '127.0.0.1:0', bcryptCost: 4, authToken, authTokenTtlSeconds });
+      return { address: own.endpoints[0]!, [Symbol.asyncDispose]: () => own.close() };
+    }
 
     const connectAs = (credentials: ConnectOptions['credentials'], options: Partial<ConnectOptions> = {}) =>
-      connect({ endpoints: server.address, credentials, ...options });
+      connect({ endpoints: server.address, credentials, deadlineMs: 60_000, keepaliveTimeoutMs: 60_000, ...options });
 
     beforeAll(async () => {
       files = new ScratchDir('tokens');
+      if (tokens === 'jwt') {
+        const [privateFile, publicFile] = [join(files.path, 'jwt.key'), join(files.path, 'jwt.pub')];
+        writeFileSync(privateFile, privateKey.export({ type: 'pkcs1', format: 'pem' }));
+        writeFileSync(publicFile, publicKey.export({ type: 'spki', format: 'pem' }));
+        authToken = `jwt,pub-key=${publicFile},priv-key=${privateFile},sign-method=RS256,ttl=${authTokenTtlSeconds}s`;
+      }
       server = await launch();
-      administrator = new Administrator(server.address);
+      using administrator = new Administrator(server.address);
       await administrator.setUp();
     });
     afterAll(async () => {
-      administrator?.[Symbol.dispose]();
       await server?.[Symbol.asyncDispose]();
       files[Symbol.dispose]();
     });
@@ -183,9 +203,10 @@ describe.concurrent.each(targets)('authentication', (target) => {
       });
 
       test('fails to connect at once if the password is wrong', async () => {
-        const started = performance.now();
-        await expect(connectAs({ ...user, password: 'wrong' })).rejects.toMatchObject({ code: 'authentication-failed' });
-        expect(performance.now() - started).toBeLessThan(4_000);
+        const counted = countingTransport();
+        const connecting = connectAs({ ...user, password: 'wrong' }, { transport: counted.transport });
+        await expect(connecting).rejects.toMatchObject({ code: 'authentication-failed' });
+        expect(counted.count('Authenticate')).toBe(1);
       });
 
       test('fails on the first call if it connects lazily and the password is wrong', async () => {
@@ -217,9 +238,9 @@ describe.concurrent.each(targets)('authentication', (target) => {
         await using client = await connectAs(user, { transport: counted.transport });
         await pause(tokensExpiredMs);
         await Promise.all(Array.from({ length: 50 }, (_, n) => client.put(`app/many/${n}`, 'v')));
-        // One to connect, and one for all calls. On a busy machine, that one may expire before all calls have been sent again.
+        // The client logs in to connect, and once for all calls. On a busy machine, that token may expire before all are sent again.
         expect(counted.count('Authenticate')).toBeGreaterThanOrEqual(2);
-        expect(counted.count('Authenticate')).toBeLessThan(6);
+        expect(counted.count('Authenticate')).toBeLessThan(10);
         expect((await client.list(prefix('app/many/'))).kvs.map(({ version }) => version)).toEqual(Array.from({ length: 50 }, () => 1n));
       });
     });
@@ -248,17 +269,23 @@ describe.concurrent.each(targets)('authentication', (target) => {
         await client.put('app/k', 'v');
         await expect(client.put('other', 'v')).rejects.toMatchObject({ code: 'permission-denied' });
         const seen: string[] = [];
-        client.watch('app/k').subscribe(({ value }) => seen.push(value));
+        client.watch('app/watched', { startRevision: 1n }).subscribe(({ value }) => seen.push(value));
         await pause(tokensExpiredMs);
-        await client.put('app/k', 'later');
+        await client.put('app/watched', 'later');
         await eventually('the event', () => seen.at(-1) === 'later');
         expect(requests).toBeGreaterThan(1);
         expect(counted.count('Authenticate')).toBe(0);
       });
 
       test('fails after the token has expired, if the token is constant', async () => {
-        await using client = await connectAs({ token: await issueToken() });
-        await client.put('app/k', 'v');
+        // On a busy machine, a token may expire before its first use.
+        await using client = await eventually('a new token is accepted', async () => {
+          const fresh = await connectAs({ token: await issueToken() }, { lazy: true });
+          return fresh.put('app/k', 'v').then(
+            () => fresh,
+            () => fresh.close().then(() => undefined),
+          );
+        });
         await pause(tokensExpiredMs);
         await expect(client.put('app/k', 'v')).rejects.toMatchObject({ code: 'authentication-failed', outcome: 'not-applied' });
       });
@@ -272,17 +299,19 @@ describe.concurrent.each(targets)('authentication', (target) => {
     });
 
     test('watches miss no event and leases are kept while tokens expire, users change and connections break', async () => {
-      await using proxy = await TcpProxy.to(server.address);
+      await using own = await startOwn();
+      using administrator = new Administrator(own.address);
+      await administrator.setUp();
+      await using proxy = await TcpProxy.to(own.address);
       const counted = countingTransport();
       await using client = await connectAs(user, { endpoints: proxy.address, transport: counted.transport });
-      await using writer = await connectAs(root);
-      // Renewed every three seconds: after the first time, the token has always expired.
-      const lease = await client.lease.grant({ ttlSeconds: 9 });
+      await using writer = await connectAs(root, { endpoints: own.address });
+      const lease = await client.lease.grant({ ttlSeconds });
       await client.put('app/leased', 'v', { lease });
       // This client only renews its lease.
       const countedIdle = countingTransport();
-      await using idle = await connectAs(user, { transport: countedIdle.transport });
-      const idleLease = await idle.lease.grant({ ttlSeconds: 9 });
+      await using idle = await connectAs(user, { endpoints: own.address, transport: countedIdle.transport });
+      const idleLease = await idle.lease.grant({ ttlSeconds });
 
       const { revision } = await writer.put('app/e/first', '');
       const watches: { readonly from: bigint; readonly seen: bigint[]; failure?: unknown; end(): void }[] = [];
@@ -304,15 +333,15 @@ describe.concurrent.each(targets)('authentication', (target) => {
       const writing = (async () => {
         for (let n = 0; !isOver; n++) {
           written.push((await writer.put(`app/e/${n % 7}`, `${n}`)).revision);
-          await pause(5);
+          await pause(20);
         }
       })();
       for (let round = 0; round < 3; round++) {
         await pause(tokensExpiredMs);
-        watch(written.at(-1) ?? 0n);
+        watch(written.at(-1) ?? revision + 1n);
         await pause(200);
         await administrator.do(Auth.methods.userAdd, { name: `user ${round}`, password: 'p' });
-        watch(written.at(-1) ?? 0n);
+        watch(written.at(-1) ?? revision + 1n);
         await pause(200);
         await client.put(`app/mine/${round}`, 'v');
         if (round === 1) proxy.cut();
@@ -334,27 +363,27 @@ describe.concurrent.each(targets)('authentication', (target) => {
       expect((await client.get('app/leased'))?.lease).toBe(lease.id);
       expect(counted.count('Authenticate')).toBeGreaterThanOrEqual(3);
       // etcd 3.4 does not check the token of lease renewals.
-      if (line !== '3.4') expect(countedIdle.count('LeaseKeepAlive')).toBeGreaterThanOrEqual(3);
-    }, 60_000);
+      if (line !== '3.4') await eventually('two more streams of renewals', () => countedIdle.count('LeaseKeepAlive') >= 3);
+    });
 
     test('calls, watches and leases continue when authentication is enabled or disabled', async () => {
-      await using open = await launch();
+      await using open = await startOwn();
       using administrator = new Administrator(open.address);
-      await using client = await connect({ endpoints: open.address, credentials: user });
-      const lease = await client.lease.grant({ ttlSeconds: 3 });
+      await using client = await connectAs(user, { endpoints: open.address });
+      const lease = await client.lease.grant({ ttlSeconds });
       const seen: string[] = [];
-      const subscription = client.watch(prefix('app/')).subscribe((event) => seen.push(event.value));
+      const subscription = client.watch(prefix('app/'), { startRevision: 1n }).subscribe((event) => seen.push(event.value));
       await client.put('app/k', 'open', { lease });
       await administrator.setUp();
       await client.put('app/k', 'guarded');
-      await pause(1_500);
+      await nextRenewal(lease);
       await administrator.disable();
       await client.put('app/k', 'open again');
-      await pause(1_500);
+      await nextRenewal(lease);
       await administrator.enable();
       await client.put('app/k', 'guarded again');
       await eventually('all events', () => seen.at(-1) === 'guarded again').finally(() => subscription.unsubscribe());
-      expect(seen.filter((value) => value !== 'open')).toEqual(['guarded', 'open again', 'guarded again']);
+      expect(seen).toEqual(['open', 'guarded', 'open again', 'guarded again']);
       expect(lease.state).toBe('held');
     });
 
@@ -362,31 +391,30 @@ describe.concurrent.each(targets)('authentication', (target) => {
     test.skipIf(line === '3.4')(
       'a lease is lost if its user may no longer write one of the attached keys, and other leases are kept',
       async () => {
-        await using own = await launch();
+        await using own = await startOwn();
         using administrator = new Administrator(own.address);
         await administrator.setUp();
         const old = { key: Buffer.from('old/'), rangeEnd: Buffer.from('old0') };
         await administrator.do(Auth.methods.roleGrantPermission, { name: 'app', perm: { permType: Permission_Type.READWRITE, ...old } });
-        await using client = await connect({ endpoints: own.address, credentials: user });
-        const leases = await Promise.all(Array.from({ length: 6 }, () => client.lease.grant({ ttlSeconds: 6 })));
+        await using client = await connectAs(user, { endpoints: own.address });
+        const leases = await Promise.all(Array.from({ length: 6 }, () => client.lease.grant({ ttlSeconds })));
         for (const [at, lease] of leases.entries()) await client.put(`${at % 2 === 0 ? 'old' : 'app'}/${at}`, 'v', { lease });
         await administrator.do(Auth.methods.roleRevokePermission, { role: 'app', ...old });
         const states = (): string => leases.map(({ state }) => state).join(' ');
         await eventually('half of the leases are lost', () => states().split('lost').length === 4);
-        // The other leases would expire in this time if the client did not renew them.
-        await pause(6_000);
+        await Promise.all(leases.filter(({ state }) => state === 'held').map(nextRenewal));
         expect(states()).toBe('lost held lost held lost held');
         expect(leases[0]?.signal.reason).toMatchObject({ code: 'lease-lost', cause: { code: 'permission-denied' } });
       },
     );
 
     test('a compacted watch is relisted with a new token, and fails when its user may no longer read', async () => {
-      await using own = await launch();
+      await using own = await startOwn();
       await using proxy = await TcpProxy.to(own.address);
       using administrator = new Administrator(own.address);
       await administrator.setUp();
-      await using writer = await connect({ endpoints: own.address, credentials: root });
-      await using client = await connect({ endpoints: proxy.address, credentials: user });
+      await using writer = await connectAs(root, { endpoints: own.address });
+      await using client = await connectAs(user, { endpoints: proxy.address });
       await writer.put('app/gone', 'v');
       const seen: string[] = [];
       let failure: unknown;
@@ -415,12 +443,13 @@ describe.concurrent.each(targets)('authentication', (target) => {
     });
 
     test('calls and watches fail after the password has changed and the token has expired', async () => {
-      await administrator.do(Auth.methods.userAdd, { name: 'fickle', password: 'one' });
-      await administrator.do(Auth.methods.userGrantRole, { user: 'fickle', role: 'app' });
+      await using own = await startOwn();
+      using administrator = new Administrator(own.address);
+      await administrator.setUp();
       const counted = countingTransport();
-      await using client = await connectAs({ username: 'fickle', password: 'one' }, { transport: counted.transport });
+      await using client = await connectAs(user, { endpoints: own.address, transport: counted.transport });
       await client.put('app/k', 'v');
-      await administrator.do(Auth.methods.userChangePassword, { name: 'fickle', password: 'two' });
+      await administrator.do(Auth.methods.userChangePassword, { name: user.username, password: 'changed' });
       await pause(tokensExpiredMs);
       await expect(client.put('app/k', 'v')).rejects.toMatchObject({ code: 'authentication-failed', outcome: 'not-applied' });
       const watching = (async () => {
@@ -430,7 +459,7 @@ describe.concurrent.each(targets)('authentication', (target) => {
       const requested = counted.count('Authenticate');
       await pause(500);
       expect(counted.count('Authenticate')).toBe(requested);
-      await administrator.do(Auth.methods.userChangePassword, { name: 'fickle', password: 'one' });
+      await administrator.do(Auth.methods.userChangePassword, { name: user.username, password: user.password });
       await client.put('app/k', 'v');
     });
   });
