@@ -24,6 +24,9 @@ import { putCost, refuseWithoutSpace, txnCost } from './quota.ts';
 import { serveRangeStream } from './range-stream.ts';
 import type { Caller, Received, RouteBinder, ServiceRoutes } from './route.ts';
 
+/** Size above which a denied txn is not validated, so that a caller without rights cannot block the member with it. */
+const maxDeniedTxnBytes = 16 * 1024;
+
 /** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
 export function kvRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof KV> {
   const { range, rangeStream, put, deleteRange, txn, compact } = KV.methods;
@@ -34,12 +37,16 @@ export function kvRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes
       learnerServes: ({ serializable }) => serializable,
     }),
     rangeStream: bind.streaming(rangeStream, (stream) => serveRangeStream(member, stream)),
-    put: bind.proposal(put, (received, caller) => servePut(member, received, caller), { onDenied: (_error, request) => checkPut(request) }),
+    put: bind.proposal(put, (received, caller) => servePut(member, received, caller), {
+      onDenied: (_error, { request }) => checkPut(request),
+    }),
     deleteRange: bind.proposal(deleteRange, (received, caller, call) => serveDeleteRange(member, received, caller, call), {
-      onDenied: (_error, request) => checkDeleteRange(request),
+      onDenied: (_error, { request }) => checkDeleteRange(request),
     }),
     txn: bind.proposal({ ...txn, input: txnInput }, (received, caller, call) => serveTxn(member, received, caller, call), {
-      onDenied: (_error, request) => checkTxn(request, member.limits.maxTxnOps),
+      onDenied: (_error, { request, bytes }) => {
+        if (bytes.length <= maxDeniedTxnBytes) checkTxn(request, member.limits.maxTxnOps);
+      },
     }),
     compact: bind.proposal(compact, (received, caller) => serveCompact(member, received, caller)),
   };

@@ -59,7 +59,7 @@ export class RouteBinder {
   proposal<I, O>(
     method: MethodDescriptor<I, O, false, false>,
     handler: Handler<Received<I>, Answer<O>>,
-    options: Pick<RouteOptions<I>, 'onDenied'> = {},
+    options: Pick<RouteOptions<Received<I>>, 'onDenied'> = {},
   ): Route {
     const input = { decode: (bytes: Uint8Array): Received<I> => ({ request: method.input.decode(bytes), bytes }) };
     const reconsider = this.#reconsidering(method, handler, options);
@@ -102,10 +102,10 @@ export class RouteBinder {
   }
 
   /** Returns the function that serves or refuses the unary calls which were not admitted at once. */
-  #reconsidering<I, O, Input>(method: MethodDescriptor<I, O>, handler: Handler<Input, Answer<O>>, { onDenied }: RouteOptions<I>) {
+  #reconsidering<I, O, Input>(method: MethodDescriptor<I, O>, handler: Handler<Input, Answer<O>>, { onDenied }: RouteOptions<Input>) {
     return async (request: I, input: Input, call: CallContext): Promise<Answer<O> | Uint8Array> => {
       const caller = await this.#access.reconsider(method, request, call).catch((error: unknown) => {
-        onDenied?.(error, request);
+        onDenied?.(error, input);
         throw error;
       });
       // A handler would wait in vain for a cancellation that has already happened.

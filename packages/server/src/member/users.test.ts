@@ -329,3 +329,11 @@ test('an empty --auth-token turns logins by password off', async () => {
   await nobody.secure();
   await expect(nobody.as('root')).rejects.toThrow('authentication failed');
 });
+
+test('a denied txn is validated only if it is small', () =>
+  onCluster(async ({ nobody, ann }) => {
+    const twice = (bytes: number) => ({ success: [{ requestPut: { key } }, { requestPut: { key, value: new Uint8Array(bytes) } }] });
+    expect(await nobody.error(m.txn, twice(1))).toContain('duplicate key');
+    expect(await nobody.error(m.txn, twice(20_000))).toBe(anonymous);
+    expect(await ann.error(m.txn, twice(20_000))).toContain('duplicate key');
+  }));
