@@ -1,4 +1,5 @@
 import { Event_EventType, KeyRange, type RangeRequest } from '@conclave/protocol';
+import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { Store } from '../storage/backend/store.ts';
 import type { KvEvent, RevisionEvents } from './event.ts';
 import { encodeKv, encodeTombstone, fieldsOf, keyOf } from './key-value.ts';
@@ -89,7 +90,7 @@ export class WriteTxn {
     const kvs: Uint8Array[] = [];
     let bytes = 0;
     for (const { key, value } of this.#store.scan('head', from, range.end)) {
-      if (bytes >= batchBytes) return { kvs, next: key };
+      if (bytes >= batchBytes && !continuesBucket(keyOf(kvs.at(-1)!), key)) return { kvs, next: key };
       kvs.push(value);
       bytes += value.length;
     }

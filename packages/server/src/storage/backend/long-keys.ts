@@ -46,6 +46,11 @@ export function isSameBucket(a: Uint8Array, b: Uint8Array): boolean {
   return Buffer.compare(a.subarray(0, plainKeyBytesMax), b.subarray(0, plainKeyBytesMax)) === 0;
 }
 
+/** Returns true if a read in batches should not stop between two keys: its next scan would read their whole bucket again. */
+export function continuesBucket(previous: Uint8Array, key: Uint8Array): boolean {
+  return isLong(key) && isSameBucket(previous, key);
+}
+
 /** Splits the data stored under a filed key: length of the whole key (4 bytes, little endian), the whole key, the value. */
 export function unfile(stored: Uint8Array): { readonly key: Uint8Array; readonly value: Uint8Array } {
   const length = stored[0]! | (stored[1]! << 8) | (stored[2]! << 16) | (stored[3]! << 24);

@@ -1,6 +1,6 @@
 import { type Backend, type Change, type Changes, tables } from './backend.ts';
 import { compareBytes } from './bytes.ts';
-import { isLong, isSameBucket } from './long-keys.ts';
+import { continuesBucket } from './long-keys.ts';
 
 /**
  * Produces the commits that copy a backend while it changes. A cursor moves through the tables in key order. Rows ahead of it are
@@ -76,8 +76,7 @@ export class RollingCopy {
     const rows: Change[] = [];
     let bytes = 0;
     for (const { key, value } of this.#source.scan(table, this.#key, undefined)) {
-      // A scan that began inside a bucket of long keys would read the whole bucket again.
-      if (bytes >= maxBytes && !(isLong(key) && isSameBucket(key, rows.at(-1)!.key))) {
+      if (bytes >= maxBytes && !continuesBucket(rows.at(-1)!.key, key)) {
         this.#key = key;
         return rows;
       }
