@@ -1,7 +1,7 @@
 import { existsSync } from 'node:fs';
-import { chmod, cp, lstat, mkdir, mkdtemp, readdir, realpath, rename, rm, rmdir } from 'node:fs/promises';
+import { chmod, cp, lstat, mkdir, mkdtemp, readdir, rename, rm, rmdir } from 'node:fs/promises';
 import { basename, dirname, join, resolve } from 'node:path';
-import { openDataDir } from '../storage/data-dir.ts';
+import { lockForReading, makeParents, openDataDir } from '../storage/data-dir.ts';
 import { syncDirectory } from '../storage/node-disk.ts';
 import { StorageError } from '../storage/storage-error.ts';
 import { BackupError } from './backup-error.ts';
@@ -54,18 +54,19 @@ export function isDataDir(path: string): boolean {
  * @throws StorageError `data-dir-locked`, `data-dir-unusable`, `format-newer`, `format-unknown`
  */
 export async function copyDataDir(from: string, to: string): Promise<void> {
-  const source = await openDataDir(await realpath(from));
+  const lock = await lockForReading(from);
   try {
     await (await openDataDir(to)).close();
-    await cp(join(source.path, 'member'), join(to, 'member'), { recursive: true, dereference: true });
+    await cp(join(from, 'member'), join(to, 'member'), { recursive: true, dereference: true });
   } finally {
-    await source.close();
+    await lock.close();
   }
 }
 
 /** Returns true if the folder had to be created. */
 async function makeEmptyFolder(path: string): Promise<boolean> {
   if (!existsSync(path)) {
+    await makeParents(path);
     await mkdir(path, { recursive: true, mode: 0o700 });
     return true;
   }

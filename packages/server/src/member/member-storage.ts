@@ -1,5 +1,4 @@
-import { mkdir } from 'node:fs/promises';
-import { dirname, join, resolve } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { Runtime } from '@conclave/wire';
 import { storedTerm } from '../apply/apply.ts';
 import { confStateFrom, lowestId } from '../membership/member-table.ts';
@@ -200,7 +199,6 @@ interface Place {
 }
 
 async function ownedPlace(path: string, runtime: Runtime, hasPeers: boolean): Promise<Place> {
-  await mkdir(dirname(resolve(path)), { recursive: true, mode: 0o700 });
   const dataDir = await openDataDir(path);
   const disk = new NodeDisk({ runtime, flush: flushMode(hasPeers) });
   return {

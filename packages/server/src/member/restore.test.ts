@@ -1,4 +1,4 @@
-import { cpSync, readFileSync, rmSync } from 'node:fs';
+import { chmodSync, chownSync, cpSync, promises, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
@@ -6,7 +6,7 @@ import { Auth } from '@conclave/protocol';
 import { allKeys, type Client, connect, prefix } from '@conclave/sdk';
 import { RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, test, vi } from 'vitest';
 import { createDataDir } from '../backup/new-data-dir.ts';
 import { inProcessPeers } from '../transport/in-process.ts';
 import { startCluster } from './cluster.ts';
@@ -111,6 +111,23 @@ test('restores from the data dir of a killed member, with the writes that only i
   expect((await client.get('leased'))?.value).toBe('in the log');
   await client.lease.revoke(lease.id);
   expect(await client.get('leased')).toBeUndefined();
+});
+
+test('restores from a data dir on which no server of this user would start, and creates nothing in it', async () => {
+  const source = join(dir.path, 'foreign');
+  await restoreBackup(file, { dataDir: source });
+  for (const folder of ['', 'member', 'member/state']) chmodSync(join(source, folder), 0o755);
+  if (process.getuid?.() === 0) chownSync(source, 1000, 1000);
+  expect(await restoreBackup(source, { dataDir: join(dir.path, 'own') })).toMatchObject({ revision: 7 });
+  expect(readdirSync(source)).toEqual(['FORMAT', 'member']);
+});
+
+test.skipIf(process.platform === 'win32')('a restore and a server flush the parent folders that they create', async () => {
+  using open = vi.spyOn(promises, 'open');
+  const [restored, started] = [join(dir.path, 'restored'), join(dir.path, 'started')];
+  await restoreBackup(file, { dataDir: join(restored, 'cluster', 'm1') });
+  await (await startServer({ dataDir: join(started, 'cluster', 'm1') })).close();
+  expect(open.mock.calls.map(([path]) => path)).toEqual(expect.arrayContaining([restored, started]));
 });
 
 test('users keep their passwords and permissions, and a revoked JWT stays void', async () => {

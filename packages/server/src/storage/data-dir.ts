@@ -56,7 +56,7 @@ const ownedHere = new Map<string, 'open' | 'poisoned'>();
  * const { wal, recovered } = await openWal({ disk, dir: dataDir.walPath, ... });
  */
 export async function openDataDir(path: string): Promise<DataDir> {
-  await makeParents(resolve(path));
+  await makeParents(path);
   await makeFolder(path);
   const realPath = await fs.promises.realpath(path);
   refuseSecondUse(path, realPath);
@@ -78,6 +78,23 @@ export async function openDataDir(path: string): Promise<DataDir> {
     return new OwnedDataDir(realPath, locks);
   } catch (error) {
     ownedHere.delete(realPath);
+    throw error;
+  }
+}
+
+/**
+ * Keeps servers out of an existing data dir until the result is closed. Writes nothing, so the folder may belong to another user
+ * or lie on a read-only disk.
+ *
+ * @throws StorageError `data-dir-locked`, `data-dir-unusable`, `format-newer`, `format-unknown`
+ */
+export async function lockForReading(path: string): Promise<Pick<DataDir, 'close'>> {
+  const lock = await lockFile(path, join(path, 'FORMAT'), { shared: true });
+  try {
+    await checkFormat(path);
+    return lock;
+  } catch (error) {
+    await lock.close();
     throw error;
   }
 }
@@ -128,14 +145,15 @@ function refuseSecondUse(path: string, realPath: string): void {
   }
 }
 
-/** Locks a file of the data dir at `path`, and creates it if it is missing. */
-async function lockFile(path: string, file: string): Promise<fs.promises.FileHandle> {
+/** Locks a file of the data dir at `path`. An exclusive lock creates the file if it is missing. */
+async function lockFile(path: string, file: string, { shared = false } = {}): Promise<fs.promises.FileHandle> {
   const noFollow = fs.constants.O_NOFOLLOW ?? 0;
-  const lock = await fs.promises.open(file, fs.constants.O_RDWR | fs.constants.O_CREAT | noFollow, 0o600).catch((error: unknown) => {
+  const access = shared ? fs.constants.O_RDONLY : fs.constants.O_RDWR | fs.constants.O_CREAT;
+  const lock = await fs.promises.open(file, access | noFollow, 0o600).catch((error: unknown) => {
     throw new StorageError('data-dir-unusable', `data dir ${path} cannot be locked: ${messageOf(error)}`, { cause: error });
   });
   try {
-    if (tryLock(lock.fd)) return lock;
+    if (tryLock(lock.fd, { shared })) return lock;
   } catch (error) {
     await lock.close();
     throw new StorageError('data-dir-unusable', `data dir ${path} cannot be locked: ${messageOf(error)}`, { cause: error });
@@ -145,8 +163,8 @@ async function lockFile(path: string, file: string): Promise<fs.promises.FileHan
 }
 
 /** Creates the missing folders above `path`, durably: a power cut must not take the data dir away with them. */
-async function makeParents(path: string): Promise<void> {
-  const parent = dirname(path);
+export async function makeParents(path: string): Promise<void> {
+  const parent = dirname(resolve(path));
   if (parent === path || fs.existsSync(parent)) return;
   await makeParents(parent);
   await makeFolder(parent);
