@@ -154,6 +154,16 @@ for (const line of [undefined, newest] as const) {
       expect(admissions.map(Boolean)).toEqual([true, false, false]);
     });
 
+    test('refuses the certificates of a revoked intermediate that is among the trusted authorities', async () => {
+      const intermediate = new CertificateAuthority('intermediate', authority);
+      const crl = files.write('chain.crl', authority.revoke(intermediate.pem));
+      const chain = files.write('chain.pem', intermediate.pem + authority.pem);
+      await using server = await start({ ...trusting(chain), 'client-crl-file': crl, 'peer-crl-file': crl });
+      const leaf = intermediate.issue('a');
+      expect(await admitting(server, { ...leaf, cert: leaf.cert + intermediate.pem })).toBe('');
+      expect(await admitting(server, authority.issue('b'))).toBe(all);
+    });
+
     test('trusts an intermediate authority without its root', async () => {
       const intermediate = new CertificateAuthority('intermediate', authority);
       await using server = await start(trusting(files.write('intermediate.pem', intermediate.pem)));

@@ -89,7 +89,7 @@ export class Credentials {
 }
 
 /**
- * Looks for a revoked certificate below the trusted authority. Checks the signatures again, because Node links a chain by names
+ * Looks for a revoked certificate up to the nearest trusted authority. Checks the signatures again, because Node links a chain by names
  * alone, and an extra certificate could hide a revoked one.
  */
 function revocationIn(
@@ -101,7 +101,11 @@ function revocationIn(
     if (revoked.has(link.serialNumber)) return `the certificate with serial ${link.serialNumber} is revoked`;
     const certificate = new X509Certificate(link.raw);
     const signed = (issuer: X509Certificate): boolean => certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey);
-    if (authorities?.some((authority) => authority.raw.equals(certificate.raw) || signed(authority))) return undefined;
+    const trusted = authorities?.filter((authority) => authority.raw.equals(certificate.raw) || signed(authority)) ?? [];
+    // The file of authorities often has the intermediates too. A root cannot be revoked, and may share its serial with a leaf.
+    const isRevoked = (authority: X509Certificate): boolean =>
+      authority.subject !== authority.issuer && revoked.has(authority.serialNumber);
+    if (trusted.length > 0) return trusted.every(isRevoked) ? 'the authority that issued the certificate is revoked' : undefined;
     const isLast = link.issuerCertificate === undefined || link.issuerCertificate === link;
     if (isLast && authorities === undefined) return undefined;
     if (isLast || !signed(new X509Certificate(link.issuerCertificate.raw))) return 'the chain has a certificate that does not belong to it';
