@@ -24,13 +24,15 @@ function isOutdated(dir) {
   return !existsSync(built) || inputs.some((input) => statSync(input).mtimeMs > statSync(built).mtimeMs);
 }
 
-/** Writes one file per export of the package, plus files for shared code and for modules loaded on demand. */
+/** Writes one file per export and command of the package, plus files for shared code and for modules loaded on demand. */
 async function bundle(dir) {
   const { rolldown } = await import('rolldown');
-  const doors = Object.values(read(join(dir, 'package.json')).exports).filter((door) => typeof door === 'object');
+  const { exports, bin } = read(join(dir, 'package.json'));
+  const doors = Object.values(exports).filter((door) => typeof door === 'object');
   const input = Object.fromEntries(
     doors.map((door) => [door.default.slice('./dist/'.length, -'.js'.length), join(dir, door['@conclave/source'])]),
   );
+  if (bin !== undefined) input['cli/main'] = join(dir, 'src', 'cli', 'main.ts');
   // Other packages are external: every import that is not a path such as ./a, /a or C:\a.
   const bundled = await rolldown({ input, platform: 'node', external: /^(?!\w:)[^./]/ });
   // No hashes in file names, so that running processes still find the modules they load on demand.

@@ -18,7 +18,9 @@ import { grpcTransport } from '@conclave/wire/grpc-client';
 import { storedContent } from '../test/e2e/stored-content.ts';
 
 const [checkout = '', folder = ''] = process.argv.slice(2);
-const script = join(checkout, 'packages', 'server', 'dist', 'main.js');
+const server = join(checkout, 'packages', 'server');
+const { bin } = JSON.parse(readFileSync(join(server, 'package.json'), 'utf8')) as { bin: { 'conclave-server': string } };
+const script = join(server, bin['conclave-server']);
 
 interface Started {
   readonly address: string;

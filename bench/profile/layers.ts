@@ -1,3 +1,6 @@
+import { existsSync, readFileSync } from 'node:fs';
+import { SourceMap } from 'node:module';
+
 /** Subset of V8's CPU profile format. */
 export interface CpuProfile {
   readonly nodes: readonly ProfileNode[];
@@ -7,7 +10,7 @@ export interface CpuProfile {
 
 interface ProfileNode {
   readonly id: number;
-  readonly callFrame: { readonly functionName: string; readonly url: string; readonly lineNumber: number };
+  readonly callFrame: { readonly functionName: string; readonly url: string; readonly lineNumber: number; readonly columnNumber?: number };
   readonly children?: readonly number[];
 }
 
@@ -20,7 +23,7 @@ const folders: readonly (readonly [RegExp, string])[] = [
   [/\/packages\/sdk\//, 'SDK'],
   [/\/packages\/raft\//, 'raft, replica'],
   [/\/packages\/server\/\w+\/(replica|transport|membership)\//, 'raft, replica'],
-  [/\/packages\/server\/\w+\/api\//, 'api'],
+  [/\/packages\/server\/\w+\/(api|auth|login|metrics)\//, 'api'],
   [/\/packages\/server\/\w+\/(mvcc|apply|lease)\//, 'mvcc, apply'],
   [/\/packages\/server\/\w+\/storage\/(wal\/|node-disk|flush-worker)/, 'log'],
   [/\/packages\/server\/\w+\/storage\//, 'storage, lmdb'],
@@ -49,7 +52,8 @@ export function framesOf({ nodes, samples }: CpuProfile): Frame {
   const found = new Map<number, number>();
   for (const id of samples) found.set(id, (found.get(id) ?? 0) + 1);
   const byId = new Map(nodes.map((node) => [node.id, node]));
-  const frameOf = ({ id, callFrame, children = [] }: ProfileNode, callerLayer: string): Frame => {
+  const frameOf = ({ id, callFrame: built, children = [] }: ProfileNode, callerLayer: string): Frame => {
+    const callFrame = inSource(built);
     const layer = layerOf(callFrame, callerLayer);
     return {
       name: callFrame.functionName || '(anonymous)',
@@ -80,4 +84,16 @@ function layerOf({ functionName, url }: ProfileNode['callFrame'], callerLayer: s
   if (functionName === '(garbage collector)') return 'garbage collection';
   if (url === '') return callerLayer;
   return folders.find(([folder]) => folder.test(url))?.[1] ?? anythingElse;
+}
+
+const sourceMaps = new Map<string, SourceMap>();
+
+/** Returns the place of a function in the source, because a bundled file has several layers. */
+function inSource(frame: ProfileNode['callFrame']): ProfileNode['callFrame'] {
+  const { url, lineNumber, columnNumber = 0 } = frame;
+  if (!/^file:.*\/packages\/\w+\/dist\//.test(url) || !existsSync(new URL(`${url}.map`))) return frame;
+  const map = sourceMaps.get(url) ?? new SourceMap(JSON.parse(readFileSync(new URL(`${url}.map`), 'utf8')));
+  sourceMaps.set(url, map);
+  const entry = map.findEntry(lineNumber, columnNumber);
+  return 'originalSource' in entry ? { ...frame, url: new URL(entry.originalSource, url).href, lineNumber: entry.originalLine } : frame;
 }
