@@ -9,6 +9,9 @@ export default defineConfig({
   test: {
     include: ['packages/*/src/**/*.test.ts', 'test/**/*.test.ts', 'scripts/**/*.test.ts'],
     reporters: ['default', './scripts/vitest-summary.ts'],
+    setupFiles: ['./scripts/vitest-setup.ts'],
+    // Tests start hundreds of processes, which stay on loopback. Loading extra authorities would cost each up to 0.2 s.
+    env: { NODE_EXTRA_CA_CERTS: '' },
     // For what hangs, and above every deadline within the tests: a busy machine is no failure.
     testTimeout: 180_000,
     hookTimeout: 180_000,

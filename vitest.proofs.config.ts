@@ -12,5 +12,7 @@ export default defineConfig({
     fileParallelism: false,
     maxWorkers: 1,
     isolate: true,
+    // Some proofs call npm, which may need the extra authorities.
+    env: {},
   },
 });

@@ -35,6 +35,8 @@ const repeating = [
   'packages/server/src/storage/backend/backend.test.ts',
   'packages/server/src/storage/wal/crash.test.ts',
   'packages/testkit/src/checkers/broken-histories.test.ts',
+  'packages/testkit/src/checkers/check-history.test.ts',
+  'test/e2e/flags-model.test.ts',
   'test/e2e/fleet.test.ts',
   'test/e2e/services-trouble.test.ts',
   'test/tls/connections.test.ts',

@@ -1,6 +1,7 @@
 // Tests of flags in virtual time: kill switches, flags that depend on the time, and random changes compared with a simple model.
 import { type FlagDefinition, type Flags, flags } from '@conclave/recipes';
 import { cluster, Random } from '@conclave/testing';
+import { repetitions } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 
 const home = 'conclave/flags/1/shop';
@@ -78,54 +79,57 @@ function answersOf(shop: Flags, name: string): readonly (boolean | undefined)[] 
 }
 
 describe('random changes, some of them invalid', () => {
-  test.each([1, 2, 3])('lead to the same flags in all processes, despite lost connections and new leaders (seed %i)', async (seed) => {
-    await using c = await cluster({ size: 3, seed, delayMs: [1, 10] });
-    const [writer, reader] = [await c.client(), await c.client()];
-    const [random, model] = [new Random(seed), new Model()];
-    const staff = '{"==":[{"var":"role"},"staff"]}';
-    await c.run(async () => {
-      await writer.put(`${home}/evaluator/staff`, staff);
-      const [shop, other] = [await flags(writer, 'shop'), await flags(reader, 'shop')];
-      for (let round = 0; round < 300; round++) {
-        if (random.chance(0.05)) c.disconnect(reader);
-        if (random.chance(0.05)) c.isolate(reader);
-        if (random.chance(0.02)) await c.moveLeader();
-        if (random.chance(0.2)) c.heal();
-        const name = random.pick(names);
-        const key = `${home}/flag/${name}`;
-        const change = random.pick(['set', 'set', 'put', 'bad', 'remove', 'kill', 'revive', 'staff'] as const);
-        const to = random.pick(['on', 'off', 'staff'] as const);
-        if (change === 'set') {
-          const isFine = to !== 'staff' || model.hasStaff;
-          await shop.set(name, definitions[to]).then(
-            () => expect(isFine).toBe(true),
-            (error: unknown) => expect([isFine, error]).toMatchObject([false, { code: 'invalid-value' }]),
-          );
-          if (isFine) model.set(name, to);
-          expect(answersOf(shop, name)).toEqual(model.answers(name));
-        } else if (change === 'put') {
-          await writer.put(key, JSON.stringify(definitions[to]));
-          model.set(name, to);
-        } else if (change === 'bad') {
-          await writer.put(key, random.pick(bad));
-          model.set(name, 'bad');
-        } else if (change === 'remove') {
-          await shop.set(name, undefined);
-          model.set(name, undefined);
-        } else if (change === 'staff') {
-          model.hasStaff = !model.hasStaff;
-          if (model.hasStaff) await writer.put(`${home}/evaluator/staff`, staff);
-          else await writer.delete(`${home}/evaluator/staff`);
-        } else {
-          if (change === 'kill') await writer.put(`${home}/kill/${name}`, '');
-          else await shop.revive(name);
-          model.kill(name, change === 'kill');
+  test.each([1, 2, 3].slice(0, repetitions(1, 3)))(
+    'lead to the same flags in all processes, despite lost connections and new leaders (seed %i)',
+    async (seed) => {
+      await using c = await cluster({ size: 3, seed, delayMs: [1, 10] });
+      const [writer, reader] = [await c.client(), await c.client()];
+      const [random, model] = [new Random(seed), new Model()];
+      const staff = '{"==":[{"var":"role"},"staff"]}';
+      await c.run(async () => {
+        await writer.put(`${home}/evaluator/staff`, staff);
+        const [shop, other] = [await flags(writer, 'shop'), await flags(reader, 'shop')];
+        for (let round = 0; round < 300; round++) {
+          if (random.chance(0.05)) c.disconnect(reader);
+          if (random.chance(0.05)) c.isolate(reader);
+          if (random.chance(0.02)) await c.moveLeader();
+          if (random.chance(0.2)) c.heal();
+          const name = random.pick(names);
+          const key = `${home}/flag/${name}`;
+          const change = random.pick(['set', 'set', 'put', 'bad', 'remove', 'kill', 'revive', 'staff'] as const);
+          const to = random.pick(['on', 'off', 'staff'] as const);
+          if (change === 'set') {
+            const isFine = to !== 'staff' || model.hasStaff;
+            await shop.set(name, definitions[to]).then(
+              () => expect(isFine).toBe(true),
+              (error: unknown) => expect([isFine, error]).toMatchObject([false, { code: 'invalid-value' }]),
+            );
+            if (isFine) model.set(name, to);
+            expect(answersOf(shop, name)).toEqual(model.answers(name));
+          } else if (change === 'put') {
+            await writer.put(key, JSON.stringify(definitions[to]));
+            model.set(name, to);
+          } else if (change === 'bad') {
+            await writer.put(key, random.pick(bad));
+            model.set(name, 'bad');
+          } else if (change === 'remove') {
+            await shop.set(name, undefined);
+            model.set(name, undefined);
+          } else if (change === 'staff') {
+            model.hasStaff = !model.hasStaff;
+            if (model.hasStaff) await writer.put(`${home}/evaluator/staff`, staff);
+            else await writer.delete(`${home}/evaluator/staff`);
+          } else {
+            if (change === 'kill') await writer.put(`${home}/kill/${name}`, '');
+            else await shop.revive(name);
+            model.kill(name, change === 'kill');
+          }
         }
-      }
-      c.heal();
-      const expected = names.map((name) => model.answers(name));
-      for (const one of [shop, other])
-        await c.until(() => JSON.stringify(names.map((name) => answersOf(one, name))) === JSON.stringify(expected));
-    });
-  });
+        c.heal();
+        const expected = names.map((name) => model.answers(name));
+        for (const one of [shop, other])
+          await c.until(() => JSON.stringify(names.map((name) => answersOf(one, name))) === JSON.stringify(expected));
+      });
+    },
+  );
 });

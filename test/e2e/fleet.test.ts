@@ -74,7 +74,7 @@ test('once() runs the body in the next process when the first one dies', async (
   });
 });
 
-test.each(Array.from({ length: repetitions(2, 6) }, (_, seed) => seed + 1))(
+test.each(Array.from({ length: repetitions(1, 6) }, (_, seed) => seed + 1))(
   'once() completes a single run despite crashes, partitions and new leaders (seed %i)',
   async (seed) => {
     await using c = await cluster({ size: 3, seed, delayMs: [1, 10] });

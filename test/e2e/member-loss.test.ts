@@ -14,15 +14,11 @@ const targets: readonly { readonly name: string; readonly cluster: ClusterOption
 
 // member-loss.proof.ts tests all kinds of losses.
 test.for(targets.map((target) => ({ ...target, title: targetTitle(target) })))(
-  'reads and watches on three members of $title continue when the leader is partitioned or a follower paused',
+  'reads and watches on three members of $title continue when a follower is paused',
   async ({ cluster, skip }, context) => {
     if (skip !== undefined) context.skip(skip);
-    for (const report of [
-      await loseMember(cluster, 'cut off from the other members', true, 3_000),
-      await loseMember(cluster, 'paused', false, 3_000),
-    ]) {
-      expect(report.errors).toEqual([]);
-      expect(report.lagMs).toBeLessThan(3_000);
-    }
+    const report = await loseMember(cluster, 'paused', false, 3_000);
+    expect(report.errors).toEqual([]);
+    expect(report.lagMs).toBeLessThan(3_000);
   },
 );

@@ -108,7 +108,7 @@ interface Actor {
 }
 
 /** Compares the result of random events with a model that only tracks the expected instances. */
-test.each(Array.from({ length: repetitions(6, 12) }, (_, seed) => seed + 1))(
+test.each(Array.from({ length: repetitions(3, 12) }, (_, seed) => seed + 1))(
   'random joins, leaves, crashes, changes and overrides lead to the expected instances (seed %i)',
   async (seed) => {
     await using c = await cluster({ size: seed % 2 === 0 ? 3 : 1, seed, delayMs: [0, 10] });

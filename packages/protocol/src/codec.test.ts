@@ -189,7 +189,7 @@ describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name,
         expectEqual(type.decode(bytes), message);
         expectEqual(type.create(message), message);
       }),
-      { numRuns: repetitions(20, 60) },
+      { numRuns: repetitions(8, 60) },
     );
   });
 
@@ -199,7 +199,7 @@ describe.each(descs.map((desc) => [desc.typeName, desc] as const))('%s', (_name,
         const bytes = oracleEncode(desc, message);
         expectEqual(type.decode(bytes), oracleDecode(desc, bytes));
       }),
-      { numRuns: repetitions(20, 60) },
+      { numRuns: repetitions(8, 60) },
     );
   });
 

@@ -200,7 +200,7 @@ function isMember(
   return voters.includes(id) || learners.includes(id);
 }
 
-const seeds = Array.from({ length: Number(process.env['REPLICA_SEEDS'] ?? repetitions(4, 10)) }, (_, at) => at + 1);
+const seeds = Array.from({ length: Number(process.env['REPLICA_SEEDS'] ?? repetitions(2, 10)) }, (_, at) => at + 1);
 
 describe('a cluster under crashes, partitions, and lost, duplicated and reordered packets', () => {
   it.each(seeds)('loses no acknowledged put and applies none twice, seed %i', async (seed) => {

@@ -1,11 +1,12 @@
 import { expect, test } from 'vitest';
 import { HistoryRecorder } from '../history.ts';
+import { repetitions } from '../proof-size.ts';
 import { checkHistory } from './check-history.ts';
 import { showFinding } from './finding.ts';
 import { validHistory } from './valid-history.ts';
 
 test.each([true, false])('finds nothing in valid histories, with a watch of all keys: %s', (hasWitness) => {
-  for (let seed = 0; seed < 60; seed++) {
+  for (let seed = 0; seed < repetitions(15, 60); seed++) {
     const { history, model } = validHistory(seed, { operations: 400, hasWitness });
     const found = checkHistory(history, { settledRevision: model.revision });
     expect(found.map(showFinding), `seed ${seed}`).toEqual([]);

@@ -188,7 +188,7 @@ describe.each<[string, Subject]>([
         for (const name of tables) expect(backend.count(name)).toBe(model.rows.get(name)!.length);
       }
     });
-    await fc.assert(property, { numRuns: repetitions(20, 60) });
+    await fc.assert(property, { numRuns: repetitions(8, 60) });
     await backend.close();
   });
 

@@ -394,7 +394,7 @@ describe('recovery of the log', () => {
         await (await open(atRest, history.applied)).wal.close();
       }
       const outcomes = { same: 0, cut: 0, refused: 0 };
-      for (let flip = 0; flip < repetitions(500, 1_500); flip++) {
+      for (let flip = 0; flip < repetitions(250, 1_500); flip++) {
         const damaged = atRest.fork();
         const path = `${dir}/${random.pick(damaged.names(dir))}`;
         const bytes = damaged.contents(path);
@@ -480,7 +480,7 @@ class Lives {
 }
 
 describe('repeated crashes on a disk that drops unflushed writes', () => {
-  const seeds = Array.from({ length: repetitions(60, 200) }, (_, at) => at + 1);
+  const seeds = Array.from({ length: repetitions(30, 200) }, (_, at) => at + 1);
 
   test('lose no acknowledged record and invent none', async () => {
     for (const seed of seeds) {
