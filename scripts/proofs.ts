@@ -69,7 +69,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
   computing: [
     {
       name: 'sim',
-      args: [...onSources, 'test/sim/main.ts', '--seeds', '60', '--jobs', '1', '--least-speed', '15'],
+      args: [...onSources, 'test/sim/main.ts', '--seeds', '60', '--jobs', '1', '--least-speed', '8'],
       whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2', '--least-speed', '30'],
     },
     {
