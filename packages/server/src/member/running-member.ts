@@ -135,6 +135,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
       isStuck: () => store.isFull,
       giveUp: () => storage.giveUpRoom(),
       isAtQuota,
+      isRemoved: (id) => members.isRemoved(id),
       applier,
       replica,
     }),

@@ -24,16 +24,17 @@ beforeEach(() => {
   [leader, successor, isRaised, isAtQuota, isStuck, done] = [self, self, false, false, false, []];
 });
 
-function keep({ hasOlderMembers = false } = {}): SpaceKeeper {
+function keep({ hasOlderMembers = false, alarmed = self, removed = new Set<bigint>() } = {}): SpaceKeeper {
   return new SpaceKeeper({
     runtime,
     memberId: self,
     room,
     isAtQuota: () => isAtQuota,
+    isRemoved: (id) => removed.has(id),
     isStuck: () => isStuck,
     giveUp: () => void done.push('gives up'),
     applier: {
-      alarms: { list: () => (isRaised ? [{ memberId: self, alarm: AlarmType.NOSPACE }] : []), isAboutDisk: () => isAboutDisk } as never,
+      alarms: { list: () => (isRaised ? [{ memberId: alarmed, alarm: AlarmType.NOSPACE }] : []), isAboutDisk: () => isAboutDisk } as never,
       allows: (kind) => kind === 'alarm' || !hasOlderMembers,
       hasPutSinceAlarm: false,
     },
@@ -50,6 +51,7 @@ function keep({ hasOlderMembers = false } = {}): SpaceKeeper {
         return Promise.resolve();
       },
       propose(kind, body) {
+        expect(AlarmRequest.decode(body).memberId).toBe(alarmed);
         isAboutDisk = kind === 'diskAlarm';
         isRaised = AlarmRequest.decode(body).action === AlarmRequest_AlarmAction.ACTIVATE;
         done.push(isRaised ? 'raises' : 'ends');
@@ -144,4 +146,14 @@ test('ends a member that cannot apply entries on a full disk, unless the majorit
   isStuck = true;
   expect(await didIn(900)).toEqual([]);
   expect(await didIn(200)).toEqual(['gives up']);
+});
+
+test.each([true, false])('the leader clears the alarm of a removed member only if it is about a full disk (%s)', async (aboutDisk) => {
+  [isRaised, isAboutDisk] = [true, aboutDisk];
+  const removed = new Set<bigint>();
+  const keeper = keep({ alarmed: other, removed });
+  expect(await didIn(10_000)).toEqual([]);
+  removed.add(other);
+  expect(await didIn(10_000)).toEqual(aboutDisk ? ['ends'] : []);
+  keeper.stop();
 });

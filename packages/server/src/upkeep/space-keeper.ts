@@ -14,6 +14,7 @@ export interface SpaceKeeperOptions {
   readonly giveUp: () => void;
   /** Returns whether the database has reached its quota, which raises the same alarm. */
   readonly isAtQuota: () => boolean;
+  readonly isRemoved: (memberId: bigint) => boolean;
   readonly applier: Pick<Applier, 'alarms' | 'allows' | 'hasPutSinceAlarm'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'leader' | 'propose' | 'handOver'>;
 }
@@ -114,9 +115,23 @@ export class SpaceKeeper {
       }
       if (!endsWrites() || !applier.allows('alarm')) return;
       this.#isOurs = !applier.allows('diskAlarm');
-      await this.#propose(this.#isOurs ? 'alarm' : 'diskAlarm', ACTIVATE, 'disk full: raised the alarm NOSPACE, writes are refused');
+      await this.#propose(
+        this.#isOurs ? 'alarm' : 'diskAlarm',
+        { action: ACTIVATE, memberId },
+        'disk full: raised the alarm NOSPACE, writes are refused',
+      );
     } else {
       await this.#actWithSpace(isRaised);
+      if (replica.isLeader) await this.#clearForRemoved();
+    }
+  }
+
+  /** Clears the alarms about the disks of removed members, which can no longer do that themselves. */
+  async #clearForRemoved(): Promise<void> {
+    const { applier, isRemoved } = this.#options;
+    for (const { memberId } of applier.alarms.list(AlarmType.NOSPACE)) {
+      if (!isRemoved(memberId) || !applier.alarms.isAboutDisk(memberId)) continue;
+      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'a member with a full disk was removed: cleared its alarm NOSPACE');
     }
   }
 
@@ -124,17 +139,17 @@ export class SpaceKeeper {
     const { applier, memberId, isAtQuota } = this.#options;
     this.#isOurs ??= !applier.allows('diskAlarm');
     if (isRaised && (this.#isOurs || applier.alarms.isAboutDisk(memberId)) && !isAtQuota()) {
-      await this.#propose('alarm', DEACTIVATE, 'disk space available: cleared the alarm NOSPACE');
+      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'disk space available: cleared the alarm NOSPACE');
     }
     this.#isOurs = false;
     if (!isRaised && applier.hasPutSinceAlarm && isAtQuota() && applier.allows('alarm')) {
-      await this.#propose('alarm', ACTIVATE, 'the database has reached its quota: raised the alarm NOSPACE');
+      await this.#propose('alarm', { action: ACTIVATE, memberId }, 'the database has reached its quota: raised the alarm NOSPACE');
     }
   }
 
-  async #propose(kind: 'alarm' | 'diskAlarm', action: AlarmRequest['action'], message: string): Promise<void> {
-    const { replica, memberId, runtime } = this.#options;
-    const applied = await replica.propose(kind, AlarmRequest.encode({ action, memberId, alarm: AlarmType.NOSPACE }));
+  async #propose(kind: 'alarm' | 'diskAlarm', request: Omit<AlarmRequest, 'alarm'>, message: string): Promise<void> {
+    const { replica, runtime } = this.#options;
+    const applied = await replica.propose(kind, AlarmRequest.encode({ ...request, alarm: AlarmType.NOSPACE }));
     if (applied.kind === 'failed') throw applied.error;
     runtime.log.warn({}, message);
   }
