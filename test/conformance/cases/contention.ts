@@ -70,6 +70,8 @@ const lockCases: readonly Case[] = [
   },
   {
     name: 'lock: a waiter whose lease has ended fails at its turn, and the next one still waits for the holder',
+    // etcd 3.4 grants the lock.
+    since: '3.5',
     async run(t) {
       await grant(t, 1n, 2n, 3n);
       const { key } = await t.ok(lock, { name, lease: 1n });
