@@ -42,13 +42,34 @@ const repeating = [
   'test/tls/connections.test.ts',
 ];
 
+/** Parts of the names of scenarios: at least one for each kind of fault. */
+const nemesisSample = [
+  'kill-leader',
+  'kill-all',
+  'pause-leader',
+  'leader-cut',
+  'deaf-leader',
+  'partial-partition',
+  'slow-disk',
+  'log-of-leader',
+  'eio-state',
+  'disk-full',
+  'clock',
+  'replace',
+  'snapshot',
+];
+
 /**
  * Parts that mostly wait, for elections, timers and downloads, run at the same time as parts that use one core. Parts that
  * measure run alone at the end.
  */
 const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Part[]>> = {
   waiting: [
-    { name: 'nemesis', args: [...onSources, 'test/nemesis/main.ts', '--short'] },
+    {
+      name: 'nemesis',
+      args: [...onSources, 'test/nemesis/main.ts', '--short', ...nemesisSample],
+      whole: [...onSources, 'test/nemesis/main.ts', '--short'],
+    },
     { name: 'crash', args: [vitest, ...proofs, 'test/crash'] },
     {
       name: 'soak',

@@ -469,7 +469,7 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
   });
 
   // Takes a minute.
-  it.runIf(lines.indexOf(line) < proofSize(1, 2))('check perf passes with the small load', async () => {
+  it.runIf(proofSize(0, 1) > 0)('check perf passes with the small load', async () => {
     await theirs.cluster[Symbol.asyncDispose]();
     const { stdout, stderr } = await ours.tool.run(['check', 'perf', '--load', 's'], '', 300_000);
     const results = `${stdout}${stderr}`.split(/[\r\n]/).filter((one) => /^(PASS|FAIL|Slowest|Stddev|Throughput)/.test(one));
