@@ -394,7 +394,7 @@ describe('recovery of the log', () => {
         await (await open(atRest, history.applied)).wal.close();
       }
       const outcomes = { same: 0, cut: 0, refused: 0 };
-      for (let flip = 0; flip < repetitions(250, 1_500); flip++) {
+      for (let flip = 0; flip < repetitions(500, 1_500); flip++) {
         const damaged = atRest.fork();
         const path = `${dir}/${random.pick(damaged.names(dir))}`;
         const bytes = damaged.contents(path);
