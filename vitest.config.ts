@@ -16,7 +16,7 @@ export default defineConfig({
     testTimeout: 180_000,
     hookTimeout: 180_000,
     // More than two cores need: many tests wait for leases and elections.
-    maxWorkers: 4,
+    maxWorkers: 3,
     // Loading every module anew for each file takes more processor time than most files do.
     isolate: false,
   },

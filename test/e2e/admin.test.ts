@@ -115,14 +115,20 @@ onEveryTarget('administration', (target) => {
     });
 
     test('adds, updates and removes a learner, and does not promote it before it is ready', async () => {
+      // etcd 3.4 drops a change of the members that comes right after another. A write in between lets it finish the first.
+      const settle = () => client.put('between', '');
       const { member: added, members } = await client.cluster.addLearner(['http://127.0.0.1:1']);
       expect(added).toMatchObject({ name: '', peerUrls: ['http://127.0.0.1:1'], clientUrls: [], isLearner: true });
       expect(members).toHaveLength(2);
+      await settle();
       await expect(client.cluster.addLearner(['http://127.0.0.1:1'])).rejects.toMatchObject({ outcome: 'not-applied' });
       await expect(client.cluster.promote(added.id)).rejects.toMatchObject({ code: 'learner-not-ready', outcome: 'not-applied' });
+      await settle();
       const updated = await client.cluster.update(added.id, ['http://127.0.0.1:2']);
       expect(updated.find(({ id }) => id === added.id)?.peerUrls).toEqual(['http://127.0.0.1:2']);
+      await settle();
       expect(await client.cluster.remove(added.id)).toHaveLength(1);
+      await settle();
       await expect(client.cluster.remove(added.id)).rejects.toMatchObject({ code: 'member-not-found', outcome: 'not-applied' });
     });
   });

@@ -108,12 +108,12 @@ describe.each([
       '"msg":"an endpoint is ready"',
     ],
   },
-  // conclave-server does not support snapshots yet.
-  { page: 'upkeep', servers: [etcd], says: ['default 3.5.', 'true'] },
   { page: 'backups', servers: [ours, etcd], says: [' 0\nrevision ', ' bytes\n'] },
   // The program starts its own server.
   { page: 'testing', servers: [ours], says: ['# fail 0', '# pass 9'] },
-])('the guide docs/guides/$page.md', ({ page, servers, says }) => {
+  // Last, because it enables a downgrade. etcd 3.5 refuses its target version.
+  { page: 'upkeep', servers: [ours], says: ['default 3.7.', 'true'] },
+])('the guide $page', ({ page, servers, says }) => {
   const targets = testTargets().filter(({ name }) => servers.includes(name));
 
   it.for(targets)('runs as printed on $title', { timeout: 2 * patienceMs }, async (target, context) => {
