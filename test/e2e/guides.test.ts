@@ -112,7 +112,7 @@ describe.each([
   // The program starts its own server.
   { page: 'testing', servers: [ours], says: ['# fail 0', '# pass 9'] },
   // Last, because it enables a downgrade. etcd 3.5 refuses its target version.
-  { page: 'upkeep', servers: [ours], says: ['default 3.7.', 'true'] },
+  { page: 'upkeep', servers: [ours], says: ['default true ', ' []\n[]\n'] },
 ])('the guide $page', ({ page, servers, says }) => {
   const targets = testTargets().filter(({ name }) => servers.includes(name));
 

@@ -731,13 +731,18 @@ function withValues(request: TxnRequest): TxnRequest {
 }
 
 /**
- * Returns whether the txn could make etcd panic, again at every start: a put keeps a value or lease, and a deletion without an
- * end in the same txn may have removed the key.
+ * Returns whether the txn could end etcd. Only a deletion without an end may remove a key that the same txn puts. etcd panics if
+ * that put keeps a value or lease. Otherwise 3.5 can lose the key's row, and ends when the key is read.
  */
 function stopsEtcd(request: TxnRequest): boolean {
-  const operations = [...request.success, ...request.failure];
+  const operations = operationsIn(request);
   const keeps = operations.some(({ requestPut: put }) => put?.ignoreValue || put?.ignoreLease);
-  return keeps || operations.some(({ requestTxn }) => requestTxn !== undefined && stopsEtcd(requestTxn));
+  const deletesToEnd = operations.some(({ requestDeleteRange: range }) => range !== undefined && text(range.rangeEnd) === '\0');
+  return keeps || (deletesToEnd && operations.some(({ requestPut }) => requestPut !== undefined));
+}
+
+function operationsIn({ success, failure }: TxnRequest): TxnRequest['success'] {
+  return [...success, ...failure].flatMap((one) => (one.requestTxn === undefined ? [one] : operationsIn(one.requestTxn)));
 }
 
 describe.each(['3.5', '3.4'] as const)('the state machine and etcd %s', (line) => {
