@@ -1,7 +1,7 @@
 import { type ClusterMember, type EtcdLine, launchCluster, type ProcessCluster } from '@conclave/testkit';
 import { cpuOf, median, spread } from './figures.ts';
 import { type LoadName, startLoad } from './load-process.ts';
-import { warmUp } from './warm-up.ts';
+import { warmUp, warmUpSingleCalls } from './warm-up.ts';
 import { isAsked, type Load, type Order, type Outcome, type WorkloadName } from './workload.ts';
 
 export interface ClusterBenchOptions {
@@ -60,6 +60,7 @@ export async function benchCluster(options: ClusterBenchOptions): Promise<readon
           const { leaderCpuUs, followersCpuUs, operations } = await side.measure(place, { workload, inFlight: 64, ms: sliceMs });
           return (leaderCpuUs + followersCpuUs) / operations;
         });
+        await warmUpSingleCalls((sliceMs) => side.measure(place, { workload, inFlight: 1, ms: sliceMs }));
       }
       for (const inFlight of concurrencies) {
         const row = { workload, place, inFlight, ours: [] as Measured[], theirs: [] as Measured[] };

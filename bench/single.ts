@@ -1,7 +1,7 @@
 import { type EtcdLine, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
 import { cpuOf, median, spread } from './figures.ts';
 import { type LoadName, startLoad } from './load-process.ts';
-import { warmUp } from './warm-up.ts';
+import { warmUp, warmUpSingleCalls } from './warm-up.ts';
 import { isAsked, type Load, type Order, type Outcome, type WorkloadName } from './workload.ts';
 
 export interface SingleOptions {
@@ -78,6 +78,7 @@ export async function compare(
         const { serverCpuUs, operations } = await measure(side, { workload, inFlight: Math.max(...list), ms: sliceMs });
         return serverCpuUs / operations;
       });
+      if (list.includes(1)) await warmUpSingleCalls((sliceMs) => measure(side, { workload, inFlight: 1, ms: sliceMs }));
     }
     for (const inFlight of list) {
       const row = { comparison, workload, inFlight, ours: [] as Measured[], theirs: [] as Measured[] };

@@ -13,3 +13,15 @@ export async function warmUp(costOf: (ms: number) => Promise<number>): Promise<v
     least = Math.min(least, cost);
   }
 }
+
+/** Calls after which V8 has optimised the code that runs once for each batch. */
+const singleCalls = 15_000;
+const singleSlicesMax = 45;
+
+/**
+ * Repeats a load of one call at a time. A concurrent load has too few batches to warm up the code for this one, and its cost falls
+ * too slowly for {@link warmUp} to notice.
+ */
+export async function warmUpSingleCalls(perform: (ms: number) => Promise<{ readonly operations: number }>): Promise<void> {
+  for (let slice = 0, calls = 0; slice < singleSlicesMax && calls < singleCalls; slice++) calls += (await perform(sliceMs)).operations;
+}
