@@ -180,7 +180,7 @@ function readNumber(bytes: Uint8Array, offset: number, name: string): number {
 
 /** Writes the low 32 bits of a whole number. */
 function writeWord(bytes: Uint8Array, offset: number, value: number): void {
-  const word = (value % twoTo32) | 0;
+  const word = value | 0;
   bytes[offset] = word >>> 24;
   bytes[offset + 1] = word >>> 16;
   bytes[offset + 2] = word >>> 8;

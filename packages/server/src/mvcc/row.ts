@@ -139,7 +139,7 @@ function putEscaped(bytes: Uint8Array, key: Uint8Array): void {
 
 function putInverted(bytes: Uint8Array, at: number, main: number): void {
   put32(bytes, at, ~Math.floor(main / two32));
-  put32(bytes, at + 4, ~(main % two32));
+  put32(bytes, at + 4, ~main);
 }
 
 function put64(bytes: Uint8Array, at: number, value: number): void {

@@ -1,3 +1,4 @@
+import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -41,6 +42,30 @@ describe.each(['inline', 'worker'] as const)('NodeDisk in flush mode %s', (flush
     await Promise.all(files.map((file, at) => flushed(file, 0, Buffer.from('x')).then(() => done.push(at))));
     expect(done).toEqual([0, 1, 2]);
     await Promise.all(files.map((file) => file.close()));
+  });
+
+  test.each([2 * 2 ** 20, 2 * 2 ** 20 + 1, 5 * 2 ** 20])('writes a flush of %d bytes whole', async (length) => {
+    const file = await disk.create(join(dir, 'f'));
+    const bytes = randomBytes(length + 3).subarray(3);
+    await flushed(file, 7, bytes);
+    expect(fs.readFileSync(join(dir, 'f')).subarray(7).equals(bytes)).toBe(true);
+    await file.close();
+  });
+
+  test('gives each of many flushes its own outcome, and only after its write', async () => {
+    const [file, closed] = await Promise.all([disk.create(join(dir, 'f')), disk.create(join(dir, 'closed'))]);
+    await closed.close();
+    for (let round = 100; round < 300; round++) {
+      let content = '';
+      const outcomes = await Promise.allSettled([
+        flushed(closed, 0, Buffer.from('bad')),
+        flushed(file, 0, Buffer.from(`${round}`), () => {
+          content = fs.readFileSync(join(dir, 'f'), 'utf8');
+        }),
+      ]);
+      expect([...outcomes.map(({ status }) => status), content]).toEqual(['rejected', 'fulfilled', `${round}`]);
+    }
+    await file.close();
   });
 
   test('completes a flush before it returns in mode inline only', async () => {

@@ -126,11 +126,10 @@ class NodeFile implements DiskFile {
     const { bavail, bsize } = await fs.promises.statfs(this.#dir);
     // Checked first, because finding out by writing would briefly take the last free space from all other programs.
     if (bavail * bsize < length) throw noSpace(`${length} bytes are needed, but only ${bavail * bsize} are free in ${this.#dir}`);
-    const zeroes = Buffer.alloc(Math.min(length, fillStepBytes));
-    for (let at = 0; at < length; at += zeroes.length) {
-      const step = Math.min(zeroes.length, length - at);
-      let written = 0;
-      while (written < step) written += (await this.#handle.write(zeroes, written, step - written, at + written)).bytesWritten;
+    const zeroes = Buffer.alloc(Math.min(length, fillWriteBytes));
+    for (let at = 0; at < length; ) {
+      const end = Math.min(length, at + fillStepBytes);
+      while (at < end) at += (await this.#handle.write(zeroes, 0, Math.min(zeroes.length, end - at), at)).bytesWritten;
       // Flushes each step by itself, because 64 MiB of dirty pages flushed at once would delay every other flush of this disk.
       await this.#handle.datasync();
     }
@@ -153,6 +152,8 @@ const slowFlushMs = 2;
 const slowForMs = 20_000;
 
 const fillStepBytes = 1024 * 1024;
+/** Linux caches a file in pieces as large as the writes that created them. Each later flush works through a whole piece. */
+const fillWriteBytes = 128 * 1024;
 
 function flushInline(fd: number, offset: number, bytes: Uint8Array): Error | undefined {
   try {

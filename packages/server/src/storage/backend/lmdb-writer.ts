@@ -49,6 +49,12 @@ export type WriterReply =
    */
   | { readonly kind: 'room'; readonly shortage: Shortage | undefined };
 
+interface Chunk {
+  readonly buffer: ArrayBuffer;
+  readonly view: DataView;
+  readonly length: number;
+}
+
 export const rowHeaderBytes = 8;
 export const checksumBytes = 4;
 export const deleteFlag = 1;
@@ -76,9 +82,9 @@ export function writerProgram(): void {
   const data: WriterData = workerData;
   const lmdb: typeof import('lmdb') = process.getBuiltinModule('node:module').createRequire(data.requireFrom)('lmdb');
   const root = lmdb.open(data.path, data.root);
-  const stores = data.tables.map((name): Database<Buffer, Buffer> => root.openDB({ name, ...data.table }));
+  const stores = data.tables.map((name): Database<Uint8Array, Uint8Array> => root.openDB({ name, ...data.table }));
   const file = `${data.path}/data.mdb`;
-  let chunks: ArrayBuffer[] = [];
+  let chunks: Chunk[] = [];
   let isReplacement = false;
   let mayWait = false;
 
@@ -131,13 +137,13 @@ export function writerProgram(): void {
       return true;
     },
 
-    forEach(visit: (table: number, flags: number, key: Buffer, stored: Buffer) => void): void {
+    /** Visits each row with the offsets of its header, its stored data and its end. Views of all rows would cost more. */
+    forEach(visit: (chunk: Chunk, at: number, storedAt: number, end: number) => void): void {
       for (const chunk of chunks) {
-        const bytes = Buffer.from(chunk);
-        for (let at = 0; at < bytes.length; ) {
-          const stored = at + 8 + bytes.readUInt16LE(at + 2);
-          const end = stored + bytes.readUInt32LE(at + 4);
-          visit(bytes[at]!, bytes[at + 1]!, bytes.subarray(at + 8, stored), bytes.subarray(stored, end));
+        for (let at = 0; at < chunk.length; ) {
+          const storedAt = at + 8 + chunk.view.getUint16(at + 2, true);
+          const end = storedAt + chunk.view.getUint32(at + 4, true);
+          visit(chunk, at, storedAt, end);
           at = end;
         }
       }
@@ -153,12 +159,14 @@ export function writerProgram(): void {
      */
     pagesNeeded(pageBytes: number, freeTreePages: number): { readonly most: number; readonly usual: number } {
       const totals = data.tables.map(() => ({ rows: 0, inLeaves: 0, inOwnPages: 0 }));
-      rows.forEach((table, _flags, key, stored) => {
-        const total = totals[table]!;
-        const isLarge = key.length + stored.length + 8 > pageBytes / 2 - 32;
+      rows.forEach(({ view }, at, storedAt, end) => {
+        const total = totals[view.getUint8(at)]!;
+        const keyBytes = storedAt - at - 8;
+        const storedBytes = end - storedAt;
+        const isLarge = keyBytes + storedBytes + 8 > pageBytes / 2 - 32;
         total.rows++;
-        total.inLeaves += key.length + 16 + (isLarge ? 8 : stored.length);
-        if (isLarge) total.inOwnPages += Math.ceil((stored.length + 32) / pageBytes);
+        total.inLeaves += keyBytes + 16 + (isLarge ? 8 : storedBytes);
+        if (isLarge) total.inOwnPages += Math.ceil((storedBytes + 32) / pageBytes);
       });
       const lists = 16 + 2 * freeTreePages;
       let [most, usual] = [lists, lists];
@@ -184,7 +192,7 @@ export function writerProgram(): void {
 
     /** Appends zeroes from `size` to `end`, durably. Restores the size of the file if they do not fit. */
     extend(size: number, end: number): void {
-      const zeroes = Buffer.alloc(1 << 20);
+      const zeroes = Buffer.alloc(128 << 10);
       try {
         for (let at = size; at < end; ) at += fs.writeSync(room.handle, zeroes, 0, Math.min(zeroes.length, end - at), at);
         fs.fdatasyncSync(room.handle);
@@ -288,16 +296,25 @@ export function writerProgram(): void {
      * error in this method must end the thread, because the engine would write the rows listed before it.
      */
     write(): void {
-      const listed: [Database<Buffer, Buffer>, Buffer, Buffer | undefined][] = [];
-      rows.forEach((table, flags, key, stored) => {
-        if (flags & 2 && !rows.place(table, flags, key, stored)) return;
-        if (!(flags & 1)) stored.writeUInt32LE(crc32(stored.subarray(4)), 0);
-        listed.push([stores[table]!, key, flags & 1 ? undefined : stored]);
+      const skipFlag = 4;
+      rows.forEach(({ buffer, view }, at, storedAt, end) => {
+        const flags = view.getUint8(at + 1);
+        if (!(flags & 1)) view.setUint32(storedAt, crc32(new Uint8Array(buffer, storedAt + 4, end - storedAt - 4)), true);
+        if (!(flags & 2)) return;
+        const bytes = Buffer.from(buffer);
+        const isPlaced = rows.place(view.getUint8(at), flags, bytes.subarray(at + 8, storedAt), bytes.subarray(storedAt, end));
+        if (!isPlaced) view.setUint8(at + 1, skipFlag);
       });
       writer.state = 'writing';
       let written: Promise<unknown> = Promise.resolve();
       if (isReplacement) for (const [table, store] of stores.entries()) if (rows.isEmptied(table)) written = store.clearAsync();
-      for (const [store, key, stored] of listed) written = stored === undefined ? store.remove(key) : store.put(key, stored);
+      rows.forEach(({ buffer, view }, at, storedAt, end) => {
+        const flags = view.getUint8(at + 1);
+        if (flags === skipFlag) return;
+        const store = stores[view.getUint8(at)]!;
+        const key = new Uint8Array(buffer, at + 8, storedAt - at - 8);
+        written = flags & 1 ? store.remove(key) : store.put(key, new Uint8Array(buffer, storedAt, end - storedAt));
+      });
       written.then(
         () => writer.end({ kind: 'committed' }),
         () => undefined,
@@ -327,7 +344,7 @@ export function writerProgram(): void {
     } else if (request.kind === 'clear') {
       isReplacement = true;
     } else {
-      chunks.push(request.chunk);
+      chunks.push({ buffer: request.chunk, view: new DataView(request.chunk), length: request.chunk.byteLength });
       writer.state = request.isLast ? 'waiting' : 'filling';
       if (request.isLast) writer.writeIfRoom();
     }

@@ -1,5 +1,5 @@
 import type { Entry, HardState } from '@conclave/raft';
-import { type NewRecord, noBody, type RecordHeader } from './record.ts';
+import { type NewRecord, noBody, type RecordHeader, writeId } from './record.ts';
 import { type BatchHead, decodeBatchHead } from './segment.ts';
 
 /**
@@ -23,8 +23,8 @@ export function entryRecord(entry: Entry): NewRecord {
 
 /** Term, vote and commit share one record. With two records, a crash between their writes could lead to two votes in one term. */
 export function hardStateRecord(hardState: HardState): NewRecord {
-  const body = Buffer.alloc(8);
-  body.writeBigUInt64LE(hardState.vote);
+  const body = Buffer.allocUnsafe(8);
+  writeId(body, 0, hardState.vote);
   return { type: 'hardState', index: hardState.commit, term: hardState.term, body };
 }
 

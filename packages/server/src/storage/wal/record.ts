@@ -74,6 +74,10 @@ const magic = 0x5743; // 'CW'
 const version = 1;
 const endsBatchBit = 0x80;
 
+/** The header that is being written, without its checksum. A view for each record would cost more than the checksum. */
+const draft = new Uint8Array(52);
+const fields = new DataView(draft.buffer);
+
 /** Returns the size of a record in bytes, including header and padding. */
 export function recordBytes(bodyLength: number): number {
   return (headerBytes + bodyLength + 7) & ~7;
@@ -126,25 +130,27 @@ export interface RecordPlace {
 export function encodeRecord(bytes: Buffer, at: number, record: NewRecord, place: RecordPlace): number {
   const { body } = record;
   if (body.length > maxBodyBytes) throw new RangeError(`a log record of ${body.length} bytes exceeds ${maxBodyBytes}`);
-  bytes.writeUInt16LE(magic, at);
-  bytes[at + 2] = version;
-  bytes[at + 3] = recordTypes[record.type];
-  bytes.writeUInt32LE(body.length, at + 4);
-  bytes.writeUInt32LE(place.segSeq, at + 8);
-  writeNumber(bytes, at + 12, place.batchSeq);
-  writeNumber(bytes, at + 20, place.recSeq);
-  writeNumber(bytes, at + 28, record.index);
-  writeNumber(bytes, at + 36, record.term);
-  bytes.writeUInt32LE(place.prevCrc, at + 44);
+  fields.setUint16(0, magic, true);
+  fields.setUint8(2, version);
+  fields.setUint8(3, recordTypes[record.type]);
+  fields.setUint32(4, body.length, true);
+  fields.setUint32(8, place.segSeq, true);
+  setNumber(12, place.batchSeq);
+  setNumber(20, place.recSeq);
+  setNumber(28, record.index);
+  setNumber(36, record.term);
+  fields.setUint32(44, place.prevCrc, true);
+  fields.setUint32(48, crc32(body), true);
   bytes.set(body, at + headerBytes);
-  bytes.fill(0, at + headerBytes + body.length, at + recordBytes(body.length));
-  bytes.writeUInt32LE(crc32(body), at + 48);
+  const end = at + recordBytes(body.length);
+  for (let padding = at + headerBytes + body.length; padding < end; padding++) bytes[padding] = 0;
   return sealHeader(bytes, at, place.salt);
 }
 
 /** Marks the record at `at` as the last of its batch. Returns the new header checksum. */
 export function markEndOfBatch(bytes: Buffer, at: number, salt: number): number {
   bytes[at + 3]! |= endsBatchBit;
+  for (let field = 0; field < draft.length; field++) draft[field] = bytes[at + field]!;
   return sealHeader(bytes, at, salt);
 }
 
@@ -152,8 +158,10 @@ export function bodyIsIntact(header: RecordHeader, body: Uint8Array): boolean {
   return crc32(body) === header.bodyCrc;
 }
 
+/** Writes the draft and its checksum at `at`. */
 function sealHeader(bytes: Buffer, at: number, salt: number): number {
-  const headCrc = crc32(bytes.subarray(at, at + 52), salt);
+  const headCrc = crc32(draft, salt);
+  bytes.set(draft, at);
   bytes.writeUInt32LE(headCrc, at + 52);
   return headCrc;
 }
@@ -164,7 +172,27 @@ export function readNumber(bytes: Buffer, at: number): number {
 }
 
 export function writeNumber(bytes: Buffer, at: number, value: number): void {
+  bytes.writeUInt32LE(highWordOf(value), at + 4);
+  bytes.writeUInt32LE(value >>> 0, at);
+}
+
+/** The id that was written last. Every batch repeats the vote, and converting a bigint is slow. */
+const lastId = { id: 0n, bytes: Buffer.alloc(8) };
+
+export function writeId(bytes: Buffer, at: number, id: bigint): void {
+  if (id !== lastId.id) {
+    lastId.bytes.writeBigUInt64LE(id);
+    lastId.id = id;
+  }
+  bytes.set(lastId.bytes, at);
+}
+
+function setNumber(at: number, value: number): void {
+  fields.setUint32(at + 4, highWordOf(value), true);
+  fields.setUint32(at, value >>> 0, true);
+}
+
+function highWordOf(value: number): number {
   if (!Number.isSafeInteger(value) || value < 0) throw new RangeError(`a log record cannot hold the number ${value}`);
-  bytes.writeUInt32LE(value % 0x1_0000_0000, at);
-  bytes.writeUInt32LE(Math.floor(value / 0x1_0000_0000), at + 4);
+  return Math.floor(value / 0x1_0000_0000);
 }

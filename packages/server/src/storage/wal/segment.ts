@@ -1,6 +1,6 @@
 import { join } from 'node:path';
 import type { HardState } from '@conclave/raft';
-import { bodyIsIntact, decodeHeader, headerBytes, type NewRecord, type RecordHeader, readNumber, writeNumber } from './record.ts';
+import { bodyIsIntact, decodeHeader, headerBytes, type NewRecord, type RecordHeader, readNumber, writeId, writeNumber } from './record.ts';
 
 /**
  * Alignment of batches in a segment. Because of it, no flush rewrites a file system block that holds acknowledged records: a
@@ -68,7 +68,7 @@ const segmentHeadBytes = 64;
 
 /** Encodes the head of a batch. `BatchWriter` is at `start`, and writes `start.batchSeq`, `recSeq` and `crc` into the header. */
 export function batchHeadRecord(head: BatchHead): NewRecord {
-  const body = Buffer.alloc(batchHeadBytes);
+  const body = Buffer.allocUnsafe(batchHeadBytes);
   writeBatchHead(body, head);
   return { type: 'batchHead', index: head.start.index, term: head.start.term, body };
 }
@@ -76,8 +76,8 @@ export function batchHeadRecord(head: BatchHead): NewRecord {
 export function segmentHeadRecord(head: SegmentHead): NewRecord {
   const body = Buffer.alloc(segmentHeadBytes);
   writeBatchHead(body, head);
-  body.writeBigUInt64LE(head.identity.clusterId, 32);
-  body.writeBigUInt64LE(head.identity.memberId, 40);
+  writeId(body, 32, head.identity.clusterId);
+  writeId(body, 40, head.identity.memberId);
   writeNumber(body, 48, head.link.offset);
   body.writeUInt32LE(head.link.segSeq, 56);
   body.writeUInt32LE(head.salt, 60);
@@ -87,7 +87,7 @@ export function segmentHeadRecord(head: SegmentHead): NewRecord {
 function writeBatchHead(body: Buffer, { offset, hardState = noHardState }: BatchHead): void {
   writeNumber(body, 0, offset);
   writeNumber(body, 8, hardState.term);
-  body.writeBigUInt64LE(hardState.vote, 16);
+  writeId(body, 16, hardState.vote);
   writeNumber(body, 24, hardState.commit);
 }
 

@@ -86,7 +86,8 @@ export class Wal implements Log {
     this.#state = state;
     this.#writer = new BatchWriter(state.salt, state.position);
     this.#live = [...state.live];
-    this.#active = { ...state.active };
+    const { segSeq, startIndex, file, size, offset } = state.active;
+    this.#active = { segSeq, startIndex, file, size, offset };
     this.#hardState = state.hardState;
     this.#index = state.position.index;
     this.#term = state.position.term;
@@ -178,7 +179,7 @@ export class Wal implements Log {
     this.#writer.add(segmentHeadRecord(head));
     this.#closeInBackground(this.#active.file);
     this.#live.push({ segSeq, startIndex, size: Math.max(size, offset) });
-    this.#active = { ...next, startIndex: this.#index, offset: 0 };
+    this.#active = { segSeq: next.segSeq, startIndex: this.#index, file: next.file, size: next.size, offset: 0 };
   }
 
   #beginBatch(): void {
