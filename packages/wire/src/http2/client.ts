@@ -406,7 +406,7 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
   send(call: ClientCall): void {
     const id = this.#nextId;
     this.#nextId += 2;
-    this.streams.set(id, call);
+    this.remember(id, call);
     const block = this.encoder.encode(call.fields);
     const timeout = call.timeout();
     if (timeout === undefined) {

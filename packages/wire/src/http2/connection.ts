@@ -90,7 +90,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   partialBytes: number = 0;
   protected readonly runtime: Runtime;
   protected readonly socket: Duplex;
-  protected readonly streams: Map<number, S> = new Map();
+  protected streams: Map<number, S> = new Map();
   /** Number of concurrent streams that the peer allows. */
   protected peerStreamsMax: number = Number.POSITIVE_INFINITY;
   /** The last stream reset by this side. Frames that still arrive for it were in transit. */
@@ -117,6 +117,8 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   #idleFramesAt: number;
   #floodTimer: Timer | undefined;
   #pingsSent = 0;
+  /** Streams that were added since `streams` was last copied. */
+  #addedStreams = 0;
 
   constructor(socket: Duplex, runtime: Runtime, settings: ConnectionSettings, decoder: HpackDecoder<H>) {
     this.socket = socket;
@@ -192,6 +194,18 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     const at = this.output.take(frameHeaderLength + 4);
     writeUint32(this.output.bytes, writeFrameHeader(this.output.bytes, at, 4, FrameType.RST_STREAM, 0, id), code);
     this.wake();
+  }
+
+  /**
+   * Adds a stream, now and then to a copy of the map. V8 links each outgrown table of a map to the next one. Once a table is in
+   * the old generation, all later ones keep their ended calls alive until a full collection. A copy ends that chain.
+   */
+  protected remember(id: number, stream: S): void {
+    if (++this.#addedStreams > 256 + 8 * this.streams.size) {
+      this.#addedStreams = 0;
+      this.streams = new Map(this.streams);
+    }
+    this.streams.set(id, stream);
   }
 
   forget(stream: S): void {
@@ -291,6 +305,11 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     return 0;
   }
 
+  /** Called when all frames of a chunk are processed. */
+  protected onRead(_chunkBytes: number): void {
+    // A client handles each frame as it arrives.
+  }
+
   /** The highest stream of the peer that was or may be processed. */
   protected abstract readonly lastTaken: number;
   /** Called at the end of a turn with events, before the output is written. */
@@ -331,6 +350,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
           this.#partialEnd = 0;
           this.#onFrame(this.#partial, 0, length);
         }
+        if (!this.#isOver) this.onRead(chunk.length);
         isRead = true;
       } catch (error) {
         this.#onThrown(error);

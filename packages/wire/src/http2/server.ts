@@ -1,4 +1,4 @@
-import type { Socket } from 'node:net';
+import { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import { constants, gzipSync } from 'node:zlib';
 import type { Route, Routes, ServerStream, UnaryReply } from '../call.ts';
@@ -26,6 +26,8 @@ const settingsTimeoutMs = 10_000;
 /** Shortest allowed interval between pings without open calls, as in etcd. */
 const idlePingsApartMs = 2 * 60 * 60 * 1_000;
 const pingStrikesMax = 2;
+/** Bytes that Node asks for in one read from a socket. */
+const socketReadBytes = 64 * 1024;
 
 /**
  * Creates a gRPC server on Conclave's own HTTP/2. The caller accepts the sockets. A GOAWAY names the last call that was
@@ -159,6 +161,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
   /** True if a response was sent since the last ping. The client may then ping at any rate. */
   hasResponded = false;
   protected lastTaken = 0;
+  readonly #isPlainSocket: boolean;
   #prefaceSeen = 0;
   #openHeaderBytes = 0;
   /** The range of stream ids that the client skipped last. */
@@ -179,6 +182,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     );
     this.server = server;
     this.certificateName = certificateName;
+    this.#isPlainSocket = socket instanceof Socket && !('encrypted' in socket);
     this.#timer = patientTimer(server.runtime, settingsTimeoutMs, () => this.end('no HTTP/2 settings in time'), { background: true });
     this.start(Buffer.alloc(0));
   }
@@ -212,6 +216,17 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
       throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'this is not HTTP/2');
     this.#prefaceSeen += length;
     return length;
+  }
+
+  /**
+   * Serves calls at once if the socket has no more input, which saves their responses a turn. Otherwise they wait for the end
+   * of the turn, because the rest may cancel them. Only a short read without TLS shows that nothing is left.
+   */
+  protected override onRead(chunkBytes: number): void {
+    if (this.#arrived.length === 0) return;
+    const isAllRead = this.#isPlainSocket && chunkBytes < socketReadBytes && this.socket.readableLength === 0;
+    if (isAllRead && !this.isHeldBack) this.#serveArrived();
+    this.wake();
   }
 
   protected onTurn(): void {
@@ -269,11 +284,10 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
   }
 
   #take(call: ServerCall, endsStream: boolean): void {
-    this.streams.set(call.id, call);
+    this.remember(call.id, call);
     this.#openHeaderBytes += call.headerBytes;
     this.#arrived.push(call);
     if (endsStream) call.receiveEnd();
-    this.wake();
   }
 
   #onTrailers(call: ServerCall, { kind }: Request, endsStream: boolean): void {
