@@ -22,8 +22,8 @@ export const raftMutants: readonly Mutant[] = [
     edits: [
       raft(
         'following',
-        'const answer = { index, rejected: false, hintIndex: 0, hintTerm: 0 };\n    afterDurable.push(',
-        'const answer = { index, rejected: false, hintIndex: 0, hintTerm: 0 };\n    this.#member.messages.push(',
+        'afterDurable.pop();\n    }\n    afterDurable.push(',
+        'afterDurable.pop();\n    }\n    this.#member.messages.push(',
       ),
     ],
     finders: [clusters(1000), simulated(40)],

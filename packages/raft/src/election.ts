@@ -42,7 +42,7 @@ export class Election {
    */
   voteForItself(): void {
     const { id, afterDurable } = this.#member;
-    afterDurable.push({ type: 'requestVoteResponse', ...this.#member.envelope(id), granted: true, ...this.#commit });
+    afterDurable.push({ type: 'requestVoteResponse', from: id, to: id, term: this.#member.term, granted: true, ...this.#commit });
   }
 
   /** Counts the first answer of each voter and ignores repeated ones. */

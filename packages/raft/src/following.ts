@@ -58,8 +58,8 @@ export class Following {
 
   heartbeat(heartbeat: Heartbeat): void {
     this.commit(heartbeat);
-    const { from, round } = heartbeat;
-    this.#member.messages.push({ type: 'heartbeatResponse', ...this.#member.envelope(from), round });
+    const { id: from, term, messages } = this.#member;
+    messages.push({ type: 'heartbeatResponse', from, to: heartbeat.from, term, round: heartbeat.round });
   }
 
   /** `leaderCommit` covers only entries that the leader knows to match, so there is nothing to compare. */
@@ -90,15 +90,14 @@ export class Following {
 
   /** Confirms that this log matches the leader's up to `index`. Sent once everything written so far is durable. */
   #accept(leader: MemberId, index: number): void {
-    const { afterDurable, term } = this.#member;
+    const { id: from, afterDurable, term } = this.#member;
     const last = afterDurable.at(-1);
     // One response covers everything that is written to disk together.
     if (last?.type === 'appendEntriesResponse' && !last.rejected && last.to === leader && last.term === term) {
       if (last.index >= index) return;
       afterDurable.pop();
     }
-    const answer = { index, rejected: false, hintIndex: 0, hintTerm: 0 };
-    afterDurable.push({ type: 'appendEntriesResponse', ...this.#member.envelope(leader), ...answer });
+    afterDurable.push({ type: 'appendEntriesResponse', from, to: leader, term, index, rejected: false, hintIndex: 0, hintTerm: 0 });
   }
 
   /**
@@ -106,10 +105,10 @@ export class Following {
    * `prevLogTerm`, and terms never decrease along a log.
    */
   reject(leader: MemberId, prevLogIndex: number, prevLogTerm: number): void {
-    const { log, afterDurable } = this.#member;
+    const { id: from, term, log, afterDurable } = this.#member;
     const possible = log.lastIndexUpToTerm(Math.min(prevLogIndex, log.lastIndex), prevLogTerm);
     const hintIndex = Math.max(possible, log.committedIndex);
     const answer = { index: prevLogIndex, rejected: true, hintIndex, hintTerm: log.termAt(hintIndex)! };
-    afterDurable.push({ type: 'appendEntriesResponse', ...this.#member.envelope(leader), ...answer });
+    afterDurable.push({ type: 'appendEntriesResponse', from, to: leader, term, ...answer });
   }
 }

@@ -23,31 +23,27 @@ export class Forwarding {
   }
 
   propose(type: Entry['type'], data: Uint8Array): void {
-    const { messages, config, leader } = this.#member;
+    const { id: from, leader: to, term, messages, config } = this.#member;
     if (!this.#proposals || this.#bytes + data.length > config.maxEntriesPerAppendBytes) {
       this.#proposals = [];
       this.#bytes = 0;
-      messages.push({ type: 'propose', ...this.#member.envelope(leader), ...this.#number(), entries: this.#proposals });
+      const sequence = ++this.#sequence;
+      messages.push({ type: 'propose', from, to, term, incarnation: config.incarnation, sequence, entries: this.#proposals });
     }
     this.#proposals.push({ type, data });
     this.#bytes += data.length;
   }
 
   read(context: Uint8Array): void {
-    const { messages, leader } = this.#member;
+    const { id: from, leader: to, term, messages, config } = this.#member;
     if (!this.#reads) {
       this.#reads = [];
-      const numbers = this.#number();
-      this.#pendingReads.set(numbers.sequence, this.#reads);
+      const sequence = ++this.#sequence;
+      this.#pendingReads.set(sequence, this.#reads);
       if (this.#pendingReads.size > maxPendingReads) this.#pendingReads.delete(this.#pendingReads.keys().next().value!);
-      messages.push({ type: 'readIndex', ...this.#member.envelope(leader), ...numbers });
+      messages.push({ type: 'readIndex', from, to, term, incarnation: config.incarnation, sequence });
     }
     this.#reads.push(context);
-  }
-
-  #number(): { readonly incarnation: number; readonly sequence: number } {
-    this.#sequence += 1;
-    return { incarnation: this.#member.config.incarnation, sequence: this.#sequence };
   }
 
   /** Ignores a repeated response, and a response to an earlier incarnation of this member. */

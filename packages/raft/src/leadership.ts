@@ -154,12 +154,12 @@ export class Leadership {
   // ---- heartbeats ----
 
   #sendHeartbeats(toLearners: boolean): void {
-    const { log, messages } = this.#member;
+    const { id: from, term, log, messages } = this.#member;
     this.#round += 1;
     for (const progress of this.#others) {
       if (!progress.isVoter && !toLearners) continue;
       const leaderCommit = progress.commitToSend(log.committedIndex);
-      messages.push({ type: 'heartbeat', ...this.#member.envelope(progress.member), leaderCommit, round: this.#round });
+      messages.push({ type: 'heartbeat', from, to: progress.member, term, leaderCommit, round: this.#round });
     }
   }
 
@@ -200,7 +200,7 @@ export class Leadership {
   }
 
   #sendAppend(progress: Progress): void {
-    const { log, messages, config } = this.#member;
+    const { id: from, term, log, messages, config } = this.#member;
     const prevLogIndex = progress.state === 'snapshot' ? log.compactedIndex : progress.nextIndex - 1;
     const prevLogTerm = log.termAt(prevLogIndex);
     if (prevLogTerm === undefined) {
@@ -210,13 +210,13 @@ export class Leadership {
     const to = progress.mayCarryEntries ? log.batchEnd(prevLogIndex, config.maxEntriesPerAppendBytes) : prevLogIndex;
     const entries = this.#batch(prevLogIndex, to);
     const leaderCommit = log.committedIndex;
-    messages.push({ type: 'appendEntries', ...this.#member.envelope(progress.member), prevLogIndex, prevLogTerm, entries, leaderCommit });
+    messages.push({ type: 'appendEntries', from, to: progress.member, term, prevLogIndex, prevLogTerm, entries, leaderCommit });
     progress.sent(to, to > prevLogIndex, log.bytesBetween(prevLogIndex, to), leaderCommit, this.#beat);
   }
 
   #sendCommit(progress: Progress): void {
-    const { log, messages } = this.#member;
-    messages.push({ type: 'commit', ...this.#member.envelope(progress.member), leaderCommit: progress.commitToSend(log.committedIndex) });
+    const { id: from, term, log, messages } = this.#member;
+    messages.push({ type: 'commit', from, to: progress.member, term, leaderCommit: progress.commitToSend(log.committedIndex) });
   }
 
   #batch(from: number, to: number): readonly Entry[] {
@@ -374,8 +374,9 @@ export class Leadership {
       readStates.push({ index, context: read.context });
       return;
     }
-    const { from, incarnation, sequence } = read;
-    messages.push({ type: 'readIndexResponse', ...this.#member.envelope(from), incarnation, sequence, index });
+    const { from: to, incarnation, sequence } = read;
+    const { id: from, term } = this.#member;
+    messages.push({ type: 'readIndexResponse', from, to, term, incarnation, sequence, index });
   }
 
   // ---- transfer ----
@@ -410,6 +411,7 @@ export class Leadership {
   #continueTransfer(): void {
     const target = this.#transferee;
     if (this.#find(target)?.matchIndex !== this.#member.log.lastIndex) return;
-    this.#member.messages.push({ type: 'timeoutNow', ...this.#member.envelope(target) });
+    const { id: from, term, messages } = this.#member;
+    messages.push({ type: 'timeoutNow', from, to: target, term });
   }
 }

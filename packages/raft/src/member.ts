@@ -35,8 +35,4 @@ export class Member {
   get isSoleVoter(): boolean {
     return this.conf.voters.length === 1 && this.isVoter;
   }
-
-  envelope(to: MemberId): { readonly from: MemberId; readonly to: MemberId; readonly term: number } {
-    return { from: this.id, to, term: this.term };
-  }
 }

@@ -54,9 +54,11 @@ export class Loop {
     else if (this.#attempt(work)) this.#rounds();
   };
 
-  /** Runs `work` now, and rounds at the end of the event loop's turn: for work that arrives in bursts. */
+  /** Runs `work` now. Rounds follow at once, unless they are already due at the end of the event loop's turn. */
   take(work: () => void): void {
-    if (this.#attempt(work)) this.queueTurn();
+    if (!this.#attempt(work) || this.#isTurnQueued) return;
+    if (this.#isInRounds) this.queueTurn();
+    else this.#rounds();
   }
 
   queueTurn(): void {

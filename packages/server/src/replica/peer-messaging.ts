@@ -1,5 +1,6 @@
 import type { MemberId, PeerMessage } from '@conclave/raft';
 import type { PeerEvent, PeerFrame, PeerPacket } from '../transport/packet.ts';
+import { CommitNotices } from './commit-notices.ts';
 import type { ReplicaContext } from './options.ts';
 import { PeerCalls } from './peer-calls.ts';
 import { PeerGuard } from './peer-guard.ts';
@@ -18,6 +19,7 @@ export class PeerMessaging<R> {
   readonly #context: ReplicaContext<R>;
   readonly #onRemoved: () => void;
   readonly #guard: PeerGuard;
+  readonly #commits: CommitNotices;
   /** Frames queued for each member. */
   readonly #frames: Map<MemberId, PeerFrame[]> = new Map();
   /** Reported to the other members in each packet. */
@@ -28,13 +30,14 @@ export class PeerMessaging<R> {
 
   /** @param onRemoved called when another member reports that this one was removed */
   constructor(context: ReplicaContext<R>, onRemoved: () => void) {
-    const { raft, snapshots } = context;
+    const { runtime, raft, loop, snapshots } = context;
     this.#context = context;
     this.#onRemoved = onRemoved;
     this.#guard = new PeerGuard(context);
     this.#durableIndex = raft.durableIndex;
     this.#commitIndex = raft.commitIndex;
     const send = (to: MemberId, frame: PeerFrame): void => this.#queue(to, frame);
+    this.#commits = new CommitNotices(runtime, (message) => send(message.to, { kind: 'raft', message }), loop.run);
     this.calls = new PeerCalls(context, send);
     this.calls.handle('ping', (body) => Promise.resolve(body));
     if (snapshots === undefined) return;
@@ -59,7 +62,7 @@ export class PeerMessaging<R> {
   // ---- outgoing ---------------------------------------------------------------------------------------------------------------------
 
   send(messages: readonly PeerMessage[]): void {
-    for (const message of messages) this.#queue(message.to, { kind: 'raft', message });
+    for (const message of messages) this.#commits.send(message);
   }
 
   #queue(to: MemberId, frame: PeerFrame): void {
@@ -77,12 +80,13 @@ export class PeerMessaging<R> {
       this.#durableIndex = raft.durableIndex;
       this.#commitIndex = raft.commitIndex;
     }
-    const vitals = { from, incarnation: memory?.incarnation ?? 1, durableIndex: this.#durableIndex, commitIndex: this.#commitIndex };
+    const incarnation = memory?.incarnation ?? 1;
     for (const [to, all] of this.#frames) {
       const isRefused = this.#guard.isRefused(to);
       // Every member may learn that it was removed.
       const frames = isRefused ? all.filter(({ kind }) => kind === 'removed') : all;
-      if (frames.length > 0 || !isRefused) peers?.send({ ...vitals, to, frames });
+      if (frames.length === 0 && isRefused) continue;
+      peers?.send({ from, to, incarnation, durableIndex: this.#durableIndex, commitIndex: this.#commitIndex, frames });
     }
     this.#frames.clear();
   }
@@ -109,7 +113,11 @@ export class PeerMessaging<R> {
   #receiveFrame(from: MemberId, frame: PeerFrame): void {
     switch (frame.kind) {
       case 'raft':
-        if (frame.message.from === from) this.#context.raft.step(frame.message);
+        if (frame.message.from !== from) break;
+        // Gives the proposer the first packet, because its clients also wait for its own flush.
+        if (frame.message.type === 'propose' && !this.#frames.has(from)) this.#frames.set(from, []);
+        this.#commits.received(frame.message);
+        this.#context.raft.step(frame.message);
         break;
       case 'snapshotChunk':
         this.receiver?.receive(from, frame);
@@ -148,6 +156,7 @@ export class PeerMessaging<R> {
 
   /** Ends all calls and transfers, as the member stops. */
   end(): void {
+    this.#commits.end();
     this.calls.abandon();
     this.transfers?.end();
     this.receiver?.end();

@@ -72,7 +72,9 @@ export class Proposals<R> {
   #pendingChange: number | undefined;
   #turnExpiresAt: number | undefined;
   /** Entered and not applied, by counter; oldest first, except for those in {@link #outOfOrder}. */
-  readonly #pending: Map<number, Proposal<R>> = new Map();
+  #pending: Map<number, Proposal<R>> = new Map();
+  /** Counter at which `#pending` was last copied. */
+  #copiedAt = 0;
   /** Counters of pending proposals that entered behind younger ones. */
   readonly #outOfOrder: Set<number> = new Set();
   #pendingBytes = 0;
@@ -150,6 +152,11 @@ export class Proposals<R> {
   enter(maxBytes: number): boolean {
     this.#turnExpiresAt = undefined;
     this.#hasRoom = false;
+    // Lets answered proposals die young: V8 keeps them in the outgrown tables of an old map until a full collection.
+    if (this.#counter - this.#copiedAt > 256 + 8 * this.#pending.size) {
+      this.#copiedAt = this.#counter;
+      this.#pending = new Map(this.#pending);
+    }
     if (this.#changes.length > 0) this.#enterChange();
     if (this.#urgent.length > 0) this.#enterUrgent();
     return this.#queue.length > 0 && this.#enterQueue(maxBytes);

@@ -17,6 +17,9 @@ function track<T>(promise: Promise<T>): { state: T | StatusError | 'pending' } {
   return box;
 }
 
+/** Delay of a packet between the members. */
+const linkMs = 1;
+
 const etcdError = (text: string): unknown => expect.objectContaining({ message: `etcdserver: ${text}` });
 
 function puts(cluster: ReplicaCluster): (readonly string[])[] {
@@ -35,6 +38,61 @@ function read(member: Member): { state: StatusError | 'pending' | readonly strin
   });
   return box;
 }
+
+describe('commit messages', () => {
+  /** Returns a cluster after a stream of 100 puts at one member, and the receivers of its commit messages. */
+  async function afterStream(role: 'leader' | 'follower'): Promise<{ cluster: ReplicaCluster; writer: Member; notified: bigint[] }> {
+    const cluster = await ReplicaCluster.started();
+    const writer = await cluster[role]();
+    await cluster.settle();
+    const notified: bigint[] = [];
+    cluster.onPacket = ({ to, frames }) => {
+      if (frames.some((frame) => frame.kind === 'raft' && frame.message.type === 'commit')) notified.push(to);
+    };
+    await putAll(cluster, writer, 100);
+    return { cluster, writer, notified };
+  }
+
+  it('are mostly saved during a stream of writes', async () => {
+    const { notified } = await afterStream('leader');
+    expect(notified.length).toBeLessThan(50);
+  });
+
+  it('leave within 3 ms of the end of a stream', async () => {
+    const { cluster } = await afterStream('leader');
+    await cluster.runtime.advance(3 + linkMs);
+    expect(puts(cluster).map(({ length }) => length)).toEqual([100, 100, 100]);
+  });
+
+  it('leave at once for a write after a pause', async () => {
+    const { cluster, writer } = await afterStream('leader');
+    await cluster.runtime.advance(10);
+    await putAll(cluster, writer, 1);
+    await cluster.runtime.advance(linkMs);
+    expect(puts(cluster).map(({ length }) => length)).toEqual([101, 101, 101]);
+  });
+
+  it('leave at once for a follower that forwards the writes', async () => {
+    const { cluster, writer } = await afterStream('follower');
+    const durations = new Set<number>();
+    for (let count = 0; count < 40; count++) {
+      const startedAt = cluster.runtime.monotonic();
+      await putAll(cluster, writer, 1);
+      durations.add(cluster.runtime.monotonic() - startedAt);
+    }
+    expect(durations.size).toBe(1);
+  });
+
+  // The stream ends at different phases of the shared timer.
+  it.each([0, 1, 2])('do not delay a read at a follower after %d more writes', async (more) => {
+    const { cluster, writer } = await afterStream('leader');
+    await putAll(cluster, writer, more);
+    const follower = [...cluster.members.values()].find((member) => member !== writer)!;
+    read(follower);
+    await cluster.runtime.advance(2 * linkMs);
+    expect(follower.machine.state.puts).toHaveLength(100 + more);
+  });
+});
 
 describe('requests', () => {
   it('answers a request on the member that received it, and applies it on all members', async () => {

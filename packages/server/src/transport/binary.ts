@@ -17,6 +17,10 @@ const varintBytesMax = 8;
 const slabBytes = 64 * 1024;
 /** Byte strings of at least this size are not copied, but become separate parts. */
 const sharedBytesMin = 16 * 1024;
+/** Converts ids from and to bytes. The methods of Buffer for this create several bigints each. */
+const idBytes = new Uint8Array(8);
+const idView = new DataView(idBytes.buffer);
+const idMax = 2n ** 64n - 1n;
 const textEncoder = new TextEncoder();
 const textDecoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 
@@ -65,8 +69,10 @@ export class BinaryWriter {
 
   /** Writes 64 bits. */
   id(value: bigint): void {
+    if (value < 0n || value > idMax) throw new RangeError(`${value} does not fit a 64-bit field`);
     this.#reserve(8);
-    this.#end = this.#slab.writeBigUInt64LE(value, this.#end);
+    idView.setBigUint64(0, value, true);
+    for (let at = 0; at < 8; at++) this.#slab[this.#end++] = idBytes[at]!;
   }
 
   /** Writes bytes, with their length before them. */
@@ -116,11 +122,13 @@ const noBytes: Uint8Array = new Uint8Array(0);
  * more memory than the data needs.
  */
 export class BinaryReader {
-  readonly #bytes: Buffer;
+  readonly #bytes: Uint8Array;
+  /** Read once, because the getter is slow. */
+  #buffer: ArrayBufferLike | undefined;
   #at = 0;
 
   constructor(bytes: Uint8Array) {
-    this.#bytes = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+    this.#bytes = bytes;
   }
 
   byte(): number {
@@ -153,8 +161,8 @@ export class BinaryReader {
 
   id(): bigint {
     this.#need(8);
-    this.#at += 8;
-    return this.#bytes.readBigUInt64LE(this.#at - 8);
+    for (let at = 0; at < 8; at++) idBytes[at] = this.#bytes[this.#at++]!;
+    return idView.getBigUint64(0, true);
   }
 
   /** Returns a view of the packet. */
@@ -163,7 +171,8 @@ export class BinaryReader {
     this.#need(length);
     const start = this.#at;
     this.#at += length;
-    return new Uint8Array(this.#bytes.buffer, this.#bytes.byteOffset + start, length);
+    this.#buffer ??= this.#bytes.buffer;
+    return new Uint8Array(this.#buffer, this.#bytes.byteOffset + start, length);
   }
 
   text(): string {

@@ -70,7 +70,7 @@ export class PeerChannel {
   #queueBytes = 0;
   /** Encoded, but not written to the socket yet. */
   #parts: Uint8Array[] = [];
-  #isPumpDue = false;
+  #isReportDue = false;
   /** True if packets were lost since the last report. */
   #hasLost = false;
   /** True if the loss was reported while packets were waiting, and they still are. */
@@ -99,11 +99,12 @@ export class PeerChannel {
       this.#queue.push({ packet, bytes });
       this.#queueBytes += bytes;
     }
-    if (this.#isPumpDue) return;
-    this.#isPumpDue = true;
-    // Runs once for everything that is sent in this step, before the event loop turns to anything else.
+    this.#pump();
+    if (!this.#hasLost || this.#isReportDue) return;
+    this.#isReportDue = true;
+    // Reports the loss after this call has returned.
     void Promise.resolve().then(() => {
-      this.#isPumpDue = false;
+      this.#isReportDue = false;
       this.#flush();
     });
   }
@@ -260,10 +261,12 @@ export class PeerChannel {
     const socket = this.#connection?.socket;
     if (this.#state !== 'open' || socket === undefined) return;
     if (socket.writableNeedDrain && room === writeBytes) return;
-    socket.cork();
     for (let left = room; left > 0; ) {
       if (this.#parts.length === 0 && !this.#encode()) break;
       const part = this.#parts[0] as Uint8Array;
+      // A single part is written directly, which costs less. Only a corked write is sure to be followed by 'drain'.
+      const isLast = this.#parts.length === 1 && this.#queue.length === 0 && part.length <= writeBytes;
+      if (!isLast && socket.writableCorked === 0) socket.cork();
       if (part.length > writeBytes) {
         socket.write(part.subarray(0, writeBytes));
         this.#parts[0] = part.subarray(writeBytes);
@@ -298,7 +301,7 @@ export class PeerChannel {
     return encoded > 0;
   }
 
-  /** Adds a part. Adjacent parts are joined, so that the packets of a turn are one buffer and one write. */
+  /** Adds a part. Adjacent parts are joined, so that packets that have waited are one buffer and one write. */
   #append(part: Uint8Array): void {
     const last = this.#parts.at(-1);
     if (last !== undefined && last.buffer === part.buffer && last.byteOffset + last.length === part.byteOffset) {

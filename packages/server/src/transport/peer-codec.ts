@@ -321,7 +321,7 @@ function readMessage(reader: BinaryReader, from: MemberId, to: MemberId): PeerMe
     case 'requestVoteResponse':
       return { type, from, to, term, granted: reader.flag(), commitIndex: reader.number(), commitTerm: reader.number() };
     case 'appendEntries':
-      return readAppend(reader, { type, from, to, term });
+      return readAppend(reader, { from, to, term });
     case 'appendEntriesResponse':
       return {
         type,
@@ -376,7 +376,7 @@ function writeAppend(writer: BinaryWriter, message: AppendEntries): void {
   }
 }
 
-function readAppend(reader: BinaryReader, head: Pick<AppendEntries, 'type' | 'from' | 'to' | 'term'>): AppendEntries {
+function readAppend(reader: BinaryReader, { from, to, term }: Pick<AppendEntries, 'from' | 'to' | 'term'>): AppendEntries {
   const prevLogIndex = reader.number();
   const prevLogTerm = reader.number();
   const leaderCommit = reader.number();
@@ -385,9 +385,9 @@ function readAppend(reader: BinaryReader, head: Pick<AppendEntries, 'type' | 'fr
     index += 1;
     if (index > Number.MAX_SAFE_INTEGER) throw new PeerFormatError('an index exceeds 2^53-1');
     const type = nameOf(entryTypeOf, reader.byte(), 'entry type');
-    return { type, index, term: reader.number(), data: reader.data() };
+    return { term: reader.number(), index, type, data: reader.data() };
   });
-  return { ...head, prevLogIndex, prevLogTerm, entries, leaderCommit };
+  return { type: 'appendEntries', from, to, term, prevLogIndex, prevLogTerm, entries, leaderCommit };
 }
 
 function writeSnapshot(writer: BinaryWriter, { index, term, confState }: SnapshotMeta): void {

@@ -118,9 +118,17 @@ class OpenPeers implements TcpPeers {
     const bulk = packet.frames.filter(isBulk);
     // A packet without frames has the state of its sender.
     if (bulk.length < packet.frames.length || packet.frames.length === 0) {
-      sendOn(channels.control, bulk.length === 0 ? packet : { ...packet, frames: packet.frames.filter((frame) => !isBulk(frame)) });
+      sendOn(
+        channels.control,
+        bulk.length === 0
+          ? packet
+          : withFrames(
+              packet,
+              packet.frames.filter((frame) => !isBulk(frame)),
+            ),
+      );
     }
-    if (bulk.length > 0) sendOn(channels.bulk, bulk.length === packet.frames.length ? packet : { ...packet, frames: bulk });
+    if (bulk.length > 0) sendOn(channels.bulk, bulk.length === packet.frames.length ? packet : withFrames(packet, bulk));
   }
 
   listen(listener: (event: PeerEvent) => void): void {
@@ -223,6 +231,10 @@ class OpenPeers implements TcpPeers {
   }
 }
 
+function withFrames({ from, to, incarnation, durableIndex, commitIndex }: PeerPacket, frames: readonly PeerFrame[]): PeerPacket {
+  return { from, to, incarnation, durableIndex, commitIndex, frames };
+}
+
 function isBulk(frame: PeerFrame): boolean {
   if (frame.kind === 'snapshotChunk') return true;
   if (frame.kind === 'raft') {
@@ -246,7 +258,7 @@ function sendOn(channel: PeerChannel, packet: PeerPacket): void {
   }
   if (packet.frames.length === 1)
     throw new RangeError(`a frame of ${packetBytes(packet)} bytes exceeds the maximum of ${wireFrameBytesMax}`);
-  for (const frame of packet.frames) sendOn(channel, { ...packet, frames: [frame] });
+  for (const frame of packet.frames) sendOn(channel, withFrames(packet, [frame]));
 }
 
 async function describeCluster(runtime: Runtime, credentials: Credentials, urls: readonly string[]): Promise<ClusterDescription> {
