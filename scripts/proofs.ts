@@ -77,7 +77,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
       whole: [...onSources, 'test/soak/main.ts', '--minutes', '3'],
     },
     { name: 'conformance', args: [...onSources, 'scripts/conformance.ts', '--all', '--rest'] },
-    { name: 'upgrade', args: [...onSources, 'test/upgrade/main.ts'], whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', '07f0b86'] },
+    {
+      name: 'upgrade',
+      args: [...onSources, 'test/upgrade/main.ts'],
+      whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', '07f0b86', 'bc72502'],
+    },
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },
     { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/fleet'] },

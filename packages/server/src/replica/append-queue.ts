@@ -47,7 +47,7 @@ export class AppendQueue<R> {
     const { log, loop } = this.#context;
     const write: Write = { responses, isDone: false };
     this.#writes.push(write);
-    if (snapshot === undefined) log.append({ entries, hardState }, () => loop.run(() => this.#done(write)));
+    if (snapshot === undefined) log.append({ entries, hardState }, () => loop.take(() => this.#done(write)));
     else this.#appendSnapshot({ entries, hardState, snapshot }, write);
   }
 

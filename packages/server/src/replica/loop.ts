@@ -23,6 +23,7 @@ export class Loop {
   readonly #options: LoopOptions;
   #state: 'new' | 'running' | 'ended' = 'new';
   #isTurnQueued = false;
+  #isInBurst = false;
   #isInRounds = false;
 
   constructor(options: LoopOptions) {
@@ -54,12 +55,23 @@ export class Loop {
     else if (this.#attempt(work)) this.#rounds();
   };
 
-  /** Runs `work` now. Rounds follow at once, unless they are already due at the end of the event loop's turn. */
+  /**
+   * Like {@link run}, for work that arrives in bursts: the packets of one read, the appends of one flush. Rounds follow once, after the current
+   * callback, unless they are already due at the end of the turn.
+   */
   take(work: () => void): void {
-    if (!this.#attempt(work) || this.#isTurnQueued) return;
-    if (this.#isInRounds) this.queueTurn();
-    else this.#rounds();
+    if (this.#isInRounds) {
+      work();
+    } else if (this.#attempt(work) && !this.#isTurnQueued && !this.#isInBurst) {
+      this.#isInBurst = true;
+      void Promise.resolve().then(this.#endBurst);
+    }
   }
+
+  readonly #endBurst = (): void => {
+    this.#isInBurst = false;
+    if (this.#state === 'running') this.#rounds();
+  };
 
   queueTurn(): void {
     if (this.#isTurnQueued || this.#state !== 'running') return;

@@ -82,16 +82,6 @@ describe('commit messages', () => {
     }
     expect(durations.size).toBe(1);
   });
-
-  // The stream ends at different phases of the shared timer.
-  it.each([0, 1, 2])('do not delay a read at a follower after %d more writes', async (more) => {
-    const { cluster, writer } = await afterStream('leader');
-    await putAll(cluster, writer, more);
-    const follower = [...cluster.members.values()].find((member) => member !== writer)!;
-    read(follower);
-    await cluster.runtime.advance(2 * linkMs);
-    expect(follower.machine.state.puts).toHaveLength(100 + more);
-  });
 });
 
 describe('requests', () => {

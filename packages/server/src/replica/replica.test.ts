@@ -434,6 +434,7 @@ describe('limits of requests', () => {
     await runtime.advance(500);
     expect(log.batches.flatMap((batch) => batch.entries)).toHaveLength(2);
     log.flush();
+    await runtime.advance(0);
     log.flush();
     await runtime.advance(0);
     expect(puts.map((put) => put.state)).toEqual(['put#2', 'put#3', 'put#4']);
@@ -686,6 +687,7 @@ describe('a follower', () => {
     await runtime.advance(0);
     expect([log.batches.length, peers.types()]).toEqual([1, []]);
     log.flush();
+    await runtime.advance(0);
     expect(peers.types()).toEqual(['requestVoteResponse', 'requestVoteResponse']);
     peers.deliver(request);
     await runtime.advance(0);

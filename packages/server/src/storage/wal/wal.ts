@@ -48,7 +48,7 @@ interface PendingBatch {
 /**
  * The write-ahead log of one member. Created by `openWal`.
  *
- * `append` flushes at once when no flush is in progress. The replica already collects one batch per turn of the event loop;
+ * `append` flushes at once when no flush is in progress. The replica already makes one batch of what arrives together;
  * collecting again would only delay every response by another turn. Batches that are appended during a flush, also by `durable`
  * callbacks, share the next flush. On a disk that flushes on the calling thread, `durable` therefore runs before `append`
  * returns, unless a callback of an earlier batch is still running.
