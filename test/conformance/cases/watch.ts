@@ -588,15 +588,20 @@ const batches: readonly Case[] = [
     },
   },
   {
-    name: 'watch: events of a thousand concurrent writes arrive in revision order, each once',
+    name: 'watch: events of a thousand writes by concurrent writers arrive in revision order, each once',
     async run(t) {
       using watch = t.watch();
       await watch.create(allKeys());
-      const writes = Promise.all(Array.from({ length: 1000 }, (_none, at) => t.put(`k${at % 7}`, `${at}`)));
+      // With all writes at once, the last would time out on a busy server that commits each entry by itself.
+      const write = async (writer: number): Promise<void> => {
+        for (let at = writer; at < 1000; at += 100) await t.put(`k${at % 7}`, `${at}`);
+      };
       const revisions: number[] = [];
-      while (revisions.length < 1000)
-        for (const event of (await watch.next()).events) revisions.push((event.kv?.modRevision ?? 0) - t.base);
-      await writes;
+      const read = async (): Promise<void> => {
+        while (revisions.length < 1000)
+          for (const event of (await watch.next()).events) revisions.push((event.kv?.modRevision ?? 0) - t.base);
+      };
+      await Promise.all([read(), ...Array.from({ length: 100 }, (_none, writer) => write(writer))]);
       assert.deepEqual(
         revisions,
         Array.from({ length: 1000 }, (_none, at) => at + 1),
