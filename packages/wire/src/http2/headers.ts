@@ -13,20 +13,20 @@ export function fieldOf(fields: Fields, name: string): string | undefined {
 
 const connectionFields = new Set(['connection', 'keep-alive', 'proxy-connection', 'transfer-encoding', 'upgrade']);
 const name = /^[!#$%&'*+\-.^_`|~0-9a-z]+$/;
-const value = /^[^\0\r\n]*$/;
 
 /** Checks names and values against the rules of HTTP/2, except for fields whose names begin with a colon. */
 export function areWellFormed(fields: Fields): boolean {
   let sawPlain = false;
   for (let at = 0; at < fields.length; at += 2) {
     const field = fields[at]!;
-    if (!value.test(fields[at + 1]!)) return false;
+    const value = fields[at + 1]!;
+    if (value.includes('\0') || value.includes('\r') || value.includes('\n')) return false;
     if (field.startsWith(':')) {
       if (sawPlain) return false;
       continue;
     }
     sawPlain = true;
-    if (!name.test(field) || connectionFields.has(field) || (field === 'te' && fields[at + 1] !== 'trailers')) return false;
+    if (!name.test(field) || connectionFields.has(field) || (field === 'te' && value !== 'trailers')) return false;
   }
   return true;
 }

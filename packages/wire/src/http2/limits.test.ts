@@ -1,3 +1,5 @@
+import { getHeapStatistics, setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import { describe, expect, test } from 'vitest';
 import { call, data, FrameLog, frame, headers, message, requestFields, settings, uint32 } from '../../test/frame-peer.ts';
 import { HandDrivenRuntime, HandDrivenSocket } from '../../test/hand-driven.ts';
@@ -86,6 +88,18 @@ class Rig {
   }
 }
 
+setFlagsFromString('--expose-gc');
+const collectGarbage = runInNewContext('gc') as () => void;
+
+/** Returns the bytes that stay on the heap after an action. */
+function heapKeptBy(action: () => void): number {
+  collectGarbage();
+  const before = getHeapStatistics().used_heap_size;
+  action();
+  collectGarbage();
+  return getHeapStatistics().used_heap_size - before;
+}
+
 describe('a client that does not read', () => {
   test.each([
     ['pings', (): Buffer => frame(FrameType.PING, 0, 0, Buffer.alloc(8))],
@@ -128,6 +142,18 @@ describe('a client that does not read', () => {
     expect(before).toBeLessThan(20);
     rig.say(...Array.from({ length: 30 }, (_, at) => frame(FrameType.RST_STREAM, 0, at * 2 + 1, uint32(CANCEL))));
     expect(rig.handled).toBe(before + 1);
+  });
+
+  test.each([
+    ['that it cancels', (id: number): Buffer => frame(FrameType.RST_STREAM, 0, id, uint32(CANCEL))],
+    ['that are too large', (id: number): Buffer => data(id, Buffer.from([0, 255, 0, 0, 0]))],
+  ])('leaves no memory behind with waiting calls %s', (_what, end) => {
+    const rig = new Rig();
+    rig.say(...Array.from({ length: 30 }, (_, at) => call(at * 2 + 1, '/t.S/Large')));
+    const ended = (id: number): Buffer => Buffer.concat([headers(id + 100, requestFields('/t.S/Echo')), end(id + 100)]);
+    expect(heapKeptBy(() => expect(rig.repeat(30_000, ended, true)).toBe(30_000))).toBeLessThan(3 * megabyte);
+    rig.say(settings([Setting.INITIAL_WINDOW_SIZE, 2 ** 30]), frame(FrameType.WINDOW_UPDATE, 0, 0, uint32(2 ** 30)));
+    expect(rig.handled).toBe(30);
   });
 });
 
@@ -252,6 +278,15 @@ test('refuses further calls while the headers of open ones exceed 16 MB', () => 
   expect(refused).toBeGreaterThan(100);
   rig.say(...Array.from({ length: 10 }, (_, at) => frame(FrameType.RST_STREAM, 0, at * 2 + 1, uint32(CANCEL))), call(2_401, '/t.S/Echo'));
   expect([rig.hear().heard(2_401).fields['grpc-status'], rig.log.resets.length, rig.log.goaways]).toEqual(['0', refused, []]);
+});
+
+test('keeps long headers of open calls off the heap, where they would cause long collections', () => {
+  const rig = new Rig();
+  const long = 'xé'.repeat(7_000);
+  const fields = [...requestFields('/t.S/Paused'), 'empty', '', 'long', long, 'token', 'secret'];
+  expect(heapKeptBy(() => rig.repeat(1_000, (id) => headers(id, fields)))).toBeLessThan(4 * megabyte);
+  const last = rig.paused[999]!;
+  expect(['empty', 'long', 'token', 'secret'].map((name) => last.metadata(name))).toEqual(['', long, 'secret', undefined]);
 });
 
 describe('a silent connection', () => {

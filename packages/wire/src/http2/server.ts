@@ -21,6 +21,8 @@ const connectionWindow = 4 * 1024 * 1024;
 const unreadBytesMax = 16 * 1024 * 1024;
 /** Limit for the headers of open calls on one connection. Above it, further calls are refused. */
 const openHeaderBytesMax = 16 * 1024 * 1024;
+/** Limit for headers that stay on the heap. The garbage collector copies them for each open call, which delays all clients. */
+const heapHeaderBytesMax = 4 * 1024;
 /** Time for a new connection to send its settings. */
 const settingsTimeoutMs = 10_000;
 /** Shortest allowed interval between pings without open calls, as in etcd. */
@@ -109,7 +111,8 @@ class Http2Server implements GrpcServer {
 
 /** Request headers, parsed once for all calls that send the same. */
 interface Request {
-  readonly fields: Fields;
+  /** A long list is a buffer with a line for each name and value. */
+  readonly fields: Fields | Buffer;
   /** Total length of the fields. */
   readonly size: number;
   readonly path: string;
@@ -122,16 +125,18 @@ interface Request {
 
 const nothing: Fields = [];
 
-function requestOf(routes: Routes, fields: Fields | undefined): Request {
-  const path = fields === undefined ? '' : (fieldOf(fields, ':path') ?? '');
+function requestOf(routes: Routes, decoded: Fields | undefined): Request {
+  const fields = decoded ?? nothing;
+  const path = fieldOf(fields, ':path') ?? '';
+  const size = fields.reduce((sum, text) => sum + text.length, 0);
   return {
-    fields: fields ?? nothing,
-    size: (fields ?? nothing).reduce((size, text) => size + text.length, 0),
+    fields: size > heapHeaderBytesMax ? Buffer.from(fields.join('\n'), 'latin1') : fields,
+    size,
     path,
     route: routes.get(path),
-    encoding: fieldOf(fields ?? nothing, 'grpc-encoding') ?? 'identity',
-    timeoutMs: timeoutOf(fieldOf(fields ?? nothing, 'grpc-timeout')),
-    kind: fields === undefined ? 'too-long' : kindOf(fields),
+    encoding: fieldOf(fields, 'grpc-encoding') ?? 'identity',
+    timeoutMs: timeoutOf(fieldOf(fields, 'grpc-timeout')),
+    kind: decoded === undefined ? 'too-long' : kindOf(fields),
   };
 }
 
@@ -242,7 +247,9 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
       while (next < arrived.length && this.queuedBytes + this.output.length <= unreadBytesMax) arrived[next++]!.serve();
     } finally {
       // Runs even if a handler threw, so that no call is served twice.
-      this.#arrived = next === arrived.length ? [] : arrived.slice(next);
+      if (next > 0) this.#arrived = next === arrived.length ? [] : arrived.slice(next);
+      // Drops calls that ended while they waited, because no limit counts them.
+      if (this.#arrived.length > 2 * this.streams.size) this.#arrived = this.#arrived.filter(({ id }) => this.streams.has(id));
       this.isHeldBack = this.#arrived.length > 0;
     }
   }
@@ -441,7 +448,8 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
   }
 
   metadata(name: string): string | undefined {
-    return fieldOf(this.#request.fields, name);
+    const { fields } = this.#request;
+    return fieldOf(Buffer.isBuffer(fields) ? fields.toString('latin1').split('\n') : fields, name);
   }
 
   onCancel(listener: () => void): void {

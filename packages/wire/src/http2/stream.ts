@@ -191,8 +191,9 @@ export abstract class Http2Stream implements Multiplexed {
       this.onMessageBytes(flag, bytes);
       return;
     }
-    this.#inbox ??= [];
-    this.#inbox.push({ flag, bytes });
+    // Most calls have one message, and a push to an empty array would reserve room for 17.
+    if (this.#inbox === undefined) this.#inbox = [{ flag, bytes }];
+    else this.#inbox.push({ flag, bytes });
     const cost = bytes.length + messageOverhead;
     this.#inboxBytes += cost;
     this.#connection?.hold(cost);
