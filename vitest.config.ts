@@ -19,5 +19,7 @@ export default defineConfig({
     maxWorkers: 3,
     // Loading every module anew for each file takes more processor time than most files do.
     isolate: false,
+    // Keeps transformed sources on disk, because the proofs start Vitest about sixty times.
+    experimental: { fsModuleCache: true },
   },
 });

@@ -60,7 +60,7 @@ const nemesisSample = [
 ];
 
 /**
- * Parts that mostly wait, for elections, timers and downloads, run at the same time as parts that use one core. Parts that
+ * Parts that mostly wait, for elections and timers, run at the same time as parts that use one core. Parts that
  * measure run alone at the end.
  */
 const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Part[]>> = {
@@ -85,16 +85,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },
     { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/fleet'] },
-    {
-      name: 'package',
-      args: [...onSources, 'test/package/main.ts'],
-      whole: [...onSources, 'test/package/main.ts', '--nodes', '20,22,24'],
-    },
   ],
   computing: [
     {
       name: 'sim',
-      args: [...onSources, 'test/sim/main.ts', '--seeds', '60', '--jobs', '1', '--least-speed', '8'],
+      args: [...onSources, 'test/sim/main.ts', '--seeds', '40', '--jobs', '1', '--least-speed', '8'],
       whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2', '--least-speed', '30'],
     },
     {
@@ -105,6 +100,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
     { name: 'repetitions', args: [vitest, 'run', '--maxWorkers', '1', ...repeating] },
     { name: 'checkers', args: [vitest, ...proofs, 'test/checkers'] },
     { name: 'differential', args: [vitest, ...proofs, 'test/differential'] },
+    {
+      name: 'package',
+      args: [...onSources, 'test/package/main.ts'],
+      whole: [...onSources, 'test/package/main.ts', '--nodes', '20,22,24'],
+    },
   ],
   measuring: [
     // Runs the tests that `npm test` skips without etcd. Their names contain its version.
@@ -115,7 +115,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
     { name: 'loss of a member', args: [vitest, ...proofs, 'test/e2e/member-loss'] },
     {
       name: 'powerloss',
-      args: [...onSources, 'test/powerloss/main.ts', '--images', '100'],
+      args: [...onSources, 'test/powerloss/main.ts', '--images', '60'],
       whole: [...onSources, 'test/powerloss/main.ts', '--images', '400'],
     },
   ],

@@ -16,6 +16,10 @@ function mutation(): Plugin {
   return {
     name: 'mutation',
     enforce: 'pre',
+    configureVitest(context) {
+      // Excludes mutated files from the cache, which identifies a file by its text on disk.
+      context.experimental_defineCacheKeyGenerator(({ id }) => (byPath.has(id.split('?')[0] as string) ? false : undefined));
+    },
     load(id) {
       const source = byPath.get(id.split('?')[0] as string);
       const seen = process.env['CONCLAVE_MUTANT_SEEN'];
@@ -36,6 +40,5 @@ export default defineConfig({
     testTimeout: 600_000,
     maxWorkers: 1,
     bail: 1,
-    cache: false,
   },
 });
