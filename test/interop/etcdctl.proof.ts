@@ -423,6 +423,14 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
     await keeping.interrupt();
   });
 
+  it('get: reads a response of many flow-control windows, during which the client pings', async () => {
+    const value = 'x'.repeat(1_000_000);
+    for (let key = 0; key < 8; key++) await ours.tool.run(['put', `large/${key}`, '--command-timeout=20s'], value);
+    const { stdout, stderr } = await ours.tool.run(['get', '--prefix', 'large/', '--print-value-only', '--command-timeout=15s']);
+    expect(stderr).not.toContain('Unavailable');
+    expect(stdout.length).toBe(8 * (value.length + 1));
+  });
+
   it('lock: makes the second contender wait, and runs a command under the lock', async () => {
     await using first = ours.tool.start(['lock', 'mutex']);
     await first.prints('mutex/');

@@ -88,6 +88,8 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   queuedBytes: number = 0;
   /** Received bytes of incomplete messages on all streams. */
   partialBytes: number = 0;
+  /** Set with each frame of headers or data. A server clears it at each ping. */
+  hasSent: boolean = false;
   protected readonly runtime: Runtime;
   protected readonly socket: Duplex;
   protected streams: Map<number, S> = new Map();
@@ -215,6 +217,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
 
   /** Writes a header block in as many frames as necessary. `extra` holds encoded fields that differ for each call. */
   writeHeaders(id: number, block: Buffer, endsStream: boolean, extra?: Buffer): void {
+    this.hasSent = true;
     const length = block.length + (extra?.length ?? 0);
     const flags = endsStream ? Flag.END_STREAM : 0;
     if (length <= frameBytesMax) {

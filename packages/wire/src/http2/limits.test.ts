@@ -238,6 +238,14 @@ describe('a client that floods', () => {
     expect(rig.socket.writableEnded).toBe(true);
   });
 
+  test("may ping after each part of a large response, as Go's client does to measure bandwidth", () => {
+    const rig = new Rig();
+    const more = (id: number): Buffer => frame(FrameType.WINDOW_UPDATE, 0, id, uint32(65_536));
+    rig.say(call(1, '/t.S/Large'));
+    for (let part = 0; part < 16; part++) rig.say(frame(FrameType.PING, 0, 0, Buffer.alloc(8)), more(0), more(1));
+    expect([rig.hear().goaways, rig.log.heard(1).fields['grpc-status']]).toEqual([[], '0']);
+  });
+
   test('may ping every 5 seconds while a call is under way', () => {
     const rig = new Rig();
     rig.say(call(1, '/t.S/Hang'));

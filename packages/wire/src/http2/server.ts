@@ -163,8 +163,6 @@ function timeoutOf(text: string | undefined): number {
 class ServerConnection extends Http2Connection<Request, ServerCall> {
   readonly server: Http2Server;
   readonly certificateName: string | undefined;
-  /** True if a response was sent since the last ping. The client may then ping at any rate. */
-  hasResponded = false;
   protected lastTaken = 0;
   readonly #isPlainSocket: boolean;
   #prefaceSeen = 0;
@@ -316,13 +314,13 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     this.#watchIdleTime();
   }
 
-  /** Limits pings as grpc-go does, whose clients respect these limits. */
+  /** Limits pings as grpc-go does. Any frame of a response allows another, because its clients ping to measure bandwidth. */
   protected onPing(): void {
     const now = this.runtime.monotonic();
     const apartMs = now - this.#lastPingAt;
     this.#lastPingAt = now;
-    if (this.hasResponded) {
-      this.hasResponded = false;
+    if (this.hasSent) {
+      this.hasSent = false;
       this.#pingStrikes = 0;
       return;
     }
@@ -512,7 +510,6 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
       this.#hasHeaders = true;
       this.#connection.writeHeaders(this.id, this.#connection.encoder.encode(this.#isCompressed ? gzipFields : responseFields), false);
     }
-    this.#connection.hasResponded = true;
     if (!this.#isCompressed || bytes.length > gzipBytesMax) return this.sendMessage(bytes);
     return this.sendMessage(gzipSync(bytes, { level: constants.Z_BEST_SPEED }), false, 1);
   }
@@ -533,7 +530,6 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
     const fields = this.#hasHeaders ? trailerFields(code) : trailersOnlyFields(code);
     const block = encoder.encode(fields);
     const hasMore = this.#message !== '' || this.#trailers !== undefined;
-    this.#connection.hasResponded = true;
     this.#connection.writeHeaders(this.id, block, true, hasMore ? this.#moreTrailers() : undefined);
     this.#close();
   }

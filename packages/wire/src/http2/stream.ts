@@ -277,6 +277,7 @@ export abstract class Http2Stream implements Multiplexed {
       bytes.set(end - at === message.length ? message : message.subarray(from, from + end - at), at);
       this.sendWindow -= length;
       connection.sendWindow -= length;
+      connection.hasSent = true;
     }
     if (gone > 0) connection.wake();
     return gone;
@@ -355,6 +356,7 @@ export abstract class Http2Stream implements Multiplexed {
     piece.bytes.copy(output.bytes, at, this.#bytesGone, this.#bytesGone + length);
     this.sendWindow -= length;
     connection.sendWindow -= length;
+    connection.hasSent = true;
     this.#queuedBytes -= length;
     connection.queuedBytes -= length;
     this.#bytesGone += length;
