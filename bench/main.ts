@@ -4,6 +4,7 @@
 //   npm run bench -- [--rounds 5] [--ms 1000] [--only put]             one-member servers with our SDK, then our SDK and npm etcd3
 //   npm run bench -- cluster [--rounds 5] [--ms 1000] [--only put]     three members, requests to the leader and to a follower
 //   npm run bench -- server [--rounds 3] [--ms 3000] [--only put,get]  server load by h2load, and the SDK, in one table
+//   npm run bench -- keys [--ms 5000] [--keys 10000,1000000]           puts to random keys of a small and a large store
 //   npm run bench -- failover [--rounds 20]                            time without acknowledged writes after a kill of the leader
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
@@ -22,7 +23,7 @@ import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchServer } from './server.ts';
-import { benchSingle } from './single.ts';
+import { benchKeys, benchSingle } from './single.ts';
 import { benchViews } from './views.ts';
 import { workloadNames } from './workload.ts';
 
@@ -58,6 +59,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   single: () => benchSingle(compared),
   cluster: () => benchCluster(compared),
   server: () => benchServer({ ...compared, rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000) }),
+  keys: () => benchKeys({ ...compared, ms: Number(options.ms ?? 5000) }, (options.keys ?? '10000,1000000').split(',').map(Number)),
   failover: () => benchFailover({ ...compared, rounds: Number(options.rounds ?? 20) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   flags: () => benchFlags(compared),

@@ -9,6 +9,8 @@ export interface Order {
   /** Requests in flight. For watches: writers; for locks: contenders. */
   readonly inFlight: number;
   readonly ms: number;
+  /** Number of keys that a client library chooses from at random. Default: 10,000. */
+  readonly keys?: number | undefined;
 }
 
 export const workloadNames = ['put', 'get', 'get-serializable', 'txn', 'watch', 'lock', 'lock-handover', 'lease', 'range'] as const;
@@ -44,22 +46,27 @@ export interface Subject extends AsyncDisposable {
   readonly contendedPair: ((name: string) => Promise<void>) | undefined;
 }
 
-const valueBytes = 256;
-const keys = 10_000;
+export const valueBytes = 256;
+const defaultKeys = 10_000;
 const watchers = 100;
 
 export async function perform(subject: Subject, order: Order): Promise<Outcome> {
-  const { workload, inFlight, ms } = order;
+  const { workload, inFlight, ms, keys = defaultKeys } = order;
   if (workload === 'watch') return await fanOut(subject, inFlight, ms);
   const value = Buffer.alloc(valueBytes, 'v');
-  const run = operationOf(subject, workload, value);
+  const run = operationOf(subject, workload, value, keys);
   // Warms up code, connections and the server's caches.
   await drive(run, inFlight, Math.min(300, ms / 3));
   return await drive(run, inFlight, ms);
 }
 
-function operationOf(subject: Subject, workload: Exclude<WorkloadName, 'watch'>, value: Buffer): (worker: number) => Promise<unknown> {
-  const key = (): string => `bench/${Math.floor(Math.random() * keys)}`;
+function operationOf(
+  subject: Subject,
+  workload: Exclude<WorkloadName, 'watch'>,
+  value: Buffer,
+  keys: number,
+): (worker: number) => Promise<unknown> {
+  const key = (): string => `bench/${String(Math.floor(Math.random() * keys)).padStart(8, '0')}`;
   switch (workload) {
     case 'put':
       return () => subject.put(key(), value);
@@ -112,7 +119,7 @@ async function fanOut(subject: Subject, writers: number, ms: number): Promise<Ou
   const value = Buffer.alloc(valueBytes, 'v');
   const startedAt = performance.now();
   const cpuBefore = process.cpuUsage();
-  const puts = await drive(() => subject.put(`bench-watch/${Math.floor(Math.random() * keys)}`, value), writers, ms);
+  const puts = await drive(() => subject.put(`bench-watch/${Math.floor(Math.random() * defaultKeys)}`, value), writers, ms);
   const deadline = performance.now() + 20_000;
   while (events < puts.operations * watchers && performance.now() < deadline) await new Promise((resolve) => setTimeout(resolve, 2));
   const result = outcome(events, startedAt, cpuBefore, [puts.p50Ms, puts.p99Ms]);
