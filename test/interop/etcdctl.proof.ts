@@ -93,11 +93,20 @@ describe.each(lines)('etcdctl %s prints the same for conclave-server and etcd', 
     await theirs?.cluster[Symbol.asyncDispose]();
   });
 
+  /**
+   * Runs a step on etcd. Its other members sometimes refuse a token that was just issued, so steps with `--cluster`, which change
+   * no data, are then repeated.
+   */
+  async function expectedOf(step: Step, tries = 5): Promise<string> {
+    const output = await theirs.do(step);
+    return tries > 1 && /--cluster.*invalid auth token/s.test(output) ? expectedOf(step, tries - 1) : output;
+  }
+
   /** Runs each step on both clusters, and compares output and exit code. Returns our output. */
   async function compare(...steps: readonly Step[]): Promise<string> {
     let output = '';
     for (const step of steps) {
-      const [actual, expected] = await Promise.all([ours.do(step), theirs.do(step)]);
+      const [actual, expected] = await Promise.all([ours.do(step), expectedOf(step)]);
       expect.soft(actual).toBe(expected);
       output += `${actual}\n`;
     }
