@@ -21,7 +21,7 @@ const connectionWindow = 4 * 1024 * 1024;
 const unreadBytesMax = 16 * 1024 * 1024;
 /** Limit for the headers of open calls on one connection. Above it, further calls are refused. */
 const openHeaderBytesMax = 16 * 1024 * 1024;
-/** Limit for headers that stay on the heap. The garbage collector copies them for each open call, which delays all clients. */
+/** Size above which a call's headers are kept in a buffer. As strings they would cause long garbage collections. */
 const heapHeaderBytesMax = 4 * 1024;
 /** Time for a new connection to send its settings. */
 const settingsTimeoutMs = 10_000;
@@ -111,7 +111,7 @@ class Http2Server implements GrpcServer {
 
 /** Request headers, parsed once for all calls that send the same. */
 interface Request {
-  /** A long list is a buffer with a line for each name and value. */
+  /** Above `heapHeaderBytesMax`, names and values are joined by line feeds. Calls whose fields contain one are refused. */
   readonly fields: Fields | Buffer;
   /** Total length of the fields. */
   readonly size: number;
@@ -314,7 +314,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     this.#watchIdleTime();
   }
 
-  /** Limits pings as grpc-go does. Any frame of a response allows another, because its clients ping to measure bandwidth. */
+  /** Limits pings as grpc-go does. Each frame of a response allows a ping, because Go clients ping to measure bandwidth. */
   protected onPing(): void {
     const now = this.runtime.monotonic();
     const apartMs = now - this.#lastPingAt;
