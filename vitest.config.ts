@@ -12,6 +12,8 @@ export default defineConfig({
     setupFiles: ['./scripts/vitest-setup.ts'],
     // Tests start hundreds of processes, which stay on loopback. Loading extra authorities would cost each up to 0.2 s.
     env: { NODE_EXTRA_CA_CERTS: '' },
+    // Many tests provoke warnings. Tests that check them listen with `captureWarnings`.
+    execArgv: ['--disable-warning=ConclaveWarning'],
     // For what hangs, and above every deadline within the tests: a busy machine is no failure.
     testTimeout: 180_000,
     hookTimeout: 180_000,

@@ -42,14 +42,16 @@ export interface ConnectOptions {
   readonly transport?: Transport | undefined;
   /** gRPC implementation, unless `transport` is set: the built-in HTTP/2 client, or `@grpc/grpc-js`. Default: `built-in`. */
   readonly grpc?: GrpcImplementation | undefined;
-  /** Clocks, timers, random numbers and log. Default: those of the system, with logging off. */
+  /** Clocks, timers, random numbers and log. Default: those of the system. */
   readonly runtime?: Runtime | undefined;
   /**
    * Receives operational events: endpoints lost and recovered, tokens obtained, watches that lost their stream, leases at risk. A
    * pino logger can be passed as is. Values, passwords and tokens are never logged. If the logger throws, the operation being
-   * logged continues, and the first such error is rethrown as an uncaught exception. Default: the log of `runtime`.
+   * logged continues, and the first such error is rethrown as an uncaught exception. `false` silences the client and its
+   * recipes. Default: the log of `runtime` if it has one. Otherwise work that is not being done, and values that may be stale, are
+   * reported as process warnings, and nothing else is printed.
    */
-  readonly log?: Logger | undefined;
+  readonly log?: Logger | false | undefined;
   /** Functions that every call and stream passes through, in this order. Default: none. */
   readonly middleware?: readonly Middleware[] | undefined;
   /** Receives measurements. Default: none are taken. */

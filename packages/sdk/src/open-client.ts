@@ -1,4 +1,4 @@
-import { type GrpcImplementation, type Runtime, systemRuntime, type Transport } from '@conclave/wire';
+import { type GrpcImplementation, loggingRuntime, systemRuntime, type Transport } from '@conclave/wire';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
 import { connectOptions, warnOfConnect } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
@@ -8,7 +8,6 @@ import { describeEndpoints } from './connection/balancer.ts';
 import { EndpointSync } from './connection/endpoint-sync.ts';
 import { Engine } from './connection/engine.ts';
 import { clampKeepalive } from './connection/liveness.ts';
-import { loggingRuntime } from './connection/logging-runtime.ts';
 import { assertObservers } from './connection/observers.ts';
 import { type Endpoints, parseEndpoints } from './connection/parse-endpoints.ts';
 import { SrvDiscovery } from './connection/srv-discovery.ts';
@@ -40,7 +39,7 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
   if (sync !== undefined && !(sync.intervalMs >= syncFloorMs)) throw invalidArgument(`sync.intervalMs must be at least ${syncFloorMs}`);
   const keepalive = clampKeepalive(options.keepaliveMs, options.keepaliveTimeoutMs);
   assertObservers(options);
-  const runtime = runtimeOf(options);
+  const runtime = loggingRuntime(options.runtime ?? systemRuntime(), options.log);
   const deadlineMs = options.deadlineMs ?? deadlineMsDefault;
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0))
     throw invalidArgument(
@@ -110,11 +109,6 @@ async function speakGrpc(implementation: GrpcImplementation = 'built-in', option
   if (implementation === 'built-in') return (await import('@conclave/wire/http2-client')).http2Transport(options);
   if (implementation === 'grpc-js') return (await import('@conclave/wire/grpc-client')).grpcTransport(options);
   throw invalidArgument(`the option grpc must be "built-in" or "grpc-js", not ${JSON.stringify(implementation)}`);
-}
-
-function runtimeOf({ runtime, log }: ConnectOptions): Runtime {
-  const chosen = runtime ?? systemRuntime();
-  return log === undefined ? chosen : loggingRuntime(chosen, log);
 }
 
 /** Returns the TLS options for the transport, or undefined for plain connections. */

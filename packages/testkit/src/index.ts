@@ -59,3 +59,4 @@ export { launchServer, type ServerOptions, serverScript, untilAnnounced } from '
 export { type RecordingOptions, recordingTransport } from './sim/recording-transport.ts';
 export { type TestTarget, targetTitle, testTargets } from './targets.ts';
 export { TcpProxy } from './tcp-proxy.ts';
+export { captureWarnings } from './warnings.ts';

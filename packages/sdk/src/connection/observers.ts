@@ -5,14 +5,14 @@ import type { Middleware } from './middleware.ts';
 
 /** The options of `connect` with user code that observes calls. */
 interface Observers {
-  readonly log?: Logger | undefined;
+  readonly log?: Logger | false | undefined;
   readonly middleware?: readonly Middleware[] | undefined;
   readonly metrics?: Metrics | undefined;
 }
 
 /** Validates them on `connect`: later, a missing method would fail within a call or a timer. */
 export function assertObservers({ log, middleware, metrics }: Observers): void {
-  if (log !== undefined) assertMethods('log', log, logMethods);
+  if (log !== undefined && log !== false) assertMethods('log', log, logMethods);
   if (metrics !== undefined) assertMethods('metrics', metrics, metricsMethods);
   if (middleware === undefined) return;
   if (!Array.isArray(middleware)) throw invalidArgument('middleware must be an array of functions');

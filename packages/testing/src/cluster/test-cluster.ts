@@ -1,7 +1,7 @@
 import { leader } from '@conclave/recipes';
 import { type Client, type ConnectOptions, connect, type Integer } from '@conclave/sdk';
 import type { MemberSettings } from '@conclave/server';
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, warningLog } from '@conclave/wire';
 import type { Subscribable } from 'rxjs';
 import { Machine } from '../machine.ts';
 import { type ExpectOptions, expectMarbles } from '../marbles/expectation.ts';
@@ -102,7 +102,8 @@ export class TestCluster implements AsyncDisposable {
     this.#partitions.add(machine);
     return this.#driver.drive(async () => {
       const runtime = machine.boot();
-      const client = await connect({ ...connectOptions, endpoints, runtime, transport: this.#calls.transportOf(machine) });
+      const log = connectOptions.log ?? warningLog(runtime);
+      const client = await connect({ ...connectOptions, log, endpoints, runtime, transport: this.#calls.transportOf(machine) });
       this.#machines.set(client, machine);
       const close = client.close.bind(client);
       client.close = () => this.#untilClosed(client, machine, close());

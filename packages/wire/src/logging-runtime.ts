@@ -1,7 +1,12 @@
-import type { Logger, Runtime } from '@conclave/wire';
+import { type Logger, type Runtime, silentLog } from './runtime.ts';
+import { warningLog } from './warning-log.ts';
 
-/** Returns `runtime` with another log. */
-export function loggingRuntime(runtime: Runtime, log: Logger): Runtime {
+/**
+ * Returns `runtime` with the log that the option `log` selects: that logger, or none for `false`. Without the option, the
+ * runtime keeps its own log; if it has none, it gets {@link warningLog}.
+ */
+export function loggingRuntime(runtime: Runtime, log: Logger | false | undefined): Runtime {
+  if (log === undefined && runtime.log !== silentLog) return runtime;
   return {
     monotonic: () => runtime.monotonic(),
     boot: () => runtime.boot(),
@@ -9,7 +14,7 @@ export function loggingRuntime(runtime: Runtime, log: Logger): Runtime {
     timer: (delayMs, callback, options) => runtime.timer(delayMs, callback, options),
     endOfTurn: (callback) => runtime.endOfTurn(callback),
     random: () => runtime.random(),
-    log: harmless(log, runtime),
+    log: log === false ? silentLog : log === undefined ? warningLog(runtime) : harmless(log, runtime),
   };
 }
 
