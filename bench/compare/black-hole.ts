@@ -23,7 +23,7 @@ export async function compareBlackHoles(address: string, direct: Client): Promis
     const result = await ofBoth((name) => earliness(name, address, direct, ttlSeconds, count));
     rows.push({
       item: 3,
-      measure: `lease of ${ttlSeconds} s, connection silent: loss told before the server's expiry`,
+      measure: `lease of ${ttlSeconds} s, connection silent: loss reported before it expires on the server`,
       bar: `${count} of ${count}`,
       ours: show(result.ours),
       etcd3: show(result.etcd3),

@@ -11,7 +11,7 @@ export async function compareCompaction(address: string, direct: Client): Promis
     {
       item: 4,
       measure: 'copy of a prefix after a compaction while disconnected',
-      bar: 'equal to a fresh range, 1 notice',
+      bar: 'equal to a fresh read, 1 notice',
       ours: show(seen.ours),
       etcd3: show(seen.etcd3),
     },

@@ -22,14 +22,14 @@ export async function compareLostAnswers(address: string, direct: Client): Promi
     const wrong = await ofBoth((name) => count(name, what, act));
     const show = ({ twice, untrue, dishonest, lost }: Wrong) =>
       cell(
-        `${twice} twice, ${untrue} told failed, ${dishonest} errors that deny it (${lost} lost)`,
+        `${twice} applied twice, ${untrue} reported as failed, ${dishonest} errors with a wrong outcome (${lost} responses lost)`,
         // The test proves nothing unless a response was lost in every round.
         twice + untrue + dishonest === 0 && lost === rounds,
       );
     return {
       item: 2,
-      measure: `${what}, answer lost, ${rounds} times`,
-      bar: 'none applied twice, none told failed that was applied',
+      measure: `${what}, response lost, ${rounds} times`,
+      bar: 'none applied twice, no applied write reported as failed',
       ours: show(wrong.ours),
       etcd3: show(wrong.etcd3),
     };

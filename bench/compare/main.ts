@@ -101,15 +101,15 @@ function keptRows(): readonly string[] {
 
 function page(): string {
   const lines = [...keptRows(), ...rows.map(line)].sort((a, b) => Number(a.split('|')[1]) - Number(b.split('|')[1]));
-  return `# Beside npm \`etcd3\`
+  return `# The SDK compared with npm \`etcd3\`
 
-Written by \`npm run compare\`, which gives both clients the same work, in turns or side by side, in
-one run for each item. Do not edit it.
+\`npm run compare\` writes this page, so do not edit it. It gives both clients the same work,
+alternately or at the same time, in one run for each item.
 
 Server: ${serverName}. Machine: ${machine},
-shared by the server, the clients and the proxy between them. ✓ and ✗ tell whether the bar is met.
+shared by the server, the clients and the proxy between them. ✓ and ✗ show whether the target is met.
 
-| item | what | bar | \`@conclave/sdk\` | npm \`etcd3\` 1.1.2 |
+| item | test | target | \`@conclave/sdk\` | npm \`etcd3\` 1.1.2 |
 |---|---|---|---|---|
 ${lines.join('\n')}
 `;

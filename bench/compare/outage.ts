@@ -18,7 +18,7 @@ export async function compareOutage(address: string, direct: Client): Promise<re
   return [
     {
       item: 8,
-      measure: `${registrations} registrations and ${candidacies} candidacies of ${ttlSeconds} s, cluster away for ${outagesMs.map((ms) => ms / 1000).join(', ')} s; the longest`,
+      measure: `${registrations} registrations and ${candidacies} candidacies of ${ttlSeconds} s, cluster down for ${outagesMs.map((ms) => ms / 1000).join(', ')} s; the longest`,
       bar: 'all back within 2 s',
       ours: show(back.ours),
       etcd3: show(back.etcd3),

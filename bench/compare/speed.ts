@@ -70,15 +70,15 @@ async function calls(address: string): Promise<Comparison[]> {
         item: 7,
         measure: `CPU per ${workload}, 32 in flight (bare grpc-js: ${cost('grpc-js').toFixed(0)} µs)`,
         bar: '≤ 5 µs above bare grpc-js',
-        ours: cell(`${cost('sdk').toFixed(0)} µs, ${above.toFixed(1)} above`, above <= 5 && cost('sdk') < cost('etcd3')),
-        etcd3: cell(`${cost('etcd3').toFixed(0)} µs, ${(cost('etcd3') - cost('grpc-js')).toFixed(1)} above`),
+        ours: cell(`${cost('sdk').toFixed(0)} µs, ${difference(above)}`, above <= 5 && cost('sdk') < cost('etcd3')),
+        etcd3: cell(`${cost('etcd3').toFixed(0)} µs, ${difference(cost('etcd3') - cost('grpc-js'))}`),
       });
       const kept = (subject: SubjectName): number => median(ratios(rate.get(`${subject} 256`), rate.get(`${subject} 32`)));
       const show = (subject: SubjectName) =>
         cell(`${kept(subject).toFixed(2)} (${median(rate.get(`${subject} 256`) ?? []).toFixed(0)}/s)`, kept(subject) >= 0.9);
       rows.push({
         item: 7,
-        measure: `rate of ${workload} at 256 in flight to that at 32`,
+        measure: `rate of ${workload} at 256 in flight, relative to 32`,
         bar: '≥ 0.9',
         ours: show('sdk'),
         etcd3: show('etcd3'),
@@ -88,6 +88,10 @@ async function calls(address: string): Promise<Comparison[]> {
     for (const load of loads.values()) await load[Symbol.asyncDispose]();
   }
   return rows;
+}
+
+function difference(us: number): string {
+  return `${Math.abs(us).toFixed(1)} µs ${us < 0 ? 'below' : 'above'}`;
 }
 
 /** Measures how fast the clients process prepared responses. A real server would pause between the parts of a history. */
@@ -114,7 +118,7 @@ async function decoding(): Promise<Comparison[]> {
   return [
     row('ranges of 1,000 × 256 B decoded', 'kv/s', 4, kvRate(decodes.ours), kvRate(decodes.etcd3)),
     row('the same, from the socket to the caller, 4 in flight', 'kv/s', undefined, kvRate(lists.ours), kvRate(lists.etcd3)),
-    row('a history as fast as it is taken, receive limit lifted', 'events/s', 1.5, eventRate(replays.ours), eventRate(replays.etcd3)),
+    row('replay of a history at full speed, without a receive limit', 'events/s', 1.5, eventRate(replays.ours), eventRate(replays.etcd3)),
   ];
 }
 

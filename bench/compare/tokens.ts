@@ -17,7 +17,7 @@ export async function compareTokens(version: EtcdLine): Promise<readonly Compari
   return [
     {
       item: 5,
-      measure: 'tokens run out and users change under calls, a watch and a lease; one cut',
+      measure: 'tokens expire and users change during calls, a watch and a lease; one cut',
       bar: 'no event lost, lease kept, no call refused',
       ours: show(seen.ours),
       etcd3: show(seen.etcd3),

@@ -30,7 +30,10 @@ export async function compareWatchCuts(address: string, writer: Client): Promise
 
 function row(what: string, seen: Record<ClientName, Seen>): Comparison {
   const show = ({ lost, repeated, disordered, cuts }: Seen) =>
-    cell(`${lost} lost, ${repeated} twice, ${disordered} out of order (${cuts} cuts)`, lost + repeated + disordered === 0 && cuts > 0);
+    cell(
+      `${lost} lost, ${repeated} twice, ${disordered} out of order (${cuts} cut${cuts === 1 ? '' : 's'})`,
+      lost + repeated + disordered === 0 && cuts > 0,
+    );
   return {
     item: 1,
     measure: `watch of ${events} events, ${what}`,

@@ -22,12 +22,9 @@ const virtualPatienceMs = 10_000;
 
 const server = await startServer({ listen: '127.0.0.1:0' });
 const pages = [
-  'docs/guides/clusters.md',
-  'docs/guides/elections.md',
   'docs/guides/locks.md',
   'docs/guides/upkeep.md',
   'docs/guides/users.md',
-  'docs/reference/server.md',
   ...['recipes', 'sdk', 'server', 'testing'].map((name) => `packages/${name}/README.md`),
 ];
 const symbols = ['sdk', 'recipes', 'testing'].flatMap(entryPointsOf).flatMap(publicSymbols);

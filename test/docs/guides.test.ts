@@ -1,19 +1,24 @@
 // Checks that the programs of the guides compile. The tests of the single pages run them.
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { compilerErrors, writeProject } from './example-project.ts';
 import { givenNames } from './given.ts';
+import { blocksOf, programOf } from './pages.ts';
 
 const guides = join('docs', 'guides');
 const dir = join('.cache', 'guide-programs');
 
 /** Pages with independent examples. The examples of all other pages form one program. */
-const independent = ['elections.md', 'from-etcd3.md', 'locks.md', 'reads-and-transactions.md'];
+const independent = ['elections.md', 'locks.md', 'reads-and-transactions.md'];
 
 function programsOf(name: string): readonly string[] {
-  const pieces = [...readFileSync(join(guides, name), 'utf8').matchAll(/^```ts\n([\s\S]*?)^```$/gm)].map((match) => match[1] ?? '');
-  return independent.includes(name) ? pieces : [pieces.join('\n')];
+  const page = join(guides, name);
+  // The JavaScript of this page is for npm etcd3.
+  if (name === 'from-etcd3.md') return blocksOf(page, ['ts']);
+  if (independent.includes(name)) return blocksOf(page);
+  // The first example is JavaScript, and cannot tell the compiler that its server listens on a port.
+  return [programOf(page).replace('server.address().port', '(server.address() as { port: number }).port')];
 }
 
 test('the programs of the guides compile', () => {

@@ -1,6 +1,6 @@
 // Runs the code of the guide as one program, with an etcd that has TLS, client certificates, passwords and DNS records.
 import { execFile } from 'node:child_process';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { Auth, Permission_Type } from '@conclave/protocol';
@@ -8,6 +8,7 @@ import { CertificateAuthority, etcdBinary, launchEtcd, RawClient, ScratchDir } f
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { expect, test } from 'vitest';
+import { programOf } from '../docs/pages.ts';
 import { DnsServer } from './dns-server.ts';
 
 /** The program takes two seconds, but compiling it takes long on a busy machine. */
@@ -46,9 +47,7 @@ test.skipIf(!isThere)(
     const port = Number(etcd.address.split(':').at(-1));
     dns.records.set('_etcd-client-ssl._tcp.example.com', [{ name: 'localhost', port, priority: 0, weight: 0 }]);
 
-    const page = readFileSync('docs/guides/connections.md', 'utf8');
-    const program = [...page.matchAll(/```ts\n([\s\S]*?)```/g)].map((match) => match[1] ?? '').join('\n');
-    const here = program
+    const here = programOf('docs/guides/connections.md')
       .replaceAll(/etcd-\d\.example:2379/g, etcd.address)
       .replaceAll('/etc/app', files.path)
       .replaceAll('10.0.0.53', dns.address);
@@ -68,7 +67,7 @@ test.skipIf(!isThere)(
         expect.arrayContaining([
           'ready ',
           'hello',
-          'not ours to write',
+          'no permission',
           'visits 1',
           'found hello',
           'identified hello',

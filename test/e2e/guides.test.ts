@@ -1,11 +1,12 @@
 // Runs the code of each guide from top to bottom as one program.
 import { spawnSync } from 'node:child_process';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect, prefix } from '@conclave/sdk';
 import { type RunningProcess, type TestTarget, testTargets } from '@conclave/testkit';
 import { transformSync } from 'esbuild';
 import { afterAll, describe, expect, it } from 'vitest';
+import { programOf } from '../docs/pages.ts';
 
 // Inside the repository, so that Node finds the packages.
 const scratch = join('.cache', 'guides');
@@ -37,8 +38,8 @@ describe.each([
       'delete config/color',
       'in stock milk bread',
       'price 50 left out',
-      'too slow, go on after true',
-      'told all of it true 2',
+      'too slow, resume after true',
+      'all delivered true 2',
     ],
   },
   {
@@ -125,7 +126,7 @@ describe.each([
       await using client = await connect(address);
       // Keys of the previous page.
       await client.delete(prefix(''));
-      const program = programOf(page).replaceAll('127.0.0.1:2379', address);
+      const program = programOf(`docs/guides/${page}.md`).replaceAll('127.0.0.1:2379', address);
       writeFileSync(join(dir, 'guide.mjs'), transformSync(program, { loader: 'ts', format: 'esm', target: 'node20' }).code);
       // The program writes files to its working directory.
       const result = spawnSync(process.execPath, ['guide.mjs'], { cwd: dir, encoding: 'utf8', timeout: patienceMs });
@@ -137,8 +138,3 @@ describe.each([
     }
   });
 });
-
-function programOf(page: string): string {
-  const text = readFileSync(join('docs', 'guides', `${page}.md`), 'utf8');
-  return [...text.matchAll(/```ts\n([\s\S]*?)```/g)].map((match) => match[1] ?? '').join('\n');
-}

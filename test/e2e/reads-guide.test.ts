@@ -3,18 +3,21 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { join } from 'node:path';
 import { transformSync } from 'esbuild';
 import { expect, it } from 'vitest';
+import { blocksOf } from '../docs/pages.ts';
 
 const names = ['connect', 'get', 'isConclaveError', 'key', 'prefix', 'put', 'type StandardSchemaV1'];
 
 it('the examples of the guide to reads and transactions print what their comments say', () => {
-  const page = readFileSync(join('docs', 'guides', 'reads-and-transactions.md'), 'utf8');
-  const programs = [...page.matchAll(/```ts\n([\s\S]*?)```/g)].map((match) => `{\n${match[1] ?? ''}}\n`);
+  const path = 'docs/guides/reads-and-transactions.md';
+  const page = readFileSync(path, 'utf8');
+  const [first = '', ...others] = blocksOf(path);
   const program = [
     `import { ${names.join(', ')} } from '@conclave/sdk';`,
     "import { startServer } from '@conclave/server';",
     'const server = await startServer();',
-    "const client = await connect({ endpoints: 'memory', transport: server.transport });",
-    ...programs,
+    // The first example creates the client of all others.
+    first.replace(/^import .*\n/, '').replace("'127.0.0.1:2379'", "{ endpoints: 'memory', transport: server.transport }"),
+    ...others.map((code) => `{\n${code}}\n`),
     'await client.close();',
     'await server.close();',
   ].join('\n');

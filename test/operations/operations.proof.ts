@@ -41,6 +41,13 @@ function blocksIn(text: string): string[] {
   return [...text.matchAll(/^```sh\n(.*?)^```/gms)].map(([, commands = '']) => commands);
 }
 
+/** Returns the block of another guide that contains this text. */
+function linkedBlock(page: string, text: string): string {
+  const commands = blocksIn(readFileSync(`docs/guides/${page}.md`, 'utf8')).find((one) => one.includes(text));
+  if (commands === undefined) throw new Error(`${page}.md has no block with "${text}"`);
+  return commands;
+}
+
 /** Returns the commands of a block below this heading. */
 function block(heading: string, index = 0): string {
   const commands = blocksIn(guide.split(/^## /m).find((section) => section.startsWith(`${heading}\n`)) ?? '')[index];
@@ -98,7 +105,7 @@ afterAll(async () => {
 test('installs and starts three members with TLS', async () => {
   await shell('m1', block('Size'));
   await onEachMember(block('Install'));
-  await shell('operator', `${block('Make certificates')}\nissue cart cart DNS:cart`);
+  await shell('operator', `${linkedBlock('tls', 'openssl req')}\nissue client-ca cart extendedKeyUsage=clientAuth`);
   await onEachMember(block('Configure', 1));
   await check();
   await asOperator('etcdctl put cart/items 3');
@@ -112,7 +119,7 @@ test.runIf(spawnSync('systemd-analyze', ['--version']).status === 0)('has a unit
   expect(output).not.toContain('conclave.service');
 });
 
-const asCart = (command: string) => asOperator(`ETCDCTL_CERT=cart.crt ETCDCTL_KEY=cart.key etcdctl ${command}`);
+const asCart = (command: string) => asOperator(`ETCDCTL_CERT=cart.pem ETCDCTL_KEY=cart.key etcdctl ${command}`);
 
 test('confines a service to its keys', async () => {
   await asCart('get other');
@@ -143,7 +150,11 @@ test('restores keys and users from a backup, with a new cluster id and higher re
   await asOperator(`${block('Back up')}\netcdctl put cart/items 4`);
   const before = await header();
   await onEachMember(block('Restore'));
-  await onEachMember(block('Restore', 1));
+  const restore = linkedBlock('backups', 'restore backup.db')
+    .replaceAll('http://', 'https://')
+    .replace('--name m1', '--name "$NAME"')
+    .replace('-urls https://10.0.0.1', '-urls https://$IP');
+  await onEachMember(`${block('Restore', 1)}${restore}${block('Restore', 2)}`);
   await expectOnEachMember('cart/items', '3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
   const after = await header();

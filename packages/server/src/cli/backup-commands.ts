@@ -93,7 +93,7 @@ export function parseBackupCommand(name: CommandName, argv: readonly string[]): 
     : { kind: name, file, ...valuesOf(verifyFlags, given) };
 }
 
-/** Separates file names, which may stand anywhere, from flags and their values. */
+/** Separates file names, which can appear anywhere, from flags and their values. */
 function splitFiles(flags: readonly Setting[], argv: readonly string[]): { readonly files: string[]; readonly rest: string[] } {
   const isFile = (argument: string, at: number): boolean => {
     const before = settingNamed(flags, /^--?(.+)/.exec(argv[at - 1] ?? '')?.[1] ?? '');

@@ -21,18 +21,18 @@ export interface ServerOptions extends Partial<MemberSettings> {
   readonly advertise?: readonly string[];
   /** Name in the member list. Default: `default`. */
   readonly name?: string;
-  /** URLs of this member for the other members. A founder's id is derived from them, once. Default: `http://localhost:2380`. */
+  /** URLs of this member for the other members. An initial member's id is derived from them. Default: `http://localhost:2380`. */
   readonly peerUrls?: readonly string[];
   /** Addresses at which to serve the other members: `http://10.0.0.7:2380`. Default: none; the member stays alone. */
   readonly listenPeers?: string | readonly string[];
   /**
-   * Members that found the cluster, this one included: name → peer URLs. Equal on all founders. Ignored once the data directory
+   * Initial members of the cluster, this one included: name → peer URLs. Equal on all of them. Ignored once the data directory
    * exists. Default: this member.
    */
   readonly initialCluster?: Readonly<Record<string, readonly string[]>>;
   /** `existing`: join a cluster to which this member was added; `initialCluster` then lists all its members. Default: `new`. */
   readonly initialClusterState?: 'new' | 'existing';
-  /** Distinguishes clusters; part of the ids of the founders. Default: `etcd-cluster`. */
+  /** Distinguishes clusters; part of the ids of the initial members. Default: `etcd-cluster`. */
   readonly clusterToken?: string;
   /** Clocks, timers, randomness and log. Default: those of the system, without a log. */
   readonly runtime?: Runtime;
