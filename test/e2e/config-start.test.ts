@@ -140,16 +140,23 @@ describe('config() rejects invalid arguments:', () => {
     ['no client', { schema, defaults }, /needs the client/],
     ['values without names', { schema, fixed: [7] }, /fixed must be an object/],
   ])('%s', async (_, options, message) => {
-    await expect(config(undefined, 'cart', anything<ConfigOptions>(options))).rejects.toMatchObject({ code: 'invalid-argument', message });
+    await expect(config(undefined, 'cart', anything<ConfigOptions>(options))).rejects.toMatchObject({
+      code: 'invalid-argument',
+      message: expect.stringMatching(message),
+    });
   });
 
   test('invalid arguments of its methods', async () => {
     const settings = await config(anything<Client>(undefined), 'cart', { schema, fixed });
-    const refused = (message: RegExp): object => ({ code: 'invalid-argument', outcome: 'not-applied', message });
+    const refused = (message: RegExp): object => ({
+      code: 'invalid-argument',
+      outcome: 'not-applied',
+      message: expect.stringMatching(message),
+    });
     await expect(settings.set('limit', 8, anything(undefined))).rejects.toMatchObject(refused(/layer must be/));
     await expect(settings.set('limit', 8, { layer: 'instance' })).rejects.toMatchObject(refused(/option instance/));
     await expect(settings.set('limit', 8, anything({ layer: 'service', ifrevision: 1 }))).rejects.toMatchObject(
-      refused(/"ifRevision" may/),
+      refused(/no option "ifrevision".*ifRevision/),
     );
     await expect(settings.set('limit', 8, { layer: 'service', by: anything(7) })).rejects.toMatchObject(refused(/by must be text/));
     await expect(settings.set('limit', 8n, { layer: 'service' })).rejects.toMatchObject(refused(/cannot be converted to JSON/));

@@ -86,14 +86,23 @@ describe('flags() rejects invalid arguments:', () => {
     ['an invalid flag', { fixed: { a: { state: 'ENABLED' } } }, 'invalid-value', /must have required property 'variants'/],
     ['null as a flag', { fixed: { a: null } }, 'invalid-argument', /must be an object/],
   ])('%s', async (_, options, code, message) => {
-    await expect(flags(undefined, 'shop', options as unknown as FlagsOptions)).rejects.toMatchObject({ code, message });
+    await expect(flags(undefined, 'shop', options as unknown as FlagsOptions)).rejects.toMatchObject({
+      code,
+      message: expect.stringMatching(message),
+    });
   });
 
   test('invalid arguments of its methods', async () => {
     const shop = await flags(undefined, 'shop', { fixed: { a: true } });
     const by = 7 as unknown as string;
-    await expect(shop.kill('a', { by })).rejects.toMatchObject({ code: 'invalid-argument', message: /by must be text/ });
-    await expect(shop.kill('a', { who: 'x' } as object)).rejects.toMatchObject({ code: 'invalid-argument', message: /no option "who"/ });
+    await expect(shop.kill('a', { by })).rejects.toMatchObject({
+      code: 'invalid-argument',
+      message: expect.stringMatching(/by must be text/),
+    });
+    await expect(shop.kill('a', { who: 'x' } as object)).rejects.toMatchObject({
+      code: 'invalid-argument',
+      message: expect.stringMatching(/no option "who"/),
+    });
     expect(shop.boolean('a', false)).toBe(true);
   });
 });

@@ -165,7 +165,10 @@ onEveryTarget('flags', (target) => {
       [forStaff, /there is no valid evaluator "staff"/],
     ];
     for (const [flag, message] of refusals)
-      await expect(shop.set('new-checkout', flag as FlagDefinition)).rejects.toMatchObject({ code: 'invalid-value', message });
+      await expect(shop.set('new-checkout', flag as FlagDefinition)).rejects.toMatchObject({
+        code: 'invalid-value',
+        message: expect.stringMatching(message),
+      });
     await expect(shop.set('new-checkout', { ...onOff, targetting: {} } as FlagDefinition)).rejects.toMatchObject({
       code: 'invalid-argument',
       message: expect.stringContaining('did you mean "targeting"'),
@@ -180,7 +183,7 @@ onEveryTarget('flags', (target) => {
     expect([shop.boolean('new-checkout', false, ada), shop.boolean('new-checkout', false)]).toEqual([true, false]);
     await shop.setEvaluator('owner', { or: [{ $ref: 'staff' }, { '==': [{ var: 'role' }, 'owner'] }] });
     const refused = async (change: Promise<unknown>, message: RegExp): Promise<void> =>
-      await expect(change).rejects.toMatchObject({ code: 'invalid-value', message });
+      await expect(change).rejects.toMatchObject({ code: 'invalid-value', message: expect.stringMatching(message) });
     await refused(shop.setEvaluator('staff', undefined), /the flag new-checkout would be invalid: there is no valid evaluator "staff"/);
     await refused(shop.setEvaluator('staff', { or: [{ $ref: 'owner' }, false] }), /circle: staff -> owner -> staff/);
     await refused(shop.setEvaluator('staff', { end_with: ['a', 'b'] }), /is invalid/);

@@ -109,7 +109,7 @@ test('recipes reject arguments that are neither options nor a body, and campaign
       mine,
       anything(async () => {}),
     ),
-  ).rejects.toMatchObject({ ...refused, message: /lead does/ });
+  ).rejects.toMatchObject({ ...refused, message: expect.stringMatching(/campaign returns the leadership.*lead/) });
   expect(await isTaken()).toBe(false);
 });
 
@@ -131,10 +131,15 @@ test('campaign() and proclaim() accept numbers as values, and reject undefined a
   expect((await leader(client, mine))?.value).toBe('4711');
   await leadership.proclaim(anything(4712));
   expect((await leader(client, mine))?.value).toBe('4712');
-  await expect(leadership.proclaim(anything(undefined))).rejects.toMatchObject({ code: 'invalid-argument', message: /undefined/ });
+  await expect(leadership.proclaim(anything(undefined))).rejects.toMatchObject({
+    code: 'invalid-argument',
+    message: expect.stringMatching(/undefined/),
+  });
   expect((await leader(client, mine))?.value).toBe('4712');
   await leadership.resign();
-  await expect(campaign(client, mine, { value: anything({ port: 80 }) })).rejects.toMatchObject({ message: /an object/ });
+  await expect(campaign(client, mine, { value: anything({ port: 80 }) })).rejects.toMatchObject({
+    message: expect.stringMatching(/an object/),
+  });
   expect(await isTaken()).toBe(false);
 });
 

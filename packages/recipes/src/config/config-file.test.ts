@@ -84,7 +84,10 @@ describe('an invalid file is rejected with the line and the cause', () => {
   });
 
   test('a missing file', async () => {
-    await expect(readConfigFile(join(dir, 'none.yaml'))).rejects.toMatchObject({ code: 'invalid-argument', message: /none\.yaml.*ENOENT/ });
+    await expect(readConfigFile(join(dir, 'none.yaml'))).rejects.toMatchObject({
+      code: 'invalid-argument',
+      message: expect.stringMatching(/none\.yaml.*ENOENT/),
+    });
   });
 });
 
