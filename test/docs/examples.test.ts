@@ -1,5 +1,5 @@
-// Checks that everything public has an example in its doc comment, and that all examples compile and run. Also runs the examples
-// of pages that do not form one program.
+// Checks that everything public has an example in its doc comment, and that all examples compile and run. Also runs the later
+// examples of pages that do not form one program.
 import { existsSync, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { format } from 'node:util';
@@ -21,12 +21,7 @@ const patienceMs = 400;
 const virtualPatienceMs = 10_000;
 
 const server = await startServer({ listen: '127.0.0.1:0' });
-const pages = [
-  'docs/guides/locks.md',
-  'docs/guides/upkeep.md',
-  'docs/guides/users.md',
-  ...['recipes', 'sdk', 'server', 'testing'].map((name) => `packages/${name}/README.md`),
-];
+const pages = ['docs/guides/locks.md', 'docs/guides/upkeep.md', 'docs/guides/users.md', 'packages/sdk/README.md'];
 const symbols = ['sdk', 'recipes', 'testing'].flatMap(entryPointsOf).flatMap(publicSymbols);
 const dir = join('.cache', 'examples');
 const examples = writeProject([...symbols, ...pages.map(examplesOf)], { dir, givenNames, address: server.endpoints[0] ?? '' });

@@ -3,8 +3,8 @@ import { join } from 'node:path';
 import { freePort } from '@conclave/testkit';
 import { Program } from './program.ts';
 
-/** First program of the README. */
-export const firstProgram: string = /^## The first program\n\n```js\n([\s\S]*?)^```/m.exec(readFileSync('README.md', 'utf8'))?.[1] ?? '';
+/** Program of the README that starts its own server. */
+export const firstProgram: string = /^## A first program.*\n\n```js\n([\s\S]*?)^```/m.exec(readFileSync('README.md', 'utf8'))?.[1] ?? '';
 
 export interface FirstRun {
   readonly dir: string;
