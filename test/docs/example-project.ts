@@ -58,11 +58,7 @@ export function writeProject(
         ...imports,
         `/** ${name}, ${place} */`,
         `export async function example(${parameter}) {`,
-        body
-          .replaceAll('127.0.0.1:2379', address)
-          .replaceAll("'localhost:2379'", "'localhost:0'")
-          .replaceAll("'./data'", `'${dir}/data-${written.size}'`)
-          .replaceAll("'backup.", `'${dir}/backup.`),
+        body.replaceAll('127.0.0.1:2379', address).replaceAll("'backup.", `'${dir}/backup.`),
         '}',
       ];
       writeFileSync(file, `${lines.join('\n')}\n`);
@@ -101,7 +97,7 @@ export function compilerErrors(dir: string, examples: readonly Example[]): strin
  * Returns the expected output of an example, from the comments after `console.log`. Ignores text after a colon; `…` matches
  * anything.
  */
-function promisesOf(code: string): readonly RegExp[] {
+export function promisesOf(code: string): readonly RegExp[] {
   return [...code.matchAll(/console\.log\(.*\/\/ (.*)$/gm)].map(([, comment = '']) => {
     const parts = comment.split(': ')[0]?.split('…') ?? [];
     const fixedParts = comment.startsWith('{') ? comment.split('…') : parts;
