@@ -83,6 +83,13 @@ describe.each([
     expect(connection.failure).toBe(why);
   });
 
+  test('reports the debug data of a GOAWAY as the reason of the failure', async () => {
+    const connection = connectTo(`127.0.0.1:${await peer((_stream, session) => session.goaway(11, 0, Buffer.from('too_many_pings')))}`);
+    const failure = new Promise((resolve) => connection.onState((state) => state === 'failed' && resolve(connection.failure)));
+    void call(connection);
+    expect(await failure).toBe('connection lost: the server sent GOAWAY with ENHANCE_YOUR_CALM (too_many_pings)');
+  });
+
   test('accepts a ping response that arrived while the event loop was blocked', async () => {
     // The server has its own thread, so that it continues while this one is blocked. It responds after 50 ms, but not to
     // the third request.

@@ -11,9 +11,9 @@ import {
 } from '@grpc/grpc-js';
 import type { Call, CallEnd, CallOptions, ClientStream, Connection, ConnectionState, Metadata, StreamReceiver, Transport } from './call.ts';
 import type { GrpcTransportOptions } from './grpc.ts';
-import { fullSessionOf } from './grpc-js-internals.ts';
+import { sessionOf } from './grpc-js-internals.ts';
 import { TlsCredentials } from './grpc-tls.ts';
-import { explainFailure } from './other-end.ts';
+import { explainFailure, explainGoaway } from './other-end.ts';
 import { patientTimer } from './patient-timer.ts';
 import { isError } from './realms.ts';
 import type { Runtime, Timer } from './runtime.ts';
@@ -143,9 +143,9 @@ class GrpcConnection implements Connection {
 
   ping(timeoutMs: number, done: (alive: boolean) => void): void {
     const { runtime } = this.#settings;
-    const fullSession = this.#channel && fullSessionOf(this.#channel);
-    if (fullSession !== undefined) {
-      pingFrame(fullSession, runtime, timeoutMs, done);
+    const connected = this.#channel && sessionOf(this.#channel);
+    if (connected?.isFull === true) {
+      pingFrame(connected.session, runtime, timeoutMs, done);
       return;
     }
     const call = new UnaryCall(runtime, this.#calls, () => {
@@ -221,6 +221,10 @@ class GrpcConnection implements Connection {
     if (state !== connectivityState.READY) return;
     this.#connectTimer?.cancel();
     this.#explained = undefined;
+    // Runs before the listener of grpc-js, which reports the loss without its reason.
+    sessionOf(channel)?.session.prependOnceListener('goaway', (code: number, _lastStream: number, debugData?: Buffer) => {
+      if (channel === this.#channel) this.#fail(channel, explainGoaway(code, debugData?.toString() ?? ''));
+    });
     this.#setState('ready');
   }
 

@@ -39,15 +39,15 @@ export function http2StreamOf(call: BaseCall): ServerHttp2Stream {
   return fieldOf(call, 'stream') as ServerHttp2Stream;
 }
 
-/** Returns the HTTP/2 session of a connected channel if it has no free stream for another call. Undefined if it has. */
-export function fullSessionOf(channel: Channel): ClientHttp2Session | undefined {
+/** Returns the HTTP/2 session of a connected channel, and whether it has no free stream for another call. */
+export function sessionOf(channel: Channel): { readonly session: ClientHttp2Session; readonly isFull: boolean } | undefined {
   const subchannels = fieldOf(fieldOf(fieldOf(channel, 'internalChannel') as object, 'subchannelPool') as object, 'pool');
   for (const { subchannel } of Object.values(subchannels as Record<string, { subchannel: object }[]>).flat()) {
     const transport = fieldOf(subchannel, 'transport') as object | null;
     if (transport === null) continue;
     const session = fieldOf(transport, 'session') as ClientHttp2Session;
     const { size: open } = fieldOf(transport, 'activeCalls') as Set<unknown>;
-    if (!session.destroyed && open >= (session.remoteSettings.maxConcurrentStreams ?? Number.POSITIVE_INFINITY)) return session;
+    if (!session.destroyed) return { session, isFull: open >= (session.remoteSettings.maxConcurrentStreams ?? Number.POSITIVE_INFINITY) };
   }
   return undefined;
 }

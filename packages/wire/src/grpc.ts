@@ -33,7 +33,7 @@ export interface GrpcServerOptions {
   readonly pingAfterMs?: number;
   /** Milliseconds for a client to answer a ping before its connection is closed. Default: 20,000. */
   readonly pingTimeoutMs?: number;
-  /** Milliseconds that a client with open calls must leave between pings. grpc-js allows any interval. Default: 5,000. */
+  /** Milliseconds that a client with open calls must leave between pings. With 0, and on grpc-js, any client may ping at will. Default: 5,000. */
   readonly pingsApartMs?: number;
 }
 

@@ -45,6 +45,11 @@ export class MessageAssembler {
     return this.#message === undefined ? 0 : this.#fill;
   }
 
+  /** Bytes that complete the prefix or, once that is known, the message. */
+  get missingBytes(): number {
+    return this.#message === undefined ? prefixLength - this.#prefixFill : this.#end - this.#fill;
+  }
+
   #takePrefix(data: Buffer, at: number): number {
     const taken = data.copy(this.#prefix, this.#prefixFill, at, at + prefixLength - this.#prefixFill);
     this.#prefixFill += taken;

@@ -1,5 +1,6 @@
 import { connect, isIP, type Socket } from 'node:net';
 import { connect as connectSecurely } from 'node:tls';
+import { ErrorCode, errorName } from './http2/frames.ts';
 import { patientTimer } from './patient-timer.ts';
 import type { Runtime } from './runtime.ts';
 
@@ -33,6 +34,13 @@ export async function explainFailure(runtime: Runtime, address: string, isSecure
     return isPlain ? `the server does not use TLS: connect to http://${address} without the option tls` : failure;
   }
   return (await speaksTls(runtime, address)) ? `the server requires TLS: connect to https://${address}` : failure;
+}
+
+/** Returns the reason for a connection that the server ended with GOAWAY. It contains the debug data, such as `too_many_pings`. */
+export function explainGoaway(code: number, debugData: string): string {
+  const said = debugData.slice(0, 200).replace(/[^ -~]/g, '?');
+  if (said === '' && code === ErrorCode.NO_ERROR) return 'connection lost';
+  return `connection lost: the server sent GOAWAY with ${errorName(code)}${said === '' ? '' : ` (${said})`}`;
 }
 
 function dial(address: string): Socket {

@@ -11,7 +11,7 @@ import type {
   Transport,
 } from '../call.ts';
 import type { GrpcTransportOptions } from '../grpc.ts';
-import { explainFailure } from '../other-end.ts';
+import { explainFailure, explainGoaway } from '../other-end.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
 import { StatusCode } from '../status.ts';
@@ -179,10 +179,10 @@ class ClientConnection implements Connection {
   }
 
   /** Called when `session` accepts no more calls. */
-  onLost(session: ClientSession): void {
+  onLost(session: ClientSession, why = 'connection lost'): void {
     if (session !== this.#session) return;
     this.#session = undefined;
-    this.#fail('connection lost');
+    this.#fail(why);
   }
 
   opened(session: ClientSession): void {
@@ -457,13 +457,13 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
 
   protected onPing(): void {}
 
-  protected onGoaway(lastStream: number): void {
+  protected onGoaway(lastStream: number, code: number, reason: string): void {
     for (const call of [...this.streams.values()]) {
       if (call.id <= lastStream) continue;
       this.forget(call);
       call.finish(new StatusEnd(StatusCode.UNAVAILABLE, 'the server is closing the connection', noFields, true));
     }
-    this.#lose();
+    this.#lose(explainGoaway(code, reason));
   }
 
   protected onForgotten(): void {
@@ -482,9 +482,9 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
     }
   }
 
-  #lose(): void {
+  #lose(why?: string): void {
     this.#isLost = true;
-    this.#connection.onLost(this);
+    this.#connection.onLost(this, why);
     this.wake();
   }
 }
@@ -637,6 +637,7 @@ abstract class ClientCall extends Http2Stream implements Call, Timed {
   }
 
   protected onPeerEnd(isCut: boolean): void {
+    if (this.isEnded) return;
     this.#leave(ErrorCode.NO_ERROR);
     if (this.#end === undefined)
       this.finish(new StatusEnd(StatusCode.INTERNAL, 'the server ended the call without a status', noFields, false));

@@ -22,7 +22,7 @@ import { Output } from './output.ts';
 const outputBytesMax = 1024 * 1024;
 /** Limit for responses to pings and settings that a peer does not read. */
 const unreadAnswersMax = 4 * 1024 * 1024;
-/** Limit for received data that is not read. Above it, flow control stops the whole connection and not only single streams. */
+/** Limit for the data of calls that are not served yet. Above it, flow control stops the whole connection. */
 const heldBytesMax = 16 * 1024 * 1024;
 /** Limit for the frames of one header block. */
 const continuationsMax = 64;
@@ -86,8 +86,8 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   sendWindow: number = defaultWindow;
   /** Bytes that the streams have accepted and not sent yet. */
   queuedBytes: number = 0;
-  /** Received bytes of incomplete messages on all streams. */
-  partialBytes: number = 0;
+  /** Bytes of incomplete and unread requests on all streams. */
+  keptBytes: number = 0;
   /** Set with each frame of headers or data. A server clears it at each ping. */
   hasSent: boolean = false;
   protected readonly runtime: Runtime;
@@ -177,7 +177,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     this.wake();
   }
 
-  /** Counts received bytes that wait to be read. Negative once they are read. */
+  /** Counts received bytes of a call that is not served yet. Negative once it is. */
   hold(bytes: number): void {
     this.#heldBytes += bytes;
     if (bytes < 0) this.#renewWindow();

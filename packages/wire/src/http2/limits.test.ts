@@ -181,18 +181,81 @@ function framesOf(id: number, bytes: Buffer): Buffer[] {
   return frames;
 }
 
-test('counts the overhead of unread empty messages', () => {
-  const rig = new Rig();
-  const streams = 10;
-  const messages = Buffer.alloc(16_380);
-  rig.say(...Array.from({ length: streams }, (_, at) => headers(at * 2 + 1, requestFields('/t.S/Paused'))));
-  for (let round = 0; round < 15; round++) rig.say(...Array.from({ length: streams }, (_, at) => data(at * 2 + 1, messages)));
-  const grants = rig.hear().frames.filter(({ type, id }) => type === FrameType.WINDOW_UPDATE && id === 0);
-  // The one at the start of the connection.
-  expect(grants).toHaveLength(1);
-  for (const stream of rig.paused) stream.resume();
-  rig.runtime.settle();
-  expect(rig.hear().frames.filter(({ type, id }) => type === FrameType.WINDOW_UPDATE && id === 0)).toHaveLength(2);
+describe('streams that are paused', () => {
+  const grants = (rig: Rig): number => rig.hear().frames.filter(({ type, id }) => type === FrameType.WINDOW_UPDATE && id === 0).length;
+
+  test('keep empty messages as bytes, and deliver all of them later', () => {
+    const rig = new Rig();
+    const ids = Array.from({ length: 10 }, (_, at) => at * 2 + 1);
+    rig.say(...ids.map((id) => headers(id, requestFields('/t.S/Paused'))));
+    const fill = (): void => {
+      for (let round = 0; round < 15; round++) rig.say(...ids.map((id) => data(id, Buffer.alloc(16_380))));
+    };
+    expect(heapKeptBy(fill)).toBeLessThan(megabyte);
+    expect(grants(rig)).toBe(2);
+    let messages = 0;
+    for (const stream of rig.paused) {
+      stream.onMessage(() => messages++);
+      stream.resume();
+    }
+    expect(messages).toBe((10 * 15 * 16_380) / 5);
+  });
+
+  test('are refused above 256 MB of unread requests, and other calls are served', () => {
+    const rig = new Rig();
+    const whole = Buffer.concat(framesOf(1, Buffer.concat([message(''), message(Buffer.alloc(256 * 1024 - 10))])));
+    for (let id = 1; id < 2 * 1_030; id += 2) {
+      for (let at = 0; at < whole.length; at += 16_384 + 9) whole.writeUInt32BE(id, at + 5);
+      rig.say(headers(id, requestFields('/t.S/Paused')));
+      rig.say(whole);
+    }
+    rig.say(call(3_001, '/t.S/Echo'));
+    expect([rig.hear().resets.length, rig.log.heard(2_059).fields['grpc-status']]).toEqual([6, '8']);
+    expect([rig.log.heard(3_001).fields['grpc-status'], rig.log.goaways]).toEqual(['0', []]);
+  });
+
+  test('get every message of the last frame before the end, also if a listener pauses and resumes', () => {
+    const rig = new Rig();
+    rig.say(headers(1, requestFields('/t.S/Paused')));
+    const stream = rig.paused[0]!;
+    const seen: string[] = [];
+    stream.onMessage((bytes) => {
+      seen.push(Buffer.from(bytes).toString());
+      stream.pause();
+      stream.resume();
+    });
+    stream.onHalfClose(() => seen.push('end'));
+    stream.resume();
+    rig.say(data(1, Buffer.concat([message('a'), message('b')]), END_STREAM));
+    expect(seen).toEqual(['a', 'b', 'end']);
+  });
+});
+
+describe('responses that wait for the window of their stream', () => {
+  function rigWithUnread(calls: number): Rig {
+    const rig = new Rig([Setting.INITIAL_WINDOW_SIZE, 100]);
+    rig.say(...Array.from({ length: calls }, (_, at) => call(at * 2 + 1, '/t.S/Large')), call(1_001, '/t.S/Echo'));
+    return rig;
+  }
+
+  test('hold back no other call', () => {
+    const rig = rigWithUnread(250);
+    expect(rig.hear().heard(1_001).fields['grpc-status']).toBe('0');
+    rig.runtime.pass(60_000);
+    expect(rig.hear().heard(1).isEnded).toBe(false);
+  });
+
+  test('are dropped above 256 MB, the oldest first, unless their client reads on', () => {
+    const rig = rigWithUnread(300);
+    expect(rig.handled).toBe(258);
+    for (let waitedMs = 0; waitedMs < 2_000; waitedMs += 500) {
+      rig.say(frame(FrameType.WINDOW_UPDATE, 0, 1, uint32(100)));
+      rig.runtime.pass(500);
+    }
+    const log = rig.hear();
+    expect([1, 3, 599, 1_001].map((id) => log.heard(id).fields['grpc-status'])).toEqual([undefined, '14', undefined, '0']);
+    expect(log.heard(3).fields['grpc-message']).toContain('the client does not read this call');
+  });
 });
 
 describe('a client that floods', () => {
@@ -295,6 +358,15 @@ test('keeps long headers of open calls off the heap, where they would cause long
   expect(heapKeptBy(() => rig.repeat(1_000, (id) => headers(id, fields)))).toBeLessThan(4 * megabyte);
   const last = rig.paused[999]!;
   expect(['empty', 'long', 'token', 'secret'].map((name) => last.metadata(name))).toEqual(['', long, 'secret', undefined]);
+});
+
+test('allows any number of pings, also without calls, if the least interval is 0', () => {
+  const runtime = new HandDrivenRuntime();
+  const socket = new HandDrivenSocket();
+  http2Server({ runtime, routes: new Map(), maxReceiveBytes: megabyte, pingsApartMs: 0 }).accept(socket.duplex);
+  socket.arrive(Buffer.concat([preface, settings(), ...Array.from({ length: 10 }, () => frame(FrameType.PING, 0, 0, Buffer.alloc(8)))]));
+  runtime.settle();
+  expect(socket.writableEnded).toBe(false);
 });
 
 describe('a silent connection', () => {

@@ -17,8 +17,12 @@ import { Http2Stream, type StreamFailure } from './stream.ts';
 const headerListBytesMax = 64 * 1024;
 const streamWindow = 256 * 1024;
 const connectionWindow = 4 * 1024 * 1024;
-/** Limit for responses that a client does not read. Above it, its further calls wait. */
-const unreadBytesMax = 16 * 1024 * 1024;
+/** Limit for responses that wait for the connection as a whole. Above it, further calls wait: their responses could not leave either. */
+const unsentBytesMax = 16 * 1024 * 1024;
+/** Limit for all responses of a connection, also those that wait for the window of their stream. Above it, stalled calls are ended. */
+const queuedBytesMax = 256 * 1024 * 1024;
+/** Time without room in its window after which a call counts as stalled. */
+const stallMs = 2_000;
 /** Limit for the headers of open calls on one connection. Above it, further calls are refused. */
 const openHeaderBytesMax = 16 * 1024 * 1024;
 /** Size above which a call's headers are kept in a buffer. As strings they would cause long garbage collections. */
@@ -175,6 +179,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
   #pingStrikes = 0;
   #lastPingAt = Number.NEGATIVE_INFINITY;
   #timer: Timer;
+  #stallTimer: Timer | undefined;
 
   constructor(server: Http2Server, socket: Duplex, certificateName: string | undefined) {
     super(
@@ -240,16 +245,47 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
   /** Checks the limit before each call, because one turn may bring thousands with large responses. */
   #serveArrived(): void {
     const arrived = this.#arrived;
+    const bytesMax = this.#servingLimit();
     let next = 0;
     try {
-      while (next < arrived.length && this.queuedBytes + this.output.length <= unreadBytesMax) arrived[next++]!.serve();
+      while (next < arrived.length && this.queuedBytes + this.output.length <= bytesMax) arrived[next++]!.serve();
     } finally {
       // Runs even if a handler threw, so that no call is served twice.
       if (next > 0) this.#arrived = next === arrived.length ? [] : arrived.slice(next);
       // Drops calls that ended while they waited, because no limit counts them.
       if (this.#arrived.length > 2 * this.streams.size) this.#arrived = this.#arrived.filter(({ id }) => this.streams.has(id));
       this.isHeldBack = this.#arrived.length > 0;
+      if (this.isHeldBack && next > 0) this.wake();
     }
+  }
+
+  /** Returns the amount of unsent data up to which calls are served now. The longest queue never counts: one response may have any size. */
+  #servingLimit(): number {
+    if (this.queuedBytes + this.output.length <= unsentBytesMax) return unsentBytesMax;
+    let stalled = 0;
+    let longest = 0;
+    let longestMoving = 0;
+    for (const { queuedBytes, sendWindow } of this.streams.values()) {
+      longest = Math.max(longest, queuedBytes);
+      if (sendWindow <= 0) stalled += queuedBytes;
+      else longestMoving = Math.max(longestMoving, queuedBytes);
+    }
+    const bytesMax = queuedBytesMax + longest;
+    if (this.queuedBytes > bytesMax) this.#endStalled(bytesMax);
+    return Math.min(unsentBytesMax + stalled + longestMoving, bytesMax + this.output.length);
+  }
+
+  /** Ends stalled calls, the oldest first, until at most `bytesMax` are queued. UNAVAILABLE makes clients resume their watches and scans. */
+  #endStalled(bytesMax: number): void {
+    const now = this.runtime.monotonic();
+    for (const call of [...this.streams.values()]) {
+      if (call.sendWindow > 0 || call.queuedBytes === 0) continue;
+      call.stalledAt ??= now;
+      if (now - call.stalledAt < stallMs || this.queuedBytes <= bytesMax) continue;
+      call.abort(StatusCode.UNAVAILABLE, `the client does not read this call, and over ${queuedBytesMax} bytes wait on its connection`);
+    }
+    this.#stallTimer?.cancel();
+    this.#stallTimer = this.runtime.timer(stallMs / 4, () => this.wake(), { background: true });
   }
 
   protected isUnused(id: number): boolean {
@@ -319,7 +355,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     const now = this.runtime.monotonic();
     const apartMs = now - this.#lastPingAt;
     this.#lastPingAt = now;
-    if (this.hasSent) {
+    if (this.hasSent || this.server.pingsApartMs === 0) {
       this.hasSent = false;
       this.#pingStrikes = 0;
       return;
@@ -339,6 +375,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
 
   protected onEnd(_reason: string, calls: readonly ServerCall[]): void {
     this.#timer.cancel();
+    this.#stallTimer?.cancel();
     this.server.over(this);
     for (const call of calls) call.onReset();
   }
@@ -600,10 +637,16 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
   }
 
   onDeadline(): void {
-    if (this.#isEnded || this.#isCancelled) return;
+    if (!this.#isEnded && !this.#isCancelled) this.abort(StatusCode.DEADLINE_EXCEEDED, 'context deadline exceeded');
+  }
+
+  /** Ends the call at once, without its queued responses. Replaces a status that waits behind them. */
+  abort(code: number, message: string): void {
+    const isHandled = this.#isEnded;
+    this.#isEnded = false;
     this.dropQueue();
-    this.end(StatusCode.DEADLINE_EXCEEDED, 'context deadline exceeded');
-    this.#cancel();
+    this.end(code, message);
+    if (!isHandled) this.#cancel();
   }
 
   onReset(): void {

@@ -9,15 +9,14 @@ const highWaterMark = 64 * 1024;
 const largeBytes = 256 * 1024;
 /** Frames that a stream sends before others get their turn. */
 const framesInTurn = 4;
-/** Memory per queued message besides its bytes. An empty one has only 5 bytes on the wire. */
-const messageOverhead = 128;
-/** Limit for the incomplete messages of one connection. The call that exceeds it is refused. */
-const partialBytesMax = 256 * 1024 * 1024;
+/** Limit for the incomplete and unread requests of one connection. The call that exceeds it is refused. */
+const keptBytesMax = 256 * 1024 * 1024;
 
-/** A received message, with the flag that tells whether it is compressed. */
-interface Message {
-  readonly flag: number;
-  readonly bytes: Buffer;
+/** Received bytes that are not split into messages yet. */
+interface Unread {
+  bytes: Buffer;
+  start: number;
+  end: number;
 }
 
 /** Bytes of one or more messages in the send queue. */
@@ -35,21 +34,30 @@ export interface StreamFailure {
 /**
  * A stream of gRPC messages on either side. Splits data into messages, applies flow control while nothing is read, and
  * queues data that the peer does not accept yet.
+ *
+ * A paused stream keeps one message and at most one window of bytes. It never affects the window of the connection.
  */
 export abstract class Http2Stream implements Multiplexed {
   id = 0;
   sendWindow = 0;
   /** Set when the peer has ended its side. */
   isEndedByPeer = false;
+  /** Time at which the stream was first seen waiting for its window. Undefined again with each frame from its queue. */
+  stalledAt: number | undefined;
   /** Undefined until {@link open}. Data sent earlier waits. */
   #connection: Http2Connection<unknown, Multiplexed> | undefined;
   readonly #messageBytesMax: number;
   #assembler: MessageAssembler | undefined;
-  /** Received bytes of an incomplete message. */
-  #partialBytes = 0;
-  /** Messages received while reading is paused. */
-  #inbox: Message[] | undefined;
-  #inboxBytes = 0;
+  /** The next message, and the flag that tells whether it is compressed. */
+  #message: Buffer | undefined;
+  #flag = 0;
+  /** Data after that message. It stays in one buffer, because an empty message has 5 bytes on the wire and over 100 as an object. */
+  #unread: Unread | undefined;
+  /** This stream's shares of the connection's counts. */
+  #keptBytes = 0;
+  #heldBytes = 0;
+  /** Set once received data is of no more use. */
+  #isDiscarding = false;
   #isPaused = false;
   /** True on the server. The end of a request waits while reading is paused, and the end of a response does not. */
   readonly #isRequest: boolean;
@@ -105,12 +113,22 @@ export abstract class Http2Stream implements Multiplexed {
       return;
     }
     if (endsStream) this.isEndedByPeer = true;
-    const failure = this.#cut(bytes, start, end);
-    if (failure !== undefined) {
-      this.onFailure(failure);
-      return;
+    if (this.#isHeld) {
+      this.#heldBytes += end - start;
+      this.#connection?.hold(end - start);
+    }
+    let at = start;
+    while (at < end && !this.#hasUnread && !this.#isDiscarding) {
+      at = this.#cut(bytes, at, end);
+      this.#deliver();
+    }
+    if (at < end && !this.#isDiscarding) {
+      this.#keep(bytes, at, end);
+      this.#deliver();
     }
     this.#settle();
+    if (this.#keptBytes > 0 && (this.#connection?.keptBytes ?? 0) > keptBytesMax)
+      this.#refuse(`more than ${keptBytesMax} bytes of unfinished and unread messages on one connection`);
   }
 
   /** Called when the peer ends the stream without data. */
@@ -133,95 +151,111 @@ export abstract class Http2Stream implements Multiplexed {
   /** Delivers the messages received so far, and further ones as they arrive. */
   protected release(): void {
     this.#isHeld = false;
+    this.#unhold();
     this.#deliver();
     this.#settle();
   }
 
-  /** Drops received messages that will not be read. */
+  /** Drops received data that will not be read, and all that follows. */
   protected dropInbox(): void {
-    this.#inbox = undefined;
-    if (this.#inboxBytes > 0) this.#connection?.hold(-this.#inboxBytes);
-    this.#inboxBytes = 0;
+    this.#isDiscarding = true;
+    this.#message = undefined;
+    this.#unread = undefined;
     this.#assembler = undefined;
-    this.#countPartial(0);
+    this.#unhold();
+    this.#countKept();
   }
 
-  #countPartial(bytes: number): void {
-    if (this.#connection !== undefined) this.#connection.partialBytes += bytes - this.#partialBytes;
-    this.#partialBytes = bytes;
+  get #hasUnread(): boolean {
+    return this.#message !== undefined || this.#unread !== undefined;
   }
 
-  #cut(bytes: Buffer, start: number, end: number): StreamFailure | undefined {
-    let at = start;
-    while (at < end) {
-      if (this.#assembler?.isPartial !== true && end - at >= prefixLength) {
-        const length = bytes.readUInt32BE(at + 1);
-        const next = at + prefixLength + length;
-        if (next <= end && length <= this.#messageBytesMax) {
-          // Copied, because a message that is kept would otherwise keep the whole received chunk in memory.
-          const message = Buffer.allocUnsafe(length);
-          bytes.copy(message, 0, at + prefixLength, next);
-          this.#arrive(bytes[at]!, message);
-          at = next;
-          continue;
-        }
+  #unhold(): void {
+    if (this.#heldBytes > 0) this.#connection?.hold(-this.#heldBytes);
+    this.#heldBytes = 0;
+  }
+
+  /** Counts only requests. A client has asked for its responses, and they may have any size. */
+  #countKept(): void {
+    if (!this.#isRequest || this.#connection === undefined) return;
+    const bytes = (this.#assembler?.partialBytes ?? 0) + (this.#message?.length ?? 0) + (this.#unread?.end ?? 0);
+    this.#connection.keptBytes += bytes - this.#keptBytes;
+    this.#keptBytes = bytes;
+  }
+
+  #refuse(message: string): void {
+    this.dropInbox();
+    this.onFailure({ code: StatusCode.RESOURCE_EXHAUSTED, message });
+  }
+
+  /**
+   * Reads at most up to the end of the next message.
+   * @returns the position after the bytes that were read.
+   */
+  #cut(bytes: Buffer, at: number, end: number): number {
+    if (this.#assembler?.isPartial !== true && end - at >= prefixLength) {
+      const length = bytes.readUInt32BE(at + 1);
+      const next = at + prefixLength + length;
+      if (next <= end && length <= this.#messageBytesMax) {
+        // Copied, because a message that is kept would otherwise keep the whole received chunk in memory.
+        this.#message = Buffer.allocUnsafe(length);
+        bytes.copy(this.#message, 0, at + prefixLength, next);
+        this.#flag = bytes[at]!;
+        return next;
       }
-      this.#assembler ??= new MessageAssembler(this.#messageBytesMax);
-      const assembler = this.#assembler;
-      try {
-        for (const whole of assembler.write(bytes.subarray(at, end))) this.#arrive(whole[0]!, whole.subarray(prefixLength));
-      } catch (error) {
-        return { code: StatusCode.RESOURCE_EXHAUSTED, message: (error as Error).message };
-      }
-      // A message may have ended the call.
-      if (this.#assembler !== assembler) break;
-      this.#countPartial(assembler.partialBytes);
-      if (this.#partialBytes > 0 && this.#connection !== undefined && this.#connection.partialBytes > partialBytesMax)
-        return {
-          code: StatusCode.RESOURCE_EXHAUSTED,
-          message: `more than ${partialBytesMax} bytes of unfinished messages on one connection`,
-        };
-      break;
     }
-    return undefined;
+    this.#assembler ??= new MessageAssembler(this.#messageBytesMax);
+    const next = Math.min(end, at + this.#assembler.missingBytes);
+    try {
+      const [whole] = this.#assembler.write(bytes.subarray(at, next));
+      this.#message = whole?.subarray(prefixLength);
+      this.#flag = whole?.[0] ?? 0;
+    } catch (error) {
+      this.#refuse((error as Error).message);
+    }
+    return next;
   }
 
-  #arrive(flag: number, bytes: Buffer): void {
-    if (!this.#isPaused && !this.#isHeld && !this.#isDelivering) {
-      this.onMessageBytes(flag, bytes);
-      return;
+  /** Appends to the unread data. The stream's window limits it, because that is renewed only when nothing is unread. */
+  #keep(bytes: Buffer, start: number, end: number): void {
+    this.#unread ??= { bytes: Buffer.allocUnsafe(end - start), start: 0, end: 0 };
+    const unread = this.#unread;
+    const needed = unread.end + end - start;
+    if (needed > unread.bytes.length) {
+      const larger = Buffer.allocUnsafe(Math.min(2 * needed, needed + this.#receiveWindow));
+      unread.bytes.copy(larger, 0, 0, unread.end);
+      unread.bytes = larger;
     }
-    // Most calls have one message, and a push to an empty array would reserve room for 17.
-    if (this.#inbox === undefined) this.#inbox = [{ flag, bytes }];
-    else this.#inbox.push({ flag, bytes });
-    const cost = bytes.length + messageOverhead;
-    this.#inboxBytes += cost;
-    this.#connection?.hold(cost);
+    unread.end += bytes.copy(unread.bytes, unread.end, start, end);
   }
 
   /** Delivers waiting messages in a loop instead of recursively, because there may be thousands. */
   #deliver(): void {
-    if (this.#isDelivering || this.#inbox === undefined) return;
+    if (this.#isDelivering || this.#isHeld) return;
     this.#isDelivering = true;
-    let next = 0;
     try {
-      while (!this.#isPaused && this.#inbox !== undefined && next < this.#inbox.length) {
-        const { flag, bytes } = this.#inbox[next++]!;
-        const cost = bytes.length + messageOverhead;
-        this.#inboxBytes -= cost;
-        this.#connection?.hold(-cost);
-        this.onMessageBytes(flag, bytes);
+      while (!this.#isPaused) {
+        const message = this.#message;
+        const unread = this.#unread;
+        if (message !== undefined) {
+          this.#message = undefined;
+          this.onMessageBytes(this.#flag, message);
+        } else if (unread !== undefined) {
+          unread.start = this.#cut(unread.bytes, unread.start, unread.end);
+          if (unread.start === unread.end) this.#unread = undefined;
+        } else {
+          break;
+        }
       }
     } finally {
       this.#isDelivering = false;
-      this.#inbox?.splice(0, next);
-      if (this.#inbox?.length === 0) this.#inbox = undefined;
     }
   }
 
   /** Reports the end once everything before it is read. Otherwise enlarges the peer's window if necessary. */
   #settle(): void {
-    if (this.#isHeld || this.#inbox !== undefined) return;
+    this.#countKept();
+    if (this.#isHeld || this.#isDelivering || this.#hasUnread) return;
     if (this.isEndedByPeer) {
       if (this.#endIsReported || (this.#isRequest && this.#isPaused)) return;
       this.#endIsReported = true;
@@ -308,6 +342,7 @@ export abstract class Http2Stream implements Multiplexed {
   /** Drops the send queue. */
   protected dropQueue(): void {
     this.#queue = undefined;
+    this.#wantsEnd = false;
     if (this.#connection !== undefined) this.#connection.queuedBytes -= this.#queuedBytes;
     this.#queuedBytes = 0;
   }
@@ -357,6 +392,7 @@ export abstract class Http2Stream implements Multiplexed {
     this.sendWindow -= length;
     connection.sendWindow -= length;
     connection.hasSent = true;
+    this.stalledAt = undefined;
     this.#queuedBytes -= length;
     connection.queuedBytes -= length;
     this.#bytesGone += length;
