@@ -221,11 +221,16 @@ class GrpcConnection implements Connection {
     if (state !== connectivityState.READY) return;
     this.#connectTimer?.cancel();
     this.#explained = undefined;
-    // Runs before the listener of grpc-js, which reports the loss without its reason.
+    // grpc-js stores its session only after it has reported the state.
+    queueMicrotask(() => this.#awaitGoaway(channel));
+    this.#setState('ready');
+  }
+
+  /** Listens before grpc-js, which reports the loss without its reason. */
+  #awaitGoaway(channel: Channel): void {
     sessionOf(channel)?.session.prependOnceListener('goaway', (code: number, _lastStream: number, debugData?: Buffer) => {
       if (channel === this.#channel) this.#fail(channel, explainGoaway(code, debugData?.toString() ?? ''));
     });
-    this.#setState('ready');
   }
 
   /** Finds out why an attempt failed. grpc-js reports the reason only to calls, so this makes one. */
