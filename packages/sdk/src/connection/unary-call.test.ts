@@ -115,6 +115,14 @@ describe('writes', () => {
     [8, 'etcdserver: mvcc: database space exceeded'],
   ] as const;
 
+  test('the error for a full store names the cure after the text of etcd', async () => {
+    const scripted = await answering([fail(8, 'etcdserver: mvcc: database space exceeded')]);
+    expect(await rejection(scripted, scripted.client.put('k', 'v'))).toMatchObject({
+      code: 'no-space',
+      message: expect.stringMatching(/^etcdserver: mvcc: database space exceeded\. .*compact.*quota-backend-bytes.*disarm/),
+    });
+  });
+
   test.each(doubtful)('a write that fails with status %i, %s, is sent once, and its outcome is unknown', async (code, message) => {
     const scripted = await answering([fail(code, message), reply(written)]);
     expect(await rejection(scripted, scripted.client.put('k', 'v'))).toMatchObject({ outcome: 'unknown', grpcCode: code });

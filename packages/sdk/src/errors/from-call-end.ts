@@ -34,6 +34,11 @@ const refusals: ReadonlySet<number> = new Set([
 /** Status codes after which an idempotent request may be retried, if the message is unknown. */
 const repeatable: ReadonlySet<number> = new Set([StatusCode.CANCELLED, StatusCode.INTERNAL, StatusCode.UNAVAILABLE]);
 
+const noSpaceCure =
+  'The store has reached its quota, or its disk is full. Delete keys and compact the history (client.compact, and ' +
+  'autoCompactionRetention or --auto-compaction-retention on the server), or raise the quota (quotaBackendBytes, ' +
+  '--quota-backend-bytes). etcd also needs a defragmentation. Then call client.maintenance.disarm()';
+
 /** Returns whether to retry an idempotent request. */
 export function isTransient(end: CallEnd): boolean {
   if (end.notProcessed) return true;
@@ -73,7 +78,12 @@ export function fromCallEnd(end: CallEnd, isMutation: boolean): ConclaveError {
   const row = findWireError(end.code, end.message);
   return new ConclaveError({
     code: row?.key ?? codeByStatus[end.code] ?? 'unknown',
-    message: end.message === '' ? `the call ended with gRPC status ${end.code}` : end.message,
+    message:
+      end.message === ''
+        ? `the call ended with gRPC status ${end.code}`
+        : row?.key === 'no-space'
+          ? `${end.message}. ${noSpaceCure}`
+          : end.message,
     outcome: isMutation ? outcomeOf(end, row) : 'not-applied',
     grpcCode: end.code,
   });

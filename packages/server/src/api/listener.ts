@@ -115,7 +115,9 @@ export class Listener {
   async #listen(where: Parameters<typeof bind>[1], security: Security): Promise<Server> {
     const server = createServer({ noDelay: true }, (socket) => this.#accept(socket, security));
     await bind(server, where);
-    server.on('error', (error) => this.#options.runtime.log.error({ error: error.message }, 'could not accept a connection'));
+    server.on('error', (error) =>
+      this.#options.runtime.log.error({ code: 'CONCLAVE_SERVER_ERROR', err: error }, 'could not accept a connection'),
+    );
     this.#servers.push(server);
     return server;
   }
@@ -157,7 +159,7 @@ export class Listener {
     this.#isOverloaded = true;
     const advice =
       'too many connections: closing new ones. Raise --max-client-connections or the limit of open files (ulimit -n, LimitNOFILE)';
-    this.#options.runtime.log.warn({ connections: this.#connections }, advice);
+    this.#options.runtime.log.warn({ code: 'CONCLAVE_TOO_MANY_CONNECTIONS', connections: this.#connections }, advice);
   }
 
   /** Reads until the first bytes tell HTTP/2 from HTTP/1, puts them back, and passes on the handler of the protocol. */

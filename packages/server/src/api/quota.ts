@@ -6,6 +6,16 @@ import type { ServedMember } from './member.ts';
 /** Bytes that a put counts towards the quota in addition to key and value, as in etcd. */
 const keyOverheadBytes = 256;
 
+export const spaceCure: string =
+  'Delete keys and compact the history (option autoCompactionRetention, flag --auto-compaction-retention), ' +
+  'or raise the quota (quotaBackendBytes, --quota-backend-bytes)';
+
+/** The warning of a member whose database has reached its quota. */
+export function quotaReached(memberId: bigint): { readonly code: string; readonly message: string } {
+  const message = `the database of member ${memberId.toString(16)} has reached its quota, so writes are refused. ${spaceCure}. Then disarm the alarm NOSPACE`;
+  return { code: 'CONCLAVE_NO_SPACE', message };
+}
+
 export function putCost({ key, value }: PutRequest): number {
   return keyOverheadBytes + key.length + value.length;
 }
@@ -57,7 +67,8 @@ async function refuse(member: ServedMember): Promise<never> {
   const isRaised = applier.alarms.list(AlarmType.NOSPACE).some((alarm) => alarm.memberId === memberId);
   // While a member of an older release cannot apply alarms, only this member refuses.
   if (!isRaised && applier.allows('alarm')) {
-    runtime.log.error({ quotaBytes: limits.quotaBytes }, 'the database has reached its quota: raising the alarm NOSPACE');
+    const { code, message } = quotaReached(memberId);
+    runtime.log.error({ code, quotaBytes: limits.quotaBytes }, message);
     const { ACTIVATE } = AlarmRequest_AlarmAction;
     await replica.propose('alarm', AlarmRequest.encode({ action: ACTIVATE, memberId, alarm: AlarmType.NOSPACE }));
   }

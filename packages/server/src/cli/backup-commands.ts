@@ -1,5 +1,5 @@
-import { isError } from '@conclave/wire';
 import { type BackupStatus, type RestoreOptions, restoreBackup, verifyBackup } from '../member/restore.ts';
+import { messageWithCauses } from '../message-with-causes.ts';
 import { addressSettings, type Setting } from '../settings.ts';
 import { defaultCluster, flagsHelp, parseCluster, valuesOf } from './config.ts';
 import { exitCodeOf } from './exit-code.ts';
@@ -71,7 +71,7 @@ export async function runBackupCommand(
   try {
     return { code: 0, text: `${await run(name, parseBackupCommand(name, argv))}\n` };
   } catch (error) {
-    if (!(error instanceof UsageError)) return { code: exitCodeOf(error), text: `${messageOf(error)}\n` };
+    if (!(error instanceof UsageError)) return { code: exitCodeOf(error), text: `${messageWithCauses(error)}\n` };
     return { code: error.exitCode, text: `${error.message}\nRun conclave-server ${name} --help to list the flags.\n` };
   }
 }
@@ -140,11 +140,4 @@ function sizeText(bytes: number): string {
   const amount = Math.round((bytes / 1000 ** power) * 10) / 10;
   const whole = amount % 2 === 0.5 ? Math.floor(amount) : Math.round(amount);
   return `${amount < 10 ? amount.toFixed(1) : whole} ${['B', 'kB', 'MB', 'GB', 'TB'][power]}`;
-}
-
-/** Appends the causes that the message does not mention, such as a full disk. */
-function messageOf(error: unknown): string {
-  if (!isError(error)) return String(error);
-  const cause = error.cause === undefined ? '' : messageOf(error.cause);
-  return error.message.includes(cause) ? error.message : `${error.message}: ${cause}`;
 }

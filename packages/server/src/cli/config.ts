@@ -1,6 +1,7 @@
 import { isError } from '@conclave/wire';
 import { parseListenUrl } from '../api/listener-url.ts';
-import { durationText, parseDuration } from '../duration.ts';
+import { durationText } from '../duration.ts';
+import { parseRetention } from '../member/retention.ts';
 import type { ServerOptions } from '../member/server-options.ts';
 import type { InitialCluster } from '../membership/initial-cluster.ts';
 import {
@@ -172,7 +173,7 @@ function optionsOf(given: GivenFlags): ServerOptions & MemberSettings {
     dataDir: dataDir || `${name}.etcd`,
     listen: listen.length > 0 ? listen : addressSettings.listen.default,
     initialCluster: parseCluster(initialCluster || defaultCluster(name, address.peerUrls)),
-    autoCompactionRetention: parseRetention(member.autoCompactionMode, String(member.autoCompactionRetention)),
+    autoCompactionRetention: retentionOf(member.autoCompactionMode, String(member.autoCompactionRetention)),
   };
 }
 
@@ -193,20 +194,12 @@ function checkBinding(url: string): void {
   }
 }
 
-/** Returns milliseconds or revisions. As in etcd, a bare number means hours, and a duration of revisions its nanoseconds. */
-function parseRetention(mode: MemberSettings['autoCompactionMode'], text: string): number {
-  const isRevisions = mode === 'revision';
-  if (/^\d+$/.test(text)) return Number(text) * (isRevisions ? 1 : hourMs);
-  try {
-    return parseDuration(text) * (isRevisions ? nanosecondsPerMs : 1);
-  } catch {
-    const problem = /^[-+]?\d*\.?\d*$/.test(text) ? `missing unit in duration "${text}"` : `invalid duration "${text}"`;
-    throw new UsageError(1, `error parsing CompactionRetention: time: ${problem}`);
-  }
+function retentionOf(mode: MemberSettings['autoCompactionMode'], text: string): number {
+  const retention = parseRetention(mode, text);
+  if (retention !== undefined) return retention;
+  const problem = /^[-+]?\d*\.?\d*$/.test(text) ? `missing unit in duration "${text}"` : `invalid duration "${text}"`;
+  throw new UsageError(1, `error parsing CompactionRetention: time: ${problem}`);
 }
-
-const hourMs = 3_600_000;
-const nanosecondsPerMs = 1_000_000;
 
 /** Returns the founders without `--initial-cluster`, as etcd does: this member, with its peer URLs if it was given a name. */
 export function defaultCluster(name: string, peerUrls: readonly string[]): string {

@@ -6,7 +6,7 @@ import { UsageError } from './flag.ts';
 export type LogSettings = Pick<ValuesOf<typeof commandSettings>, 'logLevel' | 'logFormat' | 'logOutputs'>;
 
 /**
- * Returns a logger that writes lines with `level`, `ts` and `msg`, as etcd does, and the fields. Fields that JSON cannot
+ * Returns a logger that writes lines with `level`, `ts` and `msg`, as etcd does, and the fields; `err` is written as `error`. Fields that JSON cannot
  * express are converted: a bigint to hexadecimal text, an error to its message, bytes to base64.
  *
  * @param wall returns milliseconds since 1970
@@ -19,8 +19,9 @@ export function openLog({ logLevel, logFormat, logOutputs }: LogSettings, wall: 
   const outputs = [...new Set(names.length > 0 ? names : ['stderr'])].map(openOutput);
   const at =
     (level: LogLevel) =>
-    (fields: object, msg: string): void => {
+    ({ err, ...others }: { readonly err?: unknown }, msg: string): void => {
       if (severityOf(level) < lowest) return;
+      const fields = err === undefined ? others : { ...others, error: err };
       const ts = new Date(wall()).toISOString();
       const line =
         logFormat === 'json'

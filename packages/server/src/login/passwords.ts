@@ -58,7 +58,8 @@ export class Passwords {
   constructor(runtime: Runtime, cost: number) {
     this.#runtime = runtime;
     this.#cost = Number.isInteger(cost) && cost >= minCost && cost <= maxCost ? cost : defaultCost;
-    if (this.#cost !== cost) runtime.log.warn({ cost }, `--bcrypt-cost must be ${minCost} to ${maxCost}; using ${defaultCost}`);
+    if (this.#cost !== cost)
+      runtime.log.warn({ code: 'CONCLAVE_SETTING_IGNORED', cost }, `--bcrypt-cost must be ${minCost} to ${maxCost}; using ${defaultCost}`);
   }
 
   /** Rejects with StatusError: `too-many-requests`, or etcd's error for a password that is too long. */
@@ -128,7 +129,9 @@ export class Passwords {
   #startWorker(requireFrom: string): Worker {
     const worker = new Worker(workerSource, { eval: true, workerData: requireFrom, execArgv: [], name: 'bcrypt' });
     this.#workers.add(worker);
-    worker.on('error', (error) => this.#runtime.log.error({ error: String(error) }, 'the thread that hashes passwords failed'));
+    worker.on('error', (error) =>
+      this.#runtime.log.error({ code: 'CONCLAVE_SERVER_ERROR', err: error }, 'the thread that hashes passwords failed'),
+    );
     worker.on('exit', () => this.#workers.delete(worker));
     return worker;
   }

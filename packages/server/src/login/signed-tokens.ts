@@ -28,7 +28,8 @@ export class SignedTokens implements Tokens {
     this.#runtime = runtime;
     this.#options = options;
     this.#keys = readKeys(options);
-    if (options.unknown.length > 0) runtime.log.warn({ options: options.unknown }, 'ignoring unknown options of --auth-token');
+    if (options.unknown.length > 0)
+      runtime.log.warn({ code: 'CONCLAVE_SETTING_IGNORED', options: options.unknown }, 'ignoring unknown options of --auth-token');
   }
 
   async issue({ user, authRevision }: Identity): Promise<string> {

@@ -1,10 +1,10 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type Loopback, loopback, type Runtime, systemRuntime } from '@conclave/wire';
+import { type Loopback, loopback, type Runtime } from '@conclave/wire';
 import { inProcessPeers } from '../transport/in-process.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import { type ConclaveServer, startServer } from './server.ts';
-import type { ServerOptions } from './server-options.ts';
+import { runtimeOf, type ServerOptions } from './server-options.ts';
 
 export interface ClusterOptions
   extends Omit<ServerOptions, 'name' | 'dataDir' | 'listen' | 'advertise' | 'peerUrls' | 'initialCluster' | 'initialClusterState'> {
@@ -74,7 +74,8 @@ class InProcessCluster implements ConclaveCluster {
 
   constructor(options: ClusterOptions, size: number) {
     this.#options = options;
-    this.#runtime = options.runtime ?? systemRuntime();
+    // The members share one log, so that a warning which all of them have is printed once.
+    this.#runtime = runtimeOf(options);
     this.network = options.network ?? loopback({ runtime: this.#runtime });
     this.#peerNetwork = options.peerNetwork ?? inProcessPeers(this.#runtime);
     this.names = Array.from({ length: size }, (_, at) => `m${at + 1}`);

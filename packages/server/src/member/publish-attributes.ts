@@ -1,6 +1,7 @@
 import { MemberPublication } from '@conclave/protocol';
 import type { Runtime } from '@conclave/wire';
 import { duePublication } from '../membership/downgrade-mark.ts';
+import { RetryLog } from '../retry-log.ts';
 import type { RunningMember } from './running-member.ts';
 
 /** Milliseconds between attempts. */
@@ -15,13 +16,14 @@ export async function publishAttributes(
   attributes: MemberPublication,
   failed: Promise<never>,
 ): Promise<void> {
+  const retries = new RetryLog(runtime, 'could not publish the member; retrying');
   for (let due = duePublication(memberTable, attributes); due !== undefined; due = duePublication(memberTable, attributes)) {
     const body = MemberPublication.encode(due);
     const error = await Promise.race([failed, replica.propose('memberPublish', body).then(() => undefined, String)]);
     if (error === undefined) continue;
     // Before logging: if the member has failed, this throws.
     await Promise.race([failed, pause(runtime)]);
-    runtime.log.warn({ error }, 'could not publish the member; retrying');
+    retries.failed(error);
   }
   versionKeeper.keepPublished(attributes);
 }

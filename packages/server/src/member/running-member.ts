@@ -1,3 +1,4 @@
+import { getHeapStatistics } from 'node:v8';
 import type { Runtime } from '@conclave/wire';
 import { Access } from '../api/access.ts';
 import { answerPromotions } from '../api/cluster.ts';
@@ -22,9 +23,11 @@ import { AutoCompactor } from '../upkeep/auto-compactor.ts';
 import { Compactor } from '../upkeep/compactor.ts';
 import { CorruptionCheck } from '../upkeep/corruption-check.ts';
 import { Defragmenter } from '../upkeep/defragmenter.ts';
+import { HistoryTrimmer } from '../upkeep/history-trimmer.ts';
 import { LimitPublisher } from '../upkeep/limit-publisher.ts';
 import { SpaceKeeper } from '../upkeep/space-keeper.ts';
 import { VersionKeeper } from '../upkeep/version-keeper.ts';
+import { Watchdog } from '../upkeep/watchdog.ts';
 import type { MemberStorage } from './member-storage.ts';
 
 /** The parts of a member, without its storage and its listeners. */
@@ -46,6 +49,9 @@ export interface RunOptions {
   readonly name: string;
   readonly peerUrls: readonly string[];
   readonly entryVersion: number;
+  /** Whether to compact the oldest history before it fills the quota. */
+  readonly trimsHistory: boolean;
+  readonly isInMemory: boolean;
   /** Undefined: the member stays alone. */
   readonly peerNetwork: PeerNetwork | undefined;
   /** Called once this member knows that the cluster removed it. */
@@ -54,13 +60,17 @@ export interface RunOptions {
 
 /** Limit of committed entries that wait for a full store, as a multiple of the bytes that the store buffers before it is full. */
 const unappliedGenerations = 4;
+/** Share of the heap that a database in memory should stay within. Small rows take several times their bytes there. */
+const heapShare = 1 / 8;
 
 /** Puts a member together, with its background jobs running. The caller starts the replica. */
 export async function runMember(storage: MemberStorage, options: RunOptions): Promise<RunningMember> {
   const { runtime, settings, fatal, peerNetwork, onRemoved } = options;
   const { store, log, recovered, identity, snapshots, memory, room } = storage;
   const quotaBytes = quotaBytesOf(settings);
-  const isAtQuota = (): boolean => quotaBytes > 0 && store.size().inUse >= quotaBytes;
+  const usedBytes = (): number => store.size().inUse;
+  const isAtQuota = (): boolean => quotaBytes > 0 && usedBytes() >= quotaBytes;
+  const isConnected = (id: bigint): boolean => connectedSince(peers, id) !== undefined;
   const { memberId, clusterId } = identity;
   const mvcc = new Mvcc(store);
   const leases = new LeaseTable(store);
@@ -83,7 +93,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     // An empty list means that the member has not applied it yet, not that it is alone.
     if (members.list().length > 0) storage.setHasPeers(others.length > 0);
   };
-  room.waitWhile(() => isNeeded(members, memberId, (id) => connectedSince(peers, id) !== undefined));
+  room.waitWhile(() => isNeeded(members, memberId, isConnected));
   members.listen(tellPeers);
   tellPeers();
   const replica = new Replica<Applied>({
@@ -120,13 +130,26 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   compactor.wake();
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
   const versionKeeper = new VersionKeeper({ runtime, members, store, replica });
+  const budgetBytes = options.isInMemory ? Math.min(quotaBytes, heapShare * getHeapStatistics().heap_size_limit) : quotaBytes;
   const jobs = [
     passwords,
     compactor,
     defragmenter,
     corruptionCheck,
     new AutoCompactor({ runtime, settings, mvcc, replica }),
-    new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, usedBytes: () => store.size().inUse, applier, replica }),
+    new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, usedBytes, applier, replica }),
+    ...(options.trimsHistory ? [new HistoryTrimmer({ runtime, quotaBytes, budgetBytes, usedBytes, mvcc, compactor, replica })] : []),
+    new Watchdog({
+      runtime,
+      memberId,
+      electionMs: settings.electionMs,
+      quotaBytes,
+      usedBytes,
+      alarms: applier.alarms,
+      members,
+      isConnected,
+      replica,
+    }),
     versionKeeper,
     new SpaceKeeper({
       runtime,
@@ -135,6 +158,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
       isStuck: () => store.isFull,
       giveUp: () => storage.giveUpRoom(),
       isAtQuota,
+      ...(options.trimsHistory && { quotaShare: () => usedBytes() / quotaBytes }),
       isRemoved: (id) => members.isRemoved(id),
       applier,
       replica,

@@ -1,11 +1,20 @@
-import { KnownOptions, type Loopback, type Runtime } from '@conclave/wire';
+import { KnownOptions, type Logger, type Loopback, loggingRuntime, type Runtime, systemRuntime } from '@conclave/wire';
 import type { FirstStart } from '../membership/first-identity.ts';
 import { addressSettings, type MemberSettings, memberSettings, settingsOf, settingsProblem } from '../settings.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import type { StoragePorts } from './member-storage.ts';
+import { parseRetention, retentionMistake } from './retention.ts';
 
 /** Options of `startServer`. */
-export interface ServerOptions extends Partial<MemberSettings> {
+export interface ServerOptions extends Partial<Omit<MemberSettings, 'autoCompactionRetention'>> {
+  /**
+   * History to keep. A text is read like the flag `--auto-compaction-retention`: `'30m'`, or `'1'` for one hour. A number is
+   * milliseconds. In the mode `revision`, both are a number of revisions. 0: all.
+   *
+   * Default: with `quotaBackendBytes`, all. Without it, the oldest history is compacted when the database reaches 40 % of the default
+   * quota.
+   */
+  readonly autoCompactionRetention?: number | string;
   /** Directory of the log and the data, created if missing. Default: none; the server keeps everything in memory. */
   readonly dataDir?: string;
   /**
@@ -34,7 +43,12 @@ export interface ServerOptions extends Partial<MemberSettings> {
   readonly initialClusterState?: 'new' | 'existing';
   /** Distinguishes clusters; part of the ids of the initial members. Default: `etcd-cluster`. */
   readonly clusterToken?: string;
-  /** Clocks, timers, randomness and log. Default: those of the system, without a log. */
+  /**
+   * Receives the server's log. A pino logger can be passed as is. `false` silences the server. Default: the log of `runtime` if it
+   * has one. Otherwise work that is not being done is reported as process warnings, and nothing else is printed.
+   */
+  readonly log?: Logger | false | undefined;
+  /** Clocks, timers, randomness and log. Default: those of the system. */
   readonly runtime?: Runtime;
   /** In-process network that serves clients, under the name of the server. Default: a new one. */
   readonly network?: Loopback;
@@ -45,7 +59,7 @@ export interface ServerOptions extends Partial<MemberSettings> {
   readonly entryVersion?: number;
 }
 
-const withoutFlag = { runtime: true, network: true, peerNetwork: true, storage: true, entryVersion: true } as const;
+const withoutFlag = { log: true, runtime: true, network: true, peerNetwork: true, storage: true, entryVersion: true } as const;
 
 const serverOptions = new KnownOptions<ServerOptions>('startServer', {
   ...namesOf(addressSettings),
@@ -58,16 +72,43 @@ function namesOf<Rows extends object>(rows: Rows): { readonly [Name in keyof Row
 }
 
 /**
- * Returns the settings, with their defaults. Warns about unknown options.
+ * Returns the runtime with the log that the options select.
+ *
+ * @throws TypeError if `log` is neither a logger nor false
+ */
+export function runtimeOf({ runtime = systemRuntime(), log }: Pick<ServerOptions, 'runtime' | 'log'>): Runtime {
+  const methods = ['debug', 'info', 'warn', 'error'] as const;
+  // JavaScript callers may pass null.
+  if (log !== undefined && log !== false && !methods.every((method) => typeof log?.[method] === 'function')) {
+    throw new TypeError(`log must be false, or a logger with the methods ${methods.join(', ')}`);
+  }
+  return loggingRuntime(runtime, log);
+}
+
+/**
+ * Returns the settings, with their defaults. Warns about unknown options, and about a retention that must be a mistake.
  *
  * @throws TypeError for a setting that is refused
  */
-export function checkedSettings(options: ServerOptions): MemberSettings {
+export function checkedSettings(options: ServerOptions, log: Logger): MemberSettings {
   serverOptions.warn(options);
-  const settings = settingsOf(options);
+  const { autoCompactionMode = 'periodic', autoCompactionRetention: retention = 0 } = options;
+  const isText = typeof retention === 'string';
+  const autoCompactionRetention = isText ? parseRetention(autoCompactionMode, retention) : retention;
+  if (autoCompactionRetention === undefined) {
+    throw new TypeError(`autoCompactionRetention must be a duration such as '30m' or '24h', or a whole number, not '${retention}'`);
+  }
+  const settings = settingsOf({ ...options, autoCompactionRetention });
   const problem = settingsProblem(settings);
   if (problem !== undefined) throw new TypeError(problem);
+  const mistake = retentionMistake(settings, isText);
+  if (mistake !== undefined) log.warn({ code: 'CONCLAVE_ODD_RETENTION' }, mistake);
   return settings;
+}
+
+/** Returns whether the server compacts its oldest history by size. A retention of 0 is a choice; a quota of 0 means the default. */
+export function trimsHistory({ autoCompactionRetention, quotaBackendBytes }: ServerOptions): boolean {
+  return (autoCompactionRetention ?? undefined) === undefined && (quotaBackendBytes ?? 0) === 0;
 }
 
 /** Returns the part of the options that matters while a member has no data, with the defaults. */

@@ -1,9 +1,10 @@
-import { type Loopback, loopback, type Runtime, systemRuntime, type Transport } from '@conclave/wire';
+import { type Loopback, loopback, type Runtime, type Transport } from '@conclave/wire';
 import { parseListenUrl, withBoundPort } from '../api/listener-url.ts';
 import { entryVersion as currentEntryVersion } from '../apply/entry.ts';
 import { recoverOrFound } from '../apply/founding.ts';
 import { firstIdentity } from '../membership/first-identity.ts';
 import { checkUrl } from '../membership/member-url.ts';
+import { messageWithCauses } from '../message-with-causes.ts';
 import { refusal } from '../refusal.ts';
 import { drainMs, type MemberSettings } from '../settings.ts';
 import type { Fatal } from '../storage/contract.ts';
@@ -14,7 +15,7 @@ import { Listeners } from './listeners.ts';
 import { type MemberStorage, openMemberStorage } from './member-storage.ts';
 import { pause, publishAttributes } from './publish-attributes.ts';
 import { type RunningMember, runMember } from './running-member.ts';
-import { checkedSettings, firstStartOf, type ServerOptions, urlsOf } from './server-options.ts';
+import { checkedSettings, firstStartOf, runtimeOf, type ServerOptions, trimsHistory, urlsOf } from './server-options.ts';
 
 /** A running member. */
 export interface ConclaveServer extends AsyncDisposable {
@@ -55,7 +56,7 @@ export interface ConclaveServer extends AsyncDisposable {
  * await using client = await connect({ endpoints: server.name, transport: server.transport });
  */
 export async function startServer(options: ServerOptions = {}): Promise<ConclaveServer> {
-  const server = new EmbeddedServer(options, checkedSettings(options));
+  const server = new EmbeddedServer(options);
   try {
     // After a disk failure `start` may never settle.
     await Promise.race([server.failed, server.start()]);
@@ -89,6 +90,7 @@ class EmbeddedServer implements ConclaveServer {
   readonly #network: Loopback;
   readonly #fatal: Fatal;
   #rejectFailed: (cause: Error) => void = () => undefined;
+  #hasStarted = false;
   #hasFailed = false;
   #storage: MemberStorage | undefined;
   #member: RunningMember | undefined;
@@ -96,10 +98,10 @@ class EmbeddedServer implements ConclaveServer {
   #clientUrls: readonly string[] = [];
   #closed: Promise<void> | undefined;
 
-  constructor(options: ServerOptions, settings: MemberSettings) {
+  constructor(options: ServerOptions) {
     this.#options = options;
-    this.#settings = settings;
-    this.#runtime = options.runtime ?? systemRuntime();
+    this.#runtime = runtimeOf(options);
+    this.#settings = checkedSettings(options, this.#runtime.log);
     this.#network = options.network ?? loopback({ runtime: this.#runtime });
     this.name = firstStartOf(options).name;
     this.transport = () => this.#network.transport(this.name);
@@ -159,6 +161,7 @@ class EmbeddedServer implements ConclaveServer {
     listeners.serve(this.#network, this.name);
     this.#clientUrls = this.#advertised(listeners);
     await this.#publish(member);
+    this.#hasStarted = true;
     for (const address of this.endpoints) {
       this.#runtime.log.info({ address, 'advertise-client-urls': this.#clientUrls }, 'ready to serve client requests');
     }
@@ -183,7 +186,10 @@ class EmbeddedServer implements ConclaveServer {
     const onRemoved = (): void => void runtime.timer(removedGraceMs, () => this.#fail(removed), { background: true });
     const { name, peerUrls } = firstStart;
     const options = { runtime, settings: this.#settings, fatal, name, peerUrls, peerNetwork, onRemoved, entryVersion };
-    const member = await runMember({ ...storage, recovered }, options);
+    const member = await runMember(
+      { ...storage, recovered },
+      { ...options, trimsHistory: trimsHistory(this.#options), isInMemory: dataDir === undefined },
+    );
     this.#member = member;
     member.replica.start();
     return member;
@@ -237,14 +243,24 @@ class EmbeddedServer implements ConclaveServer {
   #fail(cause: Error): void {
     if (this.#hasFailed) return;
     this.#hasFailed = true;
-    const fields = { error: cause.message, code: 'code' in cause ? cause.code : undefined };
-    if (cause instanceof MemberRemovedError) this.#runtime.log.warn(fields, 'the member was removed and stops');
-    else this.#runtime.log.error(fields, 'the member has failed and stops');
+    this.#logFailure(cause);
     this.#member?.replica.halt();
     this.#stopJobs();
     this.#member?.closePeers().catch(() => undefined);
     this.#listeners?.destroy();
     this.#rejectFailed(cause);
+  }
+
+  #logFailure(err: Error): void {
+    const { log } = this.#runtime;
+    const fields = { err: messageWithCauses(err), member: this.name, reason: 'code' in err ? err.code : undefined };
+    // During the start, the caller gets the error and needs no warning.
+    const coded = (code: string): object => (this.#hasStarted ? { ...fields, code } : fields);
+    if (err instanceof MemberRemovedError) {
+      log.warn(coded('CONCLAVE_MEMBER_REMOVED'), 'the member was removed and stops. To add it again, give it an empty data dir');
+    } else {
+      log.error(coded('CONCLAVE_MEMBER_FAILED'), 'the member has failed and stops. Remove the cause, and restart the process');
+    }
   }
 
   #stopJobs(): void {

@@ -1,6 +1,7 @@
 import type { Runtime, Timer } from '@conclave/wire';
 import type { LeaseListener, LeaseSource } from '../lease/lease-table.ts';
 import { refusal } from '../refusal.ts';
+import { lastingMs } from '../retry-log.ts';
 
 export interface LeaseKeeperOptions {
   readonly runtime: Runtime;
@@ -253,8 +254,12 @@ export class LeaseKeeper implements LeaseListener {
       this.#revokeExpired();
       this.#arm();
     };
-    revoke(countdown.id, this.#term).then(settled, (cause: unknown) => {
-      if (this.#isPrimary) runtime.log.warn({ lease: countdown.id.toString(16), cause }, 'revoking an expired lease failed, trying again');
+    revoke(countdown.id, this.#term).then(settled, (err: unknown) => {
+      if (this.#isPrimary) {
+        const hasLasted = runtime.monotonic() - countdown.deadline >= lastingMs;
+        const fields = { lease: countdown.id.toString(16), err, ...(hasLasted && { code: 'CONCLAVE_UPKEEP_FAILING' }) };
+        runtime.log.warn(fields, 'revoking an expired lease failed, trying again');
+      }
       settled();
     });
   }

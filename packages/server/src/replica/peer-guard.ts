@@ -120,8 +120,8 @@ export class PeerGuard {
     peer.isRefused = true;
     const { incarnation: seenIncarnation, index: seenIndex } = peer;
     this.#context.runtime.log.error(
-      { member: member.toString(16), incarnation, durableIndex, seenIncarnation, seenIndex },
-      'a member came back with less than it had: its disk was restored to an earlier state. It is ignored: remove it, and add it as a new member',
+      { code: 'CONCLAVE_MEMBER_ROLLED_BACK', member: member.toString(16), incarnation, durableIndex, seenIncarnation, seenIndex },
+      `member ${member.toString(16)} came back with less than it had: its disk was restored to an earlier state. It is ignored: remove it, and add it as a new member`,
     );
   }
 }

@@ -148,7 +148,7 @@ export class ReadBarriers {
       try {
         done(error);
       } catch (cause) {
-        this.#context.runtime.log.error({ cause }, 'a read failed in its callback');
+        this.#context.runtime.log.error({ code: 'CONCLAVE_SERVER_ERROR', err: cause }, 'a read failed in its callback');
       }
     }
   }

@@ -167,7 +167,10 @@ export class SnapshotReceiver {
     reception.isBusy = false;
     const { runtime, loop } = this.#context;
     const { from, term, id, snapshot, writer } = reception;
-    runtime.log.error({ leader: from.toString(16), index: snapshot.index, error: String(cause) }, 'refused a damaged snapshot');
+    runtime.log.error(
+      { code: 'CONCLAVE_DATA_CORRUPT', leader: from.toString(16), index: snapshot.index, err: cause },
+      'refused a damaged snapshot. If this repeats, check the disks and the memory of this member and of the leader',
+    );
     if (this.#isCurrent(reception)) this.#reception = undefined;
     const refuse = (): void => this.#send(from, { kind: 'snapshotAck', term, id, next: 0, isRefused: true });
     writer?.abandon().then(

@@ -49,7 +49,11 @@ export class DiskRoom {
     const { log } = this.#runtime;
     const dir = this.#dir;
     if (shortage === undefined) log.info({ dir }, 'there is enough disk space again');
-    else log.error({ dir, error: shortage.message }, 'the disk is full: free some space, or move the member to a larger disk');
+    else
+      log.error(
+        { code: 'CONCLAVE_DISK_FULL', dir, err: shortage },
+        'the disk is full: free some space, or move the member to a larger disk',
+      );
     this.#listener();
   }
 }

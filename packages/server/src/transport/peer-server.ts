@@ -114,7 +114,9 @@ export class PeerServer {
       else this.#handshakes.accept(socket, security, (admitted) => this.#accept(admitted));
     });
     await bind(server, { host, port });
-    server.on('error', (error) => this.#options.runtime.log.error({ error: error.message }, 'cannot accept a peer connection'));
+    server.on('error', (error) =>
+      this.#options.runtime.log.error({ code: 'CONCLAVE_SERVER_ERROR', err: error }, 'cannot accept a peer connection'),
+    );
     this.#servers.set(server, security);
     const address = server.address();
     return address !== null && typeof address === 'object' ? address.port : port;

@@ -1,5 +1,7 @@
 import { CompactionRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
+import { captureWarnings } from '@conclave/testkit';
+import { loggingRuntime } from '@conclave/wire';
 import { describe, expect, it } from 'vitest';
 import type { Applied } from '../apply/apply.ts';
 import { AutoCompactor } from './auto-compactor.ts';
@@ -32,7 +34,12 @@ function running(autoCompactionMode: 'periodic' | 'revision', autoCompactionRete
       return Promise.resolve({ kind: 'compaction', response: { header: undefined } });
     },
   };
-  const compactor = new AutoCompactor({ runtime, settings: { autoCompactionMode, autoCompactionRetention }, mvcc, replica });
+  const compactor = new AutoCompactor({
+    runtime: loggingRuntime(runtime, undefined),
+    settings: { autoCompactionMode, autoCompactionRetention },
+    mvcc,
+    replica,
+  });
   return { runtime, compacted, world, compactor };
 }
 
@@ -82,6 +89,19 @@ describe('AutoCompactor', () => {
     world.failures = 2;
     await runtime.advance(14 * minute);
     expect(compacted.map(({ at }) => at)).toEqual([13]);
+  });
+
+  it('warns once its failures have lasted', async () => {
+    using warnings = captureWarnings();
+    const { runtime, world } = running('periodic', 10 * minute);
+    world.failures = 1;
+    await runtime.advance(20 * minute);
+    expect(warnings.all).toEqual([]);
+    world.failures = 2;
+    await runtime.advance(10 * minute);
+    expect(warnings.all).toEqual([
+      { code: 'CONCLAVE_UPKEEP_FAILING', message: expect.stringMatching(/could not compact.*request timed out/) },
+    ]);
   });
 
   it('does nothing without a retention or once stopped', async () => {

@@ -1,6 +1,7 @@
 import { CompactionRequest } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied } from '../apply/apply.ts';
+import { RetryLog } from '../retry-log.ts';
 import type { MemberSettings } from '../settings.ts';
 
 export interface AutoCompactorOptions {
@@ -29,6 +30,7 @@ export class AutoCompactor {
   readonly #options: AutoCompactorOptions;
   /** Recorded revisions of mode `periodic`, oldest first. */
   readonly #records: number[] = [];
+  readonly #retries: RetryLog;
   #lastCompactionAt: number;
   #lastRevision = 0;
   #timer: Timer | undefined;
@@ -36,6 +38,7 @@ export class AutoCompactor {
 
   constructor(options: AutoCompactorOptions) {
     this.#options = options;
+    this.#retries = new RetryLog(options.runtime, 'could not compact the history; retrying later');
     this.#lastCompactionAt = options.runtime.monotonic();
     if (options.settings.autoCompactionRetention > 0) this.#arm();
   }
@@ -60,8 +63,10 @@ export class AutoCompactor {
 
   #check(): void {
     const revision = this.#options.settings.autoCompactionMode === 'revision' ? this.#beyondRevisions() : this.#beyondPeriod();
-    if (revision === undefined || revision <= 0 || revision === this.#lastRevision || !this.#options.replica.isLeader) this.#arm();
-    else void this.#compact(revision).finally(() => this.#arm());
+    if (revision === undefined || revision <= 0 || revision === this.#lastRevision || !this.#options.replica.isLeader) {
+      this.#retries.reset();
+      this.#arm();
+    } else void this.#compact(revision).finally(() => this.#arm());
   }
 
   #beyondRevisions(): number {
@@ -83,11 +88,12 @@ export class AutoCompactor {
       const applied = await replica.propose('compaction', CompactionRequest.encode({ revision }));
       // A refusal is fine if a client has compacted further.
       if (applied.kind === 'failed' && mvcc.compactRevision < revision) throw applied.error;
+      this.#retries.reset();
       this.#lastRevision = revision;
       this.#lastCompactionAt = runtime.monotonic();
       runtime.log.info({ revision }, 'compacted history older than the retention');
     } catch (error) {
-      runtime.log.warn({ revision, error: String(error) }, 'could not compact the history; retrying later');
+      this.#retries.failed(error, { revision });
     }
   }
 }

@@ -6,6 +6,7 @@ import type { MemberTable } from '../membership/member-table.ts';
 import type { HashKind } from '../mvcc/hash-read.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import type { Replica } from '../replica/replica.ts';
+import { RetryLog } from '../retry-log.ts';
 
 export interface CorruptionCheckOptions {
   readonly runtime: Runtime;
@@ -37,11 +38,13 @@ interface DataHash {
  */
 export class CorruptionCheck {
   readonly #options: CorruptionCheckOptions;
+  readonly #retries: RetryLog;
   #timer: Timer | undefined;
   #isStopped = false;
 
   constructor(options: CorruptionCheckOptions) {
     this.#options = options;
+    this.#retries = new RetryLog(options.runtime, 'could not compare the members');
     for (const kind of ['stored', 'etcd'] as const) {
       options.replica.onCall(peerMethods[kind], async (body) =>
         HashKVResponse.encode(await this.#hash(HashKVRequest.decode(body).revision, kind)),
@@ -64,7 +67,10 @@ export class CorruptionCheck {
         if (!replica.isLeader) this.#arm();
         else
           void this.compare()
-            .catch((error: unknown) => runtime.log.warn({ error: String(error) }, 'could not compare the members'))
+            .then(
+              () => this.#retries.reset(),
+              (error: unknown) => this.#retries.failed(error),
+            )
             .finally(() => this.#arm());
       },
       { background: true },

@@ -45,8 +45,8 @@ export class Defragmenter {
     if (thresholdBytes === 0) return;
     const { total, inUse } = this.#options.store.size();
     if (total - inUse < thresholdBytes) return;
-    await this.#shrink().catch(() => {
-      // The failure is in the log, and the member can serve from the file that it has.
+    await this.#shrink().catch((err: unknown) => {
+      this.#options.runtime.log.warn({ code: 'CONCLAVE_UPKEEP_FAILING', err }, 'the member starts without defragmenting its database');
     });
   }
 

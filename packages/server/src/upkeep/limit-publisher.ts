@@ -3,6 +3,7 @@ import { MemberLimits } from '@conclave/protocol';
 import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { Replica } from '../replica/replica.ts';
+import { RetryLog } from '../retry-log.ts';
 import { countMax } from '../settings.ts';
 
 export interface LimitPublisherOptions {
@@ -32,6 +33,7 @@ const storedBytesPerKey = 16;
 export class LimitPublisher {
   readonly #options: LimitPublisherOptions;
   readonly #maxKeys: number;
+  readonly #retries: RetryLog;
   #published: number | undefined;
   #timer: Timer | undefined;
   #isProposing = false;
@@ -39,6 +41,7 @@ export class LimitPublisher {
 
   constructor(options: LimitPublisherOptions) {
     this.#options = options;
+    this.#retries = new RetryLog(options.runtime, 'could not publish --max-delete-keys; retrying');
     this.#maxKeys = options.maxDeleteKeys || keysWithinHeap();
     options.applier.deleteLimit.listen(() => this.#stateChanged());
     this.#stateChanged();
@@ -62,14 +65,15 @@ export class LimitPublisher {
   }
 
   async #check(): Promise<void> {
-    const { replica, runtime, maxDeleteKeys, usedBytes } = this.#options;
+    const { replica, maxDeleteKeys, usedBytes } = this.#options;
     this.#isProposing = true;
     try {
       if (maxDeleteKeys > 0 || this.#published !== undefined || usedBytes() >= this.#maxKeys * storedBytesPerKey) {
         await replica.propose('memberLimits', MemberLimits.encode({ maxDeleteKeys: this.#maxKeys }));
       }
+      this.#retries.reset();
     } catch (error) {
-      runtime.log.warn({ error: String(error) }, 'could not publish --max-delete-keys; retrying');
+      this.#retries.failed(error);
     }
     this.#isProposing = false;
     this.#checkIn(checkMs);

@@ -2,6 +2,7 @@ import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType } from '@conclave/pro
 import type { Runtime, Timer } from '@conclave/wire';
 import type { Applied, Applier } from '../apply/apply.ts';
 import type { Replica } from '../replica/replica.ts';
+import { RetryLog } from '../retry-log.ts';
 import type { DiskRoom } from '../storage/disk-room.ts';
 
 export interface SpaceKeeperOptions {
@@ -14,6 +15,8 @@ export interface SpaceKeeperOptions {
   readonly giveUp: () => void;
   /** Returns whether the database has reached its quota, which raises the same alarm. */
   readonly isAtQuota: () => boolean;
+  /** Returns the used share of the quota. Given if the server compacts by itself: it then also clears the alarm about its quota. */
+  readonly quotaShare?: () => number;
   readonly isRemoved: (memberId: bigint) => boolean;
   readonly applier: Pick<Applier, 'alarms' | 'allows' | 'hasPutSinceAlarm'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'leader' | 'propose' | 'handOver'>;
@@ -28,6 +31,8 @@ const checkMs = 1000;
  * pass through all of them, and the alarm be raised, before writes use up the reserved space.
  */
 const fullCheckMs = 50;
+/** Share of the quota above which the alarm is taken to be about the quota, and below which a server that compacts clears it. */
+const roomyShare = 0.9;
 
 /**
  * Makes the cluster read-only before a full disk stops it, and writable again once there is space.
@@ -40,10 +45,11 @@ const fullCheckMs = 50;
  * the cluster can still be read.
  *
  * Any member raises the alarm when puts have brought its database to its quota, also if other members received them. The operator
- * clears that alarm.
+ * clears that alarm, unless the server compacts by itself and has made room.
  */
 export class SpaceKeeper {
   readonly #options: SpaceKeeperOptions;
+  readonly #retries: RetryLog;
   #timer: Timer | undefined;
   #isChecking = false;
   #isStopped = false;
@@ -56,9 +62,13 @@ export class SpaceKeeper {
   #hasHandedOver = false;
   /** Time of the first of the last checks that all found the member stuck. */
   #stuckSince: number | undefined;
+  /** Whether the database was nearly full at the last check. An alarm that an operator raises on a small database stays. */
+  #wasFull: boolean;
 
   constructor(options: SpaceKeeperOptions) {
     this.#options = options;
+    this.#retries = new RetryLog(options.runtime, 'could not change the alarm NOSPACE; retrying');
+    this.#wasFull = (options.quotaShare?.() ?? 0) >= roomyShare;
     // Waits before it clears the alarm: space that a removed log file frees is used again at once.
     options.room.listen(() => this.#checkIn(options.room.isShort ? 0 : checkMs));
     this.#checkIn(checkMs);
@@ -76,12 +86,13 @@ export class SpaceKeeper {
   }
 
   async #check(): Promise<void> {
-    const { room, runtime } = this.#options;
+    const { room } = this.#options;
     this.#isChecking = true;
     try {
       await this.#act();
+      this.#retries.reset();
     } catch (error) {
-      runtime.log.warn({ error: String(error) }, 'could not change the alarm NOSPACE; retrying');
+      this.#retries.failed(error);
     }
     this.#isChecking = false;
     if (!room.isShort) this.#hasHandedOver = false;
@@ -136,12 +147,17 @@ export class SpaceKeeper {
   }
 
   async #actWithSpace(isRaised: boolean): Promise<void> {
-    const { applier, memberId, isAtQuota } = this.#options;
+    const { applier, memberId, isAtQuota, quotaShare } = this.#options;
     this.#isOurs ??= !applier.allows('diskAlarm');
     if (isRaised && (this.#isOurs || applier.alarms.isAboutDisk(memberId)) && !isAtQuota()) {
       await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'disk space available: cleared the alarm NOSPACE');
     }
     this.#isOurs = false;
+    const isFull = (quotaShare?.() ?? 0) >= roomyShare;
+    if (isRaised && this.#wasFull && !isFull) {
+      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'compaction has made room: cleared the alarm NOSPACE');
+    }
+    this.#wasFull = isFull;
     if (!isRaised && applier.hasPutSinceAlarm && isAtQuota() && applier.allows('alarm')) {
       await this.#propose('alarm', { action: ACTIVATE, memberId }, 'the database has reached its quota: raised the alarm NOSPACE');
     }

@@ -5,6 +5,7 @@ import { agreedVersion } from '../apply/member-changes.ts';
 import { duePublication, isDowngrading } from '../membership/downgrade-mark.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Replica } from '../replica/replica.ts';
+import { RetryLog } from '../retry-log.ts';
 import type { Store } from '../storage/backend/store.ts';
 
 export interface VersionKeeperOptions {
@@ -25,6 +26,8 @@ const checkMs = 5_000;
  */
 export class VersionKeeper {
   readonly #options: VersionKeeperOptions;
+  readonly #publishRetries: RetryLog;
+  readonly #decideRetries: RetryLog;
   #timer: Timer | undefined;
   #isProposing = false;
   #isCheckDue = false;
@@ -36,6 +39,8 @@ export class VersionKeeper {
 
   constructor(options: VersionKeeperOptions) {
     this.#options = options;
+    this.#publishRetries = new RetryLog(options.runtime, 'could not publish the member; retrying');
+    this.#decideRetries = new RetryLog(options.runtime, 'could not decide the cluster version; retrying');
     options.members.listen(() => this.#checkSoon());
     this.#arm();
     if (isDowngrading(options.members)) this.#downgrade = { isDurable: true };
@@ -95,24 +100,30 @@ export class VersionKeeper {
   }
 
   async #publish(): Promise<void> {
-    const { members, replica, runtime } = this.#options;
+    const { members, replica } = this.#options;
     if (this.#own === undefined || this.#isPublishing || members.get(this.#own.id) === undefined) return;
     const due = duePublication(members, this.#own);
-    if (due === undefined) return;
+    if (due === undefined) {
+      this.#publishRetries.reset();
+      return;
+    }
     this.#isPublishing = true;
     try {
       await replica.propose('memberPublish', MemberPublication.encode(due));
     } catch (error) {
-      runtime.log.warn({ error: String(error) }, 'could not publish the member; retrying');
+      this.#publishRetries.failed(error);
     }
     this.#isPublishing = false;
   }
 
   #decide(): void {
     const { members, replica, runtime } = this.#options;
-    if (this.#isProposing || !replica.isLeader) return;
-    const version = agreedVersion(members);
-    if (version === undefined) return;
+    if (this.#isProposing) return;
+    const version = replica.isLeader ? agreedVersion(members) : undefined;
+    if (version === undefined) {
+      this.#decideRetries.reset();
+      return;
+    }
     this.#isProposing = true;
     replica
       .propose('clusterVersion', ClusterVersion.encode(version))
@@ -122,7 +133,7 @@ export class VersionKeeper {
         runtime.log.info({ 'cluster-version': version.version, 'entry-version': version.entryVersion }, 'decided the cluster version');
       })
       // For example after a leader change, or because a member was added. The next check tries again.
-      .catch((error: unknown) => runtime.log.warn({ error: String(error) }, 'could not decide the cluster version; retrying'))
+      .catch((error: unknown) => this.#decideRetries.failed(error))
       .finally(() => {
         this.#isProposing = false;
       });

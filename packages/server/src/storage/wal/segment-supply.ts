@@ -1,4 +1,5 @@
 import { isError, type Runtime, type Timer } from '@conclave/wire';
+import { RetryLog } from '../../retry-log.ts';
 import type { Disk, DiskFile } from '../disk.ts';
 import { type DiskRoom, isFullDisk, isShortage, roomRetryMs } from '../disk-room.ts';
 import { alignToBlock, segmentPath, unfinishedPath } from './segment.ts';
@@ -38,6 +39,7 @@ export interface SegmentSupplyOptions {
 export class SegmentSupply {
   readonly #options: SegmentSupplyOptions;
   readonly #used: UsedSegment[] = [];
+  readonly #retries: RetryLog;
   #ready: BlankSegment | undefined;
   #preparing: Promise<void> | undefined;
   #removals: Promise<void> = Promise.resolve();
@@ -46,6 +48,7 @@ export class SegmentSupply {
 
   constructor(options: SegmentSupplyOptions) {
     this.#options = options;
+    this.#retries = new RetryLog(options.runtime, 'cannot prepare the next log segment; trying again. Raise the limit of open files');
   }
 
   /** Returns the prepared segment, if it is ready. The caller owns it from then on. */
@@ -64,7 +67,10 @@ export class SegmentSupply {
     if (this.#isClosed || this.#ready !== undefined || this.#preparing !== undefined || this.#retry !== undefined) return;
     this.#preparing = this.#make(segSeq, size)
       .then(
-        () => this.#options.room.report('segment', undefined),
+        () => {
+          this.#retries.reset();
+          this.#options.room.report('segment', undefined);
+        },
         (error: unknown) => this.#refused(error, () => this.prepare(segSeq, size)),
       )
       .finally(() => {
@@ -156,7 +162,7 @@ export class SegmentSupply {
       return;
     }
     if (isFullDisk(cause)) room.report('segment', cause);
-    else runtime.log.warn({ error: cause.message }, 'cannot prepare the next log segment; trying again');
+    else this.#retries.failed(cause);
     if (this.#isClosed) return;
     this.#retry = runtime.timer(
       roomRetryMs,

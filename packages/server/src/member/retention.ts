@@ -1,0 +1,38 @@
+import { parseDuration } from '../duration.ts';
+import type { MemberSettings } from '../settings.ts';
+
+type Retention = Pick<MemberSettings, 'autoCompactionMode' | 'autoCompactionRetention'>;
+
+const hourMs = 3_600_000;
+const nanosecondsPerMs = 1_000_000;
+
+/**
+ * Parses a text of `--auto-compaction-retention` into milliseconds or revisions. As in etcd, a bare number means hours, and a
+ * duration of revisions its nanoseconds.
+ * Returns undefined for any other text.
+ */
+export function parseRetention(mode: Retention['autoCompactionMode'], text: string): number | undefined {
+  const isRevisions = mode === 'revision';
+  if (/^\d+$/.test(text)) return Number(text) * (isRevisions ? 1 : hourMs);
+  try {
+    return parseDuration(text) * (isRevisions ? nanosecondsPerMs : 1);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Returns why a retention must be a mistake; undefined if it may be meant. `isText`: it was given with its unit. */
+export function retentionMistake({ autoCompactionMode, autoCompactionRetention: amount }: Retention, isText: boolean): string | undefined {
+  if (amount === 0 || amount === Number.POSITIVE_INFINITY) return undefined;
+  const given = `autoCompactionRetention is ${amount}`;
+  if (amount < 0) return `${given}, so the history is never compacted. Write a duration such as '1h', or 0 to keep everything`;
+  if (autoCompactionMode === 'revision') {
+    // A duration of one second is that many nanoseconds.
+    if (Number.isInteger(amount) && amount < 1e9) return undefined;
+    return `${given} revisions, so the history is never compacted. Write a whole number such as 100000, or use a duration with the mode 'periodic'`;
+  }
+  // 3600 and 86400 are minutes counted in seconds; nobody chooses them as milliseconds.
+  const looksLikeSeconds = amount % 60 === 0 && amount % 500 !== 0;
+  if (isText || (amount >= 1000 && !looksLikeSeconds)) return undefined;
+  return `${given} milliseconds, so watches that lag further fail. Write it as a text with its unit, such as '${amount}${amount < 1000 ? 'h' : 's'}'`;
+}
