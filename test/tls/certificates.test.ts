@@ -2,15 +2,17 @@
 import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
+import { connect as connectPlainly } from 'node:net';
 import { join } from 'node:path';
+import { Duplex } from 'node:stream';
 import { connect } from 'node:tls';
 import { type ServerOptions, startServer } from '@conclave/server';
-import { CertificateAuthority, eventually } from '@conclave/testkit';
+import { CertificateAuthority, captureWarnings, eventually, freePort } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, expect, test } from 'vitest';
 import { mayComeFrom } from '../../packages/server/src/tls/certificate-names.ts';
 import { CertificateFiles } from './certificate-files.ts';
-import { loggingRuntime, portOf, probe, probePlainly } from './probe.ts';
+import { calendarRuntime, loggingRuntime, portOf, probe, probePlainly } from './probe.ts';
 
 const files = new CertificateFiles();
 afterAll(() => files[Symbol.dispose]());
@@ -79,6 +81,75 @@ test('reads several revocation lists as PEM, keeps them while the file is damage
   }
 });
 
+test('refuses a certificate below a revoked authority that only the trusted file has', async () => {
+  const upper = new CertificateAuthority('upper', authority);
+  const lower = new CertificateAuthority('lower', upper);
+  const trustedCaFile = files.write('three.pem', ca + upper.pem + lower.pem);
+  await using server = await startServer({
+    ...served,
+    trustedCaFile,
+    clientCrlFile: files.write('upper.crl', authority.revoke(upper.pem)),
+  });
+  const admissions = [lower, authority].map((issuer) => probe({ port: portOf(server.endpoints[0]), ca, ...issuer.issue('a') }));
+  expect((await Promise.all(admissions)).map(Boolean)).toEqual([false, true]);
+});
+
+test.each([
+  [{ onlyEnciphers: true }, 'lacks the key usage digitalSignature (etcd ignores that, OpenSSL does not): issue it again with'],
+  [{ usage: 'any' }, 'lacks the extended key usage clientAuth (etcd accepts anyExtendedKeyUsage in its place, OpenSSL does not): issue'],
+  [{ usage: 'server' }, 'lacks the extended key usage clientAuth: issue it again with extendedKeyUsage=clientAuth added'],
+] as const)('logs what a client certificate with %j lacks', async (restrictions, lack) => {
+  const runtime = loggingRuntime();
+  await using server = await startServer({ ...served, runtime, trustedCaFile: caFile });
+  expect(await probe({ port: portOf(server.endpoints[0]), ca, ...authority.issue('odd', [], restrictions) })).toBeUndefined();
+  expect(runtime.lines.join('\n')).toContain(`the certificate "CN=odd", issued by "CN=the authority", ${lack}`);
+});
+
+test('blames its own certificate for an unfinished handshake only if the other end does', async () => {
+  const runtime = loggingRuntime();
+  await using server = await startServer({ ...served, runtime });
+  const rejections = (): string[] => runtime.lines.filter((line) => line.startsWith('rejected connection'));
+  const tap: Duplex = new Duplex({ read: () => undefined, write: (chunk) => void tap.emit('hello', chunk) });
+  const said = once(tap, 'hello');
+  const client = connect({ socket: tap, maxVersion: 'TLSv1.2' });
+  const [hello] = await said;
+  client.on('error', () => undefined).destroy();
+  const unknownAuthority = Buffer.from('15030300020230', 'hex');
+  for (const [at, bytes] of [hello, Buffer.concat([hello, unknownAuthority])].entries()) {
+    const socket = connectPlainly(portOf(server.endpoints[0]), '127.0.0.1').on('error', () => undefined);
+    socket.resume().end(bytes);
+    await eventually('the connection is logged', () => rejections().length > at);
+  }
+  expect(rejections()).toEqual([
+    expect.stringMatching(/the other end closed the connection during the handshake$/),
+    expect.stringContaining('the other end does not accept the certificate of this member (tlsv1 alert unknown ca)'),
+  ]);
+});
+
+test('warns at the start of its own certificates that are expired or have the wrong usage', async () => {
+  using warnings = captureWarnings();
+  const expired = files.pair('expired', authority.issue('expired', ['127.0.0.1'], { isExpired: true }));
+  const peer = files.pair('peer', authority.issue('peer', ['127.0.0.1'], { usage: 'server' }));
+  const peers = { peerCertFile: peer.certFile, peerKeyFile: peer.keyFile, peerTrustedCaFile: caFile };
+  await (await startServer({ listen, ...expired, listenPeers: `https://127.0.0.1:${await freePort()}`, ...peers })).close();
+  expect(warnings.all.map(({ code, message }) => [code, message])).toEqual([
+    [
+      'CONCLAVE_CERTIFICATE_EXPIRED',
+      `the certificate "CN=expired" in --cert-file ${expired.certFile} has expired on 2020-01-01T00:00:00Z: renew it.`,
+    ],
+    ['CONCLAVE_CERTIFICATE_UNUSABLE', expect.stringMatching(/"CN=peer" in --peer-cert-file .* lacks the extended key usage clientAuth/)],
+  ]);
+});
+
+test('warns from 30 days before its certificate expires, without any connection', async () => {
+  const runtime = calendarRuntime(31);
+  await using _server = await startServer({ ...served, runtime });
+  expect(await runtime.warningsAfter(23)).toEqual([]);
+  const warning = `the certificate "CN=server" in --cert-file ${served.certFile} expires on 2120-01-01T00:00:00Z: renew it before then`;
+  expect(await runtime.warningsAfter(2)).toEqual([['CONCLAVE_CERTIFICATE_EXPIRING', warning]]);
+  expect(await runtime.warningsAfter(3)).toHaveLength(1);
+});
+
 test.each<[string, (text: string) => Buffer]>([
   ['a byte order mark and CRLF', (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`)],
   ['UTF-16 LE', (text) => Buffer.from(`\ufeff${text}`, 'utf16le')],
@@ -97,6 +168,8 @@ test.each<[RegExp, ServerOptions]>([
   [/does not belong to the first certificate/, { keyFile: files.pair('other').keyFile }],
   [/has a passphrase/, { keyFile: files.write('encrypted.key', encrypted) }],
   [/^--cert-file, --key-file: give the path of a file, not its contents$/, { keyFile: issued.key }],
+  [/^--cert-file, --key-file: give the path of a file, not its contents$/, { keyFile: Buffer.from(issued.key).toString('base64') }],
+  [/^--cert-file, --key-file: give the path of a file, not its contents$/, { keyFile: issued.key.split('\n').slice(1, 3).join('') }],
   [/--trusted-ca-file .*not a regular file/, { trustedCaFile: files.path }],
   [/--client-crl-file .*expected a whole certificate revocation list/, { clientCrlFile: caFile }],
   [/expected a whole certificate revocation list/, { clientCrlFile: files.write('ca.der', new X509Certificate(ca).raw) }],

@@ -164,6 +164,21 @@ for (const line of [undefined, newest] as const) {
       expect(await admitting(server, authority.issue('b'))).toBe(all);
     });
 
+    test('checks every certificate that is sent, also above a trusted authority and outside the chain', async () => {
+      const upper = new CertificateAuthority('upper', authority);
+      const lower = new CertificateAuthority('lower', upper);
+      const crl = files.write('upper.crl', authority.revoke(upper.pem));
+      await using server = await start({
+        ...trusting(files.write('lower.pem', lower.pem + ca)),
+        'client-crl-file': crl,
+        'peer-crl-file': crl,
+      });
+      const [below, beside] = [lower.issue('a'), authority.issue('b')];
+      expect(await admitting(server, { ...below, cert: below.cert + lower.pem + upper.pem })).toBe('');
+      expect(await admitting(server, { ...beside, cert: beside.cert + lower.pem + upper.pem })).toBe('');
+      expect(await admitting(server, { ...below, cert: below.cert + lower.pem })).toBe(all);
+    });
+
     test('trusts an intermediate authority without its root', async () => {
       const intermediate = new CertificateAuthority('intermediate', authority);
       await using server = await start(trusting(files.write('intermediate.pem', intermediate.pem)));

@@ -1,6 +1,6 @@
 import { connect as connectPlainly, type Socket } from 'node:net';
 import { type ConnectionOptions, connect } from 'node:tls';
-import { type Runtime, systemRuntime } from '@conclave/wire';
+import { type Runtime, silentLog, systemRuntime } from '@conclave/wire';
 
 const versionRequest = 'GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n';
 
@@ -47,4 +47,35 @@ export function loggingRuntime(): Runtime & { readonly lines: string[] } {
   const lines: string[] = [];
   const keep = (fields: object, message: string): void => void lines.push(`${message} ${Object.values(fields).join(' ')}`);
   return { ...systemRuntime({ debug: keep, info: keep, warn: keep, error: keep }), lines };
+}
+
+const hourMs = 3_600_000;
+
+/**
+ * Returns a runtime whose calendar begins some days before the certificates of the tests expire. `warningsAfter` lets hours pass for
+ * the calendar and for hourly timers, and returns code and message of all warnings so far.
+ */
+export function calendarRuntime(daysLeft: number): Runtime & { warningsAfter(hours: number): Promise<string[][]> } {
+  const warnings: string[][] = [];
+  const hourly = new Set<() => void>();
+  let now = Date.UTC(2120, 0, 1) - daysLeft * 24 * hourMs;
+  const warn = ({ code }: { readonly code?: string }, message: string): void => void (code !== undefined && warnings.push([code, message]));
+  const system = systemRuntime({ ...silentLog, warn });
+  return {
+    ...system,
+    wall: () => now,
+    timer(delayMs, callback, options) {
+      if (delayMs !== hourMs) return system.timer(delayMs, callback, options);
+      hourly.add(callback);
+      return { cancel: () => void hourly.delete(callback) };
+    },
+    async warningsAfter(hours) {
+      for (let hour = 0; hour < hours; hour++) {
+        now += hourMs;
+        for (const callback of [...hourly]) if (hourly.delete(callback)) callback();
+        await new Promise<void>((resolve) => system.endOfTurn(resolve));
+      }
+      return warnings;
+    },
+  };
 }

@@ -1,4 +1,5 @@
 import { type GrpcImplementation, loggingRuntime, systemRuntime, type Transport } from '@conclave/wire';
+import type { TlsProblem } from '@conclave/wire/certificates';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
 import { connectOptions, warnOfConnect } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
@@ -49,6 +50,7 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
   const discovery = source instanceof SrvDiscovery ? source : undefined;
   const choice = source instanceof SrvDiscovery ? await source.lookUpWithin(runtime, deadlineMs, options.signal) : source;
   const tls = tlsOf(options, source.isSecure);
+  await checkTls(tls, ['value']);
   const transport = options.transport ?? (await speakGrpc(options.grpc, { runtime, tls }));
   const ordered = options.ordered === true;
   const { middleware } = options;
@@ -68,7 +70,12 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
   if (meter !== undefined) engine.attach(meter);
   const endpoints = new EndpointSync(engine, tls !== undefined, discovery);
   const client = new Client(coreOf(engine, endpoints), new KeyPrefix(toBytes(options.namespace ?? '', 'namespace')));
-  if (options.lazy !== true) await ready(engine, Math.max(1, startedAt + deadlineMs - runtime.monotonic()), options.signal);
+  if (options.lazy !== true)
+    await ready(engine, Math.max(1, startedAt + deadlineMs - runtime.monotonic()), options.signal).catch(async (error: unknown) => {
+      // A file may have been in the middle of a renewal, so it was given until the deadline.
+      if (options.signal?.aborted !== true) await checkTls(tls, ['value', 'file-contents']);
+      throw error;
+    });
   if (options.lazy !== true) await clusterKnown(engine);
   engine.balancer.fixCluster();
   if (sync !== undefined) endpoints.repeat(sync.intervalMs);
@@ -119,6 +126,12 @@ function tlsOf({ tls, transport }: ConnectOptions, isSecure: boolean | undefined
   if (isSecure === false) throw invalidArgument('tls is set, but the endpoints do not use TLS: write https://');
   if ((tls?.cert === undefined) !== (tls?.key === undefined)) throw invalidArgument('tls.cert and tls.key must be set together');
   return tls ?? {};
+}
+
+/** Throws if the certificates or the key cannot be used, for one of these reasons. */
+async function checkTls(tls: TlsOptions | undefined, sources: readonly TlsProblem['source'][]): Promise<void> {
+  const problem = tls && (await (await import('@conclave/wire/certificates')).tlsProblemOf(tls));
+  if (problem !== undefined && sources.includes(problem.source)) throw invalidArgument(problem.message);
 }
 
 /** Waits for a ready endpoint and, with credentials, for a token. Closes the engine on failure. */

@@ -29,10 +29,11 @@ export class CertificateAuthority {
    * @param hosts DNS names and IPv4 addresses of a server. Empty for a client certificate, which identifies the client by
    * `name`.
    */
-  issue(name: string, hosts: readonly string[] = [], { isExpired = false, usage }: Restrictions = {}): IssuedCertificate {
+  issue(name: string, hosts: readonly string[] = [], { isExpired = false, usage, onlyEnciphers }: Restrictions = {}): IssuedCertificate {
     const key = newKey();
     const extensions = hosts.length === 0 ? [] : [alternativeNames(hosts)];
     if (usage !== undefined) extensions.push(sequence(objectId('551d25'), octets(sequence(objectId(usages[usage])))));
+    if (onlyEnciphers === true) extensions.push(sequence(objectId('551d0f'), octets(der(0x03, Buffer.from([4, 0x30])))));
     const cert = certificate({ issuer: this.#name, issuerKey: this.#key, subject: name, key, extensions, isExpired });
     return { cert, key: key.export({ type: 'pkcs8', format: 'pem' }).toString() };
   }
@@ -47,11 +48,13 @@ export class CertificateAuthority {
 
 interface Restrictions {
   readonly isExpired?: boolean;
-  /** The only end of a connection that may use the certificate. Default: both. */
-  readonly usage?: 'server' | 'client';
+  /** The only end of a connection that may use the certificate. `any` is anyExtendedKeyUsage. Default: both. */
+  readonly usage?: 'server' | 'client' | 'any';
+  /** Sets the key usage to keyEncipherment and dataEncipherment. */
+  readonly onlyEnciphers?: boolean;
 }
 
-const usages = { server: '2b06010505070301', client: '2b06010505070302' };
+const usages = { server: '2b06010505070301', client: '2b06010505070302', any: '551d2500' };
 const algorithm = sequence(objectId('2a8648ce3d040302'));
 const past = generalizedTime('20200101000000Z');
 const future = generalizedTime('21200101000000Z');

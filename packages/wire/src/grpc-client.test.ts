@@ -7,7 +7,7 @@ import {
   type ServerHttp2Stream,
   type ServerOptions,
 } from 'node:http2';
-import { connect, createServer, type Server, type Socket } from 'node:net';
+import { connect, createServer, type Server, Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Worker } from 'node:worker_threads';
@@ -22,6 +22,13 @@ const cleanups: (() => void)[] = [];
 afterEach(() => {
   for (const cleanup of cleanups.splice(0).reverse()) cleanup();
 });
+
+/** Returns the delay that Node has set on a socket, which it offers no getter for. */
+function keepaliveSecondsOf(socket: Socket): unknown {
+  const valueOf = (name: string): unknown =>
+    Reflect.get(socket, Object.getOwnPropertySymbols(socket).find(({ description }) => description === name) ?? name);
+  return valueOf('kSetKeepAlive') === true && valueOf('kSetKeepAliveInitialDelay');
+}
 
 describe.each([
   ['grpc-js', grpcTransport],
@@ -81,6 +88,36 @@ describe.each([
     connection.connect();
     await failed;
     expect(connection.failure).toBe(why);
+  });
+
+  test.each([
+    [204, 'headers'],
+    [502, 'headers'],
+    [404, 'trailers'],
+  ])('takes the gRPC status of a response with HTTP status %i from its %s', async (http, place) => {
+    const status = { 'grpc-status': '8', 'grpc-message': 'slow%20down' };
+    const port = await peer((stream) => {
+      if (place === 'headers') return stream.respond({ ':status': http, ...status }, { endStream: true });
+      stream.respond({ ':status': http }, { waitForTrailers: true });
+      stream.on('wantTrailers', () => stream.sendTrailers(status)).end();
+    });
+    expect(await call(connectTo(`127.0.0.1:${port}`))).toMatchObject({ code: 8, message: 'slow down', notProcessed: false });
+  });
+
+  test('takes the HTTP status of an error page without a gRPC status', async () => {
+    const port = await peer((stream) => {
+      stream.respond({ ':status': 503, 'content-type': 'text/html' });
+      stream.end('<html>no server is available</html>');
+    });
+    expect(await call(connectTo(`127.0.0.1:${port}`))).toMatchObject({ code: 14, message: expect.stringContaining('HTTP status 503') });
+  });
+
+  test('turns TCP keepalive on', async () => {
+    const keepAlive = vi.spyOn(Socket.prototype, 'connect');
+    cleanups.push(() => keepAlive.mockRestore());
+    await call(connectTo(`127.0.0.1:${await peer(answer)}`));
+    const [socket] = keepAlive.mock.contexts as Socket[];
+    expect(keepaliveSecondsOf(socket!)).toBe(30);
   });
 
   test('reports the debug data of a GOAWAY as the reason of the failure', async () => {

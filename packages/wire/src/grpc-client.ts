@@ -4,22 +4,21 @@ import {
   type ChannelCredentials,
   type ChannelOptions,
   connectivityState,
-  credentials,
   Metadata as GrpcMetadata,
   type InterceptingListener,
   type StatusObject,
 } from '@grpc/grpc-js';
 import type { Call, CallEnd, CallOptions, ClientStream, Connection, ConnectionState, Metadata, StreamReceiver, Transport } from './call.ts';
 import type { GrpcTransportOptions } from './grpc.ts';
+import { SocketCredentials } from './grpc-credentials.ts';
 import { sessionOf } from './grpc-js-internals.ts';
-import { TlsCredentials } from './grpc-tls.ts';
-import { explainFailure, explainGoaway } from './other-end.ts';
+import { explainGoaway, OtherEnd } from './other-end.ts';
 import { patientTimer } from './patient-timer.ts';
 import { isError } from './realms.ts';
 import type { Runtime, Timer } from './runtime.ts';
 import { StatusCode } from './status.ts';
 import { type GivenUpCall, StreamResets } from './stream-resets.ts';
-import type { TlsOptions } from './tls.ts';
+import { ClientTls } from './tls.ts';
 
 export type { GrpcTransportOptions } from './grpc.ts';
 export type { Pem, TlsOptions } from './tls.ts';
@@ -38,7 +37,7 @@ export function grpcTransport(options: GrpcTransportOptions): Transport {
   const settings: Settings = {
     runtime: options.runtime,
     connectTimeoutMs: options.connectTimeoutMs ?? 10_000,
-    tls: options.tls,
+    tls: options.tls && new ClientTls(options.runtime, options.tls),
     channel: channelOptions(options),
   };
   return (address) => new GrpcConnection(address, settings);
@@ -47,7 +46,7 @@ export function grpcTransport(options: GrpcTransportOptions): Transport {
 interface Settings {
   readonly runtime: Runtime;
   readonly connectTimeoutMs: number;
-  readonly tls: TlsOptions | undefined;
+  readonly tls: ClientTls | undefined;
   readonly channel: ChannelOptions;
 }
 
@@ -100,15 +99,16 @@ class GrpcConnection implements Connection {
   #failure: string | undefined;
   #channel: Channel | undefined;
   #connectTimer: Timer | undefined;
-  /** Reason of the last failure as grpc-js reports it, and its explanation for people. */
-  #explained: { readonly reason: string; readonly text: string } | undefined;
+  readonly #otherEnd: OtherEnd;
+  #certificateWatch: Timer | undefined;
 
   constructor(address: string, settings: Settings) {
     this.address = address;
     this.#settings = settings;
     this.#resets = new StreamResets(settings.runtime);
     this.#target = targetOf(address);
-    this.#credentials = settings.tls === undefined ? credentials.createInsecure() : new TlsCredentials(address, settings.tls);
+    this.#credentials = new SocketCredentials(address, settings.tls);
+    this.#otherEnd = new OtherEnd(settings.runtime, address, settings.tls);
   }
 
   get failure(): string | undefined {
@@ -161,6 +161,7 @@ class GrpcConnection implements Connection {
   close(): void {
     if (this.#state === 'closed') return;
     const channel = this.#channel;
+    this.#certificateWatch?.cancel();
     this.#forget();
     for (const call of this.#calls) call.end(StatusCode.UNAVAILABLE, 'connection closed');
     this.#settings.runtime.endOfTurn(() => {
@@ -220,7 +221,8 @@ class GrpcConnection implements Connection {
     else this.#fail(channel, 'connection lost');
     if (state !== connectivityState.READY) return;
     this.#connectTimer?.cancel();
-    this.#explained = undefined;
+    this.#otherEnd.forget();
+    this.#certificateWatch ??= this.#settings.tls?.watch();
     // grpc-js stores its session only after it has reported the state.
     queueMicrotask(() => this.#awaitGoaway(channel));
     this.#setState('ready');
@@ -244,12 +246,8 @@ class GrpcConnection implements Connection {
   }
 
   async #explain(channel: Channel, reason: string): Promise<void> {
-    // Explained once per reason: a server that is down for long should not get twice as many connection attempts.
-    if (this.#explained?.reason !== reason) {
-      const { runtime, tls } = this.#settings;
-      this.#explained = { reason, text: await explainFailure(runtime, this.address, tls !== undefined, reason) };
-    }
-    if (channel === this.#channel) this.#fail(channel, this.#explained.text);
+    const text = await this.#otherEnd.explain(reason);
+    if (channel === this.#channel) this.#fail(channel, text);
   }
 
   /**
@@ -293,11 +291,9 @@ function pingFrame(session: ClientHttp2Session, runtime: Runtime, timeoutMs: num
   session.ping((error) => answer(error === null));
 }
 
-/** Extracts the reason from grpc-js's message, and the useful part of an OpenSSL error. */
+/** Extracts the reason from grpc-js's message. */
 function reasonIn(details: string): string {
-  const reason = /Last error: (?:Error: )?(.*?)(?: \([^()]*Z\))?\. Resolution note/s.exec(details)?.[1] ?? details;
-  const alert = /:SSL routines:[^:]*:([^:]+):/.exec(reason)?.[1];
-  return alert === undefined ? reason : `TLS failed: ${alert}`;
+  return /Last error: (?:Error: )?(.*?)(?: \([^()]*Z\))?\. Resolution note/s.exec(details)?.[1] ?? details;
 }
 
 /** Explains the status of a server that does not speak gRPC. */

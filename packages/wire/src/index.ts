@@ -25,4 +25,5 @@ export { isBytes, isError, isPromise } from './realms.ts';
 export { type Logger, type Runtime, silentLog, type Timer, type TimerOptions } from './runtime.ts';
 export { type MessageCodec, StatusError, type UnaryHandler, unaryRoute } from './service.ts';
 export { systemRuntime } from './system-runtime.ts';
+export { tcpKeepalive } from './tcp-keepalive.ts';
 export { warningLog } from './warning-log.ts';

@@ -1,39 +1,102 @@
-import { connect, isIP, type Socket } from 'node:net';
+import { isIP, type Socket } from 'node:net';
 import { connect as connectSecurely } from 'node:tls';
-import { ErrorCode, errorName } from './http2/frames.ts';
+import { dial, hostOf } from './dial.ts';
+import { ErrorCode, errorName, FrameType, preface } from './http2/frames.ts';
 import { patientTimer } from './patient-timer.ts';
 import type { Runtime } from './runtime.ts';
+import type { ClientTls } from './tls.ts';
 
-/** Limit in milliseconds for the server to show which protocol it uses. */
+/** Limits in milliseconds for the server to show which protocol it uses, and whether it accepts this client's certificate. */
 const probeTimeoutMs = 500;
+const admissionTimeoutMs = 3_000;
+/** Time for which an explanation is reused: a server that is down for long should not get twice as many connection attempts. */
+const explainedForMs = 60_000;
 
-/** The start of an HTTP/2 connection: the client preface and an empty SETTINGS frame. */
-const clientPreface = Buffer.concat([Buffer.from('PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n'), Buffer.from([0, 0, 0, 4, 0, 0, 0, 0, 0])]);
-const settingsFrame = 4;
+/** The start of an HTTP/2 connection: the preface, empty settings, and `GET https://x/`, which even a starting member answers. */
+const hello = Buffer.concat([preface, Buffer.from('000000040000000000' + '000006010500000001' + '828784010178', 'hex')]);
 
 /** Errors of a server that accepted the connection but did not respond as expected. They do not tell the cause. */
 const ambiguousFailure =
-  /^(Protocol error|Failed to connect)$|socket disconnected|socket hang up|ECONNRESET|EPIPE|wrong version number|no application protocol/;
+  /^(Protocol error|Failed to connect)$|socket disconnected|socket hang up|Connection closed before|ECONNRESET|EPIPE|wrong version number/;
+/** Alerts by which a server refuses the certificate of a client, or the lack of one. */
+const refusingAlert = /alert (?:.*certificate|unknown ca|access denied|decrypt error)/;
 
 const isWebServer = 'a web server answered instead of etcd: check host and port';
 
-/**
- * Finds out why the server at `address` did not understand this client, by probing it with other protocols.
- *
- * @param isSecure whether the failed attempt used TLS.
- * @param failure the error of that attempt.
- * @returns a message with the probable cause and what to change, or `failure` if the cause is unknown.
- */
-export async function explainFailure(runtime: Runtime, address: string, isSecure: boolean, failure: string): Promise<string> {
-  if (!ambiguousFailure.test(failure)) return failure;
-  if (/no application protocol/.test(failure)) return isWebServer;
-  const answer = await firstBytes(runtime, dial(address), clientPreface);
-  if (/^HTTP\//.test(answer.toString('latin1'))) return isWebServer;
-  if (isSecure) {
-    const isPlain = answer.length > settingsFrame && answer[3] === settingsFrame;
-    return isPlain ? `the server does not use TLS: connect to http://${address} without the option tls` : failure;
+/** Explains why attempts to connect to one address fail. */
+export class OtherEnd {
+  readonly #runtime: Runtime;
+  readonly #address: string;
+  readonly #tls: ClientTls | undefined;
+  #explained: { readonly key: string; readonly text: string; readonly at: number } | undefined;
+
+  constructor(runtime: Runtime, address: string, tls: ClientTls | undefined) {
+    this.#runtime = runtime;
+    this.#address = address;
+    this.#tls = tls;
   }
-  return (await speaksTls(runtime, address)) ? `the server requires TLS: connect to https://${address}` : failure;
+
+  /** Called when an attempt has succeeded. */
+  forget(): void {
+    this.#explained = undefined;
+  }
+
+  /** Returns the probable cause of a failure and what to change, or the failure itself if the cause is unknown. */
+  async explain(message: string): Promise<string> {
+    const failure = withoutCodes(message);
+    const key = `${failure} ${this.#tls?.refusal()}`;
+    const at = this.#runtime.monotonic();
+    if (this.#explained?.key === key && at - this.#explained.at < explainedForMs) return this.#explained.text;
+    const text = (await this.#causeOf(failure)) ?? failure;
+    this.#explained = { key, text, at };
+    return text;
+  }
+
+  async #causeOf(failure: string): Promise<string | undefined> {
+    const address = this.#address;
+    const tls = this.#tls;
+    if (/no application protocol/.test(failure)) return isWebServer;
+    if (/(unsuitable|unsupported) certificate purpose/.test(failure))
+      return `${failure}: the server's certificate needs extendedKeyUsage=serverAuth and keyUsage=digitalSignature`;
+    if (/^certificate (has expired|is not yet valid)$/.test(failure)) return `the server's ${failure}, or an authority above it`;
+    if (refusingAlert.test(failure)) return `the server refused this client (${failure}): ${tls?.refusal()}`;
+    if (!ambiguousFailure.test(failure)) return undefined;
+    // Since TLS 1.3 a server checks the client's certificate after the handshake, and one on Node cannot send an alert.
+    const reply =
+      tls && (await this.#probe(admissionTimeoutMs, async (socket) => firstBytes(await tls.secure(socket, address, await tls.load()))));
+    if (typeof reply === 'string') {
+      const seen = refusingAlert.test(reply) ? `refused this client (${reply})` : 'closed the connection after the TLS handshake';
+      return `the server ${seen}: ${tls?.refusal()}`;
+    }
+    const answer = reply ?? (await this.#probe(probeTimeoutMs, firstBytes));
+    if (isHttp1(answer)) return isWebServer;
+    if (tls === undefined) {
+      const isSecure = await this.#probe(probeTimeoutMs, (socket) => speaksTls(socket, address));
+      return isSecure === true ? `the server requires TLS: connect to https://${address}` : undefined;
+    }
+    const isPlain = reply === undefined && Buffer.isBuffer(answer) && answer[3] === FrameType.SETTINGS;
+    return isPlain ? `the server does not use TLS: connect to http://${address} without the option tls` : undefined;
+  }
+
+  /** Asks a question on a connection of its own. Returns undefined without an answer in time. */
+  async #probe<T>(timeoutMs: number, ask: (socket: Socket) => Promise<T>): Promise<T | undefined> {
+    const ended = new AbortController();
+    const timer = patientTimer(this.#runtime, timeoutMs, () => ended.abort(), { background: true });
+    const late = new Promise<undefined>((resolve) => ended.signal.addEventListener('abort', () => resolve(undefined)));
+    const asked = dial(this.#runtime, this.#address, ended.signal).then((socket) => {
+      ended.signal.addEventListener('abort', () => socket.destroy());
+      return ask(socket.unref());
+    });
+    try {
+      return await Promise.race([asked, late]);
+    } catch {
+      // The original failure is already known.
+      return undefined;
+    } finally {
+      timer.cancel();
+      ended.abort();
+    }
+  }
 }
 
 /** Returns the reason for a connection that the server ended with GOAWAY. It contains the debug data, such as `too_many_pings`. */
@@ -43,51 +106,36 @@ export function explainGoaway(code: number, debugData: string): string {
   return `connection lost: the server sent GOAWAY with ${errorName(code)}${said === '' ? '' : ` (${said})`}`;
 }
 
-function dial(address: string): Socket {
-  if (address.startsWith('unix:')) return connect(address.slice('unix:'.length));
-  const [, v6, name, port] = /^(?:\[([^\]]+)\]|([^:]*)):(\d+)$/.exec(address) ?? [];
-  return connect({ host: v6 ?? name, port: Number(port) });
+/** Keeps only the useful part of an error of OpenSSL. */
+function withoutCodes(message: string): string {
+  const alert = /:SSL routines:[^:]*:([^:]+):/.exec(message)?.[1];
+  return alert === undefined ? message : `TLS failed: ${alert}`;
 }
 
-/** Returns the first bytes that the server sends after `hello`, or none if it closes the connection or stays silent. */
-function firstBytes(runtime: Runtime, socket: Socket, hello: Buffer): Promise<Buffer> {
+function isHttp1(answer: Buffer | string | undefined): boolean {
+  return Buffer.isBuffer(answer) && answer.toString('latin1').startsWith('HTTP/');
+}
+
+/** Returns the first bytes that the server answers to {@link hello}, or why the connection ended instead. */
+function firstBytes(socket: Socket): Promise<Buffer | string> {
   return new Promise((resolve) => {
-    const end = (bytes: Buffer): void => {
-      timer.cancel();
-      socket.destroy();
-      resolve(bytes);
-    };
-    const timer = patientTimer(runtime, probeTimeoutMs, () => end(nothing), { background: true });
-    socket.unref();
-    // An error here is a result too. The original failure is already known.
-    socket.on('error', () => end(nothing));
-    socket.on('close', () => end(nothing));
-    socket.once('data', end);
+    socket.on('error', (error) => resolve(withoutCodes(error.message)));
+    socket.on('close', () => resolve('closed'));
+    socket.once('data', resolve);
     socket.write(hello);
   });
 }
 
-/** Whether the server takes part in a TLS handshake. Certificates are not verified, because no data is sent. */
-function speaksTls(runtime: Runtime, address: string): Promise<boolean> {
-  const socket = dial(address);
+/** Whether the server takes part in a TLS handshake. No data is sent. */
+function speaksTls(socket: Socket, address: string): Promise<boolean> {
   return new Promise((resolve) => {
-    const end = (isSpoken: boolean): void => {
-      timer.cancel();
-      secured.destroy();
-      socket.destroy();
-      resolve(isSpoken);
-    };
-    const timer = patientTimer(runtime, probeTimeoutMs, () => end(false), { background: true });
-    socket.unref();
-    const host = address.replace(/:\d+$/, '');
-    const name = isIP(host) === 0 && !host.startsWith('[') && !host.startsWith('unix:') ? { servername: host } : {};
+    const host = hostOf(address);
+    const name = isIP(host) === 0 && !host.startsWith('unix:') ? { servername: host } : {};
     const secured = connectSecurely({ socket, host, ...name, ALPNProtocols: ['h2'] });
-    secured.on('session', () => end(true));
-    secured.on('secureConnect', () => end(true));
+    secured.on('session', () => resolve(true));
+    secured.on('secureConnect', () => resolve(true));
     // An untrusted certificate and a TLS alert both prove that a handshake took place.
-    secured.on('error', (error: NodeJS.ErrnoException) => end(/CERT|SIGNATURE|ALERT/.test(error.code ?? '')));
-    secured.on('close', () => end(false));
+    secured.on('error', (error: NodeJS.ErrnoException) => resolve(/CERT|SIGNATURE|ALERT/.test(error.code ?? '')));
+    secured.on('close', () => resolve(false));
   });
 }
-
-const nothing = Buffer.alloc(0);

@@ -1,54 +1,196 @@
+import type { X509Certificate } from 'node:crypto';
 import { readFile } from 'node:fs/promises';
 import { isIP, type Socket } from 'node:net';
 import { connect, createSecureContext, type SecureContext, type TLSSocket } from 'node:tls';
+import { types } from 'node:util';
+import { CertificateWarnings, dateProblemOf, quotedName, usageProblemOf, withoutRoot } from './certificate-checks.ts';
+import { hostOf } from './dial.ts';
+import { certificatesIn, isContents, mayBeSecret, privateKeyIn } from './pem.ts';
+import type { Runtime, Timer } from './runtime.ts';
 
 /**
- * PEM data: text that starts with `-----BEGIN`, bytes, or the path of a file, which is read again for each connection
- * attempt.
+ * Certificates or a key: as text, as bytes, or as the path of a file, which is read again for each connection attempt. The
+ * contents are PEM or DER, also in base64. Text around PEM, such as quotes, is ignored, and its line ends may be written as `\n`.
  */
 export type Pem = string | Uint8Array;
 
 /** Options for verifying the server and for authenticating this client. */
 export interface TlsOptions {
-  /** Certificates of the trusted authorities. Default: those of Node. */
+  /** Certificates of the trusted authorities. An intermediate needs no root. Default: those of Node. */
   readonly ca?: Pem | undefined;
   /** Certificate of this client, followed by any intermediate certificates. Requires `key`. Default: none. */
   readonly cert?: Pem | undefined;
-  /** Private key of `cert`. */
+  /** Private key of `cert`, without a passphrase. */
   readonly key?: Pem | undefined;
   /** Name that the server's certificate must be valid for. Default: the host of the address. */
   readonly servername?: string | undefined;
 }
 
-/** Reads the certificates and the key. */
-export async function contextOf({ ca, cert, key }: TlsOptions): Promise<SecureContext> {
-  const [authorities, chain, secret] = await Promise.all([ca, cert, key].map(read));
-  return createSecureContext({
-    minVersion: 'TLSv1.2',
-    ...(authorities && { ca: authorities }),
-    ...(chain && { cert: chain }),
-    ...(secret && { key: secret }),
-  });
+/** A reason why TLS options cannot be used. The message names the option, and never its contents. */
+export interface TlsProblem {
+  readonly message: string;
+  /** `value`: no later attempt can succeed. `file-contents`, `file-access`: one can, if the file is being renewed or mounted. */
+  readonly source: 'value' | 'file-contents' | 'file-access';
 }
 
-/** Starts TLS for HTTP/2 on a connected socket, and verifies the server by the host in `address`. */
-export function secure(socket: Socket, address: string, tls: TlsOptions, secureContext: SecureContext): Promise<TLSSocket> {
-  const host = tls.servername ?? hostOf(address);
-  // RFC 6066 forbids an IP address as a server name.
-  const name = isIP(host) === 0 ? { servername: host } : {};
-  return new Promise((resolve, reject) => {
-    const secured = connect({ socket, secureContext, host, ...name, ALPNProtocols: ['h2'] }, () => resolve(secured));
-    secured.on('error', reject);
-  });
+class TlsOptionError extends Error implements TlsProblem {
+  readonly source: TlsProblem['source'];
+
+  constructor(message: string, source: TlsProblem['source']) {
+    super(message);
+    this.source = source;
+  }
 }
 
-async function read(pem: Pem | undefined): Promise<Buffer | string | undefined> {
-  if (pem === undefined) return undefined;
-  if (typeof pem !== 'string') return Buffer.from(pem);
-  return pem.trimStart().startsWith('-----BEGIN') ? pem : readFile(pem);
+/** Reads and checks the certificates and the key. Returns undefined if they can be used. */
+export async function tlsProblemOf(options: TlsOptions): Promise<TlsProblem | undefined> {
+  try {
+    parse(await readAll(options));
+    return undefined;
+  } catch (error) {
+    if (error instanceof TlsOptionError) return error;
+    throw error;
+  }
 }
 
-function hostOf(address: string): string {
-  const [, v6, name] = /^(?:\[([^\]]+)\]|(.*?))(?::\d+)?$/.exec(address) ?? [];
-  return v6 ?? name ?? address;
+const names = ['ca', 'cert', 'key'] as const;
+type Name = (typeof names)[number];
+
+interface Input {
+  readonly bytes: Buffer;
+  readonly source: 'value' | 'file-contents';
+}
+
+type Inputs = Readonly<Record<Name, Input | undefined>>;
+
+interface Parsed {
+  readonly inputs: Inputs;
+  readonly context: SecureContext;
+  readonly authorities: readonly X509Certificate[];
+  readonly chain: readonly X509Certificate[];
+}
+
+/** The TLS of a client, shared by all its connections. */
+export class ClientTls {
+  readonly #runtime: Runtime;
+  readonly #options: TlsOptions;
+  readonly #warnings: CertificateWarnings;
+  #parsed: Parsed | undefined;
+
+  constructor(runtime: Runtime, options: TlsOptions) {
+    this.#runtime = runtime;
+    this.#options = options;
+    this.#warnings = new CertificateWarnings(runtime);
+  }
+
+  /** Reads the certificates and the key as they are now, and warns of those that expire. */
+  async load(): Promise<SecureContext> {
+    const inputs = await readAll(this.#options);
+    const before = this.#parsed;
+    const isSame = (name: Name): boolean => inputs[name]?.bytes.equals(before?.inputs[name]?.bytes ?? Buffer.alloc(0)) ?? true;
+    this.#parsed = before !== undefined && names.every(isSame) ? before : parse(inputs);
+    this.#warnings.checkChain('tls.cert', this.#parsed.chain);
+    this.#warnings.checkAuthorities('tls.ca', this.#parsed.authorities);
+    return this.#parsed.context;
+  }
+
+  /** Keeps checking the certificates until the timer is cancelled. */
+  watch(): Timer {
+    return this.#warnings.repeat(() => {
+      this.load().catch((err: unknown) =>
+        this.#runtime.log.warn(
+          { code: 'CONCLAVE_CERTIFICATE_UNUSABLE', err },
+          'new connections will fail until the TLS files are repaired',
+        ),
+      );
+    });
+  }
+
+  /** Starts TLS for HTTP/2 on a connected socket, and verifies the server by the host in `address`. */
+  secure(socket: Socket, address: string, secureContext: SecureContext): Promise<TLSSocket> {
+    const host = this.#options.servername ?? hostOf(address);
+    // RFC 6066 forbids an IP address as a server name.
+    const name = isIP(host) === 0 ? { servername: host } : {};
+    return new Promise((resolve, reject) => {
+      const secured = connect({ socket, secureContext, host, ...name, ALPNProtocols: ['h2'] }, () => resolve(secured));
+      secured.on('error', reject);
+    });
+  }
+
+  /** Returns the likeliest reason why a server refuses this client, with the cure. */
+  refusal(): string {
+    const { chain = [] } = this.#parsed ?? {};
+    const [own] = chain;
+    if (own === undefined) return 'it probably requires a client certificate: set tls.cert and tls.key';
+    for (const certificate of withoutRoot(chain)) {
+      const problem = dateProblemOf(certificate, this.#runtime.wall()) ?? (certificate === own ? usageProblemOf(own, 'client') : undefined);
+      if (problem !== undefined) return `the certificate ${quotedName(certificate.subject)} in tls.cert ${problem}`;
+    }
+    return (
+      `it probably does not trust the certificate ${quotedName(own.subject)} in tls.cert, issued by ${quotedName(own.issuer)}: ` +
+      'that authority must be in its --trusted-ca-file, with any intermediates in tls.cert. ' +
+      "The server's log has the reason, which may also be a revocation"
+    );
+  }
+}
+
+async function readAll(options: TlsOptions): Promise<Inputs> {
+  // One after the other, so that the same problem is reported each time.
+  return { ca: await read('ca', options.ca), cert: await read('cert', options.cert), key: await read('key', options.key) };
+}
+
+const expected = 'give PEM text, its bytes, or the path of a file';
+
+async function read(name: Name, value: unknown): Promise<Input | undefined> {
+  if (value === undefined) return undefined;
+  if (types.isUint8Array(value) || types.isArrayBuffer(value)) return { bytes: Buffer.from(new Uint8Array(value)), source: 'value' };
+  if (typeof value !== 'string') throw new TlsOptionError(`tls.${name} is neither text nor bytes: ${expected}`, 'value');
+  if (value.trim() === '') throw new TlsOptionError(`tls.${name} is empty (is an environment variable unset?): ${expected}`, 'value');
+  if (isContents(value)) return { bytes: Buffer.from(value), source: 'value' };
+  try {
+    return { bytes: await readFile(value), source: 'file-contents' };
+  } catch (error) {
+    // The error is not passed on, because it quotes the value.
+    const { code } = error as NodeJS.ErrnoException;
+    if (mayBeSecret(value) || code === 'ENAMETOOLONG')
+      throw new TlsOptionError(`tls.${name} is neither whole PEM nor the path of a file: ${expected}`, 'value');
+    if (code === 'EISDIR') throw new TlsOptionError(`tls.${name} is the path of a folder: ${expected}`, 'value');
+    const file = name !== 'key' && /\.\w{2,4}$/.test(value) ? `the file ${value}` : 'the file';
+    throw new TlsOptionError(`cannot read ${file} of tls.${name} (${code}): check its path and permissions`, 'file-access');
+  }
+}
+
+function parse(inputs: Inputs): Parsed {
+  const { ca, cert, key } = inputs;
+  const authorities = ca === undefined ? [] : certificatesOf('ca', ca);
+  const chain = cert === undefined ? [] : certificatesOf('cert', cert);
+  const secret = key && privateKeyIn(key.bytes);
+  if (secret === 'encrypted')
+    throw new TlsOptionError('the private key in tls.key has a passphrase: remove it with "openssl pkey -in FILE -out FILE"', 'value');
+  if (key !== undefined && secret === undefined)
+    throw new TlsOptionError('tls.key holds no private key: expected PEM with a whole block "PRIVATE KEY"', key.source);
+  const source = cert?.source === 'file-contents' || key?.source === 'file-contents' ? 'file-contents' : 'value';
+  if (secret !== undefined && chain[0]?.checkPrivateKey(secret) === false)
+    throw new TlsOptionError('the private key in tls.key does not belong to the first certificate in tls.cert', source);
+  try {
+    const context = createSecureContext({
+      minVersion: 'TLSv1.2',
+      // As in etcdctl, an intermediate authority may be trusted without its root.
+      ...(ca && { ca: authorities.join(''), allowPartialTrustChain: true }),
+      ...(cert && { cert: chain.join('') }),
+      ...(secret && { key: secret.export({ type: 'pkcs8', format: 'pem' }) }),
+    });
+    return { inputs, context, authorities, chain };
+  } catch (error) {
+    const { reason, message } = error as Error & { readonly reason?: string };
+    throw new TlsOptionError(`OpenSSL refuses tls.cert and tls.key (${reason ?? message}): issue a stronger certificate`, 'value');
+  }
+}
+
+function certificatesOf(name: Name, { bytes, source }: Input): X509Certificate[] {
+  const { certificates, damaged } = certificatesIn(bytes);
+  // One damaged authority does not make a whole bundle useless.
+  if (certificates.length > 0 && (damaged === 0 || name === 'ca')) return certificates;
+  const found = damaged > 0 ? 'a damaged certificate' : 'no certificate';
+  throw new TlsOptionError(`tls.${name} holds ${found}: expected PEM with a whole block "CERTIFICATE"`, source);
 }

@@ -1,6 +1,6 @@
 import { rename, rm, stat } from 'node:fs/promises';
 import { connect, createServer, type Server, type Socket } from 'node:net';
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, tcpKeepalive } from '@conclave/wire';
 import { bind, bindLocalhost, hasCode } from '../bind.ts';
 import type { Credentials } from '../tls/credentials.ts';
 import { Handshakes, type Security, sharingPorts } from '../tls/handshakes.ts';
@@ -113,7 +113,7 @@ export class Listener {
   }
 
   async #listen(where: Parameters<typeof bind>[1], security: Security): Promise<Server> {
-    const server = createServer({ noDelay: true }, (socket) => this.#accept(socket, security));
+    const server = createServer({ noDelay: true, ...tcpKeepalive }, (socket) => this.#accept(socket, security));
     await bind(server, where);
     server.on('error', (error) =>
       this.#options.runtime.log.error({ code: 'CONCLAVE_SERVER_ERROR', err: error }, 'could not accept a connection'),

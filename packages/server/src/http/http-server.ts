@@ -21,7 +21,7 @@ export interface HttpServerOptions {
 
 /** Milliseconds within which a new connection must send a request, and within which a page must be sent. */
 const requestMs = 10_000;
-/** Milliseconds after which an idle connection is closed, and after which TCP checks that a silent client still exists. */
+/** Milliseconds after which an idle connection is closed. */
 const idleMs = 60_000;
 /** Maximum of unanswered requests on a connection. One more closes it. */
 const pipelinedMax = 128;
@@ -93,7 +93,6 @@ export class HttpServer {
     const connection: HttpConnection = { socket, certificateName, timer: undefined, unanswered: 0, answered: Promise.resolve() };
     this.#connections.set(socket, connection);
     this.#closeAfter(connection, requestMs);
-    socket.setKeepAlive(true, idleMs);
     socket.once('close', () => {
       connection.timer?.cancel();
       this.#connections.delete(socket);

@@ -1,19 +1,21 @@
 import { constants, X509Certificate } from 'node:crypto';
 import { isIP } from 'node:net';
 import { connect, type DetailedPeerCertificate, type SecureContextOptions, type TLSSocket } from 'node:tls';
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, type Timer, tcpKeepalive } from '@conclave/wire';
+import { CertificateWarnings, quotedName } from '@conclave/wire/certificates';
 import type { MemberSettings } from '../settings.ts';
 import { commonNameOf, isValidFor } from './certificate-names.ts';
 import { ciphersOf } from './cipher-suites.ts';
 import { type KeyPair, parseCertificates, parseKeyPair } from './pem.ts';
 import type { TlsPolicy } from './policy.ts';
-import { reloaded } from './reloaded.ts';
+import { type FlagFile, reloaded } from './reloaded.ts';
 import { RevocationList } from './revocation-list.ts';
 
 /** The certificates of one side of a member, as they are on disk now, and its checks of the other end. All its ports share them. */
 export class Credentials {
   readonly policy: TlsPolicy;
   readonly #protocol: SecureContextOptions;
+  readonly #warnings: CertificateWarnings;
   #pair: (() => KeyPair) | undefined;
   readonly #diallingPair: (() => KeyPair) | undefined;
   readonly #authorities: (() => { readonly list: readonly X509Certificate[]; readonly pem: string }) | undefined;
@@ -33,15 +35,36 @@ export class Credentials {
       // As in etcd, an intermediate authority may be trusted without its root.
       allowPartialTrustChain: true,
     };
-    this.#pair = pair.length === 0 ? undefined : reloaded(log, pair, parseKeyPair);
-    this.#diallingPair = diallingPair.length === 0 ? this.#pair : reloaded(log, diallingPair, parseKeyPair);
-    this.#authorities =
-      authorities &&
-      reloaded(log, [authorities], (file) => {
-        const list = parseCertificates(file);
-        return { list, pem: list.join('') };
-      });
+    this.#warnings = new CertificateWarnings(runtime);
+    this.#pair = pair.length === 0 ? undefined : reloaded(log, pair, parseKeyPair, () => this.#check());
+    this.#diallingPair = diallingPair.length === 0 ? this.#pair : reloaded(log, diallingPair, parseKeyPair, () => this.#check());
+    const parseAuthorities = (file: Buffer): { list: X509Certificate[]; pem: string } => {
+      const list = parseCertificates(file);
+      return { list, pem: list.join('') };
+    };
+    this.#authorities = authorities && reloaded(log, [authorities], parseAuthorities, () => this.#check());
     this.#revoked = revoked && reloaded(log, [revoked], (file) => new RevocationList(file));
+    this.#check();
+  }
+
+  /** Keeps checking this member's own certificates until the timer is cancelled. Undefined if it has none from files. */
+  watch(): Timer | undefined {
+    return this.policy.pair.length === 0 ? undefined : this.#warnings.repeat(() => this.#check());
+  }
+
+  /** Warns of certificates that expire, or that the other side will refuse. */
+  #check(): void {
+    const { side, pair, diallingPair, authorities, requiresCertificate } = this.policy;
+    const sourceOf = ({ flag, path }: FlagFile): string => `--${flag} ${path}`;
+    const check = ([file]: readonly FlagFile[], current: (() => KeyPair) | undefined, use: 'client' | 'server'): void => {
+      if (file === undefined || current === undefined) return;
+      const chain = parseCertificates(Buffer.from(current().cert));
+      this.#warnings.checkChain(sourceOf(file), chain);
+      this.#warnings.checkUsage(sourceOf(file), chain[0], use);
+    };
+    check(pair, this.#pair, 'server');
+    if (side === 'peer' && requiresCertificate) check(diallingPair.length === 0 ? pair : diallingPair, this.#diallingPair, 'client');
+    if (authorities !== undefined) this.#warnings.checkAuthorities(sourceOf(authorities), this.#authorities?.().list ?? []);
   }
 
   /** Sets the certificate of a self-signed policy. Dialling does not need it, so a member can join before it has a data dir. */
@@ -55,27 +78,28 @@ export class Credentials {
   }
 
   /** Connects to another member. The socket fails unless the member's certificate is trusted, allowed and valid for `host`. */
-  dial(host: string, port: number): TLSSocket {
-    return connect({
+  dial(options: { readonly host: string; readonly port: number; readonly autoSelectFamilyAttemptTimeout: number }): TLSSocket {
+    const { host } = options;
+    const socket: TLSSocket = connect({
       ...this.#protocol,
       ...this.#diallingPair?.(),
       ca: this.#authorities?.().pem,
-      host,
-      port,
+      ...options,
       // RFC 6066 forbids an IP address as a server name.
       ...(isIP(host) === 0 && { servername: host }),
       rejectUnauthorized: !this.policy.isSelfSigned,
       checkServerIdentity: (_host, certificate) => {
         const problem = isValidFor(certificate, host)
-          ? this.problemOf(certificate as DetailedPeerCertificate)
+          ? this.problemOf(certificate as DetailedPeerCertificate, socket)
           : `the certificate is valid for ${certificate.subjectaltname ?? 'no host'}, not for ${host}`;
         return problem === undefined ? undefined : new Error(problem);
       },
-    }).setNoDelay();
+    });
+    return socket.setNoDelay().setKeepAlive(true, tcpKeepalive.keepAliveInitialDelay);
   }
 
   /** Returns why a certificate is refused although OpenSSL has verified it; undefined if it is accepted. */
-  problemOf(certificate: DetailedPeerCertificate): string | undefined {
+  problemOf(certificate: DetailedPeerCertificate, socket: TLSSocket): string | undefined {
     const { side, allowedNames, allowedHosts } = this.policy;
     const name = commonNameOf(certificate);
     if (allowedNames.length > 0 && (name === undefined || !allowedNames.includes(name))) {
@@ -84,12 +108,21 @@ export class Credentials {
     if (allowedHosts.length > 0 && !allowedHosts.some((host) => isValidFor(certificate, host))) {
       return `the certificate is valid for no host of --${side}-cert-allowed-hostname`;
     }
-    return this.#revoked && revocationIn(certificate, this.#revoked(), this.#authorities?.().list);
+    const revoked = this.#revoked?.();
+    return revoked && (revocationOfSent(socket, revoked) ?? revocationIn(certificate, revoked, this.#authorities?.().list));
   }
 }
 
+/** Checks every certificate that the other end has sent, as etcd does. Node forgets them in this call, so it must come last. */
+function revocationOfSent(socket: TLSSocket, revoked: RevocationList): string | undefined {
+  for (let sent = socket.getPeerX509Certificate(); sent !== undefined; sent = sent.issuerCertificate) {
+    if (revoked.has(sent.serialNumber)) return `the certificate ${quotedName(sent.subject)} with serial ${sent.serialNumber} is revoked`;
+  }
+  return undefined;
+}
+
 /**
- * Looks for a revoked certificate up to the nearest trusted authority. Checks the signatures again, because Node links a chain by names
+ * Looks for a revoked certificate in the chain, and among the trusted authorities above it. Checks the signatures again, because Node links a chain by names
  * alone, and an extra certificate could hide a revoked one.
  */
 function revocationIn(
@@ -102,12 +135,24 @@ function revocationIn(
     const certificate = new X509Certificate(link.raw);
     const signed = (issuer: X509Certificate): boolean => certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey);
     const trusted = authorities?.filter((authority) => authority.raw.equals(certificate.raw) || signed(authority)) ?? [];
-    // The file of authorities often has the intermediates too. A root cannot be revoked, and may share its serial with a leaf.
-    const isRevoked = (authority: X509Certificate): boolean =>
-      authority.subject !== authority.issuer && revoked.has(authority.serialNumber);
-    if (trusted.length > 0) return trusted.every(isRevoked) ? 'the authority that issued the certificate is revoked' : undefined;
+    if (trusted.length > 0)
+      return trusted.every((authority) => isRevoked(authority, revoked, authorities ?? []))
+        ? 'an authority above the certificate is revoked'
+        : undefined;
     const isLast = link.issuerCertificate === undefined || link.issuerCertificate === link;
     if (isLast && authorities === undefined) return undefined;
     if (isLast || !signed(new X509Certificate(link.issuerCertificate.raw))) return 'the chain has a certificate that does not belong to it';
   }
+}
+
+/**
+ * Whether a trusted authority is revoked, itself or through all the trusted ones that issued it: the file of authorities often has
+ * the intermediates too. A root cannot be revoked, and may share its serial with a leaf.
+ */
+function isRevoked(authority: X509Certificate, revoked: RevocationList, trusted: readonly X509Certificate[]): boolean {
+  if (authority.subject === authority.issuer) return false;
+  if (revoked.has(authority.serialNumber)) return true;
+  const others = trusted.filter((other) => other !== authority);
+  const issuers = others.filter((other) => authority.checkIssued(other) && authority.verify(other.publicKey));
+  return issuers.length > 0 && issuers.every((issuer) => isRevoked(issuer, revoked, others));
 }

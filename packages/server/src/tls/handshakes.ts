@@ -1,6 +1,7 @@
 import type { Socket } from 'node:net';
 import { createSecureContext, type SecureContext, type SecureContextOptions, TLSSocket } from 'node:tls';
 import { isError, type Runtime, type Timer } from '@conclave/wire';
+import { quotedName, usageProblemOf } from '@conclave/wire/certificates';
 import { commonNameOf, mayComeFrom } from './certificate-names.ts';
 import type { Credentials } from './credentials.ts';
 
@@ -39,6 +40,7 @@ export class Handshakes {
   /** Connections that are not admitted yet, oldest first. A closed socket no longer knows its remote address. */
   readonly #pending = new Map<Socket, { readonly remote: string; readonly deadline: Timer }>();
   #context: { readonly options: SecureContextOptions; readonly value: SecureContext } | undefined;
+  readonly #watch: Timer | undefined;
   #warnedAt = Number.NEGATIVE_INFINITY;
 
   /** @param pendingMax beyond it, the oldest handshake is ended, so that silent connections cannot keep others out */
@@ -46,6 +48,7 @@ export class Handshakes {
     this.#runtime = runtime;
     this.#credentials = credentials;
     this.#pendingMax = pendingMax;
+    this.#watch = credentials.watch();
   }
 
   /** Passes the decrypted connection to `admit`, or closes it. With `both`, passes a plain connection on as it is. */
@@ -74,6 +77,7 @@ export class Handshakes {
 
   /** Closes the connections that are not admitted yet. */
   close(): void {
+    this.#watch?.cancel();
     for (const socket of this.#pending.keys()) {
       this.#settle(socket);
       socket.destroy();
@@ -91,7 +95,7 @@ export class Handshakes {
     });
     await new Promise((resolve, reject) => {
       secured.once('secure', resolve);
-      secured.once('end', () => this.#refuse(socket, 'the other end gave up: it may not trust the certificate of this member'));
+      secured.once('end', () => this.#refuse(socket, 'the other end closed the connection during the handshake'));
       secured.on('error', reject);
       // Without a `tls.Server`, Node reports a damaged record only by this event, and leaves the connection open.
       secured.on('_tlsError', (error: Error) => {
@@ -111,9 +115,9 @@ export class Handshakes {
     // Only a `tls.Server` sets `authorized`, from this same call, and it cannot trust an intermediate authority. If Node ever
     // drops the method, the call throws and the connection is refused.
     const untrusted = (secured as TLSSocket & { readonly ssl: { verifyError(): Error | null } }).ssl.verifyError();
-    if (untrusted) throw untrusted;
+    if (untrusted) throw new Error(refusalOf(untrusted, secured));
     const certificate = secured.getPeerCertificate(true);
-    const problem = this.#credentials.problemOf(certificate);
+    const problem = this.#credentials.problemOf(certificate, secured);
     if (problem !== undefined) throw new Error(problem);
     if (checksAddress && !(await mayComeFrom(certificate, secured.remoteAddress ?? ''))) {
       const remedy = 'add the address to it, or set --peer-skip-client-san-verification';
@@ -148,8 +152,20 @@ export class Handshakes {
   }
 }
 
+/** Names the certificate that OpenSSL has refused, and what it lacks. */
+function refusalOf(error: NodeJS.ErrnoException, secured: TLSSocket): string {
+  const certificate = secured.getPeerX509Certificate();
+  if (certificate === undefined) return error.message;
+  const named = `the certificate ${quotedName(certificate.subject)}, issued by ${quotedName(certificate.issuer)}`;
+  if (error.code !== 'INVALID_PURPOSE') return `${error.message}: ${named}`;
+  return `${error.message}: ${named}, ${usageProblemOf(certificate, 'client') ?? 'has an authority that may not issue certificates for clients'}`;
+}
+
 /** Prefers the `reason` of OpenSSL's errors, whose message is full of codes and source paths. */
 function reasonOf(error: unknown): string {
   if (!isError(error)) return String(error);
-  return 'reason' in error ? String(error.reason) : error.message;
+  const reason = 'reason' in error ? String(error.reason) : error.message;
+  return /alert (?:.*certificate|unknown ca)/.test(reason)
+    ? `the other end does not accept the certificate of this member (${reason})`
+    : reason;
 }

@@ -1,4 +1,6 @@
+import { existsSync } from 'node:fs';
 import type { Logger } from '@conclave/wire';
+import { mayBeSecret } from '@conclave/wire/certificates';
 import { type MemberSettings, memberSettings } from '../settings.ts';
 import { brokenSuites } from './cipher-suites.ts';
 import type { FlagFile } from './reloaded.ts';
@@ -109,7 +111,7 @@ function filesOf(settings: MemberSettings, names: readonly Name[]): readonly Fla
   const files = names.map((name) => ({ flag: memberSettings[name].flag, path: String(settings[name]) })).filter(({ path }) => path !== '');
   if (files.length > 0 && files.length < names.length) throw new TypeError(`${flagsOf(names)} must both be present or both absent`);
   // Errors name the path, which here would be a private key.
-  if (files.some(({ path }) => path.includes('-----BEGIN')))
+  if (files.some(({ path }) => mayBeSecret(path) && !existsSync(path)))
     throw new TypeError(`${flagsOf(names)}: give the path of a file, not its contents`);
   return files;
 }

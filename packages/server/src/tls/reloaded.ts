@@ -16,7 +16,7 @@ const fileBytesMax = 8 * 1024 * 1024;
  *
  * @throws TypeError if the files are missing or invalid now
  */
-export function reloaded<T>(log: Logger, files: readonly FlagFile[], parse: (...contents: Buffer[]) => T): () => T {
+export function reloaded<T>(log: Logger, files: readonly FlagFile[], parse: (...contents: Buffer[]) => T, onReload?: () => void): () => T {
   const named = files.map(({ flag, path }) => `--${flag} ${path}`).join(' and ');
   const load = (): T => {
     try {
@@ -35,9 +35,11 @@ export function reloaded<T>(log: Logger, files: readonly FlagFile[], parse: (...
       value = load();
       loaded = stamp;
       log.info({ files: named }, 'reloaded TLS files');
+      onReload?.();
     } catch (error) {
       // The next call tries again, because the cause may lie outside the files, such as a lack of file descriptors.
-      if (stamp !== reported) log.warn({ error: String(error) }, 'keeping the previous TLS files');
+      if (stamp !== reported)
+        log.warn({ code: 'CONCLAVE_TLS_FILES_KEPT', err: error }, `keeping the previous TLS files until ${named} can be used`);
     }
     reported = stamp;
     return value;

@@ -1,4 +1,5 @@
 import { connect, type Socket } from 'node:net';
+import { tcpKeepalive } from '@conclave/wire';
 import type { Credentials } from '../tls/credentials.ts';
 import type { Security } from '../tls/handshakes.ts';
 import { isSecureUrl } from '../tls/policy.ts';
@@ -22,9 +23,15 @@ export function parsePeerUrl(url: string): PeerAddressParts {
   return { host: match[1].replace(/^\[(.*)\]$/, '$1'), port, security: isSecureUrl(url) ? 'tls' : 'plain' };
 }
 
-/** Connects to a member, and calls `onReady` once it is reached and, with TLS, verified. */
-export function dialPeer({ host, port, security }: PeerAddressParts, credentials: Credentials, onReady: () => void): Socket {
+/** Connects to a member, and calls `onReady` once it is reached and, with TLS, verified. The caller gives up after `withinMs`. */
+export function dialPeer(
+  { host, port, security, withinMs }: PeerAddressParts & { readonly withinMs: number },
+  credentials: Credentials,
+  onReady: () => void,
+): Socket {
+  // By default, Node gives up each address of a name after 250 ms, and so never reaches a distant member.
+  const options = { host, port, autoSelectFamilyAttemptTimeout: Math.ceil(withinMs / 2) };
   return security === 'plain'
-    ? connect({ host, port, noDelay: true }, onReady)
-    : credentials.dial(host, port).once('secureConnect', onReady);
+    ? connect({ ...options, noDelay: true, ...tcpKeepalive }, onReady)
+    : credentials.dial(options).once('secureConnect', onReady);
 }

@@ -172,7 +172,7 @@ export class PeerChannel {
     this.#state = 'dialling';
     const { runtime, credentials, self, member, purpose } = this.#options;
     const connection: FramedSocket = new FramedSocket({
-      socket: dialPeer(address, credentials, () => {
+      socket: dialPeer({ ...address, withinMs: dialMs }, credentials, () => {
         connection.write((writer) => writeHello(writer, { purpose, clusterId: self.clusterId, from: self.id, to: member }));
       }),
       frameBytesMax: handshakeBytesMax,

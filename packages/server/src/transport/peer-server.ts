@@ -1,6 +1,6 @@
 import { createServer, type Server, type Socket } from 'node:net';
 import type { MemberId } from '@conclave/raft';
-import type { Runtime, Timer } from '@conclave/wire';
+import { type Runtime, type Timer, tcpKeepalive } from '@conclave/wire';
 import { bind, bindLocalhost } from '../bind.ts';
 import type { Credentials } from '../tls/credentials.ts';
 import { Handshakes, type Security, sharingPorts } from '../tls/handshakes.ts';
@@ -109,7 +109,7 @@ export class PeerServer {
   }
 
   async #listen(host: string, port: number, security: Security): Promise<number> {
-    const server = createServer({ noDelay: true }, (socket) => {
+    const server = createServer({ noDelay: true, ...tcpKeepalive }, (socket) => {
       if (security === 'plain') this.#accept(socket);
       else this.#handshakes.accept(socket, security, (admitted) => this.#accept(admitted));
     });

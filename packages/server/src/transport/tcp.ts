@@ -282,7 +282,7 @@ async function describeAt(runtime: Runtime, credentials: Credentials, address: P
   });
   let isWelcome = false;
   const connection: FramedSocket = new FramedSocket({
-    socket: dialPeer(address, credentials, () => {
+    socket: dialPeer({ ...address, withinMs: describeMs }, credentials, () => {
       connection.write((writer) => writeHello(writer, { purpose: 'describe', clusterId: 0n, from: 0n, to: 0n }));
     }),
     frameBytesMax: handshakeBytesMax,

@@ -1,4 +1,4 @@
-import { connect as connectSocket, type Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import type {
   Call,
   CallEnd,
@@ -10,12 +10,13 @@ import type {
   StreamReceiver,
   Transport,
 } from '../call.ts';
+import { dial } from '../dial.ts';
 import type { GrpcTransportOptions } from '../grpc.ts';
-import { explainFailure, explainGoaway } from '../other-end.ts';
+import { explainGoaway, OtherEnd } from '../other-end.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
 import { StatusCode } from '../status.ts';
-import { contextOf, secure, type TlsOptions } from '../tls.ts';
+import { ClientTls } from '../tls.ts';
 import { type ConnectionSettings, Http2Connection } from './connection.ts';
 import { Deadlines, type Timed } from './deadlines.ts';
 import {
@@ -30,7 +31,7 @@ import {
   windowMax,
   writeFrameHeader,
 } from './frames.ts';
-import { areWellFormed, decompress, fieldOf } from './headers.ts';
+import { areWellFormed, contentLengthOf, decompress, fieldOf } from './headers.ts';
 import { type Fields, HpackDecoder } from './hpack.ts';
 import { Http2Stream, type StreamFailure } from './stream.ts';
 
@@ -60,7 +61,8 @@ const settings: ConnectionSettings = {
  * connection.unary('/etcdserverpb.Maintenance/Status', new Uint8Array(), {}, (end, response) => { … });
  */
 export function http2Transport(options: GrpcTransportOptions): Transport {
-  return (address) => new ClientConnection(address, options);
+  const tls = options.tls && new ClientTls(options.runtime, options.tls);
+  return (address) => new ClientConnection(address, options, tls);
 }
 
 class ClientConnection implements Connection {
@@ -69,7 +71,8 @@ class ClientConnection implements Connection {
   readonly messageBytesMax: number;
   readonly deadlines: Deadlines;
   readonly #connectTimeoutMs: number;
-  readonly #tls: TlsOptions | undefined;
+  readonly #tls: ClientTls | undefined;
+  readonly #otherEnd: OtherEnd;
   readonly #listeners = new Set<(state: ConnectionState) => void>();
   /** Header lists sent before, by path and metadata. */
   readonly #fields = new Map<string, WeakMap<Metadata, Fields>>();
@@ -81,15 +84,20 @@ class ClientConnection implements Connection {
   #attempt: Attempt | undefined;
   #state: ConnectionState = 'idle';
   #failure: string | undefined;
-  #explained: { readonly reason: string; readonly text: string } | undefined;
+  #certificateWatch: Timer | undefined;
 
-  constructor(address: string, { runtime, connectTimeoutMs = 10_000, maxMessageBytes = windowMax, tls }: GrpcTransportOptions) {
+  constructor(
+    address: string,
+    { runtime, connectTimeoutMs = 10_000, maxMessageBytes = windowMax }: GrpcTransportOptions,
+    tls: ClientTls | undefined,
+  ) {
     this.address = address;
     this.runtime = runtime;
     this.messageBytesMax = maxMessageBytes;
     this.deadlines = new Deadlines(runtime, false);
     this.#connectTimeoutMs = connectTimeoutMs;
     this.#tls = tls;
+    this.#otherEnd = new OtherEnd(runtime, address, tls);
   }
 
   get state(): ConnectionState {
@@ -150,6 +158,7 @@ class ClientConnection implements Connection {
     const attempt = this.#attempt;
     this.#attempt = undefined;
     this.#session = undefined;
+    this.#certificateWatch?.cancel();
     this.#setState('closed');
     this.runtime.endOfTurn(() => {
       attempt?.abandon();
@@ -162,7 +171,8 @@ class ClientConnection implements Connection {
   onReady(attempt: Attempt, session: ClientSession): void {
     if (attempt !== this.#attempt) return;
     this.#attempt = undefined;
-    this.#explained = undefined;
+    this.#otherEnd.forget();
+    this.#certificateWatch ??= this.#tls?.watch();
     this.#session = session;
     this.#setState('ready');
     session.wake();
@@ -170,12 +180,10 @@ class ClientConnection implements Connection {
 
   async onFailedAttempt(attempt: Attempt, reason: string): Promise<void> {
     if (attempt !== this.#attempt) return;
-    // Explained once per reason: a server that is down for long should not get twice as many connection attempts.
-    if (this.#explained?.reason !== reason)
-      this.#explained = { reason, text: await explainFailure(this.runtime, this.address, this.#tls !== undefined, reason) };
+    const text = await this.#otherEnd.explain(reason);
     if (attempt !== this.#attempt) return;
     this.#attempt = undefined;
-    this.#fail(this.#explained.text);
+    this.#fail(text);
   }
 
   /** Called when `session` accepts no more calls. */
@@ -272,29 +280,24 @@ class ClientConnection implements Connection {
 /** One attempt to connect and exchange HTTP/2 settings. */
 class Attempt {
   readonly #connection: ClientConnection;
-  readonly #tls: TlsOptions | undefined;
+  readonly #tls: ClientTls | undefined;
   readonly #timeoutMs: number;
+  readonly #abandoned = new AbortController();
   #socket: Socket | undefined;
   #session: ClientSession | undefined;
   #timer: Timer | undefined;
   #isOver = false;
 
-  constructor(connection: ClientConnection, tls: TlsOptions | undefined, timeoutMs: number) {
+  constructor(connection: ClientConnection, tls: ClientTls | undefined, timeoutMs: number) {
     this.#connection = connection;
     this.#tls = tls;
     this.#timeoutMs = timeoutMs;
   }
 
   start(): void {
-    const { runtime, address } = this.#connection;
     const giveUp = (): void => this.fail(`no connection within ${this.#timeoutMs} ms`);
-    this.#timer = patientTimer(runtime, this.#timeoutMs, giveUp, { background: true });
-    const socket = connectSocket(socketOptionsOf(address));
-    this.#socket = socket;
-    socket.setNoDelay(true);
-    socket.on('error', (error) => this.fail(reasonOf(error)));
-    socket.once('close', () => this.fail('Failed to connect'));
-    socket.once('connect', () => void this.#startSession(socket));
+    this.#timer = patientTimer(this.#connection.runtime, this.#timeoutMs, giveUp, { background: true });
+    this.#connect().catch((error: Error) => this.fail(error.message));
   }
 
   ready(session: ClientSession): void {
@@ -313,34 +316,25 @@ class Attempt {
   abandon(): void {
     this.#isOver = true;
     this.#timer?.cancel();
+    this.#abandoned.abort();
     this.#session?.close('connection closed');
     this.#socket?.destroy();
   }
 
-  async #startSession(plain: Socket): Promise<void> {
+  async #connect(): Promise<void> {
+    const { runtime, address } = this.#connection;
     const tls = this.#tls;
-    try {
-      const socket = tls === undefined ? plain : await secure(plain, this.#connection.address, tls, await contextOf(tls));
-      // Since TLS 1.3, a server may reject the client's certificate after the client has finished the handshake.
-      if (socket !== plain) socket.on('error', (error) => this.fail(reasonOf(error)));
-      if (!this.#isOver) this.#session = new ClientSession(this.#connection, this, socket);
-    } catch (error) {
-      this.fail(reasonOf(error as Error));
-    }
+    const context = await tls?.load();
+    const plain = await dial(runtime, address, this.#abandoned.signal);
+    this.#socket = plain;
+    if (this.#isOver) plain.destroy();
+    plain.on('error', (error) => this.fail(error.message));
+    plain.once('close', () => this.fail('Failed to connect'));
+    const socket = tls === undefined || context === undefined || this.#isOver ? plain : await tls.secure(plain, address, context);
+    // Since TLS 1.3, a server may reject the client's certificate after the client has finished the handshake.
+    if (socket !== plain) socket.on('error', (error) => this.fail(error.message));
+    if (!this.#isOver) this.#session = new ClientSession(this.#connection, this, socket);
   }
-}
-
-function socketOptionsOf(address: string): { host: string; port: number } | { path: string } {
-  if (address.startsWith('unix:')) return { path: address.slice('unix:'.length) };
-  const [, v6, name = '', port] = /^(?:\[([^\]]+)\]|(.*)):(\d+)$/.exec(address) ?? [];
-  return { host: v6 ?? name, port: Number(port) };
-}
-
-/** Returns the reason of a failed attempt. A host with several addresses has one reason per address: this returns the last. */
-function reasonOf(error: Error & { readonly errors?: readonly Error[] }): string {
-  const last = error.errors?.at(-1) ?? error;
-  const alert = /:SSL routines:[^:]*:([^:]+):/.exec(last.message)?.[1];
-  return alert === undefined ? last.message : `TLS failed: ${alert}`;
 }
 
 const noFields: Fields = [];
@@ -353,20 +347,24 @@ interface Response {
   /** HTTP status. `NaN` if there is none, as in trailers. Undefined if the headers violate HTTP/2. */
   readonly http: number | undefined;
   readonly isGrpc: boolean;
+  readonly contentLength: number;
   readonly end: StatusEnd | undefined;
 }
 
-const malformed: Response = { fields: noFields, http: undefined, isGrpc: false, end: undefined };
+const malformed: Response = { fields: noFields, http: undefined, isGrpc: false, contentLength: -1, end: undefined };
 
 function responseOf(fields: Fields | undefined): Response {
   const isPossible = (field: string, at: number): boolean => at % 2 === 1 || !field.startsWith(':') || (at === 0 && field === ':status');
   if (fields === undefined || !areWellFormed(fields) || !fields.every(isPossible)) return malformed;
+  const contentLength = contentLengthOf(fields);
+  if (Number.isNaN(contentLength)) return malformed;
   const status = fieldOf(fields, 'grpc-status');
   const message = percentDecoded(fieldOf(fields, 'grpc-message') ?? '');
   return {
     fields,
     http: Number(fieldOf(fields, ':status')),
     isGrpc: /^application\/grpc(?:$|[+;])/.test(fieldOf(fields, 'content-type') ?? ''),
+    contentLength,
     end:
       status === undefined
         ? undefined
@@ -511,6 +509,8 @@ class StatusEnd implements CallEnd {
 const timeoutMax = 99_999_999;
 /** Tolerance for a server whose clock runs faster, and which therefore reports the deadline earlier than this client. */
 const clockSlackMs = 10;
+/** Time for a response that is not gRPC to end. */
+const errorPageMs = 1_000;
 
 abstract class ClientCall extends Http2Stream implements Call, Timed {
   readonly deadline: number;
@@ -522,6 +522,8 @@ abstract class ClientCall extends Http2Stream implements Call, Timed {
   #session: ClientSession | undefined;
   #response: Response | undefined;
   #end: StatusEnd | undefined;
+  /** Set while the body of a response that is not gRPC is skipped. */
+  #errorPage: { readonly end: StatusEnd; readonly timer: Timer } | undefined;
   #hasEndedSending = false;
 
   constructor(connection: ClientConnection, deadline: number = Number.POSITIVE_INFINITY) {
@@ -567,19 +569,35 @@ abstract class ClientCall extends Http2Stream implements Call, Timed {
       if (!endsStream && response.http >= 100 && response.http < 200) return;
       this.#response = response;
       if (response.http !== 200 || !(response.isGrpc || response.end)) {
-        this.#breakOff(endOfHttp(response.http));
+        this.#receiveErrorPage(response.http, response.end, endsStream);
         return;
       }
       if (!endsStream) {
+        this.expectLength(response.contentLength);
         this.opened();
         return;
       }
+    } else if (this.#errorPage !== undefined) {
+      this.#breakOff(response.end?.code ? response.end : this.#errorPage.end);
+      return;
     } else if (!endsStream) {
       this.#breakOff(new StatusEnd(StatusCode.INTERNAL, 'unexpected headers within a response', noFields, false), ErrorCode.PROTOCOL_ERROR);
       return;
     }
+    if (!this.checkLength(0, true)) return;
     this.#end = response.end ?? new StatusEnd(StatusCode.UNKNOWN, 'the response has no gRPC status', noFields, false);
     this.receiveEnd();
+  }
+
+  /** A gRPC status counts whatever the HTTP status is. A proxy may send it in the trailers of its error page, so those are awaited. */
+  #receiveErrorPage(http: number, status: StatusEnd | undefined, endsStream: boolean): void {
+    const end = status?.code ? status : endOfHttp(http);
+    if (endsStream || status !== undefined) {
+      this.#breakOff(end);
+      return;
+    }
+    this.dropInbox();
+    this.#errorPage = { end, timer: patientTimer(this.#connection.runtime, errorPageMs, () => this.#breakOff(end)) };
   }
 
   /** True once the server has sent the status of the call, even if that is not read yet. */
@@ -590,13 +608,14 @@ abstract class ClientCall extends Http2Stream implements Call, Timed {
   onReset(code: number): void {
     // After a complete response, a reset only means that the server reads no more.
     if (this.isAnswered) this.#hasEndedSending = true;
-    else this.finish(this.#endOfReset(code));
+    else this.finish(this.#errorPage?.end ?? this.#endOfReset(code));
   }
 
   finish(end: StatusEnd): void {
     if (this.isEnded) return;
     this.isEnded = true;
     this.#connection.deadlines.remove(this);
+    this.#errorPage?.timer.cancel();
     this.dropQueue();
     this.dropInbox();
     this.finished(end);
@@ -640,7 +659,9 @@ abstract class ClientCall extends Http2Stream implements Call, Timed {
     if (this.isEnded) return;
     this.#leave(ErrorCode.NO_ERROR);
     if (this.#end === undefined)
-      this.finish(new StatusEnd(StatusCode.INTERNAL, 'the server ended the call without a status', noFields, false));
+      this.finish(
+        this.#errorPage?.end ?? new StatusEnd(StatusCode.INTERNAL, 'the server ended the call without a status', noFields, false),
+      );
     else if (isCut && this.#end.code === 0) this.finish(new StatusEnd(StatusCode.INTERNAL, 'the response is incomplete', noFields, false));
     else this.finish(this.#end);
   }

@@ -11,6 +11,13 @@ export function fieldOf(fields: Fields, name: string): string | undefined {
   return undefined;
 }
 
+/** Returns the content-length: -1 if there is none, and `NaN` if it is invalid or given twice with different values. */
+export function contentLengthOf(fields: Fields): number {
+  const [first, ...others] = fields.filter((_, at) => at % 2 === 1 && fields[at - 1] === 'content-length');
+  if (first === undefined) return -1;
+  return /^\d{1,15}$/.test(first) && others.every((other) => other === first) ? Number(first) : Number.NaN;
+}
+
 const connectionFields = new Set(['connection', 'keep-alive', 'proxy-connection', 'transfer-encoding', 'upgrade']);
 const name = /^[!#$%&'*+\-.^_`|~0-9a-z]+$/;
 

@@ -213,8 +213,27 @@ const atServer: readonly Rule[] = [
   ['8.1', 'trailers', [headers(1, echo), data(1, message('')), headers(1, ['a', 'b'], END_HEADERS | END_STREAM)], 'nothing'],
   ['8.1', 'trailers with a pseudo-header', [open, headers(1, [':path', '/'], END_HEADERS | END_STREAM)], { reset: PROTOCOL_ERROR }],
   ['8.1', 'a request that consists of trailers', [headers(1, ['a', 'b'])], { reset: PROTOCOL_ERROR }],
-  // Not checked, because gRPC messages have their own length.
-  ['8.1.1', 'a wrong content-length', withField('content-length', '1'), 'nothing'],
+  ['8.1.1', 'the right content-length', withField('content-length', '5'), 'nothing'],
+  ...['1', '6', '', '-5', '5, 6'].map(
+    (length): Rule => [
+      '8.1.1',
+      `the content-length "${length}" for 5 bytes`,
+      withField('content-length', length),
+      { reset: PROTOCOL_ERROR },
+    ],
+  ),
+  [
+    '8.1.1',
+    'a content-length without data',
+    [headers(1, [...echo, 'content-length', '5'], END_HEADERS | END_STREAM)],
+    { reset: PROTOCOL_ERROR },
+  ],
+  [
+    '8.1.1',
+    'trailers before the end of the content-length',
+    [headers(1, [...hang, 'content-length', '6']), data(1, message('')), headers(1, ['a', 'b'], END_HEADERS | END_STREAM)],
+    { reset: PROTOCOL_ERROR },
+  ],
   ['8.2', 'a name with a capital', withField('Name', 'x'), { reset: PROTOCOL_ERROR }],
   ['8.2.1', 'a name with a space', withField('a name', 'x'), { reset: PROTOCOL_ERROR }],
   ['8.2.1', 'a name with a colon', withField('na:me', 'x'), { reset: PROTOCOL_ERROR }],
@@ -423,6 +442,22 @@ const atClient: readonly Rule[] = [
     { reset: PROTOCOL_ERROR },
   ],
   ['8.1', 'DATA and trailers behind the end', [...answered(1), data(1, 'x'), headers(1, ['a', 'b'], END_HEADERS | END_STREAM)], 'nothing'],
+  [
+    '8.1.1',
+    'more than the content-length',
+    [...begunWith(...grpcResponse, 'content-length', '4'), data(1, message(''))],
+    { reset: PROTOCOL_ERROR },
+  ],
+  [
+    '8.1.1',
+    'less than the content-length',
+    [
+      ...begunWith(...grpcResponse, 'content-length', '6'),
+      data(1, message('')),
+      headers(1, ['grpc-status', '0'], END_HEADERS | END_STREAM),
+    ],
+    { reset: PROTOCOL_ERROR },
+  ],
   ['8.2', 'a name with a capital', begunWith(...grpcResponse, 'Name', 'x'), { reset: PROTOCOL_ERROR }],
   ['8.2.1', 'a value with a line feed', begunWith(...grpcResponse, 'name', 'x\n'), { reset: PROTOCOL_ERROR }],
   ['8.2.2', 'the field connection', begunWith(...grpcResponse, 'connection', 'close'), { reset: PROTOCOL_ERROR }],

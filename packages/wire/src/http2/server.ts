@@ -10,7 +10,7 @@ import { StatusCode } from '../status.ts';
 import { type ConnectionSettings, Http2Connection } from './connection.ts';
 import { Deadlines, type Timed } from './deadlines.ts';
 import { ConnectionError, ErrorCode, preface, Setting } from './frames.ts';
-import { areWellFormed, decompress, fieldOf } from './headers.ts';
+import { areWellFormed, contentLengthOf, decompress, fieldOf } from './headers.ts';
 import { type Fields, HpackDecoder, literalBytesMax } from './hpack.ts';
 import { Http2Stream, type StreamFailure } from './stream.ts';
 
@@ -124,6 +124,8 @@ interface Request {
   readonly encoding: string;
   /** `Infinity` without a timeout, `NaN` for an invalid one. */
   readonly timeoutMs: number;
+  /** -1 without one. */
+  readonly contentLength: number;
   readonly kind: 'call' | 'trailers' | 'malformed' | 'too-long' | 'not-grpc';
 }
 
@@ -140,6 +142,7 @@ function requestOf(routes: Routes, decoded: Fields | undefined): Request {
     route: routes.get(path),
     encoding: fieldOf(fields, 'grpc-encoding') ?? 'identity',
     timeoutMs: timeoutOf(fieldOf(fields, 'grpc-timeout')),
+    contentLength: contentLengthOf(fields),
     kind: decoded === undefined ? 'too-long' : kindOf(fields),
   };
 }
@@ -147,7 +150,7 @@ function requestOf(routes: Routes, decoded: Fields | undefined): Request {
 const pseudoFields = [':method', ':scheme', ':path', ':authority'];
 
 function kindOf(fields: Fields): Request['kind'] {
-  if (!areWellFormed(fields)) return 'malformed';
+  if (!areWellFormed(fields) || Number.isNaN(contentLengthOf(fields))) return 'malformed';
   const pseudo = fields.filter((field, at) => at % 2 === 0 && field.startsWith(':'));
   if (pseudo.length === 0) return 'trailers';
   const isRequest = new Set(pseudo).size === pseudo.length && pseudo.every((field) => pseudoFields.includes(field));
@@ -435,6 +438,7 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
     this.#connection = connection;
     this.#request = request;
     this.open(connection, id);
+    this.expectLength(request.contentLength);
     this.deadline =
       request.timeoutMs === Number.POSITIVE_INFINITY ? Number.POSITIVE_INFINITY : connection.server.runtime.monotonic() + request.timeoutMs;
   }

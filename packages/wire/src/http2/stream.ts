@@ -66,6 +66,8 @@ export abstract class Http2Stream implements Multiplexed {
   #isDelivering = false;
   #endIsReported = false;
   #receiveWindow = 0;
+  /** Rest of the content-length. Negative without one. */
+  #missingBytes = -1;
   #queue: Piece[] | undefined;
   /** Bytes of the first piece in the queue that are already sent. */
   #bytesGone = 0;
@@ -112,6 +114,7 @@ export abstract class Http2Stream implements Multiplexed {
       this.#connection?.failStream(this.id, ErrorCode.FLOW_CONTROL_ERROR);
       return;
     }
+    if (!this.checkLength(end - start, endsStream)) return;
     if (endsStream) this.isEndedByPeer = true;
     if (this.#isHeld) {
       this.#heldBytes += end - start;
@@ -133,8 +136,23 @@ export abstract class Http2Stream implements Multiplexed {
 
   /** Called when the peer ends the stream without data. */
   receiveEnd(): void {
+    if (!this.checkLength(0, true)) return;
     this.isEndedByPeer = true;
     this.#settle();
+  }
+
+  /** @param bytes the content-length that the peer has announced, or -1. */
+  protected expectLength(bytes: number): void {
+    this.#missingBytes = bytes;
+  }
+
+  /** Counts received data. Resets the stream and returns false if it contradicts the content-length (RFC 9113, section 8.1.1). */
+  protected checkLength(bytes: number, endsStream: boolean): boolean {
+    if (this.#missingBytes < 0) return true;
+    this.#missingBytes -= bytes;
+    if (endsStream ? this.#missingBytes === 0 : this.#missingBytes >= 0) return true;
+    this.#connection?.failStream(this.id, ErrorCode.PROTOCOL_ERROR);
+    return false;
   }
 
   pause(): void {

@@ -1,0 +1,5 @@
+/** The parts of TLS that the SDK and the server use besides the transports. */
+
+export { CertificateWarnings, quotedName, usageProblemOf } from './certificate-checks.ts';
+export { mayBeSecret } from './pem.ts';
+export { type TlsProblem, tlsProblemOf } from './tls.ts';
