@@ -263,6 +263,25 @@ onEveryTarget('settings', (target) => {
     expect((await settings.history()).map(({ by }) => by)).toEqual(['carol', undefined, 'bob']);
   });
 
+  test('can be rolled back in one change, even if that takes more operations than a transaction allows', async () => {
+    await using settings = await config(store, 'cart', { schema: z.record(z.string(), z.number()) });
+    const names = Array.from({ length: 200 }, (_, at) => `n${at}`);
+    const putAll = async (value: string): Promise<bigint> => {
+      const putPart = (part: readonly string[]) =>
+        store
+          .txn()
+          .then(...part.map((name) => put(`${cart}/${name}`, value)))
+          .commit();
+      await putPart(names.slice(0, 100));
+      return (await putPart(names.slice(100))).revision;
+    };
+    const good = await putAll('1');
+    const bad = await putAll('2');
+    expect(await settings.rollBack(good, { layer: 'service', by: 'ada' })).toBe(bad + 1n);
+    expect(Object.values(settings.value)).toEqual(names.map(() => 1));
+    expect(settings.why('n199')?.by).toBe('ada');
+  });
+
   test('of services with similar names are separate', async () => {
     const names = ['a', 'a/b', 'a%2Fb', 'a.b', '../a', 'ä b'];
     const all = await Promise.all(

@@ -1,7 +1,8 @@
 import { type ConclaveError, KnownOptions, type Namespace } from '@conclave/sdk';
-import { type ChannelOptions, experimental, Metadata, status } from '@grpc/grpc-js';
+import { type ChannelOptions, experimental, Metadata, type ServiceConfig, status } from '@grpc/grpc-js';
 import { assertClient, invalidArgument, refuseStrangers } from './contention/arguments.ts';
 import { type DiscoverOptions, type Discovery, discover } from './services/discover.ts';
+import { registerZonesPolicy, type Zones, zonesAttribute, zonesPolicy } from './services/grpc-zones.ts';
 import type { Instance } from './services/instance.ts';
 
 export interface ResolverOptions extends Pick<DiscoverOptions, 'zone' | 'layout'> {
@@ -17,10 +18,10 @@ const resolverOptions = new KnownOptions<ResolverOptions>('registerResolver', { 
 type Listener = experimental.ResolverListener;
 
 /** Round robin, without endpoints that mostly fail. By default, gRPC would send every call to the first endpoint. */
-const inTurn = experimental.statusOrFromValue({
+const inTurn: ServiceConfig = {
   loadBalancingConfig: [{ outlier_detection: { child_policy: [{ round_robin: {} }], failure_percentage_ejection: {} } }],
   methodConfig: [],
-});
+};
 
 /**
  * Lets grpc-js find the instances of services in the store. A channel to `etcd:///cart` spreads its calls over the instances of
@@ -44,28 +45,36 @@ export function registerResolver(client: Namespace, options: ResolverOptions = {
     throw invalidArgument(`scheme must be a name such as etcd, without colon and slashes, not ${scheme}`);
   class Bound extends ServiceResolver {
     constructor({ path }: experimental.GrpcUri, listener: Listener, channel: ChannelOptions) {
-      super(() => discover(client, path, { layout, deadlineMs: Number.POSITIVE_INFINITY }), zone, listener, channel);
+      const open = (): Promise<Discovery> => discover(client, path, { layout, deadlineMs: Number.POSITIVE_INFINITY });
+      super({ open, runtime: client.runtime, zone }, listener, channel);
     }
   }
+  registerZonesPolicy();
   experimental.registerResolver(scheme, Bound);
+}
+
+interface ResolverInit {
+  open(): Promise<Discovery>;
+  readonly runtime: Namespace['runtime'];
+  readonly zone: string | undefined;
 }
 
 /** Follows one service for one channel while the channel is in use. */
 class ServiceResolver implements experimental.Resolver {
-  readonly #open: () => Promise<Discovery>;
-  readonly #zone: string | undefined;
+  readonly #init: ResolverInit;
   readonly #listener: Listener;
-  /** Null if the channel configures its own load balancing. */
-  readonly #serviceConfig: typeof inTurn | null;
+  /** Null if the service config of the channel applies as it is. */
+  readonly #serviceConfig: Parameters<Listener>[2];
   /** Identifies the current period of use. A channel can become idle and be used again. */
   #use: object | undefined;
   #discovery: Discovery | undefined;
 
-  constructor(open: () => Promise<Discovery>, zone: string | undefined, listener: Listener, channel: ChannelOptions) {
-    this.#open = open;
-    this.#zone = zone;
+  constructor(init: ResolverInit, listener: Listener, channel: ChannelOptions) {
+    this.#init = init;
     this.#listener = listener;
-    this.#serviceConfig = channel['grpc.service_config'] === undefined ? inTurn : null;
+    const own = channel['grpc.service_config'];
+    if (init.zone !== undefined) this.#serviceConfig = experimental.statusOrFromValue(byZones(own ? serviceConfigIn(own) : inTurn));
+    else this.#serviceConfig = own === undefined ? experimental.statusOrFromValue(inTurn) : null;
   }
 
   /** Returns the name that the certificates of the instances must contain, unless the channel sets another one. */
@@ -89,7 +98,7 @@ class ServiceResolver implements experimental.Resolver {
     const use = {};
     this.#use = use;
     try {
-      const discovery = await this.#open();
+      const discovery = await this.#init.open();
       if (this.#use !== use) return await discovery.close();
       this.#discovery = discovery;
       discovery.changes().subscribe((instances) => {
@@ -104,27 +113,57 @@ class ServiceResolver implements experimental.Resolver {
   }
 
   #tell(discovery: Discovery, instances: readonly Instance[]): void {
-    const called = instances.filter(({ state, weight }) => state === 'up' && weight > 0);
-    const near = called.filter(({ zone }) => zone !== undefined && zone === this.#zone);
-    const endpoints = (near.length > 0 ? near : called).map(({ address }) => ({ addresses: [toSubchannelAddress(address)] }));
-    this.#listener(experimental.statusOrFromValue(endpoints), {}, this.#serviceConfig, '');
+    const leftOut = discovery.leftOutBy(unfitForGrpc);
+    const called = instances.filter(({ id, state, weight }) => state === 'up' && weight > 0 && !leftOut.has(id));
+    const isNear = ({ zone }: Instance): boolean => zone !== undefined && zone === this.#init.zone;
+    const near = called.filter(isNear);
+    const ordered = [...near, ...called.filter((instance) => !isNear(instance))];
+    this.#report(
+      experimental.statusOrFromValue(ordered.map(({ address }) => ({ addresses: [toSubchannelAddress(address)] }))),
+      near.length,
+    );
     // Without an error, calls would wait until their deadline and not report the reason.
-    if (endpoints.length === 0) this.#refuse(discovery.nobody());
+    if (called.length === 0) this.#refuse(discovery.nobody(unfitForGrpc));
   }
 
   #refuse({ message: details }: ConclaveError): void {
-    const error = { code: status.UNAVAILABLE, details, metadata: new Metadata() };
-    this.#listener(experimental.statusOrFromError(error), {}, this.#serviceConfig, '');
+    this.#report(experimental.statusOrFromError({ code: status.UNAVAILABLE, details, metadata: new Metadata() }), 0);
+  }
+
+  #report(endpoints: Parameters<Listener>[0], nearCount: number): void {
+    const zones: Zones = { runtime: this.#init.runtime, nearCount };
+    this.#listener(endpoints, { [zonesAttribute]: zones }, this.#serviceConfig, '');
   }
 }
 
-const portDefault = 443;
+/** Applies the load balancing of a service config to the caller's zone, and separately to the other zones. */
+function byZones(config: ServiceConfig): ServiceConfig {
+  return { ...config, loadBalancingConfig: [{ [zonesPolicy]: { child_policy: config.loadBalancingConfig } }] };
+}
+
+/** Parses the service config of a channel, which gRPC has already validated. */
+function serviceConfigIn(json: string): ServiceConfig {
+  const { loadBalancingConfig = [], methodConfig = [], ...rest } = JSON.parse(json) as Partial<ServiceConfig>;
+  const methods = methodConfig.map((method) =>
+    typeof method.timeout === 'string'
+      ? { ...method, timeout: experimental.parseDuration(method.timeout) ?? { seconds: 0, nanos: 0 } }
+      : method,
+  );
+  return { ...rest, loadBalancingConfig, methodConfig: methods };
+}
+
+const urlScheme = /^[a-z][a-z\d+.-]*:\/\//i;
+
+function unfitForGrpc({ address }: Instance): string | undefined {
+  const hasPath = !address.startsWith('unix:') && /^[^/?#]*\/+[^/?#]/.test(address.replace(urlScheme, ''));
+  return hasPath ? 'is registered with a path, which gRPC cannot use' : undefined;
+}
 
 /** Converts an address of an instance, which may also be a URL. */
 function toSubchannelAddress(address: string): experimental.SubchannelAddress {
   if (address.startsWith('unix:')) return { path: address.replace(/^unix:(?:\/\/)?/, '') };
-  const { host, port = portDefault } = experimental.splitHostPort(address.replace(/^[a-z]+:\/\//, '').replace(/\/.*$/, '')) ?? {
-    host: address,
-  };
+  const portDefault = /^http:\/\//i.test(address) ? 80 : 443;
+  const authority = address.replace(urlScheme, '').replace(/[/?#].*$/, '');
+  const { host, port = portDefault } = experimental.splitHostPort(authority) ?? { host: address };
   return { host, port };
 }

@@ -1,6 +1,7 @@
-import { mkdir, open, readFile, rename } from 'node:fs/promises';
+import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { type Client, type Logger, type Namespace, waitUntil } from '@conclave/sdk';
+import { pause } from './following.ts';
 
 /** Time for which a start with saved state waits for a store that is not connected, in milliseconds. */
 const patienceMs = 60;
@@ -12,24 +13,33 @@ const patienceWhenReadyMs = 5_000;
  * contains either the old state or the new one.
  */
 export class LastGood {
-  readonly #path: string;
+  readonly path: string;
   readonly #log: Logger;
   #next: string | undefined;
   #saving: Promise<void> | undefined;
 
   constructor(path: string, log: Logger) {
-    this.#path = path;
+    this.path = path;
     this.#log = log;
   }
 
-  /** Returns undefined if there is no saved state. If the file cannot be read, logs the reason. */
+  /** Returns undefined if there is no saved state. Warns if the file cannot be read. */
   async read(): Promise<string | undefined> {
     try {
-      return await readFile(this.#path, 'utf8');
+      return await readFile(this.path, 'utf8');
     } catch (err) {
-      if (!isMissing(err)) this.#log.warn({ err, path: this.#path }, 'the last good state cannot be read; starting without it');
+      if (!isMissing(err)) this.ignore('cannot be read', err);
       return undefined;
     }
+  }
+
+  /** Warns that the file is not used. @param problem - such as `is damaged` */
+  ignore(problem: string, err?: unknown): void {
+    const { path } = this;
+    this.#log.warn(
+      { code: 'CONCLAVE_CACHE_IGNORED', err, path },
+      `the cache ${path} ${problem}, so this start needs the store: give each config, flags and discover a readable file of its own`,
+    );
   }
 
   /** Saves the state in the background. If states follow each other quickly, only the last one may be saved. */
@@ -47,24 +57,31 @@ export class LastGood {
     for (let state = this.#next; state !== undefined; state = this.#next) {
       this.#next = undefined;
       await this.#replace(state).catch((err: unknown) => {
-        this.#log.warn({ err, path: this.#path }, 'the last good state cannot be saved; it will be missing in a start without a server');
+        this.#log.warn(
+          { code: 'CONCLAVE_CACHE_NOT_SAVED', err, path: this.path },
+          `the cache ${this.path} cannot be saved, so a start without the store would get old values or none: choose a writable ` +
+            'path with free space',
+        );
       });
     }
     this.#saving = undefined;
   }
 
   async #replace(state: string): Promise<void> {
-    await mkdir(dirname(this.#path), { recursive: true });
+    await mkdir(dirname(this.path), { recursive: true });
     // Each process uses its own temporary file, because several processes may share the path.
-    const unfinished = `${this.#path}.${process.pid}.tmp`;
+    const unfinished = `${this.path}.${process.pid}.tmp`;
     const file = await open(unfinished, 'w', 0o600);
     try {
-      await file.writeFile(state);
-      await file.sync();
-    } finally {
-      await file.close();
+      await file
+        .writeFile(state)
+        .then(() => file.sync())
+        .finally(() => file.close());
+      await rename(unfinished, this.path);
+    } catch (error) {
+      await rm(unfinished, { force: true });
+      throw error;
     }
-    await rename(unfinished, this.#path);
   }
 }
 
@@ -73,11 +90,10 @@ function isMissing(error: unknown): boolean {
 }
 
 /** Waits for as long as a start with saved state should wait for the store. */
-export async function patience(client: Namespace): Promise<void> {
-  const { runtime } = client;
+export async function patience(client: Namespace, signal: AbortSignal): Promise<void> {
   await waitUntil<void>(
     client,
-    { deadlineMs: patienceMs },
+    { deadlineMs: patienceMs, signal },
     (resolve) => {
       // A client that knows that no server is reachable ends the wait early.
       const status = (client as Partial<Client>).status?.().subscribe(({ state }) => {
@@ -89,5 +105,5 @@ export async function patience(client: Namespace): Promise<void> {
   );
   const { state } = client as Partial<Client>;
   if (state?.state !== 'ready' && state?.state !== 'degraded') return;
-  await new Promise<void>((resolve) => runtime.timer(patienceWhenReadyMs, resolve, { background: true }));
+  await pause(client, patienceWhenReadyMs, signal);
 }

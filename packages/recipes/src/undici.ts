@@ -1,6 +1,12 @@
 import type { Dispatcher } from 'undici';
 import { invalidArgument } from './contention/arguments.ts';
+import { hasIpHost } from './services/address.ts';
 import type { Discovery } from './services/discover.ts';
+import type { Instance } from './services/instance.ts';
+
+type Options = Dispatcher.DispatchOptions;
+type Handler = Dispatcher.DispatchHandler;
+type Headers = Record<string, string | string[] | undefined>;
 
 /** End of a request that must not be retried on another instance. */
 class Ending {
@@ -22,6 +28,9 @@ class Ending {
  * dispatcher. Pass the dispatcher to `fetch`, or to `setGlobalDispatcher` for the whole program. Follows the rules of {@link
  * Discovery.call}; responses with a status of 500 or more count as failures.
  *
+ * A request keeps its host name, in the header `Host` and for the check of the certificate. If an instance is registered as a URL,
+ * its path precedes that of the request. A request for `https` never goes to an instance that is registered with `http://`.
+ *
  * @param services by host: `http://cart/…`
  * @example
  * ```ts
@@ -34,23 +43,106 @@ class Ending {
  * ```
  */
 export function toServices(services: Readonly<Record<string, Discovery>>): Dispatcher.DispatcherComposeInterceptor {
-  const byHost = new Map<string, Discovery>();
+  const byHost = new Map<string, Route>();
   for (const [host, discovery] of Object.entries(services)) {
     if (typeof discovery?.call !== 'function')
       throw invalidArgument(`${host} needs a Discovery returned by discover: an await may be missing`);
-    byHost.set(hostIn(host), discovery);
+    byHost.set(hostIn(host), new Route(discovery));
   }
   return (dispatch) => (options, handler) => {
     const origin = new URL(String(options.origin));
-    const discovery = byHost.get(origin.host);
-    if (discovery === undefined) return dispatch(options, handler);
-    // A stream is consumed by the first attempt.
-    const isRepeatable = !(typeof options.body === 'object' && options.body !== null && 'pipe' in options.body);
-    let controller: Dispatcher.DispatchController | undefined;
-    const request = ({ address }: { readonly address: string }): Promise<void> =>
-      new Promise((resolve, reject) => {
-        let status = 0;
-        const attempt: Dispatcher.DispatchHandler = {
+    const route = byHost.get(origin.host);
+    if (route === undefined) return dispatch(options, handler);
+    // Callers that are built on undici 6 or 7 have other callbacks. undici 7 translates them, and undici 8 does not.
+    if (typeof handler.onRequestStart !== 'function' && typeof handler.onResponseError !== 'function')
+      throw invalidArgument(
+        `the request for ${origin.host} and its dispatcher come from versions of undici that do not work together. toServices needs ` +
+          "undici 7 or 8. With undici 8 and Node's own fetch, call setGlobalDispatcher instead of passing the option dispatcher, " +
+          'or import fetch from undici',
+      );
+    route.send(origin, new Exchange(dispatch, options, handler));
+    return true;
+  };
+}
+
+/** Sends the requests for one host to the instances of its service. */
+class Route {
+  readonly #discovery: Discovery;
+  /** Addresses whose certificate has only the second of their two names. */
+  #renamed = new Set<string>();
+
+  constructor(discovery: Discovery) {
+    this.#discovery = discovery;
+  }
+
+  send(origin: URL, exchange: Exchange): void {
+    this.#discovery
+      .callUnless(origin.protocol === 'https:' ? unfitForHttps : unfitForHttp, async ({ address }) => {
+        try {
+          await this.#sendTo(address, origin, exchange);
+        } catch (error) {
+          throw error instanceof Ending || exchange.isRepeatable ? error : new Ending(undefined, error as Error);
+        }
+      })
+      .catch((ended: Ending | Error) => {
+        const error = ended instanceof Ending ? ended.error : ended;
+        if (error !== undefined) exchange.fail(error);
+      });
+  }
+
+  /** Accepts a certificate for the name of the service or for the address of the instance. A refused handshake has sent nothing. */
+  async #sendTo(address: string, origin: URL, exchange: Exchange): Promise<void> {
+    const url = urlOf(address, origin.protocol);
+    // A URL with a host name may lead to a gateway, which needs that name.
+    const names = address.includes('://') && !hasIpHost(url) ? [undefined, origin.host] : [origin.host, undefined];
+    const wasRenamed = this.#renamed.has(address);
+    if (wasRenamed) names.reverse();
+    try {
+      await exchange.attempt(url, names[0]);
+    } catch (error) {
+      if (!isWrongName(error)) throw error;
+      const others = this.#discovery.instances.map((one) => one.address).filter((one) => one !== address && this.#renamed.has(one));
+      this.#renamed = new Set(wasRenamed ? others : [...others, address]);
+      if (!exchange.isRepeatable) throw error;
+      await exchange.attempt(url, names[1]).catch((second: unknown) => {
+        throw isWrongName(second) ? error : second;
+      });
+    }
+  }
+}
+
+/** Request of a caller, with its attempts. */
+class Exchange {
+  readonly #dispatch: Dispatcher['dispatch'];
+  readonly #options: Options;
+  readonly #handler: Handler;
+  readonly #headers: Headers;
+  #controller: Dispatcher.DispatchController | undefined;
+
+  constructor(dispatch: Dispatcher['dispatch'], options: Options, handler: Handler) {
+    this.#dispatch = dispatch;
+    this.#options = options;
+    this.#headers = headersIn(options.headers);
+    this.#handler = handler;
+  }
+
+  /** False for a stream, which is consumed by the first attempt. */
+  get isRepeatable(): boolean {
+    const { body } = this.#options;
+    return !(typeof body === 'object' && body !== null && 'pipe' in body);
+  }
+
+  /** @param host - for the header `Host`, from which undici also takes the name for TLS. Undefined for the host of `url` */
+  attempt(url: URL, host: string | undefined): Promise<void> {
+    const handler = this.#handler;
+    const hasHost = Object.entries(this.#headers).some(([name, value]) => value !== undefined && name.toLowerCase() === 'host');
+    const headers = host === undefined || hasHost ? this.#headers : { ...this.#headers, host };
+    const path = url.pathname.replace(/\/+$/, '') + this.#options.path;
+    return new Promise((resolve, reject) => {
+      let status = 0;
+      this.#dispatch(
+        { ...this.#options, origin: url.origin, path, headers },
+        {
           onRequestStart: (...given) => handler.onRequestStart?.(...given),
           onRequestUpgrade: (...given) => {
             handler.onRequestUpgrade?.(...given);
@@ -66,20 +158,59 @@ export function toServices(services: Readonly<Record<string, Discovery>>): Dispa
             if (status < 500) resolve();
             else reject(new Ending(status));
           },
-          onResponseError: (given, error) => {
-            controller = given;
-            reject(isRepeatable ? error : new Ending(undefined, error));
+          onResponseError: (controller, error) => {
+            this.#controller = controller;
+            reject(error);
           },
-        };
-        const to = address.includes('://') ? new URL(address).origin : `${origin.protocol}//${address}`;
-        dispatch({ ...options, origin: to }, attempt);
-      });
-    discovery.call(request).catch((ended: Ending | Error) => {
-      const error = ended instanceof Ending ? ended.error : ended;
-      if (error !== undefined) handler.onResponseError?.(controller as Dispatcher.DispatchController, error);
+        },
+      );
     });
-    return true;
-  };
+  }
+
+  fail(error: Error): void {
+    this.#handler.onResponseError?.(this.#controller as Dispatcher.DispatchController, error);
+  }
+}
+
+/** Converts undici's other forms of headers to an object: a list in which names and values alternate, and an iterable of pairs. */
+function headersIn(given: Options['headers']): Headers {
+  if (given === undefined || given === null) return {};
+  if (!(Symbol.iterator in given)) return given as Headers;
+  const items = [...(given as Iterable<unknown>)];
+  const flat = (Array.isArray(items[0]) ? items.flat() : items) as Headers[string][];
+  const headers = new Map<string, Headers[string]>();
+  for (let at = 0; at < flat.length; at += 2) {
+    const [name, value] = [String(flat[at]), flat[at + 1]];
+    const before = headers.get(name);
+    headers.set(name, before === undefined ? value : [before, value ?? []].flat());
+  }
+  return Object.fromEntries(headers);
+}
+
+function isWrongName(error: unknown): boolean {
+  return (error as { readonly code?: unknown } | undefined)?.code === 'ERR_TLS_CERT_ALTNAME_INVALID';
+}
+
+function urlOf(address: string, protocol: string): URL {
+  return new URL(address.includes('://') ? address : `${protocol}//${address}`);
+}
+
+function unfitForHttp({ address }: Instance): string | undefined {
+  let url: URL;
+  try {
+    url = urlOf(address, 'http:');
+  } catch {
+    return 'has an address that is neither host:port nor a URL';
+  }
+  if (url.protocol !== 'http:' && url.protocol !== 'https:') return `is registered with ${url.protocol}//, not with http:// or https://`;
+  return url.username + url.password + url.search === '' ? undefined : 'is registered with a user or a query, which requests cannot use';
+}
+
+function unfitForHttps(instance: Instance): string | undefined {
+  const isPlain = (): boolean => urlOf(instance.address, 'https:').protocol === 'http:';
+  return (
+    unfitForHttp(instance) ?? (isPlain() ? 'is registered with http://, and a request for https is never sent in clear text' : undefined)
+  );
 }
 
 /** Returns the host in the form that it has in a URL. */

@@ -69,10 +69,11 @@ describe('an invalid file is rejected with the line and the cause', () => {
     ['a.json', '{\n  "a": "C:\\Users"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
     ['a.json', '{\n  "a": 1', 'a.json, line 2: unexpected end of the file'],
     ['a.json', '{}\n{}', 'a.json, line 2: unexpected text after the end of the value'],
-    ['a.yaml', 'a:\n\tb: 1\n', 'a.yaml, line 2: Tabs are not allowed as indentation'],
-    ['a.yaml', 'a: 1\nb: 2\na: 3\n', 'a.yaml, line 3: Map keys must be unique'],
-    ['a.yaml', 'a: 1\nb: !vault x\n', 'a.yaml, line 2: Unresolved tag: !vault'],
-    ['a.yaml', 'a: 1\nb: *c\n', 'a.yaml, line 2: the anchor &c is not defined before this alias'],
+    ['a.yaml', 'a:\n\tb: 1\n', 'a.yaml, line 2: YAML does not accept tabs as indentation: use spaces'],
+    ['a.yaml', 'a: 1\nb: 2\na: 3\n', 'a.yaml, line 3: a name occurs twice'],
+    ['a.yaml', 'a: 1\nb: !vault x\n', 'a.yaml, line 2: a value begins with ! and is not a known tag: put it in quotes'],
+    ['a.yaml', 'a: 1\nb: *c\n', 'a.yaml, line 2: a value begins with * and names no earlier anchor: put it in quotes'],
+    ['a.yaml', 'a: &x\n  b: *x\n', 'a.yaml, line 2: an alias refers to a value that contains it'],
     ['a.yaml', 'a: 1\n---\nb: 1\n', 'a.yaml, line 2: a second document begins here: remove the line ---'],
     ['a.yaml', 'a:\n  b:\u00A01\n  c: 1\n', 'a.yaml, line 2: YAML does not accept a no-break space here: replace it with a normal space'],
     ['a.yaml', Buffer.from('a: 1\nb: Grüße\n', 'latin1'), 'a.yaml, line 2: the text is not valid UTF-8: save the file as UTF-8'],
@@ -101,4 +102,14 @@ test('error messages never quote the content of a file', async () => {
   ];
   expect(faults.filter((fault) => fault.includes('hunter2'))).toEqual([]);
   expect(faults.every((fault) => /, line \d:/.test(fault))).toBe(true);
+});
+
+test('no error quotes a YAML value, whichever character it begins with', async () => {
+  const starts = [...'!*|>&%@`[]{},?-:#"\'\\', '!!', '!<', '!a!', '|2', '>-', '"\\', '"\\u', '"a" ', '!!int ', '!!omap ', '[a] ', '&a &'];
+  const lines = starts.flatMap((start) => [`password: ${start}hunter2`, `db: {password: ${start}hunter2}`, `${start}hunter2`]);
+  const faults: string[] = [];
+  for (const line of lines) faults.push(await faultOf('a.yaml', `${line}\n`));
+  const refused = faults.filter((fault) => !fault.startsWith('was read'));
+  expect(refused.length).toBeGreaterThan(60);
+  expect(refused.filter((fault) => /unter|\\h/.test(fault))).toEqual([]);
 });

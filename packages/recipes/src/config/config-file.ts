@@ -1,5 +1,6 @@
 import { readFile } from 'node:fs/promises';
 import type { ConclaveError } from '@conclave/sdk';
+import type { ErrorCode } from 'yaml';
 import { invalidArgument } from '../contention/arguments.ts';
 import { jsonFault } from './json-fault.ts';
 import { isPlain, type Setting } from './setting.ts';
@@ -52,26 +53,42 @@ async function fromJson(text: string, path: string): Promise<unknown> {
   }
 }
 
+const needsQuotes = 'put a text that begins with one of ! & * | > % @ ` [ { or contains ": " in quotes';
+
+/** Causes by the parser's error code. The messages of the parser quote the content, which may be secret. */
+const yamlCauses: Partial<Record<ErrorCode, string>> = {
+  BAD_DIRECTIVE: 'a line that begins with % is not a known directive',
+  BAD_DQ_ESCAPE: 'a text in double quotes contains an invalid escape: use single quotes, or double the backslash',
+  BAD_INDENT: 'the indentation is wrong, or a bracket is not closed',
+  DUPLICATE_KEY: 'a name occurs twice',
+  MISSING_CHAR: 'a closing quote or bracket, a comma, a colon or a space is missing',
+  MULTILINE_IMPLICIT_KEY: 'a name must be on one line with its colon: check the indentation and the colons',
+  BLOCK_AS_IMPLICIT_KEY: 'a second name follows on the same line, or the indentation is wrong: put a text that contains ": " in quotes',
+  MULTIPLE_DOCS: 'a second document begins here: remove the line ---',
+  TAB_AS_INDENT: 'YAML does not accept tabs as indentation: use spaces',
+  TAG_RESOLVE_FAILED: 'a value begins with ! and is not a known tag: put it in quotes',
+};
+
 async function fromYaml(text: string, path: string): Promise<unknown> {
   const { parseDocument, visit } = await import('yaml');
-  // Pretty errors would quote the content.
   const document = parseDocument(text, { merge: true, prettyErrors: false, logLevel: 'error' });
   const fault = document.errors[0] ?? document.warnings[0];
-  if (fault?.code === 'MULTIPLE_DOCS') throw faultAt(path, text, fault.pos[0], 'a second document begins here: remove the line ---');
   const noBreakSpace = text.search(/(?<=^ *|: *)\u00A0/m);
-  if (fault !== undefined && noBreakSpace >= 0)
+  if (fault !== undefined && fault.code !== 'MULTIPLE_DOCS' && noBreakSpace >= 0)
     throw faultAt(path, text, noBreakSpace, 'YAML does not accept a no-break space here: replace it with a normal space');
-  if (fault !== undefined) throw faultAt(path, text, fault.pos[0], fault.message);
+  if (fault !== undefined) throw faultAt(path, text, fault.pos[0], yamlCauses[fault.code] ?? `this is not valid YAML: ${needsQuotes}`);
   visit(document, {
-    Alias: (_, alias) => {
-      if (alias.resolve(document) === undefined)
-        throw faultAt(path, text, alias.range?.[0] ?? 0, `the anchor &${alias.source} is not defined before this alias`);
+    Alias: (_, alias, within) => {
+      const anchored = alias.resolve(document);
+      const at = alias.range?.[0] ?? 0;
+      if (anchored === undefined) throw faultAt(path, text, at, 'a value begins with * and names no earlier anchor: put it in quotes');
+      if (within.includes(anchored)) throw faultAt(path, text, at, 'an alias refers to a value that contains it');
     },
   });
   try {
     return document.toJS();
-  } catch (error) {
-    throw invalidArgument(`${path}: ${(error as Error).message}`);
+  } catch {
+    throw invalidArgument(`${path}: a merge key << refers to something other than names with values, or there are too many aliases`);
   }
 }
 

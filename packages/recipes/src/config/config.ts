@@ -180,7 +180,7 @@ export class Config<T> implements AsyncDisposable {
    * revision.
    *
    * @throws ConclaveError `invalid-value` if the schema refuses the result, `compacted`, `conflict`, `too-many-operations` for
-   * more than 64 settings, …
+   * more than 2,048 settings, …
    * @example
    * ```ts
    * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 } });

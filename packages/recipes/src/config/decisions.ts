@@ -20,6 +20,7 @@ export interface ConfigState {
 }
 
 export interface DecisionsInit<T> {
+  readonly service: string;
   readonly layout: Layout;
   readonly rules: Rules<T>;
   readonly log: Logger;
@@ -127,6 +128,7 @@ export class Decisions<T> {
   }
 
   end(): void {
+    this.setSynced(false);
     this.accepted?.end();
     this.state.end();
   }
@@ -143,7 +145,13 @@ export class Decisions<T> {
     const issues = refused.length > 0 ? refused : otherwise;
     const reported = issues.map(toIssue);
     if (isDeepStrictEqual(reported, this.state.value.issues)) return;
-    if (reported.length > 0) this.#init.log.warn({ issues: reported }, `invalid settings in the store are not used: ${sentenceOf(issues)}`);
+    const { log, service } = this.#init;
+    // Without any valid settings, the start rejects with the issues.
+    if (reported.length > 0 && this.accepted !== undefined)
+      log.warn(
+        { code: 'CONCLAVE_INVALID_SETTING', service, issues: reported },
+        `${service} does not use invalid settings in the store, so correct or delete them: ${sentenceOf(issues)}`,
+      );
     this.state.set({ ...this.state.value, issues: reported });
   }
 

@@ -1,29 +1,34 @@
 import {
   type Comparison,
+  ConclaveError,
   del,
-  isConclaveError,
   type KeyValue,
   key as keyOf,
   type ListResult,
   list,
   type Namespace,
+  type Operation,
   put,
+  txn,
   type View,
   type ViewChange,
   type ViewResync,
 } from '@conclave/sdk';
+import { Following } from '../following.ts';
 import { type LastGood, patience } from '../last-good.ts';
 import { changed, type Decisions } from './decisions.ts';
 import { type Layout, type Stored, type StoredKey, toStoredKey } from './layout.ts';
 import type { Refused } from './rules.ts';
 import type { ConfigStore, Snapshot, Writes } from './store.ts';
 
-const retryMs = 5_000;
 /** Maximum number of previous values looked up when the store contains invalid settings. */
 const earlierMax = 100;
+/** Number of operations in a nested transaction. */
+const groupSize = 64;
 
 export interface EtcdStoreInit<T> {
   readonly client: Namespace;
+  readonly service: string;
   readonly layout: Layout;
   readonly decisions: Decisions<T>;
   readonly cache: LastGood | undefined;
@@ -43,8 +48,9 @@ interface ReceivedChange {
  */
 export class EtcdStore<T> implements ConfigStore {
   readonly #init: EtcdStoreInit<T>;
-  readonly #life = new AbortController();
-  #view: View | undefined;
+  readonly #following: Following;
+  /** Issues of the content of the latest view, if there are no valid settings at all. */
+  #refused: Refused | undefined;
   /** Content of the view, as of the changes received so far. */
   #known: Map<string, StoredKey> = new Map();
   /** Changes that were received and are not processed yet. */
@@ -55,6 +61,17 @@ export class EtcdStore<T> implements ConfigStore {
 
   constructor(init: EtcdStoreInit<T>) {
     this.#init = init;
+    this.#following = new Following({
+      client: init.client,
+      targets: init.layout.targets,
+      subject: `the settings of ${init.service}`,
+      onView: (view) => this.#take(view),
+      onSynced: (isSynced) => {
+        init.decisions.setSynced(isSynced);
+        this.#wake();
+      },
+      onEnd: () => void this.close(),
+    });
   }
 
   /**
@@ -63,10 +80,10 @@ export class EtcdStore<T> implements ConfigStore {
    * @throws errors of the view
    */
   async open(): Promise<Refused | undefined> {
-    if (!(await this.#restore())) return await this.#follow(undefined);
-    const first = this.#follow(Number.POSITIVE_INFINITY).catch((error: unknown) => this.#followLater(error));
-    await Promise.race([first, patience(this.#init.client)]);
-    return undefined;
+    const { client, cache } = this.#init;
+    if (await this.#restore()) await this.#following.openWithin((signal) => patience(client, signal), cache?.path);
+    else await this.#following.open(undefined);
+    return this.#refused;
   }
 
   async read(revision?: bigint): Promise<Snapshot> {
@@ -82,11 +99,10 @@ export class EtcdStore<T> implements ConfigStore {
   async write(writes: Writes, since: bigint): Promise<bigint | undefined> {
     const { client, layout } = this.#init;
     const untouched = layout.targets.map((target): Comparison => keyOf(target).modRevision.lessThan(since + 1n));
-    const operations = [...writes].map(([key, value]) => (value === undefined ? del(key) : put(key, value)));
     const { succeeded, revision } = await client
       .txn()
       .if(...untouched)
-      .then(...operations)
+      .then(...operationsOf(writes))
       .commit();
     if (!succeeded) return undefined;
     // The write has succeeded, even if this process cannot see it yet.
@@ -95,7 +111,7 @@ export class EtcdStore<T> implements ConfigStore {
   }
 
   async settled(revision: bigint): Promise<void> {
-    const view = this.#view;
+    const { view } = this.#following;
     if (view === undefined) return;
     await view.reach({ atLeast: revision });
     await this.#work;
@@ -104,57 +120,27 @@ export class EtcdStore<T> implements ConfigStore {
   }
 
   async close(): Promise<void> {
-    this.#life.abort();
+    const closed = this.#following.close();
     this.#wake();
     this.#init.decisions.end();
-    await this.#view?.close();
+    await closed;
     await this.#init.cache?.saved();
   }
 
-  /** @throws errors of the view */
-  async #follow(deadlineMs: number | undefined): Promise<Refused | undefined> {
-    const { client, layout, decisions } = this.#init;
-    const view = await client.view(layout.targets, { deadlineMs, signal: this.#life.signal });
-    if (this.#life.signal.aborted) await view.close();
-    this.#view = view;
-    view.changes().subscribe({
-      next: (change) => this.#onChange(view, change),
-      error: (error: unknown) => void this.#followLater(error),
-      // Completes when the client is closed.
-      complete: () => void this.close(),
-    });
-    view.status().subscribe(({ state }) => decisions.setSynced(state === 'synced'));
+  async #take(view: View): Promise<void> {
+    // The status of the view reports its failure.
+    view.changes().subscribe({ next: (change) => this.#onChange(view, change), error: () => undefined });
     this.#known = new Map(byKey(view.values()));
     this.#undecided = [];
     const begun = this.#begin(new Map(this.#known));
     this.#work = begun.then(() => this.#decideAll(view));
-    const refused = await begun;
+    this.#refused = await begun;
     this.#save();
-    return refused;
   }
 
   #begin(stored: Stored): Promise<Refused | undefined> {
     let left = earlierMax;
     return this.#init.decisions.begin(stored, async (one) => (left-- > 0 ? await this.#earlier(one) : undefined));
-  }
-
-  /**
-   * Opens new views until one succeeds. A failed view stays failed, but its cause, such as a missing permission, may be
-   * temporary.
-   */
-  async #followLater(error: unknown): Promise<void> {
-    const { runtime } = this.#init.client;
-    this.#wake();
-    for (let err = error; !this.#life.signal.aborted && !isConclaveError(err, 'client-closed'); ) {
-      runtime.log.warn({ err }, 'cannot follow the configuration; keeping the current settings and trying again in 5 s');
-      await new Promise<void>((resolve) => runtime.timer(retryMs, resolve, { background: true }));
-      try {
-        await this.#follow(Number.POSITIVE_INFINITY);
-        return;
-      } catch (next) {
-        err = next;
-      }
-    }
   }
 
   #onChange(view: View, change: ViewChange | ViewResync): void {
@@ -173,7 +159,7 @@ export class EtcdStore<T> implements ConfigStore {
   /** Processes the received changes, revision by revision. */
   async #decideAll(view: View): Promise<void> {
     const { decisions } = this.#init;
-    for (let [first] = this.#undecided; first !== undefined && this.#view === view && !isOver(view); [first] = this.#undecided) {
+    for (let [first] = this.#undecided; first !== undefined && this.#following.view === view && !isOver(view); [first] = this.#undecided) {
       const { revision } = first;
       const next = this.#undecided.findIndex((change) => change.revision !== revision);
       // More changes of this revision are still to come.
@@ -185,7 +171,7 @@ export class EtcdStore<T> implements ConfigStore {
       else await decisions.decide(changes);
       this.#save();
     }
-    if (this.#view !== view) return;
+    if (this.#following.view !== view) return;
     this.#work = undefined;
     this.#wake();
   }
@@ -215,18 +201,20 @@ export class EtcdStore<T> implements ConfigStore {
 
   /** Loads the cache. Resolves with false if there is none, or if its settings are no longer valid. */
   async #restore(): Promise<boolean> {
-    const { cache, decisions, client } = this.#init;
+    const { cache, decisions, client, service } = this.#init;
     const text = await cache?.read();
     if (text === undefined) return false;
     const stored = this.#cachedIn(text);
-    if (stored !== undefined && (await decisions.restore(stored))) return true;
-    client.runtime.log.warn({}, 'ignoring the cached configuration: it is damaged, no longer valid, or belongs to another service');
+    if (stored === undefined) cache?.ignore(`is damaged, or does not belong to the settings of ${service}`);
+    else if (await decisions.restore(stored)) return true;
+    // This is normal after a change of the schema.
+    else client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
     return false;
   }
 
   #save(): void {
     const { cache, decisions, layout } = this.#init;
-    if (cache === undefined || this.#saved === decisions.taken) return;
+    if (cache === undefined || decisions.accepted === undefined || this.#saved === decisions.taken) return;
     this.#saved = decisions.taken;
     const keys = [...decisions.taken.values()].map(({ key, value, revision }) => [key, value, `${revision}`] as const);
     cache.save(JSON.stringify({ of: layout.prefixOf('service'), keys } satisfies Cached));
@@ -249,6 +237,21 @@ interface Cached {
   /** Prefix of the service layer, which contains the version of the format and the name of the service. */
   readonly of: string;
   readonly keys: readonly (readonly [key: string, value: string, revision: string])[];
+}
+
+/**
+ * Returns the operations of one transaction. Servers allow 128 by default, counted along each path through nested transactions, so
+ * more operations are sent in groups.
+ */
+function operationsOf(writes: Writes): readonly Operation[] {
+  const operations = [...writes].map(([key, value]) => (value === undefined ? del(key) : put(key, value)));
+  if (operations.length <= 2 * groupSize) return operations;
+  if (operations.length > groupSize ** 2) {
+    const message = `nothing was written: one change can affect at most ${groupSize ** 2 / 2} keys of settings, not ${operations.length / 2}`;
+    throw new ConclaveError({ code: 'too-many-operations', message, outcome: 'not-applied' });
+  }
+  const groups = Math.ceil(operations.length / groupSize);
+  return Array.from({ length: groups }, (_, at) => txn().then(...operations.slice(at * groupSize, (at + 1) * groupSize)));
 }
 
 /** Returns whether the view has ended. The last changes received may then be an incomplete transaction. */

@@ -12,6 +12,7 @@ import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
 import { LastGood } from '../last-good.ts';
 import { nowhere } from '../nowhere.ts';
 import type { Present } from '../present.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
 import { Config } from './config.ts';
 import { readConfigFile } from './config-file.ts';
 import { Decisions } from './decisions.ts';
@@ -89,7 +90,15 @@ const configOptions = new KnownOptions<ConfigOptions>('config', {
  * console.log(settings.value.http.timeoutMs); // 1000
  * ```
  */
-export async function config<Schema extends StandardSchemaV1>(
+export function config<Schema extends StandardSchemaV1>(
+  client: Namespace | undefined,
+  service: string,
+  options: ConfigOptions<Schema>,
+): Promise<Config<SchemaOutput<Schema>>> {
+  return quietAtClose(openConfig(client, service, options));
+}
+
+async function openConfig<Schema extends StandardSchemaV1>(
   client: Namespace | undefined,
   service: string,
   options: ConfigOptions<Schema>,
@@ -112,9 +121,10 @@ export async function config<Schema extends StandardSchemaV1>(
   });
   const namespace = client ?? (await nowhere());
   const { log } = namespace.runtime;
-  const decisions = new Decisions({ layout, rules, log });
+  const decisions = new Decisions({ service, layout, rules, log });
   const lastGood = cache === undefined ? undefined : new LastGood(cache, log);
-  const store = fixed === undefined ? new EtcdStore({ client: namespace, layout, decisions, cache: lastGood }) : new FixedStore(decisions);
+  const store =
+    fixed === undefined ? new EtcdStore({ client: namespace, service, layout, decisions, cache: lastGood }) : new FixedStore(decisions);
   try {
     const refused = await store.open();
     if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);

@@ -1,13 +1,13 @@
-import { type Comparison, del, get, isConclaveError, key as keyOf, list, type Namespace, prefix, put, type View } from '@conclave/sdk';
+import { type Comparison, del, get, key as keyOf, list, type Namespace, prefix, put, type View } from '@conclave/sdk';
 import type { Writes } from '../config/store.ts';
+import { Following } from '../following.ts';
 import { type LastGood, patience } from '../last-good.ts';
 import type { FlagSnapshot, FlagStore, FlagStoreSink } from './flag-store.ts';
 import type { FlagKey, FlagLayout } from './layout.ts';
 
-const retryMs = 5_000;
-
 export interface EtcdFlagStoreInit {
   readonly client: Namespace;
+  readonly project: string;
   readonly layout: FlagLayout;
   readonly cache: LastGood | undefined;
   readonly sink: FlagStoreSink;
@@ -23,12 +23,19 @@ interface Cached {
 /** Keys of a project in etcd, followed by a view. */
 export class EtcdFlagStore implements FlagStore {
   readonly #init: EtcdFlagStoreInit;
-  readonly #life = new AbortController();
-  #view: View | undefined;
+  readonly #following: Following;
   #isTelling = false;
 
   constructor(init: EtcdFlagStoreInit) {
     this.#init = init;
+    this.#following = new Following({
+      client: init.client,
+      targets: [prefix(init.layout.home)],
+      subject: `the flags of ${init.project}`,
+      onView: (view) => this.#take(view),
+      onSynced: (isSynced) => init.sink.onSynced(isSynced),
+      onEnd: () => void this.close(),
+    });
   }
 
   /**
@@ -37,9 +44,9 @@ export class EtcdFlagStore implements FlagStore {
    * @throws errors of the view
    */
   async open(): Promise<void> {
-    if (!(await this.#restore())) return await this.#follow(undefined);
-    const first = this.#follow(Number.POSITIVE_INFINITY).catch((error: unknown) => this.#followLater(error));
-    await Promise.race([first, patience(this.#init.client)]);
+    const { client, cache } = this.#init;
+    if (await this.#restore()) await this.#following.openWithin((signal) => patience(client, signal), cache?.path);
+    else await this.#following.open(undefined);
   }
 
   async read(changesKey: string): Promise<FlagSnapshot> {
@@ -63,7 +70,7 @@ export class EtcdFlagStore implements FlagStore {
       .commit();
     if (!succeeded) return undefined;
     // The write has succeeded, even if this process cannot see it yet.
-    await this.#view?.reach({ atLeast: revision }).then(
+    await this.#following.view?.reach({ atLeast: revision }).then(
       () => this.#tell(),
       () => undefined,
     );
@@ -71,44 +78,16 @@ export class EtcdFlagStore implements FlagStore {
   }
 
   async close(): Promise<void> {
-    this.#life.abort();
+    const closed = this.#following.close();
     this.#init.sink.onEnd();
-    await this.#view?.close();
+    await closed;
     await this.#init.cache?.saved();
   }
 
-  /** @throws errors of the view */
-  async #follow(deadlineMs: number | undefined): Promise<void> {
-    const { client, layout, sink } = this.#init;
-    const view = await client.view(prefix(layout.home), { deadlineMs, signal: this.#life.signal });
-    if (this.#life.signal.aborted) return await view.close();
-    this.#view = view;
-    view.changes().subscribe({
-      next: () => this.#tellSoon(),
-      error: (error: unknown) => void this.#followLater(error),
-      // Completes when the client is closed.
-      complete: () => void this.close(),
-    });
-    view.status().subscribe(({ state }) => sink.onSynced(state === 'synced'));
+  #take(view: View): void {
+    // The status of the view reports its failure.
+    view.changes().subscribe({ next: () => this.#tellSoon(), error: () => undefined });
     this.#tell();
-  }
-
-  /**
-   * Opens new views until one succeeds. A failed view stays failed, but its cause, such as a missing permission, may be
-   * temporary.
-   */
-  async #followLater(error: unknown): Promise<void> {
-    const { runtime } = this.#init.client;
-    for (let err = error; !this.#life.signal.aborted && !isConclaveError(err, 'client-closed'); ) {
-      runtime.log.warn({ err }, 'cannot follow the flags; keeping the current ones and trying again in 5 s');
-      await new Promise<void>((resolve) => runtime.timer(retryMs, resolve, { background: true }));
-      try {
-        await this.#follow(Number.POSITIVE_INFINITY);
-        return;
-      } catch (next) {
-        err = next;
-      }
-    }
   }
 
   /** Reports the changes of a turn together. */
@@ -122,7 +101,7 @@ export class EtcdFlagStore implements FlagStore {
   }
 
   #tell(): void {
-    const view = this.#view;
+    const { view } = this.#following;
     if (view === undefined || view.state.state === 'failed' || view.state.state === 'closed') return;
     const { cache, layout, sink } = this.#init;
     const found = [...view.values()];
@@ -133,7 +112,7 @@ export class EtcdFlagStore implements FlagStore {
 
   /** Loads the cache. Resolves with false if there is none, or if it cannot be used. */
   async #restore(): Promise<boolean> {
-    const { cache, client, layout, sink } = this.#init;
+    const { cache, layout, project, sink } = this.#init;
     const text = await cache?.read();
     if (text === undefined) return false;
     try {
@@ -141,8 +120,9 @@ export class EtcdFlagStore implements FlagStore {
       if (of !== layout.home) throw new TypeError(`the file contains ${of}`);
       sink.onKeys(keys.map(([key, value, revision]): FlagKey => ({ key, value, modRevision: BigInt(revision) })));
       return true;
-    } catch (err) {
-      client.runtime.log.warn({ err }, 'ignoring the cached flags: the file is damaged or belongs to another project');
+    } catch {
+      // The message of the parser would quote the file.
+      cache?.ignore(`is damaged, or does not belong to the flags of ${project}`);
       return false;
     }
   }

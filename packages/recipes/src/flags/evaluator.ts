@@ -92,13 +92,16 @@ export class Evaluator {
     return new FlagSet({ core, keys, issues, compiled: compiledFlags, killed, faults, versions, timed });
   }
 
-  /** Logs each key that is left out, once. */
+  /** Warns of each key that is left out, once. */
   report({ keys, issues }: FlagSet): void {
     for (const { key, revision, reason } of issues) {
       const found = keys.find((one) => one.key === key);
       if (found === undefined || this.#reported.has(found)) continue;
       this.#reported.add(found);
-      this.#log.warn({ key, revision: `${revision}`, reason }, 'ignoring an invalid flag; callers get their default values');
+      this.#log.warn(
+        { code: 'CONCLAVE_INVALID_FLAG', key, revision: `${revision}`, reason },
+        `${key} is left out and callers get their default values, so correct or delete it: ${reason}`,
+      );
     }
   }
 

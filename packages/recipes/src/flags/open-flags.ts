@@ -3,6 +3,7 @@ import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
 import { LastGood } from '../last-good.ts';
 import { nowhere } from '../nowhere.ts';
 import { Present } from '../present.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
 import { EtcdFlagStore } from './etcd-flag-store.ts';
 import { Evaluator } from './evaluator.ts';
 import { FixedFlagStore } from './fixed-flag-store.ts';
@@ -40,7 +41,11 @@ const flagsOptions = new KnownOptions<FlagsOptions>('flags', { cache: true, fixe
  * console.log(shop.boolean('new-checkout', false, { targetingKey: 'ada' })); // false: the flag does not exist yet
  * ```
  */
-export async function flags(client: Namespace | undefined, project: string, options: FlagsOptions = {}): Promise<Flags> {
+export function flags(client: Namespace | undefined, project: string, options: FlagsOptions = {}): Promise<Flags> {
+  return quietAtClose(openFlags(client, project, options));
+}
+
+async function openFlags(client: Namespace | undefined, project: string, options: FlagsOptions): Promise<Flags> {
   refuseStrangers(flagsOptions, options);
   const { cache, fixed } = options ?? {};
   if ((client === undefined || client === null) && fixed === undefined)
@@ -60,13 +65,16 @@ export async function flags(client: Namespace | undefined, project: string, opti
     },
     onSynced: (isSynced) => state.set({ ...state.value, isSynced }),
     onEnd: () => {
+      state.set({ ...state.value, isSynced: false });
       present.end();
       state.end();
     },
   };
   const lastGood = cache === undefined ? undefined : new LastGood(cache, log);
   const store =
-    fixed === undefined ? new EtcdFlagStore({ client: namespace, layout, cache: lastGood, sink }) : new FixedFlagStore(layout, sink);
+    fixed === undefined
+      ? new EtcdFlagStore({ client: namespace, project, layout, cache: lastGood, sink })
+      : new FixedFlagStore(layout, sink);
   const opened = new Flags({ client: namespace, project, layout, evaluator, store, present, state });
   try {
     await store.open();

@@ -4,9 +4,9 @@ import type { CallOutcome } from './outcome.ts';
 import type { Listed } from './roster.ts';
 
 /** Number of consecutive failures that eject an instance. If the instance was ejected before, a single failure is enough. */
-const failuresMax = 3;
+export const failuresMax = 3;
 /** Duration of the first ejection, in milliseconds. Longer than a crashed instance stays registered. */
-const ejectMs = 30_000;
+export const ejectMs = 30_000;
 const ejectMsMax = 300_000;
 /** Share of its weight with which a new instance starts. */
 const slowStartMin = 0.1;
@@ -18,6 +18,7 @@ export interface BalancerInit {
   readonly runtime: Namespace['runtime'];
   readonly balance: Balance;
   readonly zone: string | undefined;
+  readonly keysWithinZone: boolean;
   readonly slowStartMs: number;
 }
 
@@ -42,6 +43,8 @@ export interface Member {
 /** Members that can receive a call, and the time until which this is valid. */
 interface Choice {
   readonly members: readonly Member[];
+  /** Members for calls with a key. */
+  readonly keyed: readonly Member[];
   readonly until: number;
 }
 
@@ -87,7 +90,7 @@ export class Balancer {
       choice = this.#choose(now, tried);
       this.#choice = tried === undefined ? choice : undefined;
     }
-    const { members } = choice;
+    const members = key === undefined ? choice.members : choice.keyed;
     if (members.length <= 1) return members[0];
     if (key !== undefined) return byKey(members, hashOf(`${key}`));
     return this.#init.balance === 'least-in-flight' ? this.#leastInFlight(members, now) : this.#next(members, now);
@@ -122,12 +125,13 @@ export class Balancer {
   #choose(now: number, tried: ReadonlySet<string> | undefined): Choice {
     const fit = [...this.#members.values()].filter((member) => isFit(member) && tried?.has(member.instance.id) !== true);
     const well = fit.filter(({ ejectedUntil }) => ejectedUntil <= now);
-    const { zone } = this.#init;
+    const { zone, keysWithinZone } = this.#init;
     const near = zone === undefined ? [] : well.filter(({ instance }) => instance.zone === zone);
     // A failing instance is better than none.
-    const members = near.length > 0 ? near : well.length > 0 ? well : fit;
+    const anywhere = well.length > 0 ? well : fit;
+    const members = near.length > 0 ? near : anywhere;
     const ends = fit.map(({ ejectedUntil }) => ejectedUntil).filter((until) => until > now);
-    return { members, until: Math.min(...ends) };
+    return { members, keyed: keysWithinZone ? members : anywhere, until: Math.min(...ends) };
   }
 
   /**

@@ -12,6 +12,8 @@ import {
 import { assertClient, invalidArgument, refuseStrangers } from '../contention/arguments.ts';
 import { recipeError } from '../contention/kind.ts';
 import { nowhere } from '../nowhere.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
+import { withoutLogin } from './address.ts';
 import { type Balance, Balancer, type Member } from './balancer.ts';
 import { givenInstance, type Instance, type InstanceState, type InstanceValues, toInstance } from './instance.ts';
 import { ownLayout, type ServiceLayout, toServiceName } from './layout.ts';
@@ -29,8 +31,13 @@ export interface DiscoverOptions {
    * Both respect weights. Default: `round-robin`.
    */
   readonly balance?: Balance | undefined;
-  /** Zone of the caller. Instances in this zone are preferred as long as one of them works. Default: no preference. */
+  /** Zone of the caller. Calls without a key prefer instances in this zone, as long as one of them works. Default: no preference. */
   readonly zone?: string | undefined;
+  /**
+   * Whether calls with a key also prefer the caller's `zone`. Callers in different zones then send the same key to different
+   * instances. Default: false.
+   */
+  readonly keysWithinZone?: boolean | undefined;
   /** Time in which a new instance ramps up from a tenth of its share to all of it, in milliseconds. Default: 0. */
   readonly slowStartMs?: number | undefined;
   /**
@@ -51,6 +58,7 @@ export interface DiscoverOptions {
 const discoverOptions = new KnownOptions<DiscoverOptions>('discover', {
   balance: true,
   zone: true,
+  keysWithinZone: true,
   slowStartMs: true,
   cache: true,
   layout: true,
@@ -68,6 +76,9 @@ export interface CallOptions extends PickOptions {
   /** Passed on to the call. A timeout, as with `AbortSignal.timeout`, counts against the instance; any other abort does not. */
   readonly signal?: AbortSignal | undefined;
 }
+
+/** Returns why an adapter cannot call an instance, as the rest of a sentence that begins with its id, or undefined if it can. */
+export type Unfit = (instance: Instance) => string | undefined;
 
 const pickOptions = new KnownOptions<PickOptions>('pick', { key: true });
 const callOptions = new KnownOptions<CallOptions>('call', { key: true, signal: true });
@@ -151,16 +162,19 @@ export class Discovery implements AsyncDisposable {
   readonly #client: Namespace;
   readonly #balancer: Balancer;
   readonly #sinks = new Set<FeedSink<readonly Instance[]>>();
+  /** Ids of the current instances that adapters cannot call. */
+  readonly #unfit = new Map<Unfit, ReadonlySet<string>>();
   #roster: Roster | undefined;
   #instances: readonly Instance[] = [];
   #told = '[]';
   #isEnded = false;
 
   /** @internal */
-  constructor(client: Namespace, service: string, { balance = 'round-robin', zone, slowStartMs = 0 }: DiscoverOptions) {
+  constructor(client: Namespace, service: string, options: DiscoverOptions) {
+    const { balance = 'round-robin', zone, keysWithinZone = false, slowStartMs = 0 } = options;
     this.#client = client;
     this.service = service;
-    this.#balancer = new Balancer({ runtime: client.runtime, balance, zone, slowStartMs });
+    this.#balancer = new Balancer({ runtime: client.runtime, balance, zone, keysWithinZone, slowStartMs });
   }
 
   /** All registered instances ordered by id, including those that cannot be called. */
@@ -181,7 +195,7 @@ export class Discovery implements AsyncDisposable {
     });
   }
 
-  /** Returns the keys that are left out because they are invalid. Each of them is also logged. */
+  /** Returns the keys that are left out because they are invalid. Each of them also causes a warning. */
   invalid(): readonly InvalidEntry[] {
     return this.#roster?.invalid ?? [];
   }
@@ -216,10 +230,19 @@ export class Discovery implements AsyncDisposable {
   async call<Result>(fn: (called: Called) => Result | Promise<Result>, options: CallOptions = {}): Promise<Result> {
     if (typeof fn !== 'function') throw invalidArgument('call needs a function that makes the request');
     refuseStrangers(callOptions, options);
+    return await this.callUnless(undefined, fn, options);
+  }
+
+  /** @internal Same as `call`, without the instances that are unfit. */
+  async callUnless<Result>(
+    unfit: Unfit | undefined,
+    fn: (called: Called) => Result | Promise<Result>,
+    options: CallOptions = {},
+  ): Promise<Result> {
     const { key, signal = neverAborted } = options;
     signal.throwIfAborted();
     const tried = new Set<string>();
-    for (let member = this.#pick(key); ; ) {
+    for (let member = this.#pick(key, unfit); ; ) {
       const { instance } = member;
       try {
         const result = await fn(new Called(instance, signal));
@@ -228,7 +251,7 @@ export class Discovery implements AsyncDisposable {
       } catch (error) {
         this.#settle(member, error ?? new Error('the call failed with nothing'), signal);
         if (signal.aborted || !wasNeverSent(error, instance.address)) throw error;
-        tried.add(instance.id);
+        for (const id of [instance.id, ...(unfit === undefined ? [] : this.leftOutBy(unfit))]) tried.add(id);
         const next = this.#balancer.pick(key, tried);
         if (next === undefined) throw error;
         next.inFlight++;
@@ -268,16 +291,36 @@ export class Discovery implements AsyncDisposable {
     if (told === this.#told) return;
     this.#told = told;
     this.#instances = instances;
+    this.#unfit.clear();
     for (const sink of [...this.#sinks]) sink.next(instances);
   }
 
+  /** @internal Returns the ids of the instances that are unfit. Warns of them once for each list of instances. */
+  leftOutBy(unfit: Unfit): ReadonlySet<string> {
+    const known = this.#unfit.get(unfit);
+    if (known !== undefined) return known;
+    const ids = new Set<string>();
+    for (const instance of this.#instances) {
+      const reason = unfit(instance);
+      if (reason === undefined) continue;
+      ids.add(instance.id);
+      const id = withoutLogin(instance.id);
+      this.#client.runtime.log.warn(
+        { code: 'CONCLAVE_INSTANCE_LEFT_OUT', service: this.service, instance: id },
+        `the instance ${id} of ${this.service} is left out, because it ${reason}: register it with another address`,
+      );
+    }
+    this.#unfit.set(unfit, ids);
+    return ids;
+  }
+
   /** @internal Returns an error that lists the registered instances and why none of them can be called. */
-  nobody(): ConclaveError {
+  nobody(unfit?: Unfit): ConclaveError {
     const { service } = this;
     const invalid = this.invalid();
     const reasons = this.#instances
       .slice(0, reasonsMax)
-      .map(({ id, state, weight }) => `${id} ${state === 'up' ? `has the weight ${weight}` : `is ${state}`}`);
+      .map((one) => `${withoutLogin(one.id)} ${one.state === 'up' ? (unfit?.(one) ?? `has the weight ${one.weight}`) : `is ${one.state}`}`);
     if (this.#instances.length > reasonsMax) reasons.push(`and ${this.#instances.length - reasonsMax} more`);
     if (reasons.length === 0) reasons.push(this.#roster?.isKnown === false ? 'the store has not been reachable yet' : 'none is registered');
     if (invalid.length > 0) reasons.push(`${invalid.length} cannot be read, such as ${invalid[0]?.key}`);
@@ -289,9 +332,10 @@ export class Discovery implements AsyncDisposable {
     for (const sink of [...this.#sinks]) sink.complete();
   }
 
-  #pick(key: string | undefined): Member {
-    const member = this.#balancer.pick(key);
-    if (member === undefined) throw this.nobody();
+  #pick(key: string | undefined, unfit?: Unfit): Member {
+    const except = unfit === undefined ? undefined : this.leftOutBy(unfit);
+    const member = this.#balancer.pick(key, except?.size === 0 ? undefined : except);
+    if (member === undefined) throw this.nobody(unfit);
     member.inFlight++;
     return member;
   }
@@ -300,8 +344,14 @@ export class Discovery implements AsyncDisposable {
     const isGivenUp = signal?.aborted === true && signal.reason?.name !== 'TimeoutError';
     const ejectedMs = this.#balancer.settle(member, isGivenUp ? 'unknown' : outcomeOf(error));
     if (ejectedMs === undefined) return;
-    const fields = { err: error, service: this.service, instance: member.instance.id, ejectedMs };
-    this.#client.runtime.log.warn(fields, 'an instance fails repeatedly and gets no calls for a while');
+    const { service } = this;
+    const instance = withoutLogin(member.instance.id);
+    // The first ejection outlasts the entry of a crashed instance.
+    const code = member.ejections > 1 ? { code: 'CONCLAVE_INSTANCE_FAILS' } : {};
+    this.#client.runtime.log.warn(
+      { ...code, err: error, service, instance, ejectedMs },
+      `the instance ${instance} of ${service} fails repeatedly and gets no calls for a while: check its health and its address`,
+    );
   }
 }
 
@@ -320,7 +370,11 @@ const neverAborted = new AbortController().signal;
  * console.log(cart.instances.length);
  * ```
  */
-export async function discover(client: Namespace | undefined, service: string, options: DiscoverOptions = {}): Promise<Discovery> {
+export function discover(client: Namespace | undefined, service: string, options: DiscoverOptions = {}): Promise<Discovery> {
+  return quietAtClose(openDiscovery(client, service, options));
+}
+
+async function openDiscovery(client: Namespace | undefined, service: string, options: DiscoverOptions): Promise<Discovery> {
   refuseStrangers(discoverOptions, options);
   const name = toServiceName(service);
   const { fixed, layout = ownLayout, balance, slowStartMs = 0 } = options;

@@ -1,5 +1,7 @@
 import {
+  ConclaveError,
   type HeldKey,
+  isConclaveError,
   isRetryable,
   KnownOptions,
   key as keyOf,
@@ -13,7 +15,11 @@ import {
 import { assertClient, invalidArgument, refuseStrangers } from '../contention/arguments.ts';
 import { beforeClose } from '../contention/closing.ts';
 import { recipeError } from '../contention/kind.ts';
+import { pause } from '../following.ts';
 import { nowhere } from '../nowhere.ts';
+import { Overdue } from '../overdue.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
+import { unreachableBecause, withoutLogin } from './address.ts';
 import { givenInstance, type InstanceState, type InstanceValues } from './instance.ts';
 import { assertText, ownLayout, type ServiceLayout, toServiceName } from './layout.ts';
 
@@ -111,11 +117,17 @@ export class Registration implements AsyncDisposable {
   /** Tells a closing client, which waits for it, that the instance has left. */
   readonly #letClose: () => void;
   readonly #stopListening: (() => void) | undefined;
+  readonly #overdue: Overdue;
+  /** Aborted when the instance begins to leave. */
+  readonly #life = new AbortController();
   #values: InstanceValues;
   #held: HeldKey | undefined;
   /** Set once the entry was in place. If another process has the key later, it started later. */
   #hasBegun = false;
   #isTakingOver = false;
+  /** Set while `register` waits for the entry, and reports problems itself. */
+  #isAwaited = false;
+  #isClientClosed = false;
   #removal: Promise<void> | undefined;
   #drain: Promise<void> | undefined;
   #close: Promise<void> | undefined;
@@ -128,7 +140,12 @@ export class Registration implements AsyncDisposable {
     this.#key = `${layout.prefix(service)}${id}`;
     this.#values = values;
     const leave = (): void => void this[Symbol.asyncDispose]();
-    this.#letClose = beforeClose(client, leave);
+    this.#overdue = new Overdue(client.runtime, () => this.#onOverdue());
+    this.#checkAddress();
+    this.#letClose = beforeClose(client, () => {
+      this.#isClientClosed = true;
+      leave();
+    });
     if (signal?.aborted === true) leave();
     else this.#stopListening = signal && onAbort(signal, leave);
   }
@@ -151,6 +168,7 @@ export class Registration implements AsyncDisposable {
     // Rejects properties that the layout cannot store.
     this.#write(values);
     this.#values = values;
+    if (changes?.address !== undefined) this.#checkAddress();
     if (this.state !== 'draining') this.#drain = undefined;
     try {
       await this.#place(options);
@@ -188,16 +206,30 @@ export class Registration implements AsyncDisposable {
       await this.close();
     } catch (err) {
       // The entry is removed when its lease expires. Leaving a scope must not fail because of it.
-      this.#init.client.runtime.log.warn(
-        { err, key: this.#key },
-        'an instance could not leave its service; its entry is removed when its lease expires',
+      const isLasting = !isRetryable(err) && !this.#isClientClosed;
+      this.#warn(
+        isLasting ? { code: 'CONCLAVE_STILL_REGISTERED', err } : { err },
+        'could not leave, and stays listed until its lease ends: check the permissions of the user',
       );
     }
   }
 
-  /** @internal Writes the entry with the current values. */
-  async place(options: RequestOptions): Promise<void> {
-    await this.#place(options);
+  /** @internal Writes the first entry. With `isLazy`, problems cause warnings. Otherwise the instance leaves, and the call rejects. */
+  async begin(options: RequestOptions, isLazy: boolean): Promise<void> {
+    if (isLazy) {
+      this.#place(options).catch(() => undefined);
+      return;
+    }
+    this.#isAwaited = true;
+    try {
+      await this.#place(options);
+      this.#isAwaited = false;
+    } catch (cause) {
+      void this[Symbol.asyncDispose]();
+      if (!this.#isClientClosed) throw cause;
+      const message = `the client was closed while registering for ${this.#init.service}`;
+      throw new ConclaveError({ code: 'client-closed', message, outcome: 'unknown', cause });
+    }
   }
 
   async #place(options: RequestOptions): Promise<void> {
@@ -210,6 +242,7 @@ export class Registration implements AsyncDisposable {
       this.#hasBegun = true;
     } else if (value === undefined) {
       this.#held = undefined;
+      this.#overdue.set(false);
       this.#removal = held?.release();
       await this.#removal;
     } else if (held === undefined) {
@@ -241,11 +274,69 @@ export class Registration implements AsyncDisposable {
   #hold(session: Session, value: string): HeldKey {
     const held = session.hold(this.#key, value);
     this.#held = held;
-    held.status().subscribe(({ state }) => {
-      if (state === 'held') this.#hasBegun = true;
-      else if (state === 'taken' && !this.#hasBegun) void this.#takeOver(session, held);
+    held.status().subscribe((status) => {
+      if (status.state === 'held') this.#hasBegun = true;
+      else if (status.state === 'taken' && !this.#hasBegun) void this.#takeOver(session, held);
+      if (this.#held !== held || this.#life.signal.aborted) return;
+      this.#overdue.set(status.state !== 'held');
+      if (status.state === 'failed' && !this.#isAwaited) this.#warnOfRefusal(status.error);
     });
     return held;
+  }
+
+  #onOverdue(): void {
+    const [held, { session }] = [this.#held, this.#init];
+    if (held === undefined || session === undefined || session.state.state === 'handed-over') return;
+    const status = held.state;
+    const code = 'CONCLAVE_NOT_REGISTERED';
+    if (status.state === 'failed') {
+      // The permission may have been granted since. Another failure warns again.
+      held.update(held.valueBytes).catch(() => undefined);
+    } else if (status.state === 'taken') {
+      // Workers behind one port share their entry.
+      if (this.#addressIn(status.kv.value) !== this.#addressIn(held.value))
+        this.#warn({ code }, 'gets no calls, because a process with another address has the same id: give each instance its own id');
+    } else if (status.state === 'released') {
+      this.#warn({ code }, 'is not registered, because its session was closed: close the instance too, or register it again');
+    } else {
+      // Without a lease, the signal of the session has the reason.
+      const err: unknown = session.signal.reason?.cause;
+      this.#warn({ code, err }, 'has not been registered for 30 s or more: check that the store is reachable and accepts writes');
+    }
+  }
+
+  #addressIn(value: string): string | undefined {
+    try {
+      return this.#init.layout.read(value, this.id).address;
+    } catch {
+      // Callers cannot read this entry either.
+      return undefined;
+    }
+  }
+
+  #checkAddress(): void {
+    const { address } = this.#values;
+    const reason = this.#init.session === undefined ? undefined : unreachableBecause(address);
+    if (reason === undefined) return;
+    this.#warn(
+      { code: 'CONCLAVE_UNREACHABLE_ADDRESS' },
+      `has the address ${withoutLogin(address)}, which other machines cannot call, because ${reason}: register the host name or IP ` +
+        'address under which callers reach this machine, with the port of the server',
+    );
+  }
+
+  #warnOfRefusal(err: unknown): void {
+    this.#warn(
+      { code: 'CONCLAVE_NOT_REGISTERED', err },
+      'cannot write its entry, so callers miss it or see old values: check the permissions of the user',
+    );
+  }
+
+  /** @param predicate - rest of a sentence that begins with the instance */
+  #warn(fields: object, predicate: string): void {
+    const { client, service } = this.#init;
+    const instance = withoutLogin(this.id);
+    client.runtime.log.warn({ ...fields, service, instance }, `the instance ${instance} of ${service} ${predicate}`);
   }
 
   /**
@@ -256,7 +347,11 @@ export class Registration implements AsyncDisposable {
     if (this.#isTakingOver) return;
     this.#isTakingOver = true;
     const { client } = this.#init;
-    for (let waitMs = takeOverMsMin; held.state.state === 'taken' && !this.#hasBegun; waitMs = Math.min(2 * waitMs, takeOverMsMax)) {
+    for (
+      let waitMs = takeOverMsMin;
+      held.state.state === 'taken' && !this.#hasBegun && !this.#life.signal.aborted;
+      waitMs = Math.min(2 * waitMs, takeOverMsMax)
+    ) {
       try {
         const { guard, lease } = session;
         const isUnchanged = keyOf(this.#key).modRevision.equals(held.state.kv.modRevision);
@@ -267,13 +362,10 @@ export class Registration implements AsyncDisposable {
           .commit();
       } catch (err) {
         // A session without a lease will get a new one.
-        if (!isRetryable(err) && session.slackMs > 0) {
-          client.runtime.log.warn({ err, key: this.#key }, 'the entry of an earlier run could not be taken over');
-          break;
-        }
+        if (!isRetryable(err) && session.slackMs > 0) this.#warnOfRefusal(err);
       }
       // The session will soon notice that it has the key.
-      await this.#pause(waitMs);
+      await pause(client, waitMs, this.#life.signal);
     }
     this.#isTakingOver = false;
   }
@@ -283,24 +375,23 @@ export class Registration implements AsyncDisposable {
   }
 
   async #drainNow(): Promise<void> {
-    const { drainMs } = this.#init;
+    const { client, drainMs } = this.#init;
     const wasCalled = this.state === 'up' && !this.#isTaken;
     if (this.state !== 'draining') await this.update({ state: 'draining' }, { deadlineMs: drainDeadlineMs });
-    if (wasCalled) await this.#pause(drainMs);
+    if (wasCalled) await new Promise<void>((resolve) => void client.runtime.timer(drainMs, resolve));
   }
 
   async #leave(): Promise<void> {
-    const { client, session, ownsSession } = this.#init;
+    const { session, ownsSession } = this.#init;
+    this.#life.abort();
     this.#stopListening?.();
+    this.#overdue.set(false);
     try {
       // If its entry was never in place, callers do not know the instance.
       if (this.state === 'up' && this.#hasBegun) await this.drain();
       else await this.#drain;
     } catch (err) {
-      client.runtime.log.warn(
-        { err, key: this.#key },
-        'an instance leaves its service without draining, because its state could not be written',
-      );
+      this.#warn({ err }, 'leaves without draining, because its state could not be written');
     }
     try {
       if (ownsSession) await session?.close();
@@ -308,10 +399,6 @@ export class Registration implements AsyncDisposable {
     } finally {
       this.#letClose();
     }
-  }
-
-  #pause(ms: number): Promise<void> {
-    return new Promise((resolve) => void this.#init.client.runtime.timer(ms, resolve));
   }
 }
 
@@ -327,7 +414,11 @@ export class Registration implements AsyncDisposable {
  * await instance.update({ weight: 2 });
  * ```
  */
-export async function register(client: Namespace | undefined, service: string, options: RegisterOptions): Promise<Registration> {
+export function register(client: Namespace | undefined, service: string, options: RegisterOptions): Promise<Registration> {
+  return quietAtClose(openRegistration(client, service, options));
+}
+
+async function openRegistration(client: Namespace | undefined, service: string, options: RegisterOptions): Promise<Registration> {
   const name = toServiceName(service);
   refuseStrangers(registerOptions, options);
   const values = givenInstance(options);
@@ -356,17 +447,17 @@ export async function register(client: Namespace | undefined, service: string, o
     const ownsSession = given === undefined;
     const init = { client: namespace, service: name, id, session, ownsSession, drainMs, layout, values, signal };
     const registration = new Registration(init);
-    const placed = registration.place(patience).catch((error: unknown) => {
-      // The entry is written when the store is reachable. The log reports what prevents it.
-      if (lazy === true) return;
-      void registration[Symbol.asyncDispose]();
-      throw error;
-    });
-    if (lazy !== true) await placed;
+    await registration.begin(patience, lazy === true);
     return registration;
   } catch (error) {
-    throw withCaller(
-      signal?.aborted === true ? recipeError('cancelled', `registering for ${name} was cancelled`, signal.reason, 'unknown') : error,
-    );
+    if (signal?.aborted === true)
+      throw withCaller(recipeError('cancelled', `registering for ${name} was cancelled`, signal.reason, 'unknown'));
+    throw withCaller(causeOf(error));
   }
+}
+
+/** Returns the error that ended the session or kept it from starting, if that says more. */
+function causeOf(error: unknown): unknown {
+  const cause = isConclaveError(error) ? error.cause : undefined;
+  return isConclaveError(cause, 'client-closed') || isConclaveError(cause, 'no-space') ? cause : error;
 }

@@ -1,6 +1,8 @@
-import { ConclaveError, type InvalidEntry, isConclaveError, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
+import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
+import { Following, pause } from '../following.ts';
 import { parseJson } from '../json-text.ts';
 import { LastGood } from '../last-good.ts';
+import { withoutLogin } from './address.ts';
 import { type Instance, type InstanceValues, instanceIn, overrideIn, toInstance } from './instance.ts';
 import { homeOf, overridesOf, type ServiceLayout } from './layout.ts';
 
@@ -12,8 +14,6 @@ const confirmMs = 30_000;
 /** Time for which a start with a last good state waits for the store. */
 const startMs = 100;
 const askAgainMs = 1_000;
-const reopenMsMin = 250;
-const reopenMsMax = 30_000;
 
 /** Instance with the lease of its entry. Another lease means that the instance was restarted, or was away. */
 export interface Listed {
@@ -53,7 +53,7 @@ export class Roster {
   readonly #instances: string;
   readonly #overrides: string;
   readonly #lastGood: LastGood | undefined;
-  readonly #life = new AbortController();
+  readonly #following: Following;
   /** Parsed keys, so that each one is parsed only once. */
   readonly #read = new WeakMap<KeyValue, Entry | InvalidEntry>();
   readonly #gone = new Map<string, Vanished>();
@@ -61,7 +61,6 @@ export class Roster {
   /** Overrides of operators, by instance. */
   #overridden: ReadonlyMap<string, Partial<InstanceValues>> = new Map();
   #invalid: readonly InvalidEntry[] = [];
-  #view: View | undefined;
   #isRefreshing = false;
   #isConfirming = false;
   #hasOutage = false;
@@ -73,6 +72,15 @@ export class Roster {
     this.#instances = layout.prefix(service);
     this.#overrides = overridesOf(service);
     this.#lastGood = cache === undefined ? undefined : new LastGood(cache, client.runtime.log);
+    const home = homeOf(service);
+    this.#following = new Following({
+      client,
+      // A single stream is enough if the keys have a common prefix.
+      targets: this.#instances.startsWith(home) ? [prefix(home)] : [prefix(this.#instances), prefix(this.#overrides)],
+      subject: `the instances of ${service}`,
+      onView: (view) => this.#take(view),
+      onEnd: init.onEnd,
+    });
   }
 
   /** Keys that cannot be read, with the reason. */
@@ -82,58 +90,26 @@ export class Roster {
 
   /** Whether the store has answered. */
   get isKnown(): boolean {
-    return this.#view !== undefined;
+    return this.#following.view !== undefined;
   }
 
   /** Resolves once the store has answered. Waits at most `startMs` with a last good state, and not at all with `isLazy`. */
   async open(deadlineMs: number | undefined, isLazy: boolean): Promise<void> {
     await this.#restore();
-    if (!isLazy && this.#present.size === 0) {
-      this.#follow(await this.#newView(deadlineMs));
-      return;
-    }
-    const opening = this.#reopen();
-    if (!isLazy) await Promise.race([opening, this.#pause(startMs)]);
+    const isCached = this.#present.size > 0;
+    if (!isLazy && !isCached) return await this.#following.open(deadlineMs);
+    const patience = (signal: AbortSignal): Promise<void> => (isLazy ? Promise.resolve() : pause(this.#init.client, startMs, signal));
+    await this.#following.openWithin(patience, isCached ? this.#lastGood?.path : undefined);
   }
 
   async close(): Promise<void> {
-    this.#life.abort();
-    await this.#view?.close();
+    await this.#following.close();
     await this.#lastGood?.saved();
   }
 
-  #newView(deadlineMs: number | undefined): Promise<View> {
-    const home = homeOf(this.#init.service);
-    // A single stream is enough if the keys have a common prefix.
-    const targets = this.#instances.startsWith(home) ? [prefix(home)] : [prefix(this.#instances), prefix(this.#overrides)];
-    return this.#init.client.view(targets, { deadlineMs, signal: this.#life.signal });
-  }
-
-  /** Retries until there is a view. */
-  async #reopen(): Promise<void> {
-    for (let waitMs = reopenMsMin; !this.#life.signal.aborted; waitMs = Math.min(2 * waitMs, reopenMsMax)) {
-      try {
-        this.#follow(await this.#newView(Number.POSITIVE_INFINITY));
-        return;
-      } catch (err) {
-        if (this.#life.signal.aborted) return;
-        if (isConclaveError(err, 'client-closed')) return this.#init.onEnd();
-        this.#warn({ err }, 'a service cannot be followed; its instances stay as they are');
-        await this.#pause(waitMs);
-      }
-    }
-  }
-
-  #follow(view: View): void {
-    this.#view = view;
-    view.changes().subscribe({
-      next: () => this.#refreshSoon(),
-      error: (err: unknown) => {
-        this.#warn({ err }, 'a service is no longer followed; its instances stay as they are');
-        void this.#reopen();
-      },
-      complete: () => this.#init.onEnd(),
-    });
+  #take(view: View): void {
+    // The status of the view reports its failure.
+    view.changes().subscribe({ next: () => this.#refreshSoon(), error: () => undefined });
     this.#refresh(view);
   }
 
@@ -143,7 +119,7 @@ export class Roster {
     this.#isRefreshing = true;
     this.#init.client.runtime.endOfTurn(() => {
       this.#isRefreshing = false;
-      const view = this.#view;
+      const { view } = this.#following;
       if (view?.state.state === 'synced' || view?.state.state === 'stale') this.#refresh(view);
     });
   }
@@ -194,14 +170,15 @@ export class Roster {
     if (this.#isConfirming) return;
     this.#isConfirming = true;
     const { runtime } = this.#init.client;
-    while (this.#gone.size > 0 && !this.#life.signal.aborted) {
+    while (this.#gone.size > 0 && !this.#following.signal.aborted) {
       const oldest = Math.min(...[...this.#gone.values()].map(({ at }) => at));
-      await this.#pause(Math.max(askAgainMs, oldest + confirmMs - runtime.monotonic()), true);
+      const waitMs = Math.max(askAgainMs, oldest + confirmMs - runtime.monotonic());
+      await new Promise<void>((resolve) => runtime.timer(waitMs, resolve, { background: true }));
       const askedAt = runtime.monotonic();
       try {
-        await this.#view?.reach({ maxStaleMs: 0 });
+        await this.#following.view?.reach({ maxStaleMs: 0 });
       } catch {
-        // Without an answer, nothing is confirmed.
+        // Without an answer, nothing is confirmed. A lasting outage has its own warning.
         continue;
       }
       for (const [id, { at }] of this.#gone) if (askedAt - at >= confirmMs) this.#gone.delete(id);
@@ -223,7 +200,10 @@ export class Roster {
       else read = { id, known: { values: instanceIn(this.#init.layout.read(kv.value, id)), run: kv.lease } };
     } catch (cause) {
       read = { key: kv.key, error: invalidValue(kv, cause), kv };
-      this.#warn({ err: read.error, key: kv.key, revision: `${kv.modRevision}` }, 'a key of a service cannot be read and is left out');
+      this.#warn(
+        { code: 'CONCLAVE_INVALID_INSTANCE', err: read.error, key: kv.key, revision: `${kv.modRevision}` },
+        `the ${isOverride ? 'override' : 'instance'} ${withoutLogin(id)} of ${this.#init.service} cannot be read and is left out: correct or delete its key`,
+      );
     }
     this.#read.set(kv, read);
     return read;
@@ -236,8 +216,9 @@ export class Roster {
       const { service, instances } = JSON.parse(text) as { service: unknown; instances: readonly { id: string }[] };
       if (service !== this.#init.service) throw new TypeError(`it belongs to the service ${service}`);
       this.#present = new Map(instances.map((one) => [one.id, { values: instanceIn(one), run: undefined }]));
-    } catch (err) {
-      this.#warn({ err }, 'the last good state of a service is invalid; starting without it');
+    } catch {
+      // The message of the parser would quote the file.
+      this.#lastGood?.ignore(`is damaged, or does not belong to the instances of ${this.#init.service}`);
       return;
     }
     this.#saved = text;
@@ -254,10 +235,6 @@ export class Roster {
 
   #warn(fields: object, message: string): void {
     this.#init.client.runtime.log.warn({ service: this.#init.service, ...fields }, message);
-  }
-
-  #pause(ms: number, background = false): Promise<void> {
-    return new Promise((resolve) => void this.#init.client.runtime.timer(ms, resolve, { background }));
   }
 }
 

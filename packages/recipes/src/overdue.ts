@@ -1,0 +1,35 @@
+import type { Namespace } from '@conclave/sdk';
+
+type Runtime = Namespace['runtime'];
+
+/** Time for which a problem may last without a warning, in milliseconds. */
+const overdueMs = 30_000;
+const repeatMs = 60_000;
+
+/** Calls back once a problem has lasted for 30 s, and then every minute until it ends. Does not keep the process alive. */
+export class Overdue {
+  readonly #runtime: Runtime;
+  readonly #onOverdue: () => void;
+  #timer: ReturnType<Runtime['timer']> | undefined;
+
+  constructor(runtime: Runtime, onOverdue: () => void) {
+    this.#runtime = runtime;
+    this.#onOverdue = onOverdue;
+  }
+
+  /** Reports whether the problem exists now. */
+  set(isPresent: boolean): void {
+    if (isPresent === (this.#timer !== undefined)) return;
+    this.#timer?.cancel();
+    this.#timer = undefined;
+    if (isPresent) this.#wait(overdueMs);
+  }
+
+  #wait(delayMs: number): void {
+    const onTime = (): void => {
+      this.#wait(repeatMs);
+      this.#onOverdue();
+    };
+    this.#timer = this.#runtime.timer(delayMs, onTime, { background: true });
+  }
+}

@@ -1,0 +1,24 @@
+import { isIP } from 'node:net';
+
+/** Returns an address or id for messages, without the user and password that a URL may contain. */
+export function withoutLogin(address: string): string {
+  return address.replace(/(?<=:\/\/)[^/]*@|^[^/:@]*:[^/]*@/, '');
+}
+
+/** Returns whether the host of a URL is an IP address. */
+export function hasIpHost({ hostname }: URL): boolean {
+  return isIP(hostname.replace(/^\[|\]$/g, '')) !== 0;
+}
+
+/** Returns why no other machine can call an address, or undefined. */
+export function unreachableBecause(address: string): string | undefined {
+  if (address.startsWith('unix:')) return undefined;
+  const authority = withoutLogin(address.trim())
+    .replace(/^[a-z][a-z\d+.-]*:\/\//i, '')
+    .replace(/[/?#].*$/s, '');
+  const [, host = authority, port] = /^(.*[^:]|.*::|):([^:\]]*)$/s.exec(authority) ?? [];
+  const isMissing = (part: string | undefined): boolean => /^(?:undefined|null|NaN|\[object \w+\]|\$.*)$/.test(part ?? '');
+  if (isMissing(host) || isMissing(port) || port === '') return 'a part of it comes from a variable that is not set';
+  if (/^\[?(?:[0:.]*|::ffff:0\.0\.0\.0|\*)\]?$/i.test(host)) return 'it is an address to listen on, and names no machine';
+  return port === '0' ? 'the port 0 only asks the system for a free port' : undefined;
+}
