@@ -25,9 +25,9 @@ afterEach(() => {
 
 /** Returns the delay that Node has set on a socket, which it offers no getter for. */
 function keepaliveSecondsOf(socket: Socket): unknown {
-  const valueOf = (name: string): unknown =>
+  const fieldOf = (name: string): unknown =>
     Reflect.get(socket, Object.getOwnPropertySymbols(socket).find(({ description }) => description === name) ?? name);
-  return valueOf('kSetKeepAlive') === true && valueOf('kSetKeepAliveInitialDelay');
+  return fieldOf('kSetKeepAlive') === true && fieldOf('kSetKeepAliveInitialDelay');
 }
 
 describe.each([

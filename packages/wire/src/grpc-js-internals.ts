@@ -95,6 +95,15 @@ export function keepLongTimeouts(server: Server): void {
   Reflect.set(server, '_streamHandler', handler);
 }
 
+/** Shows each new stream to `takes` first. grpc-js never sees those for which it returns true. */
+export function divertStreams(server: Server, takes: (stream: ServerHttp2Stream, headers: IncomingHttpHeaders) => boolean): void {
+  const handle = fieldOf(server, '_streamHandler') as StreamHandler;
+  const handler: StreamHandler = (interceptors, stream, headers) => {
+    if (!takes(stream, headers)) handle.call(server, interceptors, stream, headers);
+  };
+  Reflect.set(server, '_streamHandler', handler);
+}
+
 /** Returns the timeout of a call in milliseconds if it is too long for grpc-js, which then applies no deadline. */
 export function longTimeoutOf(call: BaseCall): number | undefined {
   return longTimeouts.get(fieldOf(call, 'stream') as ServerHttp2Stream);

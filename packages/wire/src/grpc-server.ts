@@ -1,4 +1,4 @@
-import type { ServerHttp2Stream } from 'node:http2';
+import { constants, Http2ServerRequest, Http2ServerResponse, type IncomingHttpHeaders, type ServerHttp2Stream } from 'node:http2';
 import type { Duplex } from 'node:stream';
 import { Metadata, Server, ServerCredentials, ServerInterceptingCall } from '@grpc/grpc-js';
 import { Admission } from './admission.ts';
@@ -6,6 +6,7 @@ import type { Routes, ServerStream } from './call.ts';
 import { dispatch } from './dispatch.ts';
 import type { GrpcServer, GrpcServerOptions } from './grpc.ts';
 import {
+  divertStreams,
   encodingOf,
   handleEveryPath,
   http2ServersOf,
@@ -16,6 +17,7 @@ import {
   tolerateResets,
   useDecoder,
 } from './grpc-js-internals.ts';
+import { isGrpcType } from './http2/headers.ts';
 import { MessageAssembler, prefixLength } from './message-assembler.ts';
 import type { Runtime, Timer } from './runtime.ts';
 import { StatusCode } from './status.ts';
@@ -64,6 +66,7 @@ class GrpcJsServer implements GrpcServer {
     });
     handleEveryPath(this.#server);
     keepLongTimeouts(this.#server);
+    divertStreams(this.#server, (stream, headers) => divert(options, stream, headers));
     this.#admission = new Admission(options.runtime);
     const isTolerant = tolerateResets(this.#server);
     const injector = this.#server.createConnectionInjector(ServerCredentials.createInsecure());
@@ -135,6 +138,27 @@ class GrpcJsServer implements GrpcServer {
       });
     });
   }
+}
+
+/** Serves a request that is not gRPC, and refuses a call while the server takes none. Returns false for all other streams. */
+function divert({ onHttpRequest, takesCalls }: GrpcServerOptions, stream: ServerHttp2Stream, headers: IncomingHttpHeaders): boolean {
+  if (headers[':method'] === 'POST' && isGrpcType(headers['content-type'])) {
+    if (takesCalls?.() !== false) return false;
+    // Node reports its own reset as an error.
+    stream.on('error', () => undefined).close(constants.NGHTTP2_REFUSED_STREAM);
+    return true;
+  }
+  if (onHttpRequest === undefined) return false;
+  headers.host = headers[':authority'] ?? headers.host;
+  const request = new Http2ServerRequest(stream, headers, {}, []);
+  const response = new Http2ServerResponse(stream);
+  if (headers.expect?.toLowerCase() === '100-continue') response.writeContinue();
+  onHttpRequest(request, response, certificateNameOf(stream));
+  return true;
+}
+
+function certificateNameOf({ session }: ServerHttp2Stream): string | undefined {
+  return session === undefined || session.destroyed ? undefined : Reflect.get(session.socket, certificateNameKey);
 }
 
 type BaseCall = ConstructorParameters<typeof ServerInterceptingCall>[0];
@@ -238,8 +262,7 @@ class GrpcServerStream implements ServerStream {
   }
 
   get certificateName(): string | undefined {
-    const { session } = this.http2;
-    return session === undefined || session.destroyed ? undefined : Reflect.get(session.socket, certificateNameKey);
+    return certificateNameOf(this.http2);
   }
 
   get isCancelled(): boolean {

@@ -1,5 +1,6 @@
 import type { Duplex } from 'node:stream';
 import type { Routes } from './call.ts';
+import type { HttpHandler } from './http-exchange.ts';
 import type { Runtime } from './runtime.ts';
 import type { TlsOptions } from './tls.ts';
 
@@ -35,6 +36,10 @@ export interface GrpcServerOptions {
   readonly pingTimeoutMs?: number;
   /** Milliseconds that a client with open calls must leave between pings. With 0, and on grpc-js, any client may ping at will. Default: 5,000. */
   readonly pingsApartMs?: number;
+  /** Serves requests that are not gRPC. A proxy may send both kinds on one connection. Default: they get the status 405 or 415. */
+  readonly onHttpRequest?: HttpHandler | undefined;
+  /** While this returns false, calls are refused as not processed, so that clients repeat them elsewhere. Default: always true. */
+  readonly takesCalls?: () => boolean;
 }
 
 /**

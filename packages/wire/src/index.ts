@@ -17,6 +17,7 @@ export type {
   UnaryRoute,
 } from './call.ts';
 export type { GrpcImplementation } from './grpc.ts';
+export type { HttpHandler, HttpRequest, HttpResponse } from './http-exchange.ts';
 export { KnownOptions } from './known-options.ts';
 export { loggingRuntime } from './logging-runtime.ts';
 export { type Loopback, type LoopbackOptions, type LoopbackServer, loopback } from './loopback.ts';

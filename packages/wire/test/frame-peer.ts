@@ -1,6 +1,6 @@
 import { connect, type Socket } from 'node:net';
 import { Flag, FrameType, frameHeaderLength, preface, readUint31, writeFrameHeader, writeUint32 } from '../src/http2/frames.ts';
-import { type Fields, HpackDecoder, HpackEncoder, literalBytesMax } from '../src/http2/hpack.ts';
+import { type Fields, HpackDecoder, HpackEncoder } from '../src/http2/hpack.ts';
 
 /** HTTP/2 frames built by hand, for tests that need frames no implementation would send. */
 
@@ -15,12 +15,7 @@ const literals = new HpackEncoder();
 
 /** Encodes a header block that does not change the dynamic table of its reader. */
 export function block(fields: Fields): Buffer {
-  let end = 0;
-  let room = 0;
-  for (let at = 0; at < fields.length; at += 2) room += literalBytesMax(fields[at]!, fields[at + 1]!);
-  const bytes = Buffer.alloc(room);
-  for (let at = 0; at < fields.length; at += 2) end = literals.writeLiteral(bytes, end, fields[at]!, fields[at + 1]!);
-  return bytes.subarray(0, end);
+  return literals.literals(fields);
 }
 
 export function requestFields(path: string): string[] {

@@ -18,9 +18,10 @@ export interface ListenerOptions {
   readonly urls: readonly ListenUrl[];
   /** Required for `https` and `unixs` URLs. */
   readonly credentials?: Credentials | undefined;
-  /** Handles HTTP/2 connections: gRPC. */
   readonly http2: ConnectionHandler;
   readonly http1: ConnectionHandler;
+  /** Selects HTTP/1.1 for a TLS client that also offers HTTP/2. Default: false. */
+  readonly prefersHttp1?: boolean | undefined;
   /** Milliseconds within which a new connection must send its first bytes. Default 10,000. */
   readonly firstBytesMs?: number;
   /** Maximum of open connections; further ones are closed at once. Default and upper bound: the free file descriptors. */
@@ -59,7 +60,8 @@ export class Listener {
   private constructor(options: ListenerOptions) {
     this.#options = options;
     this.#connectionsMax = Math.min(options.connectionsMax ?? Number.POSITIVE_INFINITY, connectionsMaxOf(processLimits()));
-    this.#handshakes = options.credentials && new Handshakes(options.runtime, options.credentials, handshakesMax);
+    const { runtime, credentials, prefersHttp1 } = options;
+    this.#handshakes = credentials && new Handshakes(runtime, credentials, { pendingMax: handshakesMax, prefersHttp1 });
   }
 
   /**

@@ -1,4 +1,4 @@
-import type { ServerResponse } from 'node:http';
+import type { HttpResponse } from '@conclave/wire';
 
 /** A complete HTTP response. */
 export interface Answer {
@@ -16,7 +16,9 @@ export function json(status: number, value: unknown): Answer {
   return { status, type: 'application/json', body: JSON.stringify(value) };
 }
 
-export function send(response: ServerResponse, { status, type, body, headers }: Answer): void {
-  response.writeHead(status, { 'content-type': type, 'content-length': Buffer.byteLength(body), ...headers });
+export function send(response: HttpResponse, { status, type, body, headers }: Answer): void {
+  response.statusCode = status;
+  for (const [name, value] of Object.entries({ 'content-type': type, 'content-length': Buffer.byteLength(body), ...headers }))
+    response.setHeader(name, value);
   response.end(body);
 }

@@ -1,5 +1,5 @@
-import type { IncomingMessage } from 'node:http';
 import { isIP } from 'node:net';
+import type { HttpRequest } from '@conclave/wire';
 import type { MemberSettings } from '../settings.ts';
 import { type Answer, plain } from './answer.ts';
 
@@ -18,20 +18,20 @@ export class BrowserGuard {
   }
 
   /** Refuses a host outside `--host-whitelist`. With TLS, the client has checked the name against the certificate. */
-  hostRefusal({ headers, socket }: IncomingMessage): Answer | undefined {
+  hostRefusal({ headers, socket }: HttpRequest): Answer | undefined {
     const host = hostnameOf(headers.host ?? '');
     if ('encrypted' in socket || this.#hosts.size === 0 || this.#hosts.has('*') || this.#hosts.has(host)) return undefined;
     return plain(421, `the Host header was unrecognized: add ${JSON.stringify(host)} to --host-whitelist, or use TLS\n`);
   }
 
   /** Refuses an origin outside `--cors`. */
-  originRefusal(request: IncomingMessage): Answer | undefined {
+  originRefusal(request: HttpRequest): Answer | undefined {
     const { origin } = request.headers;
     if (origin === undefined || this.#origins.has('*') || this.#origins.has(origin) || this.#isOwnOrigin(request)) return undefined;
     return plain(403, `requests from the origin ${JSON.stringify(origin)} are not allowed: add it to --cors\n`);
   }
 
-  corsHeaders({ headers: { origin } }: IncomingMessage): Readonly<Record<string, string>> {
+  corsHeaders({ headers: { origin } }: HttpRequest): Readonly<Record<string, string>> {
     const allowed = this.#origins.has('*') ? '*' : origin;
     const vary = allowed === '*' || this.#origins.size === 0 ? {} : { vary: 'Origin' };
     if (allowed === undefined || !this.#origins.has(allowed)) return vary;
@@ -44,7 +44,7 @@ export class BrowserGuard {
   }
 
   /** Accepts the member's own URL, which some WebSocket libraries send, unless a stranger could own the name in it. */
-  #isOwnOrigin({ headers: { origin, host = '' }, socket }: IncomingMessage): boolean {
+  #isOwnOrigin({ headers: { origin, host = '' }, socket }: HttpRequest): boolean {
     if ('encrypted' in socket) return origin === `https://${host}`;
     const name = hostnameOf(host);
     return origin === `http://${host}` && (name === 'localhost' || isIP(name) !== 0 || this.#hosts.has(name));

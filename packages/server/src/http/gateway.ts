@@ -1,9 +1,8 @@
-import type { IncomingMessage, ServerResponse } from 'node:http';
 import { createFileRegistry, type DescMethod, fromBinary } from '@bufbuild/protobuf';
 import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
 import { StatusCode } from '@conclave/protocol';
 import { descriptorSet } from '@conclave/protocol/descriptors';
-import type { Metadata } from '@conclave/wire';
+import type { HttpRequest, HttpResponse, Metadata } from '@conclave/wire';
 import { json, send } from './answer.ts';
 import { type CallStatus, type Exchange, GatewayCall, type GatewayHost } from './gateway-call.ts';
 import { gatewayPaths } from './gateway-paths.ts';
@@ -19,14 +18,14 @@ export function methodAt(url: string): DescMethod | undefined {
 }
 
 /** Serves an HTTP request to the JSON gateway. */
-export function serveRequest(host: GatewayHost, request: IncomingMessage, response: ServerResponse): void {
+export function serveRequest(host: GatewayHost, request: HttpRequest, response: HttpResponse): void {
   const open = (isStream: boolean): Exchange => new HttpExchange(request, response, isStream);
   if (request.method === 'POST' || methodAt(request.url ?? '') === undefined) startCall(host, request, open);
   else open(false).end({ code: StatusCode.UNIMPLEMENTED, message: 'Method Not Allowed' });
 }
 
 /** Starts the call that a request names, or tells its client why there is none. */
-export function startCall(host: GatewayHost, request: IncomingMessage, open: (isStream: boolean) => Exchange): void {
+export function startCall(host: GatewayHost, request: HttpRequest, open: (isStream: boolean) => Exchange): void {
   const method = methodAt(request.url ?? '');
   const timeout = String(request.headers['grpc-timeout'] ?? '');
   const deadline = host.runtime.monotonic() + millisecondsOf(timeout);
@@ -45,7 +44,7 @@ function millisecondsOf(timeout: string): number {
   return Number.parseInt(timeout, 10) * unit || Number.POSITIVE_INFINITY;
 }
 
-function metadataOf({ headers, socket: { remoteAddress, remotePort } }: IncomingMessage): Metadata {
+function metadataOf({ headers, socket: { remoteAddress, remotePort } }: HttpRequest): Metadata {
   const prefix = 'grpc-metadata-';
   const passed = Object.entries(headers).filter(([name]) => name === 'authorization' || name.startsWith(prefix));
   const host = remoteAddress?.includes(':') ? `[${remoteAddress}]` : remoteAddress;
@@ -75,12 +74,12 @@ const httpStatus: Readonly<Record<number, number>> = {
 
 /** Sends the responses of a stream as lines, each in one HTTP chunk: some clients parse chunks instead of lines. */
 class HttpExchange implements Exchange {
-  readonly input: IncomingMessage;
-  readonly #response: ServerResponse;
+  readonly input: HttpRequest;
+  readonly #response: HttpResponse;
   readonly #isStream: boolean;
   #line: Buffer[] = [];
 
-  constructor(request: IncomingMessage, response: ServerResponse, isStream: boolean) {
+  constructor(request: HttpRequest, response: HttpResponse, isStream: boolean) {
     this.input = request;
     this.#response = response;
     this.#isStream = isStream;

@@ -1,4 +1,7 @@
+import { once } from 'node:events';
+import { request } from 'node:http';
 import { connect } from 'node:net';
+import { text } from 'node:stream/consumers';
 import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType } from '@conclave/protocol';
 import { StatusError, systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
@@ -133,6 +136,11 @@ test('answers 404 for other paths and 405 for other methods', async () => {
     expect([response.status, response.headers.get('allow'), await response.text()]).toEqual([405, 'GET', 'Method Not Allowed\n']);
   }
   expect((await get('/nope', 'POST'))[0]).toBe(404);
+});
+
+test.each(['http://member:2379/livez', 'HTTP://user@[::1]/livez?verbose=false'])('serves the absolute target %s', async (path) => {
+  const [response] = await once(request(`http://${base}`, { path }).end(), 'response');
+  expect([response.statusCode, await text(response)]).toEqual([200, expect.stringMatching(/ok\n$/)]);
 });
 
 test('survives invalid requests', async () => {

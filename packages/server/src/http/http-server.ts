@@ -1,7 +1,16 @@
 import { createServer, IncomingMessage, type Server, type ServerResponse } from 'node:http';
 import type { Socket } from 'node:net';
 import { StatusCode } from '@conclave/protocol';
-import { type LoopbackServer, loopback, type Routes, type Runtime, type Timer } from '@conclave/wire';
+import {
+  type HttpHandler,
+  type HttpRequest,
+  type HttpResponse,
+  type LoopbackServer,
+  loopback,
+  type Routes,
+  type Runtime,
+  type Timer,
+} from '@conclave/wire';
 import type { ConnectionHandler } from '../api/listener.ts';
 import type { Metrics } from '../metrics/metrics.ts';
 import { grpcOverheadBytes, type MemberSettings } from '../settings.ts';
@@ -27,6 +36,16 @@ const idleMs = 60_000;
 const pipelinedMax = 128;
 const serverOptions = { maxHeaderSize: 16 * 1024, keepAliveTimeout: idleMs };
 
+/** A request being served, over either version of HTTP. */
+interface Visit {
+  readonly request: HttpRequest;
+  readonly response: HttpResponse;
+  readonly certificateName: string | undefined;
+  /** Ends the request if it takes too long. */
+  readonly timer: Timer | undefined;
+}
+
+/** A connection with HTTP/1. */
 interface HttpConnection {
   readonly socket: Socket;
   readonly certificateName: string | undefined;
@@ -38,12 +57,15 @@ interface HttpConnection {
 }
 
 /**
- * Answers HTTP/1 requests with etcd's paths and responses: health checks, `/version`, `/metrics`, `/debug/vars`, and the JSON
+ * Answers HTTP requests with etcd's paths and responses: health checks, `/version`, `/metrics`, `/debug/vars`, and the JSON
  * gateway below `/v3/`. All but the gateway answer as soon as the process listens.
  */
 export class HttpServer {
-  /** Handles connections at `--listen-metrics-urls`: answers only health checks and `/metrics`. */
+  /** Handles HTTP/1 connections at `--listen-metrics-urls`: answers only health checks and `/metrics`. */
   readonly forMetrics: ConnectionHandler;
+  /** Handle the requests of HTTP/2 connections, which a gRPC server owns: at URLs for clients, and at those for metrics. */
+  readonly overHttp2: HttpHandler = this.#atOnce((visit) => this.#serveClient(visit));
+  readonly metricsOverHttp2: HttpHandler = this.#atOnce((visit) => this.#serveMetrics(visit));
   readonly #options: HttpServerOptions;
   readonly #runtime: Runtime;
   readonly #health: HealthChecks;
@@ -66,15 +88,16 @@ export class HttpServer {
     this.#gateway = { runtime, connection: network.transport('gateway'), maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes };
     const requestClass = upgradingOnly((request) => this.#isWebSocket(request));
     this.#server = createServer({ ...serverOptions, IncomingMessage: requestClass }, (request, response) =>
-      this.#inOrder(response, () => this.#serveClient(request, response)),
+      this.#inOrder(request, response, (visit) => this.#serveClient(visit)),
     );
     this.#server.on('upgrade', (request, _socket, head) => this.#upgrade(request, head));
     const metricsServer = createServer(serverOptions, (request, response) =>
-      this.#inOrder(response, async () => send(response, await this.#page(request, false))),
+      this.#inOrder(request, response, (visit) => this.#serveMetrics(visit)),
     );
     this.forMetrics = { accept: (socket) => this.#accept(metricsServer, socket, undefined) };
   }
 
+  /** Handles an HTTP/1 connection at a URL for clients. */
   accept(socket: Socket, certificateName?: string): void {
     this.#accept(this.#server, socket, certificateName);
   }
@@ -106,8 +129,8 @@ export class HttpServer {
   }
 
   /** Serves the requests of a connection one by one, as etcd does. Node would serve pipelined requests all at once. */
-  #inOrder(response: ServerResponse, serve: () => Promise<void>): void {
-    const { socket } = response.req;
+  #inOrder(request: IncomingMessage, response: ServerResponse, serve: (visit: Visit) => Promise<void>): void {
+    const { socket } = request;
     const connection = this.#connections.get(socket);
     if (connection === undefined || ++connection.unanswered > pipelinedMax) {
       socket.destroy();
@@ -116,34 +139,47 @@ export class HttpServer {
     const answer = async (): Promise<void> => {
       if (socket.destroyed) return;
       this.#closeAfter(connection, requestMs);
-      response.setHeader('x-content-type-options', 'nosniff');
-      await Promise.all([new Promise((resolve) => void response.once('close', resolve)), serve()]);
+      await answerOf({ request, response, certificateName: connection.certificateName, timer: connection.timer }, serve);
       connection.unanswered--;
       this.#closeAfter(connection, idleMs);
     };
-    connection.answered = connection.answered.then(answer).catch((error: unknown) => this.#fail(response.req, error));
+    connection.answered = connection.answered.then(answer).catch((error: unknown) => this.#fail(request, socket, error));
   }
 
-  #fail(request: IncomingMessage, error: unknown): void {
+  /** Returns a handler for HTTP/2, whose requests do not wait for each other. */
+  #atOnce(serve: (visit: Visit) => Promise<void>): HttpHandler {
+    return (request, response, certificateName) => {
+      const timer = this.#runtime.timer(requestMs, () => response.destroy(), { background: true });
+      answerOf({ request, response, certificateName, timer }, serve)
+        .catch((error: unknown) => this.#fail(request, response, error))
+        .finally(() => timer.cancel());
+    };
+  }
+
+  #fail(request: HttpRequest, carrier: { destroy(): unknown }, error: unknown): void {
     this.#runtime.log.error({ path: targetOf(request).path, error: String(error) }, 'HTTP request failed');
-    request.socket.destroy();
+    carrier.destroy();
   }
 
-  async #serveClient(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  async #serveMetrics({ request, response }: Visit): Promise<void> {
+    send(response, await this.#page(request, false));
+  }
+
+  async #serveClient({ request, response, certificateName, timer }: Visit): Promise<void> {
     const misdirected = this.#guard.hostRefusal(request);
     if (misdirected !== undefined) return send(response, misdirected);
     for (const [name, value] of Object.entries(this.#guard.corsHeaders(request))) response.setHeader(name, value);
     if (request.method === 'OPTIONS') return send(response, plain(200, ''));
     if (!this.#isForGateway(request)) return send(response, await this.#page(request, true));
-    const refusal = this.#gatewayRefusal(request);
+    const refusal = this.#gatewayRefusal(request, certificateName);
     if (refusal !== undefined) return send(response, refusal);
     // Watches and locks wait without a limit.
-    this.#connections.get(request.socket)?.timer?.cancel();
+    timer?.cancel();
     this.#gatewayModule ??= await import('./gateway.ts');
-    if (!request.socket.destroyed) this.#gatewayModule.serveRequest(this.#gateway, request, response);
+    if (!request.socket.destroyed && !response.destroyed) this.#gatewayModule.serveRequest(this.#gateway, request, response);
   }
 
-  async #page(request: IncomingMessage, isClientUrl: boolean): Promise<Answer> {
+  async #page(request: HttpRequest, isClientUrl: boolean): Promise<Answer> {
     const { metrics } = this.#options;
     const { path, query } = targetOf(request);
     if (path === '/metrics') {
@@ -156,15 +192,15 @@ export class HttpServer {
     return request.method === 'GET' ? page() : { ...plain(405, 'Method Not Allowed\n'), headers: { allow: 'GET' } };
   }
 
-  #isForGateway({ url = '' }: IncomingMessage): boolean {
+  #isForGateway({ url = '' }: HttpRequest): boolean {
     return this.#options.settings.enableGrpcGateway && /^\/v3(beta)?\//.test(url);
   }
 
-  #gatewayRefusal(request: IncomingMessage): Answer | undefined {
+  #gatewayRefusal(request: HttpRequest, certificateName: string | undefined): Answer | undefined {
     const { isServing, isAuthEnabled } = this.#options;
     if (!isServing()) return json(503, { code: StatusCode.UNAVAILABLE, message: 'the member does not serve clients yet' });
     // A certificate never logs in here (CVE-2018-16886). etcd tells clients that may expect it to.
-    if (this.#connections.get(request.socket)?.certificateName !== undefined && isAuthEnabled()) {
+    if (certificateName !== undefined && isAuthEnabled()) {
       return plain(400, 'CommonName of client sending a request against gateway will be ignored and not used as expected\n');
     }
     return this.#guard.originRefusal(request);
@@ -172,17 +208,35 @@ export class HttpServer {
 
   /** Accepts a WebSocket handshake. A refused one is served as an ordinary request, whose response gives the reason. */
   #isWebSocket(request: IncomingMessage): boolean {
-    if (request.headers.upgrade?.toLowerCase() !== 'websocket' || !this.#isForGateway(request)) return false;
-    const refusal = this.#guard.hostRefusal(request) ?? this.#gatewayRefusal(request);
-    return refusal === undefined && this.#connections.get(request.socket)?.unanswered === 0;
+    if (request.headers.upgrade?.toLowerCase() !== 'websocket') return false;
+    toOriginForm(request);
+    const connection = this.#connections.get(request.socket);
+    const refusal = this.#guard.hostRefusal(request) ?? this.#gatewayRefusal(request, connection?.certificateName);
+    return this.#isForGateway(request) && refusal === undefined && connection?.unanswered === 0;
   }
 
   #upgrade(request: IncomingMessage, head: Buffer): void {
     this.#connections.get(request.socket)?.timer?.cancel();
     import('./websocket.ts')
       .then(({ serveWebSocket }) => serveWebSocket(this.#gateway, request, head))
-      .catch((error: unknown) => this.#fail(request, error));
+      .catch((error: unknown) => this.#fail(request, request.socket, error));
   }
+}
+
+/** Serves a request, and resolves when its response is complete or its client is gone. */
+async function answerOf(visit: Visit, serve: (visit: Visit) => Promise<void>): Promise<void> {
+  const { request, response } = visit;
+  toOriginForm(request);
+  response.setHeader('x-content-type-options', 'nosniff');
+  await Promise.all([new Promise((resolve) => void response.once('close', resolve)), serve(visit)]);
+}
+
+/** Reduces a target such as `http://host/health` to its path. Its host replaces the header (RFC 9112, section 3.2.2). */
+function toOriginForm(request: HttpRequest): void {
+  const [, host, rest = ''] = /^https?:\/\/(?:[^/?]*@)?([^/?]*)(.*)$/i.exec(request.url ?? '') ?? [];
+  if (host === undefined) return;
+  request.url = rest.startsWith('/') ? rest : `/${rest}`;
+  request.headers.host = host;
 }
 
 /**
@@ -205,7 +259,7 @@ function upgradingOnly(accepts: (request: IncomingMessage) => boolean): typeof I
 }
 
 /** Splits a request target. `URL` would throw on some of what clients send. */
-function targetOf({ url = '/' }: IncomingMessage): { readonly path: string; readonly query: URLSearchParams } {
+function targetOf({ url = '/' }: HttpRequest): { readonly path: string; readonly query: URLSearchParams } {
   const [path = '', ...query] = url.split('?');
   return { path, query: new URLSearchParams(query.join('?')) };
 }

@@ -1,6 +1,7 @@
-import type { GrpcImplementation, Loopback, LoopbackServer, Routes } from '@conclave/wire';
+import type { GrpcImplementation, HttpHandler, Loopback, LoopbackServer, Routes } from '@conclave/wire';
 import type { GrpcServer, GrpcServerOptions } from '@conclave/wire/grpc-server';
 import { connectionsMaxOf, processLimits } from '../api/connection-limit.ts';
+import { Http2Gate } from '../api/http2-gate.ts';
 import { type ConnectionHandler, Listener } from '../api/listener.ts';
 import type { ListenUrl } from '../api/listener-url.ts';
 import { createRoutes } from '../api/routes.ts';
@@ -28,12 +29,12 @@ export interface ListenersOptions {
 /** Maximum of open connections at the metrics URLs. They use file descriptors that the limit for clients leaves free. */
 const probesMax = 32;
 
-/** Closes the connection, so that the client tries another member. */
 const refuse: ConnectionHandler = { accept: (socket) => void socket.destroy() };
 
-interface Servers {
-  readonly http1: HttpServer;
-  readonly http2: GrpcServer;
+/** The HTTP/2 of one listener. */
+interface Http2Port {
+  readonly server: GrpcServer;
+  readonly gate: Http2Gate;
 }
 
 /**
@@ -46,8 +47,10 @@ export class Listeners {
   readonly #routes: Routes;
   /** The listener for clients, then those for HTTP and for metrics. */
   readonly #listeners: Listener[] = [];
+  /** In the same order. */
+  readonly #http2: Http2Port[] = [];
   /** Undefined without sockets. */
-  #servers: Servers | undefined;
+  #http: HttpServer | undefined;
   #inProcess: LoopbackServer | undefined;
 
   private constructor(options: ListenersOptions) {
@@ -76,7 +79,7 @@ export class Listeners {
   async #bind(): Promise<void> {
     const { member, settings, credentials, urls, httpUrls, metricsUrls } = this.#options;
     const { runtime } = member;
-    const http1 = new HttpServer({
+    const http = new HttpServer({
       member,
       settings,
       routes: this.#routes,
@@ -84,7 +87,31 @@ export class Listeners {
       isServing: () => this.#isServing,
       isAuthEnabled: () => member.applier.auth.isEnabled,
     });
-    const http2 = await openGrpcServer(settings.grpc, {
+    this.#http = http;
+    const isSplit = httpUrls.length > 0;
+    // Two listeners share the file descriptors.
+    const connectionsMax = settings.maxClientConnections || connectionsMaxOf(processLimits()) / (isSplit ? 2 : 1);
+    const http2 = await this.#openHttp2(isSplit ? undefined : http.overHttp2, () => this.#isServing);
+    this.#listeners.push(await Listener.open({ runtime, credentials, urls, http1: isSplit ? refuse : http, http2, connectionsMax }));
+    for (const { overHttp2, ...port } of [
+      { urls: httpUrls, http1: http, overHttp2: http.overHttp2, connectionsMax },
+      { urls: metricsUrls, http1: http.forMetrics, overHttp2: http.metricsOverHttp2, connectionsMax: probesMax },
+    ]) {
+      if (port.urls.length === 0) continue;
+      const pages = await this.#openHttp2(overHttp2, () => false);
+      this.#listeners.push(await Listener.open({ runtime, credentials, http2: pages, prefersHttp1: true, ...port }));
+    }
+    for (const { address } of this.#listeners.slice(isSplit ? 1 : 0).flatMap(({ addresses }) => addresses)) {
+      runtime.log.info({ address }, 'answering health checks');
+    }
+  }
+
+  async #openHttp2(onHttpRequest: HttpHandler | undefined, takesCalls: () => boolean): Promise<Http2Gate> {
+    const { member, settings } = this.#options;
+    const { runtime } = member;
+    const server = await openGrpcServer(settings.grpc, {
+      onHttpRequest,
+      takesCalls,
       runtime,
       routes: this.#routes,
       maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes,
@@ -96,19 +123,9 @@ export class Listeners {
       pingTimeoutMs: settings.grpcKeepaliveTimeoutMs,
       pingsApartMs: settings.grpcKeepaliveMinTimeMs,
     });
-    this.#servers = { http1, http2 };
-    const gate: ConnectionHandler = { accept: (socket, name) => (this.#isServing ? http2 : refuse).accept(socket, name) };
-    const isSplit = httpUrls.length > 0;
-    // Two listeners share the file descriptors.
-    const connectionsMax = settings.maxClientConnections || connectionsMaxOf(processLimits()) / (isSplit ? 2 : 1);
-    this.#listeners.push(await Listener.open({ runtime, credentials, urls, http1: isSplit ? refuse : http1, http2: gate, connectionsMax }));
-    this.#listeners.push(await Listener.open({ runtime, credentials, urls: httpUrls, http1, http2: refuse, connectionsMax }));
-    this.#listeners.push(
-      await Listener.open({ runtime, credentials, urls: metricsUrls, http1: http1.forMetrics, http2: refuse, connectionsMax: probesMax }),
-    );
-    for (const { address } of this.#listeners.slice(isSplit ? 1 : 0).flatMap(({ addresses }) => addresses)) {
-      runtime.log.info({ address }, 'answering health checks');
-    }
+    const gate = new Http2Gate(runtime, server);
+    this.#http2.push({ server, gate });
+    return gate;
   }
 
   get #isServing(): boolean {
@@ -123,14 +140,16 @@ export class Listeners {
   /** Begins to serve clients, at the sockets and on `network` under `name`. */
   serve(network: Loopback, name: string): void {
     this.#inProcess = network.serve(name, this.#routes);
+    this.#http2[0]?.gate.open();
   }
 
   async close(graceMs: number): Promise<void> {
     const inProcessClosed = this.#inProcess?.close(graceMs, stopReason);
     const listenersClosed = this.#listeners.map((listener) => listener.close());
-    await Promise.all([this.#servers?.http2.close(graceMs, stopReason), this.#servers?.http1.drain(graceMs, stopReason)]);
+    for (const { gate } of this.#http2) gate.close();
+    await Promise.all([...this.#http2.map(({ server }) => server.close(graceMs, stopReason)), this.#http?.drain(graceMs, stopReason)]);
     this.#metrics.stop();
-    this.#servers?.http1.close();
+    this.#http?.close();
     await Promise.all(listenersClosed);
     await inProcessClosed;
   }
@@ -138,8 +157,11 @@ export class Listeners {
   /** Closes at once, without answering pending calls. */
   destroy(): void {
     this.#metrics.stop();
-    this.#servers?.http2.destroy();
-    this.#servers?.http1.close();
+    for (const { gate, server } of this.#http2) {
+      gate.close();
+      server.destroy();
+    }
+    this.#http?.close();
     for (const listener of this.#listeners) void listener.close();
     this.#inProcess?.cut();
     void this.#inProcess?.close(0, stopReason);

@@ -26,28 +26,32 @@ const handshakeMs = 10_000;
 const warningsApartMs = 1_000;
 /** First byte of every TLS connection. Neither HTTP nor the protocol between members begins with it. */
 const handshakeRecord = 0x16;
-/**
- * In order of preference. HTTP clients offer HTTP/1.1 beside h2 and get it, because HTTP/2 serves only gRPC here. gRPC clients
- * offer h2 alone.
- */
-const protocols = ['http/1.1', 'h2', 'http/1.0'];
+
+export interface HandshakeOptions {
+  /** Beyond this number of handshakes the oldest is ended, so that silent connections cannot keep others out. */
+  readonly pendingMax: number;
+  /** Only for a port without gRPC: a proxy that offers both versions of HTTP sends its calls over the selected one. Default: false. */
+  readonly prefersHttp1?: boolean | undefined;
+}
 
 /** Runs the TLS handshakes of accepted connections, limited in number and time, and checks the certificates of the other ends. */
 export class Handshakes {
   readonly #runtime: Runtime;
   readonly #credentials: Credentials;
   readonly #pendingMax: number;
+  /** In order of preference. */
+  readonly #protocols: readonly string[];
   /** Connections that are not admitted yet, oldest first. A closed socket no longer knows its remote address. */
   readonly #pending = new Map<Socket, { readonly remote: string; readonly deadline: Timer }>();
   #context: { readonly options: SecureContextOptions; readonly value: SecureContext } | undefined;
   readonly #watch: Timer | undefined;
   #warnedAt = Number.NEGATIVE_INFINITY;
 
-  /** @param pendingMax beyond it, the oldest handshake is ended, so that silent connections cannot keep others out */
-  constructor(runtime: Runtime, credentials: Credentials, pendingMax: number) {
+  constructor(runtime: Runtime, credentials: Credentials, { pendingMax, prefersHttp1 = false }: HandshakeOptions) {
     this.#runtime = runtime;
     this.#credentials = credentials;
     this.#pendingMax = pendingMax;
+    this.#protocols = prefersHttp1 ? ['http/1.1', 'h2', 'http/1.0'] : ['h2', 'http/1.1', 'http/1.0'];
     this.#watch = credentials.watch();
   }
 
@@ -91,7 +95,7 @@ export class Handshakes {
       secureContext: this.#currentContext(),
       requestCert: requiresCertificate,
       rejectUnauthorized: requiresCertificate,
-      ALPNProtocols: protocols,
+      ALPNProtocols: [...this.#protocols],
     });
     await new Promise((resolve, reject) => {
       secured.once('secure', resolve);

@@ -48,7 +48,7 @@ export class PeerServer {
 
   private constructor(options: PeerServerOptions) {
     this.#options = options;
-    this.#handshakes = new Handshakes(options.runtime, options.credentials, newcomersMax);
+    this.#handshakes = new Handshakes(options.runtime, options.credentials, { pendingMax: newcomersMax });
   }
 
   /**

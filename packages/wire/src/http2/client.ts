@@ -31,7 +31,7 @@ import {
   windowMax,
   writeFrameHeader,
 } from './frames.ts';
-import { areWellFormed, contentLengthOf, decompress, fieldOf } from './headers.ts';
+import { areWellFormed, contentLengthOf, decompress, fieldOf, isGrpcType } from './headers.ts';
 import { type Fields, HpackDecoder } from './hpack.ts';
 import { Http2Stream, type StreamFailure } from './stream.ts';
 
@@ -363,7 +363,7 @@ function responseOf(fields: Fields | undefined): Response {
   return {
     fields,
     http: Number(fieldOf(fields, ':status')),
-    isGrpc: /^application\/grpc(?:$|[+;])/.test(fieldOf(fields, 'content-type') ?? ''),
+    isGrpc: isGrpcType(fieldOf(fields, 'content-type')),
     contentLength,
     end:
       status === undefined

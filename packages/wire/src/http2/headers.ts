@@ -11,6 +11,11 @@ export function fieldOf(fields: Fields, name: string): string | undefined {
   return undefined;
 }
 
+/** Whether a content-type is that of gRPC. */
+export function isGrpcType(type: string | undefined): boolean {
+  return /^application\/grpc(?:$|[+;])/.test(type ?? '');
+}
+
 /** Returns the content-length: -1 if there is none, and `NaN` if it is invalid or given twice with different values. */
 export function contentLengthOf(fields: Fields): number {
   const [first, ...others] = fields.filter((_, at) => at % 2 === 1 && fields[at - 1] === 'content-length');

@@ -427,6 +427,16 @@ export class HpackEncoder {
     const behindIndex = writeInteger(out, at, 0, 0x0f, nameIndex);
     return writePlain(out, nameIndex === 0 ? writePlain(out, behindIndex, name) : behindIndex, value);
   }
+
+  /** Encodes fields as {@link writeLiteral} does, to follow a block of {@link encode}. */
+  literals(fields: Fields): Buffer {
+    let length = 0;
+    for (let at = 0; at < fields.length; at += 2) length += literalBytesMax(fields[at]!, fields[at + 1]!);
+    const block = Buffer.allocUnsafe(length);
+    let end = 0;
+    for (let at = 0; at < fields.length; at += 2) end = this.writeLiteral(block, end, fields[at]!, fields[at + 1]!);
+    return block.subarray(0, end);
+  }
 }
 
 /** Writes an integer. `mask` covers its bits in the first byte, and `flags` are the others. */

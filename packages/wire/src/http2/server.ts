@@ -4,14 +4,16 @@ import { constants, gzipSync } from 'node:zlib';
 import type { Route, Routes, ServerStream, UnaryReply } from '../call.ts';
 import { dispatch, failureText } from '../dispatch.ts';
 import type { GrpcServer, GrpcServerOptions } from '../grpc.ts';
+import type { HttpHandler } from '../http-exchange.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
 import { StatusCode } from '../status.ts';
 import { type ConnectionSettings, Http2Connection } from './connection.ts';
 import { Deadlines, type Timed } from './deadlines.ts';
 import { ConnectionError, ErrorCode, preface, Setting } from './frames.ts';
-import { areWellFormed, contentLengthOf, decompress, fieldOf } from './headers.ts';
-import { type Fields, HpackDecoder, literalBytesMax } from './hpack.ts';
+import { areWellFormed, contentLengthOf, decompress, fieldOf, isGrpcType } from './headers.ts';
+import { type Fields, HpackDecoder } from './hpack.ts';
+import { HttpStream } from './http-stream.ts';
 import { Http2Stream, type StreamFailure } from './stream.ts';
 
 const headerListBytesMax = 64 * 1024;
@@ -51,6 +53,8 @@ class Http2Server implements GrpcServer {
   readonly pingAfterMs: number;
   readonly pingTimeoutMs: number;
   readonly pingsApartMs: number;
+  readonly onHttpRequest: HttpHandler | undefined;
+  readonly takesCalls: () => boolean;
   readonly settings: ConnectionSettings;
   readonly deadlines: Deadlines;
   closingReason: string | undefined;
@@ -66,6 +70,8 @@ class Http2Server implements GrpcServer {
     this.pingAfterMs = options.pingAfterMs ?? 2 * 60 * 60 * 1_000;
     this.pingTimeoutMs = options.pingTimeoutMs ?? 20_000;
     this.pingsApartMs = options.pingsApartMs ?? 5_000;
+    this.onHttpRequest = options.onHttpRequest;
+    this.takesCalls = options.takesCalls ?? (() => true);
     this.deadlines = new Deadlines(options.runtime, true);
     this.settings = {
       announced: [
@@ -147,6 +153,10 @@ function requestOf(routes: Routes, decoded: Fields | undefined): Request {
   };
 }
 
+function fieldsOf({ fields }: Request): Fields {
+  return Buffer.isBuffer(fields) ? fields.toString('latin1').split('\n') : fields;
+}
+
 const pseudoFields = [':method', ':scheme', ':path', ':authority'];
 
 function kindOf(fields: Fields): Request['kind'] {
@@ -155,7 +165,7 @@ function kindOf(fields: Fields): Request['kind'] {
   if (pseudo.length === 0) return 'trailers';
   const isRequest = new Set(pseudo).size === pseudo.length && pseudo.every((field) => pseudoFields.includes(field));
   if (!isRequest || !fieldOf(fields, ':method') || !fieldOf(fields, ':scheme') || !fieldOf(fields, ':path')) return 'malformed';
-  const isGrpc = fieldOf(fields, ':method') === 'POST' && /^application\/grpc(?:$|[+;])/.test(fieldOf(fields, 'content-type') ?? '');
+  const isGrpc = fieldOf(fields, ':method') === 'POST' && isGrpcType(fieldOf(fields, 'content-type'));
   return isGrpc ? 'call' : 'not-grpc';
 }
 
@@ -167,7 +177,9 @@ function timeoutOf(text: string | undefined): number {
   return unit !== undefined && /^\d{1,8}.$/.test(text) ? Number(text.slice(0, -1)) * unit : Number.NaN;
 }
 
-class ServerConnection extends Http2Connection<Request, ServerCall> {
+type Served = ServerCall | HttpStream;
+
+class ServerConnection extends Http2Connection<Request, Served> {
   readonly server: Http2Server;
   readonly certificateName: string | undefined;
   protected lastTaken = 0;
@@ -177,7 +189,7 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
   /** The range of stream ids that the client skipped last. */
   #skippedFrom = 0;
   #skippedTo = 0;
-  #arrived: ServerCall[] = [];
+  #arrived: Served[] = [];
   #isDraining = false;
   #pingStrikes = 0;
   #lastPingAt = Number.NEGATIVE_INFINITY;
@@ -208,7 +220,8 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     if (this.#isDraining || this.isOver) return;
     this.#isDraining = true;
     this.sendGoaway(this.lastTaken, ErrorCode.NO_ERROR, reason);
-    for (const call of [...this.streams.values()]) if (call.isStream) call.end(StatusCode.UNAVAILABLE, reason);
+    for (const call of [...this.streams.values()])
+      if (call instanceof ServerCall && call.isStream) call.end(StatusCode.UNAVAILABLE, reason);
   }
 
   /**
@@ -316,7 +329,24 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     if (this.streams.size >= this.server.streamsMax || this.#openHeaderBytes > openHeaderBytesMax)
       this.failStream(id, ErrorCode.REFUSED_STREAM);
     else if (request.kind === 'malformed' || request.kind === 'trailers') this.failStream(id, ErrorCode.PROTOCOL_ERROR);
-    else this.#take(new ServerCall(this, id, request), endsStream);
+    else if (request.kind === 'call' && !this.server.takesCalls()) this.failStream(id, ErrorCode.REFUSED_STREAM);
+    else this.#take(this.#streamFor(id, request), endsStream);
+  }
+
+  #streamFor(id: number, request: Request): Served {
+    const handle = this.server.onHttpRequest;
+    if (request.kind !== 'not-grpc' || handle === undefined) return new ServerCall(this, id, request);
+    const { size: headerBytes, contentLength } = request;
+    const { certificateName } = this;
+    return new HttpStream(this, {
+      id,
+      fields: fieldsOf(request),
+      headerBytes,
+      contentLength,
+      socket: this.socket as Socket,
+      certificateName,
+      handle,
+    });
   }
 
   #onLateHeaders(id: number, { kind }: Request): void {
@@ -327,14 +357,14 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     else throw new ConnectionError(ErrorCode.STREAM_CLOSED, 'HEADERS on a closed stream');
   }
 
-  #take(call: ServerCall, endsStream: boolean): void {
+  #take(call: Served, endsStream: boolean): void {
     this.remember(call.id, call);
     this.#openHeaderBytes += call.headerBytes;
     this.#arrived.push(call);
     if (endsStream) call.receiveEnd();
   }
 
-  #onTrailers(call: ServerCall, { kind }: Request, endsStream: boolean): void {
+  #onTrailers(call: Served, { kind }: Request, endsStream: boolean): void {
     if (call.isEndedByPeer) {
       this.failStream(call.id, ErrorCode.STREAM_CLOSED);
     } else if (endsStream && kind === 'trailers') {
@@ -371,12 +401,12 @@ class ServerConnection extends Http2Connection<Request, ServerCall> {
     // After a GOAWAY the client opens no more streams, and closes the connection after the last one.
   }
 
-  protected onForgotten(call: ServerCall): void {
+  protected onForgotten(call: Served): void {
     this.#openHeaderBytes -= call.headerBytes;
     if (this.isHeldBack || (this.#isDraining && this.streams.size === 0)) this.wake();
   }
 
-  protected onEnd(_reason: string, calls: readonly ServerCall[]): void {
+  protected onEnd(_reason: string, calls: readonly Served[]): void {
     this.#timer.cancel();
     this.#stallTimer?.cancel();
     this.server.over(this);
@@ -487,8 +517,7 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
   }
 
   metadata(name: string): string | undefined {
-    const { fields } = this.#request;
-    return fieldOf(Buffer.isBuffer(fields) ? fields.toString('latin1').split('\n') : fields, name);
+    return fieldOf(fieldsOf(this.#request), name);
   }
 
   onCancel(listener: () => void): void {
@@ -576,14 +605,8 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
   }
 
   #moreTrailers(): Buffer {
-    const { encoder } = this.#connection;
-    const fields = [...(this.#message === '' ? [] : ['grpc-message', percentEncoded(this.#message)]), ...(this.#trailers ?? [])];
-    let length = 0;
-    for (let at = 0; at < fields.length; at += 2) length += literalBytesMax(fields[at]!, fields[at + 1]!);
-    const block = Buffer.allocUnsafe(length);
-    let end = 0;
-    for (let at = 0; at < fields.length; at += 2) end = encoder.writeLiteral(block, end, fields[at]!, fields[at + 1]!);
-    return block.subarray(0, end);
+    const message = this.#message === '' ? [] : ['grpc-message', percentEncoded(this.#message)];
+    return this.#connection.encoder.literals([...message, ...(this.#trailers ?? [])]);
   }
 
   /** Responds to a request that is not gRPC. */

@@ -44,6 +44,8 @@ export abstract class Http2Stream implements Multiplexed {
   isEndedByPeer = false;
   /** Time at which the stream was first seen waiting for its window. Undefined again with each frame from its queue. */
   stalledAt: number | undefined;
+  /** False if the data is plain bytes. Each piece is then delivered like a message. */
+  protected readonly hasMessages: boolean = true;
   /** Undefined until {@link open}. Data sent earlier waits. */
   #connection: Http2Connection<unknown, Multiplexed> | undefined;
   readonly #messageBytesMax: number;
@@ -211,6 +213,10 @@ export abstract class Http2Stream implements Multiplexed {
    * @returns the position after the bytes that were read.
    */
   #cut(bytes: Buffer, at: number, end: number): number {
+    if (!this.hasMessages) {
+      this.#message = Buffer.from(bytes.subarray(at, end));
+      return end;
+    }
     if (this.#assembler?.isPartial !== true && end - at >= prefixLength) {
       const length = bytes.readUInt32BE(at + 1);
       const next = at + prefixLength + length;
@@ -300,10 +306,13 @@ export abstract class Http2Stream implements Multiplexed {
     const connection = this.#connection;
     const gone = this.#queue === undefined && connection !== undefined ? this.#sendNow(connection, message, endsStream, flag) : 0;
     if (gone === prefixLength + message.length) return true;
-    this.#enqueue(message, gone, flag);
     this.#wantsEnd ||= endsStream;
-    this.#wantsDrain ||= this.#queuedBytes >= highWaterMark;
-    return !this.#wantsDrain;
+    return this.#enqueue(message, gone, flag);
+  }
+
+  /** Sends bytes without the prefix of a message. Returns false if the queue is long. */
+  protected sendBytes(bytes: Uint8Array): boolean {
+    return this.#enqueue(bytes, prefixLength, 0);
   }
 
   /** Returns the number of bytes sent, including the prefix. */
@@ -365,7 +374,8 @@ export abstract class Http2Stream implements Multiplexed {
     this.#queuedBytes = 0;
   }
 
-  #enqueue(message: Uint8Array, gone: number, flag: number): void {
+  /** Queues a message of which `gone` bytes, including the prefix, are sent. Returns false if the queue is long. */
+  #enqueue(message: Uint8Array, gone: number, flag: number): boolean {
     this.#queue ??= [];
     const rest = message.subarray(Math.max(0, gone - prefixLength));
     const prefix = gone === 0 ? prefixLength : 0;
@@ -382,9 +392,10 @@ export abstract class Http2Stream implements Multiplexed {
     }
     if (isLarge) this.#queue.push({ bytes: viewOf(rest), end: rest.length });
     this.#queuedBytes += prefix + rest.length;
-    if (this.#connection === undefined) return;
-    this.#connection.queuedBytes += prefix + rest.length;
-    this.#connection.wait(this);
+    if (this.#connection !== undefined) this.#connection.queuedBytes += prefix + rest.length;
+    this.#connection?.wait(this);
+    this.#wantsDrain ||= this.#queuedBytes >= highWaterMark;
+    return !this.#wantsDrain;
   }
 
   /**
