@@ -566,20 +566,20 @@ export const addressSettings = {
     flag: 'initial-advertise-peer-urls',
     type: 'urls',
     default: ['http://localhost:2380'],
-    help: "This member's URLs for the other members. A founder's id is derived from them and the token.",
+    help: "This member's URLs for the other members. An initial member's id is derived from them and the token.",
   },
   initialCluster: {
     flag: 'initial-cluster',
     type: 'text',
     default: '' as string,
-    help: "Founders, or all members of the cluster to join: 'name=url,...'. Default: this member. Ignored once the data directory exists.",
+    help: "Members of the new cluster, or of the cluster to join: 'name=url,...'. Default: this member. Ignored once the data directory exists.",
   },
   initialClusterState: {
     flag: 'initial-cluster-state',
     type: 'text',
     default: 'new' as 'new' | 'existing',
     values: ['new', 'existing'],
-    help: "'new' founds a cluster; 'existing' joins a cluster to which this member was added.",
+    help: "'new' creates a cluster; 'existing' joins a cluster to which this member was added.",
   },
   clusterToken: {
     flag: 'initial-cluster-token',

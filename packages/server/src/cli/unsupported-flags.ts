@@ -98,7 +98,7 @@ export const unsupportedFlags: readonly UnsupportedFlags[] = [
     'discovery-user': 'text',
     'discovery-password': 'text',
   }),
-  refused("It would leave two clusters with one id. Found a new cluster from the data with 'conclave-server restore DATA_DIR'.", {
+  refused("It would leave two clusters with one id. Create a new cluster from the data with 'conclave-server restore DATA_DIR'.", {
     'force-new-cluster': 'boolean',
   }),
 ];
