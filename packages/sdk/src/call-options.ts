@@ -83,6 +83,7 @@ export const watchOptions: KnownOptions<WatchOptions> = new KnownOptions('watch'
   bufferedEventsMax: true,
   bufferedBytesMax: true,
   onCompacted: true,
+  endOnNewCluster: true,
   signal: true,
 });
 

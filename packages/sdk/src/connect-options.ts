@@ -48,8 +48,8 @@ export interface ConnectOptions {
    * Receives operational events: endpoints lost and recovered, tokens obtained, watches that lost their stream, leases at risk. A
    * pino logger can be passed as is. Values, passwords and tokens are never logged. If the logger throws, the operation being
    * logged continues, and the first such error is rethrown as an uncaught exception. `false` silences the client and its
-   * recipes. Default: the log of `runtime` if it has one. Otherwise work that is not being done, and values that may be stale, are
-   * reported as process warnings, and nothing else is printed.
+   * recipes. Default: the log of `runtime`. That of the system reports work that is not being done, and values that may be stale,
+   * as process warnings, and prints nothing else.
    */
   readonly log?: Logger | false | undefined;
   /** Functions that every call and stream passes through, in this order. Default: none. */

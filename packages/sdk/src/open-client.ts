@@ -78,6 +78,7 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
     });
   if (options.lazy !== true) await clusterKnown(engine);
   engine.balancer.fixCluster();
+  engine.warnOfOutages();
   if (sync !== undefined) endpoints.repeat(sync.intervalMs);
   return client;
 }

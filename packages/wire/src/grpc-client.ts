@@ -9,7 +9,7 @@ import {
   type StatusObject,
 } from '@grpc/grpc-js';
 import type { Call, CallEnd, CallOptions, ClientStream, Connection, ConnectionState, Metadata, StreamReceiver, Transport } from './call.ts';
-import type { GrpcTransportOptions } from './grpc.ts';
+import { type GrpcTransportOptions, healthCheckPath } from './grpc.ts';
 import { SocketCredentials } from './grpc-credentials.ts';
 import { sessionOf } from './grpc-js-internals.ts';
 import { explainGoaway, OtherEnd } from './other-end.ts';
@@ -74,7 +74,6 @@ function targetOf(address: string): string {
   return address.startsWith('unix:') ? address : `dns:${address}`;
 }
 
-const healthCheck = '/grpc.health.v1.Health/Check';
 const nothing = new Uint8Array();
 
 /**
@@ -154,7 +153,7 @@ class GrpcConnection implements Connection {
     });
     // Not a deadline of the call: after a blocked event loop, grpc-js would end the call before reading the response.
     const timer = patientTimer(runtime, timeoutMs, () => call.end(StatusCode.DEADLINE_EXCEEDED, 'no answer in time'), { background: true });
-    this.#begin(call, healthCheck, {});
+    this.#begin(call, healthCheckPath, {});
     call.send(nothing);
   }
 
@@ -237,7 +236,7 @@ class GrpcConnection implements Connection {
 
   /** Finds out why an attempt failed. grpc-js reports the reason only to calls, so this makes one. */
   #learnWhy(channel: Channel): void {
-    const question = channel.createCall(healthCheck, Number.POSITIVE_INFINITY, null, null, undefined);
+    const question = channel.createCall(healthCheckPath, Number.POSITIVE_INFINITY, null, null, undefined);
     question.start(noMetadata, {
       onReceiveMetadata: () => undefined,
       onReceiveMessage: () => undefined,

@@ -60,3 +60,6 @@ export interface GrpcServer {
   /** Closes every connection at once. Calls in progress get no response. */
   destroy(): void;
 }
+
+/** A call that every gRPC server answers without credentials, if only with UNIMPLEMENTED. Serves as a ping. */
+export const healthCheckPath = '/grpc.health.v1.Health/Check';

@@ -1,12 +1,8 @@
 import { type Logger, type Runtime, silentLog } from './runtime.ts';
-import { warningLog } from './warning-log.ts';
 
-/**
- * Returns `runtime` with the log that the option `log` selects: that logger, or none for `false`. Without the option, the
- * runtime keeps its own log; if it has none, it gets {@link warningLog}.
- */
+/** Returns `runtime` with the log that the option `log` selects: that logger, none for `false`, and its own if it is not set. */
 export function loggingRuntime(runtime: Runtime, log: Logger | false | undefined): Runtime {
-  if (log === undefined && runtime.log !== silentLog) return runtime;
+  if (log === undefined) return runtime;
   return {
     monotonic: () => runtime.monotonic(),
     boot: () => runtime.boot(),
@@ -14,7 +10,8 @@ export function loggingRuntime(runtime: Runtime, log: Logger | false | undefined
     timer: (delayMs, callback, options) => runtime.timer(delayMs, callback, options),
     endOfTurn: (callback) => runtime.endOfTurn(callback),
     random: () => runtime.random(),
-    log: log === false ? silentLog : log === undefined ? warningLog(runtime) : harmless(log, runtime),
+    holdTime: (work) => runtime.holdTime?.(work),
+    log: log === false ? silentLog : harmless(log, runtime),
   };
 }
 

@@ -26,6 +26,8 @@ export interface Runtime {
   endOfTurn(callback: () => void): void;
   /** Returns a random number in [0, 1). Not for secrets. */
   random(): number;
+  /** Keeps virtual time still until `work` has settled, such as an import or a file read. Absent in real time. */
+  holdTime?(work: Promise<unknown>): void;
   readonly log: Logger;
 }
 

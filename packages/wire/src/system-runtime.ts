@@ -1,7 +1,8 @@
 import { uptime } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
-import { type Logger, type Runtime, silentLog, type Timer, type TimerOptions } from './runtime.ts';
+import type { Logger, Runtime, Timer, TimerOptions } from './runtime.ts';
+import { warningLog } from './warning-log.ts';
 
 // Captured at load time: tests that install fake timers later mean their own code, not this.
 const real = { clearTimeout, setImmediate, setTimeout, now: Date.now, monotonic: performance.now.bind(performance), random: Math.random };
@@ -9,9 +10,9 @@ const real = { clearTimeout, setImmediate, setTimeout, now: Date.now, monotonic:
 /**
  * The runtime of a real process. The only place in the packages that uses Node's clocks, timers and random numbers.
  *
- * @param log receives the log. Default: no logging.
+ * @param log receives the log. Default: {@link warningLog}.
  */
-export function systemRuntime(log: Logger = silentLog): Runtime {
+export function systemRuntime(log: Logger = warningLog(real)): Runtime {
   return {
     monotonic: real.monotonic,
     // On Linux, libuv reads CLOCK_BOOTTIME or /proc/uptime. Elsewhere the uptime derives from the wall clock, which is

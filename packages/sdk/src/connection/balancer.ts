@@ -54,6 +54,8 @@ export class Balancer {
   #keepAliveTimer: Timer | undefined;
   readonly #owner: BalancerOwner;
   readonly #clusterFilter: ClusterFilter;
+  /** Endpoints that hold other data than the rest. Each stays out until it or its witness loses its connection. */
+  readonly #excluded = new Map<Endpoint, { readonly witness: Endpoint; readonly why: string }>();
   #preferences: Preferences | undefined;
   /** The endpoints to choose from, in order of their turns. An endpoint with a larger share is in it several times. */
   #ready: readonly Endpoint[] = [];
@@ -160,10 +162,18 @@ export class Balancer {
     this.#clusterFilter.fix();
   }
 
+  /** Stops using an endpoint whose data contradicts that of `witness`. Returns false if that changes nothing. */
+  exclude(endpoint: Endpoint, witness: Endpoint, why: string): boolean {
+    if (this.#excluded.has(endpoint) || this.#excluded.has(witness) || endpoint.state !== 'ready') return false;
+    this.#excluded.set(endpoint, { witness, why });
+    this.#onState();
+    return true;
+  }
+
   status(): readonly EndpointStatus[] {
     return this.#endpoints.map((endpoint) => {
       const { address, state, failure } = endpoint;
-      const objection = this.#clusterFilter.objection(endpoint);
+      const objection = this.#clusterFilter.objection(endpoint) ?? this.#excluded.get(endpoint)?.why;
       if (objection !== undefined) return { address, state: 'failed', failure: objection };
       return { address, state, ...(failure !== undefined && { failure }) };
     });
@@ -181,6 +191,8 @@ export class Balancer {
   #onState(): void {
     if (this.#isClosed) return;
     this.#retire();
+    for (const [endpoint, { witness }] of this.#excluded)
+      if (endpoint.state !== 'ready' || witness.state !== 'ready' || !this.#endpoints.includes(witness)) this.#excluded.delete(endpoint);
     this.#clusterFilter.update(this.#endpoints);
     this.#select();
     this.#owner.onChange();
@@ -199,7 +211,8 @@ export class Balancer {
 
   /** Chooses from the ready endpoints. Suspect ones are left out, unless all are. */
   #select(): void {
-    const ready = this.#clusterFilter.select(this.#endpoints.filter((endpoint) => endpoint.state === 'ready'));
+    const usable = this.#endpoints.filter((endpoint) => endpoint.state === 'ready' && !this.#excluded.has(endpoint));
+    const ready = this.#clusterFilter.select(usable);
     const trusted = ready.filter((endpoint) => !endpoint.isSuspect);
     this.#ready = turnOf(trusted.length > 0 ? trusted : ready, this.#preferences);
   }

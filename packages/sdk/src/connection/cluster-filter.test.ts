@@ -29,7 +29,7 @@ test('does not use an endpoint of another cluster, and logs it once', async () =
   expect(await readFrom(scripted)).toEqual(['a:1', 'c:3']);
   const objection = 'is a member of another cluster (beef) than a:1 (feed), and not used: take it out of the endpoints';
   expect(scripted.client.state).toMatchObject({ state: 'degraded', reason: `b:2 failed: ${objection}` });
-  expect(warnings).toEqual([{ endpoint: 'b:2', reason: objection }]);
+  expect(warnings).toMatchObject([{ code: 'CONCLAVE_ENDPOINTS_DISAGREE', endpoint: 'b:2', reason: objection }]);
   await scripted.client.close();
 });
 

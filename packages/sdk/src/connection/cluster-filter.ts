@@ -132,7 +132,9 @@ export class ClusterFilter {
 
   #warn(endpoint: Endpoint): void {
     const reason = this.objection(endpoint);
-    if (reason !== undefined) this.#runtime.log.warn({ endpoint: endpoint.address, reason }, 'an endpoint belongs to another cluster');
+    if (reason === undefined) return;
+    const fields = { code: 'CONCLAVE_ENDPOINTS_DISAGREE', endpoint: endpoint.address, reason, err: `${endpoint.address} ${reason}` };
+    this.#runtime.log.warn(fields, 'an endpoint belongs to another cluster');
   }
 
   #isForeign(endpoint: Endpoint): boolean {

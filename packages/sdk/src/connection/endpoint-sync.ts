@@ -4,6 +4,7 @@ import { ConclaveError } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { Backoff } from './backoff.ts';
 import type { Engine } from './engine.ts';
+import { LastingFailure } from './lasting-failure.ts';
 import { parseEndpoints } from './parse-endpoints.ts';
 import { procedure, type RequestOptions } from './procedure.ts';
 import type { SrvDiscovery } from './srv-discovery.ts';
@@ -22,6 +23,7 @@ export class EndpointSync {
   readonly #isSecure: boolean;
   readonly #discovery: SrvDiscovery | undefined;
   readonly #backoff: Backoff;
+  readonly #failure: LastingFailure;
   #timer: Timer | undefined;
   #retryTimer: Timer | undefined;
 
@@ -31,6 +33,7 @@ export class EndpointSync {
     this.#isSecure = isSecure;
     this.#discovery = discovery;
     this.#backoff = new Backoff(engine.runtime, retryInitialMs, retryMaxMs);
+    this.#failure = new LastingFailure(engine.runtime, 'the endpoints cannot be updated');
     engine.attach(this);
     if (discovery !== undefined) engine.state.subscribe(() => this.#onStatus());
   }
@@ -59,8 +62,14 @@ export class EndpointSync {
     const again = (): void => {
       if (!this.#engine.isClosed) this.#timer = runtime.timer(intervalMs, () => this.repeat(intervalMs), { background: true });
     };
-    this.sync().then(again, (err: unknown) => {
-      if (!this.#engine.isClosed) runtime.log.warn({ err }, 'member list unavailable; keeping the current endpoints');
+    const onSynced = (): void => {
+      this.#failure.heal();
+      again();
+    };
+    this.sync().then(onSynced, (err: unknown) => {
+      if (this.#engine.isClosed) return;
+      runtime.log.warn({ err }, 'member list unavailable; keeping the current endpoints');
+      this.#failure.fail(err);
       again();
     });
   }

@@ -56,6 +56,9 @@ export class Endpoint implements Peer {
   /** True while connecting: the next failure is that of an attempt, not of an established connection. */
   #isAttempt = true;
   #isUnreachable = false;
+  #connectionNumber = 0;
+  /** Writes that wait for the answer to a ping. */
+  readonly #verifying: (() => void)[] = [];
 
   #retryTimer: Timer | undefined;
   #connectTimer: Timer | undefined;
@@ -82,6 +85,27 @@ export class Endpoint implements Peer {
 
   get isClosed(): boolean {
     return this.#isClosed;
+  }
+
+  /** Counts the connections that became ready. */
+  get connectionNumber(): number {
+    return this.#connectionNumber;
+  }
+
+  /** Whether the connection with this number is still ready. */
+  isConnectedAs(connectionNumber: number): boolean {
+    return connectionNumber === this.#connectionNumber && this.state === 'ready';
+  }
+
+  /** Whether the connection has been silent for so long that a firewall or load balancer may have forgotten it. */
+  get isDormant(): boolean {
+    return this.#liveness.isDormant;
+  }
+
+  /** Pings the peer. Calls back when it has answered, or the connection is gone. */
+  verify(done: () => void): void {
+    this.#verifying.push(done);
+    this.#liveness.ping(true);
   }
 
   /** Why the last connection failed, or why the present one is not used. */
@@ -128,7 +152,7 @@ export class Endpoint implements Peer {
   judge(end: CallEnd, isSlow: boolean): void {
     if (end.code === 0) this.#breaker.succeed();
     else if (!isMemberAtFault(end)) {
-      if (isAnswer(end) && end.code !== StatusCode.CANCELLED) this.#breaker.succeed();
+      if (isAnswer(end)) this.#breaker.succeed();
     } else if (isSlow || end.code !== StatusCode.DEADLINE_EXCEEDED) this.fail(end.message);
   }
 
@@ -155,6 +179,7 @@ export class Endpoint implements Peer {
     if (this.#isRetired && !isAlive) this.close();
     else if (isAlive || this.state !== 'ready') this.#listener.onSuspicion();
     else this.#replace('no answer to a ping');
+    this.#endVerifying();
   }
 
   /** Called when no new calls come. Closes after the last call or stream, or when the connection ends. */
@@ -171,6 +196,11 @@ export class Endpoint implements Peer {
     this.#liveness.close();
     for (const timer of [this.#retryTimer, this.#connectTimer]) timer?.cancel();
     this.#connection.close();
+    this.#runtime.endOfTurn(() => this.#endVerifying());
+  }
+
+  #endVerifying(): void {
+    for (const done of this.#verifying.splice(0)) done();
   }
 
   #open(): Connection {
@@ -186,6 +216,7 @@ export class Endpoint implements Peer {
     if (state === 'connecting') this.#setConnectTimer();
     else this.#clearConnectTimer();
     if (state === 'ready') {
+      this.#connectionNumber++;
       this.#backoff.reset();
       this.#liveness.renew();
       this.#failure = undefined;
@@ -194,6 +225,7 @@ export class Endpoint implements Peer {
       this.#breaker.reset();
     }
     if (state === 'failed') this.#failure = this.#connection.failure ?? 'the connection failed';
+    if (state === 'failed' && this.#failure?.includes('too_many_pings')) this.#pingLess();
     this.#listener.onChange(this.address, state, this.#failure);
     if (state === 'failed' && this.#isRetired) {
       this.close();
@@ -205,6 +237,13 @@ export class Endpoint implements Peer {
       this.#connectLater();
     }
     this.#listener.onState();
+  }
+
+  #pingLess(): void {
+    const intervalMs = this.#liveness.slowDown();
+    const message =
+      'the server ended the connection with too_many_pings; pinging half as often. Raise keepaliveMs above its --grpc-keepalive-min-time';
+    this.#runtime.log.warn({ endpoint: this.address, intervalMs }, message);
   }
 
   #connectLater(): void {
@@ -246,5 +285,6 @@ export class Endpoint implements Peer {
     // Before the old calls end: otherwise they would be retried on this endpoint.
     this.#listener.onState();
     old.close();
+    this.#endVerifying();
   }
 }

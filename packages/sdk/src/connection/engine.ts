@@ -1,17 +1,18 @@
-import type { Runtime, Transport } from '@conclave/wire';
+import type { Runtime, Timer, Transport } from '@conclave/wire';
 import { ConclaveError, invalidArgument, type Outcome } from '../errors/conclave-error.ts';
 import type { Meter } from '../metrics/meter.ts';
 import { ObservableState } from '../rx/observable-state.ts';
 import { Authenticator, authenticateProcedure, type Credentials, callersTokens, type Login } from './authenticator.ts';
-import { Balancer, type Choice } from './balancer.ts';
+import { Balancer, type Choice, describeEndpoints } from './balancer.ts';
 import { type ClientStatus, statusOf } from './client-status.ts';
 import { EndpointJournal } from './endpoint-journal.ts';
 import { HedgeBudget } from './hedge-budget.ts';
+import { toleratedMs } from './lasting-failure.ts';
 import type { KeepaliveSettings } from './liveness.ts';
 import type { Middleware } from './middleware.ts';
 import { askCluster, probe } from './probe.ts';
 import type { CallHost, Closable, Procedure, RequestOptions } from './procedure.ts';
-import { ReadOrder } from './read-order.ts';
+import { Timeline } from './timeline.ts';
 import { anonymous } from './token.ts';
 import { UnaryCall } from './unary-call.ts';
 
@@ -39,12 +40,15 @@ export class Engine implements CallHost {
   readonly balancer: Balancer;
   readonly authenticator: Authenticator | undefined;
   readonly parked: Set<Closable> = new Set();
-  readonly order: ReadOrder | undefined;
+  readonly timeline: Timeline = new Timeline(this);
+  readonly isOrdered: boolean;
   readonly middleware: readonly Middleware[] | undefined;
   readonly hedgeBudget: HedgeBudget = new HedgeBudget();
   readonly meter: Meter | undefined;
   /** False once a server has replied that it does not implement range streams. */
   hasRangeStreams = true;
+  /** False once a server has given a watch another id than the client chose, as etcd's grpc-proxy does. */
+  keepsWatchIds = true;
   readonly #options: EngineOptions;
   readonly #members = new Map<string, Engine>();
   readonly #deadlineMs: number;
@@ -59,7 +63,7 @@ export class Engine implements CallHost {
     this.meter = options.meter;
     this.#options = options;
     this.#deadlineMs = options.deadlineMs;
-    this.order = options.ordered ? new ReadOrder() : undefined;
+    this.isOrdered = options.ordered;
     this.authenticator = options.credentials && this.#authenticate(options.credentials);
     this.balancer = new Balancer(options.choice, options.transport, options.runtime, options.keepalive, {
       journal: new EndpointJournal(options.runtime.log, options.meter),
@@ -113,6 +117,25 @@ export class Engine implements CallHost {
     return member;
   }
 
+  /** Warns once a minute while no endpoint has been ready for 30 s or more. */
+  warnOfOutages(): void {
+    let timer: Timer | undefined;
+    const warn = (): void => {
+      const message =
+        'no endpoint has been reachable for 30 s: calls fail, and views, settings and flags may be stale. Check the store and the network';
+      this.runtime.log.warn({ code: 'CONCLAVE_STORE_UNAVAILABLE', err: describeEndpoints(this.balancer.status()) }, message);
+      timer = this.runtime.timer(2 * toleratedMs, warn, { background: true });
+    };
+    this.state.subscribe(({ state, endpoints }) => {
+      if (state !== 'closed' && !endpoints.some((endpoint) => endpoint.state === 'ready')) {
+        timer ??= this.runtime.timer(toleratedMs, warn, { background: true });
+        return;
+      }
+      timer?.cancel();
+      timer = undefined;
+    });
+  }
+
   #status(): ClientStatus {
     return statusOf(this.balancer.status(), {
       isClosed: this.#isClosed,
@@ -157,7 +180,8 @@ export class Engine implements CallHost {
   #onRefusal(): void {
     const err = this.authenticator?.refusal;
     // Logged for the first rejection, not for each retry.
-    if (err !== undefined && !this.#isRefused) this.runtime.log.warn({ err }, 'the server does not accept the credentials');
+    if (err !== undefined && !this.#isRefused)
+      this.runtime.log.warn({ code: 'CONCLAVE_CREDENTIALS_REFUSED', err }, 'the server does not accept the credentials: correct them');
     this.#isRefused = err !== undefined;
     this.state.set(this.#status());
   }

@@ -6,6 +6,9 @@ const awaitedSilenceMs = 500;
 const slowTicks = 2;
 /** Minimum time between pings while the server sends nothing: etcd closes connections with pings less than 5 s apart. */
 const pingFloorMs = 6_000;
+/** Silence after which a write does not rely on the connection. Firewalls and load balancers forget one after a few minutes. */
+const dormantMs = 60_000;
+const slowdownMax = 1_024;
 
 export interface KeepaliveSettings {
   /** Silence after which a connection with only streams is pinged. */
@@ -49,7 +52,11 @@ export class Liveness {
   #inFlight = 0;
   /** Open calls that wait for a response. */
   #awaiting = 0;
-  #heard = false;
+  /** Whether the peer has sent something, or a call has begun, since the last tick. */
+  #isActive = false;
+  #heardAt = 0;
+  /** Factor for the time between pings, raised when the server objects to them. */
+  #slowdown = 1;
   /** When the first unanswered call ended since the peer last sent something. */
   #unansweredAt: number | undefined;
   #silentMs = 0;
@@ -75,10 +82,20 @@ export class Liveness {
     return this.#isPinging;
   }
 
+  get isDormant(): boolean {
+    return this.#runtime.monotonic() - this.#heardAt > dormantMs;
+  }
+
+  /** Doubles the time between pings. Returns the new minimum, in milliseconds. */
+  slowDown(): number {
+    this.#slowdown = Math.min(slowdownMax, 2 * this.#slowdown);
+    return pingFloorMs * this.#slowdown;
+  }
+
   /** Registers a call or stream. `call` is notified when its response takes long. */
   begin(isAwaited: boolean, call: AwaitedCall | undefined): void {
     if (call !== undefined) this.#calls.set(call, this.#ticks);
-    if (this.#inFlight++ === 0) this.#heard = true;
+    if (this.#inFlight++ === 0) this.#isActive = true;
     if (!isAwaited) {
       if (this.#tickTimer === undefined) this.#setTick();
       return;
@@ -86,7 +103,7 @@ export class Liveness {
     this.#awaiting++;
     // The timer outlives the call, so that many short calls share one.
     if (this.#tickTimer === undefined || this.#tickMs > awaitedSilenceMs) {
-      this.#heard = true;
+      this.#isActive = true;
       this.#setTick();
     }
     // Calls with deadlines shorter than the silence would never trigger a ping from the timer.
@@ -103,12 +120,15 @@ export class Liveness {
 
   /** Called when the peer has sent something. */
   hear(): void {
-    this.#heard = true;
+    this.#isActive = true;
+    this.#heardSincePing = true;
+    this.#heardAt = this.#runtime.monotonic();
     this.#unansweredAt = undefined;
   }
 
   /** Called when the connection is ready, or a ping was answered. */
   renew(): void {
+    this.#heardAt = this.#runtime.monotonic();
     this.#silentMs = 0;
     this.#unansweredAt = undefined;
   }
@@ -122,23 +142,25 @@ export class Liveness {
     this.#tickTimer?.cancel();
   }
 
-  /** Sends a ping, unless one is unanswered or the server would not tolerate it yet. */
-  ping(): void {
+  /** Sends a ping, unless one is unanswered or the server would not tolerate it yet. An urgent one does not wait for that. */
+  ping(isUrgent = false): void {
     if (this.#isPinging || this.#peer.isClosed || this.#peer.state !== 'ready') return;
     const now = this.#runtime.monotonic();
-    if (!this.#heardSincePing && now - this.#lastPingAt < pingFloorMs) return;
+    if (!isUrgent && !this.#heardSincePing && now - this.#lastPingAt < pingFloorMs * this.#slowdown) return;
     this.#isPinging = true;
     this.#lastPingAt = now;
     this.#heardSincePing = false;
     const pinged = this.#peer.connection;
     this.#peer.onPing();
-    pinged.ping(this.#settings.keepaliveTimeoutMs, (isAlive) => this.#onPong(pinged, isAlive));
+    pinged.ping(this.#settings.keepaliveTimeoutMs, (isAnswered) => this.#onPong(pinged, isAnswered));
   }
 
-  #onPong(pinged: Connection, isAlive: boolean): void {
+  #onPong(pinged: Connection, isAnswered: boolean): void {
     // The connection was replaced before the reply.
     if (pinged !== this.#peer.connection || this.#peer.isClosed) return;
     this.#isPinging = false;
+    // A busy server may answer other calls first.
+    const isAlive = isAnswered || this.#heardSincePing;
     if (isAlive) this.renew();
     this.#peer.onPong(isAlive);
   }
@@ -162,13 +184,12 @@ export class Liveness {
     }
     const elapsedMs = this.#tickMs;
     this.#setTick();
-    if (this.#heard) {
-      this.#heard = false;
-      this.#heardSincePing = true;
+    if (this.#isActive) {
+      this.#isActive = false;
       this.#silentMs = 0;
       return;
     }
     this.#silentMs += elapsedMs;
-    if (this.#silentMs >= (this.#awaiting > 0 ? awaitedSilenceMs : this.#settings.keepaliveMs)) this.ping();
+    if (this.#silentMs >= (this.#awaiting > 0 ? awaitedSilenceMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
   }
 }

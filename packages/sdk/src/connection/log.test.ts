@@ -119,7 +119,7 @@ describe('the log', () => {
     };
     for (let attempt = 0; attempt < 3; attempt++) await runtime.run(client.get('k').catch(() => {}));
     expect(lines('warn')).toMatchObject([
-      { err: { code: 'authentication-failed', outcome: 'not-applied' }, msg: 'the server does not accept the credentials' },
+      { err: { code: 'authentication-failed', outcome: 'not-applied' }, msg: 'the server does not accept the credentials: correct them' },
     ]);
     isAccepted = true;
     await runtime.run(client.get('k'));
@@ -150,7 +150,7 @@ describe('the log', () => {
     serveWatches(script);
     script.onCall = (call) => call.reply(found);
     const view = await runtime.run(client.view('k'));
-    script.stream.send(WatchResponse.encode({ watchId: 1n, canceled: true, compactRevision: 20 }));
+    script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, canceled: true, compactRevision: 20 }));
     await runtime.advance(100);
     expect(lines('warn')).toMatchObject([{ revision: 7, msg: 'a view missed compacted history and reads all keys again' }]);
     await view.close();
@@ -162,7 +162,7 @@ describe('the log', () => {
     script.onCall = (call) => call.reply(found);
     const subscription = client.watch('k', { onCompacted: 'relist' }).subscribe();
     await runtime.advance(100);
-    script.stream.send(WatchResponse.encode({ watchId: 1n, canceled: true, compactRevision: 7 }));
+    script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, canceled: true, compactRevision: 7 }));
     await runtime.advance(100);
     expect(lines('warn')).toMatchObject([{ revision: 7, msg: 'a watch missed compacted history and reads its range again' }]);
     subscription.unsubscribe();
@@ -223,8 +223,8 @@ test('never contains a value, a password, a token or a request', async () => {
       return call.reply(LeaseGrantResponse.encode({ id: LeaseGrantRequest.decode(call.request).id, ttl: 3 }));
     call.reply(written);
   };
-  client.watch('k', { startRevision: 5n }).subscribe();
   const ignore = (): void => {};
+  client.watch('k', { startRevision: 5n }).subscribe({ error: ignore });
   for (let round = 0; round < 5; round++) {
     await runtime.run(client.get('k').catch(ignore));
     await runtime.run(client.put('k', value).catch(ignore));

@@ -144,7 +144,7 @@ export class MiddlewareChain implements InterceptedCall {
   }
 
   #complain(err: unknown, message = 'a middleware failed after next(); the call goes on'): void {
-    this.#runtime.log.warn({ err, method: this.method }, message);
+    this.#runtime.log.warn({ code: 'CONCLAVE_OBSERVER_FAILED', err, method: this.method }, message);
   }
 }
 

@@ -211,7 +211,12 @@ describe('middleware', () => {
     expect(told).toEqual([]);
     resolve();
     await runtime.advance(1);
-    expect(told).toEqual([[{ err: new Error('too late'), method: 'Put' }, 'a middleware failed after the call it held back had ended']]);
+    expect(told).toEqual([
+      [
+        { code: 'CONCLAVE_OBSERVER_FAILED', err: new Error('too late'), method: 'Put' },
+        'a middleware failed after the call it held back had ended',
+      ],
+    ]);
   });
 
   test('onEnd works after the end of a call, and within a listener', async () => {
@@ -304,7 +309,7 @@ describe('middleware', () => {
     script.onCall = (call) => call.reply(written);
     expect((await runtime.run(client.put('k', 'v'))).revision).toBe(7n);
     expect(script.calls).toHaveLength(1);
-    expect(lines).toEqual(Array.from({ length: 4 }, () => ({ err: late, method: 'Put' })));
+    expect(lines).toEqual(Array.from({ length: 4 }, () => ({ code: 'CONCLAVE_OBSERVER_FAILED', err: late, method: 'Put' })));
   });
 
   test('adds metadata, but cannot replace that of the client', async () => {

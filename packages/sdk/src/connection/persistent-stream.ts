@@ -78,9 +78,9 @@ export class PersistentStream implements MovableStream {
     return this.#stream !== undefined;
   }
 
-  /** The address of the endpoint; undefined while the stream is not open. */
-  get endpoint(): string | undefined {
-    return this.#endpoint?.address;
+  /** Undefined while the stream is not open. */
+  get endpoint(): Endpoint | undefined {
+    return this.#endpoint;
   }
 
   /** Sends if the stream is open, and drops the message otherwise: `onOpen` sends what is needed. */

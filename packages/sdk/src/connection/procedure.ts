@@ -5,7 +5,7 @@ import type { Meter } from '../metrics/meter.ts';
 import type { Balancer } from './balancer.ts';
 import type { HedgeBudget } from './hedge-budget.ts';
 import type { Middleware } from './middleware.ts';
-import type { ReadOrder } from './read-order.ts';
+import type { Header, Timeline } from './timeline.ts';
 import type { TokenSource } from './token.ts';
 
 /** A remote procedure, and how to encode, retry and decode its calls. Created once, not for each call. */
@@ -16,8 +16,8 @@ export interface Procedure<Request, Response, Context, Result> {
   readonly output: Pick<MessageCodec<Response>, 'decode'>;
   /** Whether a call may be sent twice without harm. If not, it is a mutation whose outcome can be `unknown`. */
   readonly isRepeatable: boolean;
-  /** Returns the revision of the store from the response header, if it has one. An `ordered` client compares reads by it. */
-  revision?(response: Response): number;
+  /** Returns the header of a response, if it has the revision of the store. */
+  header?(response: Response): Header | undefined;
   /** Whether to send calls without a token, and without waiting for one. Default: false. */
   readonly isAnonymous?: boolean;
   /** Called just before each attempt. */
@@ -59,8 +59,9 @@ export interface CallHost {
   /** Calls and other parts that wait. They are closed with the client. */
   readonly parked: Set<Closable>;
   readonly isClosed: boolean;
-  /** Set for an `ordered` client. */
-  readonly order: ReadOrder | undefined;
+  readonly timeline: Timeline;
+  /** Whether reads must not be older than what the client has seen. */
+  readonly isOrdered: boolean;
   /** Undefined if there is none. */
   readonly middleware: readonly Middleware[] | undefined;
   readonly hedgeBudget: HedgeBudget;

@@ -3,11 +3,15 @@ import { get } from '@conclave/sdk';
 import { type ScriptedCall, type ScriptedClient, scriptedClient } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 
-/** Revision of each member. */
+/** Revision of each member. A linearizable read is at the highest revision that any member has had. */
 let revisions: Record<string, number>;
 
+let committed: number;
+
 function answer(call: ScriptedCall): void {
-  const header = { revision: revisions[call.address] ?? 0 };
+  committed = Math.max(committed, ...Object.values(revisions));
+  const isCheck = call.path === KV.methods.range.path && RangeRequest.decode(call.request).keysOnly;
+  const header = { revision: isCheck ? committed : (revisions[call.address] ?? 0) };
   if (call.path === KV.methods.put.path) call.reply(PutResponse.encode({ header }));
   else if (call.path === KV.methods.txn.path)
     call.reply(TxnResponse.encode({ header, succeeded: true, responses: [{ responseRange: { header } }] }));
@@ -16,6 +20,7 @@ function answer(call: ScriptedCall): void {
 
 async function client(options: { readonly ordered?: boolean; readonly endpoints?: string } = {}): Promise<ScriptedClient> {
   const scripted = await scriptedClient({ endpoints: 'a:1,b:2', ordered: true, ...options });
+  committed = 0;
   scripted.script.onCall = answer;
   return scripted;
 }
@@ -55,7 +60,7 @@ describe('a client with the option ordered', () => {
     expect(scripted.runtime.monotonic()).toBeLessThanOrEqual(1_000);
     const controller = new AbortController();
     scripted.runtime.timer(50, () => controller.abort());
-    await expect(scripted.runtime.run(scripted.client.get('k', { signal: controller.signal }))).rejects.toMatchObject({
+    await expect(scripted.runtime.run(scripted.client.get('k', { serializable: true, signal: controller.signal }))).rejects.toMatchObject({
       code: 'cancelled',
     });
   });
@@ -71,14 +76,15 @@ describe('a client with the option ordered', () => {
         stream.onWrite = (bytes) => {
           if (WatchRequest.decode(bytes).createRequest === undefined) return;
           const header = { revision: 9 };
-          stream.send(WatchResponse.encode({ header, created: true, watchId: 1n }));
-          stream.send(WatchResponse.encode({ header, watchId: 1n, events: [{ kv: { key: Buffer.from('k'), modRevision: 9 } }] }));
+          stream.send(WatchResponse.encode({ header, created: true, watchId: 1_000_001n }));
+          stream.send(WatchResponse.encode({ header, watchId: 1_000_001n, events: [{ kv: { key: Buffer.from('k'), modRevision: 9 } }] }));
         };
       };
       const events = scripted.client.watch('k', { startRevision: 9 })[Symbol.asyncIterator]();
       await runtime.run(events.next());
       await runtime.run(Promise.resolve(events.return?.()));
     }
+    committed = 9;
     revisions = { 'a:1': 8, 'b:2': 8 };
     await expect(listed(scripted)).rejects.toMatchObject({ code: 'stale' });
   });
@@ -114,5 +120,5 @@ test('a client without the option accepts any revision', async () => {
   const scripted = await client({ ordered: false });
   const seen = [await listed(scripted), await listed(scripted), await listed(scripted)];
   expect(new Set(seen)).toEqual(new Set([5, 9]));
-  expect(scripted.script.calls.every(({ request }) => RangeRequest.decode(request).serializable)).toBe(true);
+  expect(scripted.script.calls.filter(({ request }) => RangeRequest.decode(request).serializable)).toHaveLength(3);
 });

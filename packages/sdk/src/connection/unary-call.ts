@@ -1,16 +1,18 @@
-import { StatusCode } from '@conclave/protocol';
+import { KV, type RangeRequest, StatusCode } from '@conclave/protocol';
 import type { Call, CallEnd, CallOptions } from '@conclave/wire';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { fromCallEnd, isAnswer, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
+import { withPermissionsOfCall } from '../errors/with-permissions.ts';
 import { onAbort } from './abort.ts';
 import { heldBack, stale, unreachable } from './call-errors.ts';
 import { CallWait } from './call-wait.ts';
 import type { Endpoint } from './endpoint.ts';
 import { type Attempt, Hedges } from './hedges.ts';
+import { LastingFailure } from './lasting-failure.ts';
 import type { AwaitedCall } from './liveness.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
 import type { CallHost, Procedure, RequestOptions } from './procedure.ts';
-import type { ReadOrder } from './read-order.ts';
+import type { Expected, Header, Seen } from './timeline.ts';
 import { notIdentified, refusalsMax, type Token } from './token.ts';
 
 /**
@@ -30,8 +32,9 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   readonly #resolve: (result: Result) => void;
   readonly #reject: (error: ConclaveError) => void;
 
-  /** The highest revision the client had seen when the call was made. The response must not be older. */
-  readonly #seen: number;
+  /** The highest revision the client had seen when the call was made. */
+  readonly #seen: Seen;
+  readonly #expected: Expected;
 
   #isSettled = false;
   #isCancelled = false;
@@ -47,6 +50,8 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   #failure: CallEnd | undefined;
   /** Created for the first wait. */
   #lazyWait: CallWait | undefined;
+  /** Created for the first retry. */
+  #lasting: LastingFailure | undefined;
   #stopListening: (() => void) | undefined;
   readonly #chain: MiddlewareChain | undefined;
   /** Start of the call, for the metrics; NaN without metrics, and before the start. */
@@ -67,7 +72,8 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#context = context;
     this.#deadline = host.deadlineOf(options?.deadlineMs);
     this.#signal = options?.signal ?? undefined;
-    this.#seen = host.order?.highest ?? 0;
+    this.#seen = host.timeline.seen;
+    this.#expected = expectedOf(procedure, request);
     this.#resolve = resolve;
     this.#reject = reject;
     if (host.middleware === undefined) return;
@@ -142,7 +148,24 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#lazyWait?.end();
     const endpoint = this.#host.balancer.pick(avoid);
     if (endpoint === undefined) this.#waitForEndpoint();
+    else this.#attemptOn(endpoint);
+  }
+
+  #attemptOn(endpoint: Endpoint): void {
+    if (!this.#procedure.isRepeatable && endpoint.isDormant) this.#verify(endpoint);
     else if (this.#authenticate()) this.#send(endpoint);
+  }
+
+  /** Pings before a write is sent. On a dead connection its outcome would be unknown, and it could not be sent again. */
+  #verify(endpoint: Endpoint): void {
+    const { connectionNumber } = endpoint;
+    this.#wait.park(() => this.#fail(unreachable(this.#host.balancer.status(), this.#failure)));
+    endpoint.verify(() => {
+      if (this.#isSettled) return;
+      this.#wait.end();
+      if (endpoint.isConnectedAs(connectionNumber)) this.#attemptOn(endpoint);
+      else this.#attempt(endpoint);
+    });
   }
 
   #waitForEndpoint(): void {
@@ -232,7 +255,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     else if (this.#isCancelled) this.#fail(cancelled('the call', this.#signal, this.#outcomeOf(end)));
     else if (this.#mayRenew(end)) this.#renew(end, endpoint);
     else if (this.#mayRepeat(end)) this.#retry(end, endpoint);
-    else this.#fail(fromCallEnd(end, !this.#procedure.isRepeatable));
+    else this.#fail(withPermissionsOfCall(fromCallEnd(end, !this.#procedure.isRepeatable), this.#procedure.path, this.#request));
   }
 
   #onHedgeDone({ endpoint, call }: Attempt, end: CallEnd, response: Uint8Array | undefined): void {
@@ -288,6 +311,8 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
 
   #retry(end: CallEnd, endpoint: Endpoint): void {
     this.#failure = end;
+    this.#lasting ??= new LastingFailure(this.#host.runtime, 'a call keeps failing');
+    this.#lasting.fail(end.message);
     // No pause before the first retry if the connection was dead and another endpoint is ready.
     const pauseMs = this.#wait.nextPauseMs(end.notProcessed && this.#host.balancer.hasOther(endpoint));
     if (pauseMs === 0) this.#attempt(endpoint);
@@ -295,13 +320,13 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     else this.#fail(fromCallEnd(end, !this.#procedure.isRepeatable));
   }
 
-  #isInOrder(response: Response, order: ReadOrder): boolean {
-    const revision = this.#procedure.revision?.(response);
-    if (revision === undefined) return true;
-    // Only reads are compared: a write has been done, whatever its revision.
-    if (this.#procedure.isRepeatable && revision < this.#seen) return false;
-    order.observe(revision);
-    return true;
+  /** Reports the header to the timeline. Returns false if an `ordered` client must not use the response. */
+  #isInOrder(header: Header, endpoint: Endpoint): boolean {
+    const { timeline, isOrdered } = this.#host;
+    timeline.observe(header, endpoint, this.#seen, this.#expected);
+    if (this.#expected !== 'any' || header.revision >= this.#seen.revision || timeline.seen.era !== this.#seen.era) return true;
+    timeline.doubt(endpoint, () => firstKeyOf(this.#procedure.path, this.#request));
+    return !isOrdered;
   }
 
   /** Retries on another member, as this one lags behind. */
@@ -316,7 +341,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
       return;
     }
     const pauseMs = this.#wait.nextPauseMs(this.#host.balancer.hasOther(endpoint));
-    if (!this.#wait.allows(pauseMs)) this.#fail(stale(this.#seen));
+    if (!this.#wait.allows(pauseMs)) this.#fail(stale(this.#seen.revision));
     else if (pauseMs === 0) this.#attempt(endpoint);
     else this.#wait.pause(pauseMs, () => this.#attempt(endpoint));
   }
@@ -330,11 +355,12 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     let result: Result;
     try {
       const response = this.#procedure.output.decode(bytes);
-      if (this.#host.order !== undefined && !this.#isInOrder(response, this.#host.order)) {
+      const header = this.#procedure.header?.(response);
+      if (header !== undefined && !this.#isInOrder(header, endpoint)) {
         this.#retryElsewhere(endpoint);
         return;
       }
-      this.#host.meter?.see(this.#procedure.revision?.(response) ?? 0);
+      this.#host.meter?.see(header?.revision ?? 0);
       result = this.#procedure.result(response, this.#context);
     } catch (cause) {
       const outcome = this.#procedure.isRepeatable ? 'not-applied' : 'applied';
@@ -366,3 +392,18 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
 }
 
 const noOptions = {};
+const { put, range, txn } = KV.methods;
+
+function expectedOf({ path, isRepeatable }: { readonly path: string; readonly isRepeatable: boolean }, request: unknown): Expected {
+  if (path === put.path) return 'next';
+  if (path === range.path) return (request as Partial<RangeRequest>).serializable === true ? 'any' : 'same';
+  // etcd answers a transaction without writes locally, unless it has a linearizable read.
+  return isRepeatable ? 'any' : 'same';
+}
+
+/** Returns a key that a read names, and that its user may therefore read. */
+function firstKeyOf(path: string, request: Uint8Array): Uint8Array | undefined {
+  if (path === range.path) return range.input.decode(request).key;
+  const { compare, success, failure } = txn.input.decode(request);
+  return (compare[0] ?? [...success, ...failure][0]?.requestRange)?.key;
+}

@@ -30,7 +30,7 @@ beforeEach(async () => {
   controller = new AbortController();
   stored = { value: '5 x', modRevision: 6 };
   scripted.script.onCall = (call) => {
-    const header = { revision: 20 };
+    const header = { revision: 30 };
     if (call.path === KV.methods.range.path) {
       const kvs =
         stored === undefined ? [] : [{ key: Buffer.from('cursor'), value: Buffer.from(stored.value), modRevision: stored.modRevision }];
@@ -47,7 +47,7 @@ beforeEach(async () => {
       const { createRequest } = WatchRequest.decode(bytes);
       if (createRequest === undefined) return;
       creates.push(createRequest);
-      stream.send(WatchResponse.encode({ header: { revision: 20 }, watchId: createRequest.watchId, created: true }));
+      stream.send(WatchResponse.encode({ header: { revision: 30 }, watchId: createRequest.watchId, created: true }));
     };
   };
 });
@@ -137,7 +137,7 @@ test('retries a move with an unknown outcome and recognises its own value', asyn
     const value = TxnRequest.decode(call.request).success[0]?.requestPut?.value;
     const kvs = [{ key: Buffer.from('cursor'), value, modRevision: 12 }];
     if (attempts < 3) call.end(StatusCode.UNAVAILABLE, { message: 'connection lost' });
-    else call.reply(TxnResponse.encode({ header: { revision: 13 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
+    else call.reply(TxnResponse.encode({ header: { revision: 30 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
   };
   const done = consume();
   await scripted.runtime.advance(10);
@@ -185,7 +185,7 @@ test.each([
   scripted.script.onCall = (call) => {
     if (call.path !== KV.methods.txn.path) return onCall(call);
     const kvs = [{ key: Buffer.from('cursor'), value: Buffer.from('9 other'), modRevision }];
-    call.reply(TxnResponse.encode({ header: { revision: 13 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
+    call.reply(TxnResponse.encode({ header: { revision: 30 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
   };
   const done = consume();
   const ended = expect(done).rejects.toMatchObject({ code, outcome: 'not-applied' });
@@ -205,7 +205,7 @@ test.each([
     if (call.path !== KV.methods.txn.path) return onCall(call);
     const kvs = [{ key: Buffer.from('cursor'), value: Buffer.from('9 other'), modRevision }];
     if (++attempts === 1) call.end(StatusCode.UNAVAILABLE, { message: 'connection lost' });
-    else call.reply(TxnResponse.encode({ header: { revision: 13 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
+    else call.reply(TxnResponse.encode({ header: { revision: 30 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
   };
   const done = consume();
   const ended = expect(done).rejects.toMatchObject({ code, outcome: 'unknown' });
@@ -249,7 +249,7 @@ test('reads existing keys page by page, and starts again if their revision is co
     pages++;
     const kvs = [{ key: Buffer.from(`in/${pages}`), value: Buffer.from('v'), modRevision: 3 }];
     if (pages === 2) call.end(11, { message: 'etcdserver: mvcc: required revision has been compacted' });
-    else call.reply(RangeResponse.encode({ header: { revision: 20 }, kvs, more: pages === 1 || pages === 3 }));
+    else call.reply(RangeResponse.encode({ header: { revision: 30 }, kvs, more: pages === 1 || pages === 3 }));
   };
   const done = consume();
   await scripted.runtime.advance(10);

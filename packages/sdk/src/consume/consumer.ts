@@ -74,6 +74,7 @@ export class Consumer {
   #queue = new DeliveryQueue();
   #handle: WatchHandle | undefined;
   #isHeldBack = false;
+  #isRestored = false;
   /** Error that ended the watch. */
   #failure: { readonly error: unknown } | undefined;
   #wake: () => void = () => {};
@@ -107,7 +108,7 @@ export class Consumer {
     if (signal?.aborted === true) return;
     const stopListening = signal === undefined ? undefined : onAbort(signal, () => this.#stop(signal.reason));
     try {
-      await this.#consume();
+      while (await this.#consumeUntilRestored());
     } catch (error) {
       // The cursor tells the next run whether the commit in progress at the time of the abort succeeded.
       if (!this.#life.signal.aborted) throw error;
@@ -122,12 +123,29 @@ export class Consumer {
     this.#wake();
   }
 
+  /** Returns true if the store was restored. Its cursor then tells what it has consumed, not the one in memory. */
+  async #consumeUntilRestored(): Promise<boolean> {
+    this.#isRestored = false;
+    const stopListening = this.#source.engine.timeline.subscribe(() => {
+      this.#isRestored = true;
+      this.#wake();
+    });
+    try {
+      await this.#consume();
+    } catch (error) {
+      if (!this.#isRestored || !isConclaveError(error, 'cursor-moved')) throw error;
+    } finally {
+      stopListening();
+    }
+    return this.#isRestored && !this.#life.signal.aborted;
+  }
+
   async #consume(): Promise<void> {
     const { signal } = this.#life;
     await this.#cursor.read(signal);
     if (this.#cursor.revision === undefined) await this.#resync('started');
     this.#watch();
-    while (!signal.aborted) {
+    while (!signal.aborted && !this.#isRestored) {
       if (!this.#queue.isEmpty) {
         const delivery = this.#queue.take(this.#eventsMax, this.#prefix);
         this.#holdBack();
@@ -163,7 +181,7 @@ export class Consumer {
     const { signal } = this.#life;
     const isEmpty = delivery.type === 'events' && delivery.events.length === 0;
     const operations = isEmpty ? undefined : await this.#body(delivery, signal);
-    if (signal.aborted) return;
+    if (signal.aborted || this.#isRestored) return;
     await this.#cursor.move(delivery.revision, this.#options.guards ?? [], operations ?? [], signal);
   }
 

@@ -41,6 +41,8 @@ export class DurableCursor {
 
   async read(signal: AbortSignal): Promise<void> {
     const kv = await this.#namespace.get(this.#key, { deadlineMs: Number.POSITIVE_INFINITY, signal });
+    this.#revision = undefined;
+    this.#modRevision = 0n;
     if (kv === undefined) return;
     const revision = /^(\d+) /.exec(kv.value)?.[1];
     if (revision === undefined) throw invalidArgument(`the key ${kv.key} does not contain a cursor`);
@@ -87,7 +89,9 @@ export class DurableCursor {
   }
 
   #warn(err: ConclaveError): void {
-    this.#engine.runtime.log.warn({ err, cursor: this.#name }, 'a consumer cannot move its cursor; retrying');
+    // `retry` warns of an outage that lasts.
+    const code = err.code === 'no-space' ? 'CONCLAVE_CALL_REFUSED' : undefined;
+    this.#engine.runtime.log.warn({ code, err, cursor: this.#name }, 'a consumer cannot move its cursor; retrying');
   }
 }
 

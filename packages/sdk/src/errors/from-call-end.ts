@@ -47,9 +47,9 @@ export function isTransient(end: CallEnd): boolean {
   return row.retry === 'unavailable' || row.retry === 'other-member';
 }
 
-/** Returns whether the server responded; false for a lost connection or an expired deadline. */
+/** Returns whether the server responded; false for a call that was never sent, was cancelled or reached its deadline. */
 export function isAnswer(end: CallEnd): boolean {
-  return end.code === 0 || (!end.notProcessed && end.code !== StatusCode.DEADLINE_EXCEEDED);
+  return end.code === 0 || (!end.notProcessed && end.code !== StatusCode.DEADLINE_EXCEEDED && end.code !== StatusCode.CANCELLED);
 }
 
 /** Returns whether the failure is due to the member, not to the request. */

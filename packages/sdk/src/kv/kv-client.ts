@@ -16,7 +16,7 @@ import {
 } from './operation.ts';
 import {
   type DeleteResult,
-  headerRevision,
+  headerOf,
   type ListResult,
   type PutResult,
   toDeleteResult,
@@ -76,25 +76,25 @@ export interface CompactOptions {
 
 const putProcedure = procedure(KV.methods.put, {
   isRepeatable: false,
-  revision: headerRevision,
+  header: headerOf,
   result: toPutResult,
 });
 
 const getProcedure = procedure(KV.methods.range, {
   isRepeatable: true,
-  revision: headerRevision,
+  header: headerOf,
   result: toGetResult,
 });
 
 const listProcedure = procedure(KV.methods.range, {
   isRepeatable: true,
-  revision: headerRevision,
+  header: headerOf,
   result: toListResult,
 });
 
 const deleteProcedure = procedure(KV.methods.deleteRange, {
   isRepeatable: false,
-  revision: headerRevision,
+  header: headerOf,
   result: toDeleteResult,
 });
 

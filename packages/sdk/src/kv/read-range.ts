@@ -2,7 +2,7 @@ import { type Init, KV, PackedRange, type RangeRequest, type RangeResponse } fro
 import type { Engine } from '../connection/engine.ts';
 import type { Procedure, RequestOptions } from '../connection/procedure.ts';
 import { settledLater } from '../errors/settled-later.ts';
-import { headerRevision } from './result.ts';
+import { headerOf } from './result.ts';
 
 /** Reads a range and returns the response of the server. For callers that combine several reads at one revision. */
 export function readRange(engine: Engine, request: Init<RangeRequest>, options: RequestOptions | undefined): Promise<RangeResponse> {
@@ -28,6 +28,6 @@ function readAs<Response>(
 }
 
 const { path, input, output } = KV.methods.range;
-const common = { path, input, isRepeatable: true, revision: headerRevision } as const;
+const common = { path, input, isRepeatable: true, header: headerOf } as const;
 const rangeProcedure: RangeProcedure<RangeResponse> = { ...common, output, result: (response) => response };
 const packedProcedure: RangeProcedure<PackedRange> = { ...common, output: PackedRange, result: (response) => response };

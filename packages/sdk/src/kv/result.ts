@@ -1,4 +1,5 @@
 import type { DeleteRangeResponse, PutResponse, RangeResponse, KeyValue as WireKeyValue } from '@conclave/protocol';
+import type { Header } from '../connection/timeline.ts';
 import { withJsonForm } from '../json-form.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { KeyValue } from './key-value.ts';
@@ -53,6 +54,10 @@ export function toDeleteResult(response: DeleteRangeResponse, prefix: KeyPrefix)
 
 export function revisionOf(response: { header: { revision: number } | undefined }): bigint {
   return BigInt(headerRevision(response));
+}
+
+export function headerOf(response: { header: Header | undefined }): Header | undefined {
+  return response.header;
 }
 
 export function headerRevision(response: { header: { revision: number } | undefined }): number {

@@ -2,7 +2,7 @@ import { type Init, KV, type TxnRequest, type TxnResponse } from '@conclave/prot
 import type { Engine } from '../connection/engine.ts';
 import { procedure, type RequestOptions } from '../connection/procedure.ts';
 import { settledLater } from '../errors/settled-later.ts';
-import { headerRevision } from './result.ts';
+import { headerOf } from './result.ts';
 
 /** Sends a transaction and returns the response of the server. Only transactions of the kind `reads` are retried. */
 export function sendTxn(
@@ -18,7 +18,7 @@ export function sendTxn(
 
 const writing = procedure(KV.methods.txn, {
   isRepeatable: false,
-  revision: headerRevision,
+  header: headerOf,
   result: (response) => response,
 });
 

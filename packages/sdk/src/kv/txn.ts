@@ -7,7 +7,7 @@ import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { OnceMarker } from './once-marker.ts';
 import { toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
-import { headerRevision } from './result.ts';
+import { headerOf } from './result.ts';
 import { assertTtl, type Key, toBytes, typeOf } from './text.ts';
 import { type AnyTxnResult, type Operation, type TxnOperation, type TxnResult, toTxnResult } from './txn-result.ts';
 
@@ -221,7 +221,7 @@ interface TxnContext {
 
 const writeTxn = procedure(KV.methods.txn, {
   isRepeatable: false,
-  revision: headerRevision,
+  header: headerOf,
   result: (response, context: TxnContext): AnyTxnResult => toTxnResult(response, context.success, context.failure, context.prefix),
 });
 

@@ -32,6 +32,10 @@ export class LeaseKeeper {
     this.#engine = engine;
     engine.attach(this);
     engine.meter?.hold(this);
+    // A restored store may lack a lease whose next renewal is hours away.
+    engine.timeline.subscribe(() => {
+      for (const kept of [...this.#kept.values()]) if (!this.#refused.has(kept)) this.#renew(kept);
+    });
   }
 
   slackMs(): number | undefined {
@@ -174,7 +178,10 @@ export class LeaseKeeper {
 
   #setApart(kept: Kept, err: ConclaveError): void {
     const lease = kept.lease.id.toString(16);
-    this.#engine.runtime.log.warn({ lease, err }, 'the server refuses to renew a lease; it will be lost unless a retry succeeds in time');
+    this.#engine.runtime.log.warn(
+      { code: 'CONCLAVE_LEASE_REFUSED', lease, err },
+      'the server refuses to renew a lease; it will be lost unless a retry succeeds in time. Its user needs the permission to write all its keys',
+    );
     kept.lease.refusal = err;
     this.#refused.add(kept);
     this.#apart ??= new RenewalStream(this.#engine, {

@@ -42,7 +42,7 @@ export class RenewalStream {
         return !this.#isRetired;
       },
       onRefused: (err) => {
-        engine.runtime.log.warn({ err }, 'leases cannot be renewed; retrying until they expire');
+        engine.runtime.log.warn({ code: 'CONCLAVE_LEASE_REFUSED', err }, 'leases cannot be renewed; retrying until they expire');
         return !this.#isRetired;
       },
     });

@@ -11,7 +11,7 @@ export function harmlessMetrics(metrics: Metrics, log: Logger): Metrics {
     try {
       return measure();
     } catch (err) {
-      if (!failed.has(method)) log.warn({ err, method }, 'a metrics method failed; the client continues');
+      if (!failed.has(method)) log.warn({ code: 'CONCLAVE_OBSERVER_FAILED', err, method }, 'a metrics method failed; the client continues');
       failed.add(method);
       return undefined;
     }

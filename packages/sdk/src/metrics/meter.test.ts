@@ -66,7 +66,7 @@ async function measured(options: Pick<ConnectOptions, 'middleware'> = {}): Promi
 
 const events = (revision: number, header: number, more: Partial<{ fragment: boolean }> = {}): Uint8Array =>
   WatchResponse.encode({
-    watchId: 1n,
+    watchId: 1_000_001n,
     header: { revision: header },
     events: [{ kv: { key: Buffer.from('k'), modRevision: revision, version: 2 } }],
     ...more,
@@ -83,7 +83,7 @@ describe('watch lag', () => {
     watch.subscribe(() => watch.pause());
     await runtime.runUntil(() => script.streams.length === 1);
     script.onCall = () => {};
-    script.stream.send(WatchResponse.encode({ watchId: 1n, canceled: true, compactRevision: 80, header: { revision: 100 } }));
+    script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, canceled: true, compactRevision: 80, header: { revision: 100 } }));
     await runtime.advance(0);
     expect(gauges.watchLagRevisions).toBe(1_000 - 10);
     script.call.reply(RangeResponse.encode({ header: { revision: 1_000 }, kvs: [{ key: Buffer.from('k'), modRevision: 900 }] }));
@@ -103,7 +103,7 @@ describe('watch lag', () => {
     script.stream.send(events(5, 6));
     await runtime.advance(0);
     const kvs = [5, 6].map((modRevision) => ({ kv: { key: Buffer.from('k'), modRevision, version: 2 } }));
-    script.stream.send(WatchResponse.encode({ watchId: 1n, header: { revision: 6 }, events: kvs }));
+    script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, header: { revision: 6 }, events: kvs }));
     await runtime.advance(0);
     expect(counts.events).toBe(2);
   });
@@ -112,7 +112,7 @@ describe('watch lag', () => {
     const { runtime, client, script, counts } = await measured();
     client.watch('k', { startRevision: 1n, onCompacted: 'relist' }).subscribe();
     await runtime.runUntil(() => script.streams.length === 1);
-    script.stream.send(WatchResponse.encode({ watchId: 1n, canceled: true, compactRevision: 80, header: { revision: 100 } }));
+    script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, canceled: true, compactRevision: 80, header: { revision: 100 } }));
     await runtime.advance(0);
     const kvs = [90, 95].map((modRevision) => ({ key: Buffer.from(`k${modRevision}`), modRevision }));
     script.call.reply(RangeResponse.encode({ header: { revision: 100 }, kvs }));
@@ -124,7 +124,7 @@ describe('watch lag', () => {
     const { runtime, client, script, gauges } = await measured();
     const subscription = client.watch('k', { startRevision: 1n, onCompacted: 'relist' }).subscribe();
     await runtime.runUntil(() => script.streams.length === 1);
-    script.stream.send(WatchResponse.encode({ watchId: 1n, canceled: true, compactRevision: 80, header: { revision: 100 } }));
+    script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, canceled: true, compactRevision: 80, header: { revision: 100 } }));
     await runtime.advance(0);
     expect(gauges.watchLagRevisions).toBeGreaterThan(0);
     subscription.unsubscribe();
@@ -166,7 +166,7 @@ describe('watch lag', () => {
     const plain = await scriptedClient();
     plain.client.watch('k', { startRevision: 5n }).subscribe();
     await plain.runtime.advance(10);
-    plain.script.stream.send(WatchResponse.encode({ watchId: 1n, created: true }));
+    plain.script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, created: true }));
     plain.script.stream.send(events(10, 100));
     await plain.runtime.advance(10);
     expect(asksForProgress(plain.script.stream)).toBe(0);
@@ -208,12 +208,14 @@ test('counts events once that a server repeats after a reconnect', async () => {
   const { runtime, client, script, counts } = await measured();
   script.onCall = (call) => call.reply(at(7));
   const view = await runtime.run(client.view('k'));
+  await runtime.advance(10);
   script.stream.send(events(10, 10));
   // A fragment of this batch is missing, so it is not delivered yet.
   script.stream.send(events(12, 12, { fragment: true }));
   await runtime.advance(10);
   expect(counts.events).toBe(1);
   const before = script.streams.length;
+  script.onCall = (call) => call.reply(at(12));
   script.cut();
   await runtime.runUntil(() => script.streams.length > before);
   await runtime.advance(10);
@@ -228,7 +230,7 @@ test('counts a view that reads all keys again after a compaction', async () => {
   script.onCall = (call) => call.reply(at(7));
   const view = await runtime.run(client.view('k'));
   expect(counts).toMatchObject({ resynced: 0 });
-  script.stream.send(WatchResponse.encode({ watchId: 1n, canceled: true, compactRevision: 20 }));
+  script.stream.send(WatchResponse.encode({ watchId: 1_000_001n, canceled: true, compactRevision: 20 }));
   await runtime.advance(100);
   expect(counts).toMatchObject({ resynced: 1 });
   await view.close();

@@ -66,7 +66,12 @@ describe('errors in observers do not affect the client', () => {
     const told = lines.filter((line) => 'method' in line);
     expect(told).toHaveLength(failed.length);
     for (const method of failed)
-      expect(told).toContainEqual({ err: mine, method, message: 'a metrics method failed; the client continues' });
+      expect(told).toContainEqual({
+        code: 'CONCLAVE_OBSERVER_FAILED',
+        err: mine,
+        method,
+        message: 'a metrics method failed; the client continues',
+      });
   });
 
   test('ignores an error in `observe`', async () => {

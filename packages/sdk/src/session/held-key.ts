@@ -210,13 +210,17 @@ export class HeldKey extends Hold {
   /** Watches the key until the lease ends. Events from before the last put only cause another check. */
   #watch(sessionLease: SessionLease, startRevision: bigint): void {
     if (this.#stopWatching !== undefined || !this.isCurrent(sessionLease)) return;
-    const subscription = this.host.namespace.watch(this.keyBytes, { startRevision }).subscribe({
+    const subscription = this.host.namespace.watch(this.keyBytes, { startRevision, endOnNewCluster: true }).subscribe({
       next: (event) => this.#onEvent(event, sessionLease),
       error: (error: unknown) => {
         this.#stopWatching = undefined;
         // The next put reads the key, and the watch starts there.
         if (isConclaveError(error, 'compacted')) this.wake('disturbed');
-        else this.host.namespace.runtime.log.warn({ err: error, key: this.key }, 'a key that a session holds is no longer watched');
+        else
+          this.host.namespace.runtime.log.warn(
+            { code: 'CONCLAVE_KEY_UNWATCHED', err: error, key: this.key },
+            `the key ${this.key} of a session is no longer watched, and is not restored if it is deleted`,
+          );
       },
     });
     this.#stopWatching = () => subscription.unsubscribe();

@@ -2,6 +2,7 @@ import type { BaseNamespace } from '../base-namespace.ts';
 import { Backoff } from '../connection/backoff.ts';
 import type { Engine } from '../connection/engine.ts';
 import type { Gate } from '../connection/gate.ts';
+import { LastingFailure } from '../connection/lasting-failure.ts';
 import type { RequestOptions } from '../connection/procedure.ts';
 import { retry } from '../connection/retry.ts';
 import { TimeLimit } from '../connection/time-limit.ts';
@@ -53,6 +54,7 @@ export abstract class Hold implements AsyncDisposable {
   /** For logs and error messages. */
   readonly #name: string;
   readonly #state: ObservableState<HoldState>;
+  readonly #failure: LastingFailure;
   #sessionLease: SessionLease | undefined;
   /** Pending work for the present lease or an earlier one. */
   #work: Promise<void> = Promise.resolve();
@@ -65,6 +67,7 @@ export abstract class Hold implements AsyncDisposable {
   constructor(host: HoldHost, name: string) {
     this.host = host;
     this.#name = name;
+    this.#failure = new LastingFailure(host.engine.runtime, `a session cannot establish its hold (${name})`);
     this.#state = new ObservableState<HoldState>({ state: 'pending' }, ['released'], () => host.onSubscription());
   }
 
@@ -228,7 +231,10 @@ export abstract class Hold implements AsyncDisposable {
   protected set(state: HoldState): void {
     if (state.state === 'failed') {
       const { error } = state;
-      this.host.namespace.runtime.log.warn({ err: error, hold: this.#name }, 'a hold of a session cannot be established');
+      this.host.namespace.runtime.log.warn(
+        { code: 'CONCLAVE_HOLD_FAILED', err: error, hold: this.#name },
+        `a session cannot establish its hold (${this.#name})`,
+      );
     }
     this.#state.set(state);
   }
@@ -268,8 +274,11 @@ export abstract class Hold implements AsyncDisposable {
 
   async #attempt(sessionLease: SessionLease): Promise<HoldState> {
     try {
-      return await this.establish(sessionLease);
+      const state = await this.establish(sessionLease);
+      this.#failure.heal();
+      return state;
     } catch (error) {
+      if (sessionLease.lease.state === 'held' && isRetryable(error, 'no-space')) this.#failure.fail(error);
       return isRetryable(error, 'no-space') || sessionLease.lease.state !== 'held' ? { state: 'pending' } : { state: 'failed', error };
     }
   }

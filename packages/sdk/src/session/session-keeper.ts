@@ -2,6 +2,7 @@ import type { BaseNamespace } from '../base-namespace.ts';
 import { Backoff } from '../connection/backoff.ts';
 import type { Engine } from '../connection/engine.ts';
 import type { Gate } from '../connection/gate.ts';
+import { LastingFailure } from '../connection/lasting-failure.ts';
 import type { RequestOptions } from '../connection/procedure.ts';
 import { TimeLimit } from '../connection/time-limit.ts';
 import { pause, waitUntil } from '../connection/wait-until.ts';
@@ -182,6 +183,7 @@ export class SessionKeeper implements HoldHost {
 
   async #run(first: Lease | undefined): Promise<void> {
     const backoff = new Backoff(this.engine.runtime, retryInitialMs, retryMaxMs);
+    const failure = new LastingFailure(this.engine.runtime, 'a session cannot get a lease, so its keys are missing');
     for (let lease = first; ; lease = undefined) {
       try {
         if (lease === undefined && this.#leaseCount > 0)
@@ -192,12 +194,15 @@ export class SessionKeeper implements HoldHost {
         if (this.state.isFinal) return await lease.revoke();
         await this.#use(lease);
         backoff.reset();
+        failure.heal();
         if (this.state.isFinal || this.#isHandedOver) return;
       } catch (error) {
         if (this.state.isFinal) return;
         if (this.engine.isClosed) return await this.end(error);
         this.#lastTrouble = error;
         this.engine.runtime.log.warn({ err: error }, 'a session has no lease; requesting another');
+        // Until the first lease, the call that opens the session reports the error.
+        if (this.#leaseCount > 0) failure.fail(error);
         this.#onTrouble(error);
         await pause(this.engine, backoff.next(), this.#life.signal);
         // Revokes the unused lease, unless a listener handed it over during the pause.

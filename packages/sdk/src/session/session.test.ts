@@ -289,7 +289,7 @@ test('replacing a key of an earlier lease has the guard too, and the revision th
     ofKey.push(TxnRequest.decode(call.request));
     if (ofKey.length > 1) return onCall(call);
     const kvs = [{ key: Buffer.from('k'), value: Buffer.from('old'), lease: id, createRevision: 7, modRevision: 9 }];
-    call.reply(TxnResponse.encode({ header: { revision: 9 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
+    call.reply(TxnResponse.encode({ header: { revision: 2 }, succeeded: false, responses: [{ responseRange: { kvs } }] }));
   };
   await runtime.run(session.hold('k', 'new').placed());
   expect(ofKey).toHaveLength(2);

@@ -2,6 +2,7 @@ import { type Init, KV, type TxnRequest, type TxnResponse } from '@conclave/prot
 import type { Engine } from '../connection/engine.ts';
 import { procedure } from '../connection/procedure.ts';
 import type { UnaryCall } from '../connection/unary-call.ts';
+import { headerOf } from '../kv/result.ts';
 import type { ViewPart } from './view-part.ts';
 
 /**
@@ -43,5 +44,6 @@ export function lookForChanges(
 
 const lookProcedure = procedure(KV.methods.txn, {
   isRepeatable: true,
+  header: headerOf,
   result: (response) => response,
 });

@@ -31,7 +31,7 @@ export interface ViewRemoved {
 }
 
 /**
- * The view missed history that was compacted, and has read all keys again. The differences follow as changes, deletions included.
+ * The view missed history that was compacted, or the store was restored, and the view has read all keys again. The differences follow as changes, deletions included.
  * Intermediate changes are not reported.
  */
 export interface ViewResync {

@@ -22,6 +22,8 @@ export interface FollowerSink {
   onList(list: PinnedList, askedAt: number, slices: Slices): Promise<void>;
   /** Called with all changes up to `revision`, in order and with complete revisions. */
   onEvents(events: readonly Event[], revision: number): void;
+  /** Called when the store has changed, so that the delivered revisions mean nothing. A list follows. */
+  onOutdated(): void;
   onState(stale: StaleReason | undefined): void;
   /** Returns whether a caller is waiting for a revision that has not been delivered yet. */
   isAwaited(): boolean;
@@ -48,6 +50,11 @@ export class ViewFollower {
   /** Aborted when the follower is closed. */
   readonly #life = new AbortController();
 
+  readonly #stopListening: () => void;
+
+  /** Set when the store has changed since the current list began. */
+  #isOutdated = false;
+  /** Undefined while the keys are being listed. */
   #stream: WatchStream | undefined;
   #parts: readonly ViewPart[] = [];
   #revision = 0;
@@ -75,6 +82,7 @@ export class ViewFollower {
     this.#staleAfterMs = staleAfterMs;
     this.#sink = sink;
     this.#backoff = new Backoff(engine.runtime, proveInitialMs, proveMaxMs);
+    this.#stopListening = engine.timeline.subscribe(() => this.#onStoreChange());
   }
 
   start(): void {
@@ -92,6 +100,7 @@ export class ViewFollower {
   close(): void {
     if (this.#isClosed) return;
     this.#life.abort();
+    this.#stopListening();
     this.#tickTimer?.cancel();
     this.#endStream();
   }
@@ -100,22 +109,44 @@ export class ViewFollower {
     return this.#life.signal.aborted;
   }
 
+  #onStoreChange(): void {
+    if (this.#isClosed) return;
+    this.#isOutdated = true;
+    this.#sink.onOutdated();
+    if (this.#stream === undefined) return;
+    this.#endStream();
+    this.#listAgain();
+  }
+
+  #listAgain(): void {
+    this.#engine.meter?.metrics.viewResynced();
+    this.#setStale('compacted');
+    if (!this.#isClosed) this.#list();
+  }
+
   #list(): void {
+    this.#isOutdated = false;
     const askedAt = this.#engine.runtime.monotonic();
     pinnedList(this.#engine, this.#ranges, this.#life.signal).then(
       (list) => this.#take(list, askedAt),
       (error: unknown) => {
-        if (!this.#isClosed) this.#fail(error as ConclaveError);
+        if (this.#isClosed) return;
+        if (this.#isOutdated) this.#list();
+        else this.#fail(error as ConclaveError);
       },
     );
   }
 
   async #take(list: PinnedList, askedAt: number): Promise<void> {
     if (this.#isClosed) return;
+    if (this.#isOutdated) return this.#list();
     this.#revision = list.revision;
     this.#provenAt = askedAt;
     await this.#sink.onList(list, askedAt, new Slices(this.#engine.runtime, this.#life.signal));
-    if (!this.#isClosed) this.#follow(list);
+    if (this.#isClosed) return;
+    if (!this.#isOutdated) return this.#follow(list);
+    this.#sink.onOutdated();
+    this.#list();
   }
 
   #follow({ revision, kvs }: PinnedList): void {
@@ -175,10 +206,8 @@ export class ViewFollower {
       this.#fail(error);
       return;
     }
-    this.#engine.meter?.metrics.viewResynced();
     this.#engine.runtime.log.warn({ revision: this.#revision }, 'a view missed compacted history and reads all keys again');
-    this.#setStale('compacted');
-    if (!this.#isClosed) this.#list();
+    this.#listAgain();
   }
 
   /** Starts a progress check, unless one is pending or none is possible. */

@@ -20,6 +20,6 @@ export type ViewState =
  * - `listing`: the keys are being read for the first time. This state ends before `client.view` returns the view.
  * - `disconnected`: there is no stream for changes, or a new one has not caught up yet.
  * - `silent`: there is a stream, but the server has not confirmed for `staleAfterMs` that the view is up to date.
- * - `compacted`: the history that the view missed was compacted, and all keys are being read again.
+ * - `compacted`: the history that the view missed was compacted, or the store was restored, and all keys are being read again.
  */
 export type StaleReason = 'listing' | 'disconnected' | 'silent' | 'compacted';

@@ -78,7 +78,7 @@ export class ViewStore {
       await slices.each(wires, (wire) => {
         const id = idOf(wire.key);
         const old = before.get(id);
-        const isKnown = old?.modRevision === BigInt(wire.modRevision);
+        const isKnown = old !== undefined && isSame(old, wire);
         const kv = isKnown ? old : new KeyValue(wire, this.#prefix);
         content.put(id, kv);
         if (!isFirst && !isKnown) written.push(writtenChange(kv, old, revision));
@@ -96,6 +96,16 @@ export class ViewStore {
   replace({ content }: Replacement): void {
     this.#content = content;
   }
+}
+
+/** Compares more than the revision of the last write, because a restored store hands out revisions again. */
+function isSame(old: KeyValue, wire: WireKeyValue): boolean {
+  return (
+    old.modRevision === BigInt(wire.modRevision) &&
+    old.createRevision === BigInt(wire.createRevision) &&
+    old.lease === wire.lease &&
+    Buffer.compare(old.valueBytes, wire.value) === 0
+  );
 }
 
 function writtenChange(kv: KeyValue, old: KeyValue | undefined, revision: bigint): ViewChange {

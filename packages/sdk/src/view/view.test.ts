@@ -48,7 +48,7 @@ const send = (stream: ScriptedStream, response: Parameters<typeof WatchResponse.
 const progress = (stream: ScriptedStream, revision = store.revision): void => send(stream, { header: { revision }, watchId: -1n });
 const events = (stream: ScriptedStream, watch: number, ...changes: readonly (Wire | { readonly deleted: string; readonly at: number })[]) =>
   send(stream, {
-    watchId: BigInt(watch),
+    watchId: BigInt(1_000_000 + watch),
     events: changes.map((change) =>
       'deleted' in change ? { type: 1, kv: { key: bytes(change.deleted), modRevision: change.at } } : { kv: change },
     ),
@@ -127,11 +127,12 @@ describe('creating a view', () => {
       if (call.path !== KV.methods.range.path) return onCall(call);
       const { key, revision } = RangeRequest.decode(call.request);
       requests.push({ key: text(key), revision });
-      const header = { revision: 10 + requests.length };
+      const header = { revision: Math.min(13, 10 + requests.length) };
       if (requests.length === 2) call.end(11, { message: 'etcdserver: mvcc: required revision has been compacted' });
       else if (text(key) === 'k') call.reply(RangeResponse.encode({ header, kvs: [put('k1', 5)], more: true }));
       else call.reply(RangeResponse.encode({ header, kvs: [put('k2', 6)] }));
     };
+    store.revision = 13;
     const view = await open();
     expect(requests).toEqual([
       { key: 'k', revision: 0 },
@@ -223,7 +224,7 @@ describe('state of a view', () => {
     const view = await open();
     const record = follow(view);
     const waiting = expect(view.reach({ atLeast: 99n })).rejects.toMatchObject({ code: 'permission-denied' });
-    send(stream(), { watchId: 1n, canceled: true, cancelReason: 'etcdserver: permission denied' });
+    send(stream(), { watchId: 1_000_001n, canceled: true, cancelReason: 'etcdserver: permission denied' });
     await scripted.runtime.run(waiting);
     expect(view.state).toMatchObject({ state: 'failed', error: { code: 'permission-denied' } });
     expect(record.error).toMatchObject({ code: 'permission-denied' });
@@ -241,7 +242,7 @@ describe('progress notifications for views', () => {
     store.stands = false;
     scripted.script.cut();
     await scripted.runtime.advance(2_000);
-    send(stream(), { watchId: 1n, created: true });
+    send(stream(), { watchId: 1_000_001n, created: true });
     progress(stream(), 20);
     await settle();
     expect(view.revision).toBe(12n);
@@ -519,7 +520,7 @@ describe('changes of a view', () => {
     await settle();
     store.listed = { k: [put('k1', 1_010)] };
     store.revision = 3_000;
-    send(stream(), { watchId: 1n, canceled: true, compactRevision: 2_500 });
+    send(stream(), { watchId: 1_000_001n, canceled: true, compactRevision: 2_500 });
     await scripted.runtime.advance(1_000);
     expect(view.state.state).toBe('synced');
     const told: string[] = [];

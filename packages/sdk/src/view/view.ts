@@ -45,6 +45,8 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   readonly #state = new ObservableState<ViewState>({ state: 'stale', reason: 'listing' }, ['failed', 'closed']);
   #revision = 0;
   #hasContent = false;
+  /** Set while the content comes from a store that was replaced. Its revision says nothing about the present one. */
+  #isOutdated = false;
   /** The view includes everything that was written before this time. */
   #freshAt = Number.NEGATIVE_INFINITY;
 
@@ -57,6 +59,10 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
     const sink: FollowerSink = {
       onList: (list, askedAt, slices) => this.#onList(list, askedAt, slices),
       onEvents: (events, revision) => this.#onEvents(events, revision),
+      onOutdated: () => {
+        this.#isOutdated = true;
+        this.#freshAt = Number.NEGATIVE_INFINITY;
+      },
       onState: (stale) => this.#state.set(stale === undefined ? { state: 'synced' } : { state: 'stale', reason: stale }),
       isAwaited: () => this.#waiters.size > 0,
       onFailure: (error) => this.#end({ state: 'failed', error }),
@@ -231,6 +237,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
     if (this.#isEnded) return;
     this.#store.replace(replacement);
     this.#hasContent = true;
+    this.#isOutdated = false;
     this.#freshAt = askedAt;
     this.#reach(list.revision, isFirst ? [] : [[{ type: 'resync', revision }], replacement.changes]);
   }
@@ -276,7 +283,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
 
   async #wait(revision: number, deadline: number, signal: AbortSignal | undefined): Promise<void> {
     this.#assertUsable();
-    if (this.#revision >= revision) return;
+    if (this.#revision >= revision && !this.#isOutdated) return;
     const reached = this.#waiters.wait(revision, deadline, signal);
     this.#follower.ask();
     await reached;

@@ -6,13 +6,14 @@ const versionTimeoutMs = 2_000;
 
 /**
  * Asks the member whether its progress notifications are reliable; undefined if it did not answer. Before etcd 3.4.25 and 3.5.8,
- * a notification can overtake events that it claims were sent.
+ * a notification can overtake events that it claims were sent. etcd's grpc-proxy sends none.
  */
 export function askWhetherOrdered(stream: WatchStream, done: (isOrdered: boolean | undefined) => void): void {
   const { path, input, output } = Maintenance.methods.status;
   stream.ask(path, input.encode({}), versionTimeoutMs, (response, error) => {
+    if (stream.isProxied) done(false);
     // Only newer versions restrict the status to root: 3.5.28 to 3.5.31, and 3.6.0 to 3.6.11.
-    if (isConclaveError(error, 'permission-denied')) done(true);
+    else if (isConclaveError(error, 'permission-denied')) done(true);
     else done(response && isOrdered(output.decode(response).version));
   });
 }

@@ -97,6 +97,6 @@ export class ProgressQuestions implements WatchStreamOwner {
 }
 
 function unbelievable(): ConclaveError {
-  const message = 'servers before 3.4.25 and 3.5.8 do not report the progress of a watch reliably';
+  const message = 'etcd before 3.4.25 and 3.5.8, and its grpc-proxy, do not report the progress of a watch reliably';
   return new ConclaveError({ code: 'unimplemented', message, outcome: 'not-applied' });
 }

@@ -187,7 +187,7 @@ describe('relist: compacted history', () => {
   test('continues with later events on a new watch', async () => {
     const record = await compacted();
     const server = await stream(2);
-    expect(server.creates()).toMatchObject([{ startRevision: 21, watchId: 2n }]);
+    expect(server.creates()).toMatchObject([{ startRevision: 21, watchId: 1_000_002n }]);
     server.created();
     server.events([{ revision: 21, key: 'k3' }]);
     await settle();
@@ -263,7 +263,7 @@ describe('relist: compacted history', () => {
     const record = await compacted();
     revision = 6;
     await settle();
-    expect(record.error).toMatchObject({ code: 'compacted', details: { compactRevision: 20n } });
+    expect(record.error).toMatchObject({ code: 'compacted', message: expect.stringContaining('went back in time') });
     expect(record.seen).toEqual([]);
   });
 
@@ -548,27 +548,6 @@ test('a space decodes synthesised events, and reports no revision to continue fr
   await settle();
   expect(seen).toEqual(['resync', ['put', '2', true]]);
   expect(error).toMatchObject({ code: 'invalid-value', details: { key: '3', revision: undefined } });
-});
-
-test('an ordered client rejects a list from a member that is behind', async () => {
-  scripted = await scriptedClient({ ordered: true });
-  arrange();
-  listed = [kv('k1', 3)];
-  const record = follow();
-  const server = await stream();
-  server.created(0, 20);
-  let answers = 0;
-  instead = (call) => {
-    if (++answers > 1) return false;
-    reply(call, []);
-    revision = 20;
-    listed = [kv('k1', 15)];
-    return true;
-  };
-  server.cancel('', 8);
-  await stream(2);
-  expect(answers).toBe(2);
-  expect(told(record)).toEqual(['resync difference 20', '~put k1=v15 20']);
 });
 
 test('rejects an unknown value of onCompacted', () => {

@@ -1,9 +1,10 @@
 import { type Event, type Init, KV, type RangeRequest, type RangeResponse } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
 import { type Procedure, procedure, type RequestOptions } from '../connection/procedure.ts';
+import type { StoreChange } from '../connection/timeline.ts';
 import type { UnaryCall } from '../connection/unary-call.ts';
 import { type ConclaveError, cancelled, isConclaveError } from '../errors/conclave-error.ts';
-import { headerRevision } from '../kv/result.ts';
+import { headerOf, headerRevision } from '../kv/result.ts';
 import { ProgressQuestions } from './progress-questions.ts';
 import { Relist, type ResyncSink } from './relist.ts';
 import { WatchStream, type WatchStreamOwner } from './watch-stream.ts';
@@ -34,7 +35,7 @@ export interface HubSink extends WatchSink {
 /** Reads the current revision, for watches without a start revision. They begin after it. */
 export const readRevision: Procedure<Init<RangeRequest>, RangeResponse, undefined, number> = procedure(KV.methods.range, {
   isRepeatable: true,
-  revision: headerRevision,
+  header: headerOf,
   result: headerRevision,
 });
 
@@ -62,6 +63,9 @@ export class WatchHub {
   constructor(engine: Engine) {
     this.engine = engine;
     engine.attach(this);
+    engine.timeline.subscribe((change) => {
+      for (const subscription of [...this.#subscriptions]) subscription.onStoreChange(change);
+    });
   }
 
   /**
@@ -143,6 +147,8 @@ class Subscription implements WatchHandle, WatchSink {
   #watcher: Watcher | undefined;
   #stream: WatchStream | undefined;
   #questions: ProgressQuestions | undefined;
+  /** Whether the watch has a position in the history of the store. */
+  #hasBegun = false;
   #isCreated = false;
   #isPaused = false;
   #isEnded = false;
@@ -240,6 +246,10 @@ class Subscription implements WatchHandle, WatchSink {
     else this.#fail(error);
   }
 
+  onStoreChange({ wentBack, error }: StoreChange): void {
+    if (this.#hasBegun && (wentBack || this.#spec.endsWithCluster === true)) this.#fail(error);
+  }
+
   #fail(error: ConclaveError): void {
     if (this.#end(error)) this.#sink.onFailure(error);
   }
@@ -267,6 +277,7 @@ class Subscription implements WatchHandle, WatchSink {
   #begin(startRevision: number): void {
     if (this.#isEnded) return;
     this.#read = undefined;
+    this.#hasBegun = true;
     this.#watcher = new Watcher(this.#hub.newId(), this.#spec, startRevision, this);
     if (this.#isPaused || this.#questions !== undefined) {
       this.#moveToOwn(this.#watcher);

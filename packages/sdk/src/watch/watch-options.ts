@@ -66,6 +66,12 @@ export interface WatchOptions {
    */
   readonly onCompacted?: 'fail' | 'relist' | undefined;
   /**
+   * Ends the watch with `compacted` when the cluster gets a new id, as after a restore. Use it if the watch keeps a copy of keys:
+   * the new cluster may hold other keys at the same revision. Every watch ends in this way when the store is behind a revision
+   * that the client has seen. Default: false; the watch continues at its revision.
+   */
+  readonly endOnNewCluster?: boolean | undefined;
+  /**
    * Ends the watch with the error `cancelled` when aborted. To end it without an error, unsubscribe, leave the loop, or close the
    * watch.
    */

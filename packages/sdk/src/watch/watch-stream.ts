@@ -1,15 +1,18 @@
 import { Watch, WatchRequest, WatchResponse } from '@conclave/protocol';
 import type { CallEnd, Timer } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
+import { LastingFailure } from '../connection/lasting-failure.ts';
 import type { OnMemberResponse } from '../connection/member-call.ts';
 import { PersistentStream } from '../connection/persistent-stream.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, fromReason, isRefusedStream } from '../errors/from-call-end.ts';
-import { headerRevision } from '../kv/result.ts';
 import type { Verdict, Watcher } from './watcher.ts';
 
 /** Id in responses that concern the whole stream. */
 const noWatch = -1;
+
+/** Added to the ids in requests, so that they differ from those of a server that numbers the watches itself, from 0. */
+const idOffset = 1_000_000;
 
 /** Time for which an empty stream is kept for the next watch. */
 const spareMs = 1_000;
@@ -27,18 +30,26 @@ export interface WatchStreamOwner {
 /**
  * Stream shared by several watches. When it breaks, they all continue on the next stream, each from its own position.
  *
- * The client chooses the ids and never reuses them. A rejected watch is nevertheless reported with the id -1. The server answers
- * each creation exactly once and in order, so pending creations are kept in a queue.
+ * The client proposes the ids and never reuses them, but the id in the `created` response counts. A rejected watch is reported with
+ * the id -1. The server answers each creation exactly once and in order, so pending creations are kept in a queue. etcd's
+ * grpc-proxy chooses its own ids and answers in any order: it gets one creation at a time.
  */
 export class WatchStream {
   readonly #engine: Engine;
   readonly #stream: PersistentStream;
-  readonly #watchers = new Map<number, Watcher>();
+  /** The watches of this stream, each with its id on the server once that is known. */
+  readonly #watchers = new Map<Watcher, number | undefined>();
+  readonly #byServerId = new Map<number, Watcher>();
+  readonly #failure: LastingFailure;
   readonly #onEmpty: (stream: WatchStream) => void;
   readonly #owner: WatchStreamOwner | undefined;
   /** Set while the stream is empty and kept for the next watch. */
   #spareTimer: Timer | undefined;
-  #unanswered: number[] = [];
+  #unanswered: Watcher[] = [];
+  /** Creations that wait for the answer to the one before. */
+  #unsent: Watcher[] = [];
+  /** The newest revision that the client had seen when the stream was opened; 0 once the member was compared with it. */
+  #seenRevision = 0;
   #isOpen = false;
   #isPaused = false;
   #hasBroken = false;
@@ -48,6 +59,7 @@ export class WatchStream {
     this.#engine = engine;
     this.#onEmpty = onEmpty;
     this.#owner = owner;
+    this.#failure = new LastingFailure(engine.runtime, 'watches and views get no changes: their stream keeps failing');
     this.#stream = new PersistentStream(engine, Watch.methods.watch.path, {
       onOpen: () => this.#onOpen(),
       onMessage: (bytes) => this.#onMessage(bytes),
@@ -60,18 +72,23 @@ export class WatchStream {
     return this.#watchers.size;
   }
 
+  /** Whether the server is known to be etcd's grpc-proxy, which ignores progress requests. */
+  get isProxied(): boolean {
+    return !this.#engine.keepsWatchIds;
+  }
+
   /** Returns by how many revisions the slowest watch is behind, if the store is at revision `seen`. */
   lag(seen: number): number {
     const isFed = this.#isOpen && !this.#isPaused;
     let most = 0;
-    for (const watcher of this.#watchers.values()) most = Math.max(most, isFed ? watcher.lag : watcher.lagBehind(seen));
+    for (const watcher of this.#watchers.keys()) most = Math.max(most, isFed ? watcher.lag : watcher.lagBehind(seen));
     return most;
   }
 
   add(watcher: Watcher): void {
     this.#unfollow ??= this.#engine.meter?.follow(this);
     this.#spareTimer?.cancel();
-    this.#watchers.set(watcher.id, watcher);
+    this.#watchers.set(watcher, undefined);
     if (this.#isOpen) this.#create(watcher);
     else this.#stream.open();
   }
@@ -81,12 +98,14 @@ export class WatchStream {
    * set.
    */
   remove(watcher: Watcher, mayBeSpare = false): void {
-    if (!this.#watchers.delete(watcher.id)) return;
+    if (!this.#watchers.has(watcher)) return;
+    const serverId = this.#drop(watcher);
     if (this.#watchers.size === 0 && !(mayBeSpare && this.#isOpen)) {
       this.#end();
       return;
     }
-    if (this.#isOpen) this.#stream.write(WatchRequest.encode({ cancelRequest: { watchId: BigInt(watcher.id) } }));
+    // Without an id, the watch is cancelled when the server has answered its creation.
+    if (serverId !== undefined) this.#cancel(serverId);
     if (this.#watchers.size === 0) this.#spareTimer = this.#engine.runtime.timer(spareMs, () => this.#end(), { background: true });
   }
 
@@ -118,16 +137,71 @@ export class WatchStream {
   #onOpen(): void {
     this.#isOpen = true;
     this.#unanswered = [];
-    for (const watcher of this.#watchers.values()) this.#create(watcher);
+    this.#unsent = [];
+    this.#seenRevision = this.#engine.timeline.seen.revision;
+    for (const watcher of this.#watchers.keys()) this.#create(watcher);
     if (!this.#hasBroken) return;
     this.#hasBroken = false;
     this.#engine.meter?.metrics.watchesResumed(this.size);
-    this.#engine.runtime.log.info({ watches: this.size, endpoint: this.#stream.endpoint }, 'watches resumed');
+    this.#engine.runtime.log.info({ watches: this.size, endpoint: this.#stream.endpoint?.address }, 'watches resumed');
   }
 
   #create(watcher: Watcher): void {
-    this.#unanswered.push(watcher.id);
-    this.#stream.write(WatchRequest.encode({ createRequest: watcher.createRequest() }));
+    if (!this.#engine.keepsWatchIds && this.#unanswered.length > 0) {
+      this.#unsent.push(watcher);
+      return;
+    }
+    this.#unanswered.push(watcher);
+    if (this.#engine.keepsWatchIds) this.#bind(watcher, watcher.id + idOffset);
+    this.#stream.write(WatchRequest.encode({ createRequest: watcher.createRequest(watcher.id + idOffset) }));
+  }
+
+  #cancel(serverId: number): void {
+    this.#stream.write(WatchRequest.encode({ cancelRequest: { watchId: BigInt(serverId) } }));
+  }
+
+  /** Returns the watch that a `created` response is for. */
+  #onCreated({ watchId, canceled }: WatchResponse): Watcher | undefined {
+    const watcher = this.#unanswered.shift();
+    if (watcher === undefined) return undefined;
+    const serverId = Number(watchId);
+    if (!canceled && serverId !== watcher.id + idOffset) {
+      this.#engine.keepsWatchIds = false;
+      // The response may be for any of the pending creations.
+      if (this.#unanswered.length > 0) {
+        this.#stream.reopen();
+        return undefined;
+      }
+    }
+    while (this.#unanswered.length === 0 && this.#unsent.length > 0) {
+      const next = this.#unsent.shift() as Watcher;
+      if (this.#watchers.has(next)) this.#create(next);
+    }
+    if (canceled || this.#watchers.get(watcher) === serverId) return watcher;
+    if (this.#watchers.has(watcher)) this.#bind(watcher, serverId);
+    else if (!this.#engine.keepsWatchIds) this.#cancel(serverId);
+    return watcher;
+  }
+
+  #bind(watcher: Watcher, serverId: number): void {
+    this.#byServerId.delete(this.#watchers.get(watcher) ?? noWatch);
+    this.#watchers.set(watcher, serverId);
+    this.#byServerId.set(serverId, watcher);
+  }
+
+  /** Reports the header to the timeline, which may end this stream's watches. */
+  #observe({ header, created }: WatchResponse, watcher: Watcher): void {
+    const { timeline } = this.#engine;
+    const { endpoint } = this.#stream;
+    if (header === undefined || endpoint === undefined) return;
+    if (!created) {
+      timeline.observe(header, endpoint, timeline.seen, 'any');
+      return;
+    }
+    // The revision does not count as seen: in this response, etcd's grpc-proxy may report one that is still to come.
+    if (header.revision < this.#seenRevision) timeline.check(endpoint, watcher.key);
+    this.#seenRevision = 0;
+    timeline.observeCluster(header);
   }
 
   #onMessage(bytes: Uint8Array): void {
@@ -138,12 +212,15 @@ export class WatchStream {
       this.#failAll(new ConclaveError({ code: 'internal', message: 'cannot decode a watch response', outcome: 'not-applied', cause }));
       return;
     }
-    const id = response.created ? this.#unanswered.shift() : Number(response.watchId);
+    const id = Number(response.watchId);
     if (id === noWatch && !response.created && !response.canceled) this.#onProgress(response.header?.revision ?? 0);
-    if (id === undefined || id === noWatch) return;
-    const watcher = this.#watchers.get(id);
-    if (watcher === undefined) return;
-    this.#engine.order?.observe(headerRevision(response));
+    const watcher = response.created ? this.#onCreated(response) : this.#byServerId.get(id);
+    if (watcher === undefined || !this.#watchers.has(watcher)) return;
+    if (!response.canceled) {
+      this.#failure.heal();
+      this.#observe(response, watcher);
+    }
+    if (!this.#watchers.has(watcher)) return;
     const { meter } = this.#engine;
     meter?.see(response.header?.revision ?? 0);
     const told = watcher.told;
@@ -152,12 +229,12 @@ export class WatchStream {
     if (watcher.lag > 0 && !response.fragment) this.#askWhetherMore();
     if (response.created && verdict === 'go-on') this.#owner?.onStanding(watcher);
     // The watcher may have removed itself or all watches from the stream while it delivered events.
-    if (verdict === 'go-on' || this.#watchers.get(id) !== watcher) return;
+    if (verdict === 'go-on' || !this.#watchers.has(watcher)) return;
     // Reopens the whole stream, because its backoff slows down retries if the server cancels watches repeatedly.
     if (verdict === 'recreate') this.#stream.reopen();
-    else if (verdict === 'ended') this.#forget(id);
+    else if (verdict === 'ended') this.#forget(watcher);
     else if (!this.#mayRenew(verdict) || !this.#stream.renewToken()) {
-      this.#forget(id);
+      this.#forget(watcher);
       watcher.fail(fromReason(response.cancelReason));
     }
   }
@@ -171,7 +248,7 @@ export class WatchStream {
   }
 
   #onProgress(revision: number): void {
-    for (const watcher of this.#watchers.values()) watcher.catchUp();
+    for (const watcher of this.#watchers.keys()) watcher.catchUp();
     this.#owner?.onProgress(revision);
   }
 
@@ -189,8 +266,11 @@ export class WatchStream {
       this.#hasBroken = true;
       const reason = end === undefined || end.message === '' ? undefined : end.message;
       this.#engine.runtime.log.info({ watches: this.size, reason }, 'watches lost their stream');
+      this.#failure.fail(reason);
     }
     this.#isOpen = false;
+    this.#byServerId.clear();
+    for (const watcher of this.#watchers.keys()) this.#watchers.set(watcher, undefined);
     this.#owner?.onBroken();
     if (this.size === 0) {
       this.#end();
@@ -208,14 +288,22 @@ export class WatchStream {
   }
 
   #failAll(error: ConclaveError): void {
-    const watchers = [...this.#watchers.values()];
+    const watchers = [...this.#watchers.keys()];
     this.#watchers.clear();
     this.#end();
     for (const watcher of watchers) watcher.fail(error);
   }
 
-  #forget(id: number): void {
-    this.#watchers.delete(id);
+  /** Removes a watch from the tables. Returns its id on the server. */
+  #drop(watcher: Watcher): number | undefined {
+    const serverId = this.#watchers.get(watcher);
+    this.#watchers.delete(watcher);
+    if (serverId !== undefined) this.#byServerId.delete(serverId);
+    return serverId;
+  }
+
+  #forget(watcher: Watcher): void {
+    this.#drop(watcher);
     if (this.#watchers.size === 0) this.#end();
   }
 

@@ -106,7 +106,7 @@ describe('starting a watch', () => {
     watch.subscribe();
     watch.subscribe();
     const server = await stream();
-    expect(server.creates().map(({ watchId }) => watchId)).toEqual([1n, 2n]);
+    expect(server.creates().map(({ watchId }) => watchId)).toEqual([1_000_001n, 1_000_002n]);
     expect(scripted.script.streams).toHaveLength(1);
   });
 });
@@ -269,7 +269,7 @@ describe('errors that end a watch', () => {
     server.created(0);
     server.refuse(reason);
     await settle();
-    expect(refused.error).toMatchObject({ code, message: reason });
+    expect(refused.error).toMatchObject({ code, message: expect.stringContaining(reason) });
     server.events([{ revision: 8 }], { n: 0 });
     await settle();
     expect(revisions(fine)).toEqual([8]);
@@ -361,7 +361,7 @@ describe('ending a watch', () => {
     server.events([{ revision: 5 }], { n: 0 });
     server.events([{ revision: 5 }], { n: 1 });
     await settle();
-    expect(server.cancels()).toEqual([1n]);
+    expect(server.cancels()).toEqual([1_000_001n]);
     expect(revisions(one)).toEqual([]);
     expect(revisions(other)).toEqual([5]);
   });
@@ -490,7 +490,7 @@ describe('iterating a watch', () => {
     const own = await stream(2);
     expect(own.stream.isPaused).toBe(true);
     expect(server.stream.isPaused).toBe(false);
-    expect(server.cancels()).toEqual([2n]);
+    expect(server.cancels()).toEqual([1_000_002n]);
     expect(own.creates()[0]?.startRevision).toBe(3);
     own.created();
     own.events([{ revision: 3 }]);

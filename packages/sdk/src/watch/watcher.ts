@@ -9,6 +9,7 @@ import {
 } from '@conclave/protocol';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { fromReason, refusesToken } from '../errors/from-call-end.ts';
+import { withPermissionToRead } from '../errors/with-permissions.ts';
 import type { WireRange } from '../kv/key-range.ts';
 
 /** Receives the events of one watch. Nothing follows `onFailure`. */
@@ -35,6 +36,8 @@ export interface WatchSpec extends WireRange {
    * on the stream starts in the future, which is the case for a watch that is up to date. Default: false.
    */
   readonly startsEarly?: boolean;
+  /** Ends the watch when the cluster gets a new id. Default: false. */
+  readonly endsWithCluster?: boolean;
 }
 
 /** Consequence of a response for the stream that received it. */
@@ -76,6 +79,10 @@ export class Watcher {
     return this.#next;
   }
 
+  get key(): Uint8Array {
+    return this.#spec.key;
+  }
+
   /** Number of delivered events, each counted once. */
   get told(): number {
     return this.#told;
@@ -105,7 +112,7 @@ export class Watcher {
   }
 
   /** Returns a request that continues at the current position. Drops a partially received batch. */
-  createRequest(): Init<WatchCreateRequest> {
+  createRequest(watchId: number): Init<WatchCreateRequest> {
     this.#held = undefined;
     this.#storeAt = 0;
     const { key, rangeEnd, prevKv, ignore, progressNotify, fragment } = this.#spec;
@@ -113,7 +120,7 @@ export class Watcher {
       key,
       rangeEnd,
       startRevision: this.#startsEarly ? Math.max(1, this.#next - 1) : this.#next,
-      watchId: BigInt(this.id),
+      watchId: BigInt(watchId),
       prevKv,
       progressNotify,
       fragment,
@@ -130,7 +137,7 @@ export class Watcher {
   }
 
   fail(error: ConclaveError): void {
-    this.#sink.onFailure(error);
+    this.#sink.onFailure(withPermissionToRead(error, this.#spec));
   }
 
   /**

@@ -11,7 +11,7 @@ import type {
   Transport,
 } from '../call.ts';
 import { dial } from '../dial.ts';
-import type { GrpcTransportOptions } from '../grpc.ts';
+import { type GrpcTransportOptions, healthCheckPath } from '../grpc.ts';
 import { explainGoaway, OtherEnd } from '../other-end.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
@@ -135,17 +135,22 @@ class ClientConnection implements Connection {
 
   ping(timeoutMs: number, done: (alive: boolean) => void): void {
     let isAnswered = false;
+    let call: Call | undefined;
     const answer = (isAlive: boolean): void => {
       if (isAnswered) return;
       isAnswered = true;
       timer.cancel();
       unsubscribe();
+      call?.cancel();
       done(isAlive);
     };
     const timer = patientTimer(this.runtime, timeoutMs, () => answer(false), { background: true });
     const ask = (state: ConnectionState): void => {
-      if (state === 'ready') this.#session?.sendPing(() => answer(true));
-      else if (state === 'failed' || state === 'closed') answer(false);
+      if (state === 'failed' || state === 'closed') answer(false);
+      if (state !== 'ready') return;
+      // A proxy answers a PING itself, whatever has become of the server. So that is only for a connection without room for a call.
+      if (this.#session?.hasPlace !== true || this.hasWaiting) this.#session?.sendPing(() => answer(true));
+      else call = this.unary(healthCheckPath, new Uint8Array(), {}, (end) => answer(end.code !== StatusCode.UNAVAILABLE));
     };
     const unsubscribe = this.onState(ask);
     if (this.#state === 'closed') this.runtime.endOfTurn(() => answer(false));
