@@ -1,12 +1,14 @@
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { LastGood } from './last-good.ts';
 
 let dir: string;
 let warnings: string[];
 const log = { debug() {}, info() {}, error() {}, warn: (_: object, message: string) => void warnings.push(message) };
+const runtime = systemRuntime(log);
 
 beforeEach(() => {
   dir = mkdtempSync(join(tmpdir(), 'conclave-last-good-'));
@@ -17,11 +19,11 @@ afterEach(() => rmSync(dir, { recursive: true, force: true }));
 
 test('stores the last state in a file for this user only, and leaves no other files', async () => {
   const path = join(dir, 'below', 'state.json');
-  const state = new LastGood(path, log);
+  const state = new LastGood(path, runtime);
   expect(await state.read()).toBeUndefined();
   for (let at = 0; at <= 100; at++) state.save(`state ${at}`);
   await state.saved();
-  expect(await new LastGood(path, log).read()).toBe('state 100');
+  expect(await new LastGood(path, runtime).read()).toBe('state 100');
   expect((statSync(path).mode & 0o777).toString(8)).toBe('600');
   state.save('grüße');
   await state.saved();
@@ -30,7 +32,7 @@ test('stores the last state in a file for this user only, and leaves no other fi
 
 test('continues without a file that cannot be read or written, and logs warnings', async () => {
   writeFileSync(join(dir, 'file'), '');
-  const state = new LastGood(join(dir, 'file', 'state.json'), log);
+  const state = new LastGood(join(dir, 'file', 'state.json'), runtime);
   expect(await state.read()).toBeUndefined();
   state.save('x');
   await state.saved();

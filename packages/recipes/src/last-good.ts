@@ -1,7 +1,8 @@
 import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
-import { type Client, type Logger, type Namespace, waitUntil } from '@conclave/sdk';
+import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
 import { pause } from './following.ts';
+import { holdingTime } from './holding-time.ts';
 
 /** Time for which a start with saved state waits for a store that is not connected, in milliseconds. */
 const patienceMs = 60;
@@ -14,19 +15,19 @@ const patienceWhenReadyMs = 5_000;
  */
 export class LastGood {
   readonly path: string;
-  readonly #log: Logger;
+  readonly #runtime: Namespace['runtime'];
   #next: string | undefined;
   #saving: Promise<void> | undefined;
 
-  constructor(path: string, log: Logger) {
+  constructor(path: string, runtime: Namespace['runtime']) {
     this.path = path;
-    this.#log = log;
+    this.#runtime = runtime;
   }
 
   /** Returns undefined if there is no saved state. Warns if the file cannot be read. */
   async read(): Promise<string | undefined> {
     try {
-      return await readFile(this.path, 'utf8');
+      return await holdingTime(this.#runtime, readFile(this.path, 'utf8'));
     } catch (err) {
       if (!isMissing(err)) this.ignore('cannot be read', err);
       return undefined;
@@ -36,7 +37,7 @@ export class LastGood {
   /** Warns that the file is not used. @param problem - such as `is damaged` */
   ignore(problem: string, err?: unknown): void {
     const { path } = this;
-    this.#log.warn(
+    this.#runtime.log.warn(
       { code: 'CONCLAVE_CACHE_IGNORED', err, path },
       `the cache ${path} ${problem}, so this start needs the store: give each config, flags and discover a readable file of its own`,
     );
@@ -57,7 +58,7 @@ export class LastGood {
     for (let state = this.#next; state !== undefined; state = this.#next) {
       this.#next = undefined;
       await this.#replace(state).catch((err: unknown) => {
-        this.#log.warn(
+        this.#runtime.log.warn(
           { code: 'CONCLAVE_CACHE_NOT_SAVED', err, path: this.path },
           `the cache ${this.path} cannot be saved, so a start without the store would get old values or none: choose a writable ` +
             'path with free space',

@@ -146,6 +146,11 @@ export class Machine {
     return this.#time.wall() + this.#wallSteps;
   }
 
+  /** @internal */
+  holdTime(work: Promise<unknown>): void {
+    this.#time.holdTime(work);
+  }
+
   /** @internal Returns a silent log for a dead process. */
   logOf(process: Process): Logger {
     return this.#process === process ? (this.#options.log ?? silentLog) : silentLog;
@@ -230,5 +235,9 @@ class Process implements Runtime {
 
   endOfTurn(callback: () => void): void {
     this.#machine.endOfTurn(this, callback);
+  }
+
+  holdTime(work: Promise<unknown>): void {
+    this.#machine.holdTime(work);
   }
 }

@@ -1,5 +1,5 @@
 import { setImmediate } from 'node:timers';
-import { type Logger, type Runtime, silentLog, type Timer } from '@conclave/wire';
+import { type Logger, type Runtime, type Timer, warningLog } from '@conclave/wire';
 import { Random } from './random.ts';
 import { TimerQueue } from './timer-queue.ts';
 
@@ -11,7 +11,7 @@ export interface VirtualRuntimeOptions {
   readonly seed?: number;
   /** Initial time of the wall clock, in milliseconds since 1970-01-01. Default: 2000-01-01T00:00:00Z. */
   readonly wall?: number;
-  /** Default: no logging. */
+  /** Default: process warnings of work that is not being done, and nothing else. */
   readonly log?: Logger;
   /**
    * Lets timers that are due at the same time share a turn of the event loop: `endOfTurn` callbacks run after all of
@@ -62,12 +62,14 @@ export class VirtualRuntime implements Runtime {
   #wallSteps = 0;
   #seq = 0;
   #isDriven = false;
+  /** Work outside of virtual time, for which time waits. */
+  readonly #holds = new Set<Promise<unknown>>();
   readonly #sharesTurns: boolean;
 
   constructor(options: VirtualRuntimeOptions = {}) {
     this.#random = new Random(options.seed ?? 1);
     this.#wallAtStart = options.wall ?? 946_684_800_000;
-    this.log = options.log ?? silentLog;
+    this.log = options.log ?? warningLog(this);
     this.#sharesTurns = options.sharesTurns ?? false;
   }
 
@@ -97,6 +99,22 @@ export class VirtualRuntime implements Runtime {
 
   endOfTurn(callback: () => void): void {
     this.#turn.push(callback);
+  }
+
+  /**
+   * Keeps time still until `work` has settled. For work that takes real time, such as an import or a file read.
+   *
+   * @example
+   * ```ts
+   * const loading = import('node:fs');
+   * runtime.holdTime(loading);
+   * await runtime.run(loading); // no virtual time passes
+   * ```
+   */
+  holdTime(work: Promise<unknown>): void {
+    const release = (): void => void this.#holds.delete(hold);
+    const hold = work.then(release, release);
+    this.#holds.add(hold);
   }
 
   /** Number of pending timers. */
@@ -166,8 +184,9 @@ export class VirtualRuntime implements Runtime {
       const go = (): void => {
         try {
           let isLast = false;
-          while (!isLast && settle.isSettled()) isLast = step();
+          while (!isLast && settle.isSettled() && this.#holds.size === 0) isLast = step();
           if (isLast) resolve();
+          else if (this.#holds.size > 0) void Promise.all(this.#holds).then(() => nextTurn(go));
           else nextTurn(go);
         } catch (error) {
           reject(error);

@@ -9,6 +9,7 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
+import { holdingTime } from '../holding-time.ts';
 import { LastGood } from '../last-good.ts';
 import { nowhere } from '../nowhere.ts';
 import type { Present } from '../present.ts';
@@ -112,17 +113,17 @@ async function openConfig<Schema extends StandardSchemaV1>(
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
   const layout = new Layout({ service, environment, instance });
-  const below = [...wholeLayer(options.defaults, 'defaults'), ...(await belowStore(options))];
+  const namespace = client ?? (await nowhere());
+  const below = [...wholeLayer(options.defaults, 'defaults'), ...(await holdingTime(namespace.runtime, belowStore(options)))];
   const rules = new Rules<SchemaOutput<Schema>>({
     schema: schema as StandardSchemaV1<unknown, SchemaOutput<Schema>>,
     below,
     variables: fixed === undefined ? variablesOf(options.env) : [],
     secret: secret.map(namesOf),
   });
-  const namespace = client ?? (await nowhere());
   const { log } = namespace.runtime;
   const decisions = new Decisions({ service, layout, rules, log });
-  const lastGood = cache === undefined ? undefined : new LastGood(cache, log);
+  const lastGood = cache === undefined ? undefined : new LastGood(cache, namespace.runtime);
   const store =
     fixed === undefined ? new EtcdStore({ client: namespace, service, layout, decisions, cache: lastGood }) : new FixedStore(decisions);
   try {

@@ -16,7 +16,7 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { checked, invalidArgument } from './arguments.ts';
-import { tellWaiting, withHolder } from './holder.ts';
+import { tellWaiting, warnOfStray, withHolder } from './holder.ts';
 import { recipeError } from './kind.ts';
 import { guardFailed, leave, mayPass, type Place, writeTo } from './place.ts';
 import { Scope, type Sought } from './scope.ts';
@@ -152,8 +152,8 @@ async function enter(
 interface Entry {
   readonly token: bigint;
   readonly revision: bigint;
-  /** Keys of up to two older contenders at that revision, the nearest first; undefined if they are not known. */
-  readonly ahead: readonly string[] | undefined;
+  /** Up to two older contenders at that revision, the nearest first; undefined if they are not known. */
+  readonly ahead: readonly KeyValue[] | undefined;
 }
 
 /**
@@ -162,7 +162,8 @@ interface Entry {
  */
 async function enqueue(place: Place, value: string | Uint8Array, isRepeat: boolean): Promise<Entry> {
   const { client, name, key: own, lease } = place;
-  const newest = list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'descend' }, limit: 3, keysOnly: true });
+  // Not `keysOnly`, with which etcd 3.7 may leave out the lease.
+  const newest = list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'descend' }, limit: 3 });
   const result = await client
     .txn()
     .if(...lease.guards, key(own).missing())
@@ -170,7 +171,7 @@ async function enqueue(place: Place, value: string | Uint8Array, isRepeat: boole
     .else(get(own))
     .commit();
   const { revision } = result;
-  if (result.succeeded) return { token: revision, revision, ahead: result[1].kvs.map((kv) => kv.key).filter((other) => other !== own) };
+  if (result.succeeded) return { token: revision, revision, ahead: result[1].kvs.filter((other) => other.key !== own) };
   const [existing] = result;
   if (existing === undefined) throw guardFailed(lease);
   // A lease that was taken over still has the places of its previous process. Within this process, `claim` prevents two calls
@@ -190,7 +191,8 @@ function leaseInUse(lease: Lease, name: string): ConclaveError {
   return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${name}/`);
 }
 
-async function enterIfEmpty({ client, name, key: own, lease }: Place, isRepeat: boolean): Promise<Entry | undefined> {
+async function enterIfEmpty(place: Place, isRepeat: boolean): Promise<Entry | undefined> {
+  const { client, name, key: own, lease } = place;
   const nobody = key(prefix(`${name}/`)).missing();
   const result = await client
     .txn()
@@ -202,6 +204,7 @@ async function enterIfEmpty({ client, name, key: own, lease }: Place, isRepeat: 
   if (result.succeeded) return { token: revision, revision, ahead: [] };
   const oldest = result.responses[0].kvs[0];
   if (oldest === undefined) throw guardFailed(lease);
+  warnOfStray(place, [oldest]);
   if (!(isRepeat || lease.isTakenOver) || oldest.key !== own) return undefined;
   return { token: oldest.createRevision, revision, ahead: [] };
 }
@@ -217,17 +220,17 @@ async function waitForTurn(place: Place, entry: Entry, scope: Scope): Promise<bi
     maxCreateRevision: token - 1n,
     sort: { by: 'createRevision', order: 'descend' },
     limit: 2,
-    keysOnly: true,
   });
   for (let { ahead, revision } = entry; ; ahead = undefined) {
     if (ahead === undefined) {
       const result = await persist(client, scope, (signal) => client.txn().then(get(own), older).commit({ signal }));
       if (!result.succeeded) throw new Error('a transaction without conditions took its other branch');
       if (result[0]?.createRevision !== token) throw recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);
-      ahead = result[1].kvs.map((kv) => kv.key);
+      ahead = result[1].kvs;
       revision = result.revision;
     }
-    const [next, beyond] = ahead;
+    warnOfStray(place, ahead);
+    const [next, beyond] = ahead.map((kv) => kv.key);
     if (next === undefined) return revision;
     // Only the next contender logs this, so there is one line for each lock regardless of the number of waiters.
     const telling = beyond === undefined ? client.runtime.timer(quietMs, () => tellWaiting(place, next), { background: true }) : undefined;
@@ -242,13 +245,15 @@ async function waitForTurn(place: Place, entry: Entry, scope: Scope): Promise<bi
 async function untilEitherIsGone(client: Namespace, scope: Scope, older: string, own: string, startRevision: bigint): Promise<void> {
   await scope.wait((resolve, reject) => {
     const onError = (error: unknown): void => {
-      // The changes to watch for are compacted. The next read shows the current state.
+      // The changes to watch for are compacted, or the store was restored. The next read shows the current state.
       if (isConclaveError(error, 'compacted')) resolve();
       else reject(error);
     };
     // A closed client completes its watches. The next read reports that as well, even if the lease belongs to another client.
     const subscriptions = [older, own].map((target) =>
-      client.watch(target, { startRevision, ignore: 'put' }).subscribe({ next: () => resolve(), error: onError, complete: resolve }),
+      client
+        .watch(target, { startRevision, ignore: 'put', endOnNewCluster: true })
+        .subscribe({ next: () => resolve(), error: onError, complete: resolve }),
     );
     return () => {
       for (const subscription of subscriptions) subscription.unsubscribe();
@@ -257,7 +262,7 @@ async function untilEitherIsGone(client: Namespace, scope: Scope, older: string,
 }
 
 function oldestUnder(name: string): ListOperation {
-  return list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'ascend' }, limit: 1, keysOnly: true });
+  return list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'ascend' }, limit: 1 });
 }
 
 function gateOf(client: Namespace): Gate {

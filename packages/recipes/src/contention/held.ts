@@ -1,4 +1,4 @@
-import { setMaxListeners } from 'node:events';
+import { getEventListeners, setMaxListeners } from 'node:events';
 import { type Comparison, type ConclaveError, isConclaveError, retry, withCaller } from '@conclave/sdk';
 import { beforeClose } from './closing.ts';
 import { forgetTaken, noteTaken } from './holder.ts';
@@ -194,7 +194,19 @@ export class Held implements AsyncDisposable {
   #lose(why: string, cause?: unknown): void {
     const { kind, client, key: own } = this.place;
     // The consequences of a loss appear elsewhere in the program, so the error includes where the place was taken.
-    this.interrupt(withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: ${why}`, cause), this.#taken));
+    const err = withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: ${why}`, cause), this.#taken);
+    // With a body, the call reports the loss, and with a lease of the caller's, that lease does. Otherwise nobody may be listening.
+    if (
+      !this.#controller.signal.aborted &&
+      !this.#hasBody &&
+      this.place.ownsLease &&
+      getEventListeners(this.#controller.signal, 'abort').length === 0
+    )
+      client.runtime.log.warn(
+        { code: 'CONCLAVE_LOCK_LOST', err, key: own },
+        `${kind.noun} ${this.name} was lost: stop the work that it guards when its signal aborts`,
+      );
+    this.interrupt(err);
     this.#stopListening();
     // A lease that was granted for this place has no other use, but would be renewed forever.
     if (!this.place.ownsLease) {
@@ -222,20 +234,19 @@ export class Held implements AsyncDisposable {
 
   /** Detects that the key was deleted manually, in which case the place is lost although the lease exists. */
   #watchOwnKey(startRevision: bigint): void {
-    const { client, kind } = this.place;
-    const subscription = client.watch(this.key, { startRevision, ignore: 'put' }).subscribe({
+    const { client } = this.place;
+    const subscription = client.watch(this.key, { startRevision, ignore: 'put', endOnNewCluster: true }).subscribe({
       next: () => this.#lose('its key was deleted'),
       error: (error: unknown) => {
         if (isConclaveError(error, 'compacted')) void this.#lookAgain();
-        // The lease still reports all other losses.
-        else client.runtime.log.warn({ err: error, key: this.key }, `the key of a held ${kind.noun} is no longer watched`);
+        else this.#warnUnwatched(error);
       },
     });
     this.#stopWatching = () => subscription.unsubscribe();
   }
 
   async #lookAgain(): Promise<void> {
-    const { client, kind, token } = this.place;
+    const { client, token } = this.place;
     const { signal } = this.#controller;
     try {
       const { kvs, revision } = await retry(client, { signal }, (options) => client.list(this.key, options));
@@ -243,7 +254,14 @@ export class Held implements AsyncDisposable {
       if (kvs[0]?.createRevision !== token) this.#lose('its key was deleted');
       else this.#watchOwnKey(revision + 1n);
     } catch (error) {
-      if (!signal.aborted) client.runtime.log.warn({ err: error, key: this.key }, `the key of a held ${kind.noun} is no longer watched`);
+      if (!signal.aborted) this.#warnUnwatched(error);
     }
+  }
+
+  /** The lease still reports all other losses. */
+  #warnUnwatched(err: unknown): void {
+    const { client, kind } = this.place;
+    const message = `the key of the held ${kind.noun} ${this.name} is no longer watched, so its deletion would go unnoticed`;
+    client.runtime.log.warn({ code: 'CONCLAVE_KEY_UNWATCHED', err, key: this.key }, message);
   }
 }

@@ -1,5 +1,6 @@
 import { ConclaveError, type KeyValue, prefix } from '@conclave/sdk';
 import type { Place } from './place.ts';
+import type { Sought } from './scope.ts';
 
 /** Maximum time for which a contender that gives up waits to learn the current holder. */
 const askMsMax = 1_000;
@@ -26,25 +27,44 @@ export function forgetTaken({ key }: Place): void {
 export async function withHolder(error: ConclaveError, place: Place): Promise<ConclaveError> {
   const { code, message, outcome } = error;
   const { name } = place;
-  let holder: KeyValue | undefined;
+  let others: readonly KeyValue[];
   try {
-    holder = await readHolder(place);
+    others = await readOthers(place);
   } catch (cause) {
     return new ConclaveError({ code, message: `${message}; the current holder could not be read`, outcome, cause, details: { name } });
   }
+  const [holder] = others;
   if (holder === undefined) return new ConclaveError({ code, message: `${message}; it has no holder now`, outcome, details: { name } });
   const { key, lease, createRevision: token } = holder;
   const taken = takenHere.get(key);
   const who = taken === undefined ? `it is held as ${key}` : `this process holds it itself, as ${key}`;
-  const init = { code, message: `${message}: ${who}`, outcome, details: { name, holder: { key, lease, token, value: holder.value } } };
+  const stray = others.find(isStray);
+  const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(name, stray)}`}`;
+  const init = { code, message: text, outcome, details: { name, holder: { key, lease, token, value: holder.value } } };
   return new ConclaveError(taken === undefined ? init : { ...init, cause: taken });
 }
 
-/** Returns the oldest contender other than the caller. The caller's own key may still exist. */
-async function readHolder({ client, name, key: own }: Place): Promise<KeyValue | undefined> {
-  const options = { sort: { by: 'createRevision' }, limit: 2, deadlineMs: askMsMax } as const;
+/** Returns the oldest contenders other than the caller. The caller's own key may still exist. */
+async function readOthers({ client, name, key: own }: Place): Promise<readonly KeyValue[]> {
+  const options = { sort: { by: 'createRevision' }, limit: 16, deadlineMs: askMsMax } as const;
   const { kvs } = await client.list(prefix(`${name}/`), options);
-  return kvs.find(({ key }) => key !== own);
+  return kvs.filter(({ key }) => key !== own);
+}
+
+/** Warns if one of these keys of a queue has no lease. etcd's own mutex waits for such a key too. */
+export function warnOfStray({ client, kind, name }: Sought, kvs: readonly KeyValue[]): void {
+  const stray = kvs.find(isStray);
+  if (stray === undefined) return;
+  const message = `${kind.noun} ${name} is blocked: ${explainStray(name, stray)}`;
+  client.runtime.log.warn({ code: 'CONCLAVE_QUEUE_BLOCKED', [kind.noun]: name, key: stray.key }, message);
+}
+
+function isStray({ lease }: KeyValue): boolean {
+  return lease === 0n;
+}
+
+function explainStray(name: string, { key }: KeyValue): string {
+  return `the key ${key} has no lease and never leaves the queue. Delete it, and keep other keys out of ${name}/`;
 }
 
 /** Logs which holder `place` is waiting for. `place` is the next in the queue. */

@@ -1,5 +1,6 @@
-import { isRetryable, KnownOptions, type Namespace, onAbort, retry } from '@conclave/sdk';
+import { isConclaveError, isRetryable, KnownOptions, type Namespace, onAbort, retry } from '@conclave/sdk';
 import { checked, invalidArgument, optionsAndBody } from '../contention/arguments.ts';
+import { beforeClose } from '../contention/closing.ts';
 import { electionKind, recipeError } from '../contention/kind.ts';
 import { type CampaignOptions, campaign, type Leadership } from './leadership.ts';
 
@@ -11,7 +12,7 @@ type LeadBody = (leadership: Leadership) => Promise<void>;
 
 /**
  * Runs `body` whenever this process leads the election `name`. Campaigns again when `body` has ended. Resolves after `signal` is
- * aborted.
+ * aborted or the client is closed.
  *
  * `leadership.signal` aborts when the leadership is lost or `signal` is aborted; `body` should then end soon. The next leader can
  * start only after `body` has ended, however long that takes, or when the lease has ended. If `body` throws, `lead` rejects with
@@ -33,22 +34,31 @@ export async function lead(client: Namespace, name: string, ...given: readonly (
   const { options = {}, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
   if (body === undefined) throw invalidArgument('lead needs a function to run while this process leads');
   const { signal } = options;
-  const isStopped = (): boolean => signal?.aborted === true;
+  let isClosing = false;
+  const letClose = beforeClose(client, () => {
+    isClosing = true;
+    letClose();
+  });
+  const isStopped = (): boolean => isClosing || signal?.aborted === true;
   const mayRetry = (error: unknown): boolean => {
-    if (!isRetryable(error, electionKind.lost)) return false;
+    if (isStopped() || !isRetryable(error, electionKind.lost)) return false;
     client.runtime.log.warn({ err: error, election: name }, 'a campaign failed; campaigning again');
     return true;
   };
-  while (!isStopped()) {
-    let leadership: Leadership;
-    try {
-      leadership = await retry(client, { signal }, () => campaign(client, name, options), mayRetry);
-    } catch (error) {
-      if (isStopped() && isRetryable(error, 'cancelled', electionKind.lost)) return;
-      throw error;
+  try {
+    while (!isStopped()) {
+      let leadership: Leadership;
+      try {
+        leadership = await retry(client, { signal }, () => campaign(client, name, options), mayRetry);
+      } catch (error) {
+        if (isStopped() && isRetryable(error, 'cancelled', 'client-closed', electionKind.lost)) return;
+        throw error;
+      }
+      // Errors of the body are not inspected here, because they may come from other calls or other elections.
+      await term(client, leadership, body, signal);
     }
-    // Errors of the body are not inspected here, because they may come from other calls or other elections.
-    await term(client, leadership, body, signal);
+  } finally {
+    letClose();
   }
 }
 
@@ -68,9 +78,18 @@ async function term(
   } catch (error) {
     // A body that was told to stop may end with any error.
     if (leadership.isHeld) throw error;
-    client.runtime.log.warn({ err: error, election: leadership.name }, 'the body failed after its leadership had ended');
+    if (isCausedBy(error, leadership.signal)) return;
+    const { name: election } = leadership;
+    const message = `the body of the election "${election}" failed after its leadership had ended`;
+    client.runtime.log.warn({ code: 'CONCLAVE_LEADER_FAILED', err: error, election }, message);
   } finally {
     stopListening?.();
     await leadership[Symbol.asyncDispose]();
   }
+}
+
+/** Returns whether `error` is how a body reports that `signal` was aborted, or that the client has closed. */
+function isCausedBy(error: unknown, signal: AbortSignal): boolean {
+  const { name, cause } = Object(error) as Partial<Error>;
+  return error === signal.reason || cause === signal.reason || name === 'AbortError' || isConclaveError(error, 'client-closed');
 }

@@ -9,6 +9,7 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { checked } from '../contention/arguments.ts';
+import { warnOfStray } from '../contention/holder.ts';
 import { electionKind } from '../contention/kind.ts';
 
 /** Current leader of an election, as seen by observers. */
@@ -39,6 +40,7 @@ export async function leader(client: Namespace, name: string, options?: RequestO
   const election = checked({ client, kind: electionKind, name });
   try {
     const { kvs } = await client.list(prefix(`${election.name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 });
+    warnOfStray(election, kvs);
     return kvs[0] === undefined ? undefined : toLeader(kvs[0]);
   } catch (error) {
     throw withCaller(error);
@@ -114,7 +116,7 @@ class Observation {
 
   #watch(target: ReturnType<typeof prefix>, startRevision: bigint): void {
     let revision = 0n;
-    const subscription = this.#client.watch(target, { startRevision }).subscribe({
+    const subscription = this.#client.watch(target, { startRevision, endOnNewCluster: true }).subscribe({
       next: (event) => {
         // Reports only the result of a transaction that changes the leader more than once.
         if (event.revision !== revision) this.#tell();
@@ -149,6 +151,7 @@ class Observation {
     }
     if (this.#told !== undefined && isSameLeader(this.#told, first ?? 'nobody')) return;
     this.#told = first ?? 'nobody';
+    if (first !== undefined) warnOfStray({ client: this.#client, kind: electionKind, name: this.#name }, [first]);
     this.#sink.next(first === undefined ? undefined : toLeader(first));
   }
 }
@@ -156,7 +159,7 @@ class Observation {
 /** Compares the last write, because the same leader is read again after a compaction. */
 function isSameLeader(told: KeyValue | 'nobody', now: KeyValue | 'nobody'): boolean {
   if (told === 'nobody' || now === 'nobody') return told === now;
-  return told.key === now.key && told.modRevision === now.modRevision;
+  return told.key === now.key && told.modRevision === now.modRevision && told.value === now.value;
 }
 
 function toLeader(kv: KeyValue): Leader {

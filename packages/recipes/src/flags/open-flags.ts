@@ -1,5 +1,6 @@
 import { ConclaveError, isConclaveError, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
+import { holdingTime } from '../holding-time.ts';
 import { LastGood } from '../last-good.ts';
 import { nowhere } from '../nowhere.ts';
 import { Present } from '../present.ts';
@@ -53,7 +54,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
   const layout = new FlagLayout(project);
   const namespace = client ?? (await nowhere());
   const { log } = namespace.runtime;
-  const evaluator = await Evaluator.load(layout, log);
+  const evaluator = await holdingTime(namespace.runtime, Evaluator.load(layout, log));
   const present = new Present(evaluator.read([]));
   const state = new Present<FlagsState>({ isSynced: false, issues: [] });
   const sink: FlagStoreSink = {
@@ -70,7 +71,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
       state.end();
     },
   };
-  const lastGood = cache === undefined ? undefined : new LastGood(cache, log);
+  const lastGood = cache === undefined ? undefined : new LastGood(cache, namespace.runtime);
   const store =
     fixed === undefined
       ? new EtcdFlagStore({ client: namespace, project, layout, cache: lastGood, sink })

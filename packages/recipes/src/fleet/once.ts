@@ -1,4 +1,4 @@
-import { type KeyValue, KnownOptions, type Lease, type Namespace, put } from '@conclave/sdk';
+import { isConclaveError, type KeyValue, KnownOptions, type Lease, type Namespace, put } from '@conclave/sdk';
 import { assertClient, invalidArgument, namePart, optionsAndBody, toName } from '../contention/arguments.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
 import { later } from './later.ts';
@@ -6,8 +6,8 @@ import { retryWhileHeld, writeUnder } from './under-lock.ts';
 
 export interface OnceOptions extends Omit<LockOptions, 'lease'> {
   /**
-   * Minimum time for which a finished run is remembered, in whole seconds. After that, the same name runs again. Default: one
-   * day.
+   * Minimum time for which a finished run is remembered, in whole seconds. After that, the same name runs again. `Infinity`
+   * remembers it for good, as a migration needs. Default: one day.
    */
   readonly keepSeconds?: number | undefined;
   /**
@@ -35,6 +35,8 @@ const onceOptions = new KnownOptions<OnceOptions>('once', {
   timeoutMs: true,
 });
 const daySeconds = 24 * 3_600;
+/** Half of the longest lease, which is 285 years. Runs that are kept longer have no lease. */
+const keepSecondsMax = 4_500_000_000;
 
 /**
  * Runs `body` in only one of the processes that call `once` with the same name. All callers wait until it has finished. If it
@@ -46,7 +48,7 @@ const daySeconds = 24 * 3_600;
  * ```ts
  * const { ran } = await once(client, 'migrations/42', async (held) => {
  *   console.log(`adds the column, with the token ${held.token}`);
- * });
+ * }, { keepSeconds: Infinity });
  * ```
  */
 export function once(client: Namespace | undefined, name: string, body: OnceBody, options?: OnceOptions): Promise<OnceResult>;
@@ -60,8 +62,8 @@ export async function once(
   const { keepSeconds = daySeconds, fixed, ...lockOptions } = options;
   const name = toName(given, 'once');
   if (body === undefined) throw invalidArgument('once needs a function to run');
-  if (!Number.isSafeInteger(keepSeconds) || keepSeconds < 1)
-    throw invalidArgument(`keepSeconds must be an integer of 1 or more, not ${keepSeconds}`);
+  if (!(Number.isInteger(keepSeconds) || keepSeconds === Number.POSITIVE_INFINITY) || keepSeconds < 1)
+    throw invalidArgument(`keepSeconds must be an integer of 1 or more, or Infinity, not ${keepSeconds}`);
   if (fixed !== undefined) {
     if (fixed.ran) await underFixedLock(name, fixed.token, body);
     return fixed;
@@ -77,8 +79,16 @@ export async function once(
     if (ended !== undefined) return elsewhere(ended);
     await body(held);
     const { token } = held;
-    const lease = await retryWhileHeld(client, held, () => keptFor(client, keepSeconds));
-    await writeUnder(client, held, put(done, JSON.stringify({ format: 1, token: `${token}` }), { lease }));
+    const record = async (): Promise<void> => {
+      const lease = keepSeconds > keepSecondsMax ? undefined : await retryWhileHeld(client, held, () => keptFor(client, keepSeconds));
+      await writeUnder(client, held, put(done, JSON.stringify({ format: 1, token: `${token}` }), { lease }));
+    };
+    await record().catch((error: unknown) => {
+      if (!isConclaveError(error, 'lease-not-found')) throw error;
+      // The shared lease was revoked by hand, or is missing after a restore.
+      leases.get(client)?.delete(keepSeconds);
+      return record();
+    });
     return { ran: true, token };
   });
 }

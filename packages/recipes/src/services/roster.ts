@@ -71,7 +71,7 @@ export class Roster {
     this.#init = init;
     this.#instances = layout.prefix(service);
     this.#overrides = overridesOf(service);
-    this.#lastGood = cache === undefined ? undefined : new LastGood(cache, client.runtime.log);
+    this.#lastGood = cache === undefined ? undefined : new LastGood(cache, client.runtime);
     const home = homeOf(service);
     this.#following = new Following({
       client,

@@ -1,4 +1,4 @@
-import type { Timer } from '@conclave/wire';
+import { systemRuntime, type Timer } from '@conclave/wire';
 import type { VirtualRuntime } from '../virtual-runtime.ts';
 
 export interface RunOptions {
@@ -7,6 +7,8 @@ export interface RunOptions {
 }
 
 const deadlineMsDefault = 600_000;
+/** Real time for which a call may wait outside of `run` before the user gets a hint. */
+const hintMs = 1_000;
 
 /** Work that has started and not settled. */
 interface Work {
@@ -22,6 +24,7 @@ export class Driver {
   readonly #pending = new Set<Work>();
   #failure: { readonly error: unknown } | undefined;
   #isDriving = false;
+  #hint: Timer | undefined;
 
   constructor(time: VirtualRuntime) {
     this.#time = time;
@@ -30,11 +33,22 @@ export class Driver {
   /** Rejects all current and later work with `error`. */
   fail(error: unknown): void {
     this.#failure ??= { error };
+    this.#hint?.cancel();
     this.#failAll(error);
+  }
+
+  /** Called when a client makes a call. Warns if nothing advances time for it, because it would hang. */
+  expectDriving(): void {
+    if (this.#pending.size > 0 || this.#failure !== undefined) return;
+    const { timer, log } = systemRuntime();
+    const message = 'a call to a test cluster is waiting, but virtual time stands still: await it within cluster.run(…)';
+    this.#hint ??= timer(hintMs, () => log.warn({ code: 'CONCLAVE_TIME_STANDS_STILL' }, message));
   }
 
   async drive<T>(start: () => T | Promise<T>, { deadlineMs = deadlineMsDefault }: RunOptions = {}): Promise<T> {
     if (!(deadlineMs > 0)) throw new TypeError(`deadlineMs must be above 0, not ${deadlineMs}`);
+    this.#hint?.cancel();
+    this.#hint = undefined;
     if (this.#failure !== undefined) throw this.#failure.error;
     const work: Work = { fail: () => undefined };
     const failed = new Promise<never>((_, reject) => {
@@ -55,7 +69,8 @@ export class Driver {
   /** Starts the deadline. Timers that are due at the same moment still count. */
   #limit(work: Work, deadlineMs: number): Timer | undefined {
     if (deadlineMs === Number.POSITIVE_INFINITY) return undefined;
-    const giveUp = (): void => work.fail(new Error(`the work did not settle within ${deadlineMs} ms of virtual time`));
+    const cure = 'raise the option deadlineMs if it needs longer. Virtual time does not wait for setTimeout, files or real networks';
+    const giveUp = (): void => work.fail(new Error(`the work did not settle within ${deadlineMs} ms of virtual time: ${cure}`));
     return this.#time.timer(deadlineMs, () => void this.#time.timer(0, giveUp));
   }
 

@@ -1,7 +1,7 @@
 import { leader } from '@conclave/recipes';
 import { type Client, type ConnectOptions, connect, type Integer } from '@conclave/sdk';
 import type { MemberSettings } from '@conclave/server';
-import { type Runtime, warningLog } from '@conclave/wire';
+import { type Runtime, type Transport, warningLog } from '@conclave/wire';
 import type { Subscribable } from 'rxjs';
 import { Machine } from '../machine.ts';
 import { type ExpectOptions, expectMarbles } from '../marbles/expectation.ts';
@@ -103,12 +103,31 @@ export class TestCluster implements AsyncDisposable {
     return this.#driver.drive(async () => {
       const runtime = machine.boot();
       const log = connectOptions.log ?? warningLog(runtime);
-      const client = await connect({ ...connectOptions, log, endpoints, runtime, transport: this.#calls.transportOf(machine) });
+      const client = await connect({ ...connectOptions, log, endpoints, runtime, transport: this.#transportOf(machine) });
       this.#machines.set(client, machine);
       const close = client.close.bind(client);
       client.close = () => this.#untilClosed(client, machine, close());
       return client;
     });
+  }
+
+  /** Returns the network of a client, which tells the driver of each call. */
+  #transportOf(machine: Machine): Transport {
+    const transport = this.#calls.transportOf(machine);
+    return (address) => {
+      const connection = transport(address);
+      const [unary, ping] = [connection.unary.bind(connection), connection.ping.bind(connection)];
+      connection.unary = (...call) => {
+        this.#driver.expectDriving();
+        return unary(...call);
+      };
+      // A write after a long silence begins with a ping.
+      connection.ping = (...call) => {
+        this.#driver.expectDriving();
+        ping(...call);
+      };
+      return connection;
+    };
   }
 
   /** Advances time while the client closes, because releasing its locks takes time. */

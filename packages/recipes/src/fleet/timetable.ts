@@ -1,0 +1,48 @@
+import type { Namespace } from '@conclave/sdk';
+import type { Cron } from 'croner';
+import { invalidArgument } from '../contention/arguments.ts';
+import { holdingTime } from '../holding-time.ts';
+import { messageOf } from './run-record.ts';
+
+/** The times of a cron pattern or a date, in milliseconds since 1970. */
+export class Timetable {
+  readonly #cron: Cron;
+
+  private constructor(cron: Cron) {
+    this.#cron = cron;
+  }
+
+  /** @throws ConclaveError `invalid-argument` for an invalid pattern or time zone, and for a pattern without any time */
+  static async load(pattern: string, timezone: string, runtime: Namespace['runtime']): Promise<Timetable> {
+    const { Cron: Pattern } = await holdingTime(runtime, import('croner'));
+    let timetable: Timetable;
+    let first: number | undefined;
+    try {
+      // `sloppyRanges` allows `0/5`, as most cron implementations do.
+      timetable = new Timetable(new Pattern(pattern, { timezone, paused: true, sloppyRanges: true }));
+      first = timetable.after(0);
+    } catch (cause) {
+      throw invalidArgument(`"${pattern}" is not a valid schedule in the time zone ${timezone}: ${messageOf(cause)}`);
+    }
+    if (first === undefined) throw invalidArgument(`the schedule "${pattern}" never runs`);
+    return timetable;
+  }
+
+  /** Returns the first time after `time`; undefined if there is none. */
+  after(time: number): number | undefined {
+    return this.#cron.nextRun(new Date(time))?.getTime();
+  }
+
+  /** Returns the latest time after `from` and up to `to`; undefined if there is none. */
+  latest(from: number, to: number): number | undefined {
+    let found = this.after(from);
+    if (found === undefined || found > to) return undefined;
+    // A binary search, because the times in between may be millions. No time lies after `limit` and up to `to`.
+    for (let limit = to, probe = found; found < limit; probe = Math.floor((found + limit) / 2)) {
+      const next = this.after(probe);
+      if (next !== undefined && next > found && next <= to) found = next;
+      else limit = probe;
+    }
+    return found;
+  }
+}
