@@ -173,7 +173,9 @@ class EmbeddedServer implements ConclaveServer {
     const fatal = this.#fatal;
     const peerNetwork =
       this.#options.peerNetwork ??
-      (listenPeers === undefined ? undefined : tcpPeerNetwork({ runtime, listen: urlsOf(listenPeers), credentials: tls.peer }));
+      (listenPeers === undefined
+        ? undefined
+        : tcpPeerNetwork({ runtime, listen: urlsOf(listenPeers), credentials: tls.peer, electionMs: this.#settings.electionMs }));
     const firstStart = firstStartOf(this.#options);
     const founder = (): Promise<MemberStorage['identity']> =>
       firstIdentity(firstStart, peerNetwork && ((peerUrls) => peerNetwork.describeCluster(peerUrls)));

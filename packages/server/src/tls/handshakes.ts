@@ -30,6 +30,8 @@ const handshakeRecord = 0x16;
 export interface HandshakeOptions {
   /** Beyond this number of handshakes the oldest is ended, so that silent connections cannot keep others out. */
   readonly pendingMax: number;
+  /** Milliseconds for a handshake. Default 10,000. */
+  readonly timeoutMs?: number;
   /** Only for a port without gRPC: a proxy that offers both versions of HTTP sends its calls over the selected one. Default: false. */
   readonly prefersHttp1?: boolean | undefined;
 }
@@ -39,6 +41,7 @@ export class Handshakes {
   readonly #runtime: Runtime;
   readonly #credentials: Credentials;
   readonly #pendingMax: number;
+  readonly #timeoutMs: number;
   /** In order of preference. */
   readonly #protocols: readonly string[];
   /** Connections that are not admitted yet, oldest first. A closed socket no longer knows its remote address. */
@@ -47,17 +50,18 @@ export class Handshakes {
   readonly #watch: Timer | undefined;
   #warnedAt = Number.NEGATIVE_INFINITY;
 
-  constructor(runtime: Runtime, credentials: Credentials, { pendingMax, prefersHttp1 = false }: HandshakeOptions) {
+  constructor(runtime: Runtime, credentials: Credentials, { pendingMax, prefersHttp1 = false, timeoutMs = handshakeMs }: HandshakeOptions) {
     this.#runtime = runtime;
     this.#credentials = credentials;
     this.#pendingMax = pendingMax;
+    this.#timeoutMs = timeoutMs;
     this.#protocols = prefersHttp1 ? ['http/1.1', 'h2', 'http/1.0'] : ['h2', 'http/1.1', 'http/1.0'];
     this.#watch = credentials.watch();
   }
 
   /** Passes the decrypted connection to `admit`, or closes it. With `both`, passes a plain connection on as it is. */
   accept(socket: Socket, security: Exclude<Security, 'plain'>, admit: Admit): void {
-    const deadline = this.#runtime.timer(handshakeMs, () => this.#refuse(socket, `no handshake within ${handshakeMs} ms`), {
+    const deadline = this.#runtime.timer(this.#timeoutMs, () => this.#refuse(socket, `no handshake within ${this.#timeoutMs} ms`), {
       background: true,
     });
     this.#pending.set(socket, { remote: socket.remoteAddress ?? 'unix', deadline });

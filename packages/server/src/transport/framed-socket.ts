@@ -4,8 +4,6 @@ import { FrameReader, frameParts, pulse } from './frame.ts';
 
 /** Time between two calls of {@link FramedSocket.beat}. Milliseconds. */
 export const beatMs = 500;
-/** Number of beats without data from the other side after which the connection counts as dead. */
-const silentBeatsMax = 4;
 
 export interface FramedSocketOptions {
   readonly socket: Socket;
@@ -61,7 +59,7 @@ export class FramedSocket {
    * Silence is counted in beats, not measured in time: a process that was suspended first reads the data that has arrived, and
    * does not take all others for dead.
    */
-  beat(): boolean {
+  beat(silentBeatsMax: number): boolean {
     this.#silentBeats += 1;
     if (this.#silentBeats > silentBeatsMax) this.cut('the other side is silent');
     return !this.#hasEnded;

@@ -8,12 +8,8 @@ import { handshakeBytesMax, type Purpose, readWelcome, writeHello } from './hand
 import type { PeerIdentity } from './network.ts';
 import type { PeerPacket, PeerTraffic } from './packet.ts';
 import { packetBytes, writePacket } from './peer-codec.ts';
+import type { PeerTimeouts } from './timeouts.ts';
 
-/**
- * Time for connecting and the handshake. The system repeats a lost SYN after 1, 2 and 4 s, so a new
- * attempt is quicker. Milliseconds.
- */
-const dialMs = 3_000;
 const backoffMinMs = 50;
 const backoffMaxMs = 1_000;
 /** Number of beats after which a connection resets the backoff. */
@@ -27,6 +23,7 @@ const writeBytes = 256 * 1024;
 export interface PeerChannelOptions {
   readonly runtime: Runtime;
   readonly credentials: Credentials;
+  readonly timeouts: PeerTimeouts;
   readonly self: PeerIdentity;
   readonly member: MemberId;
   readonly purpose: Exclude<Purpose, 'describe'>;
@@ -135,7 +132,7 @@ export class PeerChannel {
    */
   beat(): void {
     const connection = this.#connection;
-    if (this.#state !== 'open' || connection === undefined || !connection.beat()) return;
+    if (this.#state !== 'open' || connection === undefined || !connection.beat(this.#options.timeouts.silentBeatsMax)) return;
     this.#beats += 1;
     if (this.#beats === goodBeats) this.#backoffMs = backoffMinMs;
     // Never in the middle of a frame.
@@ -171,6 +168,7 @@ export class PeerChannel {
     this.#addressAt += 1;
     this.#state = 'dialling';
     const { runtime, credentials, self, member, purpose } = this.#options;
+    const { dialMs } = this.#options.timeouts;
     const connection: FramedSocket = new FramedSocket({
       socket: dialPeer({ ...address, withinMs: dialMs }, credentials, () => {
         connection.write((writer) => writeHello(writer, { purpose, clusterId: self.clusterId, from: self.id, to: member }));

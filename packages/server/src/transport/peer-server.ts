@@ -10,9 +10,8 @@ import { type Hello, handshakeBytesMax, readHello, verdictOn, writeDescription, 
 import type { PeerIdentity } from './network.ts';
 import type { PeerPacket } from './packet.ts';
 import { writePacket } from './peer-codec.ts';
+import type { PeerTimeouts } from './timeouts.ts';
 
-/** Time within which a connection must send a hello, or fetch the description of the cluster. Milliseconds. */
-const helloMs = 10_000;
 /**
  * Maximum number of connections without a hello. Beyond it, the oldest is closed, so that silent
  * connections cannot keep members out.
@@ -24,6 +23,7 @@ const connectionsMax = 256;
 export interface PeerServerOptions {
   readonly runtime: Runtime;
   readonly credentials: Credentials;
+  readonly timeouts: PeerTimeouts;
   readonly self: PeerIdentity;
   readonly frameBytesMax: number;
   /** Called with every frame of a member. A PeerFormatError thrown here ends the connection. */
@@ -48,7 +48,10 @@ export class PeerServer {
 
   private constructor(options: PeerServerOptions) {
     this.#options = options;
-    this.#handshakes = new Handshakes(options.runtime, options.credentials, { pendingMax: newcomersMax });
+    this.#handshakes = new Handshakes(options.runtime, options.credentials, {
+      pendingMax: newcomersMax,
+      timeoutMs: options.timeouts.helloMs,
+    });
   }
 
   /**
@@ -97,7 +100,8 @@ export class PeerServer {
     this.#mayWarn = true;
     for (const connection of [...this.#connections.values()]) {
       const { isHeard } = connection;
-      if (connection.beat() && isHeard && !connection.socket.writableNeedDrain) connection.writePulse();
+      if (connection.beat(this.#options.timeouts.silentBeatsMax) && isHeard && !connection.socket.writableNeedDrain)
+        connection.writePulse();
     }
   }
 
@@ -150,6 +154,7 @@ export class PeerServer {
         else this.#disconnected(connection, hello, reason);
       },
     });
+    const { helloMs } = this.#options.timeouts;
     deadline = this.#options.runtime.timer(helloMs, () => connection.cut(`no hello within ${helloMs} ms`), { background: true });
     this.#newcomers.add(connection);
     const [oldest] = this.#newcomers;

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { connect, createServer, type Server, type Socket } from 'node:net';
 import { VirtualRuntime } from '@conclave/testing';
 import { eventually, TcpProxy, within } from '@conclave/testkit';
-import { type Logger, type Runtime, systemRuntime } from '@conclave/wire';
+import { type Logger, loggingRuntime, type Runtime, systemRuntime } from '@conclave/wire';
 import { afterEach, describe, expect, test } from 'vitest';
 import { BinaryWriter } from './binary.ts';
 import { FrameReader, frameParts } from './frame.ts';
@@ -32,6 +32,7 @@ interface TestMember {
 
 interface MemberOptions {
   readonly clusterId?: bigint;
+  readonly electionMs?: number;
   readonly runtime?: (log: Logger) => Runtime;
   readonly onPacket?: (packet: PeerPacket) => void;
 }
@@ -40,12 +41,12 @@ async function startMember(id: bigint, options: MemberOptions = {}): Promise<Tes
   const logs: string[] = [];
   const write = (fields: object, message: string): void => void logs.push(`${message} ${JSON.stringify(fields)}`);
   const runtime = (options.runtime ?? systemRuntime)({ debug: () => undefined, info: write, warn: write, error: write });
-  const { clusterId = cluster } = options;
+  const { clusterId = cluster, electionMs = 1000 } = options;
   const describe = (): ClusterDescription => ({
     clusterId,
     members: [{ id, name: `m${id}`, peerUrls: ['http://127.0.0.1:1'], clientUrls: [], isLearner: false }],
   });
-  const peers = await tcpPeerNetwork({ runtime, listen: ['http://127.0.0.1:0'] }).open({ id, clusterId, describe });
+  const peers = await tcpPeerNetwork({ runtime, electionMs, listen: ['http://127.0.0.1:0'] }).open({ id, clusterId, describe });
   open.push(() => peers.close());
   const packets: PeerPacket[] = [];
   const events: PeerEvent[] = [];
@@ -249,6 +250,42 @@ describe('broken peer connection', () => {
     await eventually('attempts that fail are told', () => a.lost(2n) > before + 4);
     await proxy.accept();
     await reaches(a, b);
+  });
+
+  test.each([
+    [100, 2_000],
+    [15_000, 30_000],
+  ])('with an election timeout of %i ms, outlasts %i ms of silence on both sides, and no more', async (electionMs, silenceMs) => {
+    const runtime = new VirtualRuntime();
+    const options = { electionMs, runtime: (log: Logger) => loggingRuntime(runtime, log) };
+    const [a, b] = [await startMember(1n, options), await startMember(2n, options)];
+    await using proxy = await TcpProxy.to(b.url.replace('http://', ''));
+    a.peers.setMembers([{ id: 2n, urls: [`http://${proxy.address}`] }]);
+    await reaches(a, b);
+    proxy.silence();
+    const haveCut = (): boolean[] => [a, b].map(({ logs }) => logs.join().includes('the other side is silent'));
+    await runtime.advance(silenceMs);
+    expect(haveCut()).toEqual([false, false]);
+    await runtime.advance(1_000);
+    expect(haveCut()).toEqual([true, true]);
+  });
+
+  test.each([
+    [1_000, 3_000],
+    [15_000, 17_000],
+  ])('with an election timeout of %i ms, waits %i ms for a welcome and for a description', async (electionMs, waitMs) => {
+    const runtime = new VirtualRuntime();
+    const a = await startMember(1n, { electionMs, runtime: (log) => loggingRuntime(runtime, log) });
+    await using proxy = await TcpProxy.to(a.url.replace('http://', ''));
+    proxy.silence();
+    const urls = [`http://${proxy.address}`];
+    a.peers.setMembers([{ id: 2n, urls }]);
+    const description = tcpPeerNetwork({ runtime, electionMs, listen: [] }).describeCluster(urls).catch(String);
+    await runtime.advance(waitMs - 1);
+    expect(a.lost(2n)).toBe(0);
+    await runtime.advance(1);
+    expect(a.lost(2n)).toBeGreaterThan(0);
+    expect(await description).toContain(`no answer within ${waitMs} ms`);
   });
 
   test('is cut after some silent beats, and made again', async () => {

@@ -12,6 +12,7 @@ import { type PeerAddress, type PeerEvent, type PeerFrame, type PeerPacket, type
 import { PeerChannel } from './peer-channel.ts';
 import { decodePacket, frameBytes, packetBytes } from './peer-codec.ts';
 import { PeerServer } from './peer-server.ts';
+import { type PeerTimeouts, peerTimeouts } from './timeouts.ts';
 
 /** Maximum length of a frame on the wire. It exceeds the largest record of the log, which bounds the largest entry. */
 const wireFrameBytesMax = 80 * 1024 * 1024;
@@ -26,7 +27,6 @@ const bulkQueueBytesMax: number = 2 * wireFrameBytesMax;
 const queuePacketsMax = 4096;
 /** Time for writing the queues when a member stops. Milliseconds. */
 const closeGraceMs = 1_000;
-const describeMs = 3_000;
 
 export interface TcpPeerNetworkOptions {
   readonly runtime: Runtime;
@@ -36,6 +36,15 @@ export interface TcpPeerNetworkOptions {
   readonly listen: readonly string[];
   /** Certificates for `https` URLs. Default: none of its own, and trust in the public authorities. */
   readonly credentials?: Credentials;
+  /** The member's election timeout, which the time limits of the connections follow. Default 1000. */
+  readonly electionMs?: number;
+}
+
+/** The means and limits with which a member connects. */
+interface Dialling {
+  readonly runtime: Runtime;
+  readonly credentials: Credentials;
+  readonly timeouts: PeerTimeouts;
 }
 
 export interface TcpPeerNetwork extends PeerNetwork {
@@ -61,15 +70,17 @@ export interface TcpPeers extends Peers {
  */
 export function tcpPeerNetwork(options: TcpPeerNetworkOptions): TcpPeerNetwork {
   const { runtime, listen, credentials = new Credentials(runtime, policyOf('peer', defaultSettings, listen), defaultSettings) } = options;
+  const dialling = { runtime, credentials, timeouts: peerTimeouts(options.electionMs ?? defaultSettings.electionMs) };
   return {
-    open: (self) => OpenPeers.open({ runtime, listen, credentials }, self),
-    describeCluster: (urls) => describeCluster(runtime, credentials, urls),
+    open: (self) => OpenPeers.open(dialling, listen, self),
+    describeCluster: (urls) => describeCluster(dialling, urls),
   };
 }
 
 class OpenPeers implements TcpPeers {
   readonly #runtime: Runtime;
   readonly #credentials: Credentials;
+  readonly #timeouts: PeerTimeouts;
   readonly #self: PeerIdentity;
   readonly #members = new Map<MemberId, { readonly control: PeerChannel; readonly bulk: PeerChannel; readonly traffic: PeerTraffic }>();
   #server: PeerServer | undefined;
@@ -77,18 +88,18 @@ class OpenPeers implements TcpPeers {
   #beat: Timer | undefined;
   #isClosed = false;
 
-  private constructor(runtime: Runtime, credentials: Credentials, self: PeerIdentity) {
+  private constructor({ runtime, credentials, timeouts }: Dialling, self: PeerIdentity) {
+    this.#timeouts = timeouts;
     this.#credentials = credentials;
     this.#runtime = runtime;
     this.#self = self;
   }
 
-  static async open({ runtime, listen, credentials }: Required<TcpPeerNetworkOptions>, self: PeerIdentity): Promise<TcpPeers> {
-    const peers = new OpenPeers(runtime, credentials, self);
+  static async open(dialling: Dialling, listen: readonly string[], self: PeerIdentity): Promise<TcpPeers> {
+    const peers = new OpenPeers(dialling, self);
     peers.#server = await PeerServer.open(
       {
-        runtime,
-        credentials,
+        ...dialling,
         self,
         frameBytesMax: wireFrameBytesMax,
         onFrame: (from, body) => peers.#receive(from, body),
@@ -171,6 +182,7 @@ class OpenPeers implements TcpPeers {
       new PeerChannel({
         runtime: this.#runtime,
         credentials: this.#credentials,
+        timeouts: this.#timeouts,
         self: this.#self,
         member,
         purpose,
@@ -261,11 +273,11 @@ function sendOn(channel: PeerChannel, packet: PeerPacket): void {
   for (const frame of packet.frames) sendOn(channel, withFrames(packet, [frame]));
 }
 
-async function describeCluster(runtime: Runtime, credentials: Credentials, urls: readonly string[]): Promise<ClusterDescription> {
+async function describeCluster(dialling: Dialling, urls: readonly string[]): Promise<ClusterDescription> {
   const failures: string[] = [];
   for (const url of urls) {
     try {
-      return await describeAt(runtime, credentials, parsePeerUrl(url));
+      return await describeAt(dialling, parsePeerUrl(url));
     } catch (error) {
       failures.push(`${url}: ${isError(error) ? error.message : String(error)}`);
     }
@@ -273,7 +285,7 @@ async function describeCluster(runtime: Runtime, credentials: Credentials, urls:
   throw new Error(`no member answered at the given peer URLs: ${failures.join('; ')}`);
 }
 
-async function describeAt(runtime: Runtime, credentials: Credentials, address: PeerAddressParts): Promise<ClusterDescription> {
+async function describeAt({ runtime, credentials, timeouts }: Dialling, address: PeerAddressParts): Promise<ClusterDescription> {
   let answered: (description: ClusterDescription) => void = () => undefined;
   let failed: (error: Error) => void = () => undefined;
   const answer = new Promise<ClusterDescription>((resolve, reject) => {
@@ -282,7 +294,7 @@ async function describeAt(runtime: Runtime, credentials: Credentials, address: P
   });
   let isWelcome = false;
   const connection: FramedSocket = new FramedSocket({
-    socket: dialPeer({ ...address, withinMs: describeMs }, credentials, () => {
+    socket: dialPeer({ ...address, withinMs: timeouts.dialMs }, credentials, () => {
       connection.write((writer) => writeHello(writer, { purpose: 'describe', clusterId: 0n, from: 0n, to: 0n }));
     }),
     frameBytesMax: handshakeBytesMax,
@@ -299,7 +311,7 @@ async function describeAt(runtime: Runtime, credentials: Credentials, address: P
     },
     onEnd: (reason) => failed(new Error(reason)),
   });
-  const timer = runtime.timer(describeMs, () => connection.cut(`no answer within ${describeMs} ms`));
+  const timer = runtime.timer(timeouts.dialMs, () => connection.cut(`no answer within ${timeouts.dialMs} ms`));
   try {
     return await answer;
   } finally {
