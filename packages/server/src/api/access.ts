@@ -89,9 +89,14 @@ export class Access {
     return !this.#table.isCurrent(identity) || needs.some(({ kind }) => kind === 'keys');
   }
 
-  /** Names the user also while authentication is disabled: it may be enabled before the request is applied. */
-  #withoutToken({ deadline, certificateName = '' }: CallContext): Caller {
-    return { deadline, user: certificateName, authRevision: this.#table.revision };
+  /**
+   * Names the user also while authentication is disabled: it may be enabled before the request is applied. As in etcd, the
+   * certificate of a gateway logs nobody in, because the gateway calls for others.
+   */
+  #withoutToken(call: CallContext): Caller {
+    const { deadline, certificateName = '' } = call;
+    const isGateway = certificateName !== '' && call.metadata('grpcgateway-accept') !== undefined;
+    return { deadline, user: isGateway ? '' : certificateName, authRevision: this.#table.revision };
   }
 }
 

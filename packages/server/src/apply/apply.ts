@@ -323,7 +323,7 @@ export class Applier {
     if (since > (this.#members.clusterVersion?.entryVersion ?? since)) return { kind: 'failed', error: refusal('not-capable') };
     const before = this.#mvcc.revision;
     try {
-      const denial = this.auth.isEnabled ? this.permissions.denial(request, entryNeeds(request)) : undefined;
+      const denial = this.auth.isEnabled ? this.permissions.denial(request, entryNeeds(request), 'apply') : undefined;
       if (denial !== undefined) throw refusal(denial);
       if (change !== undefined) return changeMembers(this.#members, change, request);
       const handler: Handler | undefined = Applier.#handlers[kind as NormalKind];

@@ -17,6 +17,9 @@ export interface Account extends Readonly<User> {
   readonly since: number;
 }
 
+/** The two checks of a write: by the member that receives the request, and by every member that applies its entry. */
+export type Stage = 'request' | 'apply';
+
 /** The keys that all roles of a user grant together. */
 interface Grants {
   readonly read: RangeUnion;
@@ -39,7 +42,7 @@ export class AuthTable {
   readonly #users = new Map<string, Account>();
   readonly #roles = new Map<string, Role>();
   /** Computed on first use, and dropped at each change. */
-  readonly #grants = new Map<Account, Grants>();
+  readonly #grants = { request: new Map<Account, Grants>(), apply: new Map<Account, Grants>() };
   #isEnabled = false;
   #revision = firstAuthRevision;
 
@@ -65,11 +68,11 @@ export class AuthTable {
     return this.#roles;
   }
 
-  grantsOf(account: Account): Grants {
-    let grants = this.#grants.get(account);
+  grantsOf(account: Account, stage: Stage): Grants {
+    let grants = this.#grants[stage].get(account);
     if (grants === undefined) {
-      grants = { read: this.#granted(account, Permission_Type.READ), write: this.#granted(account, Permission_Type.WRITE) };
-      this.#grants.set(account, grants);
+      grants = { read: this.#granted(account, Permission_Type.READ, stage), write: this.#granted(account, Permission_Type.WRITE, stage) };
+      this.#grants[stage].set(account, grants);
     }
     return grants;
   }
@@ -162,13 +165,19 @@ export class AuthTable {
   }
 
   #changed(): void {
-    this.#grants.clear();
+    this.#grants.request.clear();
+    this.#grants.apply.clear();
     for (const listener of this.#listeners) listener.changed?.();
   }
 
-  #granted({ roles }: Account, type: number): RangeUnion {
+  /**
+   * etcd 3.4 stores permissions with an empty key, which grant nothing, and a restore brings them here. Older members take them
+   * for ranges from the first key, and every member must apply an entry alike. So only the check of the request leaves them out.
+   */
+  #granted({ roles }: Account, type: number, stage: Stage): RangeUnion {
     const permissions = roles
       .flatMap((name) => this.#roles.get(name)?.keyPermission ?? [])
+      .filter(({ key }) => key.length > 0 || stage === 'apply')
       .filter(({ permType }) => permType === type || permType === Permission_Type.READWRITE);
     return new RangeUnion(permissions.map(({ key, rangeEnd }) => KeyRange.fromWire(key, rangeEnd)));
   }

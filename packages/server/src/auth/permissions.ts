@@ -1,5 +1,5 @@
 import type { WireErrorKey } from '@conclave/protocol';
-import { type Account, type AuthTable, type Identity, root } from './auth-table.ts';
+import { type Account, type AuthTable, type Identity, root, type Stage } from './auth-table.ts';
 import type { Need } from './rules.ts';
 
 /** The part of the lease table that permissions depend on. */
@@ -19,17 +19,17 @@ export class Permissions {
   }
 
   /** Returns why a caller is refused; undefined if it meets all needs, or authentication is disabled. */
-  denial(identity: Identity, needs: readonly Need[]): WireErrorKey | undefined {
+  denial(identity: Identity, needs: readonly Need[], stage: Stage = 'request'): WireErrorKey | undefined {
     if (!this.#table.isEnabled || needs.length === 0) return undefined;
     if (identity.user === '') return 'user-empty';
     const account = this.#table.users.get(identity.user);
     if (account !== undefined && identity.authRevision < account.since) return 'auth-revision-old';
-    const unmet = needs.find((need) => !this.#meets(account ?? stranger, need));
+    const unmet = needs.find((need) => !this.#meets(account ?? stranger, need, stage));
     if (unmet === undefined) return undefined;
     return account === undefined && unmet.kind !== 'keys' && unmet.kind !== 'lease' ? 'user-not-found' : 'permission-denied';
   }
 
-  #meets(account: Account, need: Need): boolean {
+  #meets(account: Account, need: Need, stage: Stage): boolean {
     if (account.roles.includes(root)) return need.kind !== 'never';
     switch (need.kind) {
       case 'never':
@@ -42,9 +42,9 @@ export class Permissions {
       case 'role':
         return account.roles.includes(need.name);
       case 'keys':
-        return this.#table.grantsOf(account)[need.use].covers(need.range);
+        return this.#table.grantsOf(account, stage)[need.use].covers(need.range);
       case 'lease': {
-        const granted = this.#table.grantsOf(account)[need.use];
+        const granted = this.#table.grantsOf(account, stage)[need.use];
         const ids = need.id === 'all' ? this.#leases.ids() : [need.id];
         return ids.every((id) => granted.coversKeys((from) => this.#leases.firstKey(id, from)));
       }
