@@ -68,6 +68,20 @@ describe('a member that lags behind the compacted log', () => {
     expect(logOf(leader, 'close')).toHaveLength(1);
   });
 
+  it('needs one snapshot although the leader is written to all the time', async () => {
+    const { cluster, leader, id } = await lagging({ count: 100 });
+    cluster.link(leader.id, id, { delayMs: [150, 150] });
+    const back = cluster.start(id);
+    // More is written during one trip of a message than the leader keeps for members that lag.
+    for (let step = 0; step < 60 && logOf(back, 'restored').length < 2; step++) {
+      await cluster.runtime.run(Promise.all([1, 2, 3, 4].map((n) => cluster.put(leader.id, `load ${step} ${n}`))));
+      await cluster.runtime.advance(50);
+    }
+    expect(logOf(back, 'restored')).toHaveLength(1);
+    await expectCatchUp(cluster, back);
+    expect(logOf(leader, 'open')).toHaveLength(1);
+  });
+
   it('never reports a lower durable index while the snapshot replaces its log', async () => {
     const { cluster, id } = await lagging();
     const reported: number[] = [];

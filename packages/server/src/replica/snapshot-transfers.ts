@@ -19,10 +19,14 @@ interface Transfer {
   sender: SnapshotSender | undefined;
 }
 
-/** A snapshot that its receiver has confirmed and may still be restoring. */
+/** A snapshot that its receiver has confirmed. The receiver is restoring it, or fetching the entries that were written since. */
 interface Delivered {
-  readonly neededIndex: number;
+  neededIndex: number;
   silentTicks: number;
+  /** The leader's applied index at the last tick. */
+  appliedIndex: number;
+  /** Ticks in a row at which the receiver held the entries up to the applied index of the tick before. */
+  currentTicks: number;
 }
 
 /** Sends snapshots to members that lag behind the log in memory (`Ready.snapshotsFor`). Transfers end with the leader's term. */
@@ -97,7 +101,7 @@ export class SnapshotTransfers {
     const { runtime, raft } = this.#context;
     const id = member.toString(16);
     if (failure === undefined) {
-      this.#delivered.set(member, { neededIndex: transfer.neededIndex, silentTicks: 0 });
+      this.#delivered.set(member, { neededIndex: transfer.neededIndex, silentTicks: 0, appliedIndex: raft.appliedIndex, currentTicks: 0 });
       runtime.log.info({ member: id, index: transfer.neededIndex }, 'snapshot transferred');
     } else runtime.log.warn({ member: id, index: transfer.neededIndex, failure }, 'a snapshot transfer failed');
     raft.step({ type: failure === undefined ? 'snapshotDelivered' : 'snapshotFailed', member });
@@ -117,12 +121,19 @@ export class SnapshotTransfers {
     this.#open();
   }
 
-  /** False once the receiver has continued from the snapshot, was removed, or stayed silent for too long. */
+  /**
+   * False once the receiver has kept up with the log for an election timeout, was removed, or stayed silent for too long. When it
+   * continues from the snapshot, it is still behind by everything that was written during the transfer.
+   */
   #isAwaited(member: MemberId, delivered: Delivered): boolean {
-    const progress = this.#context.raft.progressOf(member);
-    if (progress?.state !== 'snapshot') return false;
+    const { raft, electionTicks } = this.#context;
+    const progress = raft.progressOf(member);
+    if (progress === undefined) return false;
+    delivered.neededIndex = Math.max(delivered.neededIndex, progress.matchIndex);
+    delivered.currentTicks = progress.matchIndex >= delivered.appliedIndex ? delivered.currentTicks + 1 : 0;
+    delivered.appliedIndex = raft.appliedIndex;
     delivered.silentTicks = progress.isActive ? 0 : delivered.silentTicks + 1;
-    return delivered.silentTicks < patienceTimeouts * this.#context.electionTicks;
+    return delivered.currentTicks < electionTicks && delivered.silentTicks < patienceTimeouts * electionTicks;
   }
 
   /** False once the member has caught up in another way or was removed. A silent member may come back. */
