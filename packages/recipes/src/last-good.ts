@@ -1,5 +1,7 @@
+import { fsync } from 'node:fs';
 import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
+import { promisify } from 'node:util';
 import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
 import { pause } from './following.ts';
 import { holdingTime } from './holding-time.ts';
@@ -76,7 +78,8 @@ export class LastGood {
     try {
       await file
         .writeFile(state)
-        .then(() => file.sync())
+        // The file handles of Yarn's Plug'n'Play have no `sync`.
+        .then(() => promisify(fsync)(file.fd))
         .finally(() => file.close());
       await rename(unfinished, this.path);
     } catch (error) {

@@ -1,12 +1,10 @@
 import { existsSync } from 'node:fs';
-import { chmod, cp, lstat, mkdir, mkdtemp, readdir, rename, rm, rmdir } from 'node:fs/promises';
-import { basename, dirname, join, resolve } from 'node:path';
-import { lockForReading, makeParents, openDataDir } from '../storage/data-dir.ts';
+import { chmod, cp, mkdir, mkdtemp, readdir, rename, rm, rmdir, stat } from 'node:fs/promises';
+import { basename, join } from 'node:path';
+import { lockForReading, makeParents, openDataDir, stagingPrefix, syncParent } from '../storage/data-dir.ts';
 import { syncDirectory } from '../storage/node-disk.ts';
 import { StorageError } from '../storage/storage-error.ts';
 import { BackupError } from './backup-error.ts';
-
-const stagingPrefix = 'unfinished-restore-';
 
 /** Paths that do not exist yet, on the disk of the new data dir. */
 export interface Staging {
@@ -18,7 +16,7 @@ export interface Staging {
 
 /**
  * Creates a data dir in a missing or empty folder. `fill` works in a subfolder, because the folder itself may be a mount point,
- * which cannot be renamed. FORMAT moves into place last: a server refuses a folder that has other files and no FORMAT, so an
+ * which cannot be renamed. FORMAT moves into place last: a server refuses a folder that has the subfolder or `member`, and no FORMAT, so an
  * interrupted restore never starts as a member.
  *
  * @throws BackupError `data-dir-not-empty`; StorageError `data-dir-unusable`
@@ -31,12 +29,14 @@ export async function createDataDir<T>(path: string, fill: (staging: Staging) =>
     await refuseFiles(path, basename(staging));
     const dataDir = join(staging, 'data');
     const result = await fill({ dataDir, scratchDir: join(staging, 'scratch') });
-    await chmod(path, 0o700);
+    await chmod(path, 0o700).catch(() => {
+      // The root of a volume may belong to another user. The data is in `member`, which is private.
+    });
     for (const name of ['member', 'FORMAT']) {
       await rename(join(dataDir, name), join(path, name));
       await syncDirectory(path);
     }
-    await syncDirectory(dirname(resolve(path)));
+    await syncParent(path);
     return result;
   } finally {
     await rm(staging, { recursive: true, force: true });
@@ -70,8 +70,8 @@ async function makeEmptyFolder(path: string): Promise<boolean> {
     await mkdir(path, { recursive: true, mode: 0o700 });
     return true;
   }
-  if (!(await lstat(path)).isDirectory()) {
-    throw new StorageError('data-dir-unusable', `${path} is a file or a symbolic link: restore into a new folder`);
+  if (!(await stat(path)).isDirectory()) {
+    throw new StorageError('data-dir-unusable', `${path} is a file: restore into a new folder`);
   }
   await refuseFiles(path);
   return false;

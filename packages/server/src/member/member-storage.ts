@@ -199,7 +199,7 @@ interface Place {
 }
 
 async function ownedPlace(path: string, runtime: Runtime, hasPeers: boolean): Promise<Place> {
-  const dataDir = await openDataDir(path);
+  const dataDir = await openDataDir(path, runtime.log);
   const disk = new NodeDisk({ runtime, flush: flushMode(hasPeers) });
   return {
     disk,

@@ -13,8 +13,10 @@ import {
   WatchRequest,
   WatchResponse,
 } from '@conclave/protocol';
+import { connect } from '@conclave/sdk';
 import { VirtualRuntime } from '@conclave/testing';
 import { SimulatedDisk } from '@conclave/testing/simulation';
+import { ScratchDir } from '@conclave/testkit';
 import { type CallEnd, type Connection, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, expect, test, vi } from 'vitest';
@@ -283,4 +285,19 @@ test('warns about unknown options and suggests the right ones', async () => {
     'startServer has no option "port": did you mean "listen"? It is ignored.',
     'startServer has no option "datadir": did you mean "dataDir"? It is ignored.',
   ]);
+});
+
+test('with a quota of 52 KiB, accepts writes again after a compaction, a defragmentation and a disarmed alarm', async () => {
+  using dir = new ScratchDir('small-quota');
+  await using server = await startServer({ dataDir: dir.path, quotaBackendBytes: 52 * 1024, log: false });
+  await using client = await connect({ endpoints: server.name, transport: server.transport });
+  let { revision } = await client.put('small', 'x');
+  const fill = async (): Promise<never> => {
+    for (;;) ({ revision } = await client.put('large', 'x'.repeat(4096)));
+  };
+  await expect(fill()).rejects.toMatchObject({ code: 'no-space' });
+  await client.compact(revision, { physical: true });
+  await client.maintenance.at(server.name).defragment();
+  await client.maintenance.disarm();
+  expect((await client.put('small', 'y')).revision).toBe(revision + 1n);
 });

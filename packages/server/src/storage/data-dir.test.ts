@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { silentLog } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { openDataDir } from './data-dir.ts';
 
@@ -17,6 +18,12 @@ beforeEach(() => {
 afterEach(() => fs.rmSync(around, { recursive: true, force: true }));
 
 const mode = (name: string): string => (fs.statSync(join(path, name)).mode & 0o777).toString(8);
+
+function linkAway(from: string): void {
+  fs.rmSync(from, { recursive: true, force: true });
+  fs.mkdirSync(join(around, 'disk'), { mode: 0o700 });
+  fs.symlinkSync(join(around, 'disk'), from);
+}
 
 describe('data dir', () => {
   test('is created with its layout, for its owner only', async () => {
@@ -84,17 +91,56 @@ describe('data dir', () => {
     await (await openDataDir(path)).close();
   });
 
-  test('refuses a folder with other files, a link, a file, and a folder that others can access', async () => {
+  test.each<[string, () => void, string[]]>([
+    ['has mode 755', () => fs.chmodSync(path, 0o755), ['accessible to other users']],
+    ['has mode 2777', () => fs.chmodSync(path, 0o2777), ['accessible to other users']],
+    ['has other files', () => fs.writeFileSync(join(path, '.bashrc'), ''), ['contains other files']],
+    ['belongs to another user', () => process.getuid?.() === 0 && fs.chownSync(path, 1000, 1000), []],
+    ['is a link', () => linkAway(path), []],
+    ['has a link to another disk as member', () => linkAway(join(path, 'member')), []],
+  ])('may be a folder that %s, and keeps its own files private', async (_name, prepare, expected) => {
     fs.mkdirSync(path, { mode: 0o700 });
-    fs.writeFileSync(join(path, 'thesis.tex'), '');
-    await expect(openDataDir(path)).rejects.toMatchObject({ code: 'format-unknown' });
-    const link = join(around, 'link');
-    fs.symlinkSync(path, link);
-    await expect(openDataDir(link)).rejects.toThrow('is a symbolic link');
-    await expect(openDataDir(join(path, 'thesis.tex'))).rejects.toThrow('is not a folder');
-    fs.chmodSync(path, 0o750);
-    await expect(openDataDir(path)).rejects.toThrow('mode 750');
-    await expect(openDataDir(join(path, 'thesis.tex', 'no', 'such'))).rejects.toMatchObject({ code: 'data-dir-unusable' });
+    prepare();
+    const before = mode('');
+    for (const _start of ['first', 'second']) {
+      const warnings: object[] = [];
+      await (
+        await openDataDir(path, { ...silentLog, warn: (fields, message) => void warnings.push({ message, hasCode: 'code' in fields }) })
+      ).close();
+      expect(warnings).toEqual(expected.map((words) => ({ message: expect.stringContaining(words), hasCode: false })));
+      expect(['', 'member', 'FORMAT', 'LOCK'].map(mode)).toEqual([before, '700', '600', '600']);
+    }
+  });
+
+  test('closes its files again after a mount has opened them to the group', async () => {
+    await (await openDataDir(path)).close();
+    for (const name of ['member', 'member/state', 'FORMAT', 'LOCK']) fs.chmodSync(join(path, name), 0o770);
+    await (await openDataDir(path)).close();
+    expect(['member', 'FORMAT', 'LOCK'].map(mode)).toEqual(['700', '600', '600']);
+  });
+
+  test('does not write through a link that was left under the name of its temporary file', async () => {
+    fs.mkdirSync(path);
+    fs.writeFileSync(join(around, 'thesis.tex'), 'chapter 1');
+    fs.symlinkSync(join(around, 'thesis.tex'), join(path, 'FORMAT.tmp'));
+    await (await openDataDir(path)).close();
+    expect(fs.readFileSync(join(around, 'thesis.tex'), 'utf8')).toBe('chapter 1');
+  });
+
+  test.each(['member/wal', 'unfinished-restore-a1b2c3'])('refuses a folder that has %s and no FORMAT', async (name) => {
+    fs.mkdirSync(join(path, name), { recursive: true });
+    await expect(openDataDir(path)).rejects.toMatchObject({
+      code: 'format-unknown',
+      message: expect.stringContaining('but no file FORMAT'),
+    });
+  });
+
+  test('refuses a file, a path below a file, and a link to nothing', async () => {
+    fs.writeFileSync(path, '');
+    await expect(openDataDir(path)).rejects.toThrow('is not a folder');
+    await expect(openDataDir(join(path, 'no', 'such'))).rejects.toMatchObject({ code: 'data-dir-unusable' });
+    fs.symlinkSync(join(around, 'unmounted'), join(around, 'link'));
+    await expect(openDataDir(join(around, 'link'))).rejects.toThrow('is a link to nothing');
   });
 
   test('is created with its parent folders', async () => {

@@ -1,8 +1,8 @@
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
-import { isError } from '@conclave/wire';
+import { isError, type Logger, silentLog } from '@conclave/wire';
 import { tryLock } from 'fs-native-extensions';
-import { syncDirectory } from './node-disk.ts';
+import { syncDirectory, syncFile } from './node-disk.ts';
 import { StorageError } from './storage-error.ts';
 
 /**
@@ -33,6 +33,11 @@ export interface DataDir {
   close(): Promise<void>;
 }
 
+/** Modes of our own entries. A volume with Kubernetes' `fsGroup` opens them to the group at every mount. */
+const privateModes = { FORMAT: 0o600, LOCK: 0o600, member: 0o700 };
+/** Begins the name of the folder in which a restore works. */
+export const stagingPrefix = 'unfinished-restore-';
+
 const format = 1;
 const formatPattern = /^conclave data format (\d+)\n$/;
 
@@ -49,13 +54,16 @@ const ownedHere = new Map<string, 'open' | 'poisoned'>();
  * start would have to interpret. FORMAT is locked too, because a user may take LOCK for a leftover and remove it. Without
  * FORMAT, the folder is not a data dir.
  *
+ * The folder is taken as a volume or a package provides it: with any mode, owner and other files, or as a link. All data is in
+ * `member`, which only its owner can access. As in etcd, `log` gets a warning about an open mode and about other files.
+ *
  * @throws StorageError `data-dir-locked`, `data-dir-unusable`, `format-newer`, `format-unknown`
  *
  * @example
  * const dataDir = await openDataDir('/var/lib/conclave');
  * const { wal, recovered } = await openWal({ disk, dir: dataDir.walPath, ... });
  */
-export async function openDataDir(path: string): Promise<DataDir> {
+export async function openDataDir(path: string, log: Logger = silentLog): Promise<DataDir> {
   await makeParents(path);
   await makeFolder(path);
   const realPath = await fs.promises.realpath(path);
@@ -68,9 +76,11 @@ export async function openDataDir(path: string): Promise<DataDir> {
       locks.push(await lockFile(path, join(realPath, 'FORMAT')));
       await makeFolder(join(realPath, 'member'));
       await makeFolder(join(realPath, 'member', 'state'));
+      for (const [name, mode] of Object.entries(privateModes)) await keepPrivate(join(realPath, name), mode, log);
+      await warnOfSurroundings(realPath, log);
       await syncDirectory(join(realPath, 'member'));
       await syncDirectory(realPath);
-      await syncDirectory(dirname(realPath));
+      await syncParent(realPath);
     } catch (error) {
       for (const lock of locks) await lock.close();
       throw error;
@@ -149,8 +159,9 @@ function refuseSecondUse(path: string, realPath: string): void {
 async function lockFile(path: string, file: string, { shared = false } = {}): Promise<fs.promises.FileHandle> {
   const noFollow = fs.constants.O_NOFOLLOW ?? 0;
   const access = shared ? fs.constants.O_RDONLY : fs.constants.O_RDWR | fs.constants.O_CREAT;
-  const lock = await fs.promises.open(file, access | noFollow, 0o600).catch((error: unknown) => {
-    throw new StorageError('data-dir-unusable', `data dir ${path} cannot be locked: ${messageOf(error)}`, { cause: error });
+  const lock = await fs.promises.open(file, access | noFollow, 0o600).catch((error: NodeJS.ErrnoException) => {
+    const remedy = error.code === 'EACCES' ? '. Give the user who runs the server access to the folder and its files' : '';
+    throw new StorageError('data-dir-unusable', `data dir ${path} cannot be locked: ${messageOf(error)}${remedy}`, { cause: error });
   });
   try {
     if (tryLock(lock.fd, { shared })) return lock;
@@ -168,10 +179,17 @@ export async function makeParents(path: string): Promise<void> {
   if (parent === path || fs.existsSync(parent)) return;
   await makeParents(parent);
   await makeFolder(parent);
-  await syncDirectory(dirname(parent));
+  await syncParent(parent);
 }
 
-/** Creates a folder that only its owner can access. If the folder exists, checks that it is such a folder. */
+/** Makes the name of a folder durable, unless this user may not read its parent. Somebody else has then created the folder. */
+export async function syncParent(path: string): Promise<void> {
+  await syncDirectory(dirname(resolve(path))).catch((error: NodeJS.ErrnoException) => {
+    if (error.code !== 'EACCES' && error.code !== 'EPERM') throw error;
+  });
+}
+
+/** Creates a folder that only its owner can access. Accepts an existing folder, or a link to one. */
 async function makeFolder(path: string): Promise<void> {
   try {
     await fs.promises.mkdir(path, { mode: 0o700 });
@@ -179,23 +197,32 @@ async function makeFolder(path: string): Promise<void> {
   } catch (error) {
     if (!isExisting(error)) throw new StorageError('data-dir-unusable', `cannot create ${path}: ${messageOf(error)}`, { cause: error });
   }
-  const found = await fs.promises.lstat(path);
-  if (found.isSymbolicLink()) throw new StorageError('data-dir-unusable', `${path} is a symbolic link`);
-  if (!found.isDirectory()) throw new StorageError('data-dir-unusable', `${path} is not a folder`);
-  // Windows has neither owners nor modes of this kind.
-  const user = process.geteuid?.();
-  if (user === undefined) return;
-  if (found.uid !== user) throw new StorageError('data-dir-unusable', `${path} belongs to another user (${found.uid})`);
-  const mode = found.mode & 0o777;
-  if ((mode & 0o077) !== 0) {
-    throw new StorageError(
-      'data-dir-unusable',
-      `${path} is accessible to other users (mode ${mode.toString(8)}): run "chmod 700" on it first`,
-    );
-  }
+  if (!fs.existsSync(path)) throw new StorageError('data-dir-unusable', `${path} is a link to nothing: create or mount its target`);
+  if (!(await fs.promises.stat(path)).isDirectory()) throw new StorageError('data-dir-unusable', `${path} is not a folder`);
 }
 
-/** Makes an empty folder a data dir of the current format. Refuses a folder that has other files and no FORMAT. */
+async function isOpenToOthers(path: string): Promise<boolean> {
+  // Windows has no modes of this kind.
+  return process.platform !== 'win32' && ((await fs.promises.stat(path)).mode & 0o077) !== 0;
+}
+
+/** Closes a file or folder to other users. That fails if it belongs to one of them, or if its file system has no modes. */
+async function keepPrivate(path: string, mode: number, log: Logger): Promise<void> {
+  if (!(await isOpenToOthers(path))) return;
+  await fs.promises
+    .chmod(path, mode)
+    .catch((err: unknown) => log.warn({ path, err }, 'cannot close a part of the data dir to other users'));
+}
+
+async function warnOfSurroundings(path: string, log: Logger): Promise<void> {
+  if (await isOpenToOthers(path)) log.warn({ path }, 'the data dir is accessible to other users: the recommended mode is 700');
+  // The root of a volume has a folder lost+found; self-signed certificates are in fixtures.
+  const expected = [...Object.keys(privateModes), 'fixtures', 'lost+found'];
+  const others = (await fs.promises.readdir(path)).filter((name) => !expected.includes(name));
+  if (others.length > 0) log.warn({ path, files: others.slice(0, 10) }, 'the data dir contains other files, which are left alone');
+}
+
+/** Makes a folder a data dir of the current format. Refuses a folder that has a member's data and no FORMAT. */
 async function checkFormat(path: string): Promise<void> {
   const file = join(path, 'FORMAT');
   const text = await fs.promises.readFile(file, 'utf8').catch((error: NodeJS.ErrnoException) => {
@@ -222,14 +249,24 @@ async function writeFormat(path: string, file: string): Promise<void> {
     const remedy = 'Save a backup with "etcdctl snapshot save", and restore it into another folder with "conclave-server restore"';
     throw new StorageError('format-unknown', `${path} is a data dir of etcd. ${remedy}`);
   }
-  // The root of a new volume has a folder lost+found.
-  const harmless = ['LOCK', 'FORMAT.tmp', 'lost+found'];
-  const others = (await fs.promises.readdir(path)).filter((name) => !harmless.includes(name));
-  if (others.length > 0) throw new StorageError('format-unknown', `${path} is not a data dir: it contains other files (${others[0]})`);
-  const handle = await fs.promises.open(unfinished, 'w', 0o600);
+  const names = await fs.promises.readdir(path);
+  const hasData =
+    names.includes('member') &&
+    (await fs.promises.readdir(join(path, 'member')).then(
+      (found) => found.length > 0,
+      () => true,
+    ));
+  const left = hasData ? 'member' : names.find((name) => name.startsWith(stagingPrefix));
+  if (left !== undefined) {
+    const reason = 'A restore was interrupted, or it belongs to another program. Remove it, or choose another folder';
+    throw new StorageError('format-unknown', `${path} is not a data dir: it contains ${left}, but no file FORMAT. ${reason}`);
+  }
+  // In a folder that others may write to, the name may be a link of theirs.
+  await fs.promises.rm(unfinished, { force: true });
+  const handle = await fs.promises.open(unfinished, 'wx', 0o600);
   try {
     await handle.writeFile(`conclave data format ${format}\n`);
-    await handle.sync();
+    await syncFile(handle);
   } finally {
     await handle.close();
   }

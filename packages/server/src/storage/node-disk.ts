@@ -1,5 +1,6 @@
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
+import { promisify } from 'node:util';
 import { isError, type Runtime } from '@conclave/wire';
 import type { Disk, DiskCallback, DiskFile } from './disk.ts';
 import { FlushWorker } from './flush-worker.ts';
@@ -131,7 +132,7 @@ class NodeFile implements DiskFile {
       const end = Math.min(length, at + fillStepBytes);
       while (at < end) at += (await this.#handle.write(zeroes, 0, Math.min(zeroes.length, end - at), at)).bytesWritten;
       // Flushes each step by itself, because 64 MiB of dirty pages flushed at once would delay every other flush of this disk.
-      await this.#handle.datasync();
+      await promisify(fs.fdatasync)(this.#handle.fd);
     }
   }
 
@@ -174,10 +175,15 @@ export async function syncDirectory(path: string): Promise<void> {
   if (process.platform === 'win32') return;
   const handle = await fs.promises.open(path, 'r');
   try {
-    await handle.sync();
+    await syncFile(handle);
   } finally {
     await handle.close();
   }
+}
+
+/** Makes a file durable. Uses its descriptor, because the file handles of Yarn's Plug'n'Play have no `sync` or `datasync`. */
+export function syncFile({ fd }: fs.promises.FileHandle): Promise<void> {
+  return promisify(fs.fsync)(fd);
 }
 
 function unlessCode(code: string): (error: NodeJS.ErrnoException) => void {

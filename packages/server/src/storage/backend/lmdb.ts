@@ -272,10 +272,11 @@ export class LmdbBackend implements Backend {
   }
 
   #measure(): { readonly total: number; readonly inUse: number } {
-    const { pageSize, root, free } = this.#root.getStats() as EnvironmentStats;
-    let bytes = headerPages * pageSize;
-    for (const tree of [root, free]) bytes += (tree.treeBranchPageCount + tree.treeLeafPageCount + tree.overflowPages) * pageSize;
-    for (const table of this.#tables.values()) bytes += table.stats().bytes;
+    const { pageSize, free } = this.#root.getStats() as EnvironmentStats;
+    const freeListBytes = (free.treeBranchPageCount + free.treeLeafPageCount + free.overflowPages) * pageSize;
+    const trees = [freeListBytes, ...Array.from(this.#tables.values(), (table) => table.stats().bytes)];
+    // No compaction frees the first page of a tree. Together, those pages would fill a small quota for good.
+    const bytes = trees.reduce((sum, treeBytes) => sum + Math.max(0, treeBytes - pageSize), headerPages * pageSize);
     const file = this.#file;
     // Every put needs `inUse`; the size of the file is read on request only.
     return {
@@ -348,7 +349,6 @@ interface PageCounts {
 interface EnvironmentStats {
   readonly pageSize: number;
   readonly lastPageNumber: number;
-  readonly root: PageCounts;
   readonly free: PageCounts;
 }
 

@@ -1,6 +1,7 @@
 import { rmSync } from 'node:fs';
 import { type FileHandle, open, rename, rm, statfs, truncate } from 'node:fs/promises';
 import { join } from 'node:path';
+import { syncFile } from '../node-disk.ts';
 import type { Backend, BackendView, Changes, Row, ScanOptions, Table } from './backend.ts';
 import { createUnflushed, LmdbBackend, type LmdbBackendOptions, syncFolder } from './lmdb.ts';
 import { RollingCopy } from './rolling-copy.ts';
@@ -211,7 +212,7 @@ export class ShrinkableBackend implements Backend {
 /** Makes a file or a folder durable, on another thread. */
 async function sync(path: string): Promise<void> {
   const handle = await open(path);
-  await handle.sync().finally(() => handle.close());
+  await syncFile(handle).finally(() => handle.close());
 }
 
 function ignore(): void {}

@@ -92,11 +92,14 @@ async function create(options: OpenWalOptions): Promise<OpenedWal> {
   const head: SegmentHead = { offset: 0, start: startOfLog, hardState: undefined, identity, salt: newSalt(options.runtime), link };
   const file = await disk.create(segmentPath(unfinished, firstSegSeq));
   const begun = await beginSegment(options, file, firstSegSeq, head, []);
+  // Windows refuses to rename a folder while a file in it is open.
+  await file.close();
   await disk.syncDir(unfinished);
   await disk.rename(unfinished, dir);
   await disk.syncDir(dirname(dir));
+  const active = { ...begun.active, file: await disk.open(segmentPath(dir, firstSegSeq)) };
   const recovered = { identity, hardState: undefined, entries: [], firstIndex: 1, snapshot: undefined };
-  return { wal: new Wal({ ...begun, hardState: undefined, live: [] }), recovered };
+  return { wal: new Wal({ ...begun, active, hardState: undefined, live: [] }), recovered };
 }
 
 async function reopen(options: OpenWalOptions): Promise<OpenedWal> {

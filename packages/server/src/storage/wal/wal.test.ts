@@ -29,6 +29,24 @@ describe('write-ahead log', () => {
     });
   });
 
+  test('is created without renaming a folder in which a file is open, which Windows refuses', async () => {
+    const disk = new SimulatedDisk();
+    const mounted = disk.mount();
+    const openPaths = new Set<string>();
+    const [create, rename] = [mounted.create.bind(mounted), mounted.rename.bind(mounted)];
+    mounted.create = async (path) => {
+      const file = await create(path);
+      const close = file.close.bind(file);
+      openPaths.add(path);
+      return Object.assign(file, { close: () => close().then(() => void openPaths.delete(path)) });
+    };
+    mounted.rename = (from, to) =>
+      [...openPaths].some((path) => path.startsWith(`${from}/`)) ? Promise.reject(new Error('EPERM')) : rename(from, to);
+    const { wal } = await open(disk, { disk: mounted });
+    await append(wal, { entries: entries(1, 2, 1), hardState: hardState(1, 0) });
+    expect((await reopen(disk)).recovered.entries).toEqual(entries(1, 2, 1));
+  });
+
   test('replaces all entries from an index that is appended again', async () => {
     const disk = new SimulatedDisk();
     const { wal } = await open(disk);
