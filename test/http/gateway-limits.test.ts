@@ -75,7 +75,7 @@ test('a stream answers while its request goes on, and ends with the reason after
   const next = linesOf((await once(watch, 'response'))[0]);
   expect(await next()).toContain('"created":true');
   watch.end('{"create_request":{"key":5}}');
-  expect(JSON.parse(await next())).toEqual({ error: { code: 3, message: expect.stringContaining('WatchCreateRequest.key') } });
+  expect(JSON.parse(await next())).toMatchObject({ error: { code: 3, message: expect.stringContaining('WatchCreateRequest.key') } });
 });
 
 test.each(['HTTP', 'WebSocket'])('a watch by %s that is not read falls behind, and later gets every event', async (kind) => {
@@ -151,7 +151,9 @@ test('a server that stops tells the streams of the gateway', async () => {
   const next = linesOf(await open(`${url}/v3/watch`, { create_request: { key } }));
   await next();
   const [last] = await Promise.all([next(), server[Symbol.asyncDispose]()]);
-  expect(last).toBe('{"error":{"code":14,"message":"etcdserver: server stopped"}}');
+  expect(last).toBe(
+    '{"error":{"code":14,"message":"etcdserver: server stopped","grpc_code":14,"http_code":503,"http_status":"Service Unavailable"}}',
+  );
 });
 
 test("a refused login is logged with the address of the gateway's client", async () => {
@@ -176,5 +178,7 @@ test('a WebSocket takes its token from the subprotocol or the header, and never 
   };
   expect(await put(['Bearer', token], {})).toContain('"revision":"2"');
   expect(await put([], { authorization: token })).toContain('"revision":"3"');
-  expect(await put([], { cookie: `token=${token}` })).toBe('{"code":3,"message":"etcdserver: user name is empty"}');
+  expect(await put([], { cookie: `token=${token}` })).toBe(
+    '{"code":3,"message":"etcdserver: user name is empty","error":"etcdserver: user name is empty"}',
+  );
 });

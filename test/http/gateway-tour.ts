@@ -45,7 +45,11 @@ class Tour {
 }
 
 function shown(line: string, varies: readonly string[]): string {
-  const text = JSON.stringify(JSON.parse(line), (key, value) => (varying.test(key) || varies.includes(key) ? typeof value : value));
+  const text = JSON.stringify(JSON.parse(line), (key, value) => {
+    // Our errors also have the fields of etcd 3.4.
+    if (/^(grpc_code|http_code|http_status)$/.test(key) || (key === 'error' && typeof value === 'string')) return undefined;
+    return varying.test(key) || varies.includes(key) ? typeof value : value;
+  });
   return text.replaceAll(/"header":\{"cluster_id":"string","member_id":"string",(?:"revision":"(\d+)",)?"raft_term":"string"\}/g, '@$1');
 }
 

@@ -1,9 +1,11 @@
 import { type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget, type RangeStreamResponse } from '@conclave/protocol';
+import { isPromise } from '@conclave/wire';
 import { checkRange } from '../apply/check.ts';
-import type { RangeParts } from '../mvcc/range-parts.ts';
+import type { RangePart, RangeParts } from '../mvcc/range-parts.ts';
+import type { KvSink } from '../mvcc/range-read.ts';
 import { encodeKvs, encodeRangeResponse } from '../mvcc/range-response.ts';
 import { putVarint, varintSize } from '../mvcc/varint.ts';
-import { refusal } from '../refusal.ts';
+import { overLimit, refusal } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { CallSlicer } from './call-slicer.ts';
 import { headerAt } from './header.ts';
@@ -43,8 +45,9 @@ export function serveRangeStream(member: ServedMember, stream: ServedStream<Rang
 function check(request: RangeRequest): void {
   checkRange(request);
   const { sortOrder, sortTarget, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = request;
-  // Ascending keys need no sorting.
-  if (sortOrder === RangeRequest_SortOrder.DESCEND || sortTarget !== RangeRequest_SortTarget.KEY) throw refusal('range-stream-sort');
+  const isByKey = sortOrder === RangeRequest_SortOrder.ASCEND && sortTarget === RangeRequest_SortTarget.KEY;
+  // As in etcd, any target is accepted without an order.
+  if (sortOrder !== RangeRequest_SortOrder.NONE && !isByKey) throw refusal('range-stream-sort');
   if (minModRevision !== 0 || maxModRevision !== 0 || minCreateRevision !== 0 || maxCreateRevision !== 0) {
     throw refusal('range-stream-filters');
   }
@@ -67,7 +70,11 @@ class RangeStreaming {
   async run(): Promise<void> {
     const { mvcc, runtime, limits } = this.#member;
     const { revision } = mvcc;
-    const parts = mvcc.rangeParts(this.#request, new CallSlicer(runtime, this.#stream));
+    const slicer = new CallSlicer(runtime, this.#stream);
+    const parts =
+      this.#request.sortTarget === RangeRequest_SortTarget.KEY
+        ? mvcc.rangeParts(this.#request, slicer)
+        : await SortedParts.read(mvcc, this.#request, { slicer, maxBytes: limits.maxResponseBytes });
     try {
       for (let maxKvs = firstChunkKvs; this.#stream.isOpen; ) {
         const { kvs, end } = await parts.next(maxKvs);
@@ -82,7 +89,7 @@ class RangeStreaming {
     }
   }
 
-  #drained(parts: RangeParts): Promise<void> {
+  #drained(parts: Pick<RangeParts, 'suspend'>): Promise<void> {
     return new Promise((resolve) => {
       if (!this.#stream.isOpen) return resolve();
       const timer = this.#member.runtime.timer(standstillMs, () => parts.suspend(), { background: true });
@@ -91,6 +98,61 @@ class RangeStreaming {
         resolve();
       };
     });
+  }
+}
+
+/** A range that is sorted by something other than its keys. It is read whole, like a Range, before its first part is known. */
+class SortedParts implements KvSink, Pick<RangeParts, 'next' | 'suspend' | 'close'> {
+  readonly maxBytes: number;
+  isDropped = false;
+  readonly #kvs: Uint8Array[] = [];
+  #bytes = 0;
+  #sent = 0;
+  #end: RangePart['end'];
+
+  /** @throws StatusError `response-too-large`, `compacted`, `future-revision` */
+  static async read(
+    mvcc: ServedMember['mvcc'],
+    request: RangeRequest,
+    { slicer, maxBytes }: { readonly slicer: CallSlicer; readonly maxBytes: number },
+  ): Promise<SortedParts> {
+    const sink = new SortedParts(maxBytes);
+    const result = mvcc.range(request, slicer, { sink });
+    // KeyValues of a result without a promise must be copied in this turn.
+    const { kvs, count, more } = isPromise(result) ? await result : result;
+    sink.take(kvs);
+    sink.#end = { count, more };
+    if (!sink.isDropped) return sink;
+    throw overLimit('response-too-large', `the limit is ${maxBytes} bytes: leave out the sort target, or raise --max-response-bytes`);
+  }
+
+  private constructor(maxBytes: number) {
+    this.maxBytes = maxBytes;
+  }
+
+  take(kvs: readonly Uint8Array[]): void {
+    for (const kv of kvs) {
+      this.#kvs.push(new Uint8Array(kv));
+      this.#bytes += kv.length;
+    }
+    if (this.#bytes > this.maxBytes) this.drop();
+  }
+
+  drop(): void {
+    this.isDropped = true;
+  }
+
+  next(maxKvs: number): Promise<RangePart> {
+    const kvs = this.#kvs.slice(this.#sent, this.#sent + maxKvs);
+    this.#sent += kvs.length;
+    return Promise.resolve({ kvs, end: this.#sent === this.#kvs.length ? this.#end : undefined });
+  }
+
+  /** Does nothing: the result needs no revision any more. */
+  suspend(): void {}
+
+  close(): void {
+    this.#kvs.length = 0;
   }
 }
 

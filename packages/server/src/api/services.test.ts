@@ -453,6 +453,17 @@ describe('KV', () => {
     }
     const all = { key: bytes('\0'), rangeEnd: bytes('\0') };
 
+    test.each([1, 2, 3, 4].flatMap((sortTarget) => [0, 12].map((limit) => ({ sortTarget, limit }))))(
+      'answers the sort target $sortTarget without an order like Range, with the limit $limit',
+      async (sorting) => {
+        for (let n = 0; n < 40; n++) await world.put(`k${(n * 7) % 30}`, `v${(n * 11) % 40}`);
+        const { end, parts } = await chunks({ ...all, ...sorting });
+        const whole = await world.ask(range, { ...all, ...sorting });
+        expect([end.code, parts[0]?.kvs.length]).toEqual([0, 10]);
+        expect({ ...parts.at(-1), kvs: parts.flatMap(({ kvs }) => kvs) }).toEqual(whole);
+      },
+    );
+
     test('sends ten keys first, adapts the size of the next chunks, and sends the totals with the last', async () => {
       for (let n = 0; n < 100; n++) await world.put(`k${String(n).padStart(3, '0')}`, 'x'.repeat(n < 50 ? 10 : 300));
       const { end, parts } = await chunks(all);
@@ -537,7 +548,7 @@ describe('KV', () => {
       };
       expect(await words({})).toBe('3 etcdserver: key is not provided');
       expect(await words({ ...all, sortOrder: 2 })).toBe('12 RangeStream does not support custom sort orders');
-      expect(await words({ ...all, sortTarget: 1 })).toBe('12 RangeStream does not support custom sort orders');
+      expect(await words({ ...all, sortTarget: 1, sortOrder: 1 })).toBe('12 RangeStream does not support custom sort orders');
       expect(await words({ ...all, minModRevision: 1 })).toBe('12 RangeStream does not support revision filters');
       expect(await words({ ...all, revision: 9 })).toBe('11 etcdserver: mvcc: required revision is a future revision');
     });

@@ -5,6 +5,7 @@ import { descriptorSet } from '@conclave/protocol/descriptors';
 import type { HttpRequest, HttpResponse, Metadata } from '@conclave/wire';
 import { json, send } from './answer.ts';
 import { type CallStatus, type Exchange, GatewayCall, type GatewayHost } from './gateway-call.ts';
+import { gatewayError } from './gateway-error.ts';
 import { gatewayPaths } from './gateway-paths.ts';
 
 const registry = createFileRegistry(fromBinary(FileDescriptorSetSchema, Buffer.from(descriptorSet, 'base64')));
@@ -55,23 +56,6 @@ function metadataOf({ headers, socket: { remoteAddress, remotePort } }: HttpRequ
   };
 }
 
-/** HTTP status by gRPC status, as `google.rpc.Code` defines it. All others are 500. */
-const httpStatus: Readonly<Record<number, number>> = {
-  [StatusCode.CANCELLED]: 499,
-  [StatusCode.INVALID_ARGUMENT]: 400,
-  [StatusCode.DEADLINE_EXCEEDED]: 504,
-  [StatusCode.NOT_FOUND]: 404,
-  [StatusCode.ALREADY_EXISTS]: 409,
-  [StatusCode.PERMISSION_DENIED]: 403,
-  [StatusCode.RESOURCE_EXHAUSTED]: 429,
-  [StatusCode.FAILED_PRECONDITION]: 400,
-  [StatusCode.ABORTED]: 409,
-  [StatusCode.OUT_OF_RANGE]: 400,
-  [StatusCode.UNIMPLEMENTED]: 501,
-  [StatusCode.UNAVAILABLE]: 503,
-  [StatusCode.UNAUTHENTICATED]: 401,
-};
-
 /** Sends the responses of a stream as lines, each in one HTTP chunk: some clients parse chunks instead of lines. */
 class HttpExchange implements Exchange {
   readonly input: HttpRequest;
@@ -108,17 +92,17 @@ class HttpExchange implements Exchange {
       response.end();
       return;
     }
-    const code = httpStatus[status.code] ?? 500;
+    const { status: code, body } = gatewayError(status, this.#isStream);
     if (this.#isStream) {
       // Has no effect once a response was sent.
       response.statusCode = code;
-      response.write(`${JSON.stringify({ error: status })}\n`);
+      response.write(`${JSON.stringify(body)}\n`);
       response.end();
     } else if (response.headersSent) {
       response.destroy();
     } else {
       if (code === 401) response.setHeader('www-authenticate', status.message.replace(/[^ -~]/g, '?'));
-      send(response, json(code, status));
+      send(response, json(code, body));
     }
   }
 

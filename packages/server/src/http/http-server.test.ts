@@ -124,7 +124,10 @@ test('is live but not ready before it serves clients', async () => {
   expect(await get('/livez')).toEqual([200, 'ok\n']);
   expect((await get('/readyz'))[1]).toContain('[-]linearizable_read failed: the member does not serve clients yet\n');
   expect((await get('/health'))[0]).toBe(503);
-  expect(await get('/v3/kv/range', 'POST')).toEqual([503, '{"code":14,"message":"the member does not serve clients yet"}']);
+  expect(await get('/v3/kv/range', 'POST')).toEqual([
+    503,
+    '{"code":14,"message":"the member does not serve clients yet","error":"the member does not serve clients yet"}',
+  ]);
 });
 
 test('answers 404 for other paths and 405 for other methods', async () => {

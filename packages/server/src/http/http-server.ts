@@ -17,6 +17,7 @@ import { grpcOverheadBytes, type MemberSettings } from '../settings.ts';
 import { type Answer, json, plain, send } from './answer.ts';
 import { BrowserGuard } from './browser-guard.ts';
 import type { GatewayHost } from './gateway-call.ts';
+import { gatewayError } from './gateway-error.ts';
 import { HealthChecks, type HealthMember } from './health-checks.ts';
 
 export interface HttpServerOptions {
@@ -198,7 +199,8 @@ export class HttpServer {
 
   #gatewayRefusal(request: HttpRequest, certificateName: string | undefined): Answer | undefined {
     const { isServing, isAuthEnabled } = this.#options;
-    if (!isServing()) return json(503, { code: StatusCode.UNAVAILABLE, message: 'the member does not serve clients yet' });
+    if (!isServing())
+      return json(503, gatewayError({ code: StatusCode.UNAVAILABLE, message: 'the member does not serve clients yet' }, false).body);
     // A certificate never logs in here (CVE-2018-16886). etcd tells clients that may expect it to.
     if (certificateName !== undefined && isAuthEnabled()) {
       return plain(400, 'CommonName of client sending a request against gateway will be ignored and not used as expected\n');

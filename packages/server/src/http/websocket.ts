@@ -3,6 +3,7 @@ import { StatusCode } from '@conclave/protocol';
 import { createWebSocketStream, type WebSocket, WebSocketServer } from 'ws';
 import { startCall } from './gateway.ts';
 import type { Exchange, GatewayHost } from './gateway-call.ts';
+import { gatewayError } from './gateway-error.ts';
 import { jsonFactor } from './json-requests.ts';
 
 /** Unsent bytes from which a writer waits. */
@@ -50,7 +51,7 @@ function exchangeOn(socket: WebSocket, isStream: boolean): Exchange {
       return socket.bufferedAmount < bufferedBytesMax ? undefined : sent;
     },
     end(status) {
-      if (status.code !== StatusCode.OK) socket.send(JSON.stringify(isStream ? { error: status } : status));
+      if (status.code !== StatusCode.OK) socket.send(JSON.stringify(gatewayError(status, isStream).body));
       socket.close(1000);
     },
     onClose: (listener) => void socket.once('close', listener),
