@@ -1,12 +1,13 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
-// there. `-- --nodes 20,22,24` repeats it with each of these Node versions, and also tests the release tarballs.
+// there; and from the release tarballs with pnpm and yarn, as the guide says. `-- --nodes 20,22,24` repeats it with each of these
+// Node versions, and adds older versions of pnpm and yarn.
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { run } from './program.ts';
-import { checkReleases } from './releases.ts';
+import { checkRelease, checkReleaseAtUrl } from './releases.ts';
 
 const { values } = parseArgs({ options: { nodes: { type: 'string' } } });
 const checkout = resolve('.');
@@ -146,6 +147,14 @@ test.each(['in memory', 'with a data dir'])('a server %s', async (kind) => {
   await run(node, args[runner], { cwd: dir });
 }
 
+async function checkReleases(): Promise<void> {
+  await check('release tarballs with pnpm 12', () => checkRelease(home, 'pnpm', 'pnpm@12'));
+  await check('release tarballs with yarn 4', () => checkRelease(home, 'yarn', '@yarnpkg/cli-dist@4'));
+  if (values.nodes === undefined) return;
+  await check('release tarballs with yarn 1', () => checkRelease(home, 'yarn', 'yarn@1'));
+  await check('release tarballs at a URL with pnpm 10', () => checkReleaseAtUrl(home));
+}
+
 /** Returns the paths of the Node versions given by `--nodes`, installed from npm. Default: the current Node. */
 async function nodes(): Promise<readonly string[]> {
   if (values.nodes === undefined) return [process.execPath];
@@ -159,7 +168,7 @@ async function nodes(): Promise<readonly string[]> {
 }
 
 try {
-  const parts = [checkGit(), checkFile(), ...(values.nodes === undefined ? [] : [check('release tarballs', () => checkReleases(home))])];
+  const parts = [checkGit(), checkFile(), checkReleases()];
   await Promise.allSettled(parts);
 } finally {
   rmSync(home, { recursive: true, force: true });
