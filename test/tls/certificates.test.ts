@@ -232,3 +232,10 @@ test.each([
   const certificate = new X509Certificate(authority.issue('a', hosts).cert).toLegacyObject();
   expect(await mayComeFrom(certificate, '::ffff:10.0.0.1', dns)).toBe(expected);
 });
+
+test('admits only clients with an allowed common name', async () => {
+  await using server = await startServer({ ...served, trustedCaFile: caFile, clientCertAllowedCn: ['app'] });
+  const isAdmitted = async (name: string) =>
+    (await probe({ port: portOf(server.endpoints[0]), ca, ...authority.issue(name) })) !== undefined;
+  expect([await isAdmitted('app'), await isAdmitted('other')]).toEqual([true, false]);
+});

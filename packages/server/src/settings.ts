@@ -14,8 +14,8 @@ export interface Setting {
   readonly flag: string;
   /** Earlier name of the flag, which still works. */
   readonly alias?: string;
-  /** Form of the flag's value. `duration` is written as in Go (`1h30m`) and is a number of milliseconds in the program. */
-  readonly type: 'text' | 'list' | 'urls' | 'boolean' | 'count' | 'integer' | 'duration';
+  /** Form of the flag's value. `duration` is written as in Go (`1h30m`) and is a number of milliseconds in the program. A `switch` stands alone, or has any text after an equals sign. */
+  readonly type: 'text' | 'list' | 'urls' | 'boolean' | 'count' | 'integer' | 'duration' | 'switch';
   /** Value without the flag. */
   readonly default: unknown;
   /** The texts that the command accepts; others exit with code 2. For an option of `startServer`, use `check`. Default: any. */
@@ -342,6 +342,13 @@ export const memberSettings = {
     default: [],
     help: "Host names or IP addresses. A client's certificate must be valid for one of them. Default: any.",
   },
+  /** Common names. A client's certificate must have one of them. Default: any. */
+  clientCertAllowedCn: {
+    flag: 'client-cert-allowed-cn',
+    type: 'list',
+    default: [],
+    help: "Common names. A client's certificate must have one of them. Default: any. etcd has this only in its configuration file.",
+  },
   /** No effect: the gateway calls the member directly, without a certificate. */
   clientCertFile: {
     flag: 'client-cert-file',
@@ -530,7 +537,7 @@ export const addressSettings = {
     flag: 'data-dir',
     type: 'text',
     default: '' as string,
-    help: "Directory of the log and the data, for one process at a time. Created with mode 700 if missing. Default: the name and '.etcd'.",
+    help: "Directory of the log and the data, for one process at a time. Created if missing; any mode, owner or link works. Default: the name and '.etcd'.",
   },
   listen: {
     flag: 'listen-client-urls',

@@ -8,7 +8,7 @@ import { ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { boltImage } from '../backup/bolt-writer.ts';
 import { startServer } from '../member/server.ts';
-import { runBackupCommand } from './backup-commands.ts';
+import { restoredText, runBackupCommand } from './backup-commands.ts';
 
 const dir = new ScratchDir('backup-commands');
 afterAll(() => dir[Symbol.dispose]());
@@ -96,4 +96,13 @@ test('restore fills the root of a new volume, and never a folder that has data',
   expect(readdirSync(dataDir).sort()).toEqual(['FORMAT', 'lost+found', 'member']);
   expect(await restore(file)).toEqual({ code: 1, text: expect.stringContaining('is a file') });
   expect(readFileSync(file).equals(backup)).toBe(true);
+});
+
+test('restore prints the quota that the data needs, and whether the default is enough', async () => {
+  const { text } = await runBackupCommand('restore', [saved(backup), `--data-dir=${newPath()}`]);
+  expect(text).toMatch(/needs --quota-backend-bytes \d+ or more\. The default of 2 GiB is enough/);
+  const large = { memberId: 1n, clusterId: 2n, revision: 3, sizeBytes: 3e9, neededQuotaBytes: 6e9 };
+  expect(restoredText(large, 'data')).toContain(
+    'takes 3.0 GB, and needs --quota-backend-bytes 6000000000 or more. The default of 2 GiB is too small',
+  );
 });

@@ -1,6 +1,6 @@
-import { type BackupStatus, type RestoreOptions, restoreBackup, verifyBackup } from '../member/restore.ts';
+import { type BackupStatus, type RestoredMember, type RestoreOptions, restoreBackup, verifyBackup } from '../member/restore.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
-import { addressSettings, type Setting } from '../settings.ts';
+import { addressSettings, defaultSettings, quotaBytesOf, type Setting } from '../settings.ts';
 import { defaultCluster, flagsHelp, parseCluster, valuesOf } from './config.ts';
 import { exitCodeOf } from './exit-code.ts';
 import { type GivenFlags, readArguments, settingNamed, UsageError } from './flag.ts';
@@ -115,8 +115,16 @@ async function run(name: CommandName, command: BackupCommand): Promise<string> {
   }
   if (command.kind === 'verify')
     return statusText(await verifyBackup(command.file, { skipHashCheck: command.skipHashCheck }), command.format);
-  const { memberId, clusterId, revision } = await restoreBackup(command.file, command.options);
-  return `Restored member ${memberId.toString(16)} of cluster ${clusterId.toString(16)} at revision ${revision} in ${command.options.dataDir}`;
+  return restoredText(await restoreBackup(command.file, command.options), command.options.dataDir);
+}
+
+export function restoredText({ memberId, clusterId, revision, sizeBytes, neededQuotaBytes }: RestoredMember, dataDir: string): string {
+  const verdict =
+    neededQuotaBytes > quotaBytesOf(defaultSettings) ? 'The default of 2 GiB is too small.' : 'The default of 2 GiB is enough.';
+  return [
+    `Restored member ${memberId.toString(16)} of cluster ${clusterId.toString(16)} at revision ${revision} in ${dataDir}`,
+    `The data takes ${sizeText(sizeBytes)}, and needs --quota-backend-bytes ${neededQuotaBytes} or more. ${verdict}`,
+  ].join('\n');
 }
 
 /** Formats the status as `etcdctl snapshot status` does. */

@@ -48,19 +48,43 @@ test.for<[string, object]>([
 });
 
 test.for<[string | Uint8Array, string]>([
-  ['name: a\nname: b', 'etcd.yml:2: Map keys must be unique'],
-  ['name: a\nNAME: b', 'name and NAME are the same setting'],
-  ['name: a\n---\nname: b', 'etcd.yml:2: a second document begins here'],
   ['peer-transport-security:\n\u00A0\u00A0client-cert-auth: true', 'etcd.yml:2: the line has a no-break space'],
   ['name: *nope', 'Unresolved alias'],
   ['ETCD_NAME=a\nETCD_DATA_DIR=b', 'must be YAML with lines of the form "key: value"'],
   ['name:\n  data-dir: b', 'name must have a single value or a list'],
   ['max-txn-ops: many', `invalid value "many" for max-txn-ops in ${path}`],
-  ['peer-transport-security:\n  client-cert-aut: true', 'the TLS setting peer-transport-security.client-cert-aut is unknown'],
   ['discovery-config:\n  token: t', '--discovery-token is not supported'],
   [Buffer.from(sample, 'latin1'), 'is not valid UTF-8. Save it as UTF-8'],
 ])('refuses a configuration file: $1', ([content, message]) => {
   expect(() => read(content)).toThrow(expect.objectContaining({ exitCode: 1, message: expect.stringContaining(message) }));
+});
+
+test.for<[string, object, RegExp]>([
+  ['peer-transport-security:\n  peer-client-cert-auth: true', { peerClientCertAuth: false }, /^SECURITY: .*Write client-cert-auth instead/],
+  [
+    'peer-transport-security:\n  ca-file: ca.pem',
+    { peerTrustedCaFile: '' },
+    /^SECURITY: .*ca-file is unknown.*Write trusted-ca-file instead/,
+  ],
+  ['client-transport-security:\n  ca-file: ca.pem', { trustedCaFile: '' }, /^SECURITY: .*Write trusted-ca-file instead/],
+  ['peer-transport-security:\n  client-cert-aut: true', {}, /^SECURITY: .*peer-transport-security.client-cert-aut is unknown/],
+  ['client-transport-securty:\n  client-cert-auth: true', { clientCertAuth: false }, /^SECURITY: .*securty is unknown/],
+  ['client-cert-auth: true\nclient-cert-auth: false', { clientCertAuth: false }, /^SECURITY: .*yml:1: client-cert-auth has no effect here/],
+  ['name: a\nname: b', { name: 'b' }, /^\/.*yml:1: name has no effect here, because it is set again below/],
+  ['name: a\nNAME: b', { name: 'b' }, /name has no effect, because NAME is the same setting/],
+  ['name: a\n---\nname: b', { name: 'a' }, /yml:2: a second document begins here, and has no effect/],
+  ['debug: true', {}, /--debug has no effect. Use --log-level/],
+  ['log-package-levels: etcdmain=CRITICAL', {}, /--log-package-levels has no effect/],
+])('starts with %j as etcd does, and warns', ([content, options, warning]) => {
+  expect(read(content)).toMatchObject({ options, warnings: [expect.stringMatching(warning)] });
+});
+
+test('takes the allowed common names of clients, and a log level in capitals', () => {
+  expect(read('log-level: WARN\nclient-transport-security:\n  allowed-cn: [app]')).toMatchObject({
+    options: { clientCertAllowedCn: ['app'] },
+    log: { logLevel: 'warn' },
+    warnings: [],
+  });
 });
 
 test('names a configuration file that is missing', () => {

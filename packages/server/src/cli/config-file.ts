@@ -14,6 +14,12 @@ const sections: ReadonlyMap<string, (key: string) => string> = new Map<string, (
   ['discovery-config', (key) => `discovery-${key}`],
 ]);
 
+/** Begins a warning about a TLS setting that has no effect. The command logs it at every log level. */
+export const securityMark = 'SECURITY: ';
+
+/** Keys in the TLS sections of older sample files of etcd, which etcd ignores, with the keys that work. */
+const formerKeys: Readonly<Record<string, string>> = { 'ca-file': 'trusted-ca-file', 'peer-client-cert-auth': 'client-cert-auth' };
+
 interface Entry {
   /** Key as the file has it, after its section and a dot. */
   readonly key: string;
@@ -23,30 +29,38 @@ interface Entry {
 
 /**
  * Reads etcd's configuration file: YAML or JSON, with the names of the flags as keys in any letter case. A key without a value
- * counts as unset.
+ * counts as unset. As etcd starts with unknown and repeated keys, they get warnings.
  *
  * @throws UsageError with the path, and the line or the key
  */
 export function readConfigFile(flags: readonly Setting[], path: string): GivenFlags {
   const values = new Map<string, unknown>();
   const keys = new Map<string, string>();
-  const warnings: string[] = [];
-  for (const { key, flag, value } of entriesOf(parseYaml(readText(path), path), path)) {
+  const { content, warnings } = parseYaml(readText(path), path);
+  for (const { key, flag, value } of entriesOf(content, path)) {
     const setting = settingNamed(flags, flag);
     if (setting === undefined) {
-      // The server would admit more clients or members than the operator meant to.
-      if (/transport.security/i.test(key)) throw new UsageError(1, `${path}: the TLS setting ${key} is unknown. Correct or remove it`);
-      warnings.push(`${path}: ${key} is unknown and has no effect. Run conclave-server --help to list the settings`);
+      warnings.push(unknownKeyWarning(key, path));
       continue;
     }
     const earlier = keys.get(setting.flag);
-    if (earlier !== undefined) throw new UsageError(1, `${path}: ${earlier} and ${key} are the same setting. Remove one of them`);
+    if (earlier !== undefined) warnings.push(`${markOf(key)}${path}: ${earlier} has no effect, because ${key} is the same setting`);
     keys.set(setting.flag, key);
     const text = flagText(setting, value);
     if (text === undefined) throw new UsageError(1, `${path}: ${key} must have a single value or a list. Check the indentation below it`);
     values.set(setting.flag, parseValue(setting, text, 1, `${key} in ${path}`));
   }
   return { values, warnings };
+}
+
+function markOf(key: string): string {
+  return /transport|secur|cert|auth|tls|ca-file|crl|key-file|allowed|cipher/i.test(key) ? securityMark : '';
+}
+
+function unknownKeyWarning(key: string, path: string): string {
+  const working = Object.entries(formerKeys).find(([former]) => key.toLowerCase().endsWith(former))?.[1];
+  const remedy = working === undefined ? 'Run conclave-server --help to list the settings' : `Write ${working} instead`;
+  return `${markOf(key)}${path}: ${key} is unknown and has no effect. ${remedy}`;
 }
 
 function readText(path: string): string {
@@ -64,18 +78,38 @@ function readText(path: string): string {
 }
 
 /** Returns maps, arrays, null and strings: a name such as `007` stays as it is written. */
-function parseYaml(text: string, path: string): unknown {
+function parseYaml(text: string, path: string): { readonly content: unknown; readonly warnings: string[] } {
   // Loaded here, because most starts have no file.
-  const { parseDocument } = createRequire(import.meta.url)('yaml') as typeof import('yaml');
-  const faultAt = (offset: number, message: string) => new UsageError(1, `${path}:${text.slice(0, offset).split('\n').length}: ${message}`);
+  const { parseDocument, visit, isScalar } = createRequire(import.meta.url)('yaml') as typeof import('yaml');
+  const lineAt = (offset: number): string => `${path}:${text.slice(0, offset).split('\n').length}`;
+  const faultAt = (offset: number, message: string) => new UsageError(1, `${lineAt(offset)}: ${message}`);
   const noBreakSpace = text.search(/^[^#\n]*\u00A0/m);
   if (noBreakSpace >= 0) throw faultAt(noBreakSpace, 'the line has a no-break space. Replace it with a normal space');
-  const document = parseDocument(text, { schema: 'failsafe', customTags: ['null'], merge: true, prettyErrors: false, logLevel: 'error' });
-  const [fault] = document.errors;
-  if (fault?.code === 'MULTIPLE_DOCS') throw faultAt(fault.pos[0], 'a second document begins here. Remove the line ---');
-  if (fault !== undefined) throw faultAt(fault.pos[0], fault.message);
+  const document = parseDocument(text, {
+    schema: 'failsafe',
+    customTags: ['null'],
+    merge: true,
+    uniqueKeys: false,
+    prettyErrors: false,
+    logLevel: 'error',
+  });
+  const warnings: string[] = [];
+  for (const { code, pos, message } of document.errors) {
+    if (code !== 'MULTIPLE_DOCS') throw faultAt(pos[0], message);
+    warnings.push(`${markOf(text.slice(pos[0]))}${lineAt(pos[0])}: a second document begins here, and has no effect. Remove the line ---`);
+  }
+  visit(document, {
+    Map(_place, { items }) {
+      const keys = items.map(({ key }) => key).filter(isScalar);
+      for (const [at, { value, range }] of keys.entries()) {
+        if (!keys.slice(at + 1).some((later) => later.value === value)) continue;
+        const key = String(value);
+        warnings.push(`${markOf(key)}${lineAt(range?.[0] ?? 0)}: ${key} has no effect here, because it is set again below`);
+      }
+    },
+  });
   try {
-    return document.toJS({ mapAsMap: true });
+    return { content: document.toJS({ mapAsMap: true }), warnings };
   } catch (error) {
     throw new UsageError(1, `${path}: ${isError(error) ? error.message : String(error)}`);
   }

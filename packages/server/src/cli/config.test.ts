@@ -69,6 +69,7 @@ test('has the defaults of etcd', () => {
     trustedCaFile: '',
     clientCertAuth: false,
     clientCrlFile: '',
+    clientCertAllowedCn: [],
     clientCertAllowedHostname: [],
     clientCertFile: '',
     clientKeyFile: '',

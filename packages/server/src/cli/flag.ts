@@ -79,7 +79,7 @@ export function readArguments(
       values.set(setting.flag, booleanOf(name, equals === undefined ? 'true' : attached));
       continue;
     }
-    const text = equals === undefined ? rest.shift() : attached;
+    const text = equals === undefined && setting.type !== 'switch' ? rest.shift() : attached;
     if (text === undefined) throw new UsageError(2, `flag needs an argument: -${name}`);
     values.set(setting.flag, parseValue(setting, text, 2, `flag -${name}`));
   }
@@ -89,8 +89,10 @@ export function readArguments(
 /** @throws UsageError that names the text and `where` it stands */
 export function parseValue({ type, values }: Setting, text: string, exitCode: 1 | 2, where: string): unknown {
   try {
-    if (values !== undefined && !values.includes(text)) throw new Error('invalid value');
-    return parsers[type](text);
+    if (values === undefined) return parsers[type](text);
+    // etcd takes a log level in capitals.
+    if (!values.includes(text.toLowerCase())) throw new Error('invalid value');
+    return text.toLowerCase();
   } catch (error) {
     throw new UsageError(exitCode, `invalid value ${JSON.stringify(text)} for ${where}: ${isError(error) ? error.message : String(error)}`);
   }
@@ -109,6 +111,7 @@ const booleans: ReadonlyMap<string, boolean> = new Map(
 
 const parsers: Readonly<Record<Setting['type'], (text: string) => unknown>> = {
   text: (text) => text,
+  switch: (text) => text,
   list: listOf,
   urls: parseUrls,
   boolean: parseBoolean,

@@ -162,3 +162,14 @@ test('exits with 4 for damaged data', async () => {
   const second = run(['--data-dir', dataDir, ...anyPort]);
   expect(await second.ended).toBe(4);
 });
+
+test('logs a refused setting without a stack, and an ignored TLS setting at every log level', async () => {
+  const file = join(folder, 'etcd.yml');
+  writeFileSync(file, 'log-level: error\nlisten-client-urls: https://127.0.0.1:0\npeer-transport-security:\n  ca-file: ca.pem');
+  const refused = run(['--config-file', file]);
+  expect(await refused.ended).toBe(1);
+  expect(refused.lines.map((line) => JSON.parse(line))).toMatchObject([
+    { msg: expect.stringMatching(/^SECURITY: .*ca-file is unknown/) },
+    { msg: 'the server could not start', error: expect.stringMatching(/^TLS key\/cert .* with HTTPS scheme$/) },
+  ]);
+});

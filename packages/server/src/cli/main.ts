@@ -3,9 +3,11 @@ import { etcdApiVersion } from '@conclave/protocol';
 import { isError, type Runtime, systemRuntime } from '@conclave/wire';
 import { type ConclaveServer, MemberRemovedError, startServer } from '../member/server.ts';
 import type { ServerOptions } from '../member/server-options.ts';
+import { messageWithCauses } from '../message-with-causes.ts';
 import { conclaveVersion } from '../version.ts';
 import { isBackupCommand, runBackupCommand } from './backup-commands.ts';
 import { parseConfig, usage } from './config.ts';
+import { securityMark } from './config-file.ts';
 import { exitCodeOf } from './exit-code.ts';
 import { UsageError } from './flag.ts';
 import { openLog } from './log.ts';
@@ -26,14 +28,14 @@ async function main(): Promise<void> {
     process.stdout.write(usage());
   } else {
     const runtime = systemRuntime(openLog(command.log, systemRuntime().wall));
-    for (const warning of command.warnings) runtime.log.warn({}, warning);
+    for (const warning of command.warnings) runtime.log[warning.startsWith(securityMark) ? 'error' : 'warn']({}, warning);
     await serve(command.options, runtime);
   }
 }
 
 async function serve(options: ServerOptions, runtime: Runtime): Promise<void> {
   const die = (error: unknown, message: string): never => {
-    runtime.log.error({ error: isError(error) ? (error.stack ?? error.message) : String(error) }, message);
+    runtime.log.error({ error: stackOf(error) }, message);
     process.exit(exitCodeOf(error));
   };
   process.on('uncaughtException', (error) => die(error, 'uncaught exception'));
@@ -46,9 +48,16 @@ async function serve(options: ServerOptions, runtime: Runtime): Promise<void> {
     });
     stopOnSignals(server, runtime, die);
   } catch (error) {
-    if (!(error instanceof MemberRemovedError)) die(error, 'the server could not start');
-    else endRemoved(runtime, error);
+    if (error instanceof MemberRemovedError) endRemoved(runtime, error);
+    // Settings, files and addresses are nearly always the cause, and a stack would bury the message.
+    runtime.log.debug({ stack: stackOf(error) }, 'the start has failed');
+    runtime.log.error({ error: messageWithCauses(error) }, 'the server could not start');
+    process.exit(exitCodeOf(error));
   }
+}
+
+function stackOf(error: unknown): string {
+  return isError(error) ? (error.stack ?? error.message) : String(error);
 }
 
 /** Shuts down a member that the cluster removed. The exit code is 0: nothing failed. */

@@ -7,7 +7,16 @@ import { knownFlags, parseConfig } from './config.ts';
 import { settingNamed } from './flag.ts';
 import { rowsOf, unsupportedFlags } from './unsupported-flags.ts';
 
-const samples = { text: 'x', list: 'x', urls: 'http://127.0.0.1:1', boolean: 'true', count: '7', integer: '-7', duration: '7s' };
+const samples = {
+  text: 'x',
+  switch: 'x',
+  list: 'x',
+  urls: 'http://127.0.0.1:1',
+  boolean: 'true',
+  count: '7',
+  integer: '-7',
+  duration: '7s',
+};
 const namesIn = (help: string): string[] => [...help.matchAll(/^\s*--([a-z\d-]+)/gm)].map(([, name = '']) => name);
 const namesOf = ({ flag, alias }: Setting): string[] => (alias === undefined ? [flag] : [flag, alias]);
 
@@ -77,4 +86,9 @@ describe.for(['3.5', '3.7'] as const)('etcd %s', (line) => {
     expect(run(args)).toMatchObject({ status: 0, stderr: '', stdout: expect.stringContaining('etcd Version') });
     expect(parseConfig([...args, '--version'], {})).toEqual({ kind: 'version' });
   });
+});
+
+test('starts with the flags of etcd 3.4 and those that etcd ignores, and reads the flag after them', () => {
+  const old = ['--debug', '--log-package-levels', 'etcdmain=DEBUG', '--log-output', 'stdout', '--v=2', '--force'];
+  expect(parseConfig([...old, '--name', 'a'], {})).toMatchObject({ options: { name: 'a' }, warnings: { length: 5 } });
 });

@@ -15,12 +15,12 @@ const noCompactHashCheck = "The members' data are compared at the interval of --
 const noStopOnDefrag = 'The member serves clients while it defragments.';
 const noBbolt = 'The data is in LMDB, not in bbolt.';
 
-/** The documented flags of etcd 3.5 to 3.7 that have no row in settings.ts. */
+/** The flags of etcd 3.4 to 3.7 that have no row in settings.ts. */
 export const unsupportedFlags: readonly UnsupportedFlags[] = [
   ignored('The log is always in the data directory. Put --data-dir on the fast disk.', { 'wal-dir': 'text' }),
   ignored('Snapshots are made when a member needs one.', { 'snapshot-count': 'count', 'max-snapshots': 'count' }),
   ignored('Log files are removed once no member needs them.', { 'max-wals': 'count' }),
-  ignored(noBbolt, { 'backend-bbolt-freelist-type': 'text', 'experimental-txn-mode-write-with-shared-buffer': 'boolean' }),
+  ignored(noBbolt, { '*backend-bbolt-freelist-type': 'text', 'experimental-txn-mode-write-with-shared-buffer': 'boolean' }),
   ignored('The data is committed in the background, and no request waits for that.', {
     'backend-batch-interval': 'duration',
     'backend-batch-limit': 'integer',
@@ -40,13 +40,35 @@ export const unsupportedFlags: readonly UnsupportedFlags[] = [
     'experimental-enable-lease-checkpoint-persist': 'boolean',
   }),
   ignored('A single member leads at once, and others wait for one election timeout.', { 'initial-election-tick-advance': 'boolean' }),
-  ignored('Connections between members have fixed timeouts.', { 'raft-read-timeout': 'duration', 'raft-write-timeout': 'duration' }),
+  ignored('The timeouts of connections between members follow --election-timeout.', {
+    'raft-read-timeout': 'duration',
+    'raft-write-timeout': 'duration',
+  }),
   ignored("The leader checks the members' versions whenever they change.", { '*downgrade-check-time': 'duration' }),
   ignored('A port can always be bound again after a restart, and is never shared with another process.', {
     'socket-reuse-address': 'boolean',
     'socket-reuse-port': 'boolean',
   }),
   ignored('There is one logger. See --log-format and --log-outputs.', { logger: 'text' }),
+  ignored('Use --log-level instead.', { debug: 'boolean', 'log-package-levels': 'text' }),
+  ignored('Use --log-outputs instead.', { 'log-output': 'text' }),
+  ignored('Use --snapshot-catchup-entries instead.', { 'experimental-snapshot-catch-up-entries': 'count' }),
+  ignored('To run an older release, enable a downgrade.', { 'next-cluster-version-compatible': 'boolean' }),
+  ignored('etcd ignores it too.', {
+    'cluster-active-size': 'switch',
+    'cluster-remove-delay': 'switch',
+    'cluster-sync-interval': 'switch',
+    config: 'switch',
+    force: 'switch',
+    'max-result-buffer': 'switch',
+    'max-retry-attempts': 'switch',
+    'peer-heartbeat-interval': 'switch',
+    'peer-election-timeout': 'switch',
+    'retry-interval': 'switch',
+    snapshot: 'switch',
+    v: 'switch',
+    vv: 'switch',
+  }),
   ignored("Log files are not rotated. Use logrotate with 'copytruncate', or log to stderr.", {
     'enable-log-rotation': 'boolean',
     'log-rotation-config-json': 'text',

@@ -1,12 +1,13 @@
-import { chmodSync, chownSync, cpSync, promises, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { chmodSync, chownSync, cpSync, mkdirSync, promises, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
-import { Auth } from '@conclave/protocol';
+import { Auth, Permission_Type } from '@conclave/protocol';
 import { allKeys, type Client, connect, prefix } from '@conclave/sdk';
-import { RawClient, ScratchDir } from '@conclave/testkit';
+import { captureWarnings, RawClient, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, expect, test, vi } from 'vitest';
+import { AuthTable } from '../auth/auth-table.ts';
 import { createDataDir } from '../backup/new-data-dir.ts';
 import { inProcessPeers } from '../transport/in-process.ts';
 import { startCluster } from './cluster.ts';
@@ -77,7 +78,7 @@ test('a bump raises the revision and compacts there, and outlasts a restart and 
   await (await startServer({ dataDir })).close();
   await using server = await startServer({ dataDir });
   await using client = await clientOf(server);
-  expect(bumped).toEqual({ memberId: server.memberId, clusterId: server.clusterId, revision });
+  expect(bumped).toMatchObject({ memberId: server.memberId, clusterId: server.clusterId, revision });
   expect(await client.get('kept')).toMatchObject({ value: '2', modRevision: 5n, version: 2n });
   await expect(client.get('kept', { revision: revision - 1 })).rejects.toMatchObject({ code: 'compacted' });
   await writeFile(again, client.maintenance.at(server.name).snapshot());
@@ -113,7 +114,7 @@ test('restores from the data dir of a killed member, with the writes that only i
   expect(await client.get('leased')).toBeUndefined();
 });
 
-test('restores from a data dir on which no server of this user would start, and creates nothing in it', async () => {
+test('restores from a data dir of another user, and creates nothing in it', async () => {
   const source = join(dir.path, 'foreign');
   await restoreBackup(file, { dataDir: source });
   for (const folder of ['', 'member', 'member/state']) chmodSync(join(source, folder), 0o755);
@@ -174,4 +175,82 @@ test('neither a server nor another restore takes a folder with an unfinished res
     throw new Error('given up');
   });
   await expect(restoring).rejects.toThrow(/^given up$/);
+});
+
+test('restores through a link to another disk', async () => {
+  const [disk, dataDir] = [join(dir.path, 'other disk'), join(dir.path, 'link')];
+  mkdirSync(disk);
+  symlinkSync(disk, dataDir);
+  await restoreBackup(file, { dataDir });
+  await using server = await startServer({ dataDir });
+  expect(await contentOf(server)).toEqual(original.content);
+});
+
+test('a restore reports its size, and a quota with which the member accepts writes without a warning', async () => {
+  const [dataDir, backup] = [join(dir.path, 'sized'), join(dir.path, 'sized.db')];
+  await using old = await startServer();
+  await using writer = await clientOf(old);
+  for (let n = 0; n < 30; n++) await writer.put(`k${n}`, 'x'.repeat(100_000));
+  await writeFile(backup, writer.maintenance.at(old.name).snapshot());
+  const { sizeBytes, neededQuotaBytes } = await restoreBackup(backup, { dataDir });
+  using warnings = captureWarnings();
+  await using server = await startServer({ dataDir, quotaBackendBytes: neededQuotaBytes });
+  await using client = await clientOf(server);
+  expect((await client.maintenance.at(server.name).status()).dbSizeInUseBytes).toBe(sizeBytes);
+  await client.put('next', 'write');
+  expect(warnings.all).toEqual([]);
+});
+
+test('with users and without a majority, the data dir of the last member restores keys and users', async () => {
+  const [lost, dataDir] = [join(dir.path, 'lost majority'), join(dir.path, 'from the last member')];
+  await using cluster = await startCluster({ dataDir: lost, bcryptCost: 4 });
+  const last = await cluster.leader();
+  await using setup = await clientOf(last);
+  await setup.put('kept', '1');
+  await setup.users.add('root', { password: 'secret' });
+  await setup.roles.add('root');
+  await setup.users.grantRole('root', 'root');
+  await setup.auth.enable();
+  for (const { name } of cluster.members) if (name !== last.name) await cluster.stop(name);
+  await cluster.stop(last.name);
+  await restoreBackup(join(lost, last.name), { dataDir, bumpRevision: 1000 });
+  await using server = await startServer({ dataDir });
+  await using root = await connect({
+    endpoints: server.name,
+    transport: server.transport,
+    credentials: { username: 'root', password: 'secret' },
+  });
+  expect((await root.get('kept'))?.value).toBe('1');
+});
+
+test.each([['\0'], ['z'], ['']])('a restored permission from the empty key to %j grants nothing, as in etcd 3.4', async (rangeEnd) => {
+  const dataDir = join(dir.path, `empty key ${rangeEnd.charCodeAt(0)}`);
+  await using old = await startServer({ bcryptCost: 4 });
+  await using setup = await clientOf(old);
+  await setup.put('secret', '1');
+  for (const name of ['root', 'ann']) {
+    await setup.users.add(name, { password: 'pw' });
+    await setup.roles.add(name);
+    await setup.users.grantRole(name, name);
+  }
+  // Only etcd 3.4 accepts such a permission, so it is added on its way into the table.
+  const { putRole } = AuthTable.prototype;
+  using spy = vi.spyOn(AuthTable.prototype, 'putRole').mockImplementationOnce(function (this: AuthTable, role) {
+    const odd = { permType: Permission_Type.READWRITE, key: new Uint8Array(0), rangeEnd: Buffer.from(rangeEnd) };
+    putRole.call(this, { ...role, keyPermission: [odd, ...role.keyPermission] });
+  });
+  await setup.roles.grantPermission('ann', { type: 'readwrite', target: prefix('ann/') });
+  expect(spy).toHaveBeenCalledOnce();
+  await setup.auth.enable();
+  const as = ({ name, transport }: ConclaveServer, username: string): Promise<Client> =>
+    connect({ endpoints: name, transport, credentials: { username, password: 'pw' } });
+  await using root = await as(old, 'root');
+  await writeFile(`${dataDir}.db`, root.maintenance.at(old.name).snapshot());
+  await restoreBackup(`${dataDir}.db`, { dataDir });
+  await using server = await startServer({ dataDir });
+  await using ann = await as(server, 'ann');
+  await ann.put('ann/1', 'allowed');
+  for (const call of [() => ann.put('secret', '2'), () => ann.get('secret'), () => ann.list(allKeys()), () => ann.delete('secret')]) {
+    await expect(call()).rejects.toMatchObject({ code: 'permission-denied' });
+  }
 });

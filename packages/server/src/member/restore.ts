@@ -53,6 +53,10 @@ export interface RestoredMember {
   /** Equal on members that were restored from the same backup, with the same cluster, token and bump. */
   readonly clusterId: bigint;
   readonly revision: number;
+  /** Bytes that count towards the quota. Data of etcd takes about twice its space there. */
+  readonly sizeBytes: number;
+  /** Smallest `quotaBackendBytes` to start the member with: it leaves more than half of the quota free. */
+  readonly neededQuotaBytes: number;
 }
 
 const verifyOptions = new KnownOptions<VerifyOptions>('verifyBackup', { runtime: true, skipHashCheck: true });
@@ -126,6 +130,8 @@ const restoredVersion = { version: '0.1.0', entryVersion: 3 } as const;
 /** A bump leaves half of all revisions for later writes. */
 const bumpedRevisionMax = 2 ** 52;
 
+const mib = 2 ** 20;
+
 interface NewMember {
   readonly runtime: Runtime;
   readonly dataDir: string;
@@ -141,7 +147,7 @@ async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders,
   }
   const compactRevision = bumpRevision > 0 ? revision : summary.compactRevision;
   const identity = { ...founders.identity, clusterId: restoredClusterIdOf(founders.identity.clusterId, summary.hash, revision) };
-  await withStorage({ runtime, dataDir, founder: () => Promise.resolve(identity) }, async ({ store, log }) => {
+  const sizeBytes = await withStorage({ runtime, dataDir, founder: () => Promise.resolve(identity) }, async ({ store, log }) => {
     const hardState = { term: start.term, vote: noMember, commit: start.index };
     await new Promise<void>((resolve) => log.append({ snapshot: start, entries: [], hardState }, resolve));
     const members = new MemberTable(store);
@@ -149,8 +155,10 @@ async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders,
     members.setClusterVersion(restoredVersion);
     applierOf(store).applyEmpty(start.index, start.term);
     await importState(database, store, { index: start.index, compactRevision, auth: summary.auth });
+    await store.flush();
+    return store.size().inUse;
   });
-  return { ...identity, revision };
+  return { ...identity, revision, sizeBytes, neededQuotaBytes: (Math.ceil((2 * sizeBytes) / mib) + 1) * mib };
 }
 
 /** Applies the rest of a log, also beyond its commit index: a write may be acknowledged before that index is stored. */

@@ -103,7 +103,7 @@ export class Credentials {
     const { side, allowedNames, allowedHosts } = this.policy;
     const name = commonNameOf(certificate);
     if (allowedNames.length > 0 && (name === undefined || !allowedNames.includes(name))) {
-      return `the common name "${name ?? ''}" is not in --peer-cert-allowed-cn`;
+      return `the common name "${name ?? ''}" is not in --${side}-cert-allowed-cn`;
     }
     if (allowedHosts.length > 0 && !allowedHosts.some((host) => isValidFor(certificate, host))) {
       return `the certificate is valid for no host of --${side}-cert-allowed-hostname`;

@@ -33,7 +33,7 @@ const settingNames = {
     authorities: 'trustedCaFile',
     revoked: 'clientCrlFile',
     hosts: 'clientCertAllowedHostname',
-    filters: ['clientCrlFile', 'clientCertAllowedHostname'],
+    filters: ['clientCrlFile', 'clientCertAllowedHostname', 'clientCertAllowedCn'],
   },
   peer: {
     pair: ['peerCertFile', 'peerKeyFile'],
@@ -79,7 +79,7 @@ export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls
     requiresCertificate: !isSelfSigned && (settings[names.auth] || authorities !== undefined),
     namesUser: side === 'client' && settings.clientCertAuth,
     checksAddress: side === 'peer' && !settings.peerSkipClientSanVerification,
-    allowedNames: side === 'peer' ? settings.peerCertAllowedCn : [],
+    allowedNames: side === 'peer' ? settings.peerCertAllowedCn : settings.clientCertAllowedCn,
     allowedHosts: settings[names.hosts],
   };
 }
