@@ -64,15 +64,7 @@ test.skipIf(!isThere)(
       // Node prints a warning if an IP address is sent as the TLS server name.
       expect(result.stderr).toBe('');
       expect(result.stdout.split('\n')).toEqual(
-        expect.arrayContaining([
-          'ready ',
-          'hello',
-          'no permission',
-          'visits 1',
-          'found hello',
-          'identified hello',
-          'takes requests true',
-        ]),
+        expect.arrayContaining(['ready ', 'hello', 'no permission', 'visits 1', 'found hello', 'identified hello', 'takes requests true']),
       );
     } finally {
       rmSync(dir, { recursive: true, force: true });

@@ -96,6 +96,7 @@ export class ScriptedConnection implements Connection {
   readonly #listeners = new Set<(state: ConnectionState) => void>();
   readonly #open = new Set<{ end(code: number, failure?: ScriptedFailure): void }>();
   #state: ConnectionState = 'idle';
+  failure: string | undefined;
 
   constructor(script: ScriptedTransport, address: string) {
     this.#script = script;
@@ -122,8 +123,9 @@ export class ScriptedConnection implements Connection {
   }
 
   /** Breaks the connection and all its calls. */
-  break(): void {
+  break(reason?: string): void {
     if (this.#state === 'closed' || this.#state === 'failed') return;
+    this.failure = reason;
     this.#set('failed');
     this.#endAll('connection lost');
   }

@@ -1,4 +1,5 @@
-import { ConclaveError, type KeyValue, prefix } from '@conclave/sdk';
+import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
+import { lockKind } from './kind.ts';
 import type { Place } from './place.ts';
 import type { Sought } from './scope.ts';
 
@@ -6,16 +7,16 @@ import type { Sought } from './scope.ts';
 const askMsMax = 1_000;
 
 /** Places held by this process, by key, with the location in the program where they were taken. */
-const takenHere = new Map<string, Error>();
+const takenHere = new Map<string, { readonly taken: Error; readonly client: Namespace }>();
 
 /** Records that this process holds the place. Call it where the async stack still contains the caller. */
-export function noteTaken({ kind, name, key }: Place): Error {
+export function noteTaken({ client, kind, name, key }: Place): Error {
   const { stackTraceLimit } = Error;
   // The lines of the program come after those of the recipes and of promise instrumentation.
   Error.stackTraceLimit = 2 * stackTraceLimit;
   const taken = new Error(`${kind.noun} ${name} was taken here`);
   Error.stackTraceLimit = stackTraceLimit;
-  takenHere.set(key, taken);
+  takenHere.set(key, { taken, client });
   return taken;
 }
 
@@ -36,7 +37,7 @@ export async function withHolder(error: ConclaveError, place: Place): Promise<Co
   const [holder] = others;
   if (holder === undefined) return new ConclaveError({ code, message: `${message}; it has no holder now`, outcome, details: { name } });
   const { key, lease, createRevision: token } = holder;
-  const taken = takenHere.get(key);
+  const taken = takenHere.get(key)?.taken;
   const who = taken === undefined ? `it is held as ${key}` : `this process holds it itself, as ${key}`;
   const stray = others.find(isStray);
   const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(name, stray)}`}`;
@@ -71,11 +72,13 @@ function explainStray(name: string, { key }: KeyValue): string {
 export function tellWaiting({ client, kind, name, key }: Place, holder: string): void {
   const { log } = client.runtime;
   const fields = { [kind.noun]: name, key, holder };
-  const taken = takenHere.get(holder);
-  if (taken === undefined) log.info(fields, `waiting for the ${kind.noun}: the holder has not released it`);
-  else
-    log.warn(
-      { ...fields, err: taken },
-      `waiting for a ${kind.noun} that this process holds itself; this never ends if the holder waits for this call`,
-    );
+  const here = takenHere.get(holder);
+  if (here === undefined) {
+    log.info(fields, `waiting for the ${kind.noun}: the holder has not released it`);
+    return;
+  }
+  // It is normal to wait for a leader, or for another client.
+  const code = kind === lockKind && here.client.runtime === client.runtime ? 'CONCLAVE_LOCK_NESTED' : undefined;
+  const message = `waiting for a ${kind.noun} that this process holds itself; this never ends if the holder waits for this call`;
+  log.warn({ code, ...fields, err: here.taken }, message);
 }

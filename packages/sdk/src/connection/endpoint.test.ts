@@ -1,4 +1,4 @@
-import { RangeResponse } from '@conclave/protocol';
+import { PutResponse, RangeResponse } from '@conclave/protocol';
 import { connect, preload } from '@conclave/sdk';
 import { VirtualRuntime } from '@conclave/testing';
 import { Machine } from '@conclave/testing/simulation';
@@ -220,6 +220,60 @@ describe('pings', () => {
     const { runtime, script, client } = await scriptedClient();
     void client.get('k').catch(() => {});
     await runtime.runUntil(() => script.pings.length > 0, { deadlineMs: 2_000 });
+  });
+});
+
+describe('pings that a server limits', () => {
+  const gaps = ({ pings }: ScriptedTransport): number[] => pings.slice(1).map(({ at }, before) => at - (pings[before]?.at ?? 0));
+
+  test('stay 6 s apart while calls are cancelled one after the other, and nothing arrives', async () => {
+    const { runtime, script, client } = await scriptedClient();
+    for (let count = 0; count < 14; count++) {
+      const controller = new AbortController();
+      runtime.timer(1_700, () => controller.abort());
+      await expect(runtime.run(client.put('k', '', { signal: controller.signal }))).rejects.toMatchObject({ code: 'cancelled' });
+      await runtime.advance(50);
+    }
+    expect(script.pings.length).toBeGreaterThan(2);
+    expect(Math.min(...gaps(script))).toBeGreaterThanOrEqual(6_000);
+  });
+
+  test('come half as often after too_many_pings, which is logged', async () => {
+    const lines: string[] = [];
+    const log = { debug() {}, info() {}, error() {}, warn: (_: object, message: string) => void lines.push(message) };
+    const { runtime, script, client } = await scriptedClient({ log });
+    client.watch('k', { startRevision: 1 }).subscribe();
+    await runtime.advance(40_000);
+    expect(new Set(gaps(script))).toEqual(new Set([10_000]));
+    script.to('a:1')[0]?.break('the server sent GOAWAY: too_many_pings');
+    script.pings.length = 0;
+    await runtime.advance(80_000);
+    expect(new Set(gaps(script))).toEqual(new Set([20_000]));
+    expect(lines[0]).toContain('too_many_pings');
+  });
+});
+
+describe('a write on a connection that has been silent', () => {
+  test.each([
+    ['for seconds is sent at once', 30_000, true, 0, 1],
+    ['for minutes is sent after a ping', 300_000, true, 1, 1],
+    ['for minutes, and is dead, is sent once, on a new connection', 300_000, false, 1, 2],
+  ])('%s', async (_, silentMs, isAlive, pings, connections) => {
+    const { runtime, script, client } = await scriptedClient();
+    await runtime.advance(silentMs);
+    script.answersPing = () => isAlive;
+    script.onCall = (call) => (isAlive || script.connections.length > 1) && call.reply(PutResponse.encode({}));
+    await runtime.run(Promise.all([client.put('a', ''), client.put('b', '')]));
+    expect([script.pings.length, script.connections.length, script.calls.length]).toEqual([pings, connections, 2]);
+  });
+
+  test('is not applied if its time ends during the ping', async () => {
+    const { runtime, script, client } = await scriptedClient();
+    await runtime.advance(300_000);
+    script.answersPing = () => false;
+    await expect(runtime.run(client.put('a', '', { deadlineMs: 500 }))).rejects.toMatchObject({ outcome: 'not-applied' });
+    await runtime.advance(5_000);
+    expect(script.calls).toEqual([]);
   });
 });
 

@@ -234,6 +234,17 @@ describe('state of a view', () => {
 });
 
 describe('progress notifications for views', () => {
+  test('are not waited for behind a proxy that numbers the watches itself, and sends none', async () => {
+    scripted.script.onStream = (opened) => {
+      let id = 0n;
+      opened.onWrite = (written) => WatchRequest.decode(written).createRequest && send(opened, { watchId: id++, created: true });
+    };
+    store.look = () => ({ written: 0, count: 0 });
+    const view = await open(['a', 'b']);
+    store.revision = 20;
+    expect(await scripted.runtime.run(view.reach({ atLeast: 20n }))).toBe(20n);
+  });
+
   test('count without a request, but not before all watches are active', async () => {
     const view = await open(['a', 'b']);
     progress(stream(), 12);

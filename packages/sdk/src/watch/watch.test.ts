@@ -1,4 +1,4 @@
-import { RangeRequest, RangeResponse } from '@conclave/protocol';
+import { RangeRequest, RangeResponse, WatchResponse } from '@conclave/protocol';
 import { allKeys, prefix, type WatchCreated, type WatchEvent, type WatchOptions, type WatchProgress } from '@conclave/sdk';
 import { type ScriptedClient, type ScriptedStream, ScriptedWatches, scriptedClient } from '@conclave/testkit';
 import { firstValueFrom, take, toArray } from 'rxjs';
@@ -574,4 +574,37 @@ test.each([{ startRevision: 5 }, {}])('fails at once if the client is closed (%o
   const watch = follow(options);
   await settle();
   expect(watch.error).toMatchObject({ code: 'client-closed' });
+});
+
+describe('a server that numbers the watches itself', () => {
+  const send = (response: Parameters<typeof WatchResponse.encode>[0]): void => scripted.script.stream.send(WatchResponse.encode(response));
+  const event = (watchId: bigint, modRevision: number): void => send({ watchId, events: [{ kv: { key: bytes('k'), modRevision } }] });
+
+  test('gives each watch its own events, and is told its own id to cancel one', async () => {
+    const first = follow();
+    const server = await stream();
+    send({ watchId: 0n, created: true });
+    await settle();
+    const second = follow();
+    send({ watchId: 1n, created: true });
+    event(0n, 7);
+    event(1n, 8);
+    await settle();
+    first.unsubscribe();
+    expect([revisions(first), revisions(second), server.cancels()]).toEqual([[7], [8], [0n]]);
+  });
+
+  test('gets one creation at a time, because it may answer several in any order', async () => {
+    const [first, second, third] = [follow(), follow(), follow()];
+    await stream();
+    send({ watchId: 1n, created: true });
+    event(1n, 6);
+    const server = await stream(2);
+    expect(server.creates()).toHaveLength(1);
+    first.unsubscribe();
+    for (const watchId of [0n, 1n, 2n]) send({ watchId, created: true });
+    for (const watchId of [0, 1, 2]) event(BigInt(watchId), 10 + watchId);
+    await settle();
+    expect([revisions(first), revisions(second), revisions(third), server.cancels()]).toEqual([[], [11], [12], [0n]]);
+  });
 });
