@@ -1,6 +1,6 @@
 // Tests of clients whose store is replaced by an older or another one while they run.
 import { config, discover, flags, lock, observe, once } from '@conclave/recipes';
-import { type Client, prefix, put } from '@conclave/sdk';
+import { type Client, prefix, put, type WatchOptions } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
@@ -36,10 +36,10 @@ async function replace(fill: (writer: Client) => Promise<unknown>, clusterToken 
   return writer;
 }
 
-function watch(options: Parameters<Client['watch']>[1] = {}): { values: string[]; error?: unknown } {
+function watch(options: Pick<WatchOptions, 'onCompacted' | 'endOnNewCluster'> = {}): { values: string[]; error?: unknown } {
   const seen: { values: string[]; error?: unknown } = { values: [] };
   client.watch(prefix('k/'), options).subscribe({
-    next: (event) => void seen.values.push('value' in event ? event.value : event.type),
+    next: (event) => void seen.values.push('value' in event ? event.value : ''),
     error: (error) => Object.assign(seen, { error }),
   });
   return seen;

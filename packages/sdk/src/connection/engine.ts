@@ -5,10 +5,12 @@ import { ObservableState } from '../rx/observable-state.ts';
 import { Authenticator, authenticateProcedure, type Credentials, callersTokens, type Login } from './authenticator.ts';
 import { Balancer, type Choice, describeEndpoints } from './balancer.ts';
 import { type ClientStatus, statusOf } from './client-status.ts';
+import type { Endpoint } from './endpoint.ts';
 import { EndpointJournal } from './endpoint-journal.ts';
 import { HedgeBudget } from './hedge-budget.ts';
 import { toleratedMs } from './lasting-failure.ts';
 import type { KeepaliveSettings } from './liveness.ts';
+import { callMember, type OnMemberResponse } from './member-call.ts';
 import type { Middleware } from './middleware.ts';
 import { askCluster, probe } from './probe.ts';
 import type { CallHost, Closable, Procedure, RequestOptions } from './procedure.ts';
@@ -31,6 +33,7 @@ export interface EngineOptions {
 }
 
 const timerMaxMs = 2 ** 31 - 1;
+const memberCallMs = 5_000;
 
 /** Shared by all parts of a client: endpoints, clock, and the making of calls. Its interface uses callbacks. */
 export class Engine implements CallHost {
@@ -91,6 +94,11 @@ export class Engine implements CallHost {
     const call = new UnaryCall(this, procedure, request, context, options, resolve, reject);
     call.start();
     return call;
+  }
+
+  /** Makes a call at one endpoint, with the present token and without retries. */
+  callAt(endpoint: Endpoint, path: string, request: Uint8Array, done: OnMemberResponse): void {
+    callMember(this, endpoint, { path, request, metadata: (this.authenticator?.token ?? anonymous).call, timeoutMs: memberCallMs }, done);
   }
 
   deadlineOf(deadlineMs: number | undefined = this.#deadlineMs): number {

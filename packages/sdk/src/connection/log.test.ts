@@ -176,7 +176,14 @@ describe('the log', () => {
     const id = lease.id.toString(16);
     expect(lines('warn')).toEqual([
       { level: 'warn', lease: id, slackMs: 2_500, reason: 'no response to a renewal', msg: 'a lease is at risk' },
-      { level: 'warn', lease: id, reason: 'no renewal succeeded in time', msg: 'a lease was lost' },
+      {
+        level: 'warn',
+        code: 'CONCLAVE_LEASE_LOST',
+        err: expect.stringContaining('use a session'),
+        lease: id,
+        reason: 'no renewal succeeded in time',
+        msg: 'a lease was lost',
+      },
     ]);
   });
 

@@ -3,8 +3,8 @@ import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd } from '../errors/from-call-end.ts';
 import { heldBack } from './call-errors.ts';
 import type { Endpoint } from './endpoint.ts';
-import type { Engine } from './engine.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
+import type { CallHost } from './procedure.ts';
 
 /** A request to one member, without retries. */
 export interface MemberRequest {
@@ -18,7 +18,7 @@ export interface MemberRequest {
 export type OnMemberResponse = (response: Uint8Array | undefined, error: ConclaveError | undefined) => void;
 
 /** Sends a request to the member behind `endpoint`, and to no other. */
-export function callMember(engine: Engine, endpoint: Endpoint, memberRequest: MemberRequest, done: OnMemberResponse): void {
+export function callMember(engine: CallHost, endpoint: Endpoint, memberRequest: MemberRequest, done: OnMemberResponse): void {
   const { path, request, metadata: own, timeoutMs } = memberRequest;
   const { runtime, meter, middleware } = engine;
   const deadline = runtime.monotonic() + timeoutMs;

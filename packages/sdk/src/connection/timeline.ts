@@ -1,10 +1,9 @@
 import { KV, Maintenance } from '@conclave/protocol';
+import type { Runtime } from '@conclave/wire';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
+import type { Balancer } from './balancer.ts';
 import type { Endpoint } from './endpoint.ts';
-import type { Engine } from './engine.ts';
-import { callMember } from './member-call.ts';
-import { anonymous } from './token.ts';
 
 /** The newest revision that a client has seen, at one moment. */
 export interface Seen {
@@ -35,6 +34,14 @@ export interface Header {
  */
 export type Expected = 'next' | 'same' | 'any';
 
+/** The engine, as the timeline uses it. */
+interface Host {
+  readonly runtime: Runtime;
+  readonly balancer: Balancer;
+  readonly isClosed: boolean;
+  callAt(endpoint: Endpoint, path: string, request: Uint8Array, done: (response?: Uint8Array, error?: ConclaveError) => void): void;
+}
+
 const checkMs = 1_000;
 const { range } = KV.methods;
 const { status } = Maintenance.methods;
@@ -47,13 +54,13 @@ const { status } = Maintenance.methods;
  * and are checked by a linearizable read.
  */
 export class Timeline {
-  readonly #engine: Engine;
+  readonly #engine: Host;
   readonly #listeners = new Set<(change: StoreChange) => void>();
   #seen: Seen = { revision: 0, era: 0, endpoint: undefined, connectionNumber: 0 };
   #clusterId = 0n;
   #doubtedAt = Number.NEGATIVE_INFINITY;
 
-  constructor(engine: Engine) {
+  constructor(engine: Host) {
     this.#engine = engine;
   }
 
@@ -160,8 +167,7 @@ export class Timeline {
         done(undefined);
         return;
       }
-      const metadata = (engine.authenticator?.token ?? anonymous).call;
-      callMember(engine, endpoint, { path, request, metadata, timeoutMs: 5 * checkMs }, (response, error) => {
+      engine.callAt(endpoint, path, request, (response, error) => {
         if (isRetryable(error)) engine.runtime.timer(checkMs, send, { background: true });
         else if (!engine.isClosed) done(response);
       });

@@ -1,3 +1,4 @@
+import { getEventListeners } from 'node:events';
 import { Lease as LeaseService } from '@conclave/protocol';
 import { KnownOptions, type Runtime } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
@@ -133,7 +134,11 @@ export class LeaseRegistry implements LeaseHolder {
     this.#keeper.forget(lease);
     if (state !== 'lost' || this.#engine.isClosed) return;
     this.#engine.meter?.metrics.leaseLost();
-    this.#engine.runtime.log.warn({ lease: lease.id.toString(16), reason }, 'a lease was lost');
+    const fields = { lease: lease.id.toString(16), reason };
+    // Sessions and locks listen to the signal, and report the loss in their own way.
+    const isUnnoticed = getEventListeners(lease.signal, 'abort').length === 0;
+    const err = `lease ${fields.lease}: ${reason}. Its keys are deleted; use a session to have them written again`;
+    this.#engine.runtime.log.warn(isUnnoticed ? { code: 'CONCLAVE_LEASE_LOST', err, ...fields } : fields, 'a lease was lost');
   }
 
   #hold({ id, ttlSeconds, provenAt }: Granted, isTakenOver = false): Lease {
