@@ -36,9 +36,11 @@ const repeating = [
   'packages/server/src/storage/wal/crash.test.ts',
   'packages/testkit/src/checkers/broken-histories.test.ts',
   'packages/testkit/src/checkers/check-history.test.ts',
+  'packages/wire/src/paused-streams.test.ts',
   'test/e2e/flags-model.test.ts',
   'test/e2e/fleet.test.ts',
   'test/e2e/services-trouble.test.ts',
+  'test/http2/transports.test.ts',
   'test/tls/connections.test.ts',
 ];
 
@@ -83,6 +85,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
       whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', '07f0b86', 'bc72502'],
     },
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
+    { name: 'proxies', args: [vitest, ...proofs, '--maxConcurrency', '6', 'test/proxies'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },
     { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/fleet'] },
   ],

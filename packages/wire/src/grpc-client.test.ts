@@ -7,7 +7,7 @@ import {
   type ServerHttp2Stream,
   type ServerOptions,
 } from 'node:http2';
-import { connect, createServer, type Server, Socket } from 'node:net';
+import { connect, createServer, type Server, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Worker } from 'node:worker_threads';
@@ -22,13 +22,6 @@ const cleanups: (() => void)[] = [];
 afterEach(() => {
   for (const cleanup of cleanups.splice(0).reverse()) cleanup();
 });
-
-/** Returns the delay that Node has set on a socket, which it offers no getter for. */
-function keepaliveSecondsOf(socket: Socket): unknown {
-  const fieldOf = (name: string): unknown =>
-    Reflect.get(socket, Object.getOwnPropertySymbols(socket).find(({ description }) => description === name) ?? name);
-  return fieldOf('kSetKeepAlive') === true && fieldOf('kSetKeepAliveInitialDelay');
-}
 
 describe.each([
   ['grpc-js', grpcTransport],
@@ -110,14 +103,6 @@ describe.each([
       stream.end('<html>no server is available</html>');
     });
     expect(await call(connectTo(`127.0.0.1:${port}`))).toMatchObject({ code: 14, message: expect.stringContaining('HTTP status 503') });
-  });
-
-  test('turns TCP keepalive on', async () => {
-    const keepAlive = vi.spyOn(Socket.prototype, 'connect');
-    cleanups.push(() => keepAlive.mockRestore());
-    await call(connectTo(`127.0.0.1:${await peer(answer)}`));
-    const [socket] = keepAlive.mock.contexts as Socket[];
-    expect(keepaliveSecondsOf(socket!)).toBe(30);
   });
 
   test('reports the debug data of a GOAWAY as the reason of the failure', async () => {

@@ -11,11 +11,13 @@ import { systemRuntime } from './system-runtime.ts';
 
 /** No paused stream holds up another, in either direction, and each keeps a bounded amount. `SEEDS` and `SEED` choose the runs. */
 
-const seeds = Number(process.env['SEEDS'] ?? 1);
+const isProof = process.env['CONCLAVE_PROOFS'] !== undefined;
+const seeds = Number(process.env['SEEDS'] ?? (isProof ? 2 : 1));
 const firstSeed = Number(process.env['SEED'] ?? 1);
 
 const runtime = systemRuntime();
 const kibibyte = 1024;
+const hugeBytes = 260 * kibibyte * kibibyte;
 const streams = 96;
 const largestBytes = 300 * kibibyte;
 /** Enough for the paused streams to exceed every limit of a whole connection that is counted in tens of megabytes. */
@@ -97,6 +99,7 @@ async function open(transport: typeof http2Transport, serve: typeof http2Server)
   };
   const routes = new Map<string, Route>([
     ['/t.S/Both', { kind: 'stream', handle }],
+    ['/t.S/Huge', { kind: 'unary', handle: (_request, _call, reply) => reply.send(Buffer.alloc(hugeBytes)) }],
     ['/t.S/Echo', { kind: 'unary', handle: (request, _call, reply) => reply.send(request) }],
   ]);
   const server = serve({ runtime, routes, maxReceiveBytes: largestBytes, pingsApartMs: 0 });
@@ -122,11 +125,28 @@ async function open(transport: typeof http2Transport, serve: typeof http2Server)
 
 const patiently = { timeout: 25_000, interval: 5 };
 
-describe.each([
+test('a response above 256 MiB arrives, and a later call overtakes it', async () => {
+  const { connection } = await open(http2Transport, http2Server);
+  const ends: (readonly [number, number | undefined])[] = [];
+  const ask = (path: string): void =>
+    void connection.unary(path, Buffer.from('x'), {}, ({ code }, response) => ends.push([code, response?.length]));
+  ask('/t.S/Huge');
+  await new Promise((resolve) => connection.ping(patiently.timeout, resolve));
+  ask('/t.S/Echo');
+  await vi.waitFor(() => expect(ends).toHaveLength(2), patiently);
+  expect(ends).toEqual([
+    [0, 1],
+    [0, hugeBytes],
+  ]);
+});
+
+const pairs = [
   ['built-in', 'built-in', http2Transport, http2Server],
   ['built-in', 'grpc-js', http2Transport, grpcServer],
   ['grpc-js', 'built-in', grpcTransport, http2Server],
-])('a %s client of a %s server', (_client, _server, transport, serve) => {
+] as const;
+
+describe.each(isProof ? pairs : pairs.slice(0, 1))('a %s client of a %s server', (_client, _server, transport, serve) => {
   test.each(Array.from({ length: seeds }, (_, at) => firstSeed + at))(
     'delivers on every stream that is read, while most are paused (seed %i)',
     async (seed) => {
