@@ -7,6 +7,8 @@
 //   npm run bench -- keys [--ms 5000] [--keys 10000,1000000]           puts to random keys of a small and a large store
 //   npm run bench -- failover [--rounds 20]                            time without acknowledged writes after a kill of the leader
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
+//   npm run bench -- start [--rounds 5] [--keys 0,1000000]             Conclave only: time until a restarted server serves
+//   npm run bench -- floods [--ms 20000]                               Conclave only: p99 of a client while others flood the server
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
 //
@@ -21,9 +23,11 @@ import { benchCluster } from './cluster.ts';
 import { benchFailover } from './failover.ts';
 import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
+import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchServer } from './server.ts';
 import { benchKeys, benchSingle } from './single.ts';
+import { benchStart } from './start.ts';
 import { benchViews } from './views.ts';
 import { workloadNames } from './workload.ts';
 
@@ -62,6 +66,8 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   keys: () => benchKeys({ ...compared, ms: Number(options.ms ?? 5000) }, (options.keys ?? '10000,1000000').split(',').map(Number)),
   failover: () => benchFailover({ ...compared, rounds: Number(options.rounds ?? 20) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
+  start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
+  floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
   views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
@@ -71,7 +77,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && what !== 'heartbeats' && what !== 'flags') {
+if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

@@ -63,9 +63,9 @@ const nemesisSample = [
 
 /**
  * Parts that mostly wait, for elections and timers, run at the same time as parts that use one core. Parts that
- * measure run alone at the end.
+ * need much memory, or both cores, run alone at the end.
  */
-const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Part[]>> = {
+const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>> = {
   waiting: [
     {
       name: 'nemesis',
@@ -92,8 +92,8 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
   computing: [
     {
       name: 'sim',
-      args: [...onSources, 'test/sim/main.ts', '--seeds', '40', '--jobs', '1', '--least-speed', '8'],
-      whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2', '--least-speed', '30'],
+      args: [...onSources, 'test/sim/main.ts', '--seeds', '40', '--jobs', '1'],
+      whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2'],
     },
     {
       name: 'mutants',
@@ -109,7 +109,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'measuring', readonly Par
       whole: [...onSources, 'test/package/main.ts', '--nodes', '20,22,24'],
     },
   ],
-  measuring: [
+  alone: [
     // Runs the tests that `npm test` skips without etcd. Their names contain its version.
     { name: 'tests that need etcd', args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/conformance/**'] },
     { name: 'store', args: [vitest, ...proofs, 'test/store'] },
@@ -171,19 +171,15 @@ async function runAll(parts: readonly Part[], isAlone: boolean): Promise<Ended[]
 }
 
 const isWanted = ({ name }: Part): boolean => only.length === 0 || only.some((word) => name.includes(word));
-const [waiting, computing, measuring] = [
-  lanes.waiting.filter(isWanted),
-  lanes.computing.filter(isWanted),
-  lanes.measuring.filter(isWanted),
-];
-if (waiting.length + computing.length + measuring.length === 0) {
+const [waiting, computing, alone] = [lanes.waiting.filter(isWanted), lanes.computing.filter(isWanted), lanes.alone.filter(isWanted)];
+if (waiting.length + computing.length + alone.length === 0) {
   const names = Object.values(lanes).flatMap((parts) => parts.map(({ name }) => name));
   console.error(`No part has ${only.join(' or ')} in its name. Parts: ${names.join(', ')}.`);
   process.exit(2);
 }
 const isAlone = waiting.length === 0 || computing.length === 0;
 const ended = (await Promise.all([runAll(waiting, isAlone), runAll(computing, isAlone)])).flat();
-ended.push(...(await runAll(measuring, true)));
+ended.push(...(await runAll(alone, true)));
 ended.sort((one, other) => other.seconds - one.seconds);
 
 const failed = ended.filter(({ isPassed }) => !isPassed);

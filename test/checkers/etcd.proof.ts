@@ -53,7 +53,7 @@ class Traffic {
     this.#stop.abort();
     await Promise.all(loops);
     const client = await this.#connect();
-    const { revision } = await eventually('a last write', () => client.put('last', '').catch(() => undefined), 20_000);
+    const { revision } = await eventually('a last write', () => client.put('last', '').catch(() => undefined));
     await everything.reached(Number(revision));
     await client.close();
     await everything.done;
@@ -246,7 +246,7 @@ class Traffic {
       close: stop,
       done,
       reached: async (revision) => {
-        await eventually(`the watch reaches revision ${revision}`, () => next > revision, 30_000);
+        await eventually(`the watch reaches revision ${revision}`, () => next > revision);
         stop();
       },
     };

@@ -8,7 +8,7 @@ export type Verdict =
   | { readonly kind: 'skipped'; readonly why: string }
   | { readonly kind: 'failed'; readonly error: unknown };
 
-const caseWithinMs = 30_000;
+const caseWithinMs = 120_000;
 
 /** Runs cases on one target, one after the other. Cases with equal settings share a server, except those marked as `fresh`. */
 export class Session implements AsyncDisposable {

@@ -5,7 +5,7 @@ import { join, resolve } from 'node:path';
 import { format } from 'node:util';
 import { isConclaveError } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { within } from '@conclave/testkit';
+import { eventually, within } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { compilerErrors, writeProject } from './example-project.ts';
 import { givenNames, Stage } from './given.ts';
@@ -16,9 +16,9 @@ const refused: Readonly<Record<string, string>> = {
   'sdk/ClusterClient.promote': 'learner-not-ready',
 };
 
-/** Time after which a running example is ended. Examples in virtual time end by themselves, and get more. */
-const patienceMs = 400;
-const virtualPatienceMs = 10_000;
+/** Examples that never end by themselves. They are ended once they have printed what they promise, and have run for a while. */
+const endless = ['sdk/Client.watch', 'sdk/Client.consume', 'sdk/Space.watch', 'recipes/lead', 'packages/sdk/README.md-2'];
+const endlessRunMs = 400;
 
 const server = await startServer({ listen: '127.0.0.1:0' });
 const pages = ['docs/guides/locks.md', 'docs/guides/upkeep.md', 'docs/guides/users.md', 'packages/sdk/README.md'];
@@ -84,11 +84,16 @@ describe('examples run', () => {
       if (isConclaveError(error, refused[name] ?? '')) return error.code;
       throw error;
     });
-    const ms = givens.includes('c') ? virtualPatienceMs : patienceMs;
-    await Promise.race([running, new Promise((wake) => setTimeout(wake, ms))]);
+    const hasPrinted = (): boolean => promises.every((promise) => printed.some((line) => promise.test(line)));
+    if (endless.includes(name)) {
+      const shown = Promise.all([eventually('the promised output', hasPrinted), new Promise((wake) => setTimeout(wake, endlessRunMs))]);
+      await Promise.race([running, shown]);
+    } else {
+      await within(`the example at ${place} ends, or is listed as endless`, running);
+    }
     isEnded = true;
     await stage.end();
-    expect(await within(`the example at ${place}`, running, 20_000)).toBe(refused[name]);
+    expect(await within(`the example at ${place}`, running)).toBe(refused[name]);
     for (const promise of promises)
       expect(printed, 'output promised by the comments of the example').toContainEqual(expect.stringMatching(promise));
   });
@@ -97,8 +102,8 @@ describe('examples run', () => {
     expect(existsSync('backup.part')).toBe(false);
   });
 
-  test('the list of refused calls names existing examples', () => {
+  test('the lists of refused calls and endless examples name existing examples', () => {
     const names = examples.map(({ name }) => name);
-    expect(Object.keys(refused).filter((name) => !names.includes(name))).toEqual([]);
+    expect([...Object.keys(refused), ...endless].filter((name) => !names.includes(name))).toEqual([]);
   });
 });

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type ConfigOptions, config } from '@conclave/recipes';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, freePort } from '@conclave/testkit';
+import { eventually, freePort, heldTimers, within } from '@conclave/testkit';
 import { afterAll, beforeAll, beforeEach, describe, expect, expectTypeOf, test } from 'vitest';
 import { z } from 'zod';
 
@@ -34,23 +34,17 @@ describe('a service with cached settings', () => {
   test.each([
     [50, 'refuses connections'],
     [100, 'does not respond'],
-  ])('starts in less than %d ms when the store %s', async (limitMs, problem) => {
+  ])('starts without waiting longer than %d ms when the store %s', async (limitMs, problem) => {
     const silent = createServer().listen(0, '127.0.0.1');
     await new Promise((resolve) => silent.once('listening', resolve));
     const port = problem === 'refuses connections' ? await freePort() : (silent.address() as AddressInfo).port;
-    const tookMs: number[] = [];
-    // The fastest of ten starts does not depend on the load of the machine.
-    for (let at = 0; at < 10; at++) {
-      const startedAt = performance.now();
-      const client = await connect({ endpoints: `127.0.0.1:${port}`, lazy: true });
-      const settings = await config(client, 'cart', { schema, defaults, cache });
-      tookMs.push(performance.now() - startedAt);
-      expect(settings.value).toEqual({ limit: 20, name: 'cart' });
-      expect(settings.state).toEqual({ isSynced: false, issues: [] });
-      await client.close();
-    }
+    const runtime = heldTimers(limitMs);
+    await using client = await connect({ endpoints: `127.0.0.1:${port}`, lazy: true, runtime });
+    const settings = await within('the start', config(client, 'cart', { schema, defaults, cache }));
+    runtime.release();
     silent.close();
-    expect(Math.min(...tookMs)).toBeLessThan(limitMs);
+    expect(settings.value).toEqual({ limit: 20, name: 'cart' });
+    expect(settings.state).toEqual({ isSynced: false, issues: [] });
   });
 
   test('follows the store as soon as it is up', async () => {

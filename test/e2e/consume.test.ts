@@ -254,7 +254,7 @@ onEveryTarget('consumers with a durable cursor', (target) => {
       while ((await cursor()) < last) {
         runs++;
         expect(runs).toBeLessThan(400);
-        await using faulty = await connect({ endpoints: proxy.address, namespace: target.space, deadlineMs: 1_000 });
+        await using faulty = await connect({ endpoints: proxy.address, namespace: target.space });
         const left = Math.floor(random.next() * 12);
         let deliveries = 0;
         let fall: (() => void) | undefined;

@@ -26,7 +26,7 @@ describe.each(targets.map((target) => ({ ...target, title: targetTitle(target) }
         await using client = await connect({ endpoints: known?.endpoint ?? '' });
         const seen: string[] = [];
         const subscription = client.watch('k').subscribe((event) => seen.push(event.value));
-        const lease = await client.lease.grant({ ttlSeconds: 5 });
+        const lease = await client.lease.grant({ ttlSeconds: 15 });
         await client.put('k', 'first');
 
         const voters = [...cluster.endpoints].sort();

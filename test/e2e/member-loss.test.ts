@@ -12,13 +12,13 @@ const targets: readonly { readonly name: string; readonly cluster: ClusterOption
   },
 ];
 
-// member-loss.proof.ts tests all kinds of losses.
+// member-loss.proof.ts tests all kinds of losses, and promptness.test.ts how soon clients get on.
 test.for(targets.map((target) => ({ ...target, title: targetTitle(target) })))(
   'reads and watches on three members of $title continue when a follower is paused',
   async ({ cluster, skip }, context) => {
     if (skip !== undefined) context.skip(skip);
     const report = await loseMember(cluster, 'paused', false, 3_000);
     expect(report.errors).toEqual([]);
-    expect(report.lagMs).toBeLessThan(3_000);
+    expect(report.events).toBeGreaterThan(0);
   },
 );

@@ -1,5 +1,5 @@
 import { type Client, connect } from '@conclave/sdk';
-import { type ClusterMember, type ClusterOptions, launchCluster, type ProcessCluster, TcpProxy } from '@conclave/testkit';
+import { type ClusterMember, type ClusterOptions, eventually, launchCluster, type ProcessCluster, TcpProxy } from '@conclave/testkit';
 
 /** Fault of one of three members. */
 export type Loss = 'killed' | 'paused' | 'cut off from its clients' | 'cut off from the other members';
@@ -28,7 +28,7 @@ export async function loseMember(options: ClusterOptions, loss: Loss, isLeader: 
   const proxies = await Promise.all(cluster.endpoints.map((endpoint) => TcpProxy.to(endpoint)));
   try {
     const faulty = proxies[cluster.members.indexOf(victim)] as TcpProxy;
-    await using client = await connect({ endpoints: proxies.map(({ address }) => address) });
+    await using client = await connect({ endpoints: proxies.map(({ address }) => address), deadlineMs: 60_000 });
     await using writer = await connect({
       endpoints: cluster.members.filter((member) => member !== victim).map(({ endpoint }) => endpoint),
     });
@@ -96,10 +96,7 @@ class Run {
     this.#isOver = true;
     await Promise.all(this.#loops);
     const written = [...this.#writtenAt];
-    const deadline = performance.now() + 10_000;
-    while (written.some(([value]) => this.#received.get(value) !== watchers) && performance.now() < deadline) await sleep(10);
-    const missing = written.filter(([value]) => this.#received.get(value) !== watchers);
-    if (missing.length > 0) throw new Error(`${missing.length} writes did not reach all watches`);
+    await eventually('all writes reach all watches', () => written.every(([value]) => this.#received.get(value) === watchers));
     const lags = written.map(([value, at]) => (this.#receivedAt.get(value) ?? 0) - at);
     const sorted = this.#durations.sort((one, other) => one - other);
     return {

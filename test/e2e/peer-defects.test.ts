@@ -2,7 +2,7 @@
 import { lock, tryLock } from '@conclave/recipes';
 import { type Client, connect, isConclaveError, key, prefix, put } from '@conclave/sdk';
 import { Random } from '@conclave/testing';
-import { eventually, TcpProxy, within } from '@conclave/testkit';
+import { eventually, heldTimers, TcpProxy, within } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { beforeEach, describe, expect, test } from 'vitest';
 
@@ -130,14 +130,15 @@ onEveryTarget('clients behind a faulty network', (target) => {
   test('reads continue when one of two endpoints becomes silent', async () => {
     await using quiet = await TcpProxy.to(target.server.address);
     await using fine = await TcpProxy.to(target.server.address);
-    await using client = await connect({ endpoints: [quiet.address, fine.address] });
+    // A read must not wait for its deadline of 5 s before it turns to the other endpoint.
+    const runtime = heldTimers(4_000);
+    await using client = await connect({ endpoints: [quiet.address, fine.address], runtime });
     await direct.put('read', 'me');
     await eventually('the client is connected to both', () => quiet.accepted > 0 && fine.accepted > 0);
     quiet.silence();
-    const started = performance.now();
-    const reads = await Promise.all(Array.from({ length: 40 }, () => client.get('read')));
+    const reads = await within('the reads', Promise.all(Array.from({ length: 40 }, () => client.get('read'))));
     expect(reads.map((kv) => kv?.value)).toEqual(Array.from({ length: 40 }, () => 'me'));
-    expect(performance.now() - started).toBeLessThan(4_800);
+    runtime.release();
   });
 
   test('a counter with conditional writes stays correct when responses are lost', async () => {
@@ -168,25 +169,22 @@ onEveryTarget('clients behind a faulty network', (target) => {
     expect(total).toBeLessThanOrEqual(certain + doubtful);
   });
 
-  test.each([2, 5])(
-    'the loss of a lease of %i s is reported before it expires on the server',
-    async (ttlSeconds) => {
-      const faults = await target.throughProxy();
-      const { proxy, client } = faults;
-      const lease = await client.lease.grant({ ttlSeconds });
-      await client.put(`leased/${ttlSeconds}`, 'v', { lease });
-      await within('a renewal', new Promise((resolve) => setTimeout(resolve, lease.ttlSeconds * 400)));
-      expect(lease.state).toBe('held');
-      proxy.silence();
-      const lost = new Promise<void>((resolve) => lease.signal.addEventListener('abort', () => resolve(), { once: true }));
-      await within('the loss', lost, lease.ttlSeconds * 1_000 + 500);
-      const still = await direct.lease.timeToLive(lease.id);
-      expect(still?.ttlSeconds).toBeGreaterThanOrEqual(0);
-      expect(await direct.get(`leased/${ttlSeconds}`)).toBeDefined();
-      expect(lease.signal.reason).toMatchObject({ code: 'lease-lost' });
-    },
-    30_000,
-  );
+  test.each([3, 6])('the loss of a lease of %i s is reported before it expires on the server', async (ttlSeconds) => {
+    const faults = await target.throughProxy();
+    const { proxy, client } = faults;
+    const lease = await client.lease.grant({ ttlSeconds });
+    const { revision } = await client.put(`leased/${ttlSeconds}`, 'v', { lease });
+    const order: string[] = [];
+    lease.signal.addEventListener('abort', () => order.push('reported'));
+    await using watch = direct.watch(`leased/${ttlSeconds}`, { startRevision: revision + 1n });
+    watch.subscribe(() => order.push('expired'));
+    // The first renewal is due after a third of the TTL.
+    await new Promise((resolve) => setTimeout(resolve, lease.ttlSeconds * 400));
+    proxy.silence();
+    await eventually('the lease expires', () => order.includes('expired'));
+    expect(order).toEqual(['reported', 'expired']);
+    expect(lease.signal.reason).toMatchObject({ code: 'lease-lost' });
+  });
 
   test('a lock waits for holders in other programs, also when responses are lost', async () => {
     const faults = await target.throughProxy();
@@ -204,7 +202,7 @@ onEveryTarget('clients behind a faulty network', (target) => {
       await eventually('the contender is queued', async () => (await direct.list(prefix(`${name}/`))).count === 2);
       expect((await direct.get(theirs))?.version).toBe(1n);
       const { revision } = await direct.delete(theirs);
-      const held = await within('the lock', waiting, 20_000);
+      const held = await within('the lock', waiting);
       expect(held.token).toBeLessThan(revision);
       expect((await direct.get(held.key))?.createRevision).toBe(held.token);
       // The loss of the lock is reported.

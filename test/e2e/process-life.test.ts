@@ -28,7 +28,7 @@ class Program implements AsyncDisposable {
     `;
     const child = spawn(process.execPath, ['--input-type=module', '-e', source], { stdio: ['ignore', 'pipe', 'inherit'] });
     const program = new Program(child, proxy);
-    await within('the program has run its code', once(child.stdout, 'data'), 30_000);
+    await within('the program has run its code', once(child.stdout, 'data'));
     return program;
   }
 
@@ -84,7 +84,7 @@ describe.skipIf(!isBuilt)('a process', () => {
       await using program = await Program.start(server.address, code);
       const { process, proxy } = program;
       await proxy.refuse();
-      if (process.exitCode === null) await within('the process exits', once(process, 'exit'), 20_000);
+      if (process.exitCode === null) await within('the process exits', once(process, 'exit'));
       expect(process.exitCode).toBe(0);
     },
     60_000,

@@ -46,8 +46,8 @@ test("an aborted lock() on the caller's lease removes its key, also after an out
   await using lease = await client.lease.grant({ ttlSeconds: 60 });
   await using held = await lock(client, mine);
   await using proxy = await TcpProxy.to(address);
-  await using far = await connect({ endpoints: proxy.address, deadlineMs: 200 });
-  await far.get('warm-up');
+  await using far = await connect({ endpoints: proxy.address, deadlineMs: 200, lazy: true });
+  await far.get('warm-up', { deadlineMs: 60_000 });
   const controller = new AbortController();
   proxy.loseResponse();
   const waiter = lock(far, mine, { lease, signal: controller.signal });
@@ -64,7 +64,8 @@ test("an aborted lock() on the caller's lease removes its key, also after an out
 
 test('lock() and lead() started during an outage succeed after it', async () => {
   await using proxy = await TcpProxy.to(address);
-  await using far = await connect({ endpoints: proxy.address, deadlineMs: 100 });
+  await using far = await connect({ endpoints: proxy.address, deadlineMs: 100, lazy: true });
+  await far.get('warm-up', { deadlineMs: 60_000 });
   await proxy.refuse();
   const stop = new AbortController();
   const terms: bigint[] = [];
@@ -87,7 +88,7 @@ test('a waiter on a lease of another client rejects when its own client closes',
   const lease = await client.lease.grant({ ttlSeconds: 30 });
   const other = await connect({ endpoints: address });
   const waiter = lock(other, mine, { lease });
-  const ended = expect(within('the rejection', waiter, 5_000)).rejects.toMatchObject({ code: 'client-closed' });
+  const ended = expect(within('the rejection', waiter)).rejects.toMatchObject({ code: 'client-closed' });
   await eventually('the waiter is queued', async () => (await keys()) === 2);
   await other.close();
   await ended;

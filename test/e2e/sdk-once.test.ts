@@ -179,7 +179,7 @@ onEveryTarget('transactions marked with once()', (target) => {
   });
 
   test('marks are distinguished by id, and expire after ttlSeconds', async () => {
-    const count = (id: string) => client.txn().then(put('k', 'v')).once(id, { ttlSeconds: 1 }).commit();
+    const count = (id: string) => client.txn().then(put('k', 'v')).once(id, { ttlSeconds: 4 }).commit();
     await count('one');
     const first = await count('two');
     expect(await count('two')).toEqual(first);

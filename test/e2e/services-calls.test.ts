@@ -316,7 +316,7 @@ import { connect } from '@conclave/sdk';
 const server = createServer((_, response) => response.end(String(process.pid)));
 await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve));
 const client = await connect(process.argv[2]);
-await register(client, 'cart', { address: '127.0.0.1:' + server.address().port, ttlSeconds: 3 });
+await register(client, 'cart', { address: '127.0.0.1:' + server.address().port, ttlSeconds: 6 });
 `;
 
 test('calls to a killed instance stop failing once it is ejected', async () => {

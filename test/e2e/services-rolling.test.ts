@@ -89,7 +89,7 @@ test('a rolling restart of six instances fails no request', async () => {
   const grpc = new GrpcClient('etcd:///grpc-shop', credentials.createInsecure());
   const byGrpc = (): Promise<string> =>
     new Promise((resolve, reject) => {
-      grpc.makeUnaryRequest(who.path, same, same, Buffer.from('?'), { deadline: Date.now() + 10_000 }, (error, answer) =>
+      grpc.makeUnaryRequest(who.path, same, same, Buffer.from('?'), { deadline: Date.now() + 60_000 }, (error, answer) =>
         error === null ? resolve(String(answer)) : reject(error),
       );
     });

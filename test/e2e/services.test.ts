@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type Discovery, discover, goEndpoints, register } from '@conclave/recipes';
 import { type Client, type JsonValue, prefix } from '@conclave/sdk';
-import { eventually } from '@conclave/testkit';
+import { eventually, heldTimers } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
 
@@ -237,11 +237,11 @@ onEveryTarget('services', (target) => {
     await (await discover(client, mine, { cache })).close();
     await target.server.kill();
 
-    const late = await target.connect({ lazy: true });
-    const startedAt = performance.now();
+    const runtime = heldTimers(100);
+    const late = await target.connect({ lazy: true, runtime });
     await using cart = await discover(late, mine, { cache });
     const instance = await register(late, mine, { address: 'b:1', drainMs: 0, lazy: true });
-    expect(performance.now() - startedAt).toBeLessThan(1_000);
+    runtime.release();
     expect(cart.instances).toMatchObject([{ id: 'a:1', zone: 'eu-1', isStale: true }]);
     expect(cart.pick().address).toBe('a:1');
     await using lazy = await discover(late, `${mine}-lazy`, { lazy: true });

@@ -50,7 +50,7 @@ for (const target of targets) {
 
     const serverTls = () => ({ certFile: path('server.pem'), keyFile: path('server.key') });
     const clientTls = () => ({ ca: path('ca.pem'), cert: path('client.pem'), key: path('client.key') });
-    const failing = { deadlineMs: 600 };
+    const failing = { deadlineMs: 1_500 };
 
     let server: RunningProcess;
 

@@ -13,7 +13,7 @@ import {
   type ViewChange,
   type ViewResync,
 } from '@conclave/sdk';
-import { etcdBinary, eventually, launchCluster, type TcpProxy, testTargets, within } from '@conclave/testkit';
+import { etcdBinary, eventually, heldTimers, launchCluster, type TcpProxy, testTargets, within } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { beforeEach, describe, expect, test } from 'vitest';
 
@@ -38,6 +38,9 @@ onEveryTarget('views', (target) => {
     reader = proxied.client;
     writer = target.namespace;
   });
+
+  /** Connects a client whose periodic checks never run, so that they cannot make up for a missing reaction. */
+  const withoutLongTimers = () => target.connect({ endpoints: proxy.address, namespace: target.space, runtime: heldTimers(2_000) });
 
   const listed = async (target = prefix('a/')): Promise<string[]> =>
     (await writer.list(target)).kvs.map((kv) => `${kv.key}=${kv.value}@${kv.modRevision}`).sort();
@@ -118,11 +121,12 @@ onEveryTarget('views', (target) => {
 
     test('is synced again after a reconnect without any changes', async () => {
       await writer.put('a/1', 'one');
-      await using view = await reader.view(prefix('a/'));
+      await using prompt = await withoutLongTimers();
+      await using view = await prompt.view(prefix('a/'));
       for (let n = 0; n < 3; n++) {
         proxy.cut();
         await eventually('the view becomes stale', () => view.state.state === 'stale');
-        await eventually('the view is synced', () => view.state.state === 'synced', 3_000);
+        await eventually('the view is synced', () => view.state.state === 'synced');
       }
     });
 
@@ -282,12 +286,13 @@ onEveryTarget('views', (target) => {
     });
 
     test('emits a change of one target without waiting for the others', async () => {
-      await using view = await reader.view([prefix('a/'), prefix('b/')]);
+      await using prompt = await withoutLongTimers();
+      await using view = await prompt.view([prefix('a/'), prefix('b/')]);
       const seen: string[] = [];
       view.changes().subscribe((change) => seen.push(shown(change)));
       for (let n = 0; n < 5; n++) {
         await writer.put('a/k', `${n}`);
-        await eventually('the change arrives', () => seen.length === n + 1, 2_000);
+        await eventually('the change arrives', () => seen.length === n + 1);
       }
     });
 

@@ -13,7 +13,7 @@ const lines = (['3.5', '3.4'] as const).filter(
 
 const startMs = 60_000;
 /** etcd considers a member healthy after it has been connected for five seconds. */
-const healthyMs = 30_000;
+const healthyMs = 60_000;
 
 /** Roles of the members at the start of the test. Leaders, ids and ports differ between the clusters. */
 type Part = 'leader' | 'follower' | 'other' | 'added';

@@ -22,7 +22,7 @@ export class Etcdctl {
   }
 
   /** Runs a command until it exits. */
-  async run(args: readonly string[], stdin = '', timeoutMs = 20_000): Promise<Finished> {
+  async run(args: readonly string[], stdin = '', timeoutMs = 60_000): Promise<Finished> {
     const running = this.start(args);
     // The process may have exited without reading its input.
     if (stdin !== '') running.type(stdin);

@@ -58,7 +58,7 @@ async function compareMembers(cluster: ProcessCluster): Promise<Finding[]> {
     return samples.length === cluster.members.length && different.size === 1;
   };
   try {
-    await eventually('all members hold the same data', areEqual, 10_000);
+    await eventually('all members hold the same data', areEqual);
     return [];
   } catch {
     const different = checkHashes(samples);

@@ -54,7 +54,7 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
         note: (text: string) => notes.push(text),
       };
       await within(`scenario ${scenario.name}`, scenario.run(stage, prepared), scenarioMsMax);
-      await recovered(workload, cluster, electionMs);
+      await recovered(workload, cluster);
       const { history, settledRevision } = await workload.finish();
       problems.push(...(await judge({ name: scenario.name, cluster, history, settledRevision, mayEnd: scenario.mayEnd })));
     } catch (error) {
@@ -79,14 +79,14 @@ export async function runMeasurement(measurement: Measurement, options: Omit<Run
 }
 
 export async function warmUp(workload: Workload): Promise<void> {
-  await eventually(`${callsBeforeMin} successful calls before the fault`, () => workload.tally.ok >= callsBeforeMin, 30_000);
+  await eventually(`${callsBeforeMin} successful calls before the fault`, () => workload.tally.ok >= callsBeforeMin);
   const { ok, failed } = workload.tally;
   if (ok / (ok + failed) < successBeforeMin) throw new Error(`invalid: ${failed} of ${ok + failed} calls failed before the fault`);
 }
 
-/** Waits until the cluster serves through every member, for at most ten election timeouts. */
-export async function recovered(workload: Workload, cluster: ProcessCluster, electionMs: number): Promise<void> {
-  await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+/** Waits until the cluster serves through every member. */
+export async function recovered(workload: Workload, cluster: ProcessCluster): Promise<void> {
+  await workload.changesThrough(cluster.endpoints);
   await workload.changes(changesAfter);
 }
 

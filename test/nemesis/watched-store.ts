@@ -27,7 +27,7 @@ export class WatchedStore {
 
   /** Waits until the watch has reached this revision. */
   async reached(revision: bigint): Promise<void> {
-    await eventually(`a watch reaches revision ${revision}`, () => this.#revision >= revision, 20_000);
+    await eventually(`a watch reaches revision ${revision}`, () => this.#revision >= revision);
   }
 
   stop(): void {

@@ -90,19 +90,19 @@ export class Workload {
   }
 
   /** Waits for `count` more acknowledged changes. */
-  async changes(count: number, timeoutMs = 60_000): Promise<void> {
+  async changes(count: number): Promise<void> {
     const until = this.#changes + count;
-    await eventually(`${count} more changes are acknowledged`, () => this.#changes >= until, timeoutMs);
+    await eventually(`${count} more changes are acknowledged`, () => this.#changes >= until, hangMs);
   }
 
   /** Waits until each of these members has acknowledged a change that was sent after this call. */
-  async changesThrough(endpoints: readonly string[], timeoutMs: number): Promise<void> {
+  async changesThrough(endpoints: readonly string[]): Promise<void> {
     const since = now();
     const silent = (): readonly string[] => endpoints.filter((endpoint) => (this.#changed.get(endpoint) ?? 0) < since);
     try {
-      await eventually('every member serves', () => silent().length === 0, timeoutMs);
+      await eventually('every member serves', () => silent().length === 0, hangMs);
     } catch (error) {
-      throw new Error(`no change was acknowledged through ${silent().join(' and ')} within ${timeoutMs.toFixed(0)} ms`, { cause: error });
+      throw new Error(`no change was acknowledged through ${silent().join(' and ')} within ${hangMs} ms`, { cause: error });
     }
   }
 
@@ -258,6 +258,9 @@ export class Workload {
   }
 }
 
+/** Milliseconds after which a cluster that serves nothing counts as hung. The simulation checks how soon it recovers. */
+const hangMs = 120_000;
+
 /** Client of all members. It is replaced when the list of members changes. */
 class AnyMember {
   readonly #connect: () => Promise<Client>;
@@ -292,16 +295,12 @@ function rest(ms: number): Promise<void> {
 
 /** Repeats a request until it succeeds, for up to 20 seconds. After the faults have ended, it must succeed. */
 function persistently<T>(ask: () => Promise<T>): Promise<T> {
-  return eventually(
-    'the request succeeds',
-    async () => {
-      try {
-        return { value: await ask() };
-      } catch (error) {
-        if (!isConclaveError(error)) throw error;
-        return undefined;
-      }
-    },
-    20_000,
-  ).then(({ value }) => value);
+  return eventually('the request succeeds', async () => {
+    try {
+      return { value: await ask() };
+    } catch (error) {
+      if (!isConclaveError(error)) throw error;
+      return undefined;
+    }
+  }).then(({ value }) => value);
 }

@@ -167,16 +167,15 @@ export class Ledger {
     let found = '';
     try {
       // Repeated, because a follower asks the leader for the keys of a lease, and the leader may have applied fewer entries.
-      const steps = await eventually(
-        'the store matches a step',
-        async () => {
-          found = await writer.found(client);
-          // Starts with the latest step. If two steps lead to the same state, the next one must not repeat the later step.
-          for (let n = high; n >= low; n--) if (writer.expected(n) === found) return { n };
-          return undefined;
-        },
-        5000,
-      );
+      // The number of looks is limited, because the check of the proof itself expects lost writes.
+      let looks = 0;
+      const steps = await eventually('the store matches a step', async () => {
+        if (++looks > 250) throw new Error('the store matches no step');
+        found = await writer.found(client);
+        // Starts with the latest step. If two steps lead to the same state, the next one must not repeat the later step.
+        for (let n = high; n >= low; n--) if (writer.expected(n) === found) return { n };
+        return undefined;
+      });
       return steps.n;
     } catch (error) {
       const what = `${writer.name}: found ${found}, but step ${low} was acknowledged (${writer.expected(low)}), and step ${high} was the last one started`;

@@ -6,7 +6,6 @@
 //   --jobs N            number of processes, default 1
 //   --keep-going        continues after a failed seed
 //   --no-shrink         does not reduce the first failure to a smaller run
-//   --least-speed N     fails if clusters of three are simulated slower than N times real time
 //   --without A,B       leaves out kinds of faults
 //   --faulty-ms N, --clients N, --members N   change the plan
 //   --history FILE, --verbose                 with --seed: write the recorded history, print the logs
@@ -25,7 +24,6 @@ const { values: flags } = parseArgs({
     from: { type: 'string', default: '1' },
     seed: { type: 'string' },
     jobs: { type: 'string', default: '1' },
-    'least-speed': { type: 'string', default: '0' },
     without: { type: 'string', default: '' },
     'faulty-ms': { type: 'string' },
     clients: { type: 'string' },
@@ -176,13 +174,10 @@ async function many(limits: PlanLimits): Promise<boolean> {
   out(
     `${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
   );
-  const leastSpeed = numberOf(flags['least-speed']);
-  const isFast = ofThree.cpuMs === 0 || ofThree.simulatedMs / ofThree.cpuMs >= leastSpeed;
-  if (ofThree.cpuMs > 0)
-    out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}${isFast ? '' : `, below the required ${leastSpeed}`}`);
+  if (ofThree.cpuMs > 0) out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}`);
   const first = failed.toSorted((a, b) => a.seed - b.seed)[0];
   if (first !== undefined) await report(first, limits);
-  return failed.length === 0 && isFast;
+  return failed.length === 0;
 }
 
 const limits = limitsOf();

@@ -85,10 +85,10 @@ async function runSegment(
     const until = Math.min(performance.now() + segmentMs, endAt);
     do {
       await faults.strike(cluster);
-      await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+      await workload.changesThrough(cluster.endpoints);
       await new Promise((resolve) => setTimeout(resolve, calmMs));
     } while (performance.now() < until);
-    await recovered(workload, cluster, electionMs);
+    await recovered(workload, cluster);
     const { history, settledRevision } = await workload.finish();
     const found = await judge({ name: `soak-${segment}`, cluster, history, settledRevision, initial });
     return { calls: workload.tally.ok, found };

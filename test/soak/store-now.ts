@@ -4,7 +4,7 @@ import { eventually, type KeyValue, type ProcessCluster } from '@conclave/testki
 /** Waits until all leases have expired, then returns the content of the store, with which the next history begins. */
 export async function storeNow(cluster: ProcessCluster): Promise<{ readonly revision: number; readonly keyValues: readonly KeyValue[] }> {
   const noLease = async (): Promise<boolean> => (await cluster.call(Lease.methods.leaseLeases, {})).response?.leases.length === 0;
-  await eventually('all leases have expired', noLease, 30_000);
+  await eventually('all leases have expired', noLease);
   const everything = { key: new Uint8Array([0]), rangeEnd: new Uint8Array([0]) };
   const { response, message } = await cluster.call(KV.methods.range, everything);
   if (response === undefined) throw new Error(`reading the store failed: ${message}`);

@@ -1,11 +1,8 @@
-import { type ChildProcess, fork } from 'node:child_process';
-import { once } from 'node:events';
+// `npm run bench -- start` and `-- heartbeats` measure the times of such a store.
 import { readFileSync } from 'node:fs';
-import { fileURLToPath } from 'node:url';
 import { allKeys, type Client, connect, put } from '@conclave/sdk';
 import { launchServer, type RunningProcess } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import type { Lateness } from './measured-server.ts';
 
 const keyCount = 1_000_000;
 const opsPerTxn = 125;
@@ -27,47 +24,41 @@ describe('a store of a million keys', () => {
     await empty?.[Symbol.asyncDispose]();
   });
 
-  it('opens at most 300 ms later than an empty store, with at most 40 MB more anonymous memory', async () => {
-    const samples = { full: [] as Start[], empty: [] as Start[] };
-    for (let round = 0; round < 5; round++) {
-      samples.full.push(await start(full));
-      samples.empty.push(await start(empty));
+  it('opens without reading its keys: at most 20 MB more of files are mapped, and 40 MB more memory is used, than when empty', async () => {
+    const samples = { full: [] as Memory[], empty: [] as Memory[] };
+    for (let round = 0; round < 3; round++) {
+      samples.full.push(await afterStart(full));
+      samples.empty.push(await afterStart(empty));
     }
-    // Other processes can only delay a start, so the fastest one counts.
-    const of = (list: readonly Start[], what: keyof Start): number => Math.min(...list.map((one) => one[what]));
-    console.log(`ready after ${of(samples.full, 'ms').toFixed(0)} ms, ${of(samples.empty, 'ms').toFixed(0)} ms when empty`);
-    console.log(
-      `anonymous memory ${of(samples.full, 'anonymousMb').toFixed(1)} MB, ${of(samples.empty, 'anonymousMb').toFixed(1)} MB when empty`,
-    );
-    expect(of(samples.full, 'ms') - of(samples.empty, 'ms')).toBeLessThanOrEqual(300);
-    expect(of(samples.full, 'anonymousMb') - of(samples.empty, 'anonymousMb')).toBeLessThanOrEqual(40);
+    const least = (list: readonly Memory[], what: keyof Memory): number => Math.min(...list.map((one) => one[what]));
+    const more = (what: keyof Memory): number => least(samples.full, what) - least(samples.empty, what);
+    console.log(`${more('mappedMb').toFixed(1)} MB more of files, ${more('anonymousMb').toFixed(1)} MB more anonymous memory`);
+    expect(more('mappedMb')).toBeLessThanOrEqual(20);
+    expect(more('anonymousMb')).toBeLessThanOrEqual(40);
   });
 
-  it('keeps its timers within 50 ms at p99.9 while all keys are counted and the largest requests arrive', async () => {
-    await full.stop();
-    const child = fork(fileURLToPath(new URL('./measured-server.ts', import.meta.url)), [full.dataDir], {
-      execArgv: ['--conditions=@conclave/source', '--import', 'tsx'],
+  it('answers other calls, also the largest requests, while it counts all keys', async () => {
+    await using client = await connect({ endpoints: full.address, deadlineMs: 120_000 });
+    let isCounted = false;
+    const counting = client.list(allKeys(), { countOnly: true }).finally(() => {
+      isCounted = true;
     });
-    try {
-      const { address } = await next<{ address: string }>(child);
-      await using client = await connect({ endpoints: address, deadlineMs: 60_000 });
-      expect((await client.list(allKeys(), { countOnly: true })).count).toBe(keyCount);
-      await lateness(child);
-      const load = await underLoad(client, 20_000);
-      const late = await lateness(child);
-      console.log(`${load.counts} counts of a million keys, ${load.bigPuts} puts of 1.5 MiB, ${load.txns} txns of 128 operations`);
-      console.log(
-        `timer delay: ${late.p50.toFixed(1)} ms at p50, ${late.p99.toFixed(1)} at p99, ${late.p999.toFixed(1)} at p99.9, ${late.max.toFixed(1)} at most`,
-      );
-      expect(load.bigPuts).toBeGreaterThan(20);
-      expect(load.txns).toBeGreaterThan(200);
-      expect(late.samples).toBeGreaterThan(1_000);
-      expect(late.p999).toBeLessThanOrEqual(50);
-    } finally {
-      const gone = once(child, 'exit');
-      child.disconnect();
-      await gone;
-    }
+    const puts = Array.from({ length: 128 }, (_, at) => put(`txn/${at}`, 's'.repeat(128)));
+    await client.get('million/00500000');
+    const large = Promise.all([
+      client.put('big', Buffer.alloc(1.5 * 1024 * 1024 - 64, 'b')),
+      client
+        .txn()
+        .then(...puts)
+        .commit(),
+    ]);
+    let answered = 0;
+    for (; !isCounted; answered++) await client.get('million/00500000');
+    await large;
+    console.log(`${answered} reads were answered during the count`);
+    expect((await counting).count).toBe(keyCount);
+    // A count that held up the event loop would let none or one through.
+    expect(answered).toBeGreaterThanOrEqual(5);
   });
 });
 
@@ -87,66 +78,19 @@ async function fill(client: Client): Promise<void> {
   await Promise.all(Array.from({ length: 16 }, writer));
 }
 
-interface Start {
-  readonly ms: number;
+interface Memory {
+  /** Pages of files that the process has read through a mapping, as LMDB does. */
+  readonly mappedMb: number;
   readonly anonymousMb: number;
 }
 
 /** Restarts the server, reads one key, and measures the memory. */
-async function start(server: RunningProcess): Promise<Start> {
+async function afterStart(server: RunningProcess): Promise<Memory> {
   await server.stop();
-  const startedAt = performance.now();
   await server.restart();
-  const ms = performance.now() - startedAt;
   await using client = await connect({ endpoints: server.address });
   await client.get('million/00500000');
-  const kib = /RssAnon:\s+(\d+) kB/.exec(readFileSync(`/proc/${server.pid}/status`, 'utf8'))?.[1];
-  return { ms, anonymousMb: Number(kib) / 1024 };
-}
-
-interface Load {
-  readonly counts: number;
-  readonly bigPuts: number;
-  readonly txns: number;
-}
-
-/** Counts all keys and sends large requests for `ms`, and until the keys have been counted three times. */
-async function underLoad(client: Client, ms: number): Promise<Load> {
-  const endAt = performance.now() + ms;
-  let counts = 0;
-  const big = Buffer.alloc(1.5 * 1024 * 1024 - 64, 'b');
-  const small = 's'.repeat(128);
-  const repeat = async (work: () => Promise<unknown>): Promise<number> => {
-    let times = 0;
-    for (; performance.now() < endAt || counts < 3; times += 1) await work();
-    return times;
-  };
-  const txnOf128 = (): Promise<unknown> => {
-    const puts = Array.from({ length: 128 }, (_, at) => put(`txn/${at}`, small));
-    return client
-      .txn()
-      .then(...puts)
-      .commit();
-  };
-  const countAll = async (): Promise<void> => {
-    await client.list(allKeys(), { countOnly: true });
-    counts += 1;
-  };
-  const [, bigPuts, ...txns] = await Promise.all([
-    repeat(countAll),
-    repeat(() => client.put('big', big)),
-    repeat(txnOf128),
-    repeat(txnOf128),
-  ]);
-  return { counts, bigPuts, txns: txns.reduce((sum, one) => sum + one, 0) };
-}
-
-async function lateness(child: ChildProcess): Promise<Lateness> {
-  child.send({ measure: true });
-  return (await next<{ lateness: Lateness }>(child)).lateness;
-}
-
-async function next<Message>(child: ChildProcess): Promise<Message> {
-  const [message] = (await once(child, 'message')) as [Message];
-  return message;
+  const status = readFileSync(`/proc/${server.pid}/status`, 'utf8');
+  const mb = (name: string): number => Number(new RegExp(`${name}:\\s+(\\d+) kB`).exec(status)?.[1]) / 1024;
+  return { mappedMb: mb('RssFile') + mb('RssShmem'), anonymousMb: mb('RssAnon') };
 }

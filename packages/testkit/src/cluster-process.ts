@@ -121,7 +121,7 @@ export class ProcessCluster implements AsyncDisposable {
   }
 
   /** Waits until a member reports that it leads, and a majority of the members agrees. */
-  async leader(timeoutMs = 15_000): Promise<ClusterMember> {
+  async leader(timeoutMs = 60_000): Promise<ClusterMember> {
     return eventually('the cluster has a leader', () => this.#leaderNow(), timeoutMs);
   }
 
@@ -178,12 +178,12 @@ export class ProcessCluster implements AsyncDisposable {
     );
     this.#members.splice(this.#members.indexOf(member), 1);
     this.#removed.push(member);
-    if (member.isRunning) await within(`${member.name} ends, as it was removed`, member.exited, 20_000);
+    if (member.isRunning) await within(`${member.name} ends, as it was removed`, member.exited);
     await this.links?.removeMember(member.name);
   }
 
   /** Calls the running members in turn until one succeeds. Returns the last response if none does. */
-  async call<I, O>(method: MethodDescriptor<I, O, false, false>, request: Init<I>, timeoutMs = 5000): Promise<Answer<O>> {
+  async call<I, O>(method: MethodDescriptor<I, O, false, false>, request: Init<I>, timeoutMs = 30_000): Promise<Answer<O>> {
     let answer: Answer<O> | undefined;
     for (const member of this.#members) {
       if (!member.isRunning) continue;
@@ -294,7 +294,7 @@ export class ProcessCluster implements AsyncDisposable {
       return members !== undefined && isDone(members) ? members : undefined;
     };
     try {
-      return await eventually('the membership has changed', change, 30_000);
+      return await eventually('the membership has changed', change);
     } catch (error) {
       throw new Error(`the membership does not change: ${refusal}`, { cause: error });
     }
@@ -403,7 +403,7 @@ export class ClusterMember implements AsyncDisposable {
   }
 
   /** Calls this member over a new connection. */
-  async call<I, O>(method: MethodDescriptor<I, O, false, false>, request: Init<I>, timeoutMs = 5000): Promise<Answer<O>> {
+  async call<I, O>(method: MethodDescriptor<I, O, false, false>, request: Init<I>, timeoutMs = 30_000): Promise<Answer<O>> {
     const connection = this.#recipe.transport(this.endpoint);
     try {
       return await new RawClient(connection).unary(method, request, { timeoutMs });

@@ -14,6 +14,7 @@ export { type ClusterMember, type ClusterOptions, launchCluster, type MemberOpti
 export { eventually, within } from './condition.ts';
 export { type EtcdLine, etcdBinary, etcdVersion, launchEtcd, untilHealthy } from './etcd-process.ts';
 export { freePort } from './free-port.ts';
+export { heldTimers } from './held-timers.ts';
 export {
   type Compare,
   type DeleteRangeRequest,

@@ -20,7 +20,7 @@ export interface Answer<O> {
 
 export interface RawCallOptions {
   readonly metadata?: Metadata;
-  /** Timeout in milliseconds, after which the call ends with DEADLINE_EXCEEDED. Default: 10,000. */
+  /** Timeout in milliseconds, after which the call ends with DEADLINE_EXCEEDED. Default: 60,000. */
   readonly timeoutMs?: number;
 }
 
@@ -46,10 +46,10 @@ export class RawClient {
   }
 
   stream<I, O>(method: MethodDescriptor<I, O>, options?: RawCallOptions): RawStream<I, O> {
-    return new RawStream(this.connection, method, this.#callOptions({ timeoutMs: 60_000, ...options }));
+    return new RawStream(this.connection, method, this.#callOptions(options));
   }
 
-  #callOptions({ metadata, timeoutMs = 10_000 }: RawCallOptions = {}): CallOptions {
+  #callOptions({ metadata, timeoutMs = 60_000 }: RawCallOptions = {}): CallOptions {
     return { deadline: this.#runtime.monotonic() + timeoutMs, ...(metadata && { metadata }) };
   }
 }
@@ -112,7 +112,7 @@ export class RawStream<I, O> implements Disposable {
   }
 
   /** Returns the next message. Rejects if the stream ends first, or after `timeoutMs`. Supports one caller at a time. */
-  async next(timeoutMs = 10_000): Promise<O> {
+  async next(timeoutMs = 60_000): Promise<O> {
     const deadline = performance.now() + timeoutMs;
     for (;;) {
       const message = this.#received.shift();

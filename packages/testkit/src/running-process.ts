@@ -54,7 +54,7 @@ export interface ProcessRecipe {
 }
 
 const outputKept = 64 * 1024;
-const readyWithinMs = 30_000;
+const readyWithinMs = 60_000;
 const live = new Set<ChildProcess>();
 
 process.on('exit', () => {

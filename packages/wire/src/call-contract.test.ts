@@ -236,13 +236,16 @@ describe.each([
       reply.send(request);
     });
     const { connection } = await rig({ '/t.S/Look': look });
-    const wanted = runtime.monotonic() + 5_000;
+    const sentAt = runtime.monotonic();
+    const wanted = sentAt + 500_000;
     await call(connection, '/t.S/Look', '', { metadata: { token: 'secret', hasleader: 'true' }, deadline: wanted });
     expect(seen?.metadata('token')).toBe('secret');
     expect(seen?.metadata('hasleader')).toBe('true');
     expect(seen?.metadata('absent')).toBeUndefined();
     expect(seen?.metadata('constructor')).toBeUndefined();
-    expect(Math.abs(deadline - wanted)).toBeLessThan(1_000);
+    // The server counts the timeout from the arrival of the call. Transports round it to milliseconds.
+    expect(deadline).toBeGreaterThan(wanted - (runtime.monotonic() - sentAt) - 20);
+    expect(deadline).toBeLessThan(runtime.monotonic() + 500_020);
     await call(connection, '/t.S/Look', '');
     expect(deadline).toBe(Number.POSITIVE_INFINITY);
     await call(connection, '/t.S/Look', '', { deadline: runtime.monotonic() + 30 * 24 * 3600 * 1000 });

@@ -20,7 +20,7 @@ async function dialling(...addresses: readonly string[]) {
   const runtime = new HandDrivenRuntime();
   const attempt = new AbortController();
   const connected = dial(runtime, 'member.test:2379', attempt.signal);
-  await vi.waitFor(() => expect(sockets.size).toBe(1), { interval: 1, timeout: 20_000 });
+  await vi.waitFor(() => expect(sockets.size).toBe(1), { interval: 1, timeout: 60_000 });
   return { runtime, sockets, attempt, connected };
 }
 

@@ -127,14 +127,13 @@ describe.each([
     const [port] = await once(worker, 'message');
     const connection = connectTo(`127.0.0.1:${port}`);
     const ping = (timeoutMs: number): Promise<boolean> => new Promise((resolve) => connection.ping(timeoutMs, resolve));
-    expect(await ping(2_000)).toBe(true);
+    expect(await ping(60_000)).toBe(true);
     const started = performance.now();
     const blocked = ping(100);
     await new Promise((resolve) => setTimeout(resolve, 10));
-    while (performance.now() - started < 400);
+    while (performance.now() - started < 1_000);
     expect(await blocked).toBe(true);
-    // The built-in client sends an HTTP/2 ping, which the server always answers.
-    expect(await ping(50)).toBe(name !== 'grpc-js');
+    expect(await ping(50)).toBe(false);
   });
 
   test('accepts a connection that succeeded while the event loop was blocked', async () => {
@@ -273,17 +272,17 @@ describe.each([
         const port = await peer((stream) => streams.push(stream));
         const connection = connectTo(`127.0.0.1:${port}`);
         const kept = call(connection);
-        await vi.waitFor(() => expect(streams).toHaveLength(1), 10_000);
+        await vi.waitFor(() => expect(streams).toHaveLength(1), 60_000);
         const states: string[] = [];
         connection.onState((state) => states.push(state));
         const ends: CallEnd[] = [];
         const options = how === 'the deadline' ? { deadline: runtime.monotonic() + 1_000 } : {};
         const calls = Array.from({ length: 1_200 }, () => connection.unary('/t.S/M', new Uint8Array(1), options, (end) => ends.push(end)));
         if (how === 'manual cancellation') {
-          await vi.waitFor(() => expect(streams).toHaveLength(1_201), 10_000);
+          await vi.waitFor(() => expect(streams).toHaveLength(1_201), 60_000);
           for (const given of calls) given.cancel();
         }
-        await vi.waitFor(() => expect(ends).toHaveLength(1_200), 10_000);
+        await vi.waitFor(() => expect(ends).toHaveLength(1_200), 60_000);
         expect(new Set(ends.map(({ code }) => code))).toEqual(new Set([how === 'manual cancellation' ? 1 : 4]));
         for (const stream of streams) if (!stream.destroyed) answer(stream);
         expect((await kept).code).toBe(0);

@@ -273,7 +273,7 @@ describe.each([
       const [timer] = longTimers;
       expect(timer!.isCancelled).toBe(false);
       // Part of the timeout may have passed on a busy machine.
-      expect(timer!.delayMs).toBeGreaterThan(timeoutMs - 1_000);
+      expect(timer!.delayMs).toBeGreaterThan(timeoutMs - (runtime.monotonic() - before) - 1);
       expect(timer!.delayMs).toBeLessThan(timeoutMs + 20);
       timer!.fire();
       expect((await outcome).status).toBe('4');
@@ -343,16 +343,16 @@ describe.each([
       return stream;
     };
     const given = Array.from({ length: 400 }, () => ask(Buffer.alloc(140)));
-    await vi.waitFor(() => expect(given.every(({ writableFinished }) => writableFinished)).toBe(true), 10_000);
+    await vi.waitFor(() => expect(given.every(({ writableFinished }) => writableFinished)).toBe(true), 60_000);
     for (const stream of given) stream.close(8);
-    await vi.waitFor(() => expect(given.every(({ closed }) => closed)).toBe(true), 10_000);
+    await vi.waitFor(() => expect(given.every(({ closed }) => closed)).toBe(true), 60_000);
     const wanted = ask(Buffer.from('wanted'));
-    await vi.waitFor(() => expect(wanted.writableFinished && held.length === 1).toBe(true), 10_000);
+    await vi.waitFor(() => expect(wanted.writableFinished && held.length === 1).toBe(true), 60_000);
     const [socket] = held;
     if (socket === undefined) throw new Error('no connection');
     server.accept(socket);
     socket.resume();
-    await vi.waitFor(() => expect(seen).not.toHaveLength(0), 10_000);
+    await vi.waitFor(() => expect(seen).not.toHaveLength(0), 60_000);
     expect(seen.map((request) => Buffer.from(request).toString())).toEqual(['wanted']);
     late.destroy();
     listener.close();

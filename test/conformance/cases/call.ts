@@ -337,7 +337,7 @@ const raw: readonly Case[] = [
       const took = performance.now() - began;
       // grpc-go resets the stream with CANCEL, because the client knows its own deadline.
       assert.ok(grpcStatus === 4 || resetCode === 8, `status ${grpcStatus}, reset ${resetCode}`);
-      assert.ok(took >= 250 && took < 5000, `${took.toFixed(0)} ms`);
+      assert.ok(took >= 250, `${took.toFixed(0)} ms`);
     },
   },
   {

@@ -245,7 +245,7 @@ const open = (t: Context): RawStream<LeaseKeepAliveRequest, LeaseKeepAliveRespon
 
 /** Polls until the lease has expired on the server. */
 async function untilGone(t: Context, id: bigint): Promise<void> {
-  const deadline = performance.now() + 12_000;
+  const deadline = performance.now() + 60_000;
   while ((await t.ok(methods.leaseTimeToLive, { id })).ttl !== -1) {
     assert.ok(performance.now() < deadline, 'the lease expires');
     await new Promise((resolve) => setTimeout(resolve, 20));
@@ -327,13 +327,13 @@ const keepAlives: readonly Case[] = [
   {
     name: 'lease: keepalive: keeps a lease past its first TTL',
     async run(t) {
-      const id = await t.grant(2);
+      const id = await t.grant(4);
       await t.put('a', '1', id);
       using stream = open(t);
       const began = performance.now();
-      while (performance.now() - began < 3000) {
+      while (performance.now() - began < 4600) {
         stream.send({ id });
-        assert.equal((await stream.next()).ttl, 2);
+        assert.equal((await stream.next()).ttl, 4);
         await new Promise((resolve) => setTimeout(resolve, 300));
       }
       assert.deepEqual(await t.all(), [`a=1 c1 m1 v1 l${id}`]);
@@ -351,7 +351,7 @@ const expiry: readonly Case[] = [
       await t.put('a', '1', id);
       using watch = t.watch();
       await watch.create(allKeys());
-      const { events, header } = await watch.next(12_000);
+      const { events, header } = await watch.next();
       assert.ok(performance.now() - began >= 2000, 'the lease lived its TTL');
       assert.deepEqual(
         events.map((event) => t.shownEvent(event)),

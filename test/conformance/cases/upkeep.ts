@@ -98,7 +98,7 @@ const downgrades: readonly Case[] = [
       assert.equal((await t.ok(methods.downgrade, { action: CANCEL })).version, current);
       assert.equal((await t.ok(methods.downgrade, { action: ENABLE, version: previous })).version, current);
       assert.deepEqual((await t.ok(methods.status, {})).downgradeInfo, { enabled: true, targetVersion });
-      await eventually('the storage is ready', async () => (await t.ok(methods.status, {})).storageVersion === targetVersion, 30_000);
+      await eventually('the storage is ready', async () => (await t.ok(methods.status, {})).storageVersion === targetVersion);
       if (t.server.address !== undefined) {
         const { etcdcluster, storage } = (await (await fetch(`http://${t.server.address}/version`)).json()) as Record<string, string>;
         assert.deepEqual([etcdcluster, storage], [targetVersion, targetVersion]);

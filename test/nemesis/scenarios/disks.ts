@@ -63,12 +63,12 @@ async function withSlowDisks({ cluster, workload, electionMs, note }: Stage, pre
   ] as const) {
     for (const member of slow) members.of(member).set([{ on: 'sync', path: '/', action: 'delay', ms: delayMs }]);
     const begunAt = now();
-    await workload.changes(20, 60 * electionMs);
+    await workload.changes(20);
     note(
       `20 changes took ${(now() - begunAt).toFixed(0)} ms while flushes took ${delayMs} ms at ${slow.map(({ name }) => name).join(', ')}`,
     );
     for (const member of slow) members.of(member).clear();
-    await workload.changesThrough(cluster.endpoints, 20 * electionMs);
+    await workload.changesThrough(cluster.endpoints);
   }
   const after = await reignOf(cluster);
   if (after.term !== reign.term)
@@ -83,31 +83,25 @@ function failing(name: string, victim: 'leader' | 'follower', faults: readonly P
     oursOnly: needsCLibrary,
     mayEnd: true,
     prepare: () => new FaultyMembers(),
-    async run({ cluster, workload, electionMs, note }, prepared) {
+    async run({ cluster, workload, note }, prepared) {
       const members = prepared as FaultyMembers;
       const { leader, rest } = await leaderAndRest(cluster);
       const member = victim === 'leader' ? leader : (rest[0] as ClusterMember);
       const others = cluster.members.filter((other) => other !== member);
       const { hits } = members.of(member);
       members.of(member).set(faults);
-      await eventually('the disk fails', () => members.of(member).hits > hits, 20_000);
+      await eventually('the disk fails', () => members.of(member).hits > hits);
       const failedAt = now();
-      const { code } = await within('the process ends', member.exited, endsWithinMs);
+      const { code } = await within('the process ends', member.exited);
       note(`${member.name} ended with code ${code} within ${(now() - failedAt).toFixed(0)} ms`);
       if (workload.lastChangeThrough(member.endpoint) > failedAt)
         throw new Error(`${member.name} acknowledged a change that was sent after its disk failed`);
-      await workload.changesThrough(
-        others.map(({ endpoint }) => endpoint),
-        10 * electionMs,
-      );
+      await workload.changesThrough(others.map(({ endpoint }) => endpoint));
       members.of(member).clear();
       await member.restart();
     },
   };
 }
-
-/** The process should end immediately. The limit allows for a busy machine. */
-const endsWithinMs = 1000;
 
 /** Gives each member a small tmpfs. Without the right to mount one, a preloaded library reports a full disk instead. */
 class SmallDisks implements Prepared, Disposable {
@@ -159,17 +153,14 @@ const leftBytes = 1024 * 1024;
 const diskFullCode = 5;
 
 /** Fills the leader's disk. The leader must end with exit code 5, and start again once there is space. */
-async function fillDisk({ cluster, workload, electionMs, note }: Stage, prepared: Prepared): Promise<void> {
+async function fillDisk({ cluster, workload, note }: Stage, prepared: Prepared): Promise<void> {
   const disksOf = prepared as SmallDisks;
   const { leader, rest } = await leaderAndRest(cluster);
   disksOf.fill(leader);
   const { code } = await within('the process ends', leader.exited, 60_000);
   note(`${disksOf.isReal ? 'a full tmpfs' : 'no space, by a preloaded library'}: ${leader.name} ended with code ${code}`);
   if (code !== diskFullCode) throw new Error(`${leader.name} ended with code ${code} on a full disk instead of ${diskFullCode}`);
-  await workload.changesThrough(
-    rest.map(({ endpoint }) => endpoint),
-    10 * electionMs,
-  );
+  await workload.changesThrough(rest.map(({ endpoint }) => endpoint));
   disksOf.empty(leader);
   await leader.restart();
 }

@@ -29,17 +29,14 @@ function scenario(
         await Promise.all(victims.map((member) => member.kill()));
         const killedAt = performance.now();
         if (victims.length * 2 < cluster.members.length) {
-          await workload.changesThrough(
-            others.map(({ endpoint }) => endpoint),
-            10 * electionMs,
-          );
+          await workload.changesThrough(others.map(({ endpoint }) => endpoint));
           waits.push(performance.now() - killedAt);
         } else {
           // Without a majority nothing can be served, and the clients' calls fail for a while.
           await lasts(electionMs);
         }
         await Promise.all(victims.map((member) => member.restart()));
-        await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+        await workload.changesThrough(cluster.endpoints);
       }
       if (waits.length > 0) note(`all other members served again after ${waits.map((ms) => `${ms.toFixed(0)} ms`).join(', ')}`);
     },
@@ -47,16 +44,16 @@ function scenario(
 }
 
 /** Stops and restarts each member, as for an upgrade. A stopping leader hands over its leadership. */
-async function restartOneByOne({ cluster, workload, electionMs, note }: Stage): Promise<void> {
+async function restartOneByOne({ cluster, workload, note }: Stage): Promise<void> {
   const waits: number[] = [];
   for (const member of cluster.members) {
     const others = cluster.members.filter((other) => other !== member).map(({ endpoint }) => endpoint);
     await member.stop();
     const stoppedAt = performance.now();
-    await workload.changesThrough(others, 10 * electionMs);
+    await workload.changesThrough(others);
     waits.push(performance.now() - stoppedAt);
     await member.restart();
-    await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+    await workload.changesThrough(cluster.endpoints);
   }
   note(`the other members served again after ${waits.map((ms) => `${ms.toFixed(0)} ms`).join(', ')}`);
 }

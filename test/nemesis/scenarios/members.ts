@@ -22,7 +22,7 @@ export const members: readonly Scenario[] = [
  * the old member after killing it, or removes it while it runs. A removed member must not rejoin.
  */
 async function replace(stage: Stage): Promise<void> {
-  const { cluster, workload, electionMs, rounds, note } = stage;
+  const { cluster, workload, rounds, note } = stage;
   const tookMs: number[] = [];
   for (let round = 0; round < rounds; round++) {
     const begunAt = performance.now();
@@ -38,7 +38,7 @@ async function replace(stage: Stage): Promise<void> {
       await welcome(stage, await cluster.add());
     }
     if (round < 3) await mustStayOut(old);
-    await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+    await workload.changesThrough(cluster.endpoints);
     tookMs.push(performance.now() - begunAt);
   }
   const sorted = tookMs.toSorted((a, b) => a - b);
@@ -51,17 +51,14 @@ async function replace(stage: Stage): Promise<void> {
  * Changes the peer addresses of the members, one at a time. Then kills another member, so that the moved one is needed for the
  * majority.
  */
-async function move({ cluster, workload, electionMs, rounds }: Stage): Promise<void> {
+async function move({ cluster, workload, rounds }: Stage): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     const [moved, other] = [cluster.members[round % cluster.members.length], cluster.members[(round + 1) % cluster.members.length]];
     if (moved === undefined || other === undefined) throw new Error('the cluster needs at least two members');
     await cluster.move(moved);
     await other.kill();
     const running = cluster.members.filter(({ isRunning }) => isRunning);
-    await workload.changesThrough(
-      running.map(({ endpoint }) => endpoint),
-      10 * electionMs,
-    );
+    await workload.changesThrough(running.map(({ endpoint }) => endpoint));
     await other.restart();
   }
 }
@@ -83,11 +80,11 @@ async function mustStayOut(removed: ClusterMember): Promise<void> {
   // The member may report that it is ready before it learns of its removal, or end earlier.
   removed.restart().catch(() => {});
   await eventually(`${removed.name} restarts`, () => removed.isRunning);
-  await within(`the removed member ${removed.name} ends after its restart`, removed.exited, 20_000);
+  await within(`the removed member ${removed.name} ends after its restart`, removed.exited);
 }
 
 /** Lets a member miss so many entries that it needs a snapshot, which is transferred while the history is being compacted. */
-async function leaveBehind({ cluster, workload, electionMs, rounds, note }: Stage): Promise<void> {
+async function leaveBehind({ cluster, workload, rounds, note }: Stage): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     const { leader, rest } = await leaderAndRest(cluster);
     // Alternates between a killed member and a partitioned one, which clients still reach, and between a follower and the leader.
@@ -99,14 +96,11 @@ async function leaveBehind({ cluster, workload, electionMs, rounds, note }: Stag
         [behind.name],
         others.map(({ name }) => name),
       );
-    await workload.changesThrough(
-      others.map(({ endpoint }) => endpoint),
-      10 * electionMs,
-    );
+    await workload.changesThrough(others.map(({ endpoint }) => endpoint));
     await workload.changes(200);
     linksOf(cluster).heal({ isLost: true });
     if (round % 2 === 0) await behind.restart();
-    await workload.changesThrough(cluster.endpoints, 20 * electionMs);
+    await workload.changesThrough(cluster.endpoints);
   }
   const installed = cluster.members.reduce((sum, { output }) => sum + output.split('snapshot transferred').length - 1, 0);
   note(`${installed} snapshots were transferred`);

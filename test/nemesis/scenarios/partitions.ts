@@ -32,11 +32,11 @@ export const partitions: readonly Scenario[] = [
     name: 'slow-links',
     size: 3,
     prepare: () => ({ cluster: { hasLinks: true } }),
-    async run({ cluster, workload, electionMs }) {
+    async run({ cluster, workload }) {
       for (const from of cluster.names) for (const to of cluster.names) linksOf(cluster).setRule(from, to, { delayMs: 50, jitterMs: 50 });
       await workload.changes(200);
       linksOf(cluster).heal();
-      await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+      await workload.changesThrough(cluster.endpoints);
     },
   },
 ];
@@ -53,12 +53,12 @@ function partition(name: string, size: number, apply: (links: PeerLinks, sides: 
         const { leader, rest } = await leaderAndRest(cluster);
         apply(linksOf(cluster), { leader: leader.name, rest: rest.map((member) => member.name) });
         const begunAt = performance.now();
-        await progress(cluster, workload.changes(50, 15 * electionMs));
+        await progress(cluster, workload.changes(50));
         gaps.push(performance.now() - begunAt);
         await lasts(3 * electionMs);
         // Blocked messages are delivered late in even rounds, and lost in odd ones.
         linksOf(cluster).heal({ isLost: round % 2 === 1 });
-        await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+        await workload.changesThrough(cluster.endpoints);
       }
       note(`50 changes took ${gaps.map((ms) => `${ms.toFixed(0)} ms`).join(', ')}`);
     },

@@ -11,14 +11,11 @@ export const pauses: readonly Scenario[] = [
       for (let round = 0; round < rounds; round++) {
         const { leader, rest } = await leaderAndRest(cluster);
         leader.pause();
-        await workload.changesThrough(
-          rest.map(({ endpoint }) => endpoint),
-          10 * electionMs,
-        );
+        await workload.changesThrough(rest.map(({ endpoint }) => endpoint));
         await lasts(electionMs);
         // The old leader resumes with pending requests, and still believes that it leads.
         leader.resume();
-        await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+        await workload.changesThrough(cluster.endpoints);
       }
     },
   },
@@ -33,7 +30,7 @@ export const pauses: readonly Scenario[] = [
         for (const member of still) member.pause();
         await lasts(3 * electionMs);
         for (const member of still) member.resume();
-        await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+        await workload.changesThrough(cluster.endpoints);
       }
     },
   },
@@ -47,8 +44,8 @@ export const pauses: readonly Scenario[] = [
         await lasts(1.5 * electionMs);
         member.resume();
       }
-      await eventually('the cluster has a leader', () => cluster.leader(), 10 * electionMs);
-      await workload.changesThrough(cluster.endpoints, 10 * electionMs);
+      await eventually('the cluster has a leader', () => cluster.leader());
+      await workload.changesThrough(cluster.endpoints);
     },
   },
 ];

@@ -144,7 +144,7 @@ describe('errors in observers do not affect the client', () => {
       expect(new Set(states)).toEqual(new Set(['ready', 'connecting']));
       expect(states.at(-1)).toBe('ready');
       // Waits for every error: later ones would be uncaught after the handler is removed.
-      await vi.waitFor(() => expect(uncaught).toHaveLength(states.length));
+      await vi.waitFor(() => expect(uncaught).toHaveLength(states.length), 60_000);
     } finally {
       process.off('uncaughtException', keep);
     }

@@ -70,14 +70,16 @@ describe('a member that lags behind the compacted log', () => {
 
   it('needs one snapshot although the leader is written to all the time', async () => {
     const { cluster, leader, id } = await lagging({ count: 100 });
-    cluster.link(leader.id, id, { delayMs: [150, 150] });
     const back = cluster.start(id);
-    // More is written during one trip of a message than the leader keeps for members that lag.
-    for (let step = 0; step < 60 && logOf(back, 'restored').length < 2; step++) {
+    await cluster.runtime.runUntil(() => logOf(back, 'restored').length > 0);
+    // The member continues from the snapshot, but takes no entries for a while, as when it has no room to apply them.
+    cluster.isDelivered = (frame, { to }) =>
+      to !== id || frame.kind !== 'raft' || frame.message.type !== 'appendEntries' || frame.message.entries.length === 0;
+    for (let step = 0; step < 40; step++) {
+      if (step === 20) cluster.isDelivered = () => true;
       await cluster.runtime.run(Promise.all([1, 2, 3, 4].map((n) => cluster.put(leader.id, `load ${step} ${n}`))));
       await cluster.runtime.advance(50);
     }
-    expect(logOf(back, 'restored')).toHaveLength(1);
     await expectCatchUp(cluster, back);
     expect(logOf(leader, 'open')).toHaveLength(1);
   });

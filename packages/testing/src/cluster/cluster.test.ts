@@ -31,12 +31,9 @@ describe('a cluster in virtual time', () => {
     expect(await story(12)).not.toEqual(first);
   });
 
-  test('starts one member quickly', async () => {
-    // The first cluster loads all modules.
-    await (await cluster()).close();
-    const started = performance.now();
+  test('starts one member without waiting for an election timeout', async () => {
     await using c = await cluster();
-    expect(performance.now() - started).toBeLessThan(1_000);
+    expect(c.runtime.monotonic()).toBeLessThan(1_000);
     const client = await c.client();
     await c.run(client.put('a', '1'));
     expect((await c.run(client.get('a')))?.value).toBe('1');
@@ -95,7 +92,7 @@ describe('a cluster in virtual time', () => {
     await c.run(() => c.advance(100), { deadlineMs: 100 });
   });
 
-  test('continues work while other work times out or ends first', { timeout: 2_000 }, async () => {
+  test('continues work while other work times out or ends first', async () => {
     await using c = await cluster();
     const after = (ms: number) => () => new Promise<string>((resolve) => void c.runtime.timer(ms, () => resolve(`after ${ms}`)));
     const hanging = c.run(new Promise(() => undefined), { deadlineMs: 100 });

@@ -496,7 +496,7 @@ describe('a client', () => {
   async function begin(peerAt: number, id: number): Promise<{ readonly peer: FramePeer; readonly end: Promise<CallEnd> }> {
     const end = callTo(connection);
     const peer = await vi.waitFor(() => peers[peerAt] ?? Promise.reject(new Error(`no connection ${peerAt + 1}`)), {
-      timeout: 10_000,
+      timeout: 60_000,
       interval: 2,
     });
     await peer.until(() => peer.heard(id).isEnded, `call ${id}`);

@@ -39,10 +39,19 @@ test('visits few of many intervals for a key that none of them contains', () => 
   const name = (n: number): string => String(n).padStart(8, '0');
   for (let n = 0; n < 100_000; n++) tree.set(name(n * 2), name(n * 2 + 1), n);
   const found: number[] = [];
-  const before = performance.now();
-  for (let n = 0; n < 10_000; n++) tree.stab(name(n * 2 + 1), (value) => found.push(value));
-  const elapsed = performance.now() - before;
+  let comparisons = 0;
+  for (let n = 0; n < 100_000; n += 1_000) {
+    // Every comparison converts this key to a string.
+    const key = {
+      toString() {
+        comparisons++;
+        return name(n * 2 + 1);
+      },
+    };
+    tree.stab(key as string, (value) => found.push(value));
+  }
   expect(found).toEqual([]);
-  // Visiting all of them would take minutes.
-  expect(elapsed).toBeLessThan(2000);
+  // The tree is at most 24 levels deep.
+  expect(comparisons / 100).toBeGreaterThan(10);
+  expect(comparisons / 100).toBeLessThan(100);
 });
