@@ -73,6 +73,7 @@ describe.each([
   },
   {
     page: 'configuration',
+    warns: ['CONCLAVE_INVALID_SETTING'],
     servers: [ours, etcd],
     says: [
       'timeout 1000\ntimeout 500\nservice ada\n',
@@ -85,6 +86,7 @@ describe.each([
   },
   {
     page: 'flags',
+    warns: ['CONCLAVE_INVALID_FLAG'],
     servers: [ours, etcd],
     says: [
       'for eve true\nfor others false\n',
@@ -114,7 +116,7 @@ describe.each([
   { page: 'testing', servers: [ours], says: ['# fail 0', '# pass 9'] },
   // Last, because it enables a downgrade. etcd 3.5 refuses its target version.
   { page: 'upkeep', servers: [ours], says: ['default true ', ' []\n[]\n'] },
-])('the guide $page', ({ page, servers, says }) => {
+])('the guide $page', ({ page, servers, says, warns = [] }) => {
   const targets = testTargets().filter(({ name }) => servers.includes(name));
 
   it.for(targets)('runs as printed on $title', { timeout: 2 * patienceMs }, async (target, context) => {
@@ -130,7 +132,8 @@ describe.each([
       writeFileSync(join(dir, 'guide.mjs'), transformSync(program, { loader: 'ts', format: 'esm', target: 'node20' }).code);
       // The program writes files to its working directory.
       const result = spawnSync(process.execPath, ['guide.mjs'], { cwd: dir, encoding: 'utf8', timeout: patienceMs });
-      expect(result.stderr).toBe('');
+      const complaints = result.stderr.split('\n').filter((line) => line !== '' && !line.startsWith('(Use `node --trace-warnings'));
+      expect(complaints).toEqual(warns.map((code) => expect.stringContaining(`[${code}]`)));
       expect(result.status).toBe(0);
       for (const line of says) expect(result.stdout).toContain(line);
     } finally {

@@ -1,8 +1,16 @@
-import { isConclaveError, isRetryable, type KeyRange, type Namespace, type View, waitUntil } from '@conclave/sdk';
+import {
+  isConclaveError,
+  isRetryable,
+  type KeyRange,
+  type Namespace,
+  type View,
+  type ViewChange,
+  type ViewResync,
+  waitUntil,
+} from '@conclave/sdk';
 import { Overdue } from './overdue.ts';
 
-const reopenMsMin = 250;
-const reopenMsMax = 5_000;
+const retryMs = 5_000;
 
 export interface FollowingInit {
   readonly client: Namespace;
@@ -11,6 +19,7 @@ export interface FollowingInit {
   readonly subject: string;
   /** Called with each new view. */
   onView(view: View): void | Promise<void>;
+  onChange(view: View, change: ViewChange | ViewResync): void;
   onSynced?(isSynced: boolean): void;
   /** Called when the client was closed. */
   onEnd(): void;
@@ -82,7 +91,7 @@ export class Following {
   }
 
   async #follow(deadlineMs: number | undefined): Promise<void> {
-    const { client, targets, onView, onSynced } = this.#init;
+    const { client, targets, onView, onChange, onSynced } = this.#init;
     const view = await client.view(targets, { deadlineMs, signal: this.signal });
     if (this.signal.aborted) return await view.close();
     // The view can end before this function continues.
@@ -90,27 +99,30 @@ export class Following {
     if (view.state.state === 'closed') return await this.#follow(deadlineMs);
     this.#view = view;
     this.#trouble = undefined;
+    view.changes().subscribe({
+      next: (change) => onChange(view, change),
+      error: (error: unknown) => void this.#reopen(error),
+      complete: () => this.#end(),
+    });
     const taken = onView(view);
     view.status().subscribe((status) => {
       if (this.signal.aborted) return;
       this.#overdue.set(status.state !== 'synced');
       onSynced?.(status.state === 'synced');
-      if (status.state === 'failed') void this.#reopen(status.error);
-      else if (status.state === 'closed') this.#end();
     });
     await taken;
   }
 
   async #reopen(error: unknown): Promise<void> {
     const { client, subject } = this.#init;
-    for (let [err, waitMs] = [error, reopenMsMin]; !this.signal.aborted; waitMs = Math.min(2 * waitMs, reopenMsMax)) {
+    for (let err = error; !this.signal.aborted; ) {
       if (isConclaveError(err, 'client-closed')) return this.#end();
       this.#trouble = err;
       client.runtime.log.warn(
         isRetryable(err) ? { err } : { code: 'CONCLAVE_CANNOT_FOLLOW', err },
         `${subject} cannot be read from the store, and stay as they are until the cause is removed: check the user and its permissions`,
       );
-      await new Promise<void>((resolve) => client.runtime.timer(waitMs, resolve, { background: true }));
+      await new Promise<void>((resolve) => client.runtime.timer(retryMs, resolve, { background: true }));
       try {
         return await this.#follow(Number.POSITIVE_INFINITY);
       } catch (next) {
@@ -120,6 +132,7 @@ export class Following {
   }
 
   #end(): void {
+    if (this.signal.aborted) return;
     void this.close();
     this.#init.onEnd();
   }

@@ -81,8 +81,7 @@ class FlagProvider implements Provider {
 
   track(event: string, context: EvaluationContext, details: TrackingEventDetails): void {
     // OpenFeature would hide an error of the function.
-    const tracked = async (): Promise<void> => await this.#track?.(event, context, details);
-    tracked().catch((err: unknown) => {
+    new Promise((resolve) => resolve(this.#track?.(event, context, details))).catch((err: unknown) => {
       this.#flags.client.runtime.log.warn(
         { code: 'CONCLAVE_TRACKING_FAILED', err, event },
         `the event ${event} is lost, because the function track of toProvider failed: handle its errors`,

@@ -66,6 +66,7 @@ export class EtcdStore<T> implements ConfigStore {
       targets: init.layout.targets,
       subject: `the settings of ${init.service}`,
       onView: (view) => this.#take(view),
+      onChange: (view, change) => this.#onChange(view, change),
       onSynced: (isSynced) => {
         init.decisions.setSynced(isSynced);
         this.#wake();
@@ -128,8 +129,6 @@ export class EtcdStore<T> implements ConfigStore {
   }
 
   async #take(view: View): Promise<void> {
-    // The status of the view reports its failure.
-    view.changes().subscribe({ next: (change) => this.#onChange(view, change), error: () => undefined });
     this.#known = new Map(byKey(view.values()));
     this.#undecided = [];
     const begun = this.#begin(new Map(this.#known));

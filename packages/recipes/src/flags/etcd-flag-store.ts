@@ -1,4 +1,4 @@
-import { type Comparison, del, get, key as keyOf, list, type Namespace, prefix, put, type View } from '@conclave/sdk';
+import { type Comparison, del, get, key as keyOf, list, type Namespace, prefix, put } from '@conclave/sdk';
 import type { Writes } from '../config/store.ts';
 import { Following } from '../following.ts';
 import { type LastGood, patience } from '../last-good.ts';
@@ -32,7 +32,8 @@ export class EtcdFlagStore implements FlagStore {
       client: init.client,
       targets: [prefix(init.layout.home)],
       subject: `the flags of ${init.project}`,
-      onView: (view) => this.#take(view),
+      onView: () => this.#tell(),
+      onChange: () => this.#tellSoon(),
       onSynced: (isSynced) => init.sink.onSynced(isSynced),
       onEnd: () => void this.close(),
     });
@@ -82,12 +83,6 @@ export class EtcdFlagStore implements FlagStore {
     this.#init.sink.onEnd();
     await closed;
     await this.#init.cache?.saved();
-  }
-
-  #take(view: View): void {
-    // The status of the view reports its failure.
-    view.changes().subscribe({ next: () => this.#tellSoon(), error: () => undefined });
-    this.#tell();
   }
 
   /** Reports the changes of a turn together. */

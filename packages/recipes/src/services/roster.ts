@@ -78,7 +78,8 @@ export class Roster {
       // A single stream is enough if the keys have a common prefix.
       targets: this.#instances.startsWith(home) ? [prefix(home)] : [prefix(this.#instances), prefix(this.#overrides)],
       subject: `the instances of ${service}`,
-      onView: (view) => this.#take(view),
+      onView: (view) => this.#refresh(view),
+      onChange: () => this.#refreshSoon(),
       onEnd: init.onEnd,
     });
   }
@@ -105,12 +106,6 @@ export class Roster {
   async close(): Promise<void> {
     await this.#following.close();
     await this.#lastGood?.saved();
-  }
-
-  #take(view: View): void {
-    // The status of the view reports its failure.
-    view.changes().subscribe({ next: () => this.#refreshSoon(), error: () => undefined });
-    this.#refresh(view);
   }
 
   /** Processes changes that arrive together only once. */
