@@ -4,7 +4,7 @@ import { type FlagDefinition, type Flags, flags } from '@conclave/recipes';
 import { serveFlags } from '@conclave/recipes/flagd';
 import { type Client, connect } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
-import { eventually, TcpProxy } from '@conclave/testkit';
+import { captureWarnings, eventually, TcpProxy } from '@conclave/testkit';
 import { type ClientReadableStream, credentials, Client as GrpcClient, Metadata, Server, ServerCredentials, status } from '@grpc/grpc-js';
 import { FlagdProvider } from '@openfeature/flagd-provider';
 import { OpenFeature, ProviderEvents } from '@openfeature/server-sdk';
@@ -207,15 +207,45 @@ test('a flag that other evaluators would reject does not affect the others', asy
   const put = (name: string, flag: unknown): Promise<unknown> => client.put(`conclave/flags/1/shop/flag/${name}`, JSON.stringify(flag));
   await put('torn', { state: 'ENABLED' });
   await put('odd', { state: 'ENABLED', variants: ['a', 'b'], defaultVariant: 0, metadata: 7, key: 7, source: [] });
+  const misshapen = {
+    'a list in metadata': { ...onOff, metadata: { owners: ['ada'] } },
+    'an object in metadata': { ...onOff, metadata: { owner: {} } },
+    'null in metadata': { ...onOff, metadata: { until: null } },
+    'metadata without a name': { ...onOff, metadata: { '': 1 } },
+    'no variants': { state: 'ENABLED', variants: {} },
+    'a number as the default': { state: 'ENABLED', variants: { 0: 'a' }, defaultVariant: 0 },
+    'a list as the rule': { ...onOff, targeting: ['on'] },
+  };
+  for (const [name, flag] of Object.entries(misshapen)) await put(name, flag);
   await put('__proto__', onOff);
   await eventually('all flags arrive', () => shop.boolean('__proto__', false));
   const received = await fetchAll({ selector: 'shop' });
   const metadata = { flagSetId: 'shop' };
-  const expected = new Map<string, unknown>([
-    ['__proto__', { ...onOff, metadata }],
-    ['odd', { state: 'ENABLED', variants: { 0: 'a', 1: 'b' }, metadata }],
+  expect(Object.entries(received)).toEqual([['__proto__', { ...onOff, metadata }]]);
+  const leftOut = shop.state.issues.filter(({ reason }) => reason.endsWith('serveFlags leaves this flag out'));
+  expect(leftOut.map(({ key }) => key.split('/').at(-1))).toEqual(['odd', ...Object.keys(misshapen)]);
+  expect(shop.boolean('a list in metadata', false)).toBe(true);
+});
+
+test('a percentage that other languages split differently causes a warning, unless the flag selects its hashing', async () => {
+  using warnings = captureWarnings();
+  const share = (percent: number): FlagDefinition => ({
+    ...onOff,
+    targeting: {
+      fractional: [
+        ['on', percent],
+        ['off', 100 - percent],
+      ],
+    },
+  });
+  await shop.set('all', share(100));
+  await shop.set('disabled', { ...share(10), state: 'DISABLED' });
+  for (const fractionalHashing of ['cbor', 'text']) await shop.set(fractionalHashing, { ...share(10), metadata: { fractionalHashing } });
+  await shop.set('unaware', share(10));
+  await eventually('the warning is emitted', () => warnings.all.length > 0);
+  expect(warnings.all).toEqual([
+    { code: 'CONCLAVE_FLAG_SPLITS_DIFFERENTLY', message: expect.stringContaining('the flag unaware of shop') },
   ]);
-  expect(new Map<string, unknown>(Object.entries(received))).toEqual(expected);
 });
 
 test('GetMetadata returns an empty structure, which some providers require', async () => {

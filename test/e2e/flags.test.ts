@@ -146,7 +146,10 @@ onEveryTarget('flags', (target) => {
     const shop = await open();
     const refusals: readonly (readonly [flag: unknown, message: RegExp])[] = [
       [{ ...onOff, state: 'on' }, /state must be equal to one of the allowed values: ENABLED, DISABLED/],
-      [{ ...onOff, variants: { on: true, off: 'no' } }, /variants.off must be boolean/],
+      [
+        { ...onOff, variants: { on: true, off: 'no' } },
+        /the variants must be all booleans, all texts, all numbers, or all objects and lists/,
+      ],
       [{ ...onOff, defaultVariant: 'of' }, /the default variant "of" is not among the variants/],
       [{ ...onOff, targeting: { if: [{ var: 'vip' }, 'onn', 'off'] } }, /targeting leads to "onn"/],
       [

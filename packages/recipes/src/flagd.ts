@@ -10,7 +10,10 @@ import {
   status,
 } from '@grpc/grpc-js';
 import { invalidArgument } from './contention/arguments.ts';
+import type { FlagDefinition } from './flags/flag-definition.ts';
 import type { Flags } from './flags/flags.ts';
+import { hashingField, isSplitting } from './flags/fractional.ts';
+import { operationsIn } from './flags/rule.ts';
 import { Present } from './present.ts';
 
 /**
@@ -64,6 +67,7 @@ class FlagSyncService {
       this.#byProject.set(flags.project, own);
       flags.definitions().subscribe({
         next: (definitions) => {
+          for (const [name, json] of definitions) if (present.get(flags)?.get(name) !== json) checkHashing(flags, name, json);
           present.set(flags, definitions);
           own.set(toConfiguration([definitions]));
           this.#all.set(toConfiguration([...present.values()]));
@@ -117,6 +121,17 @@ class FlagSyncService {
       return problem(status.INVALID_ARGUMENT, `a selector has the form flagSetId=shop, not ${selector}`);
     return this.#byProject.get(name) ?? problem(status.NOT_FOUND, `no flags of the project ${JSON.stringify(name)} are served here`);
   }
+}
+
+function checkHashing({ client, project }: Flags, name: string, json: string): void {
+  const { state, targeting, metadata } = JSON.parse(json) as FlagDefinition;
+  if (state === 'DISABLED' || metadata?.[hashingField] !== undefined) return;
+  if (!operationsIn(targeting).some(([operator, given]) => operator === 'fractional' && isSplitting(given))) return;
+  client.runtime.log.warn(
+    { code: 'CONCLAVE_FLAG_SPLITS_DIFFERENTLY', project, flag: name },
+    `flagd's current evaluators for Go and Python put other users into the percentages of the flag ${name} of ${project}: set its ` +
+      `metadata.${hashingField} to "cbor" to split like them, which moves users once, or to "text" to keep the present split here`,
+  );
 }
 
 function problem(code: status, details: string): StatusObject {

@@ -2,12 +2,16 @@ import type { Logger } from '@conclave/sdk';
 import type { FeatureFlag } from '@openfeature/flagd-core';
 import { withDigits } from '../config/rules.ts';
 import { parseJson } from '../json-text.ts';
+import { nearest } from '../nearest.ts';
+import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { type CompiledFlag, type FlagIssue, FlagSet } from './flag-set.ts';
+import { adaptFractional, hashingField } from './fractional.ts';
 import type { FlagKey, FlagLayout } from './layout.ts';
-import { isTimed, resolved, variantsIn } from './rule.ts';
+import { isTimed, operationsIn, resolved } from './rule.ts';
 
 type Flagd = typeof import('@openfeature/flagd-core');
+type Cbor = typeof import('cborg');
 
 /** Flag that can be evaluated, or the reason why it cannot. */
 type Compiled = (CompiledFlag & { readonly fault?: undefined }) | { readonly fault: string };
@@ -18,38 +22,43 @@ interface Known {
   readonly compiled: Compiled;
 }
 
+/** Maximum number of warnings of failed evaluations for one definition of a flag. */
+const reasonsMax = 5;
+
 const silent = { error() {}, warn() {}, info() {}, debug() {} };
 
 /** Compiles the content of the store to flags, with flagd's evaluator. */
 export class Evaluator {
   readonly #flagd: Flagd;
+  readonly #cbor: Cbor;
   readonly #layout: FlagLayout;
   readonly #log: Logger;
   /** Flags that are already compiled. */
   readonly #known = new WeakMap<FlagKey, Known>();
-  readonly #reported = new WeakSet<FlagKey>();
+  readonly #reported = new WeakMap<FlagKey, string>();
 
-  private constructor(flagd: Flagd, layout: FlagLayout, log: Logger) {
+  private constructor([flagd, cbor]: readonly [Flagd, Cbor], layout: FlagLayout, log: Logger) {
     this.#flagd = flagd;
+    this.#cbor = cbor;
     this.#layout = layout;
     this.#log = log;
   }
 
   /** Loads flagd's evaluator on demand, because programs without flags do not need it. */
   static async load(layout: FlagLayout, log: Logger): Promise<Evaluator> {
-    return new Evaluator(await import('@openfeature/flagd-core'), layout, log);
+    return new Evaluator(await Promise.all([import('@openfeature/flagd-core'), import('cborg')]), layout, log);
   }
 
-  /** Compiles all flags. Like flagd, it leaves out only those that cannot be evaluated. */
+  /** Compiles all flags. Like flagd, it leaves out only those that cannot be evaluated. Other faults are reported. */
   read(keys: readonly FlagKey[]): FlagSet {
     const issues: FlagIssue[] = [];
-    const leaveOut = ({ key, modRevision: revision }: FlagKey, reason: string): void =>
+    const addIssue = ({ key, modRevision: revision }: FlagKey, reason: string): void =>
       void issues.push(withDigits({ key, revision, reason }));
     const found = { flag: new Map<string, FlagKey>(), evaluator: new Map<string, FlagKey>(), kill: new Map<string, FlagKey>() };
     for (const key of keys) {
       const [kind, name] = this.#layout.parse(key.key) ?? [];
       if (kind === undefined || name === undefined)
-        leaveOut(key, 'the key is unknown: keys of a project begin with flag/, evaluator/ or kill/');
+        addIssue(key, 'the key is unknown: keys of a project begin with flag/, evaluator/ or kill/');
       else found[kind].set(name, key);
     }
     const evaluators = new Map<string, unknown>();
@@ -57,7 +66,7 @@ export class Evaluator {
       try {
         evaluators.set(name, parseJson(key.value));
       } catch (error) {
-        leaveOut(key, `the value is not JSON: ${(error as Error).message}`);
+        addIssue(key, `the value is not JSON: ${(error as Error).message}`);
       }
     }
     const evaluatorsText = [...found.evaluator.values()].map(({ key, modRevision }) => `${key} ${modRevision}`).join('\n');
@@ -75,12 +84,19 @@ export class Evaluator {
       versions.set(name, `${key.modRevision} ${found.kill.get(name)?.modRevision} ${known.evaluators}`);
       const { compiled } = known;
       if (compiled.fault !== undefined) {
-        leaveOut(key, compiled.fault);
+        addIssue(key, compiled.fault);
         faults.set(name, compiled.fault);
         continue;
       }
+      if (compiled.flaw !== undefined) addIssue(key, `${compiled.flaw}${compiled.isPortable ? '' : '; serveFlags leaves this flag out'}`);
       compiledFlags.set(name, compiled);
       if (compiled.isTimed) timed.add(name);
+    }
+    for (const [name, key] of found.kill) {
+      // The switch of a removed flag stays. Its successor has another number or a longer name, unlike a typing error.
+      const isAlike = (other: string): boolean => Math.abs(other.length - name.length) <= 1 && digitsOf(other) === digitsOf(name);
+      const meant = found.flag.has(name) ? undefined : nearest(name, [...found.flag.keys()].filter(isAlike));
+      if (meant !== undefined && !found.kill.has(meant)) addIssue(key, `there is no such flag to kill: did you mean "${meant}"?`);
     }
     const flags = new Map([...compiledFlags].map(([name, { flag }]) => [name, flag]));
     for (const name of found.kill.keys()) flags.set(name, this.#killed(name));
@@ -92,15 +108,15 @@ export class Evaluator {
     return new FlagSet({ core, keys, issues, compiled: compiledFlags, killed, faults, versions, timed });
   }
 
-  /** Warns of each key that is left out, once. */
+  /** Warns of each issue, once. */
   report({ keys, issues }: FlagSet): void {
     for (const { key, revision, reason } of issues) {
       const found = keys.find((one) => one.key === key);
-      if (found === undefined || this.#reported.has(found)) continue;
-      this.#reported.add(found);
+      if (found === undefined || this.#reported.get(found) === reason) continue;
+      this.#reported.set(found, reason);
       this.#log.warn(
         { code: 'CONCLAVE_INVALID_FLAG', key, revision: `${revision}`, reason },
-        `${key} is left out and callers get their default values, so correct or delete it: ${reason}`,
+        `${key} is invalid, and callers may get default values until you correct or delete it: ${reason}`,
       );
     }
   }
@@ -109,15 +125,14 @@ export class Evaluator {
    * Returns the error of a flag before it is written, or undefined. Stricter than flagd, which also evaluates incomplete flags.
    */
   faultOf(name: string, definition: FlagDefinition, evaluators: ReadonlyMap<string, unknown>): string | undefined {
-    const fault = this.#schemaFault({ flags: { [name]: definition } }) ?? this.#compile(name, JSON.stringify(definition), evaluators).fault;
-    if (fault !== undefined) return fault;
-    const unknown = variantsIn(resolved(definition.targeting, evaluators)).find((variant) => !Object.hasOwn(definition.variants, variant));
-    return unknown === undefined ? undefined : `targeting leads to ${JSON.stringify(unknown)}, which is not among the variants`;
+    const compiled = this.#compile(name, JSON.stringify(definition), evaluators);
+    return compiled.fault === undefined ? compiled.flaw : compiled.fault;
   }
 
   /** Returns the error of an evaluator before it is written, or undefined. */
   faultOfRule(name: string, evaluators: ReadonlyMap<string, unknown>): string | undefined {
-    const fault = this.#schemaFault({ flags: {}, $evaluators: { [name]: evaluators.get(name) } });
+    const rule = evaluators.get(name);
+    const fault = ruleFault(rule) ?? this.#schemaFault({ flags: {}, $evaluators: { [name]: forSchema(rule) } });
     if (fault !== undefined) return fault;
     try {
       resolved({ $ref: name }, evaluators);
@@ -134,8 +149,9 @@ export class Evaluator {
     } catch (error) {
       return { fault: `the value is not JSON: ${(error as Error).message}` };
     }
+    if (typeof definition !== 'object' || definition === null) return { fault: 'a flag must be an object with state and variants' };
     const complaints: string[] = [];
-    const explained = (message: string): Compiled => ({ fault: this.#schemaFault({ flags: { [name]: definition } }) ?? message });
+    const explained = (message: string): Compiled => ({ fault: this.#flagSchemaFault(definition) ?? message });
     try {
       const targeting = resolved(definition.targeting, evaluators);
       const { defaultVariant } = definition;
@@ -144,11 +160,38 @@ export class Evaluator {
       // flagd returns the same objects to all callers. Frozen, they cannot be modified by one of them.
       freeze([definition.variants, definition.metadata]);
       const logger = { ...silent, warn: (message: unknown) => void complaints.push(String(message)) };
-      const flag = new this.#flagd.FeatureFlag(name, { ...definition, targeting } as never, logger);
-      return complaints[0] === undefined ? { flag, targeting, isTimed: isTimed(targeting) } : explained(complaints[0]);
+      const hasFractional = operationsIn(targeting).some(([operator]) => operator === 'fractional');
+      const options = { disableDynamicCodeGeneration: hasFractional };
+      const flag = new this.#flagd.FeatureFlag(name, { ...definition, targeting } as never, logger, options);
+      if (complaints[0] !== undefined) return explained(complaints[0]);
+      const onFault = this.#warnerOf(name);
+      const encode = definition.metadata?.[hashingField] === 'cbor' ? this.#cbor.encode : undefined;
+      if (hasFractional) adaptFractional(flag, { encode, onFault });
+      const misshapen = structureFault(definition);
+      const flaw = misshapen ?? effectFault(definition, targeting) ?? this.#flagSchemaFault(definition);
+      return { flag, targeting, isTimed: isTimed(targeting), flaw, isPortable: misshapen === undefined, onFault };
     } catch (error) {
       return explained((error as Error).message);
     }
+  }
+
+  /** Returns a function that warns of failed evaluations of a flag, once for each of the first reasons. */
+  #warnerOf(name: string): (reason: string) => void {
+    const told = new Set<string>();
+    return (reason) => {
+      if (told.has(reason) || told.size >= reasonsMax) return;
+      told.add(reason);
+      this.#log.warn(
+        { code: 'CONCLAVE_FLAG_NOT_EVALUATED', flag: name, reason },
+        `callers of the flag ${name} get a default value until you correct the flag or the call: ${reason}`,
+      );
+    };
+  }
+
+  /** Validates a flag with flagd's schema, except for its values and metadata, which `structureFault` checks. */
+  #flagSchemaFault({ state, variants, targeting }: FlagDefinition): string | undefined {
+    const flag = { state, variants: variants && { any: true }, targeting: forSchema(targeting ?? undefined) };
+    return this.#schemaFault({ flags: { flag } });
   }
 
   #killed(name: string): FeatureFlag {
@@ -170,7 +213,7 @@ export class Evaluator {
 interface SchemaError {
   readonly instancePath: string;
   readonly message: string;
-  readonly params: { readonly additionalProperty?: string; readonly allowedValues?: readonly string[] };
+  readonly params: { readonly pattern?: string; readonly additionalProperty?: string; readonly allowedValues?: readonly string[] };
 }
 
 /** Converts the error with the longest path to a sentence. It comes from the alternative of the schema that matches best. */
@@ -186,8 +229,13 @@ function schemaSentence(message: string): string | undefined {
   const { instancePath, params } = error;
   // The path begins with /flags/NAME or /$evaluators/NAME.
   const path = instancePath.split('/').slice(3).join('.');
+  if (params.pattern !== undefined) return `${path} has a form that flagd does not accept`;
   const detail = params.allowedValues?.join(', ') ?? params.additionalProperty;
   return `${path === '' ? '' : `${path} `}${error.message}${detail === undefined ? '' : `: ${detail}`}`;
+}
+
+function digitsOf(name: string): string {
+  return name.replaceAll(/\D/g, '');
 }
 
 function freeze(value: unknown): void {

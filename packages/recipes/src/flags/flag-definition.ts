@@ -10,7 +10,10 @@ export interface FlagDefinition {
   readonly defaultVariant?: string | null | undefined;
   /** Rule in JsonLogic that results in the name of a variant. Default: none. */
   readonly targeting?: JsonValue | undefined;
-  /** Additional information, returned by `details`. Default: none. */
+  /**
+   * Additional information, returned by `details`. With `fractionalHashing: 'cbor'`, percentages split users like flagd's current
+   * evaluators for Go and Python. Default: none.
+   */
   readonly metadata?: Readonly<Record<string, string | number | boolean>> | undefined;
 }
 

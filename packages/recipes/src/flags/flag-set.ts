@@ -17,7 +17,7 @@ export interface FlagDetails<T> {
   readonly flagMetadata?: Readonly<Record<string, string | number | boolean>> | undefined;
 }
 
-/** Key that cannot be used. */
+/** Key that is invalid. */
 export interface FlagIssue {
   readonly key: string;
   readonly revision: bigint;
@@ -31,6 +31,12 @@ export interface CompiledFlag {
   readonly targeting: unknown;
   /** True if the rule reads the time. */
   readonly isTimed: boolean;
+  /** Fault that does not prevent the evaluation. */
+  readonly flaw: string | undefined;
+  /** False if evaluators in other languages may refuse a message that contains the flag. */
+  readonly isPortable: boolean;
+  /** Reports a failed evaluation. */
+  onFault(reason: string): void;
 }
 
 export interface FlagSetInit {
@@ -38,7 +44,7 @@ export interface FlagSetInit {
   /** Content of the store that the set was compiled from. */
   readonly keys: readonly FlagKey[];
   readonly issues: readonly FlagIssue[];
-  /** Valid flags, including killed ones. */
+  /** Flags that can be evaluated, including killed ones. */
   readonly compiled: ReadonlyMap<string, CompiledFlag>;
   readonly killed: ReadonlySet<string>;
   /** Reasons why flags are left out, by flag. */
@@ -78,30 +84,35 @@ export class FlagSet {
   definitions(flagSetId: string): ReadonlyMap<string, string> {
     const { compiled, killed } = this.#init;
     return new Map(
-      [...compiled].map(([name, { flag, targeting }]) => {
-        const { defaultVariant, state, variants, metadata } = flag;
-        const definition = {
-          state: killed.has(name) ? 'DISABLED' : state,
-          variants: Object.fromEntries(variants),
-          defaultVariant,
-          targeting: targeting ?? undefined,
-          metadata: { ...metadata, flagSetId },
-        };
-        return [name, withFlagdTime(JSON.stringify(definition))];
-      }),
+      [...compiled]
+        .filter(([, { isPortable }]) => isPortable)
+        .map(([name, { flag, targeting }]) => {
+          const { defaultVariant, state, variants, metadata } = flag;
+          const definition = {
+            state: killed.has(name) ? 'DISABLED' : state,
+            variants: Object.fromEntries(variants),
+            defaultVariant,
+            targeting: targeting ?? undefined,
+            metadata: { ...metadata, flagSetId },
+          };
+          return [name, withFlagdTime(JSON.stringify(definition))];
+        }),
     );
   }
 
   /** Evaluates a flag. Never throws. */
   answer<T>(type: AnswerType, name: string, defaultValue: T, context: FlagContext | undefined, wall: () => number): FlagDetails<T> {
-    const { core, faults } = this.#init;
+    const { compiled, core, faults } = this.#init;
     try {
       const given = this.#contextOf(name, context, wall);
       const details = core.resolve(type, name, defaultValue as never, given) as FlagDetails<T>;
+      if (details.errorCode === undefined) return details;
+      compiled.get(name)?.onFault(details.errorMessage ?? details.errorCode);
       const fault = details.errorCode === 'FLAG_NOT_FOUND' ? faults.get(name) : undefined;
       return fault === undefined ? details : { ...details, errorCode: 'PARSE_ERROR', errorMessage: fault };
     } catch (error) {
       // Attributes can run code of the caller, such as getters.
+      compiled.get(name)?.onFault(String(error));
       return { value: defaultValue, reason: 'ERROR', errorCode: 'GENERAL', errorMessage: String(error), flagMetadata: {} };
     }
   }

@@ -20,7 +20,7 @@ export interface FlagWriteOptions {
 export interface FlagsState {
   /** True while the flags are up to date with the store. Otherwise they are the last known ones. */
   readonly isSynced: boolean;
-  /** Invalid keys, which are left out. */
+  /** Invalid keys. A flag that cannot be evaluated is left out. */
   readonly issues: readonly FlagIssue[];
 }
 
@@ -198,7 +198,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
   }
 
   /**
-   * Turns a flag off, regardless of its definition. Callers get their default values until {@link Flags.revive} is called.
+   * Disables a flag, regardless of its definition. Callers get their default values, which may be `true`, until {@link Flags.revive} is called.
    * Resolves with the revision.
    *
    * @throws ConclaveError `invalid-argument` if the flag does not exist, `conflict`, `unavailable`, `deadline-exceeded`, …

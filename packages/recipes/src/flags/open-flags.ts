@@ -1,4 +1,4 @@
-import { ConclaveError, isConclaveError, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type JsonValue, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
 import { holdingTime } from '../holding-time.ts';
 import { LastGood } from '../last-good.ts';
@@ -20,10 +20,11 @@ export interface FlagsOptions {
    */
   readonly cache?: string | undefined;
   /**
-   * Flags for tests, each as a value or a definition. Store and cache are then not used, and the client may be `undefined`.
+   * Flags for tests, each as a value or a definition. An object is a definition if its `state` is `ENABLED` or `DISABLED`, or if it has
+   * `variants` and another field of a flag. Store and cache are then not used, and the client may be `undefined`.
    * Default: none.
    */
-  readonly fixed?: Readonly<Record<string, boolean | string | number | FlagDefinition>> | undefined;
+  readonly fixed?: Readonly<Record<string, NonNullable<JsonValue> | FlagDefinition>> | undefined;
 }
 
 const flagsOptions = new KnownOptions<FlagsOptions>('flags', { cache: true, fixed: true });
@@ -79,7 +80,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
   const opened = new Flags({ client: namespace, project, layout, evaluator, store, present, state });
   try {
     await store.open();
-    for (const [name, flag] of Object.entries(fixed ?? {})) await opened.set(name, typeof flag === 'object' ? flag : always(flag));
+    for (const [name, flag] of Object.entries(fixed ?? {})) await opened.set(name, isDefinition(flag) ? flag : always(flag));
   } catch (error) {
     await store.close();
     throw withCaller(isConclaveError(error, 'deadline-exceeded') ? flagsLate(project, error) : error);
@@ -87,8 +88,15 @@ async function openFlags(client: Namespace | undefined, project: string, options
   return opened;
 }
 
+function isDefinition(given: JsonValue | FlagDefinition): given is FlagDefinition {
+  const { state, variants, defaultVariant, targeting } = Object(given) as Partial<FlagDefinition>;
+  // `set` refuses null with a clear message.
+  if (given === null) return true;
+  return state === 'ENABLED' || state === 'DISABLED' || (variants !== undefined && (state ?? defaultVariant ?? targeting) !== undefined);
+}
+
 /** Returns a flag with a single value. */
-function always(value: boolean | string | number): FlagDefinition {
+function always(value: JsonValue): FlagDefinition {
   return { state: 'ENABLED', variants: { fixed: value }, defaultVariant: 'fixed' };
 }
 

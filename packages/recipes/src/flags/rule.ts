@@ -42,3 +42,13 @@ export function variantsIn(rule: unknown): readonly string[] {
   if (operator === 'fractional') return given.flatMap((bucket) => (Array.isArray(bucket) ? variantsIn(bucket[0]) : []));
   return [];
 }
+
+/** Returns all operations within a rule, each with its list of arguments. */
+export function operationsIn(rule: unknown): readonly (readonly [operator: string, given: readonly unknown[]])[] {
+  if (typeof rule !== 'object' || rule === null) return [];
+  if (Array.isArray(rule)) return rule.flatMap(operationsIn);
+  return Object.entries(rule).flatMap(([operator, given]) => [
+    [operator, Array.isArray(given) ? given : [given]] as const,
+    ...operationsIn(given),
+  ]);
+}

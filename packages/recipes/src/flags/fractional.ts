@@ -1,0 +1,117 @@
+import { isDate } from 'node:util/types';
+import type { FeatureFlag } from '@openfeature/flagd-core';
+
+/** Field of a flag's metadata that selects the hashing of its `fractional` rules. */
+export const hashingField = 'fractionalHashing';
+/** `text` hashes the characters of the id. `cbor` hashes its deterministic CBOR (RFC 8949, 4.2.1), as flagd-testbed's v3 does. */
+export const hashings: readonly unknown[] = ['cbor', 'text'];
+
+/** Number of evaluations without an id, and none with one, after which a rollout counts as reaching nobody. */
+const missesMax = 100;
+/** Largest sum of weights that evaluators accept. */
+const weightsMax = 2 ** 31 - 1;
+
+interface Context {
+  readonly targetingKey?: unknown;
+  readonly $flagd?: { readonly flagKey: string };
+}
+
+type Operator = (given: unknown, context: Context) => unknown;
+
+/** Private parts of a flag that was created with `disableDynamicCodeGeneration`. flagd-core has no public way to change an operator. */
+interface Internals {
+  readonly _targeting: {
+    readonly _logic: unknown;
+    readonly _engine: {
+      readonly methods: { readonly fractional: { readonly method: Operator } };
+      addMethod(name: string, operator: Operator): void;
+      build(logic: unknown): unknown;
+    };
+    _compiledLogic: unknown;
+    _useInterpreter: boolean;
+  };
+}
+
+export interface FractionalInit {
+  /** Encodes CBOR; undefined for the hashing `text`. */
+  readonly encode: ((value: unknown) => Uint8Array) | undefined;
+  /** Called when the rule cannot place a context. */
+  onFault(reason: string): void;
+}
+
+/** Converts the id of each `fractional` rule of a flag to the text that flagd's operator hashes, and compiles the flag. */
+export function adaptFractional(flag: FeatureFlag, { encode, onFault }: FractionalInit): void {
+  const targeting = (flag as unknown as Internals)._targeting;
+  const engine = targeting._engine;
+  const split = engine.methods.fractional.method;
+  let misses = 0;
+  engine.addMethod('fractional', (given, context) => {
+    if (!Array.isArray(given) || given.length === 0) return null;
+    const isImplicit = Array.isArray(given[0]);
+    const id: unknown = isImplicit ? context.targetingKey || undefined : given[0];
+    if (id === undefined || id === null) {
+      const needed = isImplicit ? 'a targetingKey' : 'the attribute that it splits by';
+      if (++misses === missesMax) onFault(`its rule fractional reaches nobody, because no context has had ${needed}`);
+      return null;
+    }
+    misses = Number.NEGATIVE_INFINITY;
+    const buckets = isImplicit ? given : given.slice(1);
+    const flagKey = context.$flagd?.flagKey;
+    let text: string;
+    if (encode === undefined) {
+      if (typeof id === 'object' && !isImplicit) return fail('its rule fractional needs text or a number to split by');
+      text = `${isImplicit ? flagKey : ''}${id as string | number}`;
+    } else {
+      if (isImplicit && typeof id !== 'string') return fail('its rule fractional needs a targetingKey that is text');
+      // The hash function takes each character up to 0xFF as one byte.
+      text = Buffer.from(encode(withIntegers(isImplicit ? [flagKey, id] : id))).toString('latin1');
+    }
+    return split([text, ...buckets], context) ?? fail(bucketsFault(buckets, false));
+  });
+  targeting._compiledLogic = engine.build(targeting._logic);
+  targeting._useInterpreter = false;
+
+  function fail(reason: string | undefined): null {
+    if (reason !== undefined) onFault(reason);
+    return null;
+  }
+}
+
+/**
+ * Returns why the buckets of a `fractional` rule cannot be used, or undefined.
+ *
+ * @param isRule - whether weights may still be rules
+ */
+export function bucketsFault(buckets: readonly unknown[], isRule: boolean): string | undefined {
+  let sum = 0;
+  for (const bucket of buckets) {
+    if (isRule && isOperation(bucket)) continue;
+    if (!Array.isArray(bucket) || bucket.length === 0 || bucket.length > 2)
+      return 'each share of fractional must be a list such as ["on", 10]';
+    const [, weight = 1] = bucket;
+    if (isRule && isOperation(weight)) continue;
+    if (!Number.isInteger(weight))
+      return `the weights of fractional must be whole numbers, not ${JSON.stringify(weight)}: for 12.5 %, use 125 and 875`;
+    sum += Math.max(0, weight);
+  }
+  return sum > weightsMax ? `the weights of fractional must not add up to more than ${weightsMax}` : undefined;
+}
+
+/** Returns whether the arguments of a `fractional` rule can give different variants to different users. */
+export function isSplitting(given: readonly unknown[]): boolean {
+  const shares = given.filter((bucket) => Array.isArray(bucket) && !(bucket[1] <= 0)) as readonly (readonly unknown[])[];
+  return new Set(shares.map(([variant]) => JSON.stringify(variant))).size > 1;
+}
+
+function isOperation(rule: unknown): boolean {
+  return typeof rule === 'object' && rule !== null && !Array.isArray(rule);
+}
+
+/** Prepares a value for CBOR. Other languages encode each whole number that fits in 64 bits as an integer. */
+function withIntegers(value: unknown): unknown {
+  if (typeof value === 'number') return Number.isInteger(value) && value >= -(2 ** 63) && value < 2 ** 64 ? BigInt(value) : value;
+  if (typeof value !== 'object' || value === null) return value;
+  if (Array.isArray(value)) return value.map(withIntegers);
+  if (isDate(value)) return value.toJSON();
+  return new Map(Object.entries(value).flatMap(([name, part]) => (part === undefined ? [] : [[name, withIntegers(part)]])));
+}
