@@ -44,7 +44,8 @@ class Model {
 
 function settingsOf(stored: Stored): unknown {
   const entries = layers.flatMap((layer) => Object.keys(defaults).map((name) => [name, stored[layer + name]] as const));
-  return { ...defaults, ...Object.fromEntries(entries.flatMap(([name, text]) => (text === undefined ? [] : [[name, JSON.parse(text)]]))) };
+  const read = (name: string, text: string): unknown => (name === 'name' && !text.startsWith('"') ? text : JSON.parse(text));
+  return { ...defaults, ...Object.fromEntries(entries.flatMap(([name, text]) => (text === undefined ? [] : [[name, read(name, text)]]))) };
 }
 
 /** Higher layers occur more often, because their values override invalid ones below. */
@@ -96,7 +97,7 @@ test('an unknown setting of a later release does not affect the others when a pr
   await using server = await startServer();
   await using client = await connect({ endpoints: 'memory', transport: server.transport });
   const strict = z
-    .strictObject({ min: z.number(), max: z.number(), name: z.string() })
+    .strictObject({ min: z.number(), max: z.number(), name: z.string().max(5) })
     .refine(({ min, max }) => min <= max, 'min is above max');
   await using running = await config(client, 'cart', { schema: strict, defaults });
   // The schema reports unknown settings and conflicts without a path.
@@ -108,7 +109,7 @@ test('an unknown setting of a later release does not affect the others when a pr
     ['max', '50'],
     ['min', '60'],
     ['name', '"b"'],
-    ['name', 'true'],
+    ['name', '"too long"'],
   ] as const)
     await write(client, { [`${layers[2]}${name}`]: text });
   await eventually('three issues are reported', () => running.state.issues.length === 3);

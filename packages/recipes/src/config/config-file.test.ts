@@ -105,7 +105,21 @@ test('error messages never quote the content of a file', async () => {
 });
 
 test('no error quotes a YAML value, whichever character it begins with', async () => {
-  const starts = [...'!*|>&%@`[]{},?-:#"\'\\', '!!', '!<', '!a!', '|2', '>-', '"\\', '"\\u', '"a" ', '!!int ', '!!omap ', '[a] ', '&a &'];
+  const starts = [
+    ...'!*|>&%@`[]{},?-:#"\'\\'.split(''),
+    '!!',
+    '!<',
+    '!a!',
+    '|2',
+    '>-',
+    '"\\',
+    '"\\u',
+    '"a" ',
+    '!!int ',
+    '!!omap ',
+    '[a] ',
+    '&a &',
+  ];
   const lines = starts.flatMap((start) => [`password: ${start}hunter2`, `db: {password: ${start}hunter2}`, `${start}hunter2`]);
   const faults: string[] = [];
   for (const line of lines) faults.push(await faultOf('a.yaml', `${line}\n`));

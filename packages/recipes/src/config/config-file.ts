@@ -4,6 +4,7 @@ import type { ErrorCode } from 'yaml';
 import { invalidArgument } from '../contention/arguments.ts';
 import { jsonFault } from './json-fault.ts';
 import { isPlain, type Setting } from './setting.ts';
+import { typedJson, typedScalar, valueFields } from './typed.ts';
 
 /**
  * Reads a JSON or YAML file in any encoding that editors save. Errors name the file, the line and the cause, and never quote the
@@ -21,10 +22,10 @@ export async function readConfigFile(path: string): Promise<Setting> {
   const text = decoded(bytes, path);
   // An interrupted write also leaves an empty file, so an empty file does not mean "no settings".
   if (text.trim() === '') throw invalidArgument(`the file ${path} is empty`);
-  const value = (await read(text, path)) ?? {};
+  const { value, typed } = valueFields((await read(text, path)) ?? {});
   if (!isPlain(value))
     throw invalidArgument(`${path} must contain settings by name, not ${Array.isArray(value) ? 'a list' : `a ${typeof value}`}`);
-  return { layer: 'file', key: path, revision: undefined, by: undefined, path: [], value };
+  return { layer: 'file', key: path, revision: undefined, by: undefined, path: [], value, typed };
 }
 
 function decoded(bytes: Uint8Array, path: string): string {
@@ -46,7 +47,7 @@ function encodingOf([first, second]: Uint8Array): string {
 
 async function fromJson(text: string, path: string): Promise<unknown> {
   try {
-    return JSON.parse(text);
+    return typedJson(text);
   } catch {
     const { offset, cause } = jsonFault(text);
     throw faultAt(path, text, offset, cause);
@@ -78,6 +79,13 @@ async function fromYaml(text: string, path: string): Promise<unknown> {
     throw faultAt(path, text, noBreakSpace, 'YAML does not accept a no-break space here: replace it with a normal space');
   if (fault !== undefined) throw faultAt(path, text, fault.pos[0], yamlCauses[fault.code] ?? `this is not valid YAML: ${needsQuotes}`);
   visit(document, {
+    Scalar: (place, scalar) => {
+      const { type, tag, source, value } = scalar;
+      if (type !== 'PLAIN' || tag !== undefined || source === undefined || value === null) return;
+      if (place !== 'key') scalar.value = typedScalar(source, value);
+      // A name such as 1.10 stays as it is.
+      else if (/^-?\d+(?:\.\d+)?$/.test(source)) scalar.value = source;
+    },
     Alias: (_, alias, within) => {
       const anchored = alias.resolve(document);
       const at = alias.range?.[0] ?? 0;

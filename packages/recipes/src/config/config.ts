@@ -5,7 +5,7 @@ import { type ConfigState, changed, type Decisions } from './decisions.ts';
 import { type Archive, type ConfigChange, changesBetween, lastChanges } from './history.ts';
 import { authorKeyOf, authorOf, namesOf, type Stored } from './layout.ts';
 import { type Accepted, refusal, withDigits } from './rules.ts';
-import { type ConfigOrigin, decisive, type StoredLayer } from './setting.ts';
+import { type ConfigOrigin, decisive, type SettingPath, type StoredLayer } from './setting.ts';
 import { type Snapshot, signed, type Writes } from './store.ts';
 
 export interface ConfigWriteOptions {
@@ -28,6 +28,12 @@ const attemptsMax = 20;
 
 /** Computes the keys to write from the current content of the store. */
 type Plan = (now: Snapshot) => Writes | Promise<Writes>;
+
+interface Change {
+  readonly plan: Plan;
+  /** False if the values may have been typed by a person. */
+  readonly isExact: boolean;
+}
 
 interface ConfigInit<T> extends Archive {
   readonly feeds: Pick<Namespace, 'feed'>;
@@ -63,7 +69,7 @@ export class Config<T> implements AsyncDisposable {
     return this.#init.accepted.value.value;
   }
 
-  /** Current state: whether the settings are up to date, and the invalid settings in the store. */
+  /** Current state: whether the settings are up to date, and the settings that are not in use. */
   get state(): ConfigState {
     return this.#init.decisions.state.value;
   }
@@ -102,7 +108,7 @@ export class Config<T> implements AsyncDisposable {
    * Returns the origin of the value at a path: layer, key, revision and author. For an object, this is the highest layer that
    * sets any part of it. Returns undefined if no layer sets the value. It is then a default of the schema, or does not exist.
    */
-  why(path: string): ConfigOrigin | undefined {
+  why(path: SettingPath<T>): ConfigOrigin | undefined {
     const setting = decisive(this.#init.accepted.value.settings, namesOf(path));
     if (setting === undefined) return undefined;
     const { layer, key, revision, by } = setting;
@@ -111,12 +117,13 @@ export class Config<T> implements AsyncDisposable {
 
   /**
    * Validates all settings with the new value, and writes it to a layer. `undefined` removes the setting from the layer. Resolves
-   * with the revision, once {@link Config.value} contains the change. A higher layer may override it.
+   * with the revision, once {@link Config.value} contains the change. A higher layer may override it. A path that the schema does
+   * not have is written too, for a later version of the service, and reported in {@link Config.state}.
    *
    * @throws ConclaveError `invalid-value` if the schema refuses the settings, `conflict` if the setting was changed after
    * `ifRevision`, `invalid-argument`, `unavailable`, `deadline-exceeded`, …
    */
-  async set(path: string, value: unknown, options: ConfigSetOptions): Promise<bigint> {
+  async set(path: SettingPath<T>, value: unknown, options: ConfigSetOptions): Promise<bigint> {
     refuseStrangers(setOptions, options);
     const { layer, by, ifRevision } = options ?? {};
     const names = namesOf(path);
@@ -128,7 +135,7 @@ export class Config<T> implements AsyncDisposable {
       if (since !== undefined) assertUnchanged(stored, [key, ...within], since);
       return new Map([...within.map((other) => [other, undefined] as const), [key, text]]);
     };
-    return await this.#write(plan, by);
+    return await this.#write({ plan, isExact: true }, by);
   }
 
   /**
@@ -202,7 +209,7 @@ export class Config<T> implements AsyncDisposable {
       );
       return new Map(keys.flatMap((key) => (then.get(key)?.value === stored.get(key)?.value ? [] : [[key, then.get(key)?.value]])));
     };
-    return await this.#write(plan, options.by);
+    return await this.#write({ plan, isExact: false }, options.by);
   }
 
   /** Stops following the store, and completes all subscriptions. {@link Config.value} remains available. */
@@ -214,9 +221,9 @@ export class Config<T> implements AsyncDisposable {
     return this.close();
   }
 
-  async #write(plan: Plan, by: string = ''): Promise<bigint> {
+  async #write(change: Change, by: string = ''): Promise<bigint> {
     if (typeof by !== 'string') throw invalidArgument(`by must be text, not ${typeof by}`);
-    const written = this.#written.then(() => this.#writeNow(plan, by));
+    const written = this.#written.then(() => this.#writeNow(change, by));
     this.#written = written.catch(() => undefined);
     try {
       return await written;
@@ -226,13 +233,13 @@ export class Config<T> implements AsyncDisposable {
   }
 
   /** Writes the planned keys if the settings have not changed since they were read; otherwise plans again. */
-  async #writeNow(plan: Plan, by: string): Promise<bigint> {
+  async #writeNow({ plan, isExact }: Change, by: string): Promise<bigint> {
     const { store } = this.#init;
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
       const now = await store.read();
       const writes = await plan(now);
       if (writes.size === 0) return now.revision;
-      await this.#assertValid(now, writes);
+      await this.#assertValid(now, writes, isExact);
       const revision = await store.write(signed(writes, by), now.revision);
       if (revision !== undefined) return revision;
     }
@@ -244,10 +251,10 @@ export class Config<T> implements AsyncDisposable {
   }
 
   /** Validates the writes together with the content of the store, or with its accepted part if the store is already invalid. */
-  async #assertValid({ revision, stored }: Snapshot, writes: Writes): Promise<void> {
+  async #assertValid({ revision, stored }: Snapshot, writes: Writes, isExact: boolean): Promise<void> {
     const { decisions, store } = this.#init;
     const changes = new Map(
-      [...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision: undefined }]),
+      [...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision: undefined, isExact }]),
     );
     let verdict = await decisions.judge(changed(stored, changes));
     if (verdict.issues !== undefined && (await decisions.judge(stored)).issues !== undefined) {

@@ -15,7 +15,7 @@ export type Earlier = (key: StoredKey) => Promise<StoredKey | undefined>;
 export interface ConfigState {
   /** True while the settings are up to date with the store. Otherwise they are the last known ones. */
   readonly isSynced: boolean;
-  /** Invalid settings in the store, which are not in use. Empty if all are valid. */
+  /** Settings that are not in use: invalid ones in the store, and those whose path the schema does not have. */
   readonly issues: readonly ConfigIssue[];
 }
 
@@ -60,6 +60,7 @@ export class Decisions<T> {
     if (verdict.issues !== undefined) return false;
     this.#actual = stored;
     this.#take(stored, verdict);
+    this.#report([]);
     return true;
   }
 
@@ -142,16 +143,20 @@ export class Decisions<T> {
   /** @param otherwise - issues of the whole content, reported if no refused change is known to cause them */
   #report(refused: readonly RefusedSetting[], otherwise: readonly RefusedSetting[] = []): void {
     this.#refused = refused;
-    const issues = refused.length > 0 ? refused : otherwise;
-    const reported = issues.map(toIssue);
-    if (isDeepStrictEqual(reported, this.state.value.issues)) return;
+    const invalid = refused.length > 0 ? refused : otherwise;
+    const unknown = this.accepted?.value.unknown ?? [];
+    const reported = [...invalid, ...unknown].map(toIssue);
+    const before = this.state.value.issues;
+    if (isDeepStrictEqual(reported, before)) return;
     const { log, service } = this.#init;
+    const warn = (code: string, issues: readonly RefusedSetting[], advice: string): void => {
+      const added = issues.filter((issue) => !before.some((known) => isDeepStrictEqual(known, toIssue(issue))));
+      if (added.length > 0) log.warn({ code, service, issues: added.map(toIssue) }, `${advice}: ${sentenceOf(added)}`);
+    };
     // Without any valid settings, the start rejects with the issues.
-    if (reported.length > 0 && this.accepted !== undefined)
-      log.warn(
-        { code: 'CONCLAVE_INVALID_SETTING', service, issues: reported },
-        `${service} does not use invalid settings in the store, so correct or delete them: ${sentenceOf(issues)}`,
-      );
+    if (this.accepted !== undefined)
+      warn('CONCLAVE_INVALID_SETTING', invalid, `${service} does not use invalid settings in the store, so correct or delete them`);
+    warn('CONCLAVE_UNKNOWN_SETTING', unknown, `paths in the settings of ${service} have no effect, so correct or remove them`);
     this.state.set({ ...this.state.value, issues: reported });
   }
 

@@ -1,7 +1,7 @@
 import { type KeyRange, type KeyValue, prefix } from '@conclave/sdk';
 import { invalidArgument, namePart } from '../contention/arguments.ts';
-import { withoutMark } from '../json-text.ts';
 import type { Setting, StoredLayer } from './setting.ts';
+import { fromStored, valueFields } from './typed.ts';
 
 /** Key of the store with its value. */
 export interface StoredKey {
@@ -9,6 +9,8 @@ export interface StoredKey {
   readonly value: string;
   /** Undefined if the key is not written yet. */
   readonly revision: bigint | undefined;
+  /** Set for a value that a program is about to write, which has no other readings. */
+  readonly isExact?: boolean;
 }
 
 /** Content of all layers in the store, by key. */
@@ -131,27 +133,15 @@ export function textOf(names: readonly string[]): string {
   return names.map((name) => namePart(name).replaceAll('.', '%2E')).join('.');
 }
 
-function toSetting(layer: StoredLayer, text: string, { key, value, revision }: StoredKey): Setting {
+function toSetting(layer: StoredLayer, text: string, { key, value, revision, isExact }: StoredKey): Setting {
   const origin = { layer, key, revision, by: undefined };
   try {
     // Only the author key contains a slash.
     if (text.includes('/')) throw invalidArgument(`${JSON.stringify(text)} is not a path`);
-    return { ...origin, path: namesOf(text), value: fromText(value) };
+    return { ...origin, path: namesOf(text), ...(isExact ? { value: JSON.parse(value) } : valueFields(fromStored(value))) };
   } catch (error) {
     return { ...origin, path: text.split('.'), value: undefined, fault: (error as Error).message };
   }
-}
-
-/** Parses JSON, or plain text, which is easier to type in a shell. Text that starts like JSON must be valid JSON. */
-function fromText(given: string): unknown {
-  const text = withoutMark(given);
-  try {
-    return JSON.parse(text);
-  } catch {
-    if (!/^\s*(["[{]|$)/.test(text)) return text;
-  }
-  // The message of the parser would quote the value.
-  throw invalidArgument('the value is not valid JSON. A value that is empty or starts with a quote or a bracket must be JSON');
 }
 
 /** Escapes a name, so that the keys of a service called a/b are not below those of a. */

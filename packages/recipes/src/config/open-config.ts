@@ -21,7 +21,8 @@ import { EtcdStore } from './etcd-store.ts';
 import { FixedStore } from './fixed-store.ts';
 import { Layout, namesOf } from './layout.ts';
 import { type Accepted, Rules, refusal } from './rules.ts';
-import { isPlain, type Setting } from './setting.ts';
+import { isPlain, type Setting, type SettingPath } from './setting.ts';
+import { fromVariable, valueFields } from './typed.ts';
 
 /** Makes every property of a type optional, at any depth. */
 type Parts<T> = T extends readonly unknown[] | ((...given: never) => unknown)
@@ -45,17 +46,17 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   /** Name of this instance. Enables the layer `instance`. Default: none. */
   readonly instance?: string | undefined;
   /**
-   * Environment variables, each with the path that it sets. A value is read as text, or as JSON if the schema refuses text.
-   * Default: none.
+   * Environment variables, each with the path that it sets. A value is read as text. If the schema refuses that, it is read as
+   * JSON, as a boolean such as `1` or `yes`, or as not set if it is empty. Default: none.
    */
-  readonly env?: Readonly<Record<string, string>> | undefined;
+  readonly env?: Readonly<Record<string, SettingPath<SchemaInput<Schema>>>> | undefined;
   /**
    * Path of a file for the last valid settings, so that a service can start while the store is down. The file contains secrets
    * and is readable only by its owner. Default: none. A start then waits for the store.
    */
   readonly cache?: string | undefined;
   /** Paths of secret values, which are omitted from errors, logs and the history. Default: none. */
-  readonly secret?: readonly string[] | undefined;
+  readonly secret?: readonly SettingPath<SchemaInput<Schema>>[] | undefined;
   /** Values for tests. Store, file, variables and cache are then not used, and the client may be `undefined`. Default: none. */
   readonly fixed?: Parts<SchemaInput<Schema>> | undefined;
 }
@@ -115,7 +116,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const layout = new Layout({ service, environment, instance });
   const namespace = client ?? (await nowhere());
   const below = [...wholeLayer(options.defaults, 'defaults'), ...(await holdingTime(namespace.runtime, belowStore(options)))];
-  const rules = new Rules<SchemaOutput<Schema>>({
+  const rules = await Rules.of<SchemaOutput<Schema>>({
     schema: schema as StandardSchemaV1<unknown, SchemaOutput<Schema>>,
     below,
     variables: fixed === undefined ? variablesOf(options.env) : [],
@@ -160,9 +161,9 @@ function wholeLayer(value: unknown, option: 'defaults' | 'fixed'): readonly Sett
 }
 
 function variablesOf(env: Readonly<Record<string, string>> = {}): readonly Setting[] {
-  return Object.entries(env).flatMap(([key, path]): Setting[] => {
-    const value = process.env[key];
-    const setting = { layer: 'env', key, revision: undefined, by: undefined, path: namesOf(path), value } as const;
-    return value === undefined ? [] : [setting];
+  return Object.entries(env).map(([key, path]) => {
+    const text = process.env[key];
+    const fields = valueFields(text === undefined ? undefined : fromVariable(text));
+    return { layer: 'env', key, revision: undefined, by: undefined, path: namesOf(path), ...fields };
   });
 }

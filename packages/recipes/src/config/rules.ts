@@ -1,6 +1,8 @@
-import { ConclaveError, type StandardSchemaV1, type ValueIssue } from '@conclave/sdk';
+import { ConclaveError, type StandardSchemaV1 } from '@conclave/sdk';
 import { textOf } from './layout.ts';
-import { areRelated, type ConfigLayer, decisive, leavesOf, merged, type Setting, valueAt } from './setting.ts';
+import { type Objection, Readings, type Validate } from './readings.ts';
+import { areRelated, type ConfigLayer, decides, decisive, leavesOf, merged, type Setting, valueAt } from './setting.ts';
+import { keepsAll, type UnknownPath, UnknownPaths } from './unknown-paths.ts';
 
 /** Problem with a setting. */
 export interface ConfigIssue {
@@ -19,6 +21,8 @@ export interface Accepted<T> {
   readonly value: T;
   /** Settings of all layers. The environment variables come last. */
   readonly settings: readonly Setting[];
+  /** Settings and options whose paths the schema does not have. */
+  readonly unknown: readonly RefusedSetting[];
   readonly issues?: undefined;
 }
 
@@ -37,7 +41,7 @@ export interface RulesInit<T> {
   readonly schema: StandardSchemaV1<unknown, T>;
   /** Layers below the store. */
   readonly below: readonly Setting[];
-  /** Environment variables, as text. */
+  /** Environment variables. Those that are not set have the value undefined. */
   readonly variables: readonly Setting[];
   readonly secret: readonly (readonly string[])[];
 }
@@ -45,62 +49,105 @@ export interface RulesInit<T> {
 /** Validates all layers together, never a single one. */
 export class Rules<T> {
   readonly #init: RulesInit<T>;
+  readonly #unknownPaths: UnknownPaths;
+  readonly #secret: (readonly string[])[];
+  /** Paths in the options `secret` and `env` that the schema does not have. */
+  readonly #unknownOptions: RefusedSetting[] = [];
 
-  constructor(init: RulesInit<T>) {
+  private constructor(init: RulesInit<T>) {
     this.#init = init;
+    this.#secret = [...init.secret];
+    this.#unknownPaths = new UnknownPaths(init.schema, this.#validate);
+  }
+
+  static async of<T>(init: RulesInit<T>): Promise<Rules<T>> {
+    const rules = new Rules(init);
+    await rules.#checkOptions();
+    return rules;
   }
 
   isSecret(path: readonly string[]): boolean {
-    return this.#init.secret.some((secret) => areRelated(secret, path));
+    return this.#secret.some((secret) => areRelated(secret, path));
   }
 
   /** Validates the settings from the store together with the other layers. */
   async judge(stored: readonly Setting[]): Promise<Accepted<T> | Refused> {
-    const lower = [...this.#init.below, ...stored];
-    const unreadable = lower.filter(({ fault }) => fault !== undefined);
+    const { below, variables } = this.#init;
+    const unreadable = stored.filter(({ fault }) => fault !== undefined);
     if (unreadable.length > 0)
       return { issues: unreadable.map((setting) => ({ path: setting.path, reason: setting.fault ?? '', setting })) };
-    let { variables } = this.#init;
-    let first: Refused | undefined;
-    for (;;) {
-      const settings = [...lower, ...variables];
-      const result = await this.#validate(merged(settings));
-      if (result.issues === undefined) return { value: result.value, settings };
-      const paths = result.issues.map(pathOf);
-      const refused: Refused = { issues: result.issues.map((issue, at) => this.#explain(issue, paths[at] ?? [], settings)) };
-      const others = variables.map((variable, at) =>
-        variable === this.#init.variables[at] && paths.some((path) => areRelated(path, variable.path))
-          ? parsedVariable(variable)
-          : variable,
-      );
-      if (others.every((variable, at) => variable === variables[at])) return first ?? refused;
-      // An issue without a path may not concern the variables. If reading them as JSON does not help, the first issues are more
-      // useful.
-      if (paths.every(({ length }) => length === 0)) first ??= refused;
-      variables = others;
+    try {
+      const reading = await new Readings([...below, ...stored, ...variables], this.#validate).find();
+      const { settings } = reading;
+      if (reading.issues !== undefined) return { issues: reading.issues.map((issue) => this.#explain(issue, settings)) };
+      return { value: reading.value, settings, unknown: [...this.#unknownOptions, ...(await this.#unknownIn(settings, reading.value))] };
+    } catch (error) {
+      if ((error as Error).name !== 'RangeError') throw error;
+      return { issues: [{ path: [], reason: 'a value is nested too deeply', setting: undefined }] };
     }
   }
 
-  async #validate(
-    value: unknown,
-  ): Promise<{ readonly value: T; readonly issues?: undefined } | { readonly issues: readonly ValueIssue[] }> {
+  readonly #validate: Validate<T> = async (value) => {
     try {
       return await this.#init.schema['~standard'].validate(value);
     } catch (error) {
-      return { issues: [{ message: `the schema threw an error: ${(error as Error | undefined)?.message ?? 'without a message'}` }] };
+      const message = `the schema threw an error: ${(error as Error | undefined)?.message ?? 'without a message'}`;
+      return { issues: [{ message }], hasThrown: true };
+    }
+  };
+
+  /** Checks the paths that have no value yet, by offering the schema a value for each. */
+  async #checkOptions(): Promise<void> {
+    const { below, variables, secret } = this.#init;
+    const named = [
+      ...secret.map((path) => ({ path, setting: undefined })),
+      ...variables.filter(({ value }) => value === undefined).map((setting) => ({ path: setting.path, setting })),
+    ];
+    if (named.length === 0) return;
+    const offers = named.map(({ path }) => ({ path, value: '' }));
+    for (const unknown of await this.#unknownPaths.in(merged([...offers, ...below, ...variables]))) {
+      const { meant, path: start } = unknown;
+      // The name may belong to another alternative of a union.
+      if (meant === undefined && start.length > 1 && !this.#unknownPaths.knowsAlternatives) continue;
+      for (const { path, setting } of named.filter((one) => one.path.length >= start.length && areRelated(one.path, start))) {
+        this.#unknownOptions.push({
+          path,
+          reason: `${setting === undefined ? 'the option secret names it, but ' : ''}${reasonOf(unknown)}`,
+          setting,
+        });
+        if (setting === undefined && meant !== undefined) this.#secret.push(path.with(start.length - 1, meant));
+      }
     }
   }
 
-  #explain({ message }: ValueIssue, path: readonly string[], settings: readonly Setting[]): RefusedSetting {
-    const reason = this.#reveals(message, path, settings)
-      ? 'the value is invalid (the reason is omitted because it may reveal a secret)'
-      : message;
-    return { path, reason, setting: path.length === 0 ? undefined : decisive(settings, path) };
+  async #unknownIn(settings: readonly Setting[], output: T): Promise<readonly RefusedSetting[]> {
+    // These two layers also hold the settings of other services.
+    const own = settings.filter(({ layer }) => layer !== 'shared' && layer !== 'environment');
+    if (own.every(({ path, value }) => keepsAll(value, valueAt(output, path)))) return [];
+    return (await this.#unknownPaths.in(merged(settings))).flatMap((unknown) =>
+      own
+        .filter((setting) => decides(setting, unknown.path))
+        .filter(({ path, value }) => path.length >= unknown.path.length || valueAt(value, unknown.path.slice(path.length)) !== undefined)
+        .map((setting) => ({
+          path: setting.path.length > unknown.path.length ? setting.path : unknown.path,
+          reason: reasonOf(unknown),
+          setting,
+        })),
+    );
+  }
+
+  #explain({ path, message, hint, setting }: Objection, settings: readonly Setting[]): RefusedSetting {
+    const said =
+      message !== '' && this.#reveals(message, path, settings)
+        ? 'the value is invalid (the reason is omitted because it may reveal a secret)'
+        : withoutTextsOfFile(message, path, settings);
+    const reason = [said, hint].filter(Boolean).join('; ');
+    return { path, reason, setting: setting ?? (path.length === 0 ? undefined : decisive(settings, path)) };
   }
 
   /** Returns whether a message may reveal a secret. Many schemas quote the value that they refuse. */
   #reveals(message: string, path: readonly string[], settings: readonly Setting[]): boolean {
-    const { secret } = this.#init;
+    const secret = this.#secret;
     if (secret.some((one) => path.length > 0 && areRelated(one, path))) return true;
     const values = secret.flatMap((one) => settings.flatMap((setting) => leavesOf(secretIn(setting, one))));
     const quotable = values.filter((value) => typeof value === 'number' || (typeof value === 'string' && value !== '')).map(String);
@@ -142,15 +189,16 @@ function secretIn({ path, value }: Setting, secret: readonly string[]): unknown 
   return path.length >= secret.length ? value : valueAt(value, secret.slice(path.length));
 }
 
-function pathOf({ path = [] }: ValueIssue): readonly string[] {
-  return path.map((step) => String(typeof step === 'object' ? step.key : step));
+function reasonOf({ path, meant }: UnknownPath): string {
+  const name = path.at(-1) ?? '';
+  if (name.includes('.')) return `the schema has no name ${JSON.stringify(name)}: a dot in a name does not nest, so nest the names instead`;
+  return `the schema has no name ${JSON.stringify(name)}${meant === undefined ? '' : `: did you mean ${JSON.stringify(meant)}?`}`;
 }
 
-/** Parses the value of a variable as JSON. Returns the same variable if it is not JSON. */
-function parsedVariable(variable: Setting): Setting {
-  try {
-    return { ...variable, value: JSON.parse(variable.value as string) };
-  } catch {
-    return variable;
-  }
+/** Removes the texts that a schema quotes from the file, which may be secrets that the option `secret` does not list. */
+function withoutTextsOfFile(message: string, path: readonly string[], settings: readonly Setting[]): string {
+  const texts = leavesOf(valueAt(settings.find(({ layer }) => layer === 'file')?.value, path)).filter((leaf) => typeof leaf === 'string');
+  // Short texts also occur within the words of a message.
+  const forms = texts.flatMap((text) => [JSON.stringify(text), `"${text}"`, `'${text}'`, ...(text.length >= 8 ? [text] : [])]);
+  return forms.reduce((rest, form) => rest.replaceAll(form, '…'), message);
 }

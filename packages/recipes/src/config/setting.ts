@@ -20,16 +20,30 @@ export interface Setting extends ConfigOrigin {
   /** Position in the settings, as a list of names. */
   readonly path: readonly string[];
   readonly value: unknown;
+  /** Same value with its other readings, as instances of `Typed`; undefined if it was not typed by a person. */
+  readonly typed?: unknown;
   /** Reason why the value cannot be parsed. */
   readonly fault?: string;
 }
 
+/** Paths of a type, such as `http.timeoutMs`, for suggestions in editors. Any other text is accepted too. */
+export type SettingPath<T> = PathsOf<T, []> | (string & {});
+
+type PathsOf<T, Depth extends readonly unknown[]> = Depth['length'] extends 5
+  ? never
+  : T extends readonly unknown[] | Date | URL | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | ((...given: never) => unknown)
+    ? never
+    : T extends object
+      ? { [Name in keyof T & string]: string extends Name ? never : Name | `${Name}.${PathsOf<T[Name], [...Depth, unknown]>}` }[keyof T &
+          string]
+      : never;
+
 type Plain = Record<string, unknown>;
 
 /** Merges the settings. Later ones override earlier ones: objects are merged, everything else is replaced. Modifies no input. */
-export function merged(settings: readonly Setting[]): unknown {
+export function merged(settings: readonly Pick<Setting, 'path' | 'value'>[]): unknown {
   const whole: Plain = {};
-  for (const { path, value } of settings)
+  for (const { path, value } of settings.filter((setting) => setting.value !== undefined))
     lay(
       whole,
       path.reduceRight<unknown>((inner, name) => ({ [name]: inner }), value),
@@ -55,7 +69,10 @@ export function leavesOf(value: unknown): readonly unknown[] {
 
 /** Returns the value at a path, or undefined if there is none. */
 export function valueAt(value: unknown, path: readonly string[]): unknown {
-  return path.reduce((inner, name) => (isPlain(inner) && Object.hasOwn(inner, name) ? inner[name] : undefined), value);
+  return path.reduce(
+    (inner, name) => (typeof inner === 'object' && inner !== null && Object.hasOwn(inner, name) ? (inner as Plain)[name] : undefined),
+    value,
+  );
 }
 
 /** Returns whether a value is a plain object. Accepts objects of other realms, because test runners have their own `Object`. */
@@ -77,7 +94,8 @@ function lay(target: Plain, above: unknown): Plain {
   return target;
 }
 
-function decides({ path: own, value }: Setting, path: readonly string[]): boolean {
+/** Returns whether a setting sets any part of the value at a path. */
+export function decides({ path: own, value }: Setting, path: readonly string[]): boolean {
   if (!areRelated(own, path)) return false;
   let inner = value;
   for (const name of path.slice(own.length)) {

@@ -1,0 +1,234 @@
+// Tests of settings as people type them: values that can mean several things, and misspelt paths.
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { type Config, type ConfigOptions, config } from '@conclave/recipes';
+import { type Client, connect, type Namespace, type StandardSchemaV1 } from '@conclave/sdk';
+import { type ConclaveServer, startServer } from '@conclave/server';
+import { captureWarnings, eventually, ScratchDir } from '@conclave/testkit';
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, expectTypeOf, test, vi } from 'vitest';
+import { z } from 'zod';
+
+const own = 'conclave/config/1/service/default/cart';
+
+let server: ConclaveServer;
+let client: Client;
+let store: Namespace;
+let dir: ScratchDir;
+let count = 0;
+
+beforeAll(async () => {
+  dir = new ScratchDir('config-typed');
+  server = await startServer();
+  client = await connect({ endpoints: 'memory', transport: server.transport });
+});
+beforeEach(() => {
+  store = client.namespace(`${++count}/`);
+});
+afterEach(() => void vi.unstubAllEnvs());
+afterAll(async () => {
+  await client.close();
+  await server.close();
+  dir[Symbol.dispose]();
+});
+
+function fileWith(name: string, content: string): string {
+  writeFileSync(join(dir.path, name), content);
+  return join(dir.path, name);
+}
+
+type Place = 'store' | 'env' | 'yaml' | 'json' | 'object';
+
+/** Returns the setting that a text becomes, or the reason why it is refused. */
+async function read(place: Place, type: z.ZodType, text: string): Promise<{ value: unknown } | { reason: string }> {
+  if (place === 'store') await store.put(`${own}/all.one`, text);
+  if (place === 'object') await store.put(`${own}/all`, `{"one": ${text}}`);
+  if (place === 'env') vi.stubEnv('ONE', text);
+  const content = { yaml: `all:\n  one: ${text}\n`, json: `{"all": {"one": ${text}}}` }[place as string];
+  const schema = z.object({ all: z.object({ one: type.optional() }).optional() });
+  const file = content === undefined ? undefined : fileWith(`cart.${place}`, content);
+  try {
+    await using settings = await config(store, 'cart', { schema, file, env: { ONE: 'all.one' } });
+    const [issue] = settings.state.issues;
+    return issue === undefined ? { value: settings.value.all?.one } : { reason: issue.reason };
+  } catch (error) {
+    return { reason: (error as Error).message };
+  }
+}
+
+const long = '1234567890123456789';
+
+describe.each<Place>(['store', 'env', 'yaml', 'json', 'object'])('a value in the place "%s"', (place) => {
+  test.each<[string, z.ZodType, unknown]>([
+    [long, z.string(), long],
+    [long, z.bigint(), BigInt(long)],
+    [long, z.coerce.bigint(), BigInt(long)],
+    ['1152921504606847000', z.coerce.bigint(), 1152921504606847000n],
+    [long, z.unknown(), long],
+    ['1.10', z.string(), '1.10'],
+    ['1.10', z.coerce.string(), '1.10'],
+    ['1.10', z.number(), 1.1],
+    ['1e21', z.number(), 1e21],
+    ['12345', z.string(), '12345'],
+    ['2', z.enum(['1', '2']), '2'],
+    ['true', z.string(), 'true'],
+    ['1', z.boolean(), true],
+    ['0', z.boolean(), false],
+    ['false', z.coerce.boolean(), false],
+    ['[1.10, 7]', z.array(z.string()), ['1.10', '7']],
+    ['{"id": 7}', z.union([z.object({ id: z.string() }), z.object({ name: z.string() })]), { id: '7' }],
+  ])('%s is read as the schema means it (%#)', async (text, type, value) => {
+    expect(await read(place, type, text)).toEqual({ value });
+  });
+
+  test.each<[string, z.ZodType, string]>([
+    [long, z.number(), 'never rounded'],
+    [long, z.coerce.number(), 'never rounded'],
+    ['9007199254740993', z.number(), 'never rounded'],
+    ['50', z.number().max(10), 'Too big'],
+    ['1.5', z.number().int(), 'expected int'],
+    ['12345', z.string().min(8), 'Too small'],
+    ['2', z.boolean(), 'expected boolean'],
+  ])('%s is refused with the reason that applies (%#)', async (text, type, reason) => {
+    expect(await read(place, type, text)).toEqual({ reason: expect.stringContaining(reason) });
+  });
+});
+
+test.each<[Place, string, z.ZodType, unknown]>([
+  ['store', '[::1]:8080', z.string(), '[::1]:8080'],
+  ['store', '{name} left', z.string(), '{name} left'],
+  ['store', '{"a": 1}', z.string(), '{"a": 1}'],
+  ['store', '"123"', z.string(), '123'],
+  ['store', 'db2.example\n', z.string(), 'db2.example'],
+  ['store', '007\r\n', z.string(), '007'],
+  ['store', 'two\nlines\n', z.string(), 'two\nlines\n'],
+  ['store', 'Off\n', z.boolean(), false],
+  ['store', '0.50', z.union([z.string(), z.number()]), 0.5],
+  ['store', 'null', z.string().nullable(), null],
+  ['env', 'TRUE', z.boolean(), true],
+  ['env', 'no', z.boolean(), false],
+  ['env', 'secret\n', z.string(), 'secret'],
+  ['env', '', z.number(), undefined],
+  ['env', '', z.url(), undefined],
+  ['env', '', z.string(), ''],
+  ['yaml', 'yes', z.boolean(), true],
+  ['yaml', 'no', z.string(), 'no'],
+  ['yaml', '01234', z.string(), '01234'],
+  ['yaml', `{1.10: a, ${long}: b}`, z.record(z.string(), z.string()), { '1.10': 'a', [long]: 'b' }],
+])('in the place "%s", %j is read as it is meant (%#)', async (place, text, type, value) => {
+  expect(await read(place, type, text)).toEqual({ value });
+});
+
+test.each<[Place, string, z.ZodType, string]>([
+  ['store', '{"a": 1', z.unknown(), 'not valid JSON'],
+  ['store', '["a",', z.union([z.string(), z.array(z.string())]), 'not valid JSON'],
+  ['store', '{"a": 1', z.object({ a: z.number() }), 'not valid JSON'],
+  ['store', '', z.string(), 'the value is empty'],
+  ['store', 'yes', z.coerce.number(), 'refuses this text'],
+  ['yaml', '"1"', z.boolean(), 'expected boolean'],
+  ['yaml', '', z.string(), 'expected string'],
+])('in the place "%s", %j is refused (%#)', async (place, text, type, reason) => {
+  expect(await read(place, type, text)).toEqual({ reason: expect.stringContaining(reason) });
+});
+
+test('an empty variable leaves the value of a lower layer, and adds no object', async () => {
+  vi.stubEnv('LIMIT', '');
+  vi.stubEnv('PORT', '');
+  const schema = z.object({ limit: z.number(), db: z.object({ port: z.number(), host: z.string() }).optional() });
+  await using settings = await config(store, 'cart', { schema, defaults: { limit: 10 }, env: { LIMIT: 'limit', PORT: 'db.port' } });
+  expect([settings.value, settings.why('limit')?.layer]).toEqual([{ limit: 10 }, 'defaults']);
+});
+
+test('set takes a value as it is, and rollBack restores a typed one', async () => {
+  await using settings = await config(store, 'cart', { schema: z.object({ name: z.string().default('') }) });
+  await expect(settings.set('name', 12345, { layer: 'service' })).rejects.toMatchObject({ code: 'invalid-value' });
+  const { revision } = await store.put(`${own}/name`, '1.10\n');
+  await settings.set('name', 'line\n', { layer: 'service' });
+  expect(settings.value.name).toBe('line\n');
+  await settings.rollBack(revision, { layer: 'service' });
+  expect(settings.value.name).toBe('1.10');
+});
+
+test('an error does not repeat a text of the file that the schema quotes', async () => {
+  const validate = (value: unknown) => ({ issues: [{ path: ['token'], message: `got "${(value as { token: string }).token}"` }] });
+  const schema: StandardSchemaV1 = { '~standard': { version: 1, vendor: 'test', validate } };
+  await expect(config(store, 'cart', { schema, file: fileWith('quoted.yaml', 'token: hunter2\n') })).rejects.toThrow(/: got …$/);
+});
+
+describe('a path that the schema does not have', () => {
+  const schema = z.object({
+    http: z.object({ timeoutMs: z.number().default(1_000) }).prefault({}),
+    db: z.object({ host: z.string(), password: z.string() }).optional(),
+    hosts: z.array(z.object({ name: z.string() })).optional(),
+  });
+  const issuesOf = ({ state }: Config<unknown>): readonly unknown[] => state.issues.map(({ layer, path }) => [layer, path]);
+
+  test('is reported when it is written, except in the layers that services share, until it is deleted', async () => {
+    using warnings = captureWarnings();
+    await using settings = await config(store, 'cart', { schema, instance: '7' });
+    for (const layer of ['shared', 'environment', 'service'] as const) await settings.set('http.timeoutMS', 500, { layer });
+    expect(settings.state.issues).toMatchObject([
+      { layer: 'service', key: `${own}/http.timeoutMS`, reason: 'the schema has no name "timeoutMS": did you mean "timeoutMs"?' },
+    ]);
+    await store.put('conclave/config/1/instance/default/cart/7/htp.timeoutMs', '500');
+    await settings.set('hosts', [{ name: 'a', prot: 80 }], { layer: 'service' });
+    await settings.set('http.timeoutMS', undefined, { layer: 'service' });
+    expect(issuesOf(settings).map(String).toSorted()).toEqual(['instance,htp.timeoutMs', 'service,hosts.0.prot']);
+    await eventually('the warnings are emitted', () => warnings.all.length === 3);
+    expect(warnings.codes()).toEqual(['CONCLAVE_UNKNOWN_SETTING']);
+  });
+
+  test('is reported in a file, and in env whether the variable is set or not', async () => {
+    vi.stubEnv('SET', '500');
+    const file = fileWith('dotted.yaml', 'http.timeoutMs: 500\n');
+    await using settings = await config(store, 'cart', { schema, file, env: { SET: 'http.timeOut', UNSET: 'db.hots', RIGHT: 'db.host' } });
+    expect(settings.state.issues.map(({ key, reason }) => [key, reason])).toEqual([
+      ['UNSET', expect.stringContaining('no name "hots"')],
+      [file, expect.stringContaining('a dot in a name does not nest')],
+      ['SET', expect.stringContaining('did you mean "timeoutMs"')],
+    ]);
+  });
+
+  test('is reported in secret, and the value that was probably meant stays hidden', async () => {
+    await using settings = await config(store, 'cart', { schema, secret: ['db.pasword', 'database.password', 'db.host'] });
+    expect(issuesOf(settings)).toEqual([
+      [undefined, 'db.pasword'],
+      [undefined, 'database.password'],
+    ]);
+    await using other = await config(store, 'cart', { schema, defaults: { db: { host: 'a', password: '' } }, secret: ['db.pasword'] });
+    await other.set('db.password', 'hunter2', { layer: 'service' });
+    expect(await other.history()).toMatchObject([{ path: 'db.password', value: undefined }]);
+  });
+
+  test('is told apart from names that are renamed, passed on, or belong to another alternative', async () => {
+    const storage = z.discriminatedUnion('kind', [
+      z.object({ kind: z.literal('disk') }),
+      z.object({ kind: z.literal('s3'), key: z.string() }),
+    ]);
+    const renaming = z
+      .object({ pool: z.object({ max: z.number() }), extra: z.unknown(), limits: z.record(z.string(), z.number()), storage })
+      .transform(({ pool, extra, limits }) => ({ size: pool.max, options: extra, limits: new Map(Object.entries(limits)) }));
+    const fixed = { pool: { max: 1 }, extra: { any: { name: 1 } }, limits: { a: 1 }, storage: { kind: 'disk' } } as const;
+    await using settings = await config(undefined, 'cart', { schema: renaming, fixed, secret: ['storage.key', 'extra.token', 'limits.b'] });
+    await settings.set('storage.key', 'for later', { layer: 'service' });
+    expect(issuesOf(settings)).toEqual([]);
+    await settings.set('pool.mx', 2, { layer: 'service' });
+    expect(issuesOf(settings)).toEqual([['service', 'pool.mx']]);
+  });
+
+  test('is reported if the schema copies the settings first', async () => {
+    const copying = z.preprocess(({ old, ...rest }: Record<string, unknown>) => ({ limit: old, ...rest }), z.object({ limit: z.number() }));
+    await using settings = await config(store, 'cart', { schema: copying, file: fileWith('copied.yaml', 'old: 1\nlimt: 2\n') });
+    expect(settings.state.issues).toMatchObject([{ path: 'limt', reason: expect.stringContaining('did you mean "limit"') }]);
+  });
+
+  test('still compiles, while editors get the known paths', () => {
+    type Known<Path> = Path extends unknown ? (string extends Path ? never : Path) : never;
+    type Paths = 'http' | 'http.timeoutMs' | 'db' | 'db.host' | 'db.password' | 'hosts';
+    type Settings = Config<z.infer<typeof schema>>;
+    expectTypeOf<Known<Parameters<Settings['set']>[0]>>().toEqualTypeOf<Paths>();
+    expectTypeOf<Known<NonNullable<ConfigOptions<typeof schema>['secret']>[number]>>().toEqualTypeOf<Paths>();
+    expectTypeOf<string>().toExtend<Parameters<Settings['why']>[0]>();
+    expectTypeOf<Settings>().toExtend<Config<unknown>>();
+    expectTypeOf<ConfigOptions<typeof schema>>().toExtend<ConfigOptions>();
+  });
+});
