@@ -223,7 +223,7 @@ class GrpcConnection implements Connection {
     this.#otherEnd.forget();
     this.#certificateWatch ??= this.#settings.tls?.watch();
     // grpc-js stores its session only after it has reported the state.
-    queueMicrotask(() => this.#awaitGoaway(channel));
+    void Promise.resolve().then(() => this.#awaitGoaway(channel));
     this.#setState('ready');
   }
 

@@ -100,6 +100,7 @@ async function open(transport: typeof http2Transport, serve: typeof http2Server)
   const routes = new Map<string, Route>([
     ['/t.S/Both', { kind: 'stream', handle }],
     ['/t.S/Huge', { kind: 'unary', handle: (_request, _call, reply) => reply.send(Buffer.alloc(hugeBytes)) }],
+    ['/t.S/Drop', { kind: 'unary', handle: (_request, _call, reply) => reply.send(new Uint8Array()) }],
     ['/t.S/Echo', { kind: 'unary', handle: (request, _call, reply) => reply.send(request) }],
   ]);
   const server = serve({ runtime, routes, maxReceiveBytes: largestBytes, pingsApartMs: 0 });
@@ -138,6 +139,19 @@ test('a response above 256 MiB arrives, and a later call overtakes it', async ()
     [0, 1],
     [0, hugeBytes],
   ]);
+});
+
+test('large requests of more than 256 MiB in all are served, and a later small one overtakes them', async () => {
+  const { connection } = await open(http2Transport, http2Server);
+  const large = Buffer.alloc(largestBytes);
+  const ends: string[] = [];
+  const ask = (request: Buffer): void =>
+    void connection.unary('/t.S/Drop', request, {}, ({ code }) => ends.push(`${request.length} ${code}`));
+  for (let count = 0; count < 1_200; count++) ask(large);
+  ask(Buffer.alloc(1));
+  await vi.waitFor(() => expect(ends).toHaveLength(1_201), patiently);
+  expect(new Set(ends)).toEqual(new Set(['1 0', `${largestBytes} 0`]));
+  expect(ends.indexOf('1 0')).toBeLessThan(600);
 });
 
 const pairs = [

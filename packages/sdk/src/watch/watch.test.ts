@@ -276,6 +276,16 @@ describe('errors that end a watch', () => {
     expect(fine.error).toBeUndefined();
   });
 
+  test('starts a watch again that a proxy rejects because it has lost its member', async () => {
+    const record = follow({ startRevision: 5 });
+    (await stream()).refuse('rpc error: code = Unavailable desc = error reading from server: connection reset by peer');
+    const next = await stream(2);
+    next.created();
+    next.events([{ revision: 5 }]);
+    await settle();
+    expect([revisions(record), record.error]).toEqual([[5], undefined]);
+  });
+
   test('ignores unanswered creations of a lost stream', async () => {
     const gone = follow({ startRevision: 4 });
     const fine = follow({ startRevision: 5 });

@@ -203,6 +203,8 @@ export class Watcher {
     // The client did not ask for this, because it removes a watch before it cancels it. Without a reason, or with a temporary
     // one, the watch can be started again.
     if (cancelReason === '' || findWireError(undefined, cancelReason)?.retry === 'unavailable') return 'recreate';
+    // etcd's grpc-proxy passes on the error of its own call when it has lost its member.
+    if (/^rpc error: code = (Unavailable|DeadlineExceeded) /.test(cancelReason)) return 'recreate';
     if (refusesToken(undefined, cancelReason)) return 'token-refused';
     if (!this.#isDenied && findWireError(undefined, cancelReason)?.key === 'permission-denied') {
       this.#isDenied = true;

@@ -38,6 +38,12 @@ import { Http2Stream, type StreamFailure } from './stream.ts';
 const headerListBytesMax = 64 * 1024;
 const streamWindow = 256 * 1024;
 const connectionWindow = 4 * 1024 * 1024;
+/**
+ * Limit for large requests that are being sent at once. Their frames alternate, so the server has to keep all of them
+ * unfinished, and it refuses too many.
+ */
+const uploadBytesMax = 32 * 1024 * 1024;
+const largeRequestBytes = 32 * 1024;
 
 const settings: ConnectionSettings = {
   announced: [
@@ -78,6 +84,8 @@ class ClientConnection implements Connection {
   readonly #fields = new Map<string, WeakMap<Metadata, Fields>>();
   /** Calls that wait for a connection, or for room on it. */
   #waiting: ClientCall[] = [];
+  /** Calls that wait for other large requests to be sent. Small ones overtake them. */
+  #waitingLarge: ClientCall[] = [];
   /** The current session, and earlier ones whose last calls are still open. */
   readonly #sessions = new Set<ClientSession>();
   #session: ClientSession | undefined;
@@ -208,18 +216,25 @@ class ClientConnection implements Connection {
 
   /** Sends waiting calls over `session` while it has room. */
   sendWaiting(session: ClientSession): void {
-    if (session !== this.#session || this.#waiting.length === 0) return;
+    if (session !== this.#session) return;
+    while (this.#waitingLarge.length > 0 && session.hasPlace && session.mayUpload()) {
+      const call = this.#waitingLarge.shift()!;
+      if (!call.isGivenUp) session.send(call);
+    }
+    if (this.#waiting.length === 0) return;
     let next = 0;
     while (next < this.#waiting.length && session.hasPlace) {
       const call = this.#waiting[next++]!;
-      if (!call.isGivenUp) session.send(call);
+      if (call.isGivenUp) continue;
+      if (call.requestBytes < largeRequestBytes || (this.#waitingLarge.length === 0 && session.mayUpload())) session.send(call);
+      else this.#waitingLarge.push(call);
     }
     if (next === this.#waiting.length) this.#waiting = [];
     else this.#waiting.splice(0, next);
   }
 
   get hasWaiting(): boolean {
-    return this.#waiting.length > 0;
+    return this.#waiting.length > 0 || this.#waitingLarge.length > 0;
   }
 
   #begin(call: ClientCall, path: string, metadata: Metadata = noMetadata): void {
@@ -270,7 +285,8 @@ class ClientConnection implements Connection {
   }
 
   #refuseWaiting(why: string): void {
-    const waiting = this.#waiting;
+    const waiting = [...this.#waitingLarge, ...this.#waiting];
+    this.#waitingLarge = [];
     this.#waiting = [];
     for (const call of waiting) call.finish(new StatusEnd(StatusCode.UNAVAILABLE, why, noFields, true));
   }
@@ -390,6 +406,8 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
   protected readonly lastTaken = 0;
   readonly #connection: ClientConnection;
   readonly #attempt: Attempt;
+  /** Calls with a large request that may not be sent completely yet. */
+  readonly #uploads = new Set<ClientCall>();
   #nextId = 1;
   #isLost = false;
   #isRef = true;
@@ -406,7 +424,18 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
     return !this.#isLost && this.streams.size < this.peerStreamsMax && this.hasRoom;
   }
 
+  /** Whether another large request may begin. */
+  mayUpload(): boolean {
+    let bytes = 0;
+    for (const call of this.#uploads) {
+      if (call.queuedBytes === 0) this.#uploads.delete(call);
+      else bytes += call.requestBytes;
+    }
+    return bytes < uploadBytesMax;
+  }
+
   send(call: ClientCall): void {
+    if (call.requestBytes >= largeRequestBytes) this.#uploads.add(call);
     const id = this.#nextId;
     this.#nextId += 2;
     this.remember(id, call);
@@ -469,7 +498,8 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
     this.#lose(explainGoaway(code, reason));
   }
 
-  protected onForgotten(): void {
+  protected onForgotten(call: ClientCall): void {
+    if (call.requestBytes >= largeRequestBytes) this.#uploads.delete(call);
     if (this.streams.size === 0 || this.#connection.hasWaiting) this.wake();
   }
 
@@ -520,6 +550,8 @@ const errorPageMs = 1_000;
 abstract class ClientCall extends Http2Stream implements Call, Timed {
   readonly deadline: number;
   fields: Fields = noFields;
+  /** Length of the request of a unary call. */
+  requestBytes = 0;
   /** Set when the client cancelled the call or its deadline passed. A waiting call is then not sent. */
   isGivenUp = false;
   protected isEnded = false;
@@ -747,6 +779,7 @@ class UnaryCall extends ClientCall {
   ) {
     super(connection, deadline);
     this.#request = request;
+    this.requestBytes = request.length;
     this.#done = done;
   }
 
