@@ -71,9 +71,15 @@ module.exports = {
       name: 'recipes-load-peers-behind-their-doors',
       comment: 'Who takes a lock need not have them installed.',
       severity: 'error',
-      from: { path: '^packages/recipes/src', pathNot: ['^packages/recipes/src/(flagd|grpc-js|openfeature|undici)\\.ts$', '\\.test\\.ts$'] },
+      from: {
+        path: '^packages/recipes/src',
+        pathNot: ['^packages/recipes/src/(flagd|grpc-js|services/grpc-zones|openfeature|undici)\\.ts$', '\\.test\\.ts$'],
+      },
       to: {
-        path: ['node_modules/(@grpc|@openfeature/server-sdk|undici)/', '^packages/recipes/src/(flagd|grpc-js|openfeature|undici)\\.ts$'],
+        path: [
+          'node_modules/(@grpc|@openfeature/server-sdk|undici)/',
+          '^packages/recipes/src/(flagd|grpc-js|services/grpc-zones|openfeature|undici)\\.ts$',
+        ],
       },
     },
     {
