@@ -119,7 +119,10 @@ async function keptFor(client: Namespace, seconds: number): Promise<Lease> {
   const lease = client.lease.grant({ ttlSeconds: 2 * seconds });
   byTime.set(seconds, { lease, since: runtime.monotonic() });
   lease.then(
-    (granted) => later(runtime, 2 * seconds * 1_000, () => void granted.revoke().catch(() => undefined), { background: true }),
+    (granted) => {
+      const cancel = later(runtime, 2 * seconds * 1_000, () => void granted.revoke().catch(() => undefined), { background: true });
+      granted.signal.addEventListener('abort', cancel);
+    },
     () => byTime.delete(seconds),
   );
   return await lease;
