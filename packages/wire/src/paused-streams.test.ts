@@ -18,10 +18,10 @@ const firstSeed = Number(process.env['SEED'] ?? 1);
 const runtime = systemRuntime();
 const kibibyte = 1024;
 const hugeBytes = 260 * kibibyte * kibibyte;
-const streams = 96;
+const streams = 128;
 const largestBytes = 300 * kibibyte;
 /** Enough for the paused streams to exceed every limit of a whole connection that is counted in tens of megabytes. */
-const bytesPerStep = 400 * kibibyte;
+const bytesPerStep = 300 * kibibyte;
 /** The receiver's window, the sender's queue, and a message on each side. */
 const inTransitMax = (256 + 64) * kibibyte + 2 * largestBytes + kibibyte;
 
@@ -166,7 +166,8 @@ describe.each(isProof ? pairs : pairs.slice(0, 1))('a %s client of a %s server',
     async (seed) => {
       const random = chance(seed);
       const { connection, flows } = await open(transport, serve);
-      const sizeOf = (): number => [0, random(100), random(20 * kibibyte), random(80 * kibibyte), random(largestBytes)][random(5)]!;
+      const sizeOf = (): number =>
+        random(100) === 0 ? random(largestBytes) : [0, random(100), random(20 * kibibyte), random(40 * kibibyte)][random(4)]!;
       const expectProgress = async (): Promise<void> => {
         const stuck = (): number[] => flows.flatMap((flow, at) => (flow.isPaused || flow.isDelivered ? [] : [at]));
         await vi.waitFor(() => expect(stuck()).toEqual([]), patiently);
@@ -178,7 +179,7 @@ describe.each(isProof ? pairs : pairs.slice(0, 1))('a %s client of a %s server',
         for (const flow of flows) {
           if (random(20) === 0) flow.setPaused(!flow.isPaused);
           // The first step fills every window. Later ones offer a few streams much more than they may keep.
-          const bytes = step === 0 ? bytesPerStep : random(60) === 0 ? 3 * inTransitMax : random(2);
+          const bytes = step === 0 ? bytesPerStep : random(100) === 0 ? 3 * inTransitMax : random(2);
           for (let left = bytes; left > 0; ) {
             const size = step > 0 && bytes === 1 ? 1 : sizeOf();
             flow.send(size);

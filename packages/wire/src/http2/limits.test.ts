@@ -116,7 +116,7 @@ describe('a client that does not read', () => {
     expect(rig.hear().goaways).toMatchObject([{ code: ENHANCE_YOUR_CALM }]);
   });
 
-  test('gets no further calls served while 16 MB of responses wait, and the rest once it reads', () => {
+  test('gets no further calls served while 12 MB of responses wait, and the rest once it reads', () => {
     const rig = new Rig();
     rig.socket.isRead = false;
     rig.say(...Array.from({ length: 1_000 }, (_, at) => call(at * 2 + 1, '/t.S/Fail')));

@@ -20,7 +20,7 @@ const headerListBytesMax = 64 * 1024;
 const streamWindow = 256 * 1024;
 const connectionWindow = 4 * 1024 * 1024;
 /** Limit for responses that wait for the connection as a whole. Above it, further calls wait: their responses could not leave either. */
-const unsentBytesMax = 16 * 1024 * 1024;
+const unsentBytesMax = 12 * 1024 * 1024;
 /** Limit for all responses of a connection, also those that wait for the window of their stream. Above it, stalled calls are ended. */
 const queuedBytesMax = 256 * 1024 * 1024;
 /** Time without room in its window after which a call counts as stalled. */
