@@ -1,6 +1,6 @@
 // Tests of schedule(), once() and lead() with outages, slow runs, wrong clocks, crashes and shutdowns.
 import { setTimeout as sleep } from 'node:timers/promises';
-import { type Lock, lead, leader, lock, once, type ScheduleOptions, schedule, tryLock } from '@conclave/recipes';
+import { campaign, type Lock, lead, leader, lock, once, type ScheduleOptions, schedule, tryLock } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
@@ -262,4 +262,24 @@ test('a lock that waits for its own holder is warned of', async () => {
   const nested = lock(client, 'stock', () => lock(client, 'stock', { timeoutMs: 11_000 }));
   await expect(c.run(nested)).rejects.toMatchObject({ code: 'lock-timeout' });
   expect(warnings.all).toEqual([{ code: 'CONCLAVE_LOCK_NESTED', message: expect.stringContaining('lock stock was taken here') }]);
+});
+
+// An unhandled rejection would fail this file.
+test('calls that nobody waits for end quietly when the client closes, and those that are awaited reject', async () => {
+  const [client, other] = [await c.client(), await c.client()];
+  const work = ({ signal }: Lock): Promise<void> => sleep(3_600_000, undefined, { signal });
+  await c.run(lock(other, 'taken'));
+  const calls = [
+    lock(client, 'taken'),
+    campaign(client, 'taken'),
+    lock(client, 'a', work),
+    tryLock(client, 'b', work),
+    once(client, 'c', work),
+  ];
+  await c.advance(1_000);
+  void schedule(client, 'job', everyMinute, () => undefined);
+  await client.close();
+  await c.advance(1_000);
+  expect((await Promise.allSettled(calls)).map(({ status }) => status)).toEqual(calls.map(() => 'rejected'));
+  expect(warnings.all).toEqual([]);
 });

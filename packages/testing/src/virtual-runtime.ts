@@ -107,7 +107,6 @@ export class VirtualRuntime implements Runtime {
    * @example
    * ```ts
    * const runtime = new VirtualRuntime();
-   * const runtime = new VirtualRuntime();
    * const loading = import('node:fs');
    * runtime.holdTime(loading);
    * await runtime.run(loading); // no virtual time passes

@@ -1,5 +1,5 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
-import { type Comparison, type ConclaveError, isConclaveError, retry, withCaller } from '@conclave/sdk';
+import { type Comparison, ConclaveError, isConclaveError, retry, withCaller } from '@conclave/sdk';
 import { beforeClose } from './closing.ts';
 import { forgetTaken, noteTaken } from './holder.ts';
 import { recipeError } from './kind.ts';
@@ -168,7 +168,8 @@ export class Held implements AsyncDisposable {
 
   #onClose(): void {
     const { kind, client, key: own } = this.place;
-    this.interrupt(withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: the client closes`), this.#taken));
+    const cause = new ConclaveError({ code: 'client-closed', message: 'the client is closed', outcome: 'not-applied' });
+    this.interrupt(withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: the client closes`, cause), this.#taken));
     if (this.#hasBody) return;
     this.giveBack().catch((error: unknown) => {
       client.runtime.log.warn({ err: error, key: own }, `a ${kind.noun} could not be released; it is freed when its lease expires`);

@@ -4,6 +4,7 @@ import { type ContendOptions, contend, contendNames } from '../contention/conten
 import { Held } from '../contention/held.ts';
 import { electionKind } from '../contention/kind.ts';
 import { writeTo } from '../contention/place.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
 
 export interface CampaignOptions extends ContendOptions {
   /** Value that observers of the election see. Default: empty. */
@@ -69,7 +70,11 @@ export class Leadership extends Held {
  * leadership.signal.addEventListener('abort', () => scheduler.stop());
  * ```
  */
-export async function campaign(client: Namespace, name: string, options?: CampaignOptions): Promise<Leadership> {
+export function campaign(client: Namespace, name: string, options?: CampaignOptions): Promise<Leadership> {
+  return quietAtClose(elect(client, name, options));
+}
+
+async function elect(client: Namespace, name: string, options: CampaignOptions | undefined): Promise<Leadership> {
   const { options: given = {}, body } = optionsAndBody(campaignOptions, [options]);
   if (body !== undefined) throw invalidArgument('campaign returns the leadership and does not run a function: use lead for that');
   const { place, revision } = await contend({ client, kind: electionKind, name }, given.value ?? '', given);

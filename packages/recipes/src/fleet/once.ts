@@ -1,6 +1,7 @@
 import { isConclaveError, type KeyValue, KnownOptions, type Lease, type Namespace, put } from '@conclave/sdk';
 import { assertClient, invalidArgument, namePart, optionsAndBody, toName } from '../contention/arguments.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
 import { later } from './later.ts';
 import { retryWhileHeld, writeUnder } from './under-lock.ts';
 
@@ -53,10 +54,18 @@ const keepSecondsMax = 4_500_000_000;
  */
 export function once(client: Namespace | undefined, name: string, body: OnceBody, options?: OnceOptions): Promise<OnceResult>;
 export function once(client: Namespace | undefined, name: string, options: OnceOptions | undefined, body: OnceBody): Promise<OnceResult>;
-export async function once(
+export function once(
   client: Namespace | undefined,
   given: string,
   ...rest: readonly (OnceOptions | OnceBody | undefined)[]
+): Promise<OnceResult> {
+  return quietAtClose(runOnce(client, given, rest));
+}
+
+async function runOnce(
+  client: Namespace | undefined,
+  given: string,
+  rest: readonly (OnceOptions | OnceBody | undefined)[],
 ): Promise<OnceResult> {
   const { options = {}, body } = optionsAndBody<OnceOptions, OnceBody>(onceOptions, rest);
   const { keepSeconds = daySeconds, fixed, ...lockOptions } = options;

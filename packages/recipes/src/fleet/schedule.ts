@@ -14,6 +14,7 @@ import { assertClient, invalidArgument, namePart, toName } from '../contention/a
 import { beforeClose } from '../contention/closing.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
 import { nowhere } from '../nowhere.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
 import { later } from './later.ts';
 import { addRun, doneOf, emptyRecord, messageOf, type RunRecord, readRecord, type ScheduledRun, writeRecord } from './run-record.ts';
 import { Timetable } from './timetable.ts';
@@ -78,12 +79,20 @@ const ttlSecondsMax = 9_000_000_000;
  * console.log(nightly.next, await nightly.runs());
  * ```
  */
-export async function schedule(
+export function schedule(
   client: Namespace | undefined,
   name: string,
   pattern: string,
   body: ScheduleBody,
   options: ScheduleOptions = {},
+): Promise<Schedule> {
+  return quietAtClose(open(client, name, { pattern, body, options }));
+}
+
+async function open(
+  client: Namespace | undefined,
+  name: string,
+  { pattern, body, options }: { readonly pattern: string } & Pick<ScheduleInit, 'body' | 'options'>,
 ): Promise<Schedule> {
   const objection = scheduleOptions.objection(options);
   if (objection !== undefined) throw invalidArgument(objection);

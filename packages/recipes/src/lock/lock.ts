@@ -4,6 +4,7 @@ import { type ContendOptions, contend, contendNames, contendOnce } from '../cont
 import { Held } from '../contention/held.ts';
 import { lockKind, recipeError } from '../contention/kind.ts';
 import { fixedLease, nowhere } from '../nowhere.ts';
+import { quietAtClose } from '../quiet-at-close.ts';
 
 export interface LockOptions extends ContendOptions {}
 
@@ -67,10 +68,18 @@ export function lock<Result>(
   options: LockOptions | undefined,
   body: (held: Lock) => Promise<Result>,
 ): Promise<Result>;
-export async function lock<Result>(
+export function lock<Result>(
   client: Namespace,
   name: string,
   ...given: readonly (LockOptions | LockBody<Result> | undefined)[]
+): Promise<Lock | Result> {
+  return quietAtClose(take(client, name, given));
+}
+
+async function take<Result>(
+  client: Namespace,
+  name: string,
+  given: readonly (LockOptions | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result> {
   const { options = {}, body } = optionsAndBody<LockOptions, LockBody<Result>>(lockOptions, given);
   const { place, revision } = await contend({ client, kind: lockKind, name }, '', options);
@@ -121,10 +130,18 @@ export function tryLock<Result>(
   body: LockBody<Result>,
 ): Promise<Result | undefined>;
 export function tryLock(client: Namespace, name: string, options?: TryLockOptions): Promise<Lock | undefined>;
-export async function tryLock<Result>(
+export function tryLock<Result>(
   client: Namespace,
   name: string,
   ...given: readonly (TryLockOptions | LockBody<Result> | undefined)[]
+): Promise<Lock | Result | undefined> {
+  return quietAtClose(tryToTake(client, name, given));
+}
+
+async function tryToTake<Result>(
+  client: Namespace,
+  name: string,
+  given: readonly (TryLockOptions | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result | undefined> {
   const { options = {}, body } = optionsAndBody<TryLockOptions, LockBody<Result>>(tryLockOptions, given);
   const won = await contendOnce({ client, kind: lockKind, name }, options);
