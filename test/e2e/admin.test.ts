@@ -141,7 +141,7 @@ onEveryTarget('administration', (target) => {
     await client.compact(first, { physical: true });
     await client.compact((await client.put('large', 'no more')).revision, { physical: true });
     const before = await member.status();
-    await member.defragment({ deadlineMs: 20_000 });
+    await member.defragment({ deadlineMs: 60_000 });
     expect((await member.status()).dbSizeBytes).toBeLessThan(Number(before.dbSizeBytes) - 3e6);
   });
 

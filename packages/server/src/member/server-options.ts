@@ -44,8 +44,8 @@ export interface ServerOptions extends Partial<Omit<MemberSettings, 'autoCompact
   /** Distinguishes clusters; part of the ids of the initial members. Default: `etcd-cluster`. */
   readonly clusterToken?: string;
   /**
-   * Receives the server's log. A pino logger can be passed as is. `false` silences the server. Default: the log of `runtime` if it
-   * has one. Otherwise work that is not being done is reported as process warnings, and nothing else is printed.
+   * Receives the server's log. A pino logger can be passed as is. `false` silences the server. Default: the log of `runtime`,
+   * which reports work that is not being done as process warnings, and prints nothing else.
    */
   readonly log?: Logger | false | undefined;
   /** Clocks, timers, randomness and log. Default: those of the system. */

@@ -87,9 +87,10 @@ describe('the option log', () => {
   const odd = { autoCompactionRetention: 1 };
 
   async function startBoth(options: Pick<ServerOptions, 'log'>): Promise<void> {
-    const runtime = new VirtualRuntime();
-    for (const start of [startServer, startCluster])
+    for (const start of [startServer, startCluster]) {
+      const runtime = new VirtualRuntime();
       await runtime.run((await runtime.run<{ close(): Promise<void> }>(start({ ...odd, ...options, runtime }))).close());
+    }
   }
 
   it('is not needed for one warning of a server, and one of a whole cluster', async () => {

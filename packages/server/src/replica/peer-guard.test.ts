@@ -60,7 +60,9 @@ describe('a member whose disk was restored to an earlier state', () => {
     receive(3, 100);
     expect([receive(4, 99), guard.isRefused(2n)]).toEqual([false, true]);
     receive(4, 99);
-    expect(errors).toEqual([{ member: '2', incarnation: 4, durableIndex: 99, seenIncarnation: 3, seenIndex: 100 }]);
+    expect(errors).toEqual([
+      { code: 'CONCLAVE_MEMBER_ROLLED_BACK', member: '2', incarnation: 4, durableIndex: 99, seenIncarnation: 3, seenIndex: 100 },
+    ]);
   });
 
   it.each([

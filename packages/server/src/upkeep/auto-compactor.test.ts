@@ -1,7 +1,6 @@
 import { CompactionRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
-import { loggingRuntime } from '@conclave/wire';
 import { describe, expect, it } from 'vitest';
 import type { Applied } from '../apply/apply.ts';
 import { AutoCompactor } from './auto-compactor.ts';
@@ -35,7 +34,7 @@ function running(autoCompactionMode: 'periodic' | 'revision', autoCompactionRete
     },
   };
   const compactor = new AutoCompactor({
-    runtime: loggingRuntime(runtime, undefined),
+    runtime,
     settings: { autoCompactionMode, autoCompactionRetention },
     mvcc,
     replica,
