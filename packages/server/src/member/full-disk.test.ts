@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process';
 import { mkdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type Init, KV, type MethodDescriptor } from '@conclave/protocol';
-import { eventually, ScratchDir } from '@conclave/testkit';
+import { captureWarnings, eventually, ScratchDir } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { type ConclaveCluster, startCluster } from './cluster.ts';
 
@@ -69,8 +69,9 @@ class Cluster implements AsyncDisposable {
   }
 }
 
-describe.skipIf(!mayMount)('a cluster', { timeout: 60_000 }, () => {
+describe.skipIf(!mayMount)('a cluster', () => {
   test('with all disks full at once refuses writes, loses no member, and recovers once there is space', async () => {
+    using warnings = captureWarnings();
     await using cluster = new Cluster();
     await cluster.start();
     cluster.fill(names);
@@ -84,6 +85,7 @@ describe.skipIf(!mayMount)('a cluster', { timeout: 60_000 }, () => {
     cluster.empty();
     await eventually('writes are taken again', async () => (await cluster.write(written)) === undefined);
     expect(cluster.ended).toEqual([]);
+    expect(warnings.codes()).toEqual(['CONCLAVE_DISK_FULL']);
   });
 
   test('with full disks at a majority keeps enough members to serve reads', async () => {
