@@ -1,6 +1,6 @@
 // Tests of clients whose store is replaced by an older or another one while they run.
 import { config, discover, flags, lock, observe, once } from '@conclave/recipes';
-import { type Client, prefix, put, type WatchOptions } from '@conclave/sdk';
+import { type Client, type Middleware, prefix, put, type WatchOptions } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
@@ -188,10 +188,24 @@ test.each([
   expect(warnings.codes()).toEqual(['CONCLAVE_ENDPOINTS_DISAGREE']);
 });
 
+test('a view on one of the servers that each run alone finds out that a write went to another', async () => {
+  for (const name of ['a', 'b']) await store.start({ name, initialCluster: { [name]: ['http://localhost:2380'] } });
+  const split = await store.connect({ endpoints: 'a,b' });
+  const views = await store.run(Promise.all([1, 2].map(() => split.view(prefix('k/')))));
+  await write(split, 'k/a', 'v');
+  await store.time.advance(10_000);
+  expect([views.map((view) => view.get('k/a')?.value), split.state.state]).toEqual([['v', 'v'], 'degraded']);
+});
+
 test('a member that only lags is not taken for a restored store', async () => {
   await using c = await cluster({ size: 3 });
   await c.run(async () => {
-    const reader = await c.client();
+    let calls = 0;
+    const counting: Middleware = ({ method }, next) => {
+      if (method === 'Range') calls++;
+      next();
+    };
+    const reader = await c.client({ middleware: [counting] });
     const lagging = ((await c.leader()) % 3) + 1;
     const seen: unknown[] = [];
     reader.watch('k').subscribe({ next: ({ value }) => seen.push(value), error: (error) => seen.push(error) });
@@ -205,6 +219,9 @@ test('a member that only lags is not taken for a restored store', async () => {
     const values = new Set<string | undefined>();
     for (let count = 0; count < 6; count++) values.add((await reader.get('k', { serializable: true }))?.value);
     expect(values).toEqual(new Set(['1', undefined]));
+    // Each old response raises a doubt, but the member is checked by one call at a time.
+    for (let count = 0; count < 90; count++) await reader.get('k', { serializable: true }).then(() => c.advance(400));
+    expect(calls - 96).toBeLessThan(40);
     c.disconnect(reader);
     await c.advance(5_000);
     c.heal();

@@ -88,6 +88,29 @@ describe('times that pass while the store is away or a run takes long', () => {
     expect([ran, warnings.codes().includes('CONCLAVE_JOB_SKIPPED')]).toEqual([times, times.length === 0]);
   });
 
+  test('are warned of by every process while a run hangs', async () => {
+    for (const _ of [1, 2]) await join(everyMinute, { work: () => new Promise(() => {}) });
+    await advanceTo(3.5);
+    expect([ran, warnings.all.map(({ code }) => code)]).toEqual([[1], ['CONCLAVE_JOB_LATE', 'CONCLAVE_JOB_LATE']]);
+  });
+
+  test('are warned of if every run skips some, however recent they are', async () => {
+    await join('*/5 * * * * *', { work: (client) => wait(client, 22_000) });
+    await advanceTo(2);
+    expect(warnings.codes()).toEqual(['CONCLAVE_JOB_SKIPPED']);
+  });
+
+  test.each([
+    [{}, ['CONCLAVE_JOB_SKIPPED']],
+    [{ missed: 'skip' }, []],
+  ] as const)('are warned of after a restart across the time of a rare job, with the options %j: %j', async (options, codes) => {
+    await c.run((await join('1 0 * * *')).job.close());
+    await advanceTo(1.05);
+    await join('1 0 * * *', options);
+    await advanceTo(2);
+    expect([ran, warnings.codes()]).toEqual([[], codes]);
+  });
+
   test('print nothing if the outage is short', async () => {
     const { client } = await join('*/5 * * * * *');
     await advanceTo(0.5);
@@ -151,7 +174,8 @@ describe('schedule()', () => {
     const { job } = await join(pattern);
     await advanceTo(5);
     expect([ran, job.next, warnings.all]).toEqual([[2], new Date(start + 2 * minute), []]);
-    await expect(join(pattern)).rejects.toThrow('its last time has passed');
+    await expect(c.run(schedule(await c.client(), 'new', pattern, () => undefined))).rejects.toThrow('its last time has passed');
+    await join(pattern);
     await join(pattern, { missed: 'last' });
     await advanceTo(6);
     expect(ran).toEqual([2]);
@@ -169,7 +193,7 @@ describe('schedule()', () => {
 
   test.each([
     ['a message of 2 MB', new Error('x'.repeat(2_000_000)), `${'x'.repeat(999)}…`],
-    ['an object without a text', Object.create(null), 'a value that has no text'],
+    ['an object without a text', Object.create(null), '[Object: null prototype] {}'],
   ])('records %s, and runs each time once', async (_, thrown, error) => {
     const { job } = await join(everyMinute, { work: () => Promise.reject(thrown) });
     await advanceTo(3.5);
@@ -196,16 +220,28 @@ describe('schedule()', () => {
     expect(warnings.codes()).toEqual(['CONCLAVE_JOB_INTERRUPTED']);
   });
 
-  test.each(['skip', 'last'] as const)('repeats at its start a run that a crash cut short, with missed: %s', async (missed) => {
-    const first = await join('1 * * * *', { missed, work: () => new Promise(() => {}) });
+  test.each([
+    ['1 * * * *', 'skip'],
+    ['1 * * * *', 'last'],
+    ['2000-01-01T00:01:00', 'skip'],
+  ] as const)('repeats at its start a run of "%s" that a crash cut short, with missed: %s', async (pattern, missed) => {
+    const first = await join(pattern, { missed, work: () => new Promise(() => {}) });
     await advanceTo(1.1);
     c.crash(first.client);
-    await join('1 * * * *', { missed });
+    await join(pattern, { missed });
     await advanceTo(2);
     expect(ran).toEqual([1, 1]);
   });
 
-  test('rejects an invalid ttlSeconds at its start', async () => {
+  test('runs on a store whose writes take longer than its start waits', async () => {
+    await using slow = await cluster({ delayMs: [1_100, 1_100] });
+    const client = await slow.client({ deadlineMs: 20_000, keepaliveTimeoutMs: 20_000 });
+    await slow.run(schedule(client, 'job', everyMinute, () => void ran.push(1), { ttlSeconds: 30 }));
+    await slow.until(() => ran.length > 0, { deadlineMs: 2 * minute });
+  });
+
+  test('rejects an invalid ttlSeconds, and a day that does not exist, at its start', async () => {
+    await expect(join('2000-02-30T03:00:00')).rejects.toThrow('the day 2000-02-30 does not exist');
     await expect(join(everyMinute, { ttlSeconds: 0.5 })).rejects.toMatchObject({ code: 'invalid-argument' });
   });
 });

@@ -16,6 +16,15 @@ it('emits a line with a code as a process warning, with its cause', () => {
   expect(emitted).toMatchObject([{ name: 'ConclaveWarning', code: 'CONCLAVE_A', message: 'the job "a" failed (disk full).', cause: err }]);
 });
 
+it.each([
+  [new Error('fetch failed', { cause: new Error('ECONNREFUSED') }), 'fetch failed: ECONNREFUSED'],
+  [new AggregateError([new Error('first')]), 'AggregateError: first'],
+  [{ status: 500 }, '{ status: 500 }'],
+])('describes what was thrown (case %#)', (err, text) => {
+  warningLog(systemRuntime()).warn({ code: 'CONCLAVE_A', err }, 'failed');
+  expect(emitted[0]?.message).toBe(`failed (${text}).`);
+});
+
 it('drops lines without a code of its own, and lines below the level warn', () => {
   const log = warningLog(systemRuntime());
   log.warn({}, 'an endpoint was lost');

@@ -1,3 +1,4 @@
+import { inspect } from 'node:util';
 import { ConclaveError, isConclaveError, type KeyValue, type Logger } from '@conclave/sdk';
 
 /** Run of a schedule, by any process of the fleet. */
@@ -115,11 +116,9 @@ export function readRecord({ key, value, modRevision }: KeyValue, log: Logger): 
 
 /** Returns the message of anything that was thrown. */
 export function messageOf(error: unknown): string {
-  try {
-    return typeof error === 'object' && error !== null && 'message' in error ? String(error.message) : String(error);
-  } catch {
-    return 'a value that has no text';
-  }
+  if (typeof error !== 'object' || error === null) return String(error);
+  const { message, name } = error as Partial<Error>;
+  return String(message || name || inspect(error, { depth: 1, breakLength: Number.POSITIVE_INFINITY }));
 }
 
 /** Cuts the error, and adds the form for JSON. That is not enumerable, so the run still compares as a plain object. */

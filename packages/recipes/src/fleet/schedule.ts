@@ -56,6 +56,10 @@ const startMs = 2_000;
 const lateMs = 60_000;
 /** Age from which a skipped time is worth a warning. Shorter outages stay quiet. */
 const skipWarnedMs = 30_000;
+/** Number of runs in a row that each skip a time, from which that is worth a warning at any age. */
+const skipsWarned = 3;
+/** Period from which a time that passed before the start is worth a warning. */
+const rareMs = 3_600_000;
 /** Difference between clocks that is worth a warning. */
 const skewWarnedMs = 10_000;
 /** Number of times that one process repeats a run that ends without its lock. */
@@ -105,8 +109,6 @@ async function open(
     throw invalidArgument(`ttlSeconds must be an integer from 1 to ${ttlSecondsMax}, not ${ttlSeconds}`);
   const store = client ?? (await nowhere());
   const timetable = await Timetable.load(pattern, options.timezone ?? 'UTC', store.runtime);
-  if (missed === 'skip' && fixed === undefined && timetable.after(store.runtime.wall()) === undefined)
-    throw invalidArgument(`the schedule "${pattern}" never runs: its last time has passed`);
   const made = new Schedule({ client: store, name: text, timetable, body, options });
   await made.start();
   return made;
@@ -146,6 +148,10 @@ export class Schedule implements AsyncDisposable {
   #isPending = false;
   /** Skipped times up to this one need no warning: the process was not running, or has warned. */
   #accountedTo: number;
+  /** Number of runs in a row before which a time was skipped. */
+  #skips = 0;
+  /** Scheduled time of the run that this process makes or waits for. */
+  #busyWith: number | undefined;
   /** A record that is ahead of the clock, and whether it has stayed unchanged for a whole period. */
   #ahead: { readonly newest: string; hasStood: boolean; readonly cancel: () => void } | undefined;
   /** The last run that ended here, until that is recorded. Its body is not called again if it is certain to be complete. */
@@ -189,7 +195,8 @@ export class Schedule implements AsyncDisposable {
   }
 
   /**
-   * Ends the schedule in this process, so that no further run starts here. Resolves when the current run has ended. Closing the
+   * Ends the schedule in this process, so that no further run starts here. Resolves when the current run has ended, so the
+   * body must not await it. Closing the
    * client has the same effect, and waits for up to 2 s.
    */
   async close(): Promise<void> {
@@ -215,13 +222,13 @@ export class Schedule implements AsyncDisposable {
     }
     let rest: (() => Promise<void>) | undefined;
     try {
-      await this.#begin();
+      await this.#begin(startMs);
     } catch (error) {
       if (!signal.aborted && !isRetryable(error, 'no-space')) {
         await this.close();
         throw error;
       }
-      rest = () => this.#begin();
+      rest = () => this.#begin(undefined);
     }
     if (signal.aborted) return;
     this.#working = this.#work(rest);
@@ -229,9 +236,9 @@ export class Schedule implements AsyncDisposable {
   }
 
   /** Checks the permissions, records when the schedule was first used, and finds what is left from before the start. */
-  async #begin(): Promise<void> {
+  async #begin(deadlineMs: number | undefined): Promise<void> {
     const { client, options, timetable } = this.#init;
-    const within = { signal: this.#closing.signal, deadlineMs: startMs };
+    const within = { signal: this.#closing.signal, deadlineMs };
     const first = put(this.#record, writeRecord(emptyRecord(this.#accountedTo)));
     // The server checks the permissions of a branch even if it is not taken.
     const never = key(prefix(`${this.#queue}/`)).version.lessThan(0);
@@ -241,11 +248,19 @@ export class Schedule implements AsyncDisposable {
       .then(first, put(`${this.#queue}/0`, ''))
       .commit(within);
     const record = await this.#read(within);
+    const { missed = 'skip' } = options;
     if (record === undefined) {
+      if (missed === 'skip' && this.#after(this.#accountedTo) === undefined)
+        throw invalidArgument(`the schedule "${this.name}" never runs: its last time has passed`);
       await client.txn().if(key(this.#record).missing()).then(first).commit(within);
       return;
     }
-    if ((options.missed ?? 'skip') !== 'skip') this.#due ??= timetable.latest(lastOf(record), this.#lookedAt);
+    const latest = timetable.latest(lastOf(record), this.#accountedTo);
+    if (missed !== 'skip') this.#due ??= latest;
+    else if (options.missed === undefined && latest !== undefined && (this.#after(latest) ?? Number.POSITIVE_INFINITY) - latest >= rareMs) {
+      const text = "skips a run, because no process was running. Set missed: 'last' to make up for such a run, or 'skip' to accept it";
+      this.#warn('CONCLAVE_JOB_SKIPPED', text, `it was due at ${new Date(latest).toISOString()}`);
+    }
     // The last run may have been cut short.
     this.#isPending = true;
   }
@@ -259,8 +274,16 @@ export class Schedule implements AsyncDisposable {
     this.#cancelTimer = later(runtime, Math.min(clockCheckMs, Math.max(0, next - runtime.wall())), () => {
       this.#look();
       this.#wait();
+      this.#warnIfBehind();
       if (this.#isPending) this.#working ??= this.#work();
     });
+  }
+
+  #warnIfBehind(): void {
+    const waiting = this.#busyWith === undefined ? undefined : this.#after(this.#busyWith);
+    if (waiting === undefined || this.#lookedAt - waiting < skipWarnedMs) return;
+    const text = 'is behind, because a run hangs or takes longer than the interval. Give the job a time limit, or run it less often';
+    this.#warn('CONCLAVE_JOB_LATE', text, `the run for ${new Date(waiting).toISOString()} has not started`);
   }
 
   /** Notes the scheduled times that have passed since the last look at the clock. */
@@ -307,7 +330,8 @@ export class Schedule implements AsyncDisposable {
   async #runDue(): Promise<void> {
     const { client, options } = this.#init;
     const { signal } = this.#closing;
-    if (this.#nextOf((await this.#read({ signal })) ?? this.#newRecord()) === undefined) return;
+    this.#busyWith = this.#nextOf((await this.#read({ signal })) ?? this.#newRecord());
+    if (this.#busyWith === undefined) return;
     await lock(client, this.#queue, { ttlSeconds: options.ttlSeconds, signal }, async (held) => {
       while (!signal.aborted) {
         const record = (await retryWhileHeld(client, held, (within) => this.#read(within))) ?? this.#newRecord();
@@ -315,9 +339,13 @@ export class Schedule implements AsyncDisposable {
         const due = this.#due;
         const dueAt = this.#nextOf(record);
         if (dueAt === undefined || signal.aborted) return;
+        this.#busyWith = dueAt;
+        this.#skips = (this.#after(lastOf(record)) ?? dueAt) < dueAt ? this.#skips + 1 : 0;
         await this.#run(held, record, dueAt);
         if (dueAt === due) return;
       }
+    }).finally(() => {
+      this.#busyWith = undefined;
     });
   }
 
@@ -352,7 +380,11 @@ export class Schedule implements AsyncDisposable {
     const periodMs = (this.#after(due) ?? Number.POSITIVE_INFINITY) - due;
     const isTooLate = options.missed !== 'last' && now - due > Math.max(lateMs, periodMs / 2);
     const skipped = this.#after(Math.max(before, this.#accountedTo));
-    if (skipped !== undefined && (skipped < due || (isTooLate && skipped === due)) && now - skipped >= skipWarnedMs) {
+    if (
+      skipped !== undefined &&
+      (skipped < due || (isTooLate && skipped === due)) &&
+      (now - skipped >= skipWarnedMs || this.#skips >= skipsWarned)
+    ) {
       this.#accountedTo = due;
       const text = "skips runs, because a run took long, the store was away or a clock jumped. Use missed: 'all' to make up for them";
       this.#warn('CONCLAVE_JOB_SKIPPED', text, `the first was due at ${new Date(skipped).toISOString()}`);

@@ -24,6 +24,9 @@ export class Timetable {
     } catch (cause) {
       throw invalidArgument(`"${pattern}" is not a valid schedule in the time zone ${timezone}: ${messageOf(cause)}`);
     }
+    // A date such as the 30th of February would become a day in March.
+    const day = /^\d{4}-\d\d-\d\d/.exec(pattern)?.[0];
+    if (day !== undefined && new Date(day).toJSON()?.startsWith(day) !== true) throw invalidArgument(`the day ${day} does not exist`);
     if (first === undefined) throw invalidArgument(`the schedule "${pattern}" never runs`);
     return timetable;
   }

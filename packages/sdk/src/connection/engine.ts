@@ -50,8 +50,8 @@ export class Engine implements CallHost {
   readonly meter: Meter | undefined;
   /** False once a server has replied that it does not implement range streams. */
   hasRangeStreams = true;
-  /** False once a server has given a watch another id than the client chose, as etcd's grpc-proxy does. */
-  keepsWatchIds = true;
+  /** False once a server has given a watch another id than the client chose, as etcd's grpc-proxy does. Undefined at first. */
+  keepsWatchIds: boolean | undefined;
   readonly #options: EngineOptions;
   readonly #members = new Map<string, Engine>();
   readonly #deadlineMs: number;

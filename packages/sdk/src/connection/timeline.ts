@@ -46,6 +46,8 @@ const checkMs = 1_000;
 const { range } = KV.methods;
 const { status } = Maintenance.methods;
 
+type Method = typeof range | typeof status;
+
 /**
  * Follows the revisions and the cluster id in responses, and notices when they stop making sense: after a restore, after the loss of
  * a volume, or when the endpoints are separate stores.
@@ -58,7 +60,8 @@ export class Timeline {
   readonly #listeners = new Set<(change: StoreChange) => void>();
   #seen: Seen = { revision: 0, era: 0, endpoint: undefined, connectionNumber: 0 };
   #clusterId = 0n;
-  #doubtedAt = Number.NEGATIVE_INFINITY;
+  /** Earliest time of the next check after a doubt, for each endpoint; Infinity while one is pending. */
+  readonly #calmUntil = new WeakMap<Endpoint, number>();
 
   constructor(engine: Host) {
     this.#engine = engine;
@@ -98,21 +101,23 @@ export class Timeline {
     this.#notify(false, 'the cluster has a new id, as after a restore: read the keys again', revision);
   }
 
-  /** Checks a member that answered a read that may have been local with an old revision, at most once a second. */
+  /** Checks a member that reported an old revision, unless that is being done or was done within the last second. */
   doubt(endpoint: Endpoint, keyOf: () => Uint8Array | undefined): void {
-    const now = this.#engine.runtime.monotonic();
-    if (now - this.#doubtedAt < checkMs) return;
-    this.#doubtedAt = now;
+    const { runtime } = this.#engine;
+    if (runtime.monotonic() < (this.#calmUntil.get(endpoint) ?? 0)) return;
     const key = keyOf();
-    if (key !== undefined) this.check(endpoint, key);
+    if (key === undefined) return;
+    this.#calmUntil.set(endpoint, Number.POSITIVE_INFINITY);
+    this.check(endpoint, key, () => this.#calmUntil.set(endpoint, runtime.monotonic() + checkMs));
   }
 
   /** Finds out whether the store behind `endpoint` went back, or the member only lags. The user must be allowed to read `key`. */
-  check(endpoint: Endpoint, key: Uint8Array): void {
+  check(endpoint: Endpoint, key: Uint8Array, done?: () => void): void {
     const before = this.#seen;
-    this.#ask(endpoint, range.path, range.input.encode({ key, limit: 1, keysOnly: true }), (response) =>
-      this.observe(response && range.output.decode(response).header, endpoint, before, 'same'),
-    );
+    this.#ask(endpoint, range, range.input.encode({ key, limit: 1, keysOnly: true }), (header) => {
+      done?.();
+      this.observe(header, endpoint, before, 'same');
+    });
   }
 
   #onBehind(revision: number, endpoint: Endpoint, before: Seen): void {
@@ -130,8 +135,7 @@ export class Timeline {
     if (!mayBeSplit) warn();
     this.#goBack(`the store went back in time: it ${reason}`, revision, endpoint);
     if (!mayBeSplit) return;
-    this.#ask(witness, status.path, status.input.encode({}), (response) => {
-      const header = response && status.output.decode(response).header;
+    this.#ask(witness, status, status.input.encode({}), (header) => {
       if (header === undefined || header.revision < before.revision) {
         warn();
         return;
@@ -158,7 +162,7 @@ export class Timeline {
   }
 
   /** Calls one endpoint until it answers or refuses, or the connection ends. */
-  #ask(endpoint: Endpoint, path: string, request: Uint8Array, done: (response: Uint8Array | undefined) => void): void {
+  #ask(endpoint: Endpoint, method: Method, request: Uint8Array, done: (header: Header | undefined) => void): void {
     const engine = this.#engine;
     const { connectionNumber } = endpoint;
     const send = (): void => {
@@ -167,11 +171,20 @@ export class Timeline {
         done(undefined);
         return;
       }
-      engine.callAt(endpoint, path, request, (response, error) => {
+      engine.callAt(endpoint, method.path, request, (response, error) => {
         if (isRetryable(error)) engine.runtime.timer(checkMs, send, { background: true });
-        else if (!engine.isClosed) done(response);
+        else if (!engine.isClosed) done(response && headerIn(method, response));
       });
     };
     send();
+  }
+}
+
+function headerIn({ output }: Method, response: Uint8Array): Header | undefined {
+  try {
+    return output.decode(response).header;
+  } catch {
+    // An unreadable response proves nothing. The user's own calls report such a server.
+    return undefined;
   }
 }

@@ -12,10 +12,12 @@ type Need = readonly [access: 'read' | 'write', keys: Keys];
 const namedMax = 6;
 const keyCharactersMax = 200;
 
-/** Adds the keys of a refused call, and the permissions that they need, to the error `permission-denied`. */
+/** Adds the keys of a refused call, and the permissions that they need, to `permission-denied`, and the cure to `user-empty`. */
 export function withPermissionsOfCall(error: ConclaveError, path: string, request: Uint8Array): ConclaveError {
-  if (error.code !== 'permission-denied') return error;
   const { range, put, deleteRange, txn } = KV.methods;
+  if (error.code === 'user-empty' && [range, put, deleteRange, txn].some((method) => method.path === path))
+    return extended(error, 'authentication is enabled. Pass the option credentials, or a client certificate');
+  if (error.code !== 'permission-denied') return error;
   if (path === range.path) return withNeeds(error, [['read', range.input.decode(request)]]);
   if (path === put.path) return withNeeds(error, needsOfWrite(put.input.decode(request)));
   if (path === deleteRange.path) return withNeeds(error, needsOfWrite(deleteRange.input.decode(request)));
@@ -59,9 +61,11 @@ function withNeeds(error: ConclaveError, needs: readonly Need[]): ConclaveError 
   if (named.length === 0) return error;
   const more = named.length > namedMax ? `, and ${named.length - namedMax} more` : '';
   const needed = `this needs the permission ${named.slice(0, namedMax).join(', ')}${more}`;
-  const { code, outcome, grpcCode } = error;
-  const message = `${error.message}: ${needed}. Grant it to a role of this user, as with "etcdctl role grant-permission"`;
-  return new ConclaveError({ code, message, outcome, grpcCode });
+  return extended(error, `${needed}. Grant it to a role of this user, as with "etcdctl role grant-permission"`);
+}
+
+function extended({ code, message, outcome, grpcCode }: ConclaveError, more: string): ConclaveError {
+  return new ConclaveError({ code, message: `${message}: ${more}`, outcome, grpcCode });
 }
 
 function nameOf({ key, rangeEnd }: Keys): string {

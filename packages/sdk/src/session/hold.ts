@@ -54,6 +54,7 @@ export abstract class Hold implements AsyncDisposable {
   /** For logs and error messages. */
   readonly #name: string;
   readonly #state: ObservableState<HoldState>;
+  readonly #trouble: string;
   readonly #failure: LastingFailure;
   #sessionLease: SessionLease | undefined;
   /** Pending work for the present lease or an earlier one. */
@@ -67,7 +68,9 @@ export abstract class Hold implements AsyncDisposable {
   constructor(host: HoldHost, name: string) {
     this.host = host;
     this.#name = name;
-    this.#failure = new LastingFailure(host.engine.runtime, `a session cannot establish its hold (${name})`);
+    // Without the lease in the name of a session's own key, so that each new lease does not count as a new cause.
+    this.#trouble = `a session cannot establish its hold (${name.replace(/(?<=conclave\/session\/)[\da-f]+$/, '…')})`;
+    this.#failure = new LastingFailure(host.engine.runtime, this.#trouble);
     this.#state = new ObservableState<HoldState>({ state: 'pending' }, ['released'], () => host.onSubscription());
   }
 
@@ -231,10 +234,7 @@ export abstract class Hold implements AsyncDisposable {
   protected set(state: HoldState): void {
     if (state.state === 'failed') {
       const { error } = state;
-      this.host.namespace.runtime.log.warn(
-        { code: 'CONCLAVE_HOLD_FAILED', err: error, hold: this.#name },
-        `a session cannot establish its hold (${this.#name})`,
-      );
+      this.host.namespace.runtime.log.warn({ code: 'CONCLAVE_HOLD_FAILED', err: error, hold: this.#name }, this.#trouble);
     }
     this.#state.set(state);
   }

@@ -50,6 +50,10 @@ export class WatchStream {
   #unsent: Watcher[] = [];
   /** The newest revision that the client had seen when the stream was opened; 0 once the member was compared with it. */
   #seenRevision = 0;
+  /** The same when progress was last requested. */
+  #expectedProgress = 0;
+  /** Set when a response could not be assigned to its creation. */
+  #isInDoubt = false;
   #isOpen = false;
   #isPaused = false;
   #hasBroken = false;
@@ -74,7 +78,7 @@ export class WatchStream {
 
   /** Whether the server is known to be etcd's grpc-proxy, which ignores progress requests. */
   get isProxied(): boolean {
-    return !this.#engine.keepsWatchIds;
+    return this.#engine.keepsWatchIds === false;
   }
 
   /** Returns by how many revisions the slowest watch is behind, if the store is at revision `seen`. */
@@ -121,6 +125,7 @@ export class WatchStream {
 
   /** Requests progress. The server may not answer, and never does while a watch is catching up. */
   requestProgress(): void {
+    this.#expectedProgress = this.#engine.timeline.seen.revision;
     this.#stream.write(WatchRequest.encode({ progressRequest: {} }));
   }
 
@@ -147,12 +152,12 @@ export class WatchStream {
   }
 
   #create(watcher: Watcher): void {
-    if (!this.#engine.keepsWatchIds && this.#unanswered.length > 0) {
+    if ((this.isProxied || this.#isInDoubt) && this.#unanswered.length > 0) {
       this.#unsent.push(watcher);
       return;
     }
     this.#unanswered.push(watcher);
-    if (this.#engine.keepsWatchIds) this.#bind(watcher, watcher.id + idOffset);
+    if (!this.isProxied) this.#bind(watcher, watcher.id + idOffset);
     this.#stream.write(WatchRequest.encode({ createRequest: watcher.createRequest(watcher.id + idOffset) }));
   }
 
@@ -165,13 +170,12 @@ export class WatchStream {
     const watcher = this.#unanswered.shift();
     if (watcher === undefined) return undefined;
     const serverId = Number(watchId);
-    if (!canceled && serverId !== watcher.id + idOffset) {
-      this.#engine.keepsWatchIds = false;
-      // The response may be for any of the pending creations.
-      if (this.#unanswered.length > 0) {
-        this.#stream.reopen();
-        return undefined;
-      }
+    if (!canceled && !this.isProxied) this.#engine.keepsWatchIds = serverId === watcher.id + idOffset;
+    // The response may be for any of the pending creations.
+    if (this.#engine.keepsWatchIds !== true && this.#unanswered.length > 0) {
+      this.#isInDoubt = true;
+      this.#stream.reopen();
+      return undefined;
     }
     while (this.#unanswered.length === 0 && this.#unsent.length > 0) {
       const next = this.#unsent.shift() as Watcher;
@@ -179,7 +183,7 @@ export class WatchStream {
     }
     if (canceled || this.#watchers.get(watcher) === serverId) return watcher;
     if (this.#watchers.has(watcher)) this.#bind(watcher, serverId);
-    else if (!this.#engine.keepsWatchIds) this.#cancel(serverId);
+    else if (this.isProxied) this.#cancel(serverId);
     return watcher;
   }
 
@@ -248,6 +252,9 @@ export class WatchStream {
   }
 
   #onProgress(revision: number): void {
+    const { endpoint } = this.#stream;
+    const [first] = this.#watchers.keys();
+    if (revision < this.#expectedProgress && endpoint !== undefined) this.#engine.timeline.doubt(endpoint, () => first?.key);
     for (const watcher of this.#watchers.keys()) watcher.catchUp();
     this.#owner?.onProgress(revision);
   }

@@ -604,6 +604,18 @@ describe('a server that numbers the watches itself', () => {
     expect([revisions(first), revisions(second), server.cancels()]).toEqual([[7], [8], [0n]]);
   });
 
+  test('cannot have a refusal taken for that of another watch', async () => {
+    const [allowed, refused] = [follow(), follow()];
+    (await stream()).refuse('etcdserver: mvcc: watcher range is empty');
+    const server = await stream(2);
+    send({ watchId: 0n, created: true });
+    server.refuse('etcdserver: mvcc: watcher range is empty');
+    event(0n, 7);
+    await settle();
+    expect([revisions(allowed), allowed.error, revisions(refused)]).toEqual([[7], undefined, []]);
+    expect(refused.error).toMatchObject({ message: expect.stringContaining('range is empty') });
+  });
+
   test('gets one creation at a time, because it may answer several in any order', async () => {
     const [first, second, third] = [follow(), follow(), follow()];
     await stream();

@@ -152,7 +152,10 @@ class ClientConnection implements Connection {
       call?.cancel();
       done(isAlive);
     };
-    const timer = patientTimer(this.runtime, timeoutMs, () => answer(false), { background: true });
+    const session = this.#session;
+    const dataFrames = session?.dataFrames;
+    // The answer may wait behind large responses. Their data shows as well that the server is alive.
+    const timer = patientTimer(this.runtime, timeoutMs, () => answer(session?.dataFrames !== dataFrames), { background: true });
     const ask = (state: ConnectionState): void => {
       if (state === 'failed' || state === 'closed') answer(false);
       if (state !== 'ready') return;

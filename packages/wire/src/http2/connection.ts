@@ -80,6 +80,8 @@ interface HeaderBlock {
  * code of RFC 9113.
  */
 export abstract class Http2Connection<H, S extends Multiplexed> {
+  /** Number of DATA frames received so far. */
+  dataFrames = 0;
   readonly output: Output;
   readonly encoder: HpackEncoder = new HpackEncoder();
   /** Bytes that may still be sent on the whole connection. */
@@ -418,6 +420,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     if (!this.#hasSettings && type !== FrameType.SETTINGS) throw protocolError('the first frame was not SETTINGS');
     switch (type) {
       case FrameType.DATA:
+        this.dataFrames++;
         this.#onData(id, flags, bytes, at, end);
         break;
       case FrameType.HEADERS:
