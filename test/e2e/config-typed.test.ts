@@ -232,3 +232,56 @@ describe('a path that the schema does not have', () => {
     expectTypeOf<ConfigOptions<typeof schema>>().toExtend<ConfigOptions>();
   });
 });
+
+describe('a schema with a fallback', () => {
+  test.each<Place>(['store', 'env', 'yaml', 'json', 'object'])('gets the reading that it accepts from the place "%s"', async (place) => {
+    expect(await read(place, z.number().catch(3), '500')).toEqual({ value: 500 });
+    expect(await read(place, z.string().catch('c'), '12345')).toEqual({ value: '12345' });
+    expect(await read(place, z.boolean().catch(false), '1')).toEqual({ value: true });
+    expect(await read(place, z.number().catch(3), '3')).toEqual({ value: 3 });
+    expect(await read(place, z.array(z.number()).catch([]), '[1]')).toEqual({ value: [1] });
+    for (const text of ['500', '"many"', '[1]'])
+      expect(await read(place, z.number().max(9).catch(3), text)).toEqual({ reason: expect.stringContaining('by its fallback') });
+  });
+});
+
+test('a setting named by works, and a key sort/by is reported', async () => {
+  const schema = z.object({ by: z.string().default('-'), sort: z.object({ by: z.string() }) });
+  await using settings = await config(store, 'cart', { schema, defaults: { sort: { by: '-' } } });
+  const first = await settings.set('by', 'x', { layer: 'service', by: 'ada' });
+  expect([settings.value.by, settings.why('by')?.by]).toEqual(['x', 'ada']);
+  await settings.set('by', 'y', { layer: 'service' });
+  await settings.rollBack(first, { layer: 'service' });
+  await settings.set('sort', { by: 'name' }, { layer: 'service', by: 'ada' });
+  expect([settings.value.by, settings.state.issues]).toEqual(['x', []]);
+  await store.put(`${own}/sort/by`, 'price');
+  await eventually('the key is reported', () => settings.state.issues.length > 0);
+  expect(settings.state.issues).toMatchObject([{ path: 'sort.by', key: `${own}/sort/by`, reason: expect.stringContaining('write .by') }]);
+});
+
+test.each(['abc,hunter2', 'abc, hunter2', 'abc,hunter2: x', 'abc,[hunter2]', ',hunter2'])(
+  'no message quotes a part of the YAML value %s within braces',
+  async (text) => {
+    using warnings = captureWarnings();
+    const file = fileWith('comma.yaml', `# cart\ndb: {pw: ${text}}\n`);
+    const pw = z.string().nullable();
+    for (const db of [z.object({ pw }), z.strictObject({ pw }), z.object({ pw }).catchall(z.never())]) {
+      for (const secret of [[], ['db.pw'], ['db']]) {
+        const told = await config(store, 'cart', { schema: z.object({ db }), file, secret }).then(
+          (settings) => settings.close().then(() => JSON.stringify(settings.state.issues)),
+          (error) => `${error.message} ${JSON.stringify(error.details)}`,
+        );
+        expect(told).toMatch(secret.length > 0 ? /line 2|secret/ : /line 2/);
+        expect(told).not.toContain('hunter2');
+      }
+    }
+    expect(warnings.all.filter(({ message }) => message.includes('hunter2'))).toEqual([]);
+  },
+);
+
+test('a name that occurs twice in a JSON file is reported, and its last value counts', async () => {
+  const file = fileWith('twice.json', '{"a": 1, "b": [{"a": "{"}, {"a": "a"}],\n"\\u0061": 2}');
+  await using settings = await config(store, 'cart', { schema: z.object({ a: z.number(), b: z.any() }), file });
+  expect(settings.value.a).toBe(2);
+  expect(settings.state.issues).toMatchObject([{ key: file, reason: 'line 2: a name occurs twice, and only its last value counts' }]);
+});

@@ -1,10 +1,12 @@
 import { readFile } from 'node:fs/promises';
 import type { ConclaveError } from '@conclave/sdk';
-import type { ErrorCode } from 'yaml';
+import type { Document, ErrorCode } from 'yaml';
 import { invalidArgument } from '../contention/arguments.ts';
-import { jsonFault } from './json-fault.ts';
-import { isPlain, type Setting } from './setting.ts';
+import { jsonFault, repeatedNames } from './json-fault.ts';
+import { type Fragment, isPlain, type Setting } from './setting.ts';
 import { typedJson, typedScalar, valueFields } from './typed.ts';
+
+type Parsed = { readonly content: unknown } & Pick<Setting, 'flaws' | 'fragments'>;
 
 /**
  * Reads a JSON or YAML file in any encoding that editors save. Errors name the file, the line and the cause, and never quote the
@@ -22,10 +24,11 @@ export async function readConfigFile(path: string): Promise<Setting> {
   const text = decoded(bytes, path);
   // An interrupted write also leaves an empty file, so an empty file does not mean "no settings".
   if (text.trim() === '') throw invalidArgument(`the file ${path} is empty`);
-  const { value, typed } = valueFields((await read(text, path)) ?? {});
+  const { content, ...remarks } = await read(text, path);
+  const { value, typed } = valueFields(content ?? {});
   if (!isPlain(value))
     throw invalidArgument(`${path} must contain settings by name, not ${Array.isArray(value) ? 'a list' : `a ${typeof value}`}`);
-  return { layer: 'file', key: path, revision: undefined, by: undefined, path: [], value, typed };
+  return { layer: 'file', key: path, revision: undefined, by: undefined, path: [], value, typed, ...remarks };
 }
 
 function decoded(bytes: Uint8Array, path: string): string {
@@ -45,9 +48,11 @@ function encodingOf([first, second]: Uint8Array): string {
   return (first === 0xfe && second === 0xff) || (first === 0 && second !== 0) ? 'utf-16be' : 'utf-8';
 }
 
-async function fromJson(text: string, path: string): Promise<unknown> {
+async function fromJson(text: string, path: string): Promise<Parsed> {
   try {
-    return typedJson(text);
+    const content = typedJson(text);
+    const flaws = repeatedNames(text).map((at) => `line ${lineAt(text, at)}: a name occurs twice, and only its last value counts`);
+    return { content, flaws };
   } catch {
     const { offset, cause } = jsonFault(text);
     throw faultAt(path, text, offset, cause);
@@ -70,8 +75,8 @@ const yamlCauses: Partial<Record<ErrorCode, string>> = {
   TAG_RESOLVE_FAILED: 'a value begins with ! and is not a known tag: put it in quotes',
 };
 
-async function fromYaml(text: string, path: string): Promise<unknown> {
-  const { parseDocument, visit } = await import('yaml');
+async function fromYaml(text: string, path: string): Promise<Parsed> {
+  const { isCollection, parseDocument, visit } = await import('yaml');
   const document = parseDocument(text, { merge: true, prettyErrors: false, logLevel: 'error' });
   const fault = document.errors[0] ?? document.warnings[0];
   const noBreakSpace = text.search(/(?<=^ *|: *)\u00A0/m);
@@ -86,6 +91,10 @@ async function fromYaml(text: string, path: string): Promise<unknown> {
       // A name such as 1.10 stays as it is.
       else if (/^-?\d+(?:\.\d+)?$/.test(source)) scalar.value = source;
     },
+    Pair: (_, { key }) => {
+      if (isCollection(key))
+        throw faultAt(path, text, key.range?.[0] ?? 0, 'a name begins with [ or {: put a text that contains a comma or a brace in quotes');
+    },
     Alias: (_, alias, within) => {
       const anchored = alias.resolve(document);
       const at = alias.range?.[0] ?? 0;
@@ -94,12 +103,38 @@ async function fromYaml(text: string, path: string): Promise<unknown> {
     },
   });
   try {
-    return document.toJS();
+    return { content: document.toJS(), fragments: await fragmentsIn(document, text) };
   } catch {
     throw invalidArgument(`${path}: a merge key << refers to something other than names with values, or there are too many aliases`);
   }
 }
 
+/** Returns the names within braces that have no colon, or that follow a text and its comma without a space. */
+async function fragmentsIn(document: Document, text: string): Promise<readonly Fragment[]> {
+  const { isNode, isScalar, visit } = await import('yaml');
+  const fragments: Fragment[] = [];
+  visit(document, {
+    Map: (_, map) => {
+      for (const [at, pair] of map.flow === true ? map.items.entries() : []) {
+        const start = (isNode(pair.key) && pair.key.range?.[0]) || 0;
+        const before = map.items[at - 1]?.value;
+        const isJoined = text[start - 1] === ',' && (before === null || (isScalar(before) && before.type === 'PLAIN'));
+        const hasValue = isScalar(pair.value) ? pair.value.value !== null : pair.value !== null;
+        if (pair.value !== null && !isJoined) continue;
+        const alone = Object.assign(map.clone(), { items: [pair] });
+        const cause = 'a name within { } is unknown or has no value: put a text that contains a comma or a brace in quotes';
+        for (const name of Object.keys(alone.toJS(document)))
+          fragments.push({ name, hasValue, reason: `line ${lineAt(text, start)}: ${cause}` });
+      }
+    },
+  });
+  return fragments;
+}
+
+function lineAt(text: string, offset: number): number {
+  return text.slice(0, offset).split('\n').length;
+}
+
 function faultAt(path: string, text: string, offset: number, cause: string): ConclaveError {
-  return invalidArgument(`${path}, line ${text.slice(0, offset).split('\n').length}: ${cause}`);
+  return invalidArgument(`${path}, line ${lineAt(text, offset)}: ${cause}`);
 }

@@ -131,7 +131,7 @@ export class Config<T> implements AsyncDisposable {
     const text = value === undefined ? undefined : toJson(value, path);
     const since = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
     const plan = ({ stored }: Snapshot): Writes => {
-      const within = [...stored.keys()].filter((other) => other.startsWith(`${key}.`) && !other.endsWith(authorKeyOf('')));
+      const within = [...stored.keys()].filter((other) => other.startsWith(`${key}.`) && !this.#init.layout.isAuthorKey(other));
       if (since !== undefined) assertUnchanged(stored, [key, ...within], since);
       return new Map([...within.map((other) => [other, undefined] as const), [key, text]]);
     };
@@ -204,9 +204,7 @@ export class Config<T> implements AsyncDisposable {
     const at = toRevision(revision, 'revision');
     const plan = async ({ stored }: Snapshot): Promise<Writes> => {
       const then = (await store.read(at)).stored;
-      const keys = [...new Set([...then.keys(), ...stored.keys()])].filter(
-        (key) => key.startsWith(start) && !key.endsWith(authorKeyOf('')),
-      );
+      const keys = [...new Set([...then.keys(), ...stored.keys()])].filter((key) => key.startsWith(start) && !layout.isAuthorKey(key));
       return new Map(keys.flatMap((key) => (then.get(key)?.value === stored.get(key)?.value ? [] : [[key, then.get(key)?.value]])));
     };
     return await this.#write({ plan, isExact: false }, options.by);

@@ -3,7 +3,7 @@ import type { Logger } from '@conclave/sdk';
 import { Present } from '../present.ts';
 import { authorKeyOf, authorOf, type Layout, type Stored, type StoredKey } from './layout.ts';
 import { type Accepted, type ConfigIssue, type Refused, type RefusedSetting, type Rules, sentenceOf, toIssue } from './rules.ts';
-import { areRelated, type Setting } from './setting.ts';
+import { areRelated, type Setting, valueAt } from './setting.ts';
 
 /** New content by key; undefined for a deleted key. */
 export type Changes = ReadonlyMap<string, StoredKey | undefined>;
@@ -15,7 +15,7 @@ export type Earlier = (key: StoredKey) => Promise<StoredKey | undefined>;
 export interface ConfigState {
   /** True while the settings are up to date with the store. Otherwise they are the last known ones. */
   readonly isSynced: boolean;
-  /** Settings that are not in use: invalid ones in the store, and those whose path the schema does not have. */
+  /** Settings that are not in use: invalid ones in the store, and those that the schema drops or replaces. */
   readonly issues: readonly ConfigIssue[];
 }
 
@@ -144,7 +144,7 @@ export class Decisions<T> {
   #report(refused: readonly RefusedSetting[], otherwise: readonly RefusedSetting[] = []): void {
     this.#refused = refused;
     const invalid = refused.length > 0 ? refused : otherwise;
-    const unknown = this.accepted?.value.unknown ?? [];
+    const unknown = [...(this.accepted?.value.unknown ?? []), ...this.#mistakenAuthors()];
     const reported = [...invalid, ...unknown].map(toIssue);
     const before = this.state.value.issues;
     if (isDeepStrictEqual(reported, before)) return;
@@ -158,6 +158,15 @@ export class Decisions<T> {
       warn('CONCLAVE_INVALID_SETTING', invalid, `${service} does not use invalid settings in the store, so correct or delete them`);
     warn('CONCLAVE_UNKNOWN_SETTING', unknown, `paths in the settings of ${service} have no effect, so correct or remove them`);
     this.state.set({ ...this.state.value, issues: reported });
+  }
+
+  /** Returns keys such as `sort/by`, if the settings have `sort.by`. */
+  #mistakenAuthors(): readonly RefusedSetting[] {
+    const reason = 'a key that ends in /by holds the author of a change, and sets nothing: write .by, and delete this key';
+    return this.#init.layout
+      .loneAuthorsOf(this.#actual)
+      .filter(({ path }) => valueAt(this.accepted?.value.value, path) !== undefined)
+      .map((setting) => ({ path: setting.path, reason, setting }));
   }
 
   /** Attributes the issues to the changed settings. The schema may have named another setting that conflicts with them. */

@@ -24,6 +24,22 @@ export function jsonFault(source: string): JsonFault {
   return { offset: 0, cause: 'the file is not valid JSON' };
 }
 
+/** Returns the positions of the names that occur again in their object. The text must be valid JSON. */
+export function repeatedNames(source: string): readonly number[] {
+  const open: Set<string>[] = [];
+  const repeated: number[] = [];
+  for (const { 0: token, 1: name, 2: colon, index } of source.matchAll(/("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[{}]/g)) {
+    if (token === '{') open.push(new Set());
+    else if (token === '}') open.pop();
+    if (name === undefined || colon === undefined) continue;
+    const plain: string = JSON.parse(name);
+    // Some files use such names for comments.
+    if (open.at(-1)?.has(plain) && !/^(?:\/\/|#|[_$]*comment$)/.test(plain)) repeated.push(index);
+    open.at(-1)?.add(plain);
+  }
+  return repeated;
+}
+
 class Fault extends Error implements JsonFault {
   readonly offset: number;
   override readonly cause: string;

@@ -79,12 +79,28 @@ export class Layout {
   settingsOf(stored: Stored): readonly Setting[] {
     const found: Placed[] = [];
     for (const one of stored.values()) {
-      const placed = one.key.endsWith(authorSuffix) ? undefined : this.#place(one);
+      const placed = this.isAuthorKey(one.key) ? undefined : this.#place(one);
       if (placed === undefined) continue;
       const by = authorOf(stored, one);
       found.push(by === undefined ? placed : { ...placed, setting: { ...placed.setting, by } });
     }
     return found.sort((one, other) => one.rank - other.rank).map(({ setting }) => setting);
+  }
+
+  /** Returns whether a key contains an author. A setting named `by` at the top has the same ending. */
+  isAuthorKey(key: string): boolean {
+    return key.endsWith(authorSuffix) && ![...this.#prefixes.values()].some((start) => key === `${start}by`);
+  }
+
+  /** Returns the author keys that were written after their settings, each as the setting `….by` that it may stand for. */
+  loneAuthorsOf(stored: Stored): readonly Setting[] {
+    return [...stored.values()].flatMap(({ key, value, revision = 0n }) => {
+      if (value === '' || !this.isAuthorKey(key)) return [];
+      const signed = key.slice(0, -authorSuffix.length);
+      if ((stored.get(signed)?.revision ?? 0n) >= revision) return [];
+      const setting = this.#place({ key: `${signed}.by`, value, revision })?.setting;
+      return setting === undefined ? [] : [{ ...setting, key }];
+    });
   }
 
   #place(one: StoredKey): Placed | undefined {

@@ -1,7 +1,8 @@
+import { isDeepStrictEqual } from 'node:util';
 import { isDate } from 'node:util/types';
 import type { ValueIssue } from '@conclave/sdk';
-import { areRelated, decisive, merged, type Setting, valueAt } from './setting.ts';
-import { readAs, spelledBoolean, type Typed } from './typed.ts';
+import { areRelated, decisive, isPlain, merged, type Setting, valueAt } from './setting.ts';
+import { readAs, spelledBoolean, type Typed, valueFields } from './typed.ts';
 
 /** Result of a schema. `hasThrown` is set if the issue is an error that the schema threw. */
 type Validated<T> =
@@ -22,9 +23,11 @@ export interface Objection {
 
 /** Settings with one reading for each typed value, and the result of the schema for them. */
 export type Reading<T> = { readonly settings: readonly Setting[] } & (
-  | { readonly value: T; readonly issues?: undefined }
+  | { readonly value: T; readonly replaced: readonly Path[]; readonly issues?: undefined }
   | { readonly issues: readonly Objection[] }
 );
+
+type Path = readonly string[];
 
 /** Typed value at its place. */
 interface Leaf {
@@ -50,6 +53,9 @@ interface Attempt<T> {
 /** Maximum number of single values that are read differently for an issue that concerns several values. */
 const guessesMax = 16;
 
+/** Maximum number of converted values that are compared with the fallback of the schema. */
+const probesMax = 64;
+
 const hints = {
   rounded: 'the number has more digits than a JavaScript number holds, and is never rounded: use a text or a bigint in the schema',
   'not-json': 'the value starts with a quote or a bracket, and is not valid JSON',
@@ -73,12 +79,13 @@ export class Readings<T> {
       attempt = other;
       break;
     }
-    attempt = await this.#withoutCoercion(attempt);
+    const replaced: Path[] = [];
+    attempt = await this.#withoutFallbacks(await this.#withoutCoercion(attempt), replaced);
     const { result } = attempt;
     const settings = attempt.settings.filter(({ value }) => value !== undefined);
     if (result.issues === undefined) {
       const issues = await this.#misreadings(attempt, result.value);
-      return issues.length === 0 ? { settings, value: result.value } : { settings, issues };
+      return issues.length === 0 ? { settings, value: result.value, replaced } : { settings, issues };
     }
     const issues = result.issues.map((issue): Objection => {
       const path = pathOf(issue);
@@ -144,6 +151,37 @@ export class Readings<T> {
       if (better < 0) continue;
       const other = await this.#attempt(new Map([...attempt.choices, [id, better]]));
       if (other.result.issues === undefined) attempt = other;
+    }
+    return attempt;
+  }
+
+  /**
+   * Finds other readings for values that the schema replaces by a fallback, and adds the paths without one to `replaced`. A schema
+   * has a fallback if it gives the same result for a value that fits no type.
+   */
+  async #withoutFallbacks(first: Attempt<T>, replaced: Path[]): Promise<Attempt<T>> {
+    if (first.result.issues !== undefined) return first;
+    let attempt = first;
+    const input = merged(first.settings);
+    const paths = converted(input, first.result.value, []).filter((path) => decisive(first.settings, path)?.layer !== 'defaults');
+    for (const path of paths.slice(0, probesMax)) {
+      const output = valueAt(first.result.value, path);
+      const gives = (result: Validated<T>): boolean =>
+        result.issues === undefined && isDeepStrictEqual(valueAt(result.value, path), output);
+      const leaf = leafAt(first, path);
+      if (!gives(attempt.result) || (leaf !== undefined && means(leaf.typed, output))) continue;
+      if (!gives(await this.#validate(withValue(input, path, Symbol('any'))))) continue;
+      const before = attempt;
+      for (const [nth, reading] of leaf?.typed.readings.entries() ?? []) {
+        if (leaf === undefined || nth === leaf.nth) continue;
+        const other = await this.#attempt(new Map([...attempt.choices, [leaf.id, nth]]));
+        if (other.result.issues !== undefined || gives(other.result)) continue;
+        if (isSpelled(leaf.typed, reading) && typeof valueAt(other.result.value, path) !== 'boolean') continue;
+        attempt = other;
+        break;
+      }
+      // An empty variable counts as not set.
+      if (attempt === before && leaf?.typed.readings.includes(undefined) !== true) replaced.push(path);
     }
     return attempt;
   }
@@ -223,4 +261,26 @@ function uncoerced({ text }: Typed, reading: unknown, output: unknown): string |
   if (typeof reading === 'string') return output === true && spelledBoolean(text) === false ? false : undefined;
   if (typeof output === 'bigint') return typeof reading === 'number' && `${output}` !== text ? text : undefined;
   return typeof output === 'string' && output !== text && output === String(reading) ? text : undefined;
+}
+
+/** Returns the paths of the values that the output has in another form. */
+function converted(input: unknown, output: unknown, path: Path): readonly Path[] {
+  const areLists = Array.isArray(input) && Array.isArray(output) && input.length === output.length;
+  if (!areLists && !(isPlain(input) && isPlain(output))) return path.length === 0 || isDeepStrictEqual(input, output) ? [] : [path];
+  return Object.entries(input as object).flatMap(([name, part]) =>
+    Object.hasOwn(output as object, name) ? converted(part, valueAt(output, [name]), [...path, name]) : [],
+  );
+}
+
+/** Returns a copy of a value with another part at a path. */
+function withValue(whole: unknown, [name, ...rest]: Path, part: unknown): unknown {
+  if (name === undefined) return part;
+  const inner = withValue(valueAt(whole, [name]), rest, part);
+  return Array.isArray(whole) ? whole.with(Number(name), inner) : { ...(whole as object), [name]: inner };
+}
+
+/** Returns whether an output is the typed value, apart from its spelling. */
+function means({ text, readings }: Typed, output: unknown): boolean {
+  if (typeof output === 'string') return output.toLowerCase() === text.trim().toLowerCase();
+  return output !== undefined && readings.some((reading) => isDeepStrictEqual(valueFields(reading).value, output));
 }

@@ -21,7 +21,7 @@ export interface Accepted<T> {
   readonly value: T;
   /** Settings of all layers. The environment variables come last. */
   readonly settings: readonly Setting[];
-  /** Settings and options whose paths the schema does not have. */
+  /** Settings and options without an effect, such as those whose paths the schema does not have. */
   readonly unknown: readonly RefusedSetting[];
   readonly issues?: undefined;
 }
@@ -45,6 +45,8 @@ export interface RulesInit<T> {
   readonly variables: readonly Setting[];
   readonly secret: readonly (readonly string[])[];
 }
+
+const replaced = 'the schema replaces the value by its fallback, as `catch` does for an invalid value';
 
 /** Validates all layers together, never a single one. */
 export class Rules<T> {
@@ -79,8 +81,15 @@ export class Rules<T> {
     try {
       const reading = await new Readings([...below, ...stored, ...variables], this.#validate).find();
       const { settings } = reading;
-      if (reading.issues !== undefined) return { issues: reading.issues.map((issue) => this.#explain(issue, settings)) };
-      return { value: reading.value, settings, unknown: [...this.#unknownOptions, ...(await this.#unknownIn(settings, reading.value))] };
+      if (reading.issues !== undefined)
+        return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings), false)) };
+      const unknown = [
+        ...this.#unknownOptions,
+        ...below.flatMap((setting) => (setting.flaws ?? []).map((reason) => ({ path: [], reason, setting }))),
+        ...(await this.#unknownIn(settings, reading.value)).map((issue) => this.#withoutFragments(issue, true)),
+        ...reading.replaced.map((path) => this.#withoutFragments({ path, reason: replaced, setting: decisive(settings, path) }, false)),
+      ];
+      return { value: reading.value, settings, unknown };
     } catch (error) {
       if ((error as Error).name !== 'RangeError') throw error;
       return { issues: [{ path: [], reason: 'a value is nested too deeply', setting: undefined }] };
@@ -128,12 +137,33 @@ export class Rules<T> {
       own
         .filter((setting) => decides(setting, unknown.path))
         .filter(({ path, value }) => path.length >= unknown.path.length || valueAt(value, unknown.path.slice(path.length)) !== undefined)
-        .map((setting) => ({
-          path: setting.path.length > unknown.path.length ? setting.path : unknown.path,
-          reason: reasonOf(unknown),
-          setting,
-        })),
+        .map((setting) => {
+          const above = unknown.path.slice(0, -1);
+          const isInSecret = this.#secret.some((secret) => secret.length <= above.length && areRelated(secret, above));
+          if (isInSecret && setting.path.length <= above.length && unknown.meant === undefined)
+            return { path: above, reason: 'the secret value contains a name that the schema does not have', setting };
+          return { path: setting.path.length > unknown.path.length ? setting.path : unknown.path, reason: reasonOf(unknown), setting };
+        }),
     );
+  }
+
+  /** Replaces an issue that would quote a part of a value. A name with a value is no such part if the schema has it. */
+  #withoutFragments(issue: RefusedSetting, isUnknown: boolean): RefusedSetting {
+    const { path, reason } = issue;
+    const setting = this.#init.below.find(({ layer }) => layer === 'file');
+    for (const fragment of setting?.fragments ?? []) {
+      const { name, hasValue } = fragment;
+      const at = path.lastIndexOf(name);
+      const isInPath = at >= 0 && (!hasValue || (isUnknown && at === path.length - 1));
+      if (isInPath && valueAt(setting?.value, path.slice(0, at + 1)) !== undefined)
+        return { path: path.slice(0, at), reason: fragment.reason, setting };
+      // A strict schema lists the names that it refuses. Short names also occur within the words of a message.
+      const isQuoted = [JSON.stringify(name), `"${name}"`, `'${name}'`, ...(name.length >= 4 ? [name] : [])].some((form) =>
+        reason.includes(form),
+      );
+      if (isQuoted && valueAt(setting?.value, [...path, name]) !== undefined) return { path, reason: fragment.reason, setting };
+    }
+    return issue;
   }
 
   #explain({ path, message, hint, setting }: Objection, settings: readonly Setting[]): RefusedSetting {

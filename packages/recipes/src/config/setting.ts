@@ -24,6 +24,18 @@ export interface Setting extends ConfigOrigin {
   readonly typed?: unknown;
   /** Reason why the value cannot be parsed. */
   readonly fault?: string;
+  /** Flaws of a file that do not keep it from being read. */
+  readonly flaws?: readonly string[];
+  /** Names in a file that may be parts of values. No message quotes them. */
+  readonly fragments?: readonly Fragment[];
+}
+
+/** Text that YAML reads as a name, such as `b` in `{password: a,b}`. */
+export interface Fragment {
+  readonly name: string;
+  readonly hasValue: boolean;
+  /** Explanation with the line, for messages. */
+  readonly reason: string;
 }
 
 /** Paths of a type, such as `http.timeoutMs`, for suggestions in editors. Any other text is accepted too. */
