@@ -132,3 +132,40 @@ test('set accepts lists as variants and versions as evaluators read them, and re
   await expect(shop.setEvaluator('recent', since('1.x'))).rejects.toThrow(message);
   expect(shop.state.issues).toEqual([]);
 });
+
+test('a percentage with a computed id keeps its buckets, and warns of an attribute that no context has', async () => {
+  using warnings = captureWarnings();
+  const by = (part: JsonValue): FlagDefinition => eighths([{ cat: [{ var: '$flagd.flagKey' }, { var: 'shop' }, part] }]);
+  const fixed = {
+    right: by({ var: 'user.id' }),
+    either: by({ if: [{ var: 'device' }, { var: 'device' }, { var: 'user.id' }] }),
+    misspelt: by({ var: 'userid' }),
+    plain: eighths([{ var: 'whole' }]),
+  };
+  const shop = await flags(undefined, 'shop', { fixed });
+  for (let id = 0; id < 120; id++) {
+    const context = { shop: 'a', user: { id }, whole: `righta${id}` };
+    const [right, , , plain] = Object.keys(fixed).map((name) => shop.string(name, '-', context));
+    expect(right).toBe(plain);
+  }
+  await eventually('the warning is emitted', () => warnings.all.length > 0);
+  expect(warnings.all.map(({ message }) => message)).toEqual([expect.stringMatching(/flag misspelt.*no context has had userid/)]);
+});
+
+test('a version as a number and weights of 0 are refused, and versions that cannot be compared cause warnings', async () => {
+  using warnings = captureWarnings();
+  const since = (name: string, version: JsonValue): FlagDefinition => ({
+    ...onOff,
+    targeting: { if: [{ sem_ver: [{ var: name }, '>=', version] }, 'on'] },
+  });
+  const shop = await flags(undefined, 'shop', { fixed: { right: since('a', 1), odd: since('b', '1.0.0'), absent: since('c', '1.0.0') } });
+  await expect(shop.set('new', since('a', 1.1))).rejects.toThrow('needs its version in quotes');
+  await expect(shop.set('new', { ...onOff, targeting: { fractional: shares(0, 0) } })).rejects.toThrow('needs a weight above 0');
+  for (let count = 0; count < 100; count++)
+    expect(['right', 'odd', 'absent'].map((name) => shop.boolean(name, true, { a: '2.1.0', b: '2.1.0.5' }))).toEqual([true, false, false]);
+  await eventually('the warnings are emitted', () => warnings.all.length > 1);
+  expect(warnings.all.map(({ message }) => message)).toEqual([
+    expect.stringMatching(/flag odd.*not a version/),
+    expect.stringMatching(/flag absent.*matches nobody/),
+  ]);
+});

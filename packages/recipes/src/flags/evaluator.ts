@@ -3,6 +3,7 @@ import type { FeatureFlag } from '@openfeature/flagd-core';
 import { withDigits } from '../config/rules.ts';
 import { parseJson } from '../json-text.ts';
 import { nearest } from '../nearest.ts';
+import { adaptVersions, compileAdapted } from './engine.ts';
 import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { type CompiledFlag, type FlagIssue, FlagSet } from './flag-set.ts';
@@ -160,13 +161,17 @@ export class Evaluator {
       // flagd returns the same objects to all callers. Frozen, they cannot be modified by one of them.
       freeze([definition.variants, definition.metadata]);
       const logger = { ...silent, warn: (message: unknown) => void complaints.push(String(message)) };
-      const hasFractional = operationsIn(targeting).some(([operator]) => operator === 'fractional');
-      const options = { disableDynamicCodeGeneration: hasFractional };
+      const isAdapted = operationsIn(targeting).some(([operator]) => operator === 'fractional' || operator === 'sem_ver');
+      const options = { disableDynamicCodeGeneration: isAdapted };
       const flag = new this.#flagd.FeatureFlag(name, { ...definition, targeting } as never, logger, options);
       if (complaints[0] !== undefined) return explained(complaints[0]);
       const onFault = this.#warnerOf(name);
       const encode = definition.metadata?.[hashingField] === 'cbor' ? this.#cbor.encode : undefined;
-      if (hasFractional) adaptFractional(flag, { encode, onFault });
+      if (isAdapted)
+        compileAdapted(flag, (engine, rule) => {
+          adaptVersions(engine, onFault);
+          return adaptFractional(engine, rule, { encode, onFault });
+        });
       const misshapen = structureFault(definition);
       const flaw = misshapen ?? effectFault(definition, targeting) ?? this.#flagSchemaFault(definition);
       return { flag, targeting, isTimed: isTimed(targeting), flaw, isPortable: misshapen === undefined, onFault };

@@ -50,6 +50,8 @@ export function ruleFault(rule: unknown): string | undefined {
       const [one, comparison, other] = given;
       if (given.length !== 3 || !comparisons.includes(comparison))
         return `sem_ver needs a version, one of ${comparisons.join(' ')}, and another version`;
+      if ([one, other].some((part) => typeof part === 'number' && !Number.isInteger(part)))
+        return 'sem_ver needs its version in quotes: as a number, 1.10 is the version 1.1';
       const wrong = [one, other].find((part) => !isObject(part) && !version.test(String(part)));
       if (wrong !== undefined) return `sem_ver needs a version such as 2.1.0, not ${JSON.stringify(wrong)}`;
     }

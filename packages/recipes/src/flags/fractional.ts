@@ -1,36 +1,14 @@
 import { isDate } from 'node:util/types';
-import type { FeatureFlag } from '@openfeature/flagd-core';
+import { type Engine, missesMax } from './engine.ts';
+import { operationsIn } from './rule.ts';
 
 /** Field of a flag's metadata that selects the hashing of its `fractional` rules. */
 export const hashingField = 'fractionalHashing';
 /** `text` hashes the characters of the id. `cbor` hashes its deterministic CBOR (RFC 8949, 4.2.1), as flagd-testbed's v3 does. */
 export const hashings: readonly unknown[] = ['cbor', 'text'];
 
-/** Number of evaluations without an id, and none with one, after which a rollout counts as reaching nobody. */
-const missesMax = 100;
 /** Largest sum of weights that evaluators accept. */
 const weightsMax = 2 ** 31 - 1;
-
-interface Context {
-  readonly targetingKey?: unknown;
-  readonly $flagd?: { readonly flagKey: string };
-}
-
-type Operator = (given: unknown, context: Context) => unknown;
-
-/** Private parts of a flag that was created with `disableDynamicCodeGeneration`. flagd-core has no public way to change an operator. */
-interface Internals {
-  readonly _targeting: {
-    readonly _logic: unknown;
-    readonly _engine: {
-      readonly methods: { readonly fractional: { readonly method: Operator } };
-      addMethod(name: string, operator: Operator): void;
-      build(logic: unknown): unknown;
-    };
-    _compiledLogic: unknown;
-    _useInterpreter: boolean;
-  };
-}
 
 export interface FractionalInit {
   /** Encodes CBOR; undefined for the hashing `text`. */
@@ -39,10 +17,8 @@ export interface FractionalInit {
   onFault(reason: string): void;
 }
 
-/** Converts the id of each `fractional` rule of a flag to the text that flagd's operator hashes, and compiles the flag. */
-export function adaptFractional(flag: FeatureFlag, { encode, onFault }: FractionalInit): void {
-  const targeting = (flag as unknown as Internals)._targeting;
-  const engine = targeting._engine;
+/** Converts the id of each `fractional` rule of a flag to the text that flagd's operator hashes. Returns the rule to compile. */
+export function adaptFractional(engine: Engine, rule: unknown, { encode, onFault }: FractionalInit): unknown {
   const split = engine.methods.fractional.method;
   let misses = 0;
   engine.addMethod('fractional', (given, context) => {
@@ -68,13 +44,50 @@ export function adaptFractional(flag: FeatureFlag, { encode, onFault }: Fraction
     }
     return split([text, ...buckets], context) ?? fail(bucketsFault(buckets, false));
   });
-  targeting._compiledLogic = engine.build(targeting._logic);
-  targeting._useInterpreter = false;
+  return withCheckedIds(engine, rule, onFault);
 
   function fail(reason: string | undefined): null {
     if (reason !== undefined) onFault(reason);
     return null;
   }
+}
+
+/** Passes each computed id through an operator that reports missing attributes. `cat` gives an id without them too. */
+function withCheckedIds(engine: Engine, rule: unknown, onFault: FractionalInit['onFault']): unknown {
+  const ids: { readonly names: readonly string[]; misses: number }[][] = [];
+  engine.addMethod('checkedId', (given, context) => {
+    const [id, nth] = given as [unknown, number];
+    if (id === undefined || id === null || Array.isArray(id)) return id;
+    for (const part of ids[nth] ?? []) {
+      if (part.misses < 0) continue;
+      if (part.names.some((name) => (name.split('.').reduce<unknown>((inner, step) => Object(inner)[step], context) ?? '') !== ''))
+        part.misses = -1;
+      else if (++part.misses === missesMax)
+        onFault(`its rule fractional puts different users into one bucket, because no context has had ${part.names.join(' or ')}`);
+    }
+    return id;
+  });
+  const checked = (part: unknown): unknown => {
+    if (Array.isArray(part)) return part.map(checked);
+    if (!isOperation(part)) return part;
+    const entries = Object.entries(part as object).map(([operator, given]) => {
+      if (operator !== 'fractional' || !Array.isArray(given) || !isOperation(given[0])) return [operator, checked(given)];
+      const nth = ids.push(attributesIn(given[0]).map((names) => ({ names, misses: 0 }))) - 1;
+      return [operator, [{ checkedId: [checked(given[0]), nth] }, ...given.slice(1).map(checked)]];
+    });
+    return Object.fromEntries(entries);
+  };
+  return checked(rule);
+}
+
+/** Returns the attributes that each part of an id reads. A part needs only one of its attributes. */
+function attributesIn(id: unknown): readonly (readonly string[])[] {
+  const operations = operationsIn(id);
+  if (operations[0]?.[0] === 'cat') return operations[0][1].flatMap(attributesIn);
+  const read = operations.flatMap(([operator, [name]]) => (operator === 'var' ? [name] : []));
+  if (!read.every((name): name is string => typeof name === 'string' && name !== '')) return [];
+  const names = read.filter((name) => !name.startsWith('$flagd.'));
+  return names.length === 0 ? [] : [names];
 }
 
 /**
@@ -94,6 +107,9 @@ export function bucketsFault(buckets: readonly unknown[], isRule: boolean): stri
       return `the weights of fractional must be whole numbers, not ${JSON.stringify(weight)}: for 12.5 %, use 125 and 875`;
     sum += Math.max(0, weight);
   }
+  const isComputed = buckets.some((bucket) => isOperation(bucket) || isOperation((bucket as readonly unknown[])[1]));
+  if (isRule && !isComputed && sum === 0)
+    return 'fractional needs a weight above 0: to reach nobody, give all the weight to another variant';
   return sum > weightsMax ? `the weights of fractional must not add up to more than ${weightsMax}` : undefined;
 }
 
