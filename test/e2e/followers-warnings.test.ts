@@ -139,12 +139,35 @@ test('an instance warns if one with another address has taken its id, or if its 
     await session.close();
     for (const address of ['a:1', 'b:1']) await register(client, 'cart', { address, id: 'twice' });
     for (const address of ['a:1', 'a:1']) await register(client, 'cart', { address, id: 'workers' });
+    for (const address of ['localhost:1', 'localhost:1']) await register(client, 'cart', { address });
   });
   await c.advance(31_000);
   expect(await warnings.of('CONCLAVE_NOT_REGISTERED')).toEqual([
     expect.stringContaining('orphan of cart is not registered, because its session was closed'),
     expect.stringContaining('twice of cart gets no calls, because a process with another address has the same id'),
+    expect.stringContaining('localhost:1 of cart shares its id and its loopback address'),
   ]);
+});
+
+test('misspelt keys and fields of a service cause warnings, and those of a later release do not', async () => {
+  using warnings = listen();
+  await using c = await cluster();
+  const client = await c.client();
+  const keys = {
+    'instance/a': { address: 'a:1' },
+    'instances/b': { address: '0.0.0.0:1', wieght: 0 },
+    'instances/c': { address: 'c:1', region: 'eu', weights: [], weight: 1 },
+    'override/b': { state: 'down' },
+    'overrides/c': { weight: 2, stat: 'down' },
+    'policies/c': {},
+  };
+  for (const [key, value] of Object.entries(keys)) await c.run(client.put(`conclave/services/1/cart/${key}`, JSON.stringify(value)));
+  const cart = await c.run(discover(client, 'cart'));
+  expect([cart.instances.map(({ id }) => id), cart.invalid().length]).toEqual([['b', 'c'], 2]);
+  expect(await warnings.of('CONCLAVE_INVALID_INSTANCE')).toEqual(
+    ['instances/?', '"weight"?', 'overrides/?', '"state"?'].map((meant) => expect.stringContaining(`did you mean ${meant}`)),
+  );
+  expect(await warnings.of('CONCLAVE_UNREACHABLE_ADDRESS')).toEqual([expect.stringContaining('instances/b has an address')]);
 });
 
 test('an instance that still fails after its first pause causes a warning', async () => {
@@ -170,7 +193,18 @@ test('addresses that no other machine can call cause a warning, also in update',
   await using c = await cluster();
   const client = await c.client({ log: { debug() {}, info() {}, error() {}, warn } });
   const wrong = ['0.0.0.0:80', '0.0.0.0', '[::]:80', ':::80', '::', '[::0]:80', ':80', '*:80', 'http://0.0.0.0:80/a', 'https://[::]'];
-  wrong.push('undefined:80', 'null:80', 'a:undefined', 'a:NaN', 'a:', 'a:0', '[object Object]', '$HOST:80', 'http://undefined:80');
+  wrong.push(
+    'undefined:80',
+    'null:80',
+    'a:undefined',
+    'a:NaN',
+    'a:',
+    'a:0',
+    'a:99999',
+    '[object Object]',
+    '$HOST:80',
+    'http://undefined:80',
+  );
   const right = ['10.0.0.0:80', '[::1]:80', '::1', '[fe80::]:80', 'localhost:80', 'a', 'undefined.example:80', 'unix:///a', 'http://a/b:0'];
   await c.run(async () => {
     const session = await client.session();

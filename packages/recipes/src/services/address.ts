@@ -20,5 +20,11 @@ export function unreachableBecause(address: string): string | undefined {
   const isMissing = (part: string | undefined): boolean => /^(?:undefined|null|NaN|\[object \w+\]|\$.*)$/.test(part ?? '');
   if (isMissing(host) || isMissing(port) || port === '') return 'a part of it comes from a variable that is not set';
   if (/^\[?(?:[0:.]*|::ffff:0\.0\.0\.0|\*)\]?$/i.test(host)) return 'it is an address to listen on, and names no machine';
+  if (Number(port) > 65_535 || Number(port) < 0) return 'its port is not between 1 and 65535';
   return port === '0' ? 'the port 0 only asks the system for a free port' : undefined;
+}
+
+/** Returns whether an address means another machine on each machine. */
+export function isLoopback(address: string): boolean {
+  return /^(?:[a-z][a-z\d+.-]*:\/\/)?(?:localhost|127(?:\.\d+){3}|\[?::1\]?)(?:[:/]|$)/i.test(withoutLogin(address.trim()));
 }

@@ -1,5 +1,6 @@
 import type { JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../contention/arguments.ts';
+import { nearest } from '../nearest.ts';
 
 /**
  * State of an instance. Only instances that are `up` get calls. A `draining` instance finishes its current calls and then leaves.
@@ -76,6 +77,14 @@ export function overrideIn(given: unknown): Partial<InstanceValues> {
   const [name] = Object.keys(given as object);
   if (name === undefined || Object.keys(values).length > 0) return values;
   throw new TypeError(`an instance has no ${name}: it has ${Object.keys(fields).join(', ')}`);
+}
+
+/** Returns the unknown fields that resemble a missing one, each with the name of that field. */
+export function misspeltIn(given: object): readonly (readonly [name: string, meant: string])[] {
+  return Object.keys(given).flatMap((name) => {
+    const meant = Object.hasOwn(fields, name) ? undefined : nearest(name, Object.keys(fields));
+    return meant === undefined || meant in given || Math.abs(meant.length - name.length) > 1 ? [] : [[name, meant] as const];
+  });
 }
 
 /** Returns the fields of a complete instance, which must have an address. */

@@ -1,3 +1,4 @@
+import cluster from 'node:cluster';
 import {
   ConclaveError,
   type HeldKey,
@@ -19,7 +20,7 @@ import { pause } from '../following.ts';
 import { nowhere } from '../nowhere.ts';
 import { Overdue } from '../overdue.ts';
 import { quietAtClose } from '../quiet-at-close.ts';
-import { unreachableBecause, withoutLogin } from './address.ts';
+import { isLoopback, unreachableBecause, withoutLogin } from './address.ts';
 import { givenInstance, type InstanceState, type InstanceValues } from './instance.ts';
 import { assertText, ownLayout, type ServiceLayout, toServiceName } from './layout.ts';
 
@@ -296,6 +297,12 @@ export class Registration implements AsyncDisposable {
       // Workers behind one port share their entry.
       if (this.#addressIn(status.kv.value) !== this.#addressIn(held.value))
         this.#warn({ code }, 'gets no calls, because a process with another address has the same id: give each instance its own id');
+      else if (isLoopback(this.#values.address) && !cluster.isWorker)
+        this.#warn(
+          { code },
+          'shares its id and its loopback address with another process, so callers see one instance: register the host name or IP ' +
+            'address of each machine, or give each instance its own id',
+        );
     } else if (status.state === 'released') {
       this.#warn({ code }, 'is not registered, because its session was closed: close the instance too, or register it again');
     } else {

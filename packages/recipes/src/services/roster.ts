@@ -2,8 +2,9 @@ import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix
 import { Following, pause } from '../following.ts';
 import { parseJson } from '../json-text.ts';
 import { LastGood } from '../last-good.ts';
-import { withoutLogin } from './address.ts';
-import { type Instance, type InstanceValues, instanceIn, overrideIn, toInstance } from './instance.ts';
+import { nearest } from '../nearest.ts';
+import { unreachableBecause, withoutLogin } from './address.ts';
+import { type Instance, type InstanceValues, instanceIn, misspeltIn, overrideIn, toInstance } from './instance.ts';
 import { homeOf, overridesOf, type ServiceLayout } from './layout.ts';
 
 /**
@@ -182,17 +183,18 @@ export class Roster {
     this.#isConfirming = false;
   }
 
-  /** Returns undefined for a key that is neither an instance nor an override by an operator. */
+  /** Returns undefined for a key that is neither an instance nor an override, and may belong to a later release. */
   #parse(kv: KeyValue): Entry | InvalidEntry | undefined {
     const before = this.#read.get(kv);
     if (before !== undefined) return before;
     const isOverride = kv.key.startsWith(this.#overrides);
-    if (!isOverride && !kv.key.startsWith(this.#instances)) return undefined;
+    if (!isOverride && !kv.key.startsWith(this.#instances)) return this.#misplaced(kv);
     const id = kv.key.slice((isOverride ? this.#overrides : this.#instances).length);
     let read: Entry | InvalidEntry;
     try {
-      if (isOverride) read = { id, override: overrideIn(parseJson(kv.value)) };
-      else read = { id, known: { values: instanceIn(this.#init.layout.read(kv.value, id)), run: kv.lease } };
+      const given = isOverride ? parseJson(kv.value) : this.#init.layout.read(kv.value, id);
+      read = isOverride ? { id, override: overrideIn(given) } : { id, known: { values: instanceIn(given), run: kv.lease } };
+      this.#warnOfFlaws(kv, given as Partial<InstanceValues>);
     } catch (cause) {
       read = { key: kv.key, error: invalidValue(kv, cause), kv };
       this.#warn(
@@ -202,6 +204,34 @@ export class Roster {
     }
     this.#read.set(kv, read);
     return read;
+  }
+
+  /** Reports a key whose folder resembles that of the instances or of the overrides. */
+  #misplaced(kv: KeyValue): InvalidEntry | undefined {
+    const [folder = ''] = kv.key.slice(homeOf(this.#init.service).length).split('/');
+    const meant = nearest(folder, ['instances', 'overrides']);
+    if (meant === undefined) return undefined;
+    const reason = `a service has no keys below ${folder}/: did you mean ${meant}/?`;
+    const read = { key: kv.key, error: invalidValue(kv, new TypeError(reason)), kv };
+    this.#read.set(kv, read);
+    this.#warn({ code: 'CONCLAVE_INVALID_INSTANCE', key: kv.key }, `${withoutLogin(kv.key)} has no effect, because ${reason}`);
+    return read;
+  }
+
+  /** Warns of mistakes in an entry that stays in use. */
+  #warnOfFlaws({ key, lease }: KeyValue, given: Partial<InstanceValues>): void {
+    for (const [name, meant] of misspeltIn(given))
+      this.#warn(
+        { code: 'CONCLAVE_INVALID_INSTANCE', key },
+        `the field "${name}" of ${withoutLogin(key)} has no effect: did you mean "${meant}"?`,
+      );
+    // An instance that registers itself has a lease, and warns in its own process.
+    const reason = lease || given.address === undefined ? undefined : unreachableBecause(given.address);
+    if (reason === undefined) return;
+    this.#warn(
+      { code: 'CONCLAVE_UNREACHABLE_ADDRESS', key },
+      `${withoutLogin(key)} has an address that other machines cannot call, because ${reason}: correct or delete the key`,
+    );
   }
 
   async #restore(): Promise<void> {
