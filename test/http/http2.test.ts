@@ -84,6 +84,14 @@ describe.each(['built-in', 'grpc-js'] as const)('on %s', (grpc) => {
     expect((await ask(session, '/v3/kv/put', { ...put, value: put.value.repeat(2) }))[0]).toBe(429);
   });
 
+  test('a body of known length above the limit is read to its end before the refusal, so that no reset hides it', async () => {
+    const body = JSON.stringify({ key: 'aw==', value: 'a'.repeat(12_000_000) });
+    const stream = open(sessionAt(plainUrl), '/v3/kv/put', { 'content-length': body.length });
+    const sent = new Promise((resolve) => stream.write(body, (error) => resolve(error ?? stream.closed)));
+    const [response] = await once(stream.end(), 'response');
+    expect([response[':status'], await sent, await text(stream)]).toEqual([429, false, expect.stringContaining('"code":8')]);
+  });
+
   test('web pages are kept out as with HTTP/1', async () => {
     const session = sessionAt(plainUrl);
     const range = (headers: OutgoingHttpHeaders) => ask(session, '/v3/kv/range', { key: 'aw==' }, headers).then(([status]) => status);

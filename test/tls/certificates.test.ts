@@ -135,7 +135,7 @@ test('warns at the start of its own certificates that are expired or have the wr
   expect(warnings.all.map(({ code, message }) => [code, message])).toEqual([
     [
       'CONCLAVE_CERTIFICATE_EXPIRED',
-      `the certificate "CN=expired" in --cert-file ${expired.certFile} has expired on 2020-01-01T00:00:00Z: renew it.`,
+      `the certificate "CN=expired" in --cert-file ${expired.certFile} expired on 2020-01-01T00:00:00Z: renew it.`,
     ],
     ['CONCLAVE_CERTIFICATE_UNUSABLE', expect.stringMatching(/"CN=peer" in --peer-cert-file .* lacks the extended key usage clientAuth/)],
   ]);
@@ -166,10 +166,15 @@ test.each<[RegExp, ServerOptions]>([
   [/--cert-file .*no certificate found/, { certFile: served.keyFile }],
   [/--key-file .*no private key found/, { keyFile: served.certFile }],
   [/does not belong to the first certificate/, { keyFile: files.pair('other').keyFile }],
-  [/has a passphrase/, { keyFile: files.write('encrypted.key', encrypted) }],
+  [/has a passphrase.* -in encrypted.key -out plain.key/, { keyFile: files.write('encrypted.key', encrypted) }],
   [/^--cert-file, --key-file: give the path of a file, not its contents$/, { keyFile: issued.key }],
   [/^--cert-file, --key-file: give the path of a file, not its contents$/, { keyFile: Buffer.from(issued.key).toString('base64') }],
   [/^--cert-file, --key-file: give the path of a file, not its contents$/, { keyFile: issued.key.split('\n').slice(1, 3).join('') }],
+  [/^keyFile must be the path of a file as a string, not bytes$/, { keyFile: Buffer.from(issued.key) as never }],
+  [/^cipherSuites must be an array of strings, not a string$/, { cipherSuites: issued.key as never }],
+  [/^quotaBackendBytes must be a number, not a string$/, { quotaBackendBytes: '8589934592' as never }],
+  [/^dataDir must be a path as a string, not a URL: .*fileURLToPath/, { dataDir: new URL('file:///data') as never }],
+  [/^an address to listen at must be a string .*, not a number$/, { listen: 2379 as never }],
   [/--trusted-ca-file .*not a regular file/, { trustedCaFile: files.path }],
   [/--client-crl-file .*expected a whole certificate revocation list/, { clientCrlFile: caFile }],
   [/expected a whole certificate revocation list/, { clientCrlFile: files.write('ca.der', new X509Certificate(ca).raw) }],
@@ -193,6 +198,18 @@ test.each<[string, ServerOptions]>([
   const runtime = loggingRuntime();
   await (await startServer({ ...options, runtime })).close();
   expect(runtime.lines.join('\n')).toContain(message);
+});
+
+test.each<[string, ServerOptions, string[]]>([
+  ['an address without a scheme', { ...served, listen: '127.0.0.1:0' }, ['CONCLAVE_NOT_PROTECTED']],
+  ['autoTls with clientCertAuth', { listen, autoTls: true, clientCertAuth: true, trustedCaFile: caFile }, ['CONCLAVE_NOT_PROTECTED']],
+  ['clientCertAuth without an authority', { ...served, clientCertAuth: true }, ['CONCLAVE_NOT_PROTECTED']],
+  ['autoTls with a certificate', { ...served, autoTls: true }, ['CONCLAVE_SETTING_IGNORED']],
+  ['mutual TLS', { ...served, clientCertAuth: true, trustedCaFile: caFile }, []],
+])('process warnings of a server without a log, for %s', async (_what, options, codes) => {
+  using warnings = captureWarnings();
+  await (await startServer(options)).close();
+  expect(warnings.all.map(({ code }) => code)).toEqual(codes);
 });
 
 test('allows only TLS 1.3 if no cipher suite of TLS 1.2 is named', async () => {

@@ -1,6 +1,7 @@
 // Tests of the SDK's option `tls`: the forms of certificates and keys, and what a client with a bad certificate is told.
 import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
 import { inspect } from 'node:util';
 import { type ConnectOptions, connect, type TlsOptions } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
@@ -64,17 +65,23 @@ test('reads a key in the older format, from one text with its certificate', asyn
   await expectServed({ tls: { ca: good.ca, cert: both, key: both } });
 });
 
+test("reads a path with a line break at its end, and the file URLs and lists of Node's own options", async () => {
+  const ca = [new CertificateAuthority('other').pem, caFile];
+  const tls = { ca, cert: pathToFileURL(files.write('own.pem', good.cert)), key: `${files.write('own.key', good.key)}\r\n` };
+  await expectServed({ tls: tls as unknown as TlsOptions });
+});
+
 const locked = { cipher: 'aes-128-cbc', passphrase: 'four' };
 
 test.each<[string, Partial<Record<keyof TlsOptions, unknown>>, string]>([
-  ['a passphrase', { key: secret.export({ type: 'pkcs8', format: 'pem', ...locked }) }, 'tls.key has a passphrase'],
+  ['a passphrase', { key: secret.export({ type: 'pkcs8', format: 'pem', ...locked }) }, '-in encrypted.key -out plain.key'],
   ['a passphrase in the older format', { key: secret.export({ type: 'sec1', format: 'pem', ...locked }) }, 'tls.key has a passphrase'],
   ['a passphrase on DER', { key: secret.export({ type: 'pkcs8', format: 'der', ...locked }) }, 'tls.key has a passphrase'],
   ['a key without its end', { key: good.key.slice(0, -30) }, 'tls.key holds no private key'],
   ['a key without its beginning', { key: good.key.slice(30) }, 'tls.key is neither whole PEM nor the path'],
   ['a part of a key in base64', { key: base64(good.key).slice(0, 200) }, 'tls.key is neither whole PEM nor the path'],
   ['a key as JWK', { key: JSON.stringify(secret.export({ format: 'jwk' })) }, 'tls.key is neither whole PEM nor the path'],
-  ['a key object', { key: secret }, 'tls.key is neither text nor bytes'],
+  ['a key object', { key: secret }, 'tls.key is neither a string nor bytes'],
   ['an empty key', { key: '' }, 'tls.key is empty'],
   ['a folder', { key: files.path }, 'tls.key is the path of a folder'],
   ['the key of another certificate', { key: authority.issue('other').key }, 'tls.key does not belong to the first certificate'],
@@ -104,7 +111,7 @@ describe.each(['built-in', 'grpc-js'] as const)('on %s', (grpc) => {
 
   test.each<[string, TlsOptions, string]>([
     ['no certificate', {}, 'requires a client certificate: set tls.cert and tls.key'],
-    ['an expired certificate', authority.issue('old', [], { isExpired: true }), '"CN=old" in tls.cert has expired on 2020-01-01T00:00:00Z'],
+    ['an expired certificate', authority.issue('old', [], { isExpired: true }), '"CN=old" in tls.cert expired on 2020-01-01T00:00:00Z'],
     [
       'a certificate for servers',
       authority.issue('web', [], { usage: 'server' }),
@@ -116,6 +123,8 @@ describe.each(['built-in', 'grpc-js'] as const)('on %s', (grpc) => {
       new CertificateAuthority('far').issue('a'),
       'does not trust the certificate "CN=a" in tls.cert, issued by "CN=far"',
     ],
+    ['no authority', { ca: undefined }, 'set tls.ca to the authority'],
+    ['another authority', { ca: new CertificateAuthority('other').pem }, 'set tls.ca to the authority'],
     ['a missing key file', { cert: good.cert, key: join(files.path, 'none') }, 'cannot read the file of tls.key (ENOENT)'],
   ])('a client with %s is told so', async (_what, tls, reason) => {
     expect(await reasonOf({ grpc, tls: { ca: good.ca, ...tls } })).toContain(reason);

@@ -18,7 +18,7 @@ export interface Setting {
   readonly type: 'text' | 'list' | 'urls' | 'boolean' | 'count' | 'integer' | 'duration' | 'switch';
   /** Value without the flag. */
   readonly default: unknown;
-  /** The texts that the command accepts; others exit with code 2. For an option of `startServer`, use `check`. Default: any. */
+  /** The strings that the command accepts; others exit with code 2. For an option of `startServer`, use `check`. Default: any. */
   readonly values?: readonly string[];
   /** Returns why a value is refused, in etcd's words; undefined if it is accepted. Runs for the command and for `startServer`. */
   check?(value: unknown, settings: MemberSettings): Problem;
@@ -264,20 +264,20 @@ export const memberSettings = {
     default: 14_400_000,
     help: "Interval at which the leader compares the members' data. 0 (the default in etcd): never.",
   },
-  /** Maximum of open client connections. 0 (default): as many as the limit of open files allows. */
+  /** Maximum number of open client connections. 0 (default): as many as the limit of open files allows. */
   maxClientConnections: {
     flag: 'max-client-connections',
     type: 'count',
     default: 0,
-    help: 'Maximum of open client connections. 0: as many as the limit of open files allows. Not in etcd.',
+    help: 'Maximum number of open client connections. 0: as many as the limit of open files allows. Not in etcd.',
   },
-  /** Maximum of open calls on one connection. 0: no limit. Default 4096. */
+  /** Maximum number of open calls on one connection. 0: no limit. Default 4096. */
   maxConcurrentStreams: {
     flag: 'max-concurrent-streams',
     type: 'count',
     default: 4096,
     check: (count: number): Problem => outside('max-concurrent-streams', count, [0, streamsMax]),
-    help: 'Maximum of open calls on one connection; clients queue further ones. 0: no limit, as in etcd by default.',
+    help: 'Maximum number of open calls on one connection; clients queue further ones. 0: no limit, as in etcd by default.',
   },
   /** Milliseconds that a client with open calls must leave between pings. `grpc-js` allows any interval. Default 5000. */
   grpcKeepaliveMinTimeMs: {
@@ -657,16 +657,32 @@ export function settingsProblem(given: MemberSettings): string | undefined {
   // JavaScript callers may pass any type, and NaN is neither above nor below any limit.
   for (const { name, setting, value } of rows) {
     if (setting.type === 'list' && !(Array.isArray(value) && value.every((item) => typeof item === 'string'))) {
-      return `${name} must be an array of strings, not ${value}`;
+      return `${name} must be an array of strings, not ${Array.isArray(value) ? 'one with other items' : kindOf(value)}`;
     }
+    if (name.endsWith('File') && typeof value !== 'string') return `${name} must be the path of a file as a string, not ${kindOf(value)}`;
     const expected = typeof setting.default;
-    if (typeof value !== expected || Number.isNaN(value)) return `${name} must be a ${expected}, not ${value}`;
+    if (typeof value !== expected || Number.isNaN(value)) return `${name} must be a ${expected}, not ${kindOf(value)}`;
   }
   for (const { setting, value } of rows) {
     const problem = setting.check?.(value, given);
     if (problem !== undefined) return problem;
   }
   return undefined;
+}
+
+/** Describes a value of the wrong type. Never shows the value, which may be a key. */
+export function kindOf(value: unknown): string {
+  if (value === null || value === undefined || Number.isNaN(value)) return String(value);
+  if (value instanceof URL) return 'a URL';
+  if (ArrayBuffer.isView(value)) return 'bytes';
+  if (Array.isArray(value)) return 'an array';
+  return typeof value === 'object' ? 'an object' : `a ${typeof value}`;
+}
+
+/** @throws TypeError unless the path is a string */
+export function checkPath(name: string, path: unknown): void {
+  const cure = path instanceof URL ? ': convert it with fileURLToPath of node:url' : '';
+  if (typeof path !== 'string') throw new TypeError(`${name} must be a path as a string, not ${kindOf(path)}${cure}`);
 }
 
 const defaultQuotaBytes = 2 * 1024 * 1024 * 1024;

@@ -39,7 +39,7 @@ export function usageProblemOf(certificate: X509Certificate, use: CertificateUse
 
 /** Returns why a certificate is not valid at a time, with the cure. Undefined if it is. */
 export function dateProblemOf({ validFrom, validTo }: X509Certificate, now: number): string | undefined {
-  if (now > Date.parse(validTo)) return `has expired on ${dateOf(validTo)}: renew it`;
+  if (now > Date.parse(validTo)) return `expired on ${dateOf(validTo)}: renew it`;
   return now < Date.parse(validFrom) ? `is not valid before ${dateOf(validFrom)}: check the clock of this machine` : undefined;
 }
 

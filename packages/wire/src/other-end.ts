@@ -20,6 +20,8 @@ const ambiguousFailure =
   /^(Protocol error|Failed to connect)$|socket disconnected|socket hang up|Connection closed before|ECONNRESET|EPIPE|wrong version number/;
 /** Alerts by which a server refuses the certificate of a client, or the lack of one. */
 const refusingAlert = /alert (?:.*certificate|unknown ca|access denied|decrypt error)/;
+/** Errors of OpenSSL for a certificate that no trusted authority has issued. */
+const unknownIssuer = /unable to (get (local )?issuer|verify the first) certificate|self.signed certificate|certificate signature failure/;
 
 const isWebServer = 'a web server answered instead of etcd: check host and port';
 
@@ -59,6 +61,10 @@ export class OtherEnd {
     if (/(unsuitable|unsupported) certificate purpose/.test(failure))
       return `${failure}: the server's certificate needs extendedKeyUsage=serverAuth and keyUsage=digitalSignature`;
     if (/^certificate (has expired|is not yet valid)$/.test(failure)) return `the server's ${failure}, or an authority above it`;
+    if (unknownIssuer.test(failure)) {
+      // Newer versions of Node append advice about their own flags.
+      return `${failure.split(';')[0]}: set tls.ca to the authority that issued the server's certificate, with any intermediates`;
+    }
     if (refusingAlert.test(failure)) return `the server refused this client (${failure}): ${tls?.refusal()}`;
     if (!ambiguousFailure.test(failure)) return undefined;
     // Since TLS 1.3 a server checks the client's certificate after the handshake, and one on Node cannot send an alert.

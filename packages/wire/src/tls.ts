@@ -2,6 +2,7 @@ import type { X509Certificate } from 'node:crypto';
 import { readFile } from 'node:fs/promises';
 import { isIP, type Socket } from 'node:net';
 import { connect, createSecureContext, type SecureContext, type TLSSocket } from 'node:tls';
+import { fileURLToPath } from 'node:url';
 import { types } from 'node:util';
 import { CertificateWarnings, dateProblemOf, quotedName, usageProblemOf, withoutRoot } from './certificate-checks.ts';
 import { hostOf } from './dial.ts';
@@ -9,7 +10,7 @@ import { certificatesIn, isContents, mayBeSecret, privateKeyIn } from './pem.ts'
 import type { Runtime, Timer } from './runtime.ts';
 
 /**
- * Certificates or a key: as text, as bytes, or as the path of a file, which is read again for each connection attempt. The
+ * Certificates or a key: as a string, as bytes, or as the path of a file, which is read again for each connection attempt. The
  * contents are PEM or DER, also in base64. Text around PEM, such as quotes, is ignored, and its line ends may be written as `\n`.
  */
 export type Pem = string | Uint8Array;
@@ -144,20 +145,32 @@ const expected = 'give PEM text, its bytes, or the path of a file';
 async function read(name: Name, value: unknown): Promise<Input | undefined> {
   if (value === undefined) return undefined;
   if (types.isUint8Array(value) || types.isArrayBuffer(value)) return { bytes: Buffer.from(new Uint8Array(value)), source: 'value' };
-  if (typeof value !== 'string') throw new TlsOptionError(`tls.${name} is neither text nor bytes: ${expected}`, 'value');
+  if (value instanceof URL && value.protocol === 'file:') return read(name, fileURLToPath(value));
+  if (name === 'ca' && Array.isArray(value)) return readAuthorities(value);
+  if (typeof value !== 'string') throw new TlsOptionError(`tls.${name} is neither a string nor bytes: ${expected}`, 'value');
   if (value.trim() === '') throw new TlsOptionError(`tls.${name} is empty (is an environment variable unset?): ${expected}`, 'value');
   if (isContents(value)) return { bytes: Buffer.from(value), source: 'value' };
+  // A path from a file or from the output of a command often ends with a line break.
+  const path = value.replace(/[\r\n]+$/, '');
   try {
-    return { bytes: await readFile(value), source: 'file-contents' };
+    return { bytes: await readFile(path), source: 'file-contents' };
   } catch (error) {
     // The error is not passed on, because it quotes the value.
     const { code } = error as NodeJS.ErrnoException;
-    if (mayBeSecret(value) || code === 'ENAMETOOLONG')
+    if (mayBeSecret(path) || code === 'ENAMETOOLONG')
       throw new TlsOptionError(`tls.${name} is neither whole PEM nor the path of a file: ${expected}`, 'value');
     if (code === 'EISDIR') throw new TlsOptionError(`tls.${name} is the path of a folder: ${expected}`, 'value');
-    const file = name !== 'key' && /\.\w{2,4}$/.test(value) ? `the file ${value}` : 'the file';
+    const file = name !== 'key' && /\.\w{2,4}$/.test(path) ? `the file ${path}` : 'the file';
     throw new TlsOptionError(`cannot read ${file} of tls.${name} (${code}): check its path and permissions`, 'file-access');
   }
+}
+
+/** Joins a list of authorities, as Node's own option `ca` takes it. */
+async function readAuthorities(values: readonly unknown[]): Promise<Input> {
+  const inputs: Input[] = [];
+  for (const value of values) inputs.push((await read('ca', value ?? ''))!);
+  const bytes = Buffer.from(inputs.flatMap((input) => certificatesOf('ca', input)).join(''));
+  return { bytes, source: inputs.some(({ source }) => source === 'file-contents') ? 'file-contents' : 'value' };
 }
 
 function parse(inputs: Inputs): Parsed {
@@ -166,7 +179,10 @@ function parse(inputs: Inputs): Parsed {
   const chain = cert === undefined ? [] : certificatesOf('cert', cert);
   const secret = key && privateKeyIn(key.bytes);
   if (secret === 'encrypted')
-    throw new TlsOptionError('the private key in tls.key has a passphrase: remove it with "openssl pkey -in FILE -out FILE"', 'value');
+    throw new TlsOptionError(
+      'the private key in tls.key has a passphrase: write a copy without it with "openssl pkey -in encrypted.key -out plain.key", and use that',
+      'value',
+    );
   if (key !== undefined && secret === undefined)
     throw new TlsOptionError('tls.key holds no private key: expected PEM with a whole block "PRIVATE KEY"', key.source);
   const source = cert?.source === 'file-contents' || key?.source === 'file-contents' ? 'file-contents' : 'value';

@@ -86,6 +86,14 @@ test.for([
   expect(existsSync(dataDir)).toBe(false);
 });
 
+test('restore needs no --initial-cluster for a single member with its own peer URL', async () => {
+  const flags = ['--data-dir', newPath(), '--initial-advertise-peer-urls', 'http://127.0.0.1:32051'];
+  expect(await runBackupCommand('restore', [saved(backup), ...flags])).toEqual({
+    code: 0,
+    text: expect.stringContaining('Restored member'),
+  });
+});
+
 test('restore fills the root of a new volume, and never a folder that has data', async () => {
   const [file, dataDir] = [saved(backup), newPath()];
   mkdirSync(join(dataDir, 'lost+found'), { recursive: true, mode: 0o755 });

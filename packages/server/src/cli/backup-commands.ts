@@ -1,7 +1,7 @@
 import { type BackupStatus, type RestoredMember, type RestoreOptions, restoreBackup, verifyBackup } from '../member/restore.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { addressSettings, defaultSettings, quotaBytesOf, type Setting } from '../settings.ts';
-import { defaultCluster, flagsHelp, parseCluster, valuesOf } from './config.ts';
+import { flagsHelp, parseCluster, valuesOf } from './config.ts';
 import { exitCodeOf } from './exit-code.ts';
 import { type GivenFlags, readArguments, settingNamed, UsageError } from './flag.ts';
 
@@ -106,7 +106,11 @@ function restoreOptionsOf(given: Pick<GivenFlags, 'values'>): RestoreOptions {
   const { dataDir, initialCluster, markCompacted, mapBytes: _mapBytes, ...options } = valuesOf(restoreFlags, given);
   const { name, peerUrls, bumpRevision } = options;
   if (markCompacted !== bumpRevision > 0) throw new UsageError(1, '--bump-revision and --mark-compacted must be given together');
-  return { ...options, dataDir: dataDir || `${name}.etcd`, initialCluster: parseCluster(initialCluster || defaultCluster(name, peerUrls)) };
+  return {
+    ...options,
+    dataDir: dataDir || `${name}.etcd`,
+    initialCluster: initialCluster === '' ? { [name]: peerUrls } : parseCluster(initialCluster),
+  };
 }
 
 async function run(name: CommandName, command: BackupCommand): Promise<string> {

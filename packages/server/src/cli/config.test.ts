@@ -267,3 +267,18 @@ test('limits --max-request-bytes to a record of the log', () => {
   expect(optionsOf(['--max-request-bytes', '66060288']).maxRequestBytes).toBe(66060288);
   expect(refusal(['--max-request-bytes', '66060289'])).toEqual([1, '--max-request-bytes must be at most 66060288 (set to 66060289)']);
 });
+
+test.each<[string, object, string[]]>([
+  ['--auto-compaction-retention=', { autoCompactionRetention: 0 }, []],
+  ['--auto-compaction-mode=', { autoCompactionMode: 'periodic' }, []],
+  ['--auto-compaction-mode= --auto-compaction-retention=1', { autoCompactionRetention: 0 }, ['--auto-compaction-mode is empty']],
+  ['--quota-backend-bytes=0x100000000', { quotaBackendBytes: 2 ** 32 }, []],
+  ['--max-txn-ops=1_000', { maxTxnOps: 1000 }, []],
+  ['--metrics=none', { metrics: 'basic' }, ['use basic or extensive']],
+])('starts with %s, as etcd does', (flags, options, warnings) => {
+  expect(parseConfig(flags.split(' '), {})).toMatchObject({ options, warnings: warnings.map((words) => expect.stringContaining(words)) });
+});
+
+test('does not show a stray argument that looks like a key', () => {
+  expect(refusal(['-----BEGIN PRIVATE KEY-----\nabc'])).toEqual([1, 'an argument that looks like a key is not a valid flag']);
+});

@@ -48,7 +48,7 @@ export function parseConfig(argv: readonly string[], env: Environment): Command 
   if (switches.has('help') || switches.has('h')) return { kind: 'help' };
   if (switches.has('version')) return { kind: 'version' };
   const path = valuesOf(commandSettings, { values }).configFile || env['ETCD_CONFIG_FILE'] || '';
-  const given = withGates(path === '' ? withVariables(knownFlags, values, env) : fromFile(path, values, env));
+  const given = withLenientValues(withGates(path === '' ? withVariables(knownFlags, values, env) : fromFile(path, values, env)));
   const warnings = [...given.warnings, ...checkUnsupported(given)];
   const options = optionsOf(given);
   const problem = settingsProblem(options);
@@ -82,6 +82,26 @@ function withGates(given: GivenFlags): GivenFlags {
     if (name === 'InitialCorruptCheck') values.set(initialCorruptCheck.flag, isOn);
     else if (reason !== undefined) warnings.push(`feature gate ${name} has no effect. ${reason}`);
     else throw new UsageError(2, `unrecognized feature gate: ${name}. Only InitialCorruptCheck has an effect`);
+  }
+  return { values, warnings };
+}
+
+/** Replaces values that etcd starts with, although they mean nothing, by the defaults. */
+function withLenientValues(given: GivenFlags): GivenFlags {
+  const values = new Map(given.values);
+  const warnings = [...given.warnings];
+  const { autoCompactionMode: mode, autoCompactionRetention: retention, metrics } = memberSettings;
+  if (values.get(retention.flag) === '') values.delete(retention.flag);
+  if (values.get(mode.flag) === '') {
+    if ((values.get(retention.flag) ?? '0') !== '0')
+      warnings.push(`--${retention.flag} has no effect, because --${mode.flag} is empty. Set it to periodic or revision`);
+    values.delete(mode.flag);
+    values.delete(retention.flag);
+  }
+  const problem = values.has(metrics.flag) ? metrics.check(String(values.get(metrics.flag))) : undefined;
+  if (problem !== undefined) {
+    warnings.push(`--${metrics.flag} has no effect: ${problem}`);
+    values.delete(metrics.flag);
   }
   return { values, warnings };
 }
@@ -202,7 +222,7 @@ function retentionOf(mode: MemberSettings['autoCompactionMode'], text: string): 
 }
 
 /** Returns the founders without `--initial-cluster`, as etcd does: this member, with its peer URLs if it was given a name. */
-export function defaultCluster(name: string, peerUrls: readonly string[]): string {
+function defaultCluster(name: string, peerUrls: readonly string[]): string {
   if (name === addressSettings.name.default) return `${name}=${addressSettings.peerUrls.default.join()}`;
   return name === '' ? '' : peerUrls.map((url) => `${name}=${url}`).join(',');
 }

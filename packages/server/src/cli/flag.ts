@@ -1,4 +1,5 @@
 import { isError } from '@conclave/wire';
+import { mayBeSecret } from '@conclave/wire/certificates';
 import { parseDuration } from '../duration.ts';
 import { checkUrl } from '../membership/member-url.ts';
 import type { Setting } from '../settings.ts';
@@ -67,7 +68,8 @@ export function readArguments(
   const rest = [...argv];
   for (let argument = rest.shift(); argument !== undefined; argument = rest.shift()) {
     const [, name, equals, attached = ''] = /^--?([^-=][^=]*)(=(.*))?$/s.exec(argument) ?? [];
-    if (name === undefined) throw new UsageError(1, `'${argument}' is not a valid flag`);
+    if (name === undefined)
+      throw new UsageError(1, `${mayBeSecret(argument) ? 'an argument that looks like a key' : `'${argument}'`} is not a valid flag`);
     if (switches.includes(name)) {
       if (equals === undefined || attached === 'true') on.add(name);
       continue;
@@ -126,15 +128,15 @@ function parseBoolean(text: string): boolean {
   return value;
 }
 
-/** Parses a whole decimal number, with or without a sign. */
+/** Parses a whole number, with or without a sign. */
 function parseInteger(text: string): number {
   return text.startsWith('-') ? -parseCount(text.slice(1)) : parseCount(text.replace(/^\+/, ''));
 }
 
-/** Parses a whole decimal number of at least 0. */
+/** Parses a whole number of at least 0. As in Go, it may begin with `0x`, `0o` or `0b`, and have underscores between its digits. */
 function parseCount(text: string): number {
-  const value = Number(text);
-  if (!/^\d+$/.test(text)) throw new Error('parse error');
+  const value = Number(text.replaceAll('_', ''));
+  if (!/^(\d(_?\d)*|0[xob](_?[\da-f])+)$/i.test(text) || Number.isNaN(value)) throw new Error('parse error');
   if (!Number.isSafeInteger(value)) throw new Error('value out of range');
   return value;
 }

@@ -1,8 +1,9 @@
+import { IncomingMessage } from 'node:http';
 import { createFileRegistry, type DescMethod, fromBinary } from '@bufbuild/protobuf';
 import { FileDescriptorSetSchema } from '@bufbuild/protobuf/wkt';
 import { StatusCode } from '@conclave/protocol';
 import { descriptorSet } from '@conclave/protocol/descriptors';
-import type { HttpRequest, HttpResponse, Metadata } from '@conclave/wire';
+import type { HttpRequest, HttpResponse, Metadata, Runtime } from '@conclave/wire';
 import { json, send } from './answer.ts';
 import { type CallStatus, type Exchange, GatewayCall, type GatewayHost } from './gateway-call.ts';
 import { gatewayError } from './gateway-error.ts';
@@ -20,7 +21,7 @@ export function methodAt(url: string): DescMethod | undefined {
 
 /** Serves an HTTP request to the JSON gateway. */
 export function serveRequest(host: GatewayHost, request: HttpRequest, response: HttpResponse): void {
-  const open = (isStream: boolean): Exchange => new HttpExchange(request, response, isStream);
+  const open = (isStream: boolean): Exchange => new HttpExchange(host.runtime, request, response, isStream);
   if (request.method === 'POST' || methodAt(request.url ?? '') === undefined) startCall(host, request, open);
   else open(false).end({ code: StatusCode.UNIMPLEMENTED, message: 'Method Not Allowed' });
 }
@@ -56,14 +57,19 @@ function metadataOf({ headers, socket: { remoteAddress, remotePort } }: HttpRequ
   };
 }
 
+/** Milliseconds for which an error over HTTP/2 waits for the rest of its request. */
+const uploadMs = 10_000;
+
 /** Sends the responses of a stream as lines, each in one HTTP chunk: some clients parse chunks instead of lines. */
 class HttpExchange implements Exchange {
   readonly input: HttpRequest;
+  readonly #runtime: Runtime;
   readonly #response: HttpResponse;
   readonly #isStream: boolean;
   #line: Buffer[] = [];
 
-  constructor(request: HttpRequest, response: HttpResponse, isStream: boolean) {
+  constructor(runtime: Runtime, request: HttpRequest, response: HttpResponse, isStream: boolean) {
+    this.#runtime = runtime;
     this.input = request;
     this.#response = response;
     this.#isStream = isStream;
@@ -102,8 +108,24 @@ class HttpExchange implements Exchange {
       response.destroy();
     } else {
       if (code === 401) response.setHeader('www-authenticate', status.message.replace(/[^ -~]/g, '?'));
-      send(response, json(code, body));
+      this.#afterUpload(() => send(response, json(code, body)));
     }
+  }
+
+  /** Discards the rest of a body of known length first. An earlier response resets an HTTP/2 stream, and curl then shows only that. */
+  #afterUpload(respond: () => void): void {
+    const { input } = this;
+    if (input instanceof IncomingMessage || input.readableEnded || input.destroyed || !Number(input.headers['content-length'])) {
+      respond();
+      return;
+    }
+    const finish = (): void => {
+      timer.cancel();
+      input.off('end', finish).off('close', finish);
+      if (!this.#response.destroyed) respond();
+    };
+    const timer = this.#runtime.timer(uploadMs, finish, { background: true });
+    input.on('end', finish).on('close', finish).resume();
   }
 
   onClose(listener: () => void): void {

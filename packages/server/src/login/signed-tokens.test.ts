@@ -1,6 +1,7 @@
 import { generateKeyPairSync, type KeyObject } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { inspect } from 'node:util';
 import { VirtualRuntime } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
@@ -63,4 +64,18 @@ test.each([
   ['is not the public key of', `jwt,priv-key=${ed.key},pub-key=${rsa.pub},sign-method=RS256`],
 ])('a server refuses to start with an unusable --auth-token: %s', async (reason, authToken) => {
   await expect(startServer({ authToken })).rejects.toThrow(reason);
+});
+
+test.each([
+  'SECRET',
+  'jwt,SECRET',
+  'jwt,SECRET=,SECRET=',
+  'jwt,sign-method=HS256,priv-key=SECRET',
+  'jwt,sign-method=ES256,pub-key=SECRET',
+  `jwt,sign-method=ES256,priv-key=${'SECRET'.repeat(50)}`,
+  'jwt,sign-method=HS256,priv-key=a,ttl=1m SECRET',
+])('an error about --auth-token shows no value: %#', async (authToken) => {
+  const shown = inspect(await startServer({ authToken }).catch((error: unknown) => error));
+  expect(shown).toContain('TypeError: --auth-token');
+  expect(shown).not.toContain('SECRET');
 });

@@ -1,5 +1,6 @@
 import { createPrivateKey, createPublicKey, createSecretKey, hash, type KeyObject } from 'node:crypto';
 import { readFileSync } from 'node:fs';
+import { getSystemErrorMap } from 'node:util';
 import { StatusCode } from '@conclave/protocol';
 import { isError, type Runtime, StatusError } from '@conclave/wire';
 import { SignJWT } from 'jose/jwt/sign';
@@ -65,14 +66,15 @@ export class SignedTokens implements Tokens {
 function readKeys({ signMethod, privateKeyFile, publicKeyFile }: JwtOptions): Keys {
   if (signMethod.startsWith('HS')) {
     // Every byte of the file is part of the secret, as in etcd.
-    const secret = readKey(privateKeyFile, 'a secret', createSecretKey);
+    const secret = readKey('priv-key', privateKeyFile, 'a secret', createSecretKey);
     return { signing: secret, verifying: secret };
   }
-  const readPublic = (file: string): KeyObject => readKey(file, 'a public key in PEM', (bytes) => createPublicKey(decodeText(bytes)));
+  const readPublic = (file: string): KeyObject =>
+    readKey(file === publicKeyFile ? 'pub-key' : 'priv-key', file, 'a public key in PEM', (bytes) => createPublicKey(decodeText(bytes)));
   const signing =
     privateKeyFile === ''
       ? undefined
-      : readKey(privateKeyFile, 'an unencrypted private key in PEM', (bytes) => createPrivateKey(decodeText(bytes)));
+      : readKey('priv-key', privateKeyFile, 'an unencrypted private key in PEM', (bytes) => createPrivateKey(decodeText(bytes)));
   const verifying = readPublic(publicKeyFile || privateKeyFile);
   checkFit(verifying, signMethod);
   if (signing !== undefined && !readPublic(privateKeyFile).equals(verifying)) {
@@ -81,9 +83,20 @@ function readKeys({ signMethod, privateKeyFile, publicKeyFile }: JwtOptions): Ke
   return { signing, verifying };
 }
 
-function readKey(file: string, content: string, parse: (bytes: Buffer) => KeyObject): KeyObject {
+function readFileOf(option: string, file: string): Buffer {
   try {
-    const bytes = readFileSync(file);
+    return readFileSync(file);
+  } catch (error) {
+    // The error is not passed on: it quotes the path, which may be the secret itself.
+    const { errno = 0, code } = error as NodeJS.ErrnoException;
+    const reason = getSystemErrorMap().get(errno)?.[1] ?? code;
+    throw new TypeError(`--auth-token: cannot read the file of ${option} (${reason}): give the path of a readable file, not its contents`);
+  }
+}
+
+function readKey(option: string, file: string, content: string, parse: (bytes: Buffer) => KeyObject): KeyObject {
+  const bytes = readFileOf(option, file);
+  try {
     if (bytes.length === 0) throw new Error('the file is empty');
     return parse(bytes);
   } catch (cause) {

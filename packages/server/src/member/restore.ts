@@ -14,6 +14,7 @@ import { type Founders, foundersOf } from '../membership/founders.ts';
 import { restoredClusterIdOf } from '../membership/ids.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
+import { checkPath } from '../settings.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
 import { firstStartOf, type ServerOptions } from './server-options.ts';
@@ -103,6 +104,8 @@ export async function restoreBackup(source: string, options: RestoreOptions): Pr
   restoreOptions.warn(options);
   const { runtime = systemRuntime(), skipHashCheck = false, bumpRevision = 0 } = options;
   if (!options.dataDir) throw new TypeError('restoreBackup needs the option dataDir');
+  checkPath('dataDir', options.dataDir);
+  checkPath('the source of restoreBackup', source);
   if (!Number.isSafeInteger(bumpRevision) || bumpRevision < 0) throw new TypeError('bumpRevision must be a whole number of at least 0');
   const founders = foundersOf(firstStartOf(options));
   const slicer = new CallSlicer(runtime, { isCancelled: false });

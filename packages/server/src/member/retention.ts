@@ -7,9 +7,9 @@ const hourMs = 3_600_000;
 const nanosecondsPerMs = 1_000_000;
 
 /**
- * Parses a text of `--auto-compaction-retention` into milliseconds or revisions. As in etcd, a bare number means hours, and a
+ * Parses a value of `--auto-compaction-retention` into milliseconds or revisions. As in etcd, a bare number means hours, and a
  * duration of revisions its nanoseconds.
- * Returns undefined for any other text.
+ * Returns undefined for any other string.
  */
 export function parseRetention(mode: Retention['autoCompactionMode'], text: string): number | undefined {
   const isRevisions = mode === 'revision';
@@ -34,5 +34,5 @@ export function retentionMistake({ autoCompactionMode, autoCompactionRetention: 
   // 3600 and 86400 are minutes counted in seconds; nobody chooses them as milliseconds.
   const looksLikeSeconds = amount % 60 === 0 && amount % 500 !== 0;
   if (isText || (amount >= 1000 && !looksLikeSeconds)) return undefined;
-  return `${given} milliseconds, so watches that lag further fail. Write it as a text with its unit, such as '${amount}${amount < 1000 ? 'h' : 's'}'`;
+  return `${given} ms, so watches that lag further fail. Write it as a string with its unit, such as '${amount}${amount < 1000 ? 'h' : 's'}'`;
 }

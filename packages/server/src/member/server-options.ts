@@ -1,6 +1,6 @@
 import { KnownOptions, type Logger, type Loopback, loggingRuntime, type Runtime, systemRuntime } from '@conclave/wire';
 import type { FirstStart } from '../membership/first-identity.ts';
-import { addressSettings, type MemberSettings, memberSettings, settingsOf, settingsProblem } from '../settings.ts';
+import { addressSettings, checkPath, kindOf, type MemberSettings, memberSettings, settingsOf, settingsProblem } from '../settings.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import type { StoragePorts } from './member-storage.ts';
 import { parseRetention, retentionMistake } from './retention.ts';
@@ -8,7 +8,7 @@ import { parseRetention, retentionMistake } from './retention.ts';
 /** Options of `startServer`. */
 export interface ServerOptions extends Partial<Omit<MemberSettings, 'autoCompactionRetention'>> {
   /**
-   * History to keep. A text is read like the flag `--auto-compaction-retention`: `'30m'`, or `'1'` for one hour. A number is
+   * History to keep. A string is read like the flag `--auto-compaction-retention`: `'30m'`, or `'1'` for one hour. A number is
    * milliseconds. In the mode `revision`, both are a number of revisions. 0: all.
    *
    * Default: with `quotaBackendBytes`, all. Without it, the oldest history is compacted when the database reaches 40 % of the default
@@ -92,6 +92,7 @@ export function runtimeOf({ runtime = systemRuntime(), log }: Pick<ServerOptions
  */
 export function checkedSettings(options: ServerOptions, log: Logger): MemberSettings {
   serverOptions.warn(options);
+  if (options.dataDir !== undefined) checkPath('dataDir', options.dataDir);
   const { autoCompactionMode = 'periodic', autoCompactionRetention: retention = 0 } = options;
   const isText = typeof retention === 'string';
   const autoCompactionRetention = isText ? parseRetention(autoCompactionMode, retention) : retention;
@@ -122,5 +123,9 @@ export function firstStartOf(options: ServerOptions): FirstStart {
 export function urlsOf(addresses: ServerOptions['listen']): readonly string[] {
   if (addresses === undefined) return [];
   const list = typeof addresses === 'string' ? [addresses] : addresses;
+  if (!Array.isArray(list) || list.some((address) => typeof address !== 'string')) {
+    const given: unknown = Array.isArray(list) ? list.find((address) => typeof address !== 'string') : list;
+    throw new TypeError(`an address to listen at must be a string such as '127.0.0.1:2379', not ${kindOf(given)}`);
+  }
   return list.map((address) => (/^([a-z]+:\/\/|unixs?:)/.test(address) ? address : `http://${address}`));
 }

@@ -24,7 +24,7 @@ export class ProcessMetrics {
     const [descriptors, status] = await Promise.all([readdir('/proc/self/fd'), readFile('/proc/self/status', 'latin1')]).catch(() => []);
     if (descriptors === undefined || status === undefined) return;
     page.gauge('process_open_fds', 'Open file descriptors. Only on Linux.')(descriptors.length);
-    page.gauge('process_max_fds', 'Maximum of open file descriptors. Only on Linux.')(descriptorLimitOf(processLimits()));
+    page.gauge('process_max_fds', 'Maximum number of open file descriptors. Only on Linux.')(descriptorLimitOf(processLimits()));
     page.gauge('process_virtual_memory_bytes', 'Virtual memory. Only on Linux.')(1024 * Number(/^VmSize:\s+(\d+)/m.exec(status)?.[1]));
   }
 }

@@ -93,7 +93,7 @@ describe('data dir', () => {
 
   test.each<[string, () => void, string[]]>([
     ['has mode 755', () => fs.chmodSync(path, 0o755), ['accessible to other users']],
-    ['has mode 2777', () => fs.chmodSync(path, 0o2777), ['accessible to other users']],
+    ['has mode 2777', () => fs.chmodSync(path, 0o2777), ['every user may write']],
     ['has other files', () => fs.writeFileSync(join(path, '.bashrc'), ''), ['contains other files']],
     ['belongs to another user', () => process.getuid?.() === 0 && fs.chownSync(path, 1000, 1000), []],
     ['is a link', () => linkAway(path), []],
@@ -107,7 +107,9 @@ describe('data dir', () => {
       await (
         await openDataDir(path, { ...silentLog, warn: (fields, message) => void warnings.push({ message, hasCode: 'code' in fields }) })
       ).close();
-      expect(warnings).toEqual(expected.map((words) => ({ message: expect.stringContaining(words), hasCode: false })));
+      expect(warnings).toEqual(
+        expected.map((words) => ({ message: expect.stringContaining(words), hasCode: words.includes('may write') })),
+      );
       expect(['', 'member', 'FORMAT', 'LOCK'].map(mode)).toEqual([before, '700', '600', '600']);
     }
   });

@@ -201,21 +201,24 @@ async function makeFolder(path: string): Promise<void> {
   if (!(await fs.promises.stat(path)).isDirectory()) throw new StorageError('data-dir-unusable', `${path} is not a folder`);
 }
 
-async function isOpenToOthers(path: string): Promise<boolean> {
+async function isOpenToOthers(path: string, permissions = 0o077): Promise<boolean> {
   // Windows has no modes of this kind.
-  return process.platform !== 'win32' && ((await fs.promises.stat(path)).mode & 0o077) !== 0;
+  return process.platform !== 'win32' && ((await fs.promises.stat(path)).mode & permissions) !== 0;
 }
 
-/** Closes a file or folder to other users. That fails if it belongs to one of them, or if its file system has no modes. */
+/** Makes a file or folder private. That fails if it belongs to another user, or if its file system has no modes. */
 async function keepPrivate(path: string, mode: number, log: Logger): Promise<void> {
   if (!(await isOpenToOthers(path))) return;
-  await fs.promises
-    .chmod(path, mode)
-    .catch((err: unknown) => log.warn({ path, err }, 'cannot close a part of the data dir to other users'));
+  await fs.promises.chmod(path, mode).catch((err: unknown) => log.warn({ path, err }, 'cannot make a part of the data dir private'));
 }
 
 async function warnOfSurroundings(path: string, log: Logger): Promise<void> {
-  if (await isOpenToOthers(path)) log.warn({ path }, 'the data dir is accessible to other users: the recommended mode is 700');
+  if (await isOpenToOthers(path, 0o002))
+    log.warn(
+      { code: 'CONCLAVE_DATA_DIR_OPEN', path },
+      `every user may write to the data dir ${path}, and so replace its data: set its mode to 700`,
+    );
+  else if (await isOpenToOthers(path)) log.warn({ path }, 'the data dir is accessible to other users: the recommended mode is 700');
   // The root of a volume has a folder lost+found; self-signed certificates are in fixtures.
   const expected = [...Object.keys(privateModes), 'fixtures', 'lost+found'];
   const others = (await fs.promises.readdir(path)).filter((name) => !expected.includes(name));

@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import type { Runtime } from '@conclave/wire';
 import type { MemberSettings } from '../settings.ts';
 import { Credentials } from './credentials.ts';
-import { isSecureUrl, policyOf, warnAboutGaps } from './policy.ts';
+import { isSecureUrl, policyOf, unprotected, warnAboutGaps } from './policy.ts';
 
 /** The URLs at which a member listens. */
 export interface MemberUrls {
@@ -34,7 +34,12 @@ export class MemberTls {
       warnAboutGaps(runtime.log, side, settings);
       const plain = urls[side].filter((url) => !isSecureUrl(url));
       if (plain.length > 0 && (pair.length > 0 || isSelfSigned || requiresCertificate)) {
-        runtime.log.warn({ urls: plain }, `these ${side} URLs have no TLS and ask for no certificate: write https:// to protect them`);
+        // A plain URL next to one with TLS is a choice, unless it bypasses the check of certificates.
+        const isMistake = requiresCertificate || !this.#urls[side].some(isSecureUrl);
+        runtime.log.warn(
+          { ...(isMistake && { code: unprotected }), urls: plain },
+          `these ${side} URLs have no TLS and ask for no certificate: write https:// to protect them`,
+        );
       }
     }
   }

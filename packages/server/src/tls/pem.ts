@@ -34,7 +34,10 @@ export function parseKeyPair(certFile: Buffer, keyFile: Buffer): KeyPair {
   const chain = parseCertificates(certFile);
   const key = textOf(keyFile);
   if (!/-----END [A-Z ]*PRIVATE KEY-----/.test(key)) throw new Error('no private key found: expected PEM with a whole block "PRIVATE KEY"');
-  if (/BEGIN ENCRYPTED|4,ENCRYPTED/.test(key)) throw new Error('the private key has a passphrase: remove it with "openssl pkey"');
+  if (/BEGIN ENCRYPTED|4,ENCRYPTED/.test(key))
+    throw new Error(
+      'the private key has a passphrase: write a copy without it with "openssl pkey -in encrypted.key -out plain.key", and use that',
+    );
   if (!chain[0].checkPrivateKey(createPrivateKey(key))) throw new Error('the private key does not belong to the first certificate');
   const pair = { cert: chain.join(''), key };
   // Throws for a key that is too short, which must not surface first in a handshake.

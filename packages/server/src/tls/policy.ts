@@ -84,26 +84,31 @@ export function policyOf(side: TlsPolicy['side'], settings: MemberSettings, urls
   };
 }
 
+/** Warning code for TLS settings that leave a member open. */
+export const unprotected = 'CONCLAVE_NOT_PROTECTED';
+
 /** Warns about flags that protect less than they seem to. */
 export function warnAboutGaps(log: Logger, side: TlsPolicy['side'], settings: MemberSettings): void {
   const names = settingNames[side];
   const isGiven = (name: Name): boolean => settings[name] !== false && String(settings[name]) !== '';
-  const ignore = (ignored: readonly Name[], reason: string): void => {
-    if (ignored.some(isGiven)) log.warn({}, `ignoring ${flagsOf(ignored.filter(isGiven))}: ${reason}`);
+  const ignore = (ignored: readonly Name[], reason: string, code = 'CONCLAVE_SETTING_IGNORED'): void => {
+    if (ignored.some(isGiven)) log.warn({ code }, `ignoring ${flagsOf(ignored.filter(isGiven))}: ${reason}`);
   };
   const hasPair = names.pair.some(isGiven);
   if (hasPair) ignore([names.auto], 'a certificate is given');
   if (!hasPair && isGiven(names.auto)) {
-    ignore([names.auth, names.authorities, ...names.filters], `${flagsOf([names.auto])} encrypts but admits every ${side}`);
+    ignore([names.auth, names.authorities, ...names.filters], `${flagsOf([names.auto])} encrypts but admits every ${side}`, unprotected);
   } else if (!isGiven(names.authorities)) {
     const without = `without ${flagsOf([names.authorities])}`;
-    if (isGiven(names.auth)) log.warn({}, `${without}, ${flagsOf([names.auth])} admits certificates of all public authorities`);
-    else ignore(names.filters, `${without}, no ${side} is asked for a certificate`);
+    if (isGiven(names.auth))
+      log.warn({ code: unprotected }, `${without}, ${flagsOf([names.auth])} admits certificates of all public authorities`);
+    else ignore(names.filters, `${without}, no ${side} is asked for a certificate`, unprotected);
   }
   if (side === 'peer') return;
   ignore(names.diallingPair, 'the gateway calls the member directly, without a certificate');
   const suites = settings.cipherSuites.filter((name) => brokenSuites.includes(name));
-  if (suites.length > 0) log.warn({ suites }, 'ignoring cipher suites with RC4 or 3DES: Node does not offer them');
+  if (suites.length > 0)
+    log.warn({ code: 'CONCLAVE_SETTING_IGNORED', suites }, 'ignoring cipher suites with RC4 or 3DES: Node does not offer them');
 }
 
 /** Returns the files of flags that are given together or not at all. */

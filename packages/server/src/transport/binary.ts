@@ -181,7 +181,7 @@ export class BinaryReader {
     try {
       return textDecoder.decode(bytes);
     } catch (cause) {
-      throw new PeerFormatError(`a text is not valid UTF-8: ${String(cause)}`);
+      throw new PeerFormatError(`a string is not valid UTF-8: ${String(cause)}`);
     }
   }
 
