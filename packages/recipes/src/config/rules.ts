@@ -141,7 +141,11 @@ export class Rules<T> {
           const above = unknown.path.slice(0, -1);
           const isInSecret = this.#secret.some((secret) => secret.length <= above.length && areRelated(secret, above));
           if (isInSecret && setting.path.length <= above.length && unknown.meant === undefined)
-            return { path: above, reason: 'the secret value contains a name that the schema does not have', setting };
+            return {
+              path: above,
+              reason: 'the secret value has a name that the schema does not have: in YAML, put a text that contains a comma in quotes',
+              setting,
+            };
           return { path: setting.path.length > unknown.path.length ? setting.path : unknown.path, reason: reasonOf(unknown), setting };
         }),
     );
