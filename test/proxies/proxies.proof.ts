@@ -13,7 +13,7 @@ import { CertificateFiles } from '../tls/certificate-files.ts';
 const files = new CertificateFiles();
 afterAll(() => files[Symbol.dispose]());
 const ca = files.authority.pem;
-const memberPair = files.pair('m1', files.authority.issue('m1', ['127.0.0.1', 'm1.example']));
+const memberPair = files.pair('m1', files.authority.issue('m1', ['127.0.0.1']));
 const issued = files.authority.issue('', ['127.0.0.1']);
 files.pair('proxy', issued);
 files.write('proxy-and-key.pem', issued.cert + issued.key);

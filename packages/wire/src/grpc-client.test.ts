@@ -102,7 +102,10 @@ describe.each([
       stream.respond({ ':status': 503, 'content-type': 'text/html' });
       stream.end('<html>no server is available</html>');
     });
-    expect(await call(connectTo(`127.0.0.1:${port}`))).toMatchObject({ code: 14, message: expect.stringContaining('HTTP status 503') });
+    expect(await call(connectTo(`127.0.0.1:${port}`))).toMatchObject({
+      code: 14,
+      message: expect.stringContaining('HTTP status 503, because it gets no answer from a member'),
+    });
   });
 
   test('reports the debug data of a GOAWAY as the reason of the failure', async () => {

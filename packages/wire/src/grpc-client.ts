@@ -12,7 +12,7 @@ import type { Call, CallEnd, CallOptions, ClientStream, Connection, ConnectionSt
 import { type GrpcTransportOptions, healthCheckPath } from './grpc.ts';
 import { SocketCredentials } from './grpc-credentials.ts';
 import { sessionOf } from './grpc-js-internals.ts';
-import { explainGoaway, OtherEnd } from './other-end.ts';
+import { explainGoaway, explainHttpStatus, OtherEnd, streamLimitPatienceMs, warnOfStreamLimit } from './other-end.ts';
 import { patientTimer } from './patient-timer.ts';
 import { isError } from './realms.ts';
 import type { Runtime, Timer } from './runtime.ts';
@@ -100,6 +100,7 @@ class GrpcConnection implements Connection {
   #connectTimer: Timer | undefined;
   readonly #otherEnd: OtherEnd;
   #certificateWatch: Timer | undefined;
+  #streamCheck: Timer | undefined;
 
   constructor(address: string, settings: Settings) {
     this.address = address;
@@ -137,6 +138,8 @@ class GrpcConnection implements Connection {
   stream(path: string, options: CallOptions, receiver: StreamReceiver): ClientStream {
     const stream = new GrpcStream(this.#settings.runtime, this.#calls, receiver);
     this.#begin(stream, path, options);
+    if (this.#state !== 'closed')
+      this.#streamCheck ??= this.#settings.runtime.timer(streamLimitPatienceMs, () => this.#checkStreams(), { background: true });
     return stream;
   }
 
@@ -161,6 +164,7 @@ class GrpcConnection implements Connection {
     if (this.#state === 'closed') return;
     const channel = this.#channel;
     this.#certificateWatch?.cancel();
+    this.#streamCheck?.cancel();
     this.#forget();
     for (const call of this.#calls) call.end(StatusCode.UNAVAILABLE, 'connection closed');
     this.#settings.runtime.endOfTurn(() => {
@@ -168,6 +172,14 @@ class GrpcConnection implements Connection {
       channel?.close();
     });
     this.#setState('closed');
+  }
+
+  /** Warns if streams leave no room for calls. Unlike the built-in transport, this one opens no further connection. */
+  #checkStreams(): void {
+    this.#streamCheck = undefined;
+    const limit = this.#channel && sessionOf(this.#channel)?.session.remoteSettings.maxConcurrentStreams;
+    if (limit !== undefined && [...this.#calls].filter((call) => call instanceof GrpcStream).length >= limit)
+      warnOfStreamLimit(this.#settings.runtime, this.address, limit, 'grpc-js opens no further connection');
   }
 
   #begin(call: OpenCall, path: string, options: CallOptions): void {
@@ -296,9 +308,9 @@ function reasonIn(details: string): string {
 }
 
 /** Explains the status of a server that does not speak gRPC. */
-function explainHttpStatus(details: string): string {
+function explainDetails(details: string): string {
   const http = /^Received HTTP status code (\d+)$/.exec(details)?.[1];
-  return http === undefined ? details : `a web server or proxy answered with HTTP status ${http} instead of etcd: check host and port`;
+  return http === undefined ? details : explainHttpStatus(Number(http));
 }
 
 type GrpcCall = ReturnType<Channel['createCall']>;
@@ -389,9 +401,7 @@ abstract class OpenCall implements Call, GivenUpCall, InterceptingListener {
     if (this.#isLate(status)) this.#finish(new GrpcEnd(StatusCode.DEADLINE_EXCEEDED, 'context deadline exceeded', noMetadata, false));
     else if (this.#isDropped(status)) this.#finish(new GrpcEnd(StatusCode.UNAVAILABLE, 'Connection dropped', noMetadata, false));
     else
-      this.#finish(
-        new GrpcEnd(status.code, explainHttpStatus(status.details), status.metadata, status.code !== 0 && this.#neverSeen(status)),
-      );
+      this.#finish(new GrpcEnd(status.code, explainDetails(status.details), status.metadata, status.code !== 0 && this.#neverSeen(status)));
   }
 
   get #hasStream(): boolean {

@@ -25,6 +25,24 @@ const unknownIssuer = /unable to (get (local )?issuer|verify the first) certific
 
 const isWebServer = 'a web server answered instead of etcd: check host and port';
 
+/** Explains the HTTP status of a response that is not gRPC. */
+export function explainHttpStatus(status: number): string {
+  return status >= 502 && status <= 504
+    ? `a proxy answered with HTTP status ${status}, because it gets no answer from a member: check that the members run, and the proxy's addresses, health checks and TLS settings for them`
+    : `a web server or proxy answered with HTTP status ${status} instead of etcd: check host and port`;
+}
+
+/** Time for which streams may use up a connection before {@link warnOfStreamLimit} is due. */
+export const streamLimitPatienceMs = 30_000;
+
+/** @param obstacle the reason why no further connection takes the waiting calls. */
+export function warnOfStreamLimit(runtime: Runtime, address: string, limit: number, obstacle: string): void {
+  runtime.log.warn(
+    { code: 'CONCLAVE_STREAM_LIMIT', address, limit },
+    `calls to ${address} wait, because watches and other streams use up its limit of ${limit} streams on a connection, and ${obstacle}: raise the limit of the server or proxy, or pause fewer watches`,
+  );
+}
+
 /** Explains why attempts to connect to one address fail. */
 export class OtherEnd {
   readonly #runtime: Runtime;

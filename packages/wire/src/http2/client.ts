@@ -12,7 +12,7 @@ import type {
 } from '../call.ts';
 import { dial } from '../dial.ts';
 import { type GrpcTransportOptions, healthCheckPath } from '../grpc.ts';
-import { explainGoaway, OtherEnd } from '../other-end.ts';
+import { explainGoaway, explainHttpStatus, OtherEnd, streamLimitPatienceMs, warnOfStreamLimit } from '../other-end.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
 import { StatusCode } from '../status.ts';
@@ -44,6 +44,11 @@ const connectionWindow = 4 * 1024 * 1024;
  */
 const uploadBytesMax = 32 * 1024 * 1024;
 const largeRequestBytes = 32 * 1024;
+/** Limit for the further sessions of a connection, and the pause after one could not be opened. */
+const furtherSessionsMax = 255;
+const furtherRetryMs = 1_000;
+/** Time between checks of all sessions, while there are further ones. */
+const sessionCheckMs = 10_000;
 
 const settings: ConnectionSettings = {
   announced: [
@@ -71,6 +76,11 @@ export function http2Transport(options: GrpcTransportOptions): Transport {
   return (address) => new ClientConnection(address, options, tls);
 }
 
+/**
+ * A connection normally has one HTTP/2 session, which decides its state. Streams may stay open for ever, so further
+ * sessions are opened when streams use up the peer's limit. Unary calls alone open none: they end soon, and the limit
+ * protects the server from them.
+ */
 class ClientConnection implements Connection {
   readonly address: string;
   readonly runtime: Runtime;
@@ -86,10 +96,18 @@ class ClientConnection implements Connection {
   #waiting: ClientCall[] = [];
   /** Calls that wait for other large requests to be sent. Small ones overtake them. */
   #waitingLarge: ClientCall[] = [];
-  /** The current session, and earlier ones whose last calls are still open. */
+  /** The current session, the further ones, and earlier ones whose last calls are still open. */
   readonly #sessions = new Set<ClientSession>();
   #session: ClientSession | undefined;
   #attempt: Attempt | undefined;
+  /** Further sessions that accept calls. Empty without a current session. */
+  readonly #further = new Set<ClientSession>();
+  /** The attempt to open a further session, or the pause after it failed. */
+  #furtherAttempt: Attempt | undefined;
+  #furtherPause: Timer | undefined;
+  /** Time since which a further session has been needed in vain. */
+  #crowdedSince: number | undefined;
+  #sessionCheck: Timer | undefined;
   #state: ConnectionState = 'idle';
   #failure: string | undefined;
   #certificateWatch: Timer | undefined;
@@ -152,7 +170,7 @@ class ClientConnection implements Connection {
       call?.cancel();
       done(isAlive);
     };
-    const session = this.#session;
+    const session = this.#vacantSession() ?? this.#session;
     const dataFrames = session?.dataFrames;
     // The answer may wait behind large responses. Their data shows as well that the server is alive.
     const timer = patientTimer(this.runtime, timeoutMs, () => answer(session?.dataFrames !== dataFrames), { background: true });
@@ -160,7 +178,7 @@ class ClientConnection implements Connection {
       if (state === 'failed' || state === 'closed') answer(false);
       if (state !== 'ready') return;
       // A proxy answers a PING itself, whatever has become of the server. So that is only for a connection without room for a call.
-      if (this.#session?.hasPlace !== true || this.hasWaiting) this.#session?.sendPing(() => answer(true));
+      if (this.#vacantSession()?.hasPlace !== true || this.hasWaiting) this.#session?.sendPing(() => answer(true));
       else call = this.unary(healthCheckPath, new Uint8Array(), {}, (end) => answer(end.code !== StatusCode.UNAVAILABLE));
     };
     const unsubscribe = this.onState(ask);
@@ -175,6 +193,8 @@ class ClientConnection implements Connection {
     this.#attempt = undefined;
     this.#session = undefined;
     this.#certificateWatch?.cancel();
+    this.#sessionCheck?.cancel();
+    this.#retireFurther();
     this.#setState('closed');
     this.runtime.endOfTurn(() => {
       attempt?.abandon();
@@ -185,6 +205,11 @@ class ClientConnection implements Connection {
 
   /** Called when a connection attempt has succeeded. */
   onReady(attempt: Attempt, session: ClientSession): void {
+    if (attempt === this.#furtherAttempt) {
+      this.#furtherAttempt = undefined;
+      this.#further.add(session);
+      this.#checkSessionsLater();
+    }
     if (attempt !== this.#attempt) return;
     this.#attempt = undefined;
     this.#otherEnd.forget();
@@ -195,6 +220,10 @@ class ClientConnection implements Connection {
   }
 
   async onFailedAttempt(attempt: Attempt, reason: string): Promise<void> {
+    if (attempt === this.#furtherAttempt) {
+      this.#furtherAttempt = undefined;
+      this.#retryFurther(`a further connection failed (${reason})`);
+    }
     if (attempt !== this.#attempt) return;
     const text = await this.#otherEnd.explain(reason);
     if (attempt !== this.#attempt) return;
@@ -204,8 +233,13 @@ class ClientConnection implements Connection {
 
   /** Called when `session` accepts no more calls. */
   onLost(session: ClientSession, why = 'connection lost'): void {
+    if (this.#further.delete(session)) {
+      if (!session.isUsed) this.#retryFurther('a further connection was closed at once');
+      this.#session?.wake();
+    }
     if (session !== this.#session) return;
     this.#session = undefined;
+    this.#retireFurther();
     this.#fail(why);
   }
 
@@ -217,9 +251,15 @@ class ClientConnection implements Connection {
     this.#sessions.delete(session);
   }
 
-  /** Sends waiting calls over `session` while it has room. */
+  /** Sends waiting calls over `session` while it has room, unless an older session has a free stream. */
   sendWaiting(session: ClientSession): void {
-    if (session !== this.#session) return;
+    const isNext = session === this.#vacantSession();
+    if (isNext) this.#fill(session);
+    if (!this.hasWaiting) this.#crowdedSince = undefined;
+    else if (!isNext || session.isFull) this.#findPlace();
+  }
+
+  #fill(session: ClientSession): void {
     while (this.#waitingLarge.length > 0 && session.hasPlace && session.mayUpload()) {
       const call = this.#waitingLarge.shift()!;
       if (!call.isGivenUp) session.send(call);
@@ -258,7 +298,71 @@ class ClientConnection implements Connection {
     this.deadlines.add(call);
     this.#waiting.push(call);
     if (this.#session === undefined) this.connect();
-    else this.#session.wake();
+    else (this.#vacantSession() ?? this.#session).wake();
+  }
+
+  /** Returns the oldest session that has a free stream, so that the latest ones become idle first. */
+  #vacantSession(): ClientSession | undefined {
+    if (this.#session?.isFull !== true) return this.#session;
+    for (const session of this.#further) if (!session.isFull) return session;
+    return undefined;
+  }
+
+  /** Wakes a session with a free stream. Without one, opens a further session if most open calls are streams. */
+  #findPlace(): void {
+    const vacant = this.#vacantSession();
+    vacant?.wake();
+    if (vacant !== undefined || this.#session === undefined) return;
+    if (this.#furtherAttempt !== undefined || this.#furtherPause !== undefined) return;
+    let surplus = this.#session.streamSurplus;
+    for (const session of this.#further) surplus += session.streamSurplus;
+    if (surplus <= 0) return;
+    this.#crowdedSince ??= this.runtime.monotonic();
+    if (this.#further.size >= furtherSessionsMax) {
+      this.#retryFurther(`the client opens at most ${furtherSessionsMax + 1} connections`);
+      return;
+    }
+    this.#furtherAttempt = new Attempt(this, this.#tls, this.#connectTimeoutMs);
+    this.#furtherAttempt.start();
+  }
+
+  /** Tries again after a pause. Warns if calls have been waiting for long. */
+  #retryFurther(obstacle: string): void {
+    const now = this.runtime.monotonic();
+    if (this.#session !== undefined && now - (this.#crowdedSince ?? now) >= streamLimitPatienceMs)
+      warnOfStreamLimit(this.runtime, this.address, this.#session.streamsMax, obstacle);
+    const goOn = (): void => {
+      this.#furtherPause = undefined;
+      this.#session?.wake();
+    };
+    this.#furtherPause ??= this.runtime.timer(furtherRetryMs, goOn, { background: true });
+  }
+
+  /** Lets the further sessions end with their last calls. */
+  #retireFurther(): void {
+    const further = [...this.#further];
+    const attempt = this.#furtherAttempt;
+    this.#further.clear();
+    this.#furtherAttempt = undefined;
+    this.#furtherPause?.cancel();
+    this.#furtherPause = undefined;
+    this.#crowdedSince = undefined;
+    attempt?.abandon();
+    for (const session of further) session.retire();
+  }
+
+  /** Closes idle further sessions, and dead ones of any kind: the traffic of the others hides their silence from the SDK. */
+  #checkSessionsLater(): void {
+    const check = (): void => {
+      this.#sessionCheck = undefined;
+      for (const session of [...this.#sessions]) {
+        if (session.isIdle && this.#further.delete(session)) session.retire();
+        else session.checkAlive();
+      }
+      this.#session?.wake();
+      if (this.#state !== 'closed' && [...this.#sessions].some((session) => session !== this.#session)) this.#checkSessionsLater();
+    };
+    this.#sessionCheck ??= patientTimer(this.runtime, sessionCheckMs, check, { background: true });
   }
 
   #fieldsOf(path: string, metadata: Metadata): Fields | undefined {
@@ -414,6 +518,10 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
   #nextId = 1;
   #isLost = false;
   #isRef = true;
+  #streamCalls = 0;
+  /** Time of the last received data, as of the previous check. */
+  #checkedHeardAt: number | undefined;
+  #isPinged = false;
 
   constructor(connection: ClientConnection, attempt: Attempt, socket: Socket) {
     super(socket, connection.runtime, settings, new HpackDecoder(4096, headerListBytesMax, responseOf));
@@ -424,7 +532,43 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
   }
 
   get hasPlace(): boolean {
-    return !this.#isLost && this.streams.size < this.peerStreamsMax && this.hasRoom;
+    return !this.#isLost && !this.isFull && this.hasRoom;
+  }
+
+  get streamsMax(): number {
+    return this.peerStreamsMax;
+  }
+
+  get isFull(): boolean {
+    return this.streams.size >= this.peerStreamsMax;
+  }
+
+  get isUsed(): boolean {
+    return this.#nextId > 1;
+  }
+
+  get isIdle(): boolean {
+    return this.streams.size === 0;
+  }
+
+  /** Number of open streaming calls minus that of open unary calls. */
+  get streamSurplus(): number {
+    return 2 * this.#streamCalls - this.streams.size;
+  }
+
+  /** Pings a peer that has been silent since the previous check. Ends the session if it still is at the next one. */
+  checkAlive(): void {
+    const isSilent = this.heardAt === this.#checkedHeardAt && !this.isIdle;
+    this.#checkedHeardAt = this.heardAt;
+    if (isSilent && this.#isPinged) {
+      this.end('the connection does not answer pings');
+      return;
+    }
+    this.#isPinged = isSilent;
+    if (isSilent)
+      this.sendPing(() => {
+        this.#isPinged = false;
+      });
   }
 
   /** Whether another large request may begin. */
@@ -439,6 +583,7 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
 
   send(call: ClientCall): void {
     if (call.requestBytes >= largeRequestBytes) this.#uploads.add(call);
+    if (call instanceof StreamCall) this.#streamCalls++;
     const id = this.#nextId;
     this.#nextId += 2;
     this.remember(id, call);
@@ -452,7 +597,7 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
     }
     call.begin(this, id);
     // Stream ids cannot be reused. Once they run out, the connection ends with its last call.
-    if (this.#nextId > windowMax) this.#lose();
+    if (this.#nextId > windowMax) this.retire();
   }
 
   close(reason: string): void {
@@ -498,10 +643,11 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
       this.forget(call);
       call.finish(new StatusEnd(StatusCode.UNAVAILABLE, 'the server is closing the connection', noFields, true));
     }
-    this.#lose(explainGoaway(code, reason));
+    this.retire(explainGoaway(code, reason));
   }
 
   protected onForgotten(call: ClientCall): void {
+    if (call instanceof StreamCall) this.#streamCalls--;
     if (call.requestBytes >= largeRequestBytes) this.#uploads.delete(call);
     if (this.streams.size === 0 || this.#connection.hasWaiting) this.wake();
   }
@@ -518,7 +664,8 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
     }
   }
 
-  #lose(why?: string): void {
+  /** Accepts no more calls, and ends with the last one. */
+  retire(why?: string): void {
     this.#isLost = true;
     this.#connection.onLost(this, why);
     this.wake();
@@ -765,8 +912,7 @@ const statusOfHttp: Readonly<Record<number, StatusCode>> = {
 };
 
 function endOfHttp(status: number): StatusEnd {
-  const text = `a web server or proxy answered with HTTP status ${status} instead of etcd: check host and port`;
-  return new StatusEnd(statusOfHttp[status] ?? StatusCode.UNKNOWN, text, noFields, false);
+  return new StatusEnd(statusOfHttp[status] ?? StatusCode.UNKNOWN, explainHttpStatus(status), noFields, false);
 }
 
 class UnaryCall extends ClientCall {
