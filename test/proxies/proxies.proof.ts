@@ -43,7 +43,7 @@ function written(path: string, contents: string): string {
 const proxies: Readonly<Record<string, Proxy>> = {
   HAProxy: {
     language: 'haproxy',
-    withoutTls: (text) => text.replace(/ssl .*/g, 'proto h2'),
+    withoutTls: (text) => text.replace(/ssl .*/g, 'proto h2').replace('check-alpn http/1.1', 'check-proto h1'),
     command: (text, folder) => [installed('haproxy'), '-db', '-f', written(join(folder, 'haproxy.cfg'), `global\n  maxconn 100\n${text}`)],
   },
   nginx: {
