@@ -36,7 +36,7 @@ test('by default, no web page can use the gateway, also not by DNS rebinding', a
 
 test('refuses invalid values of the HTTP flags', async () => {
   await expect(startOurs(['--cors=app.example'])).rejects.toThrow('write it as https://app.example');
-  await expect(startOurs(['--metrics=all'])).rejects.toThrow('use basic or extensive');
+  await expect(startServer({ metrics: 'all' as never })).rejects.toThrow('use basic or extensive');
   await expect(startOurs(['--listen-client-http-urls=http://localhost:2379'])).rejects.toThrow('cannot bind both');
 });
 
