@@ -136,8 +136,8 @@ describe('a cluster in virtual time', () => {
     [{ electionMs: 0 }, 'election-timeout'],
     [{ heartbeatMs: Number.NaN }, 'heartbeatMs must be a number, not NaN'],
     [{ maxTxnOps: Number.NaN }, 'maxTxnOps must be a number, not NaN'],
-    [{ electionMs: '1000' as never, heartbeatMs: '10' as never }, 'heartbeatMs must be a number, not 10'],
-    [{ preVote: 'no' as never }, 'preVote must be a boolean, not no'],
+    [{ electionMs: '1000' as never, heartbeatMs: '10' as never }, 'heartbeatMs must be a number, not a string'],
+    [{ preVote: 'no' as never }, 'preVote must be a boolean, not a string'],
   ])('rejects the options %o', async (options, message) => {
     await expect(cluster(options)).rejects.toThrow(message);
   });
