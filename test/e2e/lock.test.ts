@@ -134,7 +134,7 @@ onEveryTarget('locks', (target) => {
 
   it('does not wait for a lock with a longer name', async () => {
     await using longer = await lock(client, `${mine}x`);
-    await using held = await lock(client, mine, { timeoutMs: 60_000 });
+    await using held = await lock(client, mine, { timeoutMs: 20_000 });
     expect(held.isHeld && longer.isHeld).toBe(true);
   });
 
@@ -193,7 +193,7 @@ onEveryTarget('locks', (target) => {
   it('rejects a waiter before its next renewal when its lease is revoked', async () => {
     await using held = await lock(client, mine);
     const lease = await client.lease.grant({ ttlSeconds: 3_600 });
-    const waiter = lock(client, mine, { lease });
+    const waiter = lock(client, mine, { lease, timeoutMs: 20_000 });
     waiter.catch(() => undefined);
     await waiting(2);
     const other = await target.connect();

@@ -68,6 +68,7 @@ describe.each(['built-in', 'grpc-js'] as const)('on %s', (grpc) => {
       expect(await ask(session, '/metrics')).toEqual([200, expect.stringContaining('etcd_server_has_leader 1')]);
       expect(await ask(session, '/metrics', undefined, { ':method': 'HEAD' })).toEqual([200, '']);
       expect(await ask(session, '/nothing')).toEqual([404, '404 page not found\n']);
+      expect(await ask(session, '/etcdserverpb.KV/Put', {})).toEqual([415, expect.stringContaining('application/grpc')]);
       expect(await ask(session, '/v3/kv/put', {})).toEqual([400, expect.stringContaining('key is not provided')]);
       expect(await once(callStatus(session), 'trailers')).toContainEqual(expect.objectContaining({ 'grpc-status': '0' }));
     }

@@ -171,6 +171,8 @@ export class HttpServer {
     if (misdirected !== undefined) return send(response, misdirected);
     for (const [name, value] of Object.entries(this.#guard.corsHeaders(request))) response.setHeader(name, value);
     if (request.method === 'OPTIONS') return send(response, plain(200, ''));
+    if (request.method === 'POST' && /^\/(etcdserverpb|v3\w+pb)\./.test(request.url ?? ''))
+      return send(response, plain(415, 'a gRPC call needs the content type application/grpc\n'));
     if (!this.#isForGateway(request)) return send(response, await this.#page(request, true));
     const refusal = this.#gatewayRefusal(request, certificateName);
     if (refusal !== undefined) return send(response, refusal);
