@@ -13,12 +13,16 @@ async function startInstance(name) {
   const client = await connect(store.endpoints[0]);
   const { ran } = await once(client, 'books/create', () => console.log(`${name} creates the books`));
   if (!ran) console.log(`${name} skips the creation: it is done`);
-  // Due every second here; '0 3 * * *' is every night at three.
-  await schedule(client, 'books/close', '* * * * * *', (held, dueAt) => {
+  const closeBooks = (held, dueAt) => {
     closed.push(dueAt.getTime() / 1_000);
     console.log(`${name} closes the books with fencing token ${held.token}`);
-  });
-  return client;
+  };
+  // Due every second here; '0 3 * * *' is every night at three.
+  const job = await schedule(client, 'books/close', '* * * * * *', closeBooks, { missed: 'all' });
+  return async function stop() {
+    await job.close(); // waits until a run in progress is recorded
+    await client.close();
+  };
 }
 
 const fleet = [];
@@ -28,7 +32,8 @@ const runs = async (count) => {
   for (const goal = closed.length + count; closed.length < goal; ) await new Promise((resolve) => setTimeout(resolve, 50));
 };
 await runs(2);
-await fleet.shift().close();
+const stopAda = fleet.shift();
+await stopAda();
 console.log('ada has stopped');
 await runs(2);
 
@@ -36,5 +41,5 @@ const isOnceASecond = closed.every((second, at) => at === 0 || second === closed
 console.log(isOnceASecond ? 'the job ran once every second' : `the job ran at these seconds: ${closed}`);
 if (!isOnceASecond) process.exitCode = 1;
 
-for (const client of fleet) await client.close();
+for (const stop of fleet) await stop();
 await store.close();

@@ -259,9 +259,15 @@ test('schedule() continues after a failed run', async () => {
 test('examples/jobs.mjs runs its job once every second, also when an instance stops', () => {
   const { stdout, stderr, status } = spawnSync(process.execPath, ['examples/jobs.mjs'], { encoding: 'utf8', timeout: 60_000 });
   expect([stderr, status]).toEqual(['', 0]);
-  expect(stdout).toMatch(
-    /^ada creates the books\nbob skips the creation: it is done\neve skips the creation: it is done\n[\s\S]*\nthe job ran once every second\n$/,
-  );
+  // Runs may begin before the last instance has started.
+  expect(stdout.split('\n').filter((line) => !line.includes('closes the books'))).toEqual([
+    'ada creates the books',
+    'bob skips the creation: it is done',
+    'eve skips the creation: it is done',
+    'ada has stopped',
+    'the job ran once every second',
+    '',
+  ]);
 });
 
 test('once() and schedule() reject invalid arguments', async () => {
