@@ -12,8 +12,11 @@ async function dialling(...addresses: readonly string[]) {
   vi.spyOn(dns, 'lookup').mockImplementation(((_name: string, _options: object, done: (error: null, all: object) => void) =>
     done(null, found)) as unknown as typeof dns.lookup);
   const sockets = new Map<string, Socket>();
+  const { connect } = Socket.prototype;
   vi.spyOn(Socket.prototype, 'connect').mockImplementation(function (this: Socket, normalized: unknown) {
-    const [{ host }, onConnect] = normalized as [{ host: string }, () => void];
+    const [{ host, port }, onConnect] = normalized as [{ host: string; port: number }, () => void];
+    // A client that an earlier file left open may be reconnecting.
+    if (port !== 2379) return connect.call(this, normalized as never);
     sockets.set(host, this);
     return this.once('connect', onConnect);
   });
