@@ -37,9 +37,9 @@ const repeating = [
   'packages/testkit/src/checkers/broken-histories.test.ts',
   'packages/testkit/src/checkers/check-history.test.ts',
   'packages/wire/src/paused-streams.test.ts',
-  'test/e2e/flags-model.test.ts',
-  'test/e2e/fleet.test.ts',
-  'test/e2e/services-trouble.test.ts',
+  'packages/recipes/src/flags/flags-model.test.ts',
+  'packages/recipes/src/jobs/jobs.test.ts',
+  'packages/recipes/src/services/services-trouble.test.ts',
   'test/http2/transports.test.ts',
   'test/tls/connections.test.ts',
 ];
@@ -87,7 +87,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'proxies', args: [vitest, ...proofs, '--maxConcurrency', '6', 'test/proxies'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },
-    { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/fleet'] },
+    { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/jobs'] },
   ],
   computing: [
     {

@@ -19,37 +19,37 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'etcd #11408: a waiter gets the lock although its own key is gone',
     edits: [
       {
-        file: 'packages/recipes/src/contention/contend.ts',
+        file: 'packages/recipes/src/waitlist/contend.ts',
         // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
         find: '      if (result[0]?.createRevision !== token) throw recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);\n',
         replace: '',
       },
     ],
-    finders: [{ file: 'test/e2e/lock.test.ts' }],
+    finders: [{ file: 'packages/recipes/src/lock/lock.test.ts' }],
   },
   {
     name: 'queue-under-a-bare-prefix',
     origin: 'etcd #6278: a candidate for "xy" waits for a candidate for "xyz"',
     edits: [
       {
-        file: 'packages/recipes/src/contention/contend.ts',
+        file: 'packages/recipes/src/waitlist/contend.ts',
         // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
         find: '  const older = list(prefix(`${name}/`), {',
         replace: '  const older = list(prefix(name), {',
       },
       {
-        file: 'packages/recipes/src/contention/contend.ts',
+        file: 'packages/recipes/src/waitlist/contend.ts',
         // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
         find: '  const newest = list(prefix(`${name}/`), {',
         replace: '  const newest = list(prefix(name), {',
       },
       {
-        file: 'packages/recipes/src/contention/contend.ts',
+        file: 'packages/recipes/src/waitlist/contend.ts',
         // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
         find: 'return list(prefix(`${name}/`), {',
         replace: 'return list(prefix(name), {',
       },
     ],
-    finders: [{ file: 'test/e2e/lock.test.ts', test: 'a lock with a longer name' }],
+    finders: [{ file: 'packages/recipes/src/lock/lock.test.ts', test: 'a lock with a longer name' }],
   },
 ];

@@ -9,12 +9,12 @@ import {
   type sendUnaryData,
   status,
 } from '@grpc/grpc-js';
-import { invalidArgument } from './contention/arguments.ts';
+import { invalidArgument } from './core/errors.ts';
+import { LiveValue } from './core/live-value.ts';
 import type { FlagDefinition } from './flags/flag-definition.ts';
 import type { Flags } from './flags/flags.ts';
 import { hashingField, isSplitting } from './flags/fractional.ts';
 import { operationsIn } from './flags/rule.ts';
-import { Present } from './present.ts';
 
 /**
  * Adds flagd's sync service, `flagd.sync.v1.FlagSyncService`, to a gRPC server of the application. flagd and the in-process
@@ -56,14 +56,14 @@ interface Request {
 /** Configurations to send, kept up to date once for all clients. */
 class FlagSyncService {
   readonly #client: Namespace;
-  readonly #all = new Present('');
-  readonly #byProject = new Map<string, Present<string>>();
+  readonly #all = new LiveValue('');
+  readonly #byProject = new Map<string, LiveValue<string>>();
 
   constructor(projects: readonly Flags[], client: Namespace) {
     this.#client = client;
     const present = new Map<Flags, ReadonlyMap<string, string>>(projects.map((one) => [one, new Map()]));
     for (const flags of projects) {
-      const own = new Present('');
+      const own = new LiveValue('');
       this.#byProject.set(flags.project, own);
       flags.definitions().subscribe({
         next: (definitions) => {
@@ -82,14 +82,14 @@ class FlagSyncService {
 
   fetch(call: ServerUnaryCall<Request, string>, callback: sendUnaryData<string>): void {
     const selected = this.#select(call);
-    if (selected instanceof Present) callback(null, selected.value);
+    if (selected instanceof LiveValue) callback(null, selected.value);
     else callback(selected);
   }
 
   /** Sends the current configuration, then each new one. A slow client gets only the latest. */
   sync(call: ServerWritableStream<Request, string>): void {
     const selected = this.#select(call);
-    if (!(selected instanceof Present)) return void call.emit('error', selected);
+    if (!(selected instanceof LiveValue)) return void call.emit('error', selected);
     let sent: string | undefined;
     let isSending = false;
     const send = (): void => {
@@ -112,7 +112,10 @@ class FlagSyncService {
   }
 
   /** As in flagd, the header takes precedence over the older field of the request. */
-  #select({ metadata, request }: ServerUnaryCall<Request, string> | ServerWritableStream<Request, string>): Present<string> | StatusObject {
+  #select({
+    metadata,
+    request,
+  }: ServerUnaryCall<Request, string> | ServerWritableStream<Request, string>): LiveValue<string> | StatusObject {
     const selector = String(metadata.get('flagd-selector')[0] ?? request.selector);
     if (selector === '') return this.#all;
     // A selector without a key names a source. Here, source and flag set are both the project.

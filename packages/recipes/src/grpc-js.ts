@@ -1,6 +1,7 @@
 import { type ConclaveError, KnownOptions, type Namespace } from '@conclave/sdk';
 import { type ChannelOptions, experimental, Metadata, type ServiceConfig, status } from '@grpc/grpc-js';
-import { assertClient, invalidArgument, refuseStrangers } from './contention/arguments.ts';
+import { assertClient, rejectUnknownOptions } from './core/arguments.ts';
+import { invalidArgument } from './core/errors.ts';
 import { type DiscoverOptions, type Discovery, discover } from './services/discover.ts';
 import { registerZonesPolicy, type Zones, zonesAttribute, zonesPolicy } from './services/grpc-zones.ts';
 import type { Instance } from './services/instance.ts';
@@ -39,7 +40,7 @@ const inTurn: ServiceConfig = {
  */
 export function registerResolver(client: Namespace, options: ResolverOptions = {}): void {
   assertClient(client);
-  refuseStrangers(resolverOptions, options);
+  rejectUnknownOptions(resolverOptions, options);
   const { scheme = 'etcd', zone, layout } = options;
   if (!/^[a-z][a-z\d+.-]*$/i.test(scheme))
     throw invalidArgument(`scheme must be a name such as etcd, without colon and slashes, not ${scheme}`);

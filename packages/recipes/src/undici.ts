@@ -1,5 +1,5 @@
 import type { Dispatcher } from 'undici';
-import { invalidArgument } from './contention/arguments.ts';
+import { invalidArgument } from './core/errors.ts';
 import { hasIpHost } from './services/address.ts';
 import type { Discovery } from './services/discover.ts';
 import type { Instance } from './services/instance.ts';

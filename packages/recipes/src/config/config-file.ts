@@ -1,7 +1,7 @@
 import { readFile } from 'node:fs/promises';
 import type { ConclaveError } from '@conclave/sdk';
 import type { Document, ErrorCode } from 'yaml';
-import { invalidArgument } from '../contention/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
 import { jsonFault, repeatedNames } from './json-fault.ts';
 import { type Fragment, isPlain, type Setting } from './setting.ts';
 import { typedJson, typedScalar, valueFields } from './typed.ts';

@@ -1,6 +1,7 @@
 import { ConclaveError, type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
-import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
-import type { Present } from '../present.ts';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
+import type { LiveValue } from '../core/live-value.ts';
 import { type ConfigState, changed, type Decisions } from './decisions.ts';
 import { type Archive, type ConfigChange, changesBetween, lastChanges } from './history.ts';
 import { authorKeyOf, authorOf, namesOf, type Stored } from './layout.ts';
@@ -38,7 +39,7 @@ interface Change {
 interface ConfigInit<T> extends Archive {
   readonly feeds: Pick<Namespace, 'feed'>;
   readonly decisions: Decisions<T>;
-  readonly accepted: Present<Accepted<T>>;
+  readonly accepted: LiveValue<Accepted<T>>;
 }
 
 /**
@@ -124,7 +125,7 @@ export class Config<T> implements AsyncDisposable {
    * `ifRevision`, `invalid-argument`, `unavailable`, `deadline-exceeded`, …
    */
   async set(path: SettingPath<T>, value: unknown, options: ConfigSetOptions): Promise<bigint> {
-    refuseStrangers(setOptions, options);
+    rejectUnknownOptions(setOptions, options);
     const { layer, by, ifRevision } = options ?? {};
     const names = namesOf(path);
     const key = this.#init.layout.keyOf(layer, names);
@@ -198,7 +199,7 @@ export class Config<T> implements AsyncDisposable {
    * ```
    */
   async rollBack(revision: bigint | number, options: ConfigWriteOptions): Promise<bigint> {
-    refuseStrangers(writeOptions, options);
+    rejectUnknownOptions(writeOptions, options);
     const { layout, store } = this.#init;
     const start = layout.prefixOf(options?.layer);
     const at = toRevision(revision, 'revision');

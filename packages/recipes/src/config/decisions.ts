@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Logger } from '@conclave/sdk';
-import { Present } from '../present.ts';
+import { LiveValue } from '../core/live-value.ts';
 import { authorKeyOf, authorOf, type Layout, type Stored, type StoredKey } from './layout.ts';
 import { type Accepted, type ConfigIssue, type Refused, type RefusedSetting, type Rules, sentenceOf, toIssue } from './rules.ts';
 import { areRelated, type Setting, valueAt } from './setting.ts';
@@ -37,8 +37,8 @@ export class Decisions<T> {
   /** Issues of refused changes, until their keys change again or the whole store is valid. */
   #refused: readonly RefusedSetting[] = [];
   /** Valid settings in use; undefined before the first ones. */
-  accepted: Present<Accepted<T>> | undefined;
-  readonly state: Present<ConfigState> = new Present<ConfigState>({ isSynced: false, issues: [] });
+  accepted: LiveValue<Accepted<T>> | undefined;
+  readonly state: LiveValue<ConfigState> = new LiveValue<ConfigState>({ isSynced: false, issues: [] });
 
   constructor(init: DecisionsInit<T>) {
     this.#init = init;
@@ -136,7 +136,7 @@ export class Decisions<T> {
 
   #take(stored: Stored, accepted: Accepted<T>): void {
     this.#taken = stored;
-    if (this.accepted === undefined) this.accepted = new Present(accepted);
+    if (this.accepted === undefined) this.accepted = new LiveValue(accepted);
     else this.accepted.set(accepted);
   }
 

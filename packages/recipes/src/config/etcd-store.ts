@@ -14,8 +14,8 @@ import {
   type ViewChange,
   type ViewResync,
 } from '@conclave/sdk';
-import { Following } from '../following.ts';
-import { type LastGood, patience } from '../last-good.ts';
+import { Following } from '../core/following.ts';
+import { type LastGood, patience } from '../core/last-good.ts';
 import { changed, type Decisions } from './decisions.ts';
 import { type Layout, type Stored, type StoredKey, toStoredKey } from './layout.ts';
 import type { Refused } from './rules.ts';

@@ -1,5 +1,6 @@
 import { type KeyRange, type KeyValue, prefix } from '@conclave/sdk';
-import { invalidArgument, namePart } from '../contention/arguments.ts';
+import { namePart } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
 import type { Setting, StoredLayer } from './setting.ts';
 import { fromStored, valueFields } from './typed.ts';
 

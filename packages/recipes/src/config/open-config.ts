@@ -8,12 +8,13 @@ import {
   type StandardSchemaV1,
   withCaller,
 } from '@conclave/sdk';
-import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
-import { holdingTime } from '../holding-time.ts';
-import { LastGood } from '../last-good.ts';
-import { nowhere } from '../nowhere.ts';
-import type { Present } from '../present.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { LastGood } from '../core/last-good.ts';
+import type { LiveValue } from '../core/live-value.ts';
+import { offlineClient } from '../core/offline.ts';
+import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
 import { readConfigFile } from './config-file.ts';
 import { Decisions } from './decisions.ts';
@@ -105,7 +106,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   service: string,
   options: ConfigOptions<Schema>,
 ): Promise<Config<SchemaOutput<Schema>>> {
-  refuseStrangers(configOptions, options);
+  rejectUnknownOptions(configOptions, options);
   const { schema, fixed, environment = 'default', instance, secret = [], cache } = options ?? {};
   if (schema === null || (typeof schema !== 'object' && typeof schema !== 'function'))
     throw invalidArgument('config needs a schema, for example of zod, valibot or arktype');
@@ -114,7 +115,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
   const layout = new Layout({ service, environment, instance });
-  const namespace = client ?? (await nowhere());
+  const namespace = client ?? (await offlineClient());
   const below = [...wholeLayer(options.defaults, 'defaults'), ...(await holdingTime(namespace.runtime, belowStore(options)))];
   const rules = await Rules.of<SchemaOutput<Schema>>({
     schema: schema as StandardSchemaV1<unknown, SchemaOutput<Schema>>,
@@ -140,7 +141,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
     layout,
     rules,
     decisions,
-    accepted: decisions.accepted as Present<Accepted<SchemaOutput<Schema>>>,
+    accepted: decisions.accepted as LiveValue<Accepted<SchemaOutput<Schema>>>,
   });
 }
 

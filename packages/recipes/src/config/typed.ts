@@ -1,5 +1,5 @@
-import { invalidArgument } from '../contention/arguments.ts';
-import { withoutMark } from '../json-text.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { withoutMark } from '../core/json-text.ts';
 import { isPlain, type Setting } from './setting.ts';
 
 /** Value that a person has typed, and that can mean several things, such as `1`: a number, a text or true. The schema decides. */

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { StandardSchemaV1 } from '@conclave/sdk';
-import { nearest } from '../nearest.ts';
+import { nearest } from '../core/arguments.ts';
 import type { Validate } from './readings.ts';
 import { areRelated, isPlain, merged, valueAt } from './setting.ts';
 

@@ -1,7 +1,9 @@
 import { isConclaveError, isRetryable, KnownOptions, type Namespace, onAbort, retry } from '@conclave/sdk';
-import { checked, invalidArgument, optionsAndBody } from '../contention/arguments.ts';
-import { beforeClose } from '../contention/closing.ts';
-import { electionKind, recipeError } from '../contention/kind.ts';
+import { optionsAndBody } from '../core/arguments.ts';
+import { beforeClose } from '../core/closing.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { electionKind } from '../waitlist/kind.ts';
+import { checked } from '../waitlist/scope.ts';
 import { type CampaignOptions, campaign, type Leadership } from './leadership.ts';
 
 export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'> {}

@@ -1,10 +1,11 @@
 import { type ConclaveError, KnownOptions, type Namespace, put, type Value } from '@conclave/sdk';
-import { invalidArgument, optionsAndBody } from '../contention/arguments.ts';
-import { type ContendOptions, contend, contendNames } from '../contention/contend.ts';
-import { Held } from '../contention/held.ts';
-import { electionKind } from '../contention/kind.ts';
-import { writeTo } from '../contention/place.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
+import { optionsAndBody } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { type ContendOptions, contend, contendNames } from '../waitlist/contend.ts';
+import { Held } from '../waitlist/held.ts';
+import { electionKind } from '../waitlist/kind.ts';
+import { writeTo } from '../waitlist/place.ts';
 
 export interface CampaignOptions extends ContendOptions {
   /** Value that observers of the election see. Default: empty. */
@@ -44,7 +45,7 @@ export class Leadership extends Held {
    * @throws ConclaveError `unavailable`, `deadline-exceeded`
    */
   resign(): Promise<void> {
-    return this.giveBack();
+    return this.leave();
   }
 
   /** @internal Tells the work under this leadership to stop. No other leader can start before it is resigned. */

@@ -8,9 +8,9 @@ import {
   type RequestOptions,
   withCaller,
 } from '@conclave/sdk';
-import { checked } from '../contention/arguments.ts';
-import { warnOfStray } from '../contention/holder.ts';
-import { electionKind } from '../contention/kind.ts';
+import { warnOfStray } from '../waitlist/holder.ts';
+import { electionKind } from '../waitlist/kind.ts';
+import { checked } from '../waitlist/scope.ts';
 
 /** Current leader of an election, as seen by observers. */
 export interface Leader {

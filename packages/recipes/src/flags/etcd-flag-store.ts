@@ -1,7 +1,7 @@
 import { type Comparison, del, get, key as keyOf, list, type Namespace, prefix, put } from '@conclave/sdk';
 import type { Writes } from '../config/store.ts';
-import { Following } from '../following.ts';
-import { type LastGood, patience } from '../last-good.ts';
+import { Following } from '../core/following.ts';
+import { type LastGood, patience } from '../core/last-good.ts';
 import type { FlagSnapshot, FlagStore, FlagStoreSink } from './flag-store.ts';
 import type { FlagKey, FlagLayout } from './layout.ts';
 

@@ -1,8 +1,8 @@
 import type { Logger } from '@conclave/sdk';
 import type { FeatureFlag } from '@openfeature/flagd-core';
 import { withDigits } from '../config/rules.ts';
-import { parseJson } from '../json-text.ts';
-import { nearest } from '../nearest.ts';
+import { nearest } from '../core/arguments.ts';
+import { parseJson } from '../core/json-text.ts';
 import { adaptVersions, compileAdapted } from './engine.ts';
 import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
 import type { FlagDefinition } from './flag-definition.ts';

@@ -1,4 +1,4 @@
-import { nearest } from '../nearest.ts';
+import { nearest } from '../core/arguments.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { bucketsFault, hashingField, hashings } from './fractional.ts';
 import { operationsIn, variantsIn } from './rule.ts';

@@ -1,8 +1,9 @@
 import { ConclaveError, type Feed, type JsonValue, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import type { Writes } from '../config/store.ts';
-import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
-import { parseJson } from '../json-text.ts';
-import type { Present } from '../present.ts';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { parseJson } from '../core/json-text.ts';
+import type { LiveValue } from '../core/live-value.ts';
 import type { Evaluator } from './evaluator.ts';
 import { changesIn, type FlagChange, withChange } from './flag-change.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
@@ -51,8 +52,8 @@ interface FlagsInit {
   readonly layout: FlagLayout;
   readonly evaluator: Evaluator;
   readonly store: FlagStore;
-  readonly present: Present<FlagSet>;
-  readonly state: Present<FlagsState>;
+  readonly present: LiveValue<FlagSet>;
+  readonly state: LiveValue<FlagsState>;
 }
 
 /** Computes the keys to write from the current ones. */
@@ -329,7 +330,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
 
   #toText(name: string, flag: FlagDefinition): string {
     if (typeof flag !== 'object' || flag === null) throw invalidArgument(`the flag ${name} must be an object with state and variants`);
-    refuseStrangers(definitionFields, flag);
+    rejectUnknownOptions(definitionFields, flag);
     try {
       return JSON.stringify(flag);
     } catch (error) {
@@ -344,7 +345,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
 }
 
 function authorIn(options: FlagWriteOptions | undefined): string | undefined {
-  refuseStrangers(writeOptions, options ?? {});
+  rejectUnknownOptions(writeOptions, options ?? {});
   const by = options?.by;
   if (by !== undefined && typeof by !== 'string') throw invalidArgument(`by must be text, not ${typeof by}`);
   return by;

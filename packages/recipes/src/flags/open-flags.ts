@@ -1,10 +1,11 @@
 import { ConclaveError, isConclaveError, type JsonValue, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
-import { invalidArgument, refuseStrangers } from '../contention/arguments.ts';
-import { holdingTime } from '../holding-time.ts';
-import { LastGood } from '../last-good.ts';
-import { nowhere } from '../nowhere.ts';
-import { Present } from '../present.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { LastGood } from '../core/last-good.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { offlineClient } from '../core/offline.ts';
+import { holdingTime } from '../core/time.ts';
 import { EtcdFlagStore } from './etcd-flag-store.ts';
 import { Evaluator } from './evaluator.ts';
 import { FixedFlagStore } from './fixed-flag-store.ts';
@@ -48,16 +49,16 @@ export function flags(client: Namespace | undefined, project: string, options: F
 }
 
 async function openFlags(client: Namespace | undefined, project: string, options: FlagsOptions): Promise<Flags> {
-  refuseStrangers(flagsOptions, options);
+  rejectUnknownOptions(flagsOptions, options);
   const { cache, fixed } = options ?? {};
   if ((client === undefined || client === null) && fixed === undefined)
     throw invalidArgument('flags needs the client returned by connect, or the option fixed');
   const layout = new FlagLayout(project);
-  const namespace = client ?? (await nowhere());
+  const namespace = client ?? (await offlineClient());
   const { log } = namespace.runtime;
   const evaluator = await holdingTime(namespace.runtime, Evaluator.load(layout, log));
-  const present = new Present(evaluator.read([]));
-  const state = new Present<FlagsState>({ isSynced: false, issues: [] });
+  const present = new LiveValue(evaluator.read([]));
+  const state = new LiveValue<FlagsState>({ isSynced: false, issues: [] });
   const sink: FlagStoreSink = {
     onKeys: (keys) => {
       const set = evaluator.read(keys);

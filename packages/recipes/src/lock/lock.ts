@@ -1,10 +1,11 @@
 import { KnownOptions, type Namespace } from '@conclave/sdk';
-import { optionsAndBody } from '../contention/arguments.ts';
-import { type ContendOptions, contend, contendNames, contendOnce } from '../contention/contend.ts';
-import { Held } from '../contention/held.ts';
-import { lockKind, recipeError } from '../contention/kind.ts';
-import { fixedLease, nowhere } from '../nowhere.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
+import { optionsAndBody } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { recipeError } from '../core/errors.ts';
+import { fixedLease, offlineClient } from '../core/offline.ts';
+import { type ContendOptions, contend, contendNames, contendOnce } from '../waitlist/contend.ts';
+import { Held } from '../waitlist/held.ts';
+import { lockKind } from '../waitlist/kind.ts';
 
 export interface LockOptions extends ContendOptions {}
 
@@ -37,7 +38,7 @@ export class Lock extends Held {
    * @throws ConclaveError `unavailable`, `deadline-exceeded`
    */
   release(): Promise<void> {
-    return this.giveBack();
+    return this.leave();
   }
 }
 
@@ -89,7 +90,7 @@ async function take<Result>(
 
 /** Runs the body under a lock that is not in a store and has no other contenders. */
 export async function underFixedLock(name: string, token: bigint, body: (held: Lock) => unknown): Promise<void> {
-  const place = { client: await nowhere(), kind: lockKind, name, key: `${name}/0`, lease: fixedLease(), ownsLease: true, token };
+  const place = { client: await offlineClient(), kind: lockKind, name, key: `${name}/0`, lease: fixedLease(), ownsLease: true, token };
   await runUnder(new Lock(place, undefined), async (held) => await body(held));
 }
 

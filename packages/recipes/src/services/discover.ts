@@ -9,10 +9,10 @@ import {
   type Namespace,
   withCaller,
 } from '@conclave/sdk';
-import { assertClient, invalidArgument, refuseStrangers } from '../contention/arguments.ts';
-import { recipeError } from '../contention/kind.ts';
-import { nowhere } from '../nowhere.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
+import { assertClient, rejectUnknownOptions } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { offlineClient } from '../core/offline.ts';
 import { withoutLogin } from './address.ts';
 import { type Balance, Balancer, type Member } from './balancer.ts';
 import { givenInstance, type Instance, type InstanceState, type InstanceValues, toInstance } from './instance.ts';
@@ -206,7 +206,7 @@ export class Discovery implements AsyncDisposable {
    * @throws ConclaveError `no-instance`; the message lists the registered instances and why none of them can be called
    */
   pick(options: PickOptions = {}): Picked {
-    refuseStrangers(pickOptions, options);
+    rejectUnknownOptions(pickOptions, options);
     const member = this.#pick(options.key);
     return new Picked(member.instance, (error) => this.#settle(member, error));
   }
@@ -229,7 +229,7 @@ export class Discovery implements AsyncDisposable {
    */
   async call<Result>(fn: (called: Called) => Result | Promise<Result>, options: CallOptions = {}): Promise<Result> {
     if (typeof fn !== 'function') throw invalidArgument('call needs a function that makes the request');
-    refuseStrangers(callOptions, options);
+    rejectUnknownOptions(callOptions, options);
     return await this.callUnless(undefined, fn, options);
   }
 
@@ -375,14 +375,14 @@ export function discover(client: Namespace | undefined, service: string, options
 }
 
 async function openDiscovery(client: Namespace | undefined, service: string, options: DiscoverOptions): Promise<Discovery> {
-  refuseStrangers(discoverOptions, options);
+  rejectUnknownOptions(discoverOptions, options);
   const name = toServiceName(service);
   const { fixed, layout = ownLayout, balance, slowStartMs = 0 } = options;
   if (balance !== undefined && balance !== 'round-robin' && balance !== 'least-in-flight')
     throw invalidArgument(`balance must be round-robin or least-in-flight, not ${balance}`);
   if (!(slowStartMs >= 0)) throw invalidArgument(`slowStartMs must be 0 or more, not ${slowStartMs}`);
   if (client !== undefined || fixed === undefined) assertClient(client);
-  const discovery = new Discovery(client ?? (await nowhere()), name, options);
+  const discovery = new Discovery(client ?? (await offlineClient()), name, options);
   try {
     if (fixed === undefined) await discovery.open(layout, options);
     else discovery.follow(fixed.map(toListed));

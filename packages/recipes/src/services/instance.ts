@@ -1,6 +1,6 @@
 import type { JsonValue } from '@conclave/sdk';
-import { invalidArgument } from '../contention/arguments.ts';
-import { nearest } from '../nearest.ts';
+import { nearest } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
 
 /**
  * State of an instance. Only instances that are `up` get calls. A `draining` instance finishes its current calls and then leaves.

@@ -1,6 +1,7 @@
 import type { JsonValue } from '@conclave/sdk';
-import { invalidArgument, namePart, toName } from '../contention/arguments.ts';
-import { parseJson } from '../json-text.ts';
+import { namePart, toName } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { parseJson } from '../core/json-text.ts';
 import type { InstanceState, InstanceValues } from './instance.ts';
 
 /** Instance in the form that a layout writes. */

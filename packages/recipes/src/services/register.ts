@@ -13,13 +13,12 @@ import {
   type Session,
   withCaller,
 } from '@conclave/sdk';
-import { assertClient, invalidArgument, refuseStrangers } from '../contention/arguments.ts';
-import { beforeClose } from '../contention/closing.ts';
-import { recipeError } from '../contention/kind.ts';
-import { pause } from '../following.ts';
-import { nowhere } from '../nowhere.ts';
-import { Overdue } from '../overdue.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
+import { assertClient, rejectUnknownOptions } from '../core/arguments.ts';
+import { beforeClose, quietAtClose } from '../core/closing.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { offlineClient } from '../core/offline.ts';
+import { Overdue } from '../core/overdue.ts';
+import { pause } from '../core/time.ts';
 import { isLoopback, unreachableBecause, withoutLogin } from './address.ts';
 import { givenInstance, type InstanceState, type InstanceValues } from './instance.ts';
 import { assertText, ownLayout, type ServiceLayout, toServiceName } from './layout.ts';
@@ -164,7 +163,7 @@ export class Registration implements AsyncDisposable {
    * left, …
    */
   async update(changes: Partial<InstanceValues>, options: RequestOptions = {}): Promise<void> {
-    refuseStrangers(instanceValues, changes);
+    rejectUnknownOptions(instanceValues, changes);
     const values = givenInstance({ ...this.#values, ...changes });
     // Rejects properties that the layout cannot store.
     this.#write(values);
@@ -427,7 +426,7 @@ export function register(client: Namespace | undefined, service: string, options
 
 async function openRegistration(client: Namespace | undefined, service: string, options: RegisterOptions): Promise<Registration> {
   const name = toServiceName(service);
-  refuseStrangers(registerOptions, options);
+  rejectUnknownOptions(registerOptions, options);
   const values = givenInstance(options);
   const {
     id = values.address,
@@ -449,7 +448,7 @@ async function openRegistration(client: Namespace | undefined, service: string, 
   const patience = { deadlineMs, signal };
   try {
     signal?.throwIfAborted();
-    const namespace = client ?? (await nowhere());
+    const namespace = client ?? (await offlineClient());
     const session = fixed ? undefined : (given ?? (await namespace.session({ ...patience, ttlSeconds, lazy })));
     const ownsSession = given === undefined;
     const init = { client: namespace, service: name, id, session, ownsSession, drainMs, layout, values, signal };

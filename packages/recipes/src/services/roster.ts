@@ -1,8 +1,9 @@
 import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
-import { Following, pause } from '../following.ts';
-import { parseJson } from '../json-text.ts';
-import { LastGood } from '../last-good.ts';
-import { nearest } from '../nearest.ts';
+import { nearest } from '../core/arguments.ts';
+import { Following } from '../core/following.ts';
+import { parseJson } from '../core/json-text.ts';
+import { LastGood } from '../core/last-good.ts';
+import { pause } from '../core/time.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { type Instance, type InstanceValues, instanceIn, misspeltIn, overrideIn, toInstance } from './instance.ts';
 import { homeOf, overridesOf, type ServiceLayout } from './layout.ts';

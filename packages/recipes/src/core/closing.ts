@@ -1,4 +1,16 @@
-import { isConclaveError } from '@conclave/sdk';
+import { isConclaveError, type LeaseClient, type Namespace } from '@conclave/sdk';
+
+/**
+ * Registers `release` to be called when the client is about to close. The client then waits until the function returned here is
+ * called.
+ *
+ * A program can contain two releases of the SDK, and the client may belong to an older one without this feature. It closes at
+ * once, and its places are freed when their leases expire.
+ */
+export function beforeClose(client: Namespace, release: () => void): () => void {
+  const lease: { beforeClose?: LeaseClient['beforeClose'] } = client.lease;
+  return lease.beforeClose?.(release) ?? (() => undefined);
+}
 
 /** Ends the search in a circle of causes. */
 const causesMax = 8;

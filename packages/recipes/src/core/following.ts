@@ -1,13 +1,4 @@
-import {
-  isConclaveError,
-  isRetryable,
-  type KeyRange,
-  type Namespace,
-  type View,
-  type ViewChange,
-  type ViewResync,
-  waitUntil,
-} from '@conclave/sdk';
+import { isConclaveError, isRetryable, type KeyRange, type Namespace, type View, type ViewChange, type ViewResync } from '@conclave/sdk';
 import { Overdue } from './overdue.ts';
 
 const retryMs = 5_000;
@@ -148,14 +139,4 @@ export class Following {
         'check the endpoints, the network, and that the cluster has a leader',
     );
   }
-}
-
-/** Waits for a time, or until the signal is aborted. */
-export function pause(client: Namespace, deadlineMs: number, signal: AbortSignal): Promise<void> {
-  return waitUntil<void>(
-    client,
-    { deadlineMs, signal },
-    () => undefined,
-    () => undefined,
-  );
 }

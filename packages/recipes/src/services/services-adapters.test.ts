@@ -11,7 +11,7 @@ import { CertificateAuthority, captureWarnings, eventually, freePort } from '@co
 import { type ChannelOptions, credentials, Client as GrpcClient, Server as GrpcServer, ServerCredentials, status } from '@grpc/grpc-js';
 import { Agent, type Dispatcher, request } from 'undici';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import manifest from '../../packages/recipes/package.json' with { type: 'json' };
+import manifest from '../../package.json' with { type: 'json' };
 
 const undo: (() => unknown)[] = [];
 afterEach(async () => {

@@ -1,7 +1,7 @@
 import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
 import { lockKind } from './kind.ts';
 import type { Place } from './place.ts';
-import type { Sought } from './scope.ts';
+import type { Target } from './scope.ts';
 
 /** Maximum time for which a contender that gives up waits to learn the current holder. */
 const askMsMax = 1_000;
@@ -53,7 +53,7 @@ async function readOthers({ client, name, key: own }: Place): Promise<readonly K
 }
 
 /** Warns if one of these keys of a queue has no lease. etcd's own mutex waits for such a key too. */
-export function warnOfStray({ client, kind, name }: Sought, kvs: readonly KeyValue[]): void {
+export function warnOfStray({ client, kind, name }: Target, kvs: readonly KeyValue[]): void {
   const stray = kvs.find(isStray);
   if (stray === undefined) return;
   const message = `${kind.noun} ${name} is blocked: ${explainStray(name, stray)}`;

@@ -1,8 +1,8 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
 import { type Comparison, ConclaveError, isConclaveError, retry, withCaller } from '@conclave/sdk';
-import { beforeClose } from './closing.ts';
+import { beforeClose } from '../core/closing.ts';
+import { recipeError } from '../core/errors.ts';
 import { forgetTaken, noteTaken } from './holder.ts';
-import { recipeError } from './kind.ts';
 import { guardOf, leave, type Place } from './place.ts';
 import { disclaim } from './shared-lease.ts';
 
@@ -120,7 +120,7 @@ export class Held implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     try {
-      await this.giveBack();
+      await this.leave();
     } catch {
       // Nothing renews the lease, so the place ends with it. Leaving a scope must not fail because of that.
     }
@@ -145,8 +145,8 @@ export class Held implements AsyncDisposable {
   }
 
   /** Deletes the key. Repeated calls have no further effect. */
-  protected async giveBack(): Promise<void> {
-    this.#release ??= this.#giveBack();
+  protected async leave(): Promise<void> {
+    this.#release ??= this.#leave();
     try {
       await this.#release;
     } catch (error) {
@@ -154,7 +154,7 @@ export class Held implements AsyncDisposable {
     }
   }
 
-  async #giveBack(): Promise<void> {
+  async #leave(): Promise<void> {
     const { kind } = this.place;
     this.interrupt(recipeError(kind.ended, `${kind.noun} ${this.name} was released`));
     this.#stopListening();
@@ -171,7 +171,7 @@ export class Held implements AsyncDisposable {
     const cause = new ConclaveError({ code: 'client-closed', message: 'the client is closed', outcome: 'not-applied' });
     this.interrupt(withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: the client closes`, cause), this.#taken));
     if (this.#hasBody) return;
-    this.giveBack().catch((error: unknown) => {
+    this.leave().catch((error: unknown) => {
       client.runtime.log.warn({ err: error, key: own }, `a ${kind.noun} could not be released; it is freed when its lease expires`);
     });
   }

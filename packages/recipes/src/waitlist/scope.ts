@@ -1,12 +1,23 @@
 import { ConclaveError, type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
-import { beforeClose } from './closing.ts';
-import { type QueueKind, recipeError } from './kind.ts';
+import { assertClient, toName } from '../core/arguments.ts';
+import { beforeClose } from '../core/closing.ts';
+import { recipeError } from '../core/errors.ts';
+import type { QueueKind } from './kind.ts';
 
 /** Name that a caller contends for, with the client and the recipe. */
-export interface Sought {
+export interface Target {
   readonly client: Namespace;
   readonly kind: QueueKind;
   readonly name: string;
+}
+
+/**
+ * Validates what a caller contends for, and converts the name to text. Rejects names such as `undefined`, which JavaScript code
+ * can pass by mistake: all such callers would wait for the same lock. Accepts numbers, because they have only one text form.
+ */
+export function checked({ client, kind, name }: Target): Target {
+  assertClient(client);
+  return { client, kind, name: toName(name, kind.contest) };
 }
 
 /**
@@ -15,17 +26,17 @@ export interface Sought {
  */
 export class Scope {
   readonly #controller = new AbortController();
-  readonly #sought: Sought;
+  readonly #target: Target;
   readonly #undo: (() => void)[] = [];
 
-  constructor(sought: Sought, signal?: AbortSignal, timeoutMs?: number) {
-    const { client, kind, name } = sought;
-    this.#sought = sought;
+  constructor(target: Target, signal?: AbortSignal, timeoutMs?: number) {
+    const { client, kind, name } = target;
+    this.#target = target;
     if (signal !== undefined) {
       this.#follow(signal, (reason) => recipeError('cancelled', `waiting for ${kind.noun} ${name} was cancelled`, reason));
     }
     if (timeoutMs !== undefined) {
-      const end = (): void => this.#end(late(sought, timeoutMs));
+      const end = (): void => this.#end(late(target, timeoutMs));
       const timer = client.runtime.timer(timeoutMs, end);
       this.#undo.push(() => timer.cancel());
     }
@@ -40,7 +51,7 @@ export class Scope {
    * blocks others until it leaves.
    */
   endBeforeClient(): void {
-    const { client, kind, name } = this.#sought;
+    const { client, kind, name } = this.#target;
     const end = (): void => {
       const message = `the client was closed while waiting for ${kind.noun} ${name}`;
       this.#end(new ConclaveError({ code: 'client-closed', message, outcome: 'not-applied' }));
@@ -49,8 +60,8 @@ export class Scope {
   }
 
   /** Also ends the scope when the lease ends. */
-  standOn(lease: Lease): void {
-    const { kind, name } = this.#sought;
+  endWith(lease: Lease): void {
+    const { kind, name } = this.#target;
     this.#follow(lease.signal, (reason) =>
       recipeError(kind.lost, `lease ${lease.id.toString(16)} ended while waiting for ${kind.noun} ${name}`, reason),
     );
@@ -77,7 +88,7 @@ export class Scope {
   /** Resolves when `start` calls back. `start` returns a function that stops the wait. */
   wait<Result = void>(start: Parameters<typeof waitUntil<Result>>[2]): Promise<Result> {
     const { signal } = this;
-    return waitUntil<Result>(this.#sought.client, { signal }, start, () => {
+    return waitUntil<Result>(this.#target.client, { signal }, start, () => {
       throw signal.reason;
     });
   }
@@ -98,7 +109,7 @@ export class Scope {
   }
 }
 
-function late({ kind, name }: Sought, timeoutMs: number): ConclaveError {
+function late({ kind, name }: Target, timeoutMs: number): ConclaveError {
   const message = `could not get ${kind.noun} ${name} within ${timeoutMs} ms`;
   return new ConclaveError({ code: kind.timeout, message, outcome: 'not-applied', details: { name } });
 }

@@ -1,4 +1,4 @@
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, waitUntil } from '@conclave/sdk';
 
 type Runtime = Namespace['runtime'];
 
@@ -21,4 +21,20 @@ export function later(runtime: Runtime, delayMs: number, callback: () => void, o
   };
   let timer = wait();
   return () => timer.cancel();
+}
+
+/** Waits for a time, or until the signal is aborted. */
+export function pause(client: Namespace, deadlineMs: number, signal: AbortSignal): Promise<void> {
+  return waitUntil<void>(
+    client,
+    { deadlineMs, signal },
+    () => undefined,
+    () => undefined,
+  );
+}
+
+/** Returns `work`, such as an import or a file read, and keeps the virtual time of a test cluster still until it has settled. */
+export function holdingTime<T>(runtime: Runtime, work: Promise<T>): Promise<T> {
+  runtime.holdTime?.(work);
+  return work;
 }

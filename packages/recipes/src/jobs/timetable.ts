@@ -1,7 +1,7 @@
 import type { Namespace } from '@conclave/sdk';
 import type { Cron } from 'croner';
-import { invalidArgument } from '../contention/arguments.ts';
-import { holdingTime } from '../holding-time.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { holdingTime } from '../core/time.ts';
 import { messageOf } from './run-record.ts';
 
 /** The times of a cron pattern or a date, in milliseconds since 1970. */

@@ -1,5 +1,5 @@
 import { type Namespace, type Operation, type RequestOptions, retry } from '@conclave/sdk';
-import { recipeError } from '../contention/kind.ts';
+import { recipeError } from '../core/errors.ts';
 import type { Lock } from '../lock/lock.ts';
 
 /** Retries a call after temporary errors, for as long as the lock is held. */

@@ -10,12 +10,12 @@ import {
   type RequestOptions,
   retry,
 } from '@conclave/sdk';
-import { assertClient, invalidArgument, namePart, toName } from '../contention/arguments.ts';
-import { beforeClose } from '../contention/closing.ts';
+import { assertClient, namePart, toName } from '../core/arguments.ts';
+import { beforeClose, quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { offlineClient } from '../core/offline.ts';
+import { later } from '../core/time.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
-import { nowhere } from '../nowhere.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
-import { later } from './later.ts';
 import { addRun, doneOf, emptyRecord, messageOf, type RunRecord, readRecord, type ScheduledRun, writeRecord } from './run-record.ts';
 import { Timetable } from './timetable.ts';
 import { retryWhileHeld, writeUnder } from './under-lock.ts';
@@ -107,7 +107,7 @@ async function open(
   if (!['skip', 'last', 'all'].includes(missed)) throw invalidArgument(`missed must be "skip", "last" or "all", not ${String(missed)}`);
   if (ttlSeconds !== undefined && !(Number.isInteger(ttlSeconds) && ttlSeconds >= 1 && ttlSeconds <= ttlSecondsMax))
     throw invalidArgument(`ttlSeconds must be an integer from 1 to ${ttlSecondsMax}, not ${ttlSeconds}`);
-  const store = client ?? (await nowhere());
+  const store = client ?? (await offlineClient());
   const timetable = await Timetable.load(pattern, options.timezone ?? 'UTC', store.runtime);
   const made = new Schedule({ client: store, name: text, timetable, body, options });
   await made.start();

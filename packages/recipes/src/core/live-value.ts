@@ -2,12 +2,12 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Feed, FeedSink, Namespace } from '@conclave/sdk';
 
 interface Follower {
-  tell(): void;
+  notify(): void;
   complete(): void;
 }
 
 /** Current value with its subscribers. */
-export class Present<T> {
+export class LiveValue<T> {
   #value: T;
   readonly #followers = new Set<Follower>();
   #isEnded = false;
@@ -23,7 +23,7 @@ export class Present<T> {
   set(value: T): void {
     if (this.#isEnded) return;
     this.#value = value;
-    for (const follower of [...this.#followers]) follower.tell();
+    for (const follower of [...this.#followers]) follower.notify();
   }
 
   /** Completes all subscriptions. The value remains available. */
@@ -38,7 +38,7 @@ export class Present<T> {
     return client.feed<Part>((sink) => {
       const follower = new PartFollower(() => pick(this.#value), sink);
       this.#followers.add(follower);
-      follower.tell();
+      follower.notify();
       if (this.#isEnded) follower.complete();
       return {
         cancel: () => void this.#followers.delete(follower),
@@ -52,7 +52,7 @@ export class Present<T> {
 class PartFollower<Part> implements Follower {
   readonly #read: () => Part;
   readonly #sink: FeedSink<Part>;
-  #told: { readonly part: Part } | undefined;
+  #last: { readonly part: Part } | undefined;
   #isPaused = false;
   #hasFailed = false;
 
@@ -61,7 +61,7 @@ class PartFollower<Part> implements Follower {
     this.#sink = sink;
   }
 
-  tell(): void {
+  notify(): void {
     if (this.#isPaused || this.#hasFailed) return;
     let part: Part;
     try {
@@ -72,8 +72,8 @@ class PartFollower<Part> implements Follower {
       this.#sink.error(error);
       return;
     }
-    if (this.#told !== undefined && isDeepStrictEqual(this.#told.part, part)) return;
-    this.#told = { part };
+    if (this.#last !== undefined && isDeepStrictEqual(this.#last.part, part)) return;
+    this.#last = { part };
     this.#sink.next(part);
   }
 
@@ -87,6 +87,6 @@ class PartFollower<Part> implements Follower {
 
   resume(): void {
     this.#isPaused = false;
-    this.tell();
+    this.notify();
   }
 }

@@ -15,11 +15,10 @@ import {
   waitUntil,
   withCaller,
 } from '@conclave/sdk';
-import { checked, invalidArgument } from './arguments.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
 import { tellWaiting, warnOfStray, withHolder } from './holder.ts';
-import { recipeError } from './kind.ts';
-import { guardFailed, leave, mayPass, type Place, writeTo } from './place.ts';
-import { Scope, type Sought } from './scope.ts';
+import { guardFailed, isTransient, leave, type Place, writeTo } from './place.ts';
+import { checked, Scope, type Target } from './scope.ts';
 import { claim, claimToken, disclaim, isClaimed } from './shared-lease.ts';
 
 /** Options for every contender. */
@@ -69,23 +68,23 @@ export interface Won {
  * and ordered by create revision. This is the layout of etcd's own Go packages, so `etcdctl lock`, `etcdctl elect` and all
  * clients built on those packages contend for the same place.
  */
-export async function contend(sought: Sought, value: string | Uint8Array, options: ContendOptions): Promise<Won> {
-  const contender = await attempt(sought, options, (named, scope) => enter(named, value, options, scope, false));
+export async function contend(target: Target, value: string | Uint8Array, options: ContendOptions): Promise<Won> {
+  const contender = await attempt(target, options, (named, scope) => enter(named, value, options, scope, false));
   if (contender === undefined) throw new Error('a contender that queues has a place');
   return contender;
 }
 
 /** Takes the place only if it has no holder and no other contender. */
-export async function contendOnce(sought: Sought, options: Omit<ContendOptions, 'timeoutMs'>): Promise<Won | undefined> {
-  return await attempt(sought, { ...options, timeoutMs: undefined }, (named, scope) => enter(named, '', options, scope, true));
+export async function contendOnce(target: Target, options: Omit<ContendOptions, 'timeoutMs'>): Promise<Won | undefined> {
+  return await attempt(target, { ...options, timeoutMs: undefined }, (named, scope) => enter(named, '', options, scope, true));
 }
 
 async function attempt(
-  sought: Sought,
+  target: Target,
   options: ContendOptions,
-  run: (named: Sought, scope: Scope) => Promise<Won | undefined>,
+  run: (named: Target, scope: Scope) => Promise<Won | undefined>,
 ): Promise<Won | undefined> {
-  const named = checked(sought);
+  const named = checked(target);
   // JavaScript code may pass null for a missing option.
   const timeoutMs = options.timeoutMs ?? undefined;
   if (options.lease && typeof options.lease.assertHeld !== 'function')
@@ -104,13 +103,13 @@ async function attempt(
 }
 
 async function enter(
-  sought: Sought,
+  target: Target,
   value: string | Uint8Array,
   options: ContendOptions,
   scope: Scope,
   once: boolean,
 ): Promise<Won | undefined> {
-  const { client, kind, name } = sought;
+  const { client, kind, name } = target;
   const shared = options.lease ?? undefined;
   if (shared !== undefined && options.ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
   const ttlSeconds = options.ttlSeconds ?? ttlSecondsDefault;
@@ -120,10 +119,10 @@ async function enter(
   const own = `${name}/${lease.id.toString(16)}`;
   const ownsLease = shared === undefined;
   if (!ownsLease && !claim(lease, client, name)) throw leaseInUse(lease, name);
-  let place: Place = { ...sought, key: own, lease, ownsLease, token: 0n };
+  let place: Place = { ...target, key: own, lease, ownsLease, token: 0n };
   let sent: Promise<Entry | undefined> = Promise.resolve(undefined);
   try {
-    scope.standOn(lease);
+    scope.endWith(lease);
     const entry = await persist(client, scope, (_, isRepeat) => {
       // Not cancelled when the scope ends: a cancelled request could still reach the server, after the removal of the key.
       const entering = once ? enterIfEmpty(place, isRepeat) : enqueue(place, value, isRepeat);
@@ -278,7 +277,7 @@ function persist<Result>(
   call: (signal: AbortSignal, isRepeat: boolean) => Promise<Result>,
 ): Promise<Result> {
   const gate = gateOf(client);
-  return scope.run((signal) => retry(client, { signal }, (_, attempt) => gate.pass(() => call(signal, attempt > 0), signal), mayPass));
+  return scope.run((signal) => retry(client, { signal }, (_, attempt) => gate.pass(() => call(signal, attempt > 0), signal), isTransient));
 }
 
 /**
@@ -307,7 +306,7 @@ async function leaveWith(place: Place, sent: Promise<Entry | undefined>): Promis
     return;
   }
   // The write was rejected. If the key exists, it belongs to an earlier place of the same lease.
-  if (!mayPass(answer.reason)) return;
+  if (!isTransient(answer.reason)) return;
   const own = await readUntilAnswered(place);
   if (own !== undefined) await leaveUnclaimed(place, own.createRevision);
 }
@@ -324,7 +323,7 @@ async function readUntilAnswered(place: Place): Promise<KeyValue | undefined> {
   const { client, key: own, lease } = place;
   const scope = new Scope(place);
   try {
-    scope.standOn(lease);
+    scope.endWith(lease);
     return await persist(client, scope, (signal) => client.get(own, { signal }));
   } finally {
     scope.close();

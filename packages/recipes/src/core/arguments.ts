@@ -1,18 +1,5 @@
-import { ConclaveError, type KnownOptions, type Namespace } from '@conclave/sdk';
-import type { Sought } from './scope.ts';
-
-export function invalidArgument(message: string): ConclaveError {
-  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
-}
-
-/**
- * Validates what a caller contends for, and converts the name to text. Rejects names such as `undefined`, which JavaScript code
- * can pass by mistake: all such callers would wait for the same lock. Accepts numbers, because they have only one text form.
- */
-export function checked({ client, kind, name }: Sought): Sought {
-  assertClient(client);
-  return { client, kind, name: toName(name, kind.contest) };
-}
+import { KnownOptions, type Namespace } from '@conclave/sdk';
+import { invalidArgument } from './errors.ts';
 
 export function assertClient(client: Namespace | undefined): asserts client {
   if (typeof client !== 'object' || client === null)
@@ -33,7 +20,7 @@ export function namePart(name: string): string {
 }
 
 /** Rejects unknown options. Functions that ignored unknown options in earlier releases only warn about them. */
-export function refuseStrangers<Options extends object>(known: KnownOptions<Options>, options: Options): void {
+export function rejectUnknownOptions<Options extends object>(known: KnownOptions<Options>, options: Options): void {
   const objection = known.objection(options ?? {});
   if (objection !== undefined) throw invalidArgument(objection);
 }
@@ -56,4 +43,10 @@ export function optionsAndBody<Options extends object, Body extends (held: never
 
 function isBody<Options extends object, Body extends (held: never) => unknown>(given: Options | Body | undefined): given is Body {
   return typeof given === 'function';
+}
+
+/** Returns the known name that an unknown one probably stands for, by the rules for misspelt options. */
+export function nearest(name: string, known: Iterable<string>): string | undefined {
+  const names = new KnownOptions<Record<string, unknown>>('', Object.fromEntries([...known].map((one) => [one, true])));
+  return /did you mean "(.*)"\?$/s.exec(names.objection({ [name]: true }) ?? '')?.[1];
 }

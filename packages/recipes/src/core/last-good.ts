@@ -3,8 +3,7 @@ import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { promisify } from 'node:util';
 import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
-import { pause } from './following.ts';
-import { holdingTime } from './holding-time.ts';
+import { holdingTime, pause } from './time.ts';
 
 /** Time for which a start with saved state waits for a store that is not connected, in milliseconds. */
 const patienceMs = 60;

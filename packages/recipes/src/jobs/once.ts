@@ -1,8 +1,9 @@
 import { isConclaveError, type KeyValue, KnownOptions, type Lease, type Namespace, put } from '@conclave/sdk';
-import { assertClient, invalidArgument, namePart, optionsAndBody, toName } from '../contention/arguments.ts';
+import { assertClient, namePart, optionsAndBody, toName } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { later } from '../core/time.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
-import { quietAtClose } from '../quiet-at-close.ts';
-import { later } from './later.ts';
 import { retryWhileHeld, writeUnder } from './under-lock.ts';
 
 export interface OnceOptions extends Omit<LockOptions, 'lease'> {

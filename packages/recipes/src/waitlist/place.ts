@@ -9,10 +9,10 @@ import {
   type PutOperation,
   retry,
 } from '@conclave/sdk';
-import type { Sought } from './scope.ts';
+import type { Target } from './scope.ts';
 
 /** Place in a queue: a key of its own, attached to a lease. */
-export interface Place extends Sought {
+export interface Place extends Target {
   readonly key: string;
   readonly lease: Lease;
   /** Whether the lease was granted for this place alone and is revoked with it. */
@@ -70,10 +70,10 @@ export async function leave(place: Place): Promise<void> {
       if (lease.state === 'held') throw error;
     }
   };
-  await retry(client, {}, remove, mayPass);
+  await retry(client, {}, remove, isTransient);
 }
 
 /** Whether a write to a place may succeed later: also when the session's own key is missing, which the session puts again. */
-export function mayPass(error: unknown): boolean {
+export function isTransient(error: unknown): boolean {
   return isRetryable(error, 'guard-failed');
 }

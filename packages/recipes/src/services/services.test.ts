@@ -19,7 +19,7 @@ interface WrittenByGo {
 }
 
 /** Entries written by etcd's Go client. See testdata/README.md. */
-const writtenByGo = JSON.parse(readFileSync('test/e2e/testdata/go-endpoints.json', 'utf8')) as readonly WrittenByGo[];
+const writtenByGo = JSON.parse(readFileSync('packages/recipes/src/services/testdata/go-endpoints.json', 'utf8')) as readonly WrittenByGo[];
 
 const idsOf = ({ instances }: Discovery): readonly string[] => instances.map(({ id }) => id);
 

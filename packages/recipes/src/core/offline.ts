@@ -4,7 +4,7 @@ import { type ConnectOptions, connect, type Lease, type Namespace } from '@concl
  * Returns a client without a server, for recipes with fixed values. It provides clocks, random numbers and Observables, but sends
  * nothing.
  */
-export async function nowhere(): Promise<Namespace> {
+export async function offlineClient(): Promise<Namespace> {
   const connection = { address: 'nowhere', state: 'connecting', onState: () => () => undefined, connect() {}, close() {} };
   const transport = (() => connection) as unknown as NonNullable<ConnectOptions['transport']>;
   const client = await connect({ endpoints: 'nowhere', transport, lazy: true });

@@ -1,0 +1,26 @@
+import { ConclaveError, type Outcome } from '@conclave/sdk';
+
+/** Error codes that this package adds to those of the SDK. */
+export type RecipeErrorCode =
+  | 'lock-lost'
+  | 'leadership-lost'
+  | 'lock-released'
+  | 'leadership-resigned'
+  | 'lock-timeout'
+  | 'campaign-timeout'
+  | 'lease-in-use'
+  | 'no-instance';
+
+/** Creates an error of this package. The outcome is `not-applied` unless the error concerns a write. */
+export function recipeError(
+  code: RecipeErrorCode | 'cancelled',
+  message: string,
+  cause?: unknown,
+  outcome: Outcome = 'not-applied',
+): ConclaveError {
+  return new ConclaveError(cause === undefined ? { code, message, outcome } : { code, message, outcome, cause });
+}
+
+export function invalidArgument(message: string): ConclaveError {
+  return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
+}
