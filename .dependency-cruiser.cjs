@@ -27,6 +27,14 @@ const room = (name, ...allowed) => ({
   },
 });
 
+// Inside the recipes: every folder may import itself, the core, and the folders that it builds on.
+const recipe = (name, ...allowed) => ({
+  name: `recipes-${name}-imports-downwards`,
+  severity: 'error',
+  from: { path: `^packages/recipes/src/${name}/`, pathNot: '\\.test\\.ts$' },
+  to: { path: '^packages/recipes/src/', pathNot: [name, 'core', ...allowed].map((folder) => `^packages/recipes/src/${folder}/`) },
+});
+
 module.exports = {
   forbidden: [
     { name: 'no-cycles', severity: 'error', from: {}, to: { circular: true } },
@@ -51,6 +59,24 @@ module.exports = {
     room('api', 'backup/', 'tls/', 'login/', 'auth/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
     room('metrics', 'api/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'storage/contract\\.ts', 'transport/packet\\.ts', 'version\\.ts'),
     room('http', 'metrics/', 'api/'),
+    room('upkeep', 'api/', 'replica/', 'apply/', 'mvcc/', 'membership/', 'storage/'),
+    { name: 'server-member-below-cli', severity: 'error', from: { path: '^packages/server/src/member/', pathNot: '\\.test\\.ts$' }, to: { path: '^packages/server/src/(cli/|index)' } },
+    room('cli', 'member/', 'api/', 'membership/', '(message-with-causes|version)\\.ts'),
+    {
+      name: 'server-shared-files-import-downwards',
+      comment: 'Every folder imports these files. The settings may use three checks that import nothing of their folders.',
+      severity: 'error',
+      from: { path: '^packages/server/src/[^/]+\\.ts$', pathNot: ['/index\\.ts$', '\\.test\\.ts$'] },
+      to: { path: '^packages/server/src/.+/', pathNot: '/(login/token-options|storage/wal/record|tls/cipher-suites)\\.ts$' },
+    },
+    recipe('core'),
+    recipe('waitlist'),
+    recipe('lock', 'waitlist'),
+    recipe('election', 'waitlist'),
+    recipe('jobs', 'lock', 'waitlist'),
+    recipe('services'),
+    recipe('config'),
+    recipe('flags'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

@@ -29,7 +29,7 @@ function layers(): boolean {
   const { ok, output } = tool(
     'dependency-cruiser',
     'depcruise',
-    ['--config', '.dependency-cruiser.cjs', '--output-type', 'err', 'packages'],
+    ['--config', '.dependency-cruiser.cjs', '--output-type', 'err', 'packages', 'bench'],
     true,
   );
   const modules = Number(/(\d+) modules/.exec(output)?.[1] ?? 0);

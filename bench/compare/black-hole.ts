@@ -1,6 +1,7 @@
 import { type Client, prefix } from '@conclave/sdk';
 import { TcpProxy } from '@conclave/testkit';
-import { type ClientName, type Comparison, cell, connectCompared, ofBoth, pause } from './compared.ts';
+import { type ClientName, type Comparison, cell, ofBoth, pause } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 /** Number of runs by TTL in seconds, a hundred in total. */
 const runs: ReadonlyMap<number, number> = new Map([

@@ -1,6 +1,7 @@
 import type { Client } from '@conclave/sdk';
 import { TcpProxy } from '@conclave/testkit';
-import { type ClientName, type Comparison, cell, connectCompared, ofBoth, pause } from './compared.ts';
+import { type ClientName, type Comparison, cell, ofBoth, pause } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 /** Item 4: checks a client's local copy after writes and a compaction that happened while the client was disconnected. */
 export async function compareCompaction(address: string, direct: Client): Promise<readonly Comparison[]> {

@@ -75,11 +75,6 @@ export interface ConnectCompared {
   readonly isUnlimited?: boolean | undefined;
 }
 
-export async function connectCompared(name: ClientName, options: ConnectCompared): Promise<ComparedClient> {
-  if (name === 'ours') return (await import('./our-client.ts')).connectOurs(options);
-  return (await import('./etcd3-client.ts')).connectEtcd3(options);
-}
-
 export const clientNames: readonly ClientName[] = ['ours', 'etcd3'];
 
 /** Runs `ask` with both clients, one after the other. */

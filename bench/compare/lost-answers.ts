@@ -1,6 +1,7 @@
 import type { Client } from '@conclave/sdk';
 import { TcpProxy } from '@conclave/testkit';
-import { type ClientName, type ComparedClient, type Comparison, cell, connectCompared, ofBoth } from './compared.ts';
+import { type ClientName, type ComparedClient, type Comparison, cell, ofBoth } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 const rounds = 100;
 

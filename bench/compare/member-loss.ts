@@ -1,6 +1,7 @@
 import { type Client, connect } from '@conclave/sdk';
 import { type ClusterMember, type EtcdLine, launchCluster, type ProcessCluster } from '@conclave/testkit';
-import { type ClientName, type Comparison, cell, connectCompared, ofBoth, pause } from './compared.ts';
+import { type ClientName, type Comparison, cell, ofBoth, pause } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 type Fault = 'killed' | 'paused' | 'partitioned';
 

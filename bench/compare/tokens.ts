@@ -1,6 +1,7 @@
 import { connect, prefix } from '@conclave/sdk';
 import { type EtcdLine, launchEtcd, TcpProxy } from '@conclave/testkit';
-import { type ClientName, type Comparison, cell, connectCompared, ofBoth, pause } from './compared.ts';
+import { type ClientName, type Comparison, cell, ofBoth, pause } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 const administrator = { username: 'root', password: 'of all evil' };
 const user = { username: 'app', password: 'secret' };

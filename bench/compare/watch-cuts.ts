@@ -1,7 +1,8 @@
 import type { Client } from '@conclave/sdk';
 import { Random } from '@conclave/testing';
 import { TcpProxy } from '@conclave/testkit';
-import { type ClientName, type Comparison, cell, connectCompared, ofBoth, pause } from './compared.ts';
+import { type ClientName, type Comparison, cell, ofBoth, pause } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 const events = 4_000;
 const valueBytes = 100;

@@ -4,7 +4,8 @@ import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { RangeResponse } from '@conclave/protocol';
 import { rangeOf } from './canned-server.ts';
-import { type ClientName, connectCompared, pause } from './compared.ts';
+import { type ClientName, pause } from './compared.ts';
+import { connectCompared } from './connect-compared.ts';
 
 const [what = '', name = '', address = '', ...rest] = process.argv.slice(2);
 

@@ -1,9 +1,12 @@
 // Tests of recipes under errors, aborts and broken connections.
+
 import { getEventListeners } from 'node:events';
 import { campaign, type Leader, type Leadership, type Lock, lead, leader, lock, observe, tryLock } from '@conclave/recipes';
 import { type Client, ConclaveError, connect, prefix, put } from '@conclave/sdk';
+import { promMetrics } from '@conclave/sdk/prom-client';
 import { type ConclaveServer, startServer } from '@conclave/server';
 import { eventually, TcpProxy, within } from '@conclave/testkit';
+import { Registry } from 'prom-client';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from 'vitest';
 
 let server: ConclaveServer;
@@ -142,8 +145,9 @@ test.each([Number.NaN, -1])('lock() rejects a timeout of %s', async (timeoutMs) 
 test('observe() does not repeat a leader after its history was compacted', async () => {
   await using leadership = await campaign(client, mine, { value: 'one' });
   await using proxy = await TcpProxy.to(address);
-  await using far = await connect({ endpoints: proxy.address });
-  const list = vi.spyOn(far, 'list');
+  const metrics = promMetrics({ register: new Registry() });
+  const resynced = vi.spyOn(metrics, 'viewResynced');
+  await using far = await connect({ endpoints: proxy.address, metrics });
   const seen: (string | undefined)[] = [];
   const subscription = observe(far, mine).subscribe((now: Leader | undefined) => seen.push(now?.value));
   await eventually('the leader is observed', () => seen.length === 1);
@@ -152,7 +156,7 @@ test('observe() does not repeat a leader after its history was compacted', async
   await client.compact((await client.list('noise')).revision);
   await proxy.accept();
   // Proclaims only after observe() has read the candidates again, which could repeat the leader.
-  await eventually('the candidates are read again', () => list.mock.settledResults.filter(({ type }) => type === 'fulfilled').length === 2);
+  await eventually('the candidates are read again', () => resynced.mock.calls.length === 1);
   await leadership.proclaim('two');
   await eventually('the new value is observed', () => seen.includes('two'));
   expect(seen.filter((value) => value === 'one')).toEqual(['one']);

@@ -1,13 +1,16 @@
-import { ConclaveError, type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { ConclaveError, type Feed, Gate, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/change.ts';
 import { invalidArgument } from '../core/errors.ts';
+import { withDigits } from '../core/json-text.ts';
+import type { KeyStore, Snapshot, Writes } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import { type ConfigState, changed, type Decisions } from './decisions.ts';
+import type { Follower } from './follower.ts';
 import { type Archive, type ConfigChange, changesBetween, lastChanges } from './history.ts';
-import { authorKeyOf, authorOf, namesOf, type Stored } from './layout.ts';
-import { type Accepted, refusal, withDigits } from './rules.ts';
+import { authorKeyOf, authorOf, byKey, type Layers, namesOf, type Stored } from './layout.ts';
+import { type Accepted, refusal } from './rules.ts';
 import { type ConfigOrigin, decisive, type SettingPath, type StoredLayer } from './setting.ts';
-import { type Snapshot, signed, type Writes } from './store.ts';
 
 export interface ConfigWriteOptions {
   /** Layer to write to. */
@@ -24,11 +27,8 @@ export interface ConfigSetOptions extends ConfigWriteOptions {
 const writeOptions = new KnownOptions<ConfigWriteOptions>('rollBack', { layer: true, by: true });
 const setOptions = new KnownOptions<ConfigSetOptions>('set', { layer: true, by: true, ifRevision: true });
 
-/** Maximum attempts of a write that conflicts with writes of other processes. */
-const attemptsMax = 20;
-
 /** Computes the keys to write from the current content of the store. */
-type Plan = (now: Snapshot) => Writes | Promise<Writes>;
+type Plan = (now: Layers) => Writes | Promise<Writes>;
 
 interface Change {
   readonly plan: Plan;
@@ -37,6 +37,9 @@ interface Change {
 }
 
 interface ConfigInit<T> extends Archive {
+  readonly store: KeyStore;
+  /** Undefined with the option `fixed`. */
+  readonly follower: Follower<T> | undefined;
   readonly feeds: Pick<Namespace, 'feed'>;
   readonly decisions: Decisions<T>;
   readonly accepted: LiveValue<Accepted<T>>;
@@ -57,8 +60,8 @@ interface ConfigInit<T> extends Archive {
  */
 export class Config<T> implements AsyncDisposable {
   readonly #init: ConfigInit<T>;
-  /** Latest write. The writes of a process run one after another, so that they do not conflict. */
-  #written: Promise<unknown> = Promise.resolve();
+  /** The writes of a process run one after another, so that they do not conflict. */
+  readonly #writing = new Gate(1);
 
   /** @internal */
   constructor(init: ConfigInit<T>) {
@@ -131,7 +134,7 @@ export class Config<T> implements AsyncDisposable {
     const key = this.#init.layout.keyOf(layer, names);
     const text = value === undefined ? undefined : toJson(value, path);
     const since = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
-    const plan = ({ stored }: Snapshot): Writes => {
+    const plan = ({ stored }: Layers): Writes => {
       const within = [...stored.keys()].filter((other) => other.startsWith(`${key}.`) && !this.#init.layout.isAuthorKey(other));
       if (since !== undefined) assertUnchanged(stored, [key, ...within], since);
       return new Map([...within.map((other) => [other, undefined] as const), [key, text]]);
@@ -174,10 +177,10 @@ export class Config<T> implements AsyncDisposable {
    * ```
    */
   async diff(from: bigint | number, to?: bigint | number): Promise<readonly ConfigChange[]> {
-    const { store } = this.#init;
+    const { read } = this.#init;
     try {
-      const before = await store.read(toRevision(from, 'from'));
-      return changesBetween(this.#init, before, await store.read(to === undefined ? undefined : toRevision(to, 'to')));
+      const before = await read(toRevision(from, 'from'));
+      return changesBetween(this.#init, before, await read(to === undefined ? undefined : toRevision(to, 'to')));
     } catch (error) {
       throw withCaller(error);
     }
@@ -200,11 +203,11 @@ export class Config<T> implements AsyncDisposable {
    */
   async rollBack(revision: bigint | number, options: ConfigWriteOptions): Promise<bigint> {
     rejectUnknownOptions(writeOptions, options);
-    const { layout, store } = this.#init;
+    const { layout, read } = this.#init;
     const start = layout.prefixOf(options?.layer);
     const at = toRevision(revision, 'revision');
-    const plan = async ({ stored }: Snapshot): Promise<Writes> => {
-      const then = (await store.read(at)).stored;
+    const plan = async ({ stored }: Layers): Promise<Writes> => {
+      const then = (await read(at)).stored;
       const keys = [...new Set([...then.keys(), ...stored.keys()])].filter((key) => key.startsWith(start) && !layout.isAuthorKey(key));
       return new Map(keys.flatMap((key) => (then.get(key)?.value === stored.get(key)?.value ? [] : [[key, then.get(key)?.value]])));
     };
@@ -212,52 +215,42 @@ export class Config<T> implements AsyncDisposable {
   }
 
   /** Stops following the store, and completes all subscriptions. {@link Config.value} remains available. */
-  close(): Promise<void> {
-    return this.#init.store.close();
+  async close(): Promise<void> {
+    this.#init.decisions.end();
+    await this.#init.follower?.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
-  async #write(change: Change, by: string = ''): Promise<bigint> {
+  async #write({ plan, isExact }: Change, by: string = ''): Promise<bigint> {
     if (typeof by !== 'string') throw invalidArgument(`by must be text, not ${typeof by}`);
-    const written = this.#written.then(() => this.#writeNow(change, by));
-    this.#written = written.catch(() => undefined);
-    try {
-      return await written;
-    } catch (error) {
-      throw withCaller(error);
-    }
-  }
-
-  /** Writes the planned keys if the settings have not changed since they were read; otherwise plans again. */
-  async #writeNow({ plan, isExact }: Change, by: string): Promise<bigint> {
-    const { store } = this.#init;
-    for (let attempt = 0; attempt < attemptsMax; attempt++) {
-      const now = await store.read();
+    const { store, layout, follower } = this.#init;
+    const signedPlan = async ({ revision, keys }: Snapshot): Promise<Writes> => {
+      const now = { revision, stored: byKey(keys.values()) };
       const writes = await plan(now);
-      if (writes.size === 0) return now.revision;
-      await this.#assertValid(now, writes, isExact);
-      const revision = await store.write(signed(writes, by), now.revision);
-      if (revision !== undefined) return revision;
-    }
-    throw new ConclaveError({
-      code: 'conflict',
-      message: 'other processes kept changing settings: nothing was written',
-      outcome: 'not-applied',
+      if (writes.size > 0) await this.#assertValid(now, writes, isExact);
+      // The author key of a deleted setting remains, and contains the author of the deletion.
+      return new Map([...writes, ...[...writes.keys()].map((key) => [authorKeyOf(key), by] as const)]);
+    };
+    return await this.#writing.pass(async () => {
+      const revision = await compareAndSwap(store, { subject: 'settings', targets: layout.targets, plan: signedPlan });
+      // The write has succeeded, even if this process cannot see it yet.
+      await follower?.settled(revision).catch(() => undefined);
+      return revision;
     });
   }
 
   /** Validates the writes together with the content of the store, or with its accepted part if the store is already invalid. */
-  async #assertValid({ revision, stored }: Snapshot, writes: Writes, isExact: boolean): Promise<void> {
-    const { decisions, store } = this.#init;
+  async #assertValid({ revision, stored }: Layers, writes: Writes, isExact: boolean): Promise<void> {
+    const { decisions, follower } = this.#init;
     const changes = new Map(
       [...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision: undefined, isExact }]),
     );
     let verdict = await decisions.judge(changed(stored, changes));
     if (verdict.issues !== undefined && (await decisions.judge(stored)).issues !== undefined) {
-      await store.settled(revision);
+      await follower?.settled(revision);
       verdict = await decisions.judge(changed(decisions.taken, changes));
     }
     if (verdict.issues !== undefined) throw refusal('nothing was written', verdict);

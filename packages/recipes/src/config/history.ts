@@ -1,9 +1,9 @@
 import { isDeepStrictEqual } from 'node:util';
 import { isConclaveError } from '@conclave/sdk';
-import { authorKeyOf, authorOf, type Layout, textOf } from './layout.ts';
-import { type Rules, withDigits } from './rules.ts';
+import { withDigits } from '../core/json-text.ts';
+import { authorKeyOf, authorOf, type Layers, type Layout, textOf } from './layout.ts';
+import type { Rules } from './rules.ts';
 import type { Setting, StoredLayer } from './setting.ts';
-import type { ConfigStore, Snapshot } from './store.ts';
 
 /** Change of one setting in one layer. */
 export interface ConfigChange {
@@ -22,20 +22,20 @@ export interface ConfigChange {
 
 /** Parts of a configuration that are needed to read its history. */
 export interface Archive {
-  readonly store: ConfigStore;
+  /** Reads all layers at a revision. Default: the current one. */
+  read(revision?: bigint): Promise<Layers>;
   readonly layout: Layout;
   readonly rules: Pick<Rules<unknown>, 'isSecret'>;
 }
 
 /** Reads the latest changes, newest first, until the history ends. Needs two or three reads for each transaction. */
 export async function lastChanges(archive: Archive, limit: number): Promise<readonly ConfigChange[]> {
-  const { store } = archive;
   const found: ConfigChange[] = [];
   try {
-    let now = await store.read();
+    let now = await archive.read();
     for (let count = 0; count < limit && now.stored.size > 0; ) {
-      const at = await changeBefore(store, now);
-      const before = at > 1n ? await store.read(at - 1n) : { revision: 0n, stored: new Map() };
+      const at = await changeBefore(archive, now);
+      const before = at > 1n ? await archive.read(at - 1n) : { revision: 0n, stored: new Map() };
       const changes = changesBetween(archive, before, now);
       found.push(...changes.map((change) => withDigits({ ...change, revision: at })));
       if (changes.length > 0) count++;
@@ -48,7 +48,7 @@ export async function lastChanges(archive: Archive, limit: number): Promise<read
 }
 
 /** Compares two snapshots setting by setting. */
-export function changesBetween({ layout, rules }: Archive, before: Snapshot, after: Snapshot): readonly ConfigChange[] {
+export function changesBetween({ layout, rules }: Archive, before: Layers, after: Layers): readonly ConfigChange[] {
   const old = new Map(layout.settingsOf(before.stored).map((setting) => [setting.key, setting]));
   const now = new Map(layout.settingsOf(after.stored).map((setting) => [setting.key, setting]));
   return [...new Set([...old.keys(), ...now.keys()])].flatMap((key = ''): ConfigChange[] => {
@@ -66,15 +66,15 @@ export function changesBetween({ layout, rules }: Archive, before: Snapshot, aft
 }
 
 /** Returns the revision of the change that led to a snapshot. */
-async function changeBefore(store: ConfigStore, { revision, stored }: Snapshot): Promise<bigint> {
+async function changeBefore(archive: Archive, { revision, stored }: Layers): Promise<bigint> {
   let last = [...stored.values()].reduce((newest, one) => ((one.revision ?? 0n) > newest ? (one.revision ?? 0n) : newest), 0n);
-  if ((await store.read(last)).stored.size === stored.size) return last;
+  if ((await archive.read(last)).stored.size === stored.size) return last;
   // Keys were deleted by hand after the last visible write. Since then their number has only decreased, which allows a binary
   // search.
   let since = revision;
   while (since - last > 1n) {
     const middle = (last + since) / 2n;
-    if ((await store.read(middle)).stored.size === stored.size) since = middle;
+    if ((await archive.read(middle)).stored.size === stored.size) since = middle;
     else last = middle;
   }
   return since;

@@ -1,6 +1,7 @@
-import { type KeyRange, type KeyValue, prefix } from '@conclave/sdk';
-import { namePart } from '../core/arguments.ts';
+import { type KeyRange, prefix } from '@conclave/sdk';
+import { hasLoneSurrogate, nameInKey, namePart } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
+import type { StoredKey as KeyOfStore } from '../core/key-store.ts';
 import type { Setting, StoredLayer } from './setting.ts';
 import { fromStored, valueFields } from './typed.ts';
 
@@ -16,6 +17,12 @@ export interface StoredKey {
 
 /** Content of all layers in the store, by key. */
 export type Stored = ReadonlyMap<string, StoredKey>;
+
+/** Content of all layers at a revision. */
+export interface Layers {
+  readonly revision: bigint;
+  readonly stored: Stored;
+}
 
 export interface LayoutNames {
   readonly service: string;
@@ -131,8 +138,12 @@ export function authorOf(stored: Stored, { key, revision }: Pick<StoredKey, 'key
   return author === undefined || author.revision !== revision || author.value === '' ? undefined : author.value;
 }
 
-export function toStoredKey({ key, value, modRevision }: KeyValue): StoredKey {
+export function toStoredKey({ key, value, modRevision }: KeyOfStore): StoredKey {
   return { key, value, revision: modRevision };
+}
+
+export function byKey(keys: Iterable<KeyOfStore>): Stored {
+  return new Map([...keys].map((one) => [one.key, toStoredKey(one)]));
 }
 
 /**
@@ -159,21 +170,4 @@ function toSetting(layer: StoredLayer, text: string, { key, value, revision, isE
   } catch (error) {
     return { ...origin, path: text.split('.'), value: undefined, fault: (error as Error).message };
   }
-}
-
-/** Escapes a name, so that the keys of a service called a/b are not below those of a. */
-export function nameInKey(name: string, what: string): string {
-  assertName(name, what);
-  return namePart(name);
-}
-
-export function assertName(name: string, what: string): void {
-  if (typeof name !== 'string' || name === '')
-    throw invalidArgument(`${what} needs a name ${name === '' ? 'that is not empty' : `of type string, not ${typeof name}`}`);
-  if (hasLoneSurrogate(name)) throw invalidArgument(`the name of the ${what} is not valid Unicode`);
-}
-
-/** Returns whether a text has lone surrogates. UTF-8 cannot represent them, so two such names could share a key. */
-function hasLoneSurrogate(text: string): boolean {
-  return /\p{Surrogate}/u.test(text);
 }

@@ -1,16 +1,8 @@
-import {
-  ConclaveError,
-  isConclaveError,
-  KnownOptions,
-  type Namespace,
-  type SchemaInput,
-  type SchemaOutput,
-  type StandardSchemaV1,
-  withCaller,
-} from '@conclave/sdk';
+import { KnownOptions, type Namespace, type SchemaInput, type SchemaOutput, type StandardSchemaV1, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
+import { etcdStore, memoryStore } from '../core/key-store.ts';
 import { LastGood } from '../core/last-good.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
@@ -18,9 +10,8 @@ import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
 import { readConfigFile } from './config-file.ts';
 import { Decisions } from './decisions.ts';
-import { EtcdStore } from './etcd-store.ts';
-import { FixedStore } from './fixed-store.ts';
-import { Layout, namesOf } from './layout.ts';
+import { Follower } from './follower.ts';
+import { byKey, type Layers, Layout, namesOf } from './layout.ts';
 import { type Accepted, Rules, refusal } from './rules.ts';
 import { isPlain, type Setting, type SettingPath } from './setting.ts';
 import { fromVariable, valueFields } from './typed.ts';
@@ -126,28 +117,27 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const { log } = namespace.runtime;
   const decisions = new Decisions({ service, layout, rules, log });
   const lastGood = cache === undefined ? undefined : new LastGood(cache, namespace.runtime);
+  const follower = fixed === undefined ? new Follower({ client: namespace, service, layout, decisions, cache: lastGood }) : undefined;
   const store =
-    fixed === undefined ? new EtcdStore({ client: namespace, service, layout, decisions, cache: lastGood }) : new FixedStore(decisions);
+    fixed === undefined
+      ? etcdStore(namespace)
+      : memoryStore(({ revision }, writes) =>
+          decisions.decide(new Map([...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision }]))),
+        );
+  const read = async (at?: bigint): Promise<Layers> => {
+    const { revision, keys } = await store.read(layout.targets, { revision: at });
+    return { revision, stored: byKey(keys.values()) };
+  };
   try {
-    const refused = await store.open();
+    if (follower === undefined) decisions.setSynced(true);
+    const refused = await (follower?.open({}) ?? decisions.begin(new Map(), async () => undefined));
     if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
   } catch (error) {
-    await store.close();
-    throw withCaller(isConclaveError(error, 'deadline-exceeded') ? settingsLate(service, error) : error);
+    await follower?.close();
+    throw withCaller(error);
   }
-  return new Config({
-    feeds: namespace,
-    store,
-    layout,
-    rules,
-    decisions,
-    accepted: decisions.accepted as LiveValue<Accepted<SchemaOutput<Schema>>>,
-  });
-}
-
-function settingsLate(service: string, cause: ConclaveError): ConclaveError {
-  const message = `the settings of ${service} could not be read in time; set the option "cache" to start without the store`;
-  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
+  const accepted = decisions.accepted as LiveValue<Accepted<SchemaOutput<Schema>>>;
+  return new Config({ feeds: namespace, store, read, follower, layout, rules, decisions, accepted });
 }
 
 async function belowStore({ file, fixed }: ConfigOptions): Promise<readonly Setting[]> {

@@ -1,4 +1,5 @@
 import { ConclaveError, type StandardSchemaV1 } from '@conclave/sdk';
+import { withDigits } from '../core/json-text.ts';
 import { textOf } from './layout.ts';
 import { type Objection, Readings, type Validate } from './readings.ts';
 import { areRelated, type ConfigLayer, decides, decisive, leavesOf, merged, type Setting, valueAt } from './setting.ts';
@@ -194,13 +195,6 @@ export class Rules<T> {
 export function toIssue({ path, reason, setting }: RefusedSetting): ConfigIssue {
   const { layer, key, revision, by } = setting ?? {};
   return withDigits({ path: textOf(path), reason, layer, key, revision, by });
-}
-
-/** Adds a `toJSON` that writes revisions as text, because JSON has no bigint. */
-export function withDigits<Given extends object>(given: Given): Given {
-  const toJSON = (): object =>
-    Object.fromEntries(Object.entries(given).map(([name, value]) => [name, typeof value === 'bigint' ? `${value}` : value]));
-  return Object.defineProperty(given, 'toJSON', { value: toJSON });
 }
 
 export function sentenceOf(issues: readonly RefusedSetting[]): string {

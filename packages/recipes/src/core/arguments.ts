@@ -50,3 +50,20 @@ export function nearest(name: string, known: Iterable<string>): string | undefin
   const names = new KnownOptions<Record<string, unknown>>('', Object.fromEntries([...known].map((one) => [one, true])));
   return /did you mean "(.*)"\?$/s.exec(names.objection({ [name]: true }) ?? '')?.[1];
 }
+
+/** Escapes a name, so that the keys of a service called a/b are not below those of a. */
+export function nameInKey(name: string, what: string): string {
+  assertName(name, what);
+  return namePart(name);
+}
+
+export function assertName(name: string, what: string): void {
+  if (typeof name !== 'string' || name === '')
+    throw invalidArgument(`${what} needs a name ${name === '' ? 'that is not empty' : `of type string, not ${typeof name}`}`);
+  if (hasLoneSurrogate(name)) throw invalidArgument(`the name of the ${what} is not valid Unicode`);
+}
+
+/** Returns whether a text has lone surrogates. UTF-8 cannot represent them, so two such names could share a key. */
+export function hasLoneSurrogate(text: string): boolean {
+  return /\p{Surrogate}/u.test(text);
+}

@@ -1,5 +1,16 @@
-import { isConclaveError, isRetryable, type KeyRange, type Namespace, type View, type ViewChange, type ViewResync } from '@conclave/sdk';
+import {
+  ConclaveError,
+  isConclaveError,
+  isRetryable,
+  type KeyRange,
+  type Namespace,
+  type View,
+  type ViewChange,
+  type ViewResync,
+} from '@conclave/sdk';
+import { patience } from './last-good.ts';
 import { Overdue } from './overdue.ts';
+import { sleep } from './time.ts';
 
 const retryMs = 5_000;
 
@@ -9,11 +20,23 @@ export interface FollowingInit {
   /** For messages, such as `the settings of cart`. */
   readonly subject: string;
   /** Called with each new view. */
-  onView(view: View): void | Promise<void>;
-  onChange(view: View, change: ViewChange | ViewResync): void;
+  onView?(view: View): void | Promise<void>;
+  onChange?(view: View, change: ViewChange | ViewResync): void;
+  /** Called with each new view, and once for all changes that arrive together. */
+  onKeys?(view: View): void;
+  /** Called with the error of a view. If this is set, the view is not replaced, and there are no warnings. */
+  onFailure?(error: unknown): void;
   onSynced?(isSynced: boolean): void;
   /** Called when the client was closed. */
   onEnd(): void;
+}
+
+export interface FollowingStart {
+  readonly timeoutMs?: number | undefined;
+  readonly lazy?: boolean | undefined;
+  /** File that the present values come from. With it, the start waits for the store only until `wait` has ended. */
+  readonly cachePath?: string | undefined;
+  readonly wait?: typeof patience | undefined;
 }
 
 /**
@@ -29,6 +52,7 @@ export class Following {
   #cachePath: string | undefined;
   /** Reason why there is no working view. */
   #trouble: unknown;
+  #isNotifying = false;
 
   constructor(init: FollowingInit) {
     this.#init = init;
@@ -46,33 +70,46 @@ export class Following {
   }
 
   /**
-   * Resolves once the store has answered.
+   * Resolves once the store has answered. With a cache or `lazy` it resolves sooner, and goes on in the background.
    *
-   * @throws errors of the view
+   * @throws errors of the view; with a cache only those that arrive in time and that no retry can cure; with `lazy` none
    */
-  async open(deadlineMs: number | undefined): Promise<void> {
-    this.#overdue.set(true);
-    await this.#follow(deadlineMs);
-  }
-
-  /**
-   * Resolves once the store has answered or `patience` has ended, and goes on in the background.
-   *
-   * @param cachePath - file that the present values come from
-   * @throws an error that no retry can cure, if it arrives in that time
-   */
-  async openWithin(patience: (signal: AbortSignal) => Promise<void>, cachePath: string | undefined): Promise<void> {
+  async open({ timeoutMs, lazy, cachePath, wait = patience }: FollowingStart): Promise<void> {
+    const { client, subject, onFailure } = this.#init;
     this.#cachePath = cachePath;
+    this.#overdue.set(onFailure === undefined);
+    if (lazy !== true && cachePath === undefined) {
+      return await this.#follow(timeoutMs).catch((cause: unknown) => {
+        if (!isConclaveError(cause, 'deadline-exceeded')) throw cause;
+        const message = `${subject} could not be read in time; the options "cache" and "lazy" allow a start without the store`;
+        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
+      });
+    }
     const waiting = new AbortController();
-    const first = this.open(Number.POSITIVE_INFINITY).catch((error: unknown) => {
-      if (!waiting.signal.aborted && !isRetryable(error)) throw error;
+    const first = this.#follow(Number.POSITIVE_INFINITY).catch((error: unknown) => {
+      if (lazy !== true && !waiting.signal.aborted && !isRetryable(error)) throw error;
       void this.#reopen(error);
     });
     try {
-      await Promise.race([first, patience(waiting.signal).then(() => waiting.abort())]);
+      await Promise.race([first, lazy === true ? undefined : wait(client, waiting.signal)]);
     } finally {
       waiting.abort();
     }
+  }
+
+  /** Calls `onKeys` now, if the view works. */
+  notify(): void {
+    const view = this.#view;
+    if (view?.state.state === 'synced' || view?.state.state === 'stale') this.#init.onKeys?.(view);
+  }
+
+  notifySoon(): void {
+    if (this.#isNotifying || this.#init.onKeys === undefined) return;
+    this.#isNotifying = true;
+    this.#init.client.runtime.endOfTurn(() => {
+      this.#isNotifying = false;
+      this.notify();
+    });
   }
 
   async close(): Promise<void> {
@@ -82,7 +119,7 @@ export class Following {
   }
 
   async #follow(deadlineMs: number | undefined): Promise<void> {
-    const { client, targets, onView, onChange, onSynced } = this.#init;
+    const { client, targets, onView, onChange, onSynced, onFailure } = this.#init;
     const view = await client.view(targets, { deadlineMs, signal: this.signal });
     if (this.signal.aborted) return await view.close();
     // The view can end before this function continues.
@@ -91,29 +128,34 @@ export class Following {
     this.#view = view;
     this.#trouble = undefined;
     view.changes().subscribe({
-      next: (change) => onChange(view, change),
+      next: (change) => {
+        onChange?.(view, change);
+        this.notifySoon();
+      },
       error: (error: unknown) => void this.#reopen(error),
       complete: () => this.#end(),
     });
-    const taken = onView(view);
+    const taken = onView?.(view);
+    this.notify();
     view.status().subscribe((status) => {
       if (this.signal.aborted) return;
-      this.#overdue.set(status.state !== 'synced');
+      this.#overdue.set(status.state !== 'synced' && onFailure === undefined);
       onSynced?.(status.state === 'synced');
     });
     await taken;
   }
 
   async #reopen(error: unknown): Promise<void> {
-    const { client, subject } = this.#init;
+    const { client, subject, onFailure } = this.#init;
     for (let err = error; !this.signal.aborted; ) {
       if (isConclaveError(err, 'client-closed')) return this.#end();
+      if (onFailure !== undefined) return onFailure(err);
       this.#trouble = err;
       client.runtime.log.warn(
         isRetryable(err) ? { err } : { code: 'CONCLAVE_CANNOT_FOLLOW', err },
         `${subject} cannot be read from the store, and stay as they are until the cause is removed: check the user and its permissions`,
       );
-      await new Promise<void>((resolve) => client.runtime.timer(retryMs, resolve, { background: true }));
+      await sleep(client.runtime, retryMs);
       try {
         return await this.#follow(Number.POSITIVE_INFINITY);
       } catch (next) {

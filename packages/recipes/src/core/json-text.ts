@@ -7,3 +7,10 @@ export function withoutMark(text: string): string {
 export function parseJson(text: string): unknown {
   return JSON.parse(withoutMark(text));
 }
+
+/** Adds a `toJSON` that writes revisions as text, because JSON has no bigint. */
+export function withDigits<Given extends object>(given: Given): Given {
+  const toJSON = (): object =>
+    Object.fromEntries(Object.entries(given).map(([name, value]) => [name, typeof value === 'bigint' ? `${value}` : value]));
+  return Object.defineProperty(given, 'toJSON', { value: toJSON });
+}

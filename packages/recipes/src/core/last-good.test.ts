@@ -20,10 +20,10 @@ afterEach(() => rmSync(dir, { recursive: true, force: true }));
 test('stores the last state in a file for this user only, and leaves no other files', async () => {
   const path = join(dir, 'below', 'state.json');
   const state = new LastGood(path, runtime);
-  expect(await state.read()).toBeUndefined();
+  expect(await state.read('the state', String)).toBeUndefined();
   for (let at = 0; at <= 100; at++) state.save(`state ${at}`);
   await state.saved();
-  expect(await new LastGood(path, runtime).read()).toBe('state 100');
+  expect(await new LastGood(path, runtime).read('the state', String)).toBe('state 100');
   expect((statSync(path).mode & 0o777).toString(8)).toBe('600');
   state.save('grüße');
   await state.saved();
@@ -33,7 +33,7 @@ test('stores the last state in a file for this user only, and leaves no other fi
 test('continues without a file that cannot be read or written, and logs warnings', async () => {
   writeFileSync(join(dir, 'file'), '');
   const state = new LastGood(join(dir, 'file', 'state.json'), runtime);
-  expect(await state.read()).toBeUndefined();
+  expect(await state.read('the state', String)).toBeUndefined();
   state.save('x');
   await state.saved();
   expect(warnings).toEqual([expect.stringContaining('cannot be read'), expect.stringContaining('cannot be saved')]);

@@ -3,6 +3,7 @@ import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { promisify } from 'node:util';
 import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
+import type { StoredKey } from './key-store.ts';
 import { holdingTime, pause } from './time.ts';
 
 /** Time for which a start with saved state waits for a store that is not connected, in milliseconds. */
@@ -25,18 +26,25 @@ export class LastGood {
     this.#runtime = runtime;
   }
 
-  /** Returns undefined if there is no saved state. Warns if the file cannot be read. */
-  async read(): Promise<string | undefined> {
+  /**
+   * Returns the saved state, or undefined if there is none. Warns if the file cannot be read, or if `parse` throws.
+   *
+   * @param subject - such as `the flags of shop`
+   */
+  async read<T>(subject: string, parse: (text: string) => T): Promise<T | undefined> {
+    let text: string | undefined;
     try {
-      return await holdingTime(this.#runtime, readFile(this.path, 'utf8'));
+      text = await holdingTime(this.#runtime, readFile(this.path, 'utf8'));
+      return parse(text);
     } catch (err) {
-      if (!isMissing(err)) this.ignore('cannot be read', err);
+      // The message of the parser would quote the file.
+      if (text !== undefined) this.#ignore(`is damaged, or does not belong to ${subject}`);
+      else if ((err as NodeJS.ErrnoException).code !== 'ENOENT') this.#ignore('cannot be read', err);
       return undefined;
     }
   }
 
-  /** Warns that the file is not used. @param problem - such as `is damaged` */
-  ignore(problem: string, err?: unknown): void {
+  #ignore(problem: string, err?: unknown): void {
     const { path } = this;
     this.#runtime.log.warn(
       { code: 'CONCLAVE_CACHE_IGNORED', err, path },
@@ -88,8 +96,16 @@ export class LastGood {
   }
 }
 
-function isMissing(error: unknown): boolean {
-  return typeof error === 'object' && error !== null && 'code' in error && error.code === 'ENOENT';
+/** Returns the content of a cache of keys. @param of - prefix with the version of the format and the name of the owner */
+export function writeKeys(of: string, keys: readonly StoredKey[]): string {
+  return JSON.stringify({ of, keys: keys.map(({ key, value, modRevision }) => [key, value, `${modRevision}`]) });
+}
+
+/** Reverses {@link writeKeys}. */
+export function parseKeys(of: string, text: string): readonly StoredKey[] {
+  const cached = JSON.parse(text) as { readonly of: string; readonly keys: readonly (readonly [string, string, string])[] };
+  if (cached.of !== of) throw new TypeError(`the file contains ${cached.of}`);
+  return cached.keys.map(([key, value, revision]) => ({ key, value, modRevision: BigInt(revision) }));
 }
 
 /** Waits for as long as a start with saved state should wait for the store. */

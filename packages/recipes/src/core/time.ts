@@ -38,3 +38,8 @@ export function holdingTime<T>(runtime: Runtime, work: Promise<T>): Promise<T> {
   runtime.holdTime?.(work);
   return work;
 }
+
+/** Waits for a time, without keeping the process alive. */
+export function sleep(runtime: Runtime, delayMs: number): Promise<void> {
+  return new Promise((resolve) => runtime.timer(delayMs, resolve, { background: true }));
+}

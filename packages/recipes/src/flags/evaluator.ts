@@ -1,14 +1,14 @@
 import type { Logger } from '@conclave/sdk';
 import type { FeatureFlag } from '@openfeature/flagd-core';
-import { withDigits } from '../config/rules.ts';
 import { nearest } from '../core/arguments.ts';
-import { parseJson } from '../core/json-text.ts';
+import { parseJson, withDigits } from '../core/json-text.ts';
+import type { StoredKey } from '../core/key-store.ts';
 import { adaptVersions, compileAdapted } from './engine.ts';
 import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { type CompiledFlag, type FlagIssue, FlagSet } from './flag-set.ts';
 import { adaptFractional, hashingField } from './fractional.ts';
-import type { FlagKey, FlagLayout } from './layout.ts';
+import type { FlagLayout } from './layout.ts';
 import { isTimed, operationsIn, resolved } from './rule.ts';
 
 type Flagd = typeof import('@openfeature/flagd-core');
@@ -35,8 +35,8 @@ export class Evaluator {
   readonly #layout: FlagLayout;
   readonly #log: Logger;
   /** Flags that are already compiled. */
-  readonly #known = new WeakMap<FlagKey, Known>();
-  readonly #reported = new WeakMap<FlagKey, string>();
+  readonly #known = new WeakMap<StoredKey, Known>();
+  readonly #reported = new WeakMap<StoredKey, string>();
 
   private constructor([flagd, cbor]: readonly [Flagd, Cbor], layout: FlagLayout, log: Logger) {
     this.#flagd = flagd;
@@ -51,11 +51,11 @@ export class Evaluator {
   }
 
   /** Compiles all flags. Like flagd, it leaves out only those that cannot be evaluated. Other faults are reported. */
-  read(keys: readonly FlagKey[]): FlagSet {
+  read(keys: readonly StoredKey[]): FlagSet {
     const issues: FlagIssue[] = [];
-    const addIssue = ({ key, modRevision: revision }: FlagKey, reason: string): void =>
+    const addIssue = ({ key, modRevision: revision }: StoredKey, reason: string): void =>
       void issues.push(withDigits({ key, revision, reason }));
-    const found = { flag: new Map<string, FlagKey>(), evaluator: new Map<string, FlagKey>(), kill: new Map<string, FlagKey>() };
+    const found = { flag: new Map<string, StoredKey>(), evaluator: new Map<string, StoredKey>(), kill: new Map<string, StoredKey>() };
     for (const key of keys) {
       const [kind, name] = this.#layout.parse(key.key) ?? [];
       if (kind === undefined || name === undefined)

@@ -1,6 +1,6 @@
 import type { FeatureFlag, FlagdCore } from '@openfeature/flagd-core';
+import type { StoredKey } from '../core/key-store.ts';
 import type { FlagContext } from './flag-definition.ts';
-import type { FlagKey } from './layout.ts';
 import { timeAttribute, withFlagdTime } from './rule.ts';
 
 /** Value of a flag with its origin, as in the OpenFeature specification. */
@@ -42,7 +42,7 @@ export interface CompiledFlag {
 export interface FlagSetInit {
   readonly core: FlagdCore;
   /** Content of the store that the set was compiled from. */
-  readonly keys: readonly FlagKey[];
+  readonly keys: readonly StoredKey[];
   readonly issues: readonly FlagIssue[];
   /** Flags that can be evaluated, including killed ones. */
   readonly compiled: ReadonlyMap<string, CompiledFlag>;
@@ -65,7 +65,7 @@ export class FlagSet {
     this.#init = init;
   }
 
-  get keys(): readonly FlagKey[] {
+  get keys(): readonly StoredKey[] {
     return this.#init.keys;
   }
 

@@ -1,16 +1,16 @@
-import { ConclaveError, type Feed, type JsonValue, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
-import type { Writes } from '../config/store.ts';
+import { ConclaveError, type Feed, Gate, type JsonValue, KnownOptions, type Namespace, prefix, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/change.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
+import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import type { Evaluator } from './evaluator.ts';
 import { changesIn, type FlagChange, withChange } from './flag-change.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
 import { FlagReader } from './flag-reader.ts';
 import type { FlagIssue, FlagSet } from './flag-set.ts';
-import type { FlagStore } from './flag-store.ts';
-import type { FlagKey, FlagKeyKind, FlagLayout } from './layout.ts';
+import type { FlagKeyKind, FlagLayout } from './layout.ts';
 
 export interface FlagWriteOptions {
   /** Author of the change, shown by `history`. Default: none. */
@@ -43,21 +43,21 @@ const definitionFields = new KnownOptions<FlagDefinition>('a flag', {
   metadata: true,
 });
 
-/** Maximum attempts of a write that conflicts with writes of other processes. */
-const attemptsMax = 20;
-
 interface FlagsInit {
   readonly client: Namespace;
   readonly project: string;
   readonly layout: FlagLayout;
   readonly evaluator: Evaluator;
-  readonly store: FlagStore;
+  readonly store: KeyStore;
   readonly present: LiveValue<FlagSet>;
   readonly state: LiveValue<FlagsState>;
+  /** Resolves once a revision is in use, or cannot be read. */
+  reach(revision: bigint): Promise<void>;
+  close(): Promise<void>;
 }
 
 /** Computes the keys to write from the current ones. */
-type Plan = (keys: readonly FlagKey[]) => Writes;
+type Plan = (keys: readonly StoredKey[]) => Writes;
 
 /** Change of one flag or evaluator. */
 interface Change {
@@ -90,8 +90,8 @@ interface Change {
  */
 export class Flags extends FlagReader implements AsyncDisposable {
   readonly #init: FlagsInit;
-  /** Latest change of a flag or an evaluator. */
-  #written: Promise<unknown> = Promise.resolve();
+  /** The changes of a process run one after another, so that they do not conflict. */
+  readonly #writing = new Gate(1);
 
   /** @internal */
   constructor(init: FlagsInit) {
@@ -239,7 +239,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
     const key = layout.keyOf('flag', name);
     const before = present.value;
     const others = before.keys.filter((one) => one.key !== key);
-    const changed: FlagKey[] = flag === undefined ? [] : [{ key, value: this.#toText(name, flag), modRevision: 0n }];
+    const changed: StoredKey[] = flag === undefined ? [] : [{ key, value: this.#toText(name, flag), modRevision: 0n }];
     if (flag !== undefined) this.#assertValid(name, flag, key, this.#rulesIn(before.keys, 'evaluator'));
     const after = evaluator.read([...others, ...changed]);
     const at = client.runtime.wall();
@@ -258,7 +258,8 @@ export class Flags extends FlagReader implements AsyncDisposable {
     const { layout, store } = this.#init;
     layout.keyOf('flag', name);
     try {
-      return changesIn((await store.read(layout.changesKeyOf('flag', name))).changes);
+      const key = layout.changesKeyOf('flag', name);
+      return changesIn((await store.read([key])).keys.get(key)?.value);
     } catch (error) {
       throw withCaller(error);
     }
@@ -266,7 +267,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
 
   /** Stops following the store, and completes all subscriptions. The flags remain readable. */
   close(): Promise<void> {
-    return this.#init.store.close();
+    return this.#init.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -281,31 +282,31 @@ export class Flags extends FlagReader implements AsyncDisposable {
     );
   }
 
-  /** Runs the changes of this process one after another, so that they do not conflict. */
-  async #change(change: Change, plan: Plan): Promise<bigint> {
-    const written = this.#written.then(() => this.#changeNow(change, plan));
-    this.#written = written.catch(() => undefined);
-    return await written;
+  #change(change: Change, plan: Plan): Promise<bigint> {
+    return this.#writing.pass(() => this.#changeNow(change, plan, this.#init.layout.targets));
   }
 
-  /** Writes the planned keys and a record of the change if no guarded key has changed since the read; otherwise plans again. */
-  async #changeNow({ kind, name, did, definition, by }: Change, plan: Plan, guarded?: readonly string[]): Promise<bigint> {
-    const { client, layout, store } = this.#init;
+  /** Writes the planned keys and a record of the change. */
+  async #changeNow({ kind, name, did, definition, by }: Change, plan: Plan, guarded: Targets): Promise<bigint> {
+    const { client, layout, store, reach } = this.#init;
     const changesKey = layout.changesKeyOf(kind, name);
-    try {
-      for (let attempt = 0; attempt < attemptsMax; attempt++) {
-        const { revision, keys, changes } = await store.read(changesKey);
-        const writes = plan(keys);
-        const at = new Date(client.runtime.wall()).toISOString();
-        const record = withChange(changes, { did, at, by, flag: definition });
-        const written = await store.write(new Map([...writes, [changesKey, record]]), revision, guarded);
-        if (written !== undefined) return written;
-      }
-    } catch (error) {
-      throw withCaller(error);
-    }
-    const message = 'other processes kept changing the flags: nothing was written';
-    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    const withRecord = ({ keys }: Snapshot): Writes => {
+      const record = withChange(keys.get(changesKey)?.value, {
+        did,
+        at: new Date(client.runtime.wall()).toISOString(),
+        by,
+        flag: definition,
+      });
+      return new Map([...plan([...keys.values()].filter(({ key }) => key.startsWith(layout.home))), [changesKey, record]]);
+    };
+    const revision = await compareAndSwap(store, {
+      subject: 'the flags',
+      targets: [prefix(layout.home), changesKey],
+      guarded,
+      plan: withRecord,
+    });
+    await reach(revision);
+    return revision;
   }
 
   /** Writes or deletes a kill switch. Neither waits for other changes nor conflicts with changes of other flags. */
@@ -314,7 +315,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
   }
 
   /** Parses all flags or evaluators. Skips invalid JSON. */
-  #rulesIn(keys: readonly FlagKey[], wanted: FlagKeyKind): ReadonlyMap<string, unknown> {
+  #rulesIn(keys: readonly StoredKey[], wanted: FlagKeyKind): ReadonlyMap<string, unknown> {
     const found = new Map<string, unknown>();
     for (const { key, value } of keys) {
       const [kind, name] = this.#init.layout.parse(key) ?? [];

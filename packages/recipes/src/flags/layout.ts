@@ -1,8 +1,5 @@
-import { type KeyRange, type KeyValue, prefix } from '@conclave/sdk';
-import { assertName, nameInKey } from '../config/layout.ts';
-
-/** Key of a project with its value. */
-export type FlagKey = Pick<KeyValue, 'key' | 'value' | 'modRevision'>;
+import { type KeyRange, prefix } from '@conclave/sdk';
+import { assertName, nameInKey } from '../core/arguments.ts';
 
 /** Kinds of keys that affect the values of flags. */
 export type FlagKeyKind = 'flag' | 'evaluator' | 'kill';

@@ -1,16 +1,16 @@
-import { ConclaveError, isConclaveError, type JsonValue, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { type JsonValue, KnownOptions, type Namespace, prefix, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { LastGood } from '../core/last-good.ts';
+import { Following } from '../core/following.ts';
+import { etcdStore, memoryStore, type StoredKey } from '../core/key-store.ts';
+import { LastGood, parseKeys, writeKeys } from '../core/last-good.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { holdingTime } from '../core/time.ts';
-import { EtcdFlagStore } from './etcd-flag-store.ts';
 import { Evaluator } from './evaluator.ts';
-import { FixedFlagStore } from './fixed-flag-store.ts';
 import type { FlagDefinition } from './flag-definition.ts';
-import type { FlagStoreSink } from './flag-store.ts';
+import type { FlagSet } from './flag-set.ts';
 import { Flags, type FlagsState } from './flags.ts';
 import { FlagLayout } from './layout.ts';
 
@@ -58,33 +58,52 @@ async function openFlags(client: Namespace | undefined, project: string, options
   const { log } = namespace.runtime;
   const evaluator = await holdingTime(namespace.runtime, Evaluator.load(layout, log));
   const present = new LiveValue(evaluator.read([]));
-  const state = new LiveValue<FlagsState>({ isSynced: false, issues: [] });
-  const sink: FlagStoreSink = {
-    onKeys: (keys) => {
-      const set = evaluator.read(keys);
-      evaluator.report(set);
-      present.set(set);
-      state.set({ ...state.value, issues: set.issues });
+  const state = new LiveValue<FlagsState>({ isSynced: fixed !== undefined, issues: [] });
+  const lastGood = cache === undefined || fixed !== undefined ? undefined : new LastGood(cache, namespace.runtime);
+  const subject = `the flags of ${project}`;
+  const take = (keys: readonly StoredKey[]): FlagSet => {
+    const set = evaluator.read(keys);
+    evaluator.report(set);
+    present.set(set);
+    state.set({ ...state.value, issues: set.issues });
+    return set;
+  };
+  const following: Following = new Following({
+    client: namespace,
+    targets: [prefix(layout.home)],
+    subject,
+    onKeys: (view) => {
+      const { keys } = take([...view.values()]);
+      lastGood?.save(writeKeys(layout.home, keys));
     },
     onSynced: (isSynced) => state.set({ ...state.value, isSynced }),
-    onEnd: () => {
-      state.set({ ...state.value, isSynced: false });
-      present.end();
-      state.end();
-    },
+    onEnd: () => void close(),
+  });
+  const close = async (): Promise<void> => {
+    const closed = following.close();
+    state.set({ ...state.value, isSynced: false });
+    present.end();
+    state.end();
+    await closed;
+    await lastGood?.saved();
   };
-  const lastGood = cache === undefined ? undefined : new LastGood(cache, namespace.runtime);
+  const reach = async (revision: bigint): Promise<void> => {
+    // The write has succeeded, even if this process cannot see it yet.
+    await following.view?.reach({ atLeast: revision }).catch(() => undefined);
+    following.notify();
+  };
   const store =
     fixed === undefined
-      ? new EtcdFlagStore({ client: namespace, project, layout, cache: lastGood, sink })
-      : new FixedFlagStore(layout, sink);
-  const opened = new Flags({ client: namespace, project, layout, evaluator, store, present, state });
+      ? etcdStore(namespace)
+      : memoryStore(({ keys }) => take([...keys.values()].filter(({ key }) => key.startsWith(layout.home))));
+  const opened = new Flags({ client: namespace, project, layout, evaluator, store, present, state, reach, close });
   try {
-    await store.open();
+    const cached = await lastGood?.read(subject, (text) => take(parseKeys(layout.home, text)));
+    if (fixed === undefined) await following.open({ cachePath: cached && lastGood?.path });
     for (const [name, flag] of Object.entries(fixed ?? {})) await opened.set(name, isDefinition(flag) ? flag : always(flag));
   } catch (error) {
-    await store.close();
-    throw withCaller(isConclaveError(error, 'deadline-exceeded') ? flagsLate(project, error) : error);
+    await close();
+    throw withCaller(error);
   }
   return opened;
 }
@@ -99,9 +118,4 @@ function isDefinition(given: JsonValue | FlagDefinition): given is FlagDefinitio
 /** Returns a flag with a single value. */
 function always(value: JsonValue): FlagDefinition {
   return { state: 'ENABLED', variants: { fixed: value }, defaultVariant: 'fixed' };
-}
-
-function flagsLate(project: string, cause: ConclaveError): ConclaveError {
-  const message = `the flags of ${project} could not be read in time; set the option "cache" to start without the store`;
-  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
 }

@@ -1,9 +1,8 @@
 import {
-  ConclaveError,
+  type ConclaveError,
   type Feed,
   type FeedSink,
   type InvalidEntry,
-  isConclaveError,
   type JsonValue,
   KnownOptions,
   type Namespace,
@@ -280,7 +279,7 @@ export class Discovery implements AsyncDisposable {
       onChange: (listed) => this.follow(listed),
       onEnd: () => this.#end(),
     });
-    await this.#roster.open(deadlineMs, lazy === true);
+    await this.#roster.open({ timeoutMs: deadlineMs, lazy });
   }
 
   /** @internal */
@@ -389,13 +388,8 @@ async function openDiscovery(client: Namespace | undefined, service: string, opt
     return discovery;
   } catch (error) {
     await discovery.close();
-    throw withCaller(isConclaveError(error, 'deadline-exceeded') ? instancesLate(name, error) : error);
+    throw withCaller(error);
   }
-}
-
-function instancesLate(service: string, cause: ConclaveError): ConclaveError {
-  const message = `the instances of ${service} could not be read from the store in time; the options "cache" and "lazy" allow a start without it`;
-  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
 }
 
 function toListed(given: FixedInstance): Listed {

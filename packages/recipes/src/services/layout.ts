@@ -1,5 +1,5 @@
 import type { JsonValue } from '@conclave/sdk';
-import { namePart, toName } from '../core/arguments.ts';
+import { hasLoneSurrogate, namePart, toName } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import type { InstanceState, InstanceValues } from './instance.ts';
@@ -41,11 +41,10 @@ export function toServiceName(given: string): string {
   return name;
 }
 
-/** Validates text for a part of a key. Rejects lone surrogates, which would all be encoded as the same character. */
+/** Validates text for a part of a key. */
 export function assertText(given: unknown, what: string): asserts given is string {
   if (typeof given !== 'string' || given === '') throw invalidArgument(`${what} must be non-empty text`);
-  if (/\p{Surrogate}/u.test(given))
-    throw invalidArgument(`${what} contains half a character: the text was cut in the middle of a character`);
+  if (hasLoneSurrogate(given)) throw invalidArgument(`${what} contains half a character: the text was cut in the middle of a character`);
 }
 
 /** Returns the prefix of all keys that Conclave keeps for a service. It contains the version of the format. */

@@ -1,9 +1,9 @@
 import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
 import { nearest } from '../core/arguments.ts';
-import { Following } from '../core/following.ts';
+import { Following, type FollowingStart } from '../core/following.ts';
 import { parseJson } from '../core/json-text.ts';
 import { LastGood } from '../core/last-good.ts';
-import { pause } from '../core/time.ts';
+import { pause, sleep } from '../core/time.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { type Instance, type InstanceValues, instanceIn, misspeltIn, overrideIn, toInstance } from './instance.ts';
 import { homeOf, overridesOf, type ServiceLayout } from './layout.ts';
@@ -63,7 +63,6 @@ export class Roster {
   /** Overrides of operators, by instance. */
   #overridden: ReadonlyMap<string, Partial<InstanceValues>> = new Map();
   #invalid: readonly InvalidEntry[] = [];
-  #isRefreshing = false;
   #isConfirming = false;
   #hasOutage = false;
   #saved: string | undefined;
@@ -80,8 +79,7 @@ export class Roster {
       // A single stream is enough if the keys have a common prefix.
       targets: this.#instances.startsWith(home) ? [prefix(home)] : [prefix(this.#instances), prefix(this.#overrides)],
       subject: `the instances of ${service}`,
-      onView: (view) => this.#refresh(view),
-      onChange: () => this.#refreshSoon(),
+      onKeys: (view) => this.#refresh(view),
       onEnd: init.onEnd,
     });
   }
@@ -96,29 +94,16 @@ export class Roster {
     return this.#following.view !== undefined;
   }
 
-  /** Resolves once the store has answered. Waits at most `startMs` with a last good state, and not at all with `isLazy`. */
-  async open(deadlineMs: number | undefined, isLazy: boolean): Promise<void> {
+  /** Resolves once the store has answered. Waits at most `startMs` with a last good state, and not at all with `lazy`. */
+  async open({ timeoutMs, lazy }: FollowingStart): Promise<void> {
     await this.#restore();
-    const isCached = this.#present.size > 0;
-    if (!isLazy && !isCached) return await this.#following.open(deadlineMs);
-    const patience = (signal: AbortSignal): Promise<void> => (isLazy ? Promise.resolve() : pause(this.#init.client, startMs, signal));
-    await this.#following.openWithin(patience, isCached ? this.#lastGood?.path : undefined);
+    const cachePath = this.#present.size > 0 ? this.#lastGood?.path : undefined;
+    await this.#following.open({ timeoutMs, lazy, cachePath, wait: (client, signal) => pause(client, startMs, signal) });
   }
 
   async close(): Promise<void> {
     await this.#following.close();
     await this.#lastGood?.saved();
-  }
-
-  /** Processes changes that arrive together only once. */
-  #refreshSoon(): void {
-    if (this.#isRefreshing) return;
-    this.#isRefreshing = true;
-    this.#init.client.runtime.endOfTurn(() => {
-      this.#isRefreshing = false;
-      const { view } = this.#following;
-      if (view?.state.state === 'synced' || view?.state.state === 'stale') this.#refresh(view);
-    });
   }
 
   #refresh(view: View): void {
@@ -142,10 +127,10 @@ export class Roster {
     this.#overridden = overridden;
     this.#invalid = invalid;
     if (this.#gone.size > 0) void this.#confirm();
-    this.#tell(false);
+    this.#notify(false);
   }
 
-  #tell(isRestored: boolean): void {
+  #notify(isRestored: boolean): void {
     // Others may have replaced them, as in a rolling restart.
     const hasOutage = [...this.#gone.values()].some(({ among }) => 2 * this.#present.size < among);
     if (hasOutage && !this.#hasOutage)
@@ -170,7 +155,7 @@ export class Roster {
     while (this.#gone.size > 0 && !this.#following.signal.aborted) {
       const oldest = Math.min(...[...this.#gone.values()].map(({ at }) => at));
       const waitMs = Math.max(askAgainMs, oldest + confirmMs - runtime.monotonic());
-      await new Promise<void>((resolve) => runtime.timer(waitMs, resolve, { background: true }));
+      await sleep(runtime, waitMs);
       const askedAt = runtime.monotonic();
       try {
         await this.#following.view?.reach({ maxStaleMs: 0 });
@@ -179,7 +164,7 @@ export class Roster {
         continue;
       }
       for (const [id, { at }] of this.#gone) if (askedAt - at >= confirmMs) this.#gone.delete(id);
-      this.#refreshSoon();
+      this.#following.notifySoon();
     }
     this.#isConfirming = false;
   }
@@ -236,19 +221,13 @@ export class Roster {
   }
 
   async #restore(): Promise<void> {
-    const text = await this.#lastGood?.read();
-    if (text === undefined) return;
-    try {
+    await this.#lastGood?.read(`the instances of ${this.#init.service}`, (text) => {
       const { service, instances } = JSON.parse(text) as { service: unknown; instances: readonly { id: string }[] };
       if (service !== this.#init.service) throw new TypeError(`it belongs to the service ${service}`);
       this.#present = new Map(instances.map((one) => [one.id, { values: instanceIn(one), run: undefined }]));
-    } catch {
-      // The message of the parser would quote the file.
-      this.#lastGood?.ignore(`is damaged, or does not belong to the instances of ${this.#init.service}`);
-      return;
-    }
-    this.#saved = text;
-    this.#tell(true);
+      this.#saved = text;
+      this.#notify(true);
+    });
   }
 
   /** Saves the last good state. An empty list would be useless for a start. */

@@ -16,7 +16,7 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { invalidArgument, recipeError } from '../core/errors.ts';
-import { tellWaiting, warnOfStray, withHolder } from './holder.ts';
+import { logWaiting, warnOfStray, withHolder } from './holder.ts';
 import { guardFailed, isTransient, leave, type Place, writeTo } from './place.ts';
 import { checked, Scope, type Target } from './scope.ts';
 import { claim, claimToken, disclaim, isClaimed } from './shared-lease.ts';
@@ -151,7 +151,7 @@ async function enter(
 interface Entry {
   readonly token: bigint;
   readonly revision: bigint;
-  /** Up to two older contenders at that revision, the nearest first; undefined if they are not known. */
+  /** Older contenders at that revision, the nearest first, up to one more than the rule needs; undefined if they are not known. */
   readonly ahead: readonly KeyValue[] | undefined;
 }
 
@@ -160,9 +160,9 @@ interface Entry {
  * response, because the key contains the id of the lease.
  */
 async function enqueue(place: Place, value: string | Uint8Array, isRepeat: boolean): Promise<Entry> {
-  const { client, name, key: own, lease } = place;
+  const { client, kind, name, key: own, lease } = place;
   // Not `keysOnly`, with which etcd 3.7 may leave out the lease.
-  const newest = list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'descend' }, limit: 3 });
+  const newest = list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'descend' }, limit: kind.rule.aheadMax + 2 });
   const result = await client
     .txn()
     .if(...lease.guards, key(own).missing())
@@ -209,16 +209,16 @@ async function enterIfEmpty(place: Place, isRepeat: boolean): Promise<Entry | un
 }
 
 /**
- * Waits until no older contender is left. Watches only the next older contender, so that a release wakes a single waiter, and its
- * own key, so that it stops when its place is gone. Being first counts only if the own key is read in the same transaction:
- * between two reads, the lease could end and another contender could become first.
+ * Waits until the rule gives the place its turn. Watches the places that the rule waits for, and its own key, so that it stops when
+ * its place is gone. The turn counts only if the own key is read in the same transaction: between two reads, the lease could end
+ * and another contender could have its turn.
  */
 async function waitForTurn(place: Place, entry: Entry, scope: Scope): Promise<bigint> {
   const { client, kind, name, key: own, token } = place;
   const older = list(prefix(`${name}/`), {
     maxCreateRevision: token - 1n,
     sort: { by: 'createRevision', order: 'descend' },
-    limit: 2,
+    limit: kind.rule.aheadMax + 1,
   });
   for (let { ahead, revision } = entry; ; ahead = undefined) {
     if (ahead === undefined) {
@@ -229,19 +229,26 @@ async function waitForTurn(place: Place, entry: Entry, scope: Scope): Promise<bi
       revision = result.revision;
     }
     warnOfStray(place, ahead);
-    const [next, beyond] = ahead.map((kv) => kv.key);
+    const blockers = kind.rule.blockers(ahead.slice(0, kind.rule.aheadMax)).map((kv) => kv.key);
+    const [next] = blockers;
     if (next === undefined) return revision;
     // Only the next contender logs this, so there is one line for each lock regardless of the number of waiters.
-    const telling = beyond === undefined ? client.runtime.timer(quietMs, () => tellWaiting(place, next), { background: true }) : undefined;
+    const isNext = ahead.length === blockers.length;
+    const reminder = isNext ? client.runtime.timer(quietMs, () => logWaiting(place, next), { background: true }) : undefined;
     try {
-      await untilEitherIsGone(client, scope, next, own, revision + 1n);
+      await untilOneIsGone(place, scope, blockers, revision + 1n);
     } finally {
-      telling?.cancel();
+      reminder?.cancel();
     }
   }
 }
 
-async function untilEitherIsGone(client: Namespace, scope: Scope, older: string, own: string, startRevision: bigint): Promise<void> {
+async function untilOneIsGone(
+  { client, key: own }: Place,
+  scope: Scope,
+  blockers: readonly string[],
+  startRevision: bigint,
+): Promise<void> {
   await scope.wait((resolve, reject) => {
     const onError = (error: unknown): void => {
       // The changes to watch for are compacted, or the store was restored. The next read shows the current state.
@@ -249,7 +256,7 @@ async function untilEitherIsGone(client: Namespace, scope: Scope, older: string,
       else reject(error);
     };
     // A closed client completes its watches. The next read reports that as well, even if the lease belongs to another client.
-    const subscriptions = [older, own].map((target) =>
+    const subscriptions = [...blockers, own].map((target) =>
       client
         .watch(target, { startRevision, ignore: 'put', endOnNewCluster: true })
         .subscribe({ next: () => resolve(), error: onError, complete: resolve }),

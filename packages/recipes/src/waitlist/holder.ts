@@ -69,7 +69,7 @@ function explainStray(name: string, { key }: KeyValue): string {
 }
 
 /** Logs which holder `place` is waiting for. `place` is the next in the queue. */
-export function tellWaiting({ client, kind, name, key }: Place, holder: string): void {
+export function logWaiting({ client, kind, name, key }: Place, holder: string): void {
   const { log } = client.runtime;
   const fields = { [kind.noun]: name, key, holder };
   const here = takenHere.get(holder);

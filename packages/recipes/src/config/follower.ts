@@ -1,32 +1,14 @@
-import {
-  type Comparison,
-  ConclaveError,
-  del,
-  type KeyValue,
-  key as keyOf,
-  type ListResult,
-  list,
-  type Namespace,
-  type Operation,
-  put,
-  txn,
-  type View,
-  type ViewChange,
-  type ViewResync,
-} from '@conclave/sdk';
-import { Following } from '../core/following.ts';
-import { type LastGood, patience } from '../core/last-good.ts';
+import type { Namespace, View, ViewChange, ViewResync } from '@conclave/sdk';
+import { Following, type FollowingStart } from '../core/following.ts';
+import { type LastGood, parseKeys, writeKeys } from '../core/last-good.ts';
 import { changed, type Decisions } from './decisions.ts';
-import { type Layout, type Stored, type StoredKey, toStoredKey } from './layout.ts';
+import { byKey, type Layout, type Stored, type StoredKey, toStoredKey } from './layout.ts';
 import type { Refused } from './rules.ts';
-import type { ConfigStore, Snapshot, Writes } from './store.ts';
 
 /** Maximum number of previous values looked up when the store contains invalid settings. */
 const earlierMax = 100;
-/** Number of operations in a nested transaction. */
-const groupSize = 64;
 
-export interface EtcdStoreInit<T> {
+export interface FollowerInit<T> {
   readonly client: Namespace;
   readonly service: string;
   readonly layout: Layout;
@@ -46,8 +28,8 @@ interface ReceivedChange {
  * Layers in etcd, followed by a view. Processes changes one revision at a time, so that the result does not depend on how they
  * are batched.
  */
-export class EtcdStore<T> implements ConfigStore {
-  readonly #init: EtcdStoreInit<T>;
+export class Follower<T> {
+  readonly #init: FollowerInit<T>;
   readonly #following: Following;
   /** Issues of the content of the latest view, if there are no valid settings at all. */
   #refused: Refused | undefined;
@@ -59,7 +41,7 @@ export class EtcdStore<T> implements ConfigStore {
   readonly #waiting: (() => void)[] = [];
   #saved: Stored | undefined;
 
-  constructor(init: EtcdStoreInit<T>) {
+  constructor(init: FollowerInit<T>) {
     this.#init = init;
     this.#following = new Following({
       client: init.client,
@@ -80,37 +62,16 @@ export class EtcdStore<T> implements ConfigStore {
    *
    * @throws errors of the view
    */
-  async open(): Promise<Refused | undefined> {
-    const { client, cache } = this.#init;
-    if (await this.#restore()) await this.#following.openWithin((signal) => patience(client, signal), cache?.path);
-    else await this.#following.open(undefined);
+  async open(start: FollowingStart): Promise<Refused | undefined> {
+    await this.#following.open({ ...start, cachePath: (await this.#restore()) ? this.#init.cache?.path : undefined });
     return this.#refused;
   }
 
-  async read(revision?: bigint): Promise<Snapshot> {
-    const lists = this.#init.layout.targets.map((target) => list(target, { revision }));
-    const result = await this.#init.client
-      .txn()
-      .then(...lists)
-      .commit();
-    const kvs = (result.responses as readonly ListResult[]).flatMap((listed) => listed.kvs);
-    return { revision: revision ?? result.revision, stored: byKey(kvs) };
-  }
-
-  async write(writes: Writes, since: bigint): Promise<bigint | undefined> {
-    const { client, layout } = this.#init;
-    const untouched = layout.targets.map((target): Comparison => keyOf(target).modRevision.lessThan(since + 1n));
-    const { succeeded, revision } = await client
-      .txn()
-      .if(...untouched)
-      .then(...operationsOf(writes))
-      .commit();
-    if (!succeeded) return undefined;
-    // The write has succeeded, even if this process cannot see it yet.
-    await this.settled(revision).catch(() => undefined);
-    return revision;
-  }
-
+  /**
+   * Resolves once all changes up to a revision are processed.
+   *
+   * @throws ConclaveError `deadline-exceeded`, …
+   */
   async settled(revision: bigint): Promise<void> {
     const { view } = this.#following;
     if (view === undefined) return;
@@ -200,14 +161,12 @@ export class EtcdStore<T> implements ConfigStore {
 
   /** Loads the cache. Resolves with false if there is none, or if its settings are no longer valid. */
   async #restore(): Promise<boolean> {
-    const { cache, decisions, client, service } = this.#init;
-    const text = await cache?.read();
-    if (text === undefined) return false;
-    const stored = this.#cachedIn(text);
-    if (stored === undefined) cache?.ignore(`is damaged, or does not belong to the settings of ${service}`);
-    else if (await decisions.restore(stored)) return true;
+    const { cache, decisions, client, layout, service } = this.#init;
+    const keys = await cache?.read(`the settings of ${service}`, (text) => parseKeys(layout.prefixOf('service'), text));
+    if (keys === undefined) return false;
+    if (await decisions.restore(byKey(keys))) return true;
     // This is normal after a change of the schema.
-    else client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
+    client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
     return false;
   }
 
@@ -215,49 +174,12 @@ export class EtcdStore<T> implements ConfigStore {
     const { cache, decisions, layout } = this.#init;
     if (cache === undefined || decisions.accepted === undefined || this.#saved === decisions.taken) return;
     this.#saved = decisions.taken;
-    const keys = [...decisions.taken.values()].map(({ key, value, revision }) => [key, value, `${revision}`] as const);
-    cache.save(JSON.stringify({ of: layout.prefixOf('service'), keys } satisfies Cached));
+    const keys = [...decisions.taken.values()].map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
+    cache.save(writeKeys(layout.prefixOf('service'), keys));
   }
-
-  /** Parses the cache. Returns undefined if it is damaged or belongs to another service. */
-  #cachedIn(text: string): Stored | undefined {
-    try {
-      const { of, keys } = JSON.parse(text) as Cached;
-      if (of !== this.#init.layout.prefixOf('service')) return undefined;
-      return new Map(keys.map(([key, value, revision]) => [key, { key, value, revision: BigInt(revision) }]));
-    } catch {
-      return undefined;
-    }
-  }
-}
-
-/** Content of the cache. */
-interface Cached {
-  /** Prefix of the service layer, which contains the version of the format and the name of the service. */
-  readonly of: string;
-  readonly keys: readonly (readonly [key: string, value: string, revision: string])[];
-}
-
-/**
- * Returns the operations of one transaction. Servers allow 128 by default, counted along each path through nested transactions, so
- * more operations are sent in groups.
- */
-function operationsOf(writes: Writes): readonly Operation[] {
-  const operations = [...writes].map(([key, value]) => (value === undefined ? del(key) : put(key, value)));
-  if (operations.length <= 2 * groupSize) return operations;
-  if (operations.length > groupSize ** 2) {
-    const message = `nothing was written: one change can affect at most ${groupSize ** 2 / 2} keys of settings, not ${operations.length / 2}`;
-    throw new ConclaveError({ code: 'too-many-operations', message, outcome: 'not-applied' });
-  }
-  const groups = Math.ceil(operations.length / groupSize);
-  return Array.from({ length: groups }, (_, at) => txn().then(...operations.slice(at * groupSize, (at + 1) * groupSize)));
 }
 
 /** Returns whether the view has ended. The last changes received may then be an incomplete transaction. */
 function isOver({ state: { state } }: View): boolean {
   return state === 'failed' || state === 'closed';
-}
-
-function byKey(kvs: Iterable<KeyValue>): Stored {
-  return new Map([...kvs].map((kv) => [kv.key, toStoredKey(kv)]));
 }
