@@ -84,6 +84,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
       args: [...onSources, 'test/upgrade/main.ts'],
       whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', '07f0b86', 'bc72502'],
     },
+    { name: 'fleets of two releases', args: [vitest, ...proofs, 'test/upgrade'] },
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'proxies', args: [vitest, ...proofs, '--maxConcurrency', '6', 'test/proxies'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },

@@ -1,7 +1,9 @@
 import { execFileSync, spawnSync } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { build } from 'esbuild';
+import { pathToFileURL } from 'node:url';
+import { type BuildOptions, build } from 'esbuild';
 
 /** The server of a commit. */
 export interface Release {
@@ -18,10 +20,41 @@ const root = resolve(import.meta.dirname, '../..');
  * checkout lacks the commit.
  */
 export async function buildRelease(commit: string): Promise<Release | undefined> {
+  const dir = unpack(commit, 'server');
+  if (dir === undefined) return undefined;
+  const tree = join(dir, 'tree');
+  const sources = join(tree, 'packages', 'server', 'src');
+  const script = join(dir, 'conclave-server.mjs');
+  await bundle({ entryPoints: [join(sources, existsSync(join(sources, 'main.ts')) ? 'main.ts' : 'cli/main.ts')], outfile: script });
+  const entryVersion = entryVersionIn(tree);
+  rmSync(tree, { recursive: true });
+  return { name: commit, script, entryVersion };
+}
+
+/** Releases whose applications must share a store with today's. */
+export const recipeReleases: readonly string[] = ['e1cadc5', '5237666'];
+
+/** The SDK's `connect` and the recipes of a commit, with today's types. */
+export type RecipesRelease = typeof import('@conclave/recipes') & Pick<typeof import('@conclave/sdk'), 'connect'>;
+
+/** Builds and loads the SDK and the recipes of a commit from the history. Returns undefined if the checkout lacks the commit. */
+export async function loadRecipes(commit: string): Promise<RecipesRelease | undefined> {
+  const dir = unpack(commit, `recipes-${randomUUID()}`);
+  if (dir === undefined) return undefined;
+  const outfile = join(dir, 'recipes.mjs');
+  const contents = "export * from '@conclave/recipes'; export { connect } from '@conclave/sdk';";
+  await bundle({ stdin: { contents, resolveDir: join(dir, 'tree') }, outfile });
+  const release: RecipesRelease = await import(pathToFileURL(outfile).href);
+  rmSync(dir, { recursive: true });
+  return release;
+}
+
+/** Writes the packages of a commit to the folder `tree` of a new folder, and returns that. */
+function unpack(commit: string, purpose: string): string | undefined {
   const found = spawnSync('git', ['rev-parse', '--verify', '--quiet', `${commit}^{commit}`], { cwd: root, encoding: 'utf8' });
   if (found.status !== 0) return undefined;
   const hash = found.stdout.trim();
-  const dir = join(root, '.cache', 'upgrade', hash);
+  const dir = join(root, '.cache', 'upgrade', `${hash}-${purpose}`);
   const tree = join(dir, 'tree');
   const scope = join(tree, 'node_modules', '@conclave');
   rmSync(dir, { recursive: true, force: true });
@@ -30,23 +63,21 @@ export async function buildRelease(commit: string): Promise<Release | undefined>
   execFileSync('git', ['archive', '--output', archive, hash, 'packages'], { cwd: root });
   execFileSync('tar', ['-xf', archive], { cwd: tree });
   for (const name of readdirSync(join(tree, 'packages'))) symlinkSync(join(tree, 'packages', name), join(scope, name));
-  const sources = join(tree, 'packages', 'server', 'src');
-  const script = join(dir, 'conclave-server.mjs');
+  return dir;
+}
+
+async function bundle(options: BuildOptions): Promise<void> {
   await build({
-    entryPoints: [join(sources, existsSync(join(sources, 'main.ts')) ? 'main.ts' : 'cli/main.ts')],
-    outfile: script,
+    ...options,
     bundle: true,
     platform: 'node',
     format: 'esm',
     target: 'node20',
     conditions: ['@conclave/source'],
-    external: ['lmdb', 'fs-native-extensions', '@grpc/grpc-js'],
+    external: ['lmdb', 'fs-native-extensions', '@grpc/grpc-js', '@openfeature/*', 'yaml'],
     tsconfigRaw: {},
     logLevel: 'error',
   });
-  const entryVersion = entryVersionIn(tree);
-  rmSync(tree, { recursive: true });
-  return { name: commit, script, entryVersion };
 }
 
 /** Returns the entry version of the sources in a folder. Default: this checkout. */

@@ -2,7 +2,10 @@
 
 export type { Config } from './config/config.ts';
 export { type ConfigOptions, config } from './config/open-config.ts';
+export type { StartOptions } from './core/arguments.ts';
 export type { RecipeErrorCode } from './core/errors.ts';
+export type { ProcessInfo } from './core/identity.ts';
+export type { Authorship } from './core/journal.ts';
 export { type LeadOptions, lead } from './election/lead.ts';
 export { type CampaignOptions, campaign, type Leadership } from './election/leadership.ts';
 export { type Leader, leader, observe } from './election/observe.ts';

@@ -1,5 +1,6 @@
 import { KnownOptions } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
+import type { Identity } from './client-context.ts';
 import type { ConnectOptions } from './connect-options.ts';
 import type { PasswordCredentials, TokenCredentials } from './connection/authenticator.ts';
 import type { SyncOptions } from './connection/endpoint-sync.ts';
@@ -16,6 +17,7 @@ import type { WatchOptions } from './watch/watch-options.ts';
 const request = { deadlineMs: true, signal: true } as const;
 
 /** Options nested in those of `connect`. */
+const identity = new KnownOptions<Identity>('identity', { application: true, host: true, pid: true });
 const credentials = new KnownOptions<PasswordCredentials & TokenCredentials>('connect({ credentials })', {
   username: true,
   password: true,
@@ -28,6 +30,7 @@ const discovery = new KnownOptions<DiscoveryOptions>('connect({ discovery })', {
 export function warnOfConnect(options: ConnectOptions): void {
   connectOptions.warn(options);
   credentials.warn(options.credentials);
+  identity.warn(options.identity || undefined);
   tls.warn(options.tls);
   sync.warn(options.sync);
   discovery.warn(options.discovery);
@@ -45,6 +48,7 @@ export const connectOptions: KnownOptions<ConnectOptions> = new KnownOptions('co
   log: true,
   middleware: true,
   metrics: true,
+  identity: true,
   namespace: true,
   deadlineMs: true,
   keepaliveMs: true,

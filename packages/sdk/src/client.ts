@@ -5,6 +5,7 @@ import { MaintenanceClient } from './admin/maintenance-client.ts';
 import { RoleClient } from './admin/role-client.ts';
 import { UserClient } from './admin/user-client.ts';
 import { compactOptions, consumeOptions, scanOptions, sessionOptions, stmOptions, viewOptions, watchOptions } from './call-options.ts';
+import { type ClientContext, type ContextOptions, contextOf } from './client-context.ts';
 import type { ClientStatus } from './connection/client-status.ts';
 import type { EndpointSync } from './connection/endpoint-sync.ts';
 import type { Engine } from './connection/engine.ts';
@@ -41,18 +42,20 @@ import type { WatchEmission, WatchOptions } from './watch/watch-options.ts';
 /** Shared by all namespaces of a client. */
 export interface Core extends TxnSource {
   readonly endpoints: EndpointSync;
+  readonly contextOptions: ContextOptions;
   readonly leases: LeaseRegistry;
   readonly markers: MarkerLeases;
   readonly watches: WatchHub;
   readonly views: ViewHub;
 }
 
-export function coreOf(engine: Engine, endpoints: EndpointSync): Core {
+export function coreOf(engine: Engine, endpoints: EndpointSync, contextOptions: ContextOptions): Core {
   const leases = new LeaseRegistry(engine);
   const markers = new MarkerLeases(engine, leases);
   return {
     engine,
     endpoints,
+    contextOptions,
     leases,
     markers,
     commitOnce: (marker, ttlSeconds, options) => new OnceCommit({ engine, markers }, marker, ttlSeconds, options).run(),
@@ -66,6 +69,7 @@ class NamespaceView implements Namespace {
   readonly #core: Core;
   readonly #prefix: KeyPrefix;
   readonly #kv: KvClient;
+  #context: ClientContext | undefined;
 
   constructor(core: Core, prefix: KeyPrefix) {
     this.#core = core;
@@ -76,6 +80,11 @@ class NamespaceView implements Namespace {
 
   get runtime(): Runtime {
     return this.#core.engine.runtime;
+  }
+
+  get context(): ClientContext {
+    this.#context ??= contextOf(this.#core.engine, this.#core.contextOptions, this.#prefix);
+    return this.#context;
   }
 
   put(key: Key, value: Value, options?: PutOptions & RequestOptions): Promise<PutResult> {

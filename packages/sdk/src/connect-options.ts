@@ -1,5 +1,6 @@
 import type { GrpcImplementation, Logger, Runtime, Transport } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
+import type { Identity } from './client-context.ts';
 import type { Credentials } from './connection/authenticator.ts';
 import type { SyncOptions } from './connection/endpoint-sync.ts';
 import type { Middleware } from './connection/middleware.ts';
@@ -56,6 +57,11 @@ export interface ConnectOptions {
   readonly middleware?: readonly Middleware[] | undefined;
   /** Receives measurements. Default: none are taken. */
   readonly metrics?: Metrics | undefined;
+  /**
+   * Names under which the recipes record this program in locks, runs of jobs, registrations and changes. `false` records none.
+   * Default: see {@link Identity}.
+   */
+  readonly identity?: Identity | false | undefined;
   /** Prefix for every key. Default: none. See `Namespace`. */
   readonly namespace?: Key | undefined;
   /** Timeout for calls that do not set their own, in milliseconds. Default: 5000. */

@@ -8,6 +8,7 @@ const members: { readonly [Name in keyof Client]: true } = {
   cluster: true,
   compact: true,
   consume: true,
+  context: true,
   delete: true,
   feed: true,
   get: true,

@@ -1,4 +1,5 @@
 import type { Runtime } from '@conclave/wire';
+import type { ClientContext } from './client-context.ts';
 import type { RequestOptions } from './connection/procedure.ts';
 import type { ConsumeBody, ConsumeOptions } from './consume/consumer.ts';
 import type { Target } from './kv/key-range.ts';
@@ -37,6 +38,8 @@ export interface Namespace {
   readonly runtime: Runtime;
   /** Grants and lists leases. */
   readonly lease: LeaseClient;
+  /** Options and permissions of the client, for libraries that are built on it. Missing in clients of earlier releases. */
+  readonly context?: ClientContext;
 
   /**
    * Writes one key.

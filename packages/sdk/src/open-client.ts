@@ -3,6 +3,7 @@ import type { TlsProblem } from '@conclave/wire/certificates';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
 import { connectOptions, warnOfConnect } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
+import { assertIdentity } from './client-context.ts';
 import type { ConnectOptions } from './connect-options.ts';
 import { isConnectUrl, optionsOfUrl } from './connect-url.ts';
 import { describeEndpoints } from './connection/balancer.ts';
@@ -40,6 +41,7 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
   if (sync !== undefined && !(sync.intervalMs >= syncFloorMs)) throw invalidArgument(`sync.intervalMs must be at least ${syncFloorMs}`);
   const keepalive = clampKeepalive(options.keepaliveMs, options.keepaliveTimeoutMs);
   assertObservers(options);
+  assertIdentity(options.identity);
   const runtime = loggingRuntime(options.runtime ?? systemRuntime(), options.log);
   const deadlineMs = options.deadlineMs ?? deadlineMsDefault;
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0))
@@ -69,7 +71,11 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
   });
   if (meter !== undefined) engine.attach(meter);
   const endpoints = new EndpointSync(engine, tls !== undefined, discovery);
-  const client = new Client(coreOf(engine, endpoints), new KeyPrefix(toBytes(options.namespace ?? '', 'namespace')));
+  const username = credentials !== undefined && 'username' in credentials ? credentials.username : undefined;
+  const client = new Client(
+    coreOf(engine, endpoints, { identity: options.identity, username }),
+    new KeyPrefix(toBytes(options.namespace ?? '', 'namespace')),
+  );
   if (options.lazy !== true)
     await ready(engine, Math.max(1, startedAt + deadlineMs - runtime.monotonic()), options.signal).catch(async (error: unknown) => {
       // A file may have been in the middle of a renewal, so it was given until the deadline.

@@ -1,4 +1,5 @@
 import { type Attributes, context, propagation, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api';
+import { spanStarters, type WorkSpan } from './client-context.ts';
 import type { CallReport, InterceptedCall, Middleware } from './connection/middleware.ts';
 
 export interface SpanOptions {
@@ -18,6 +19,9 @@ export interface SpanOptions {
  * and `conclave.outcome`: the code and the outcome of the error. Each retry adds an event `retry`. Keys and values are not
  * recorded.
  *
+ * The recipes add the spans `lock wait`, `lock hold`, `leadership wait`, `leadership hold` and `job run`, with the attribute
+ * `conclave.name`.
+ *
  * @example
  * ```ts
  * import { spans } from '@conclave/sdk/opentelemetry';
@@ -27,17 +31,17 @@ export interface SpanOptions {
  */
 export function spans(options: SpanOptions = {}): Middleware {
   const { propagate = false } = options;
-  return (call, next) => {
+  // Looked up for each span: the provider may be registered after the client is created.
+  const tracerNow = (): Tracer => options.tracer ?? trace.getTracer('@conclave/sdk');
+  const middleware: Middleware = (call, next) => {
     if (isShared(call)) {
       next();
       return;
     }
-    // Looked up for each call: the provider may be registered after the client is created.
-    const tracer = options.tracer ?? trace.getTracer('@conclave/sdk');
     const { service, method } = call;
     const attributes = { 'rpc.system': 'grpc', 'rpc.service': service, 'rpc.method': method };
     const parent = context.active();
-    const span = tracer.startSpan(`${service}/${method}`, { kind: SpanKind.CLIENT, attributes }, parent);
+    const span = tracerNow().startSpan(`${service}/${method}`, { kind: SpanKind.CLIENT, attributes }, parent);
     const inside = trace.setSpan(parent, span);
     call.onAttempt(({ number, endpoint, after }) => {
       span.setAttributes(serverOf(endpoint));
@@ -57,6 +61,23 @@ export function spans(options: SpanOptions = {}): Middleware {
     });
     if (propagate) propagation.inject(inside, call, { set: (carrier, name, value) => carrier.setMetadata(name.toLowerCase(), value) });
     context.with(inside, next);
+  };
+  spanStarters.set(middleware, (name, attributes) => startWork(tracerNow(), name, attributes));
+  return middleware;
+}
+
+function startWork(tracer: Tracer, name: string, attributes: Attributes): WorkSpan {
+  const span = tracer.startSpan(name, { attributes });
+  return {
+    run: (work) => context.with(trace.setSpan(context.active(), span), work),
+    end(error) {
+      if (error !== undefined) {
+        const { code, name: type, message } = Object(error) as { code?: unknown; name?: unknown; message?: unknown };
+        span.setAttribute('error.type', String(code ?? type ?? '_OTHER'));
+        span.setStatus({ code: SpanStatusCode.ERROR, message: String(message ?? '') });
+      }
+      span.end();
+    },
   };
 }
 

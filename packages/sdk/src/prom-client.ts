@@ -6,6 +6,11 @@ export interface PromMetricsOptions {
   readonly register?: Registry | undefined;
   /** Value of the label `client`, which distinguishes the clients of a registry. Default: `default`. */
   readonly client?: string | undefined;
+  /**
+   * Returns the label `lock` for the name of a lock. From the 101st label of a registry on, the label is `other`. Default: the name
+   * up to its first slash, so that `accounts/42` counts as `accounts`.
+   */
+  readonly lockLabel?: ((name: string) => string) | undefined;
 }
 
 /**
@@ -26,7 +31,17 @@ export interface PromMetricsOptions {
  * | `leases_lost_total`            | counter   |                     | leases lost                                            |
  * | `endpoint_changes_total`       | counter   | `endpoint`, `state` | connections that entered a state                       |
  *
- * `lease_slack_milliseconds` is absent while the client has no lease.
+ * `lease_slack_milliseconds` is absent while the client has no lease. The recipes add:
+ *
+ * | name, after `conclave_client_` | type      | labels          | meaning                                              |
+ * | ------------------------------ | --------- | --------------- | ---------------------------------------------------- |
+ * | `lock_wait_seconds`            | histogram | `lock`, `code`  | time waited for locks                                |
+ * | `lock_hold_seconds`            | histogram | `lock`, `end`   | time for which locks were held                       |
+ * | `leader`                       | gauge     | `election`      | 1 while this process leads                           |
+ * | `leaderships_total`            | counter   | `election`      | times that this process was elected                  |
+ * | `job_run_seconds`              | histogram | `job`, `result` | duration of the attempts of jobs                     |
+ * | `job_overdue`                  | gauge     | `job`           | 1 while a schedule is overdue                        |
+ * | `settings_rejected`            | gauge     | `service`       | stored settings that the service refuses as invalid  |
  *
  * @example
  * ```ts
@@ -39,7 +54,7 @@ export interface PromMetricsOptions {
  * ```
  */
 export function promMetrics(options: PromMetricsOptions = {}): Metrics {
-  const { register = globalRegistry, client = 'default' } = options;
+  const { register = globalRegistry, client = 'default', lockLabel = (name) => name.split('/', 1)[0] as string } = options;
   const instruments = instrumentsOf(register);
   const own = { client };
   return {
@@ -52,12 +67,33 @@ export function promMetrics(options: PromMetricsOptions = {}): Metrics {
     leaseLost: () => instruments.leasesLost.inc(own),
     endpointChanged: (endpoint, state) => instruments.endpointChanges.inc({ client, endpoint, state }),
     observe: (gauges) => instruments.clients.add(client, gauges),
+    lockWaited: (name, code, seconds) => instruments.lockWait.observe({ client, lock: instruments.locks(lockLabel(name)), code }, seconds),
+    lockHeld: (name, end, seconds) => instruments.lockHold.observe({ client, lock: instruments.locks(lockLabel(name)), end }, seconds),
+    leadershipChanged(name, isLeader) {
+      const labels = { client, election: instruments.elections(name) };
+      // Sums, because several elections can share the label `other`.
+      instruments.leader.inc(labels, isLeader ? 1 : -1);
+      if (isLeader) instruments.leaderships.inc(labels);
+    },
+    jobRan: (name, result, seconds) => instruments.jobRun.observe({ client, job: instruments.jobs(name), result }, seconds),
+    jobOverdue: (job, isOverdue) => instruments.jobOverdue.set({ client, job }, isOverdue ? 1 : 0),
+    settingsRejected: (service, count) => instruments.settingsRejected.set({ client, service }, count),
   };
 }
 
 const prefix = 'conclave_client_';
 /** Seconds: from half a millisecond, about the fastest call over a network, to twice the default timeout. */
 const buckets = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10];
+
+/** Seconds: from a millisecond to an hour, for locks and jobs. */
+const longBuckets = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10, 60, 300, 1_800, 3_600];
+const labelsMax = 100;
+
+/** Returns a function that passes on the first labels and replaces further ones, because each label takes memory for good. */
+function fewLabels(): (label: string) => string {
+  const known = new Set<string>();
+  return (label) => (known.has(label) || (known.size < labelsMax && known.add(label)) ? label : 'other');
+}
 
 type Instruments = ReturnType<typeof instrument>;
 
@@ -79,6 +115,10 @@ function instrument(register: Registry) {
     new Counter({ name: prefix + name, help, labelNames: ['client', ...labels], registers });
   const histogram = <Label extends string>(name: string, help: string, ...labels: readonly Label[]): Histogram<Label | 'client'> =>
     new Histogram({ name: prefix + name, help, labelNames: ['client', ...labels], buckets, registers });
+  const duration = <Label extends string>(name: string, help: string, ...labels: readonly Label[]): Histogram<Label | 'client'> =>
+    new Histogram({ name: prefix + name, help, labelNames: ['client', ...labels], buckets: longBuckets, registers });
+  const level = <Label extends string>(name: string, help: string, label: Label): Gauge<Label | 'client'> =>
+    new Gauge({ name: prefix + name, help, labelNames: ['client', label], registers });
   const gauge = (name: string, help: string, read: (gauges: readonly ClientGauges[]) => number | undefined): void => {
     const collect = (): void => {
       made.reset();
@@ -107,6 +147,16 @@ function instrument(register: Registry) {
     leaseRenewal: histogram('lease_renewal_seconds', 'Round-trip time of lease renewals.'),
     leasesLost: counter('leases_lost_total', 'Leases lost.'),
     endpointChanges: counter('endpoint_changes_total', 'Connections that entered a state.', 'endpoint', 'state'),
+    locks: fewLabels(),
+    elections: fewLabels(),
+    jobs: fewLabels(),
+    lockWait: duration('lock_wait_seconds', 'Time waited for locks.', 'lock', 'code'),
+    lockHold: duration('lock_hold_seconds', 'Time for which locks were held.', 'lock', 'end'),
+    leader: level('leader', '1 while this process leads the election.', 'election'),
+    leaderships: counter('leaderships_total', 'Times that this process was elected.', 'election'),
+    jobRun: duration('job_run_seconds', 'Duration of the attempts of jobs.', 'job', 'result'),
+    jobOverdue: level('job_overdue', '1 while the schedule is overdue.', 'job'),
+    settingsRejected: level('settings_rejected', 'Stored settings that the service refuses as invalid.', 'service'),
   };
 }
 

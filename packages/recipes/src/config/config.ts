@@ -1,6 +1,6 @@
 import { ConclaveError, type Feed, Gate, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
-import { rejectUnknownOptions } from '../core/arguments.ts';
-import { compareAndSwap } from '../core/change.ts';
+import { rejectUnknownOptions, toRevision } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { withDigits } from '../core/json-text.ts';
 import type { KeyStore, Snapshot, Writes } from '../core/key-store.ts';
@@ -266,11 +266,6 @@ function toJson(value: unknown, path: string): string {
   }
   if (text === undefined) throw invalidArgument(`the value for ${path} cannot be converted to JSON: it is a ${typeof value}`);
   return text;
-}
-
-function toRevision(given: bigint | number, name: string, min: bigint = 1n): bigint {
-  if ((typeof given === 'bigint' || Number.isSafeInteger(given)) && given >= min) return BigInt(given);
-  throw invalidArgument(`${name} must be a revision, as returned by set(), not ${String(given)}`);
 }
 
 function assertUnchanged(stored: Stored, keys: readonly string[], since: bigint): void {

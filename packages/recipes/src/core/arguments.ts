@@ -25,6 +25,32 @@ export function rejectUnknownOptions<Options extends object>(known: KnownOptions
   if (objection !== undefined) throw invalidArgument(objection);
 }
 
+/** Options of the recipes that follow the store. */
+export interface StartOptions {
+  /** Maximum time for which the start waits for the store, in milliseconds. Default: the `deadlineMs` of the client. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels the start, which then rejects with `cancelled`. Later it has the effect of `close`. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+  /** Returns without waiting for the store, whose content follows when it is reachable. Default: false. */
+  readonly lazy?: boolean | undefined;
+}
+
+export const startNames = { timeoutMs: true, signal: true, lazy: true } as const;
+
+export function assertStart({ timeoutMs, signal, lazy }: StartOptions): void {
+  if (timeoutMs !== undefined && !(typeof timeoutMs === 'number' && timeoutMs > 0))
+    throw invalidArgument(`timeoutMs must be a number above 0, not ${String(timeoutMs)}`);
+  if (signal !== undefined && typeof signal?.aborted !== 'boolean') throw invalidArgument('signal must be an AbortSignal');
+  if (lazy !== undefined && typeof lazy !== 'boolean') throw invalidArgument(`lazy must be true or false, not ${String(lazy)}`);
+}
+
+/** Converts a revision or token that may have passed through JSON. */
+export function toRevision(given: bigint | number | string, name: string, min: bigint = 1n): bigint {
+  const isInteger = typeof given === 'string' ? /^\d{1,18}$/.test(given) : typeof given === 'bigint' || Number.isSafeInteger(given);
+  if (isInteger && BigInt(given) >= min) return BigInt(given);
+  throw invalidArgument(`${name} must be a revision, as returned by a change or a list, not ${String(given)}`);
+}
+
 /** Separates options and body, which may be passed in either order, and warns about unknown options. */
 export function optionsAndBody<Options extends object, Body extends (held: never) => unknown>(
   known: KnownOptions<Options>,

@@ -4,10 +4,12 @@ import {
   isRetryable,
   type KeyRange,
   type Namespace,
+  onAbort,
   type View,
   type ViewChange,
   type ViewResync,
 } from '@conclave/sdk';
+import { recipeError } from './errors.ts';
 import { patience } from './last-good.ts';
 import { Overdue } from './overdue.ts';
 import { sleep } from './time.ts';
@@ -27,13 +29,15 @@ export interface FollowingInit {
   /** Called with the error of a view. If this is set, the view is not replaced, and there are no warnings. */
   onFailure?(error: unknown): void;
   onSynced?(isSynced: boolean): void;
-  /** Called when the client was closed. */
+  /** Called when the client was closed, or the signal of the start was aborted. */
   onEnd(): void;
 }
 
 export interface FollowingStart {
   readonly timeoutMs?: number | undefined;
   readonly lazy?: boolean | undefined;
+  /** Cancels the start, and later ends the following. */
+  readonly signal?: AbortSignal | undefined;
   /** File that the present values come from. With it, the start waits for the store only until `wait` has ended. */
   readonly cachePath?: string | undefined;
   readonly wait?: typeof patience | undefined;
@@ -74,13 +78,25 @@ export class Following {
    *
    * @throws errors of the view; with a cache only those that arrive in time and that no retry can cure; with `lazy` none
    */
-  async open({ timeoutMs, lazy, cachePath, wait = patience }: FollowingStart): Promise<void> {
+  async open(start: FollowingStart): Promise<void> {
+    const { signal } = start;
+    const stopListening = signal && onAbort(signal, () => this.#end());
+    this.signal.addEventListener('abort', () => stopListening?.());
+    if (signal?.aborted !== true) {
+      await this.#start(start).catch((error: unknown) => {
+        if (signal?.aborted !== true) throw error;
+      });
+    }
+    if (signal?.aborted === true) throw recipeError('cancelled', `reading ${this.#init.subject} was cancelled`, signal.reason);
+  }
+
+  async #start({ timeoutMs, lazy, cachePath, wait = patience }: FollowingStart): Promise<void> {
     const { client, subject, onFailure } = this.#init;
     this.#cachePath = cachePath;
     this.#overdue.set(onFailure === undefined);
     if (lazy !== true && cachePath === undefined) {
       return await this.#follow(timeoutMs).catch((cause: unknown) => {
-        if (!isConclaveError(cause, 'deadline-exceeded')) throw cause;
+        if (!isConclaveError(cause, 'deadline-exceeded') || onFailure !== undefined) throw cause;
         const message = `${subject} could not be read in time; the options "cache" and "lazy" allow a start without the store`;
         throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
       });

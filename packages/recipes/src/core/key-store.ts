@@ -23,16 +23,20 @@ export interface Snapshot {
   readonly keys: ReadonlyMap<string, StoredKey>;
 }
 
+interface Guard {
+  /** Keys that must not have been written after `since`. */
+  readonly targets: Targets;
+  readonly since: bigint;
+  /** Keys that must be as they were read. A condition on a range does not notice a deletion. */
+  readonly existing: readonly StoredKey[];
+}
+
 /** Keys that a recipe reads and changes: in etcd, or in memory for the option `fixed`. */
 export interface KeyStore {
   /** Reads all targets at one revision. @throws ConclaveError `compacted`, `future-revision`, … */
   read(targets: Targets, options?: RequestOptions & { readonly revision?: bigint | undefined }): Promise<Snapshot>;
-  /** Writes in one transaction. Resolves with the revision, or with undefined if a guarded key was written after `since`. */
-  write(
-    writes: Writes,
-    guard: { readonly targets: Targets; readonly since: bigint },
-    options?: RequestOptions,
-  ): Promise<bigint | undefined>;
+  /** Writes in one transaction. Resolves with the revision, or with undefined if the guard does not hold. */
+  write(writes: Writes, guard: Guard, options?: RequestOptions): Promise<bigint | undefined>;
 }
 
 /** Number of operations in a nested transaction. */
@@ -49,10 +53,13 @@ export function etcdStore(client: Namespace): KeyStore {
       const kvs = (result.responses as readonly ListResult[]).flatMap((listed) => listed.kvs);
       return { revision: revision ?? result.revision, keys: new Map(kvs.map((kv) => [kv.key, kv])) };
     },
-    async write(writes, { targets, since }, options) {
+    async write(writes, { targets, since, existing }, options) {
       const { succeeded, revision } = await client
         .txn()
-        .if(...targets.map((target) => key(target).modRevision.lessThan(since + 1n)))
+        .if(
+          ...targets.map((target) => key(target).modRevision.lessThan(since + 1n)),
+          ...existing.map((one) => key(one.key).modRevision.equals(one.modRevision)),
+        )
         .then(...operationsOf(writes))
         .commit(options);
       return succeeded ? revision : undefined;

@@ -1,6 +1,6 @@
 import { ConclaveError, type Feed, Gate, type JsonValue, KnownOptions, type Namespace, prefix, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
-import { compareAndSwap } from '../core/change.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../core/key-store.ts';

@@ -25,6 +25,12 @@ export function harmlessMetrics(metrics: Metrics, log: Logger): Metrics {
     leaseRenewed: (seconds) => attempt('leaseRenewed', () => metrics.leaseRenewed(seconds)),
     leaseLost: () => attempt('leaseLost', () => metrics.leaseLost()),
     endpointChanged: (endpoint, state) => attempt('endpointChanged', () => metrics.endpointChanged(endpoint, state)),
+    lockWaited: (...given) => attempt('lockWaited', () => metrics.lockWaited?.(...given)),
+    lockHeld: (...given) => attempt('lockHeld', () => metrics.lockHeld?.(...given)),
+    leadershipChanged: (...given) => attempt('leadershipChanged', () => metrics.leadershipChanged?.(...given)),
+    jobRan: (...given) => attempt('jobRan', () => metrics.jobRan?.(...given)),
+    jobOverdue: (...given) => attempt('jobOverdue', () => metrics.jobOverdue?.(...given)),
+    settingsRejected: (...given) => attempt('settingsRejected', () => metrics.settingsRejected?.(...given)),
     observe(gauges) {
       const unobserve = attempt('observe', () => metrics.observe(gauges));
       return () => attempt('observe', () => unobserve?.());

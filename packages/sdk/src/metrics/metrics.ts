@@ -46,7 +46,23 @@ export interface Metrics {
    * closes.
    */
   observe(gauges: ClientGauges): () => void;
+
+  /** Called when the wait for a lock ends. `code` is `ok`, `taken` if `tryLock` has found a holder, or the code of the error. */
+  lockWaited?(name: string, code: string, seconds: number): void;
+  /** Called when a lock is released or lost, with the time for which it was held. */
+  lockHeld?(name: string, end: 'released' | 'lost', seconds: number): void;
+  /** Called when this process becomes the leader of an election, and when that ends. */
+  leadershipChanged?(election: string, isLeader: boolean): void;
+  /** Called when an attempt of a job ends in this process. */
+  jobRan?(job: string, result: JobResult, seconds: number): void;
+  /** Called when a schedule starts in this process, becomes overdue or stops being so, and with false when it is closed. */
+  jobOverdue?(job: string, isOverdue: boolean): void;
+  /** Called with the number of stored settings that a service refuses as invalid, at its start and when the number changes. */
+  settingsRejected?(service: string, count: number): void;
 }
+
+/** End of an attempt of a job. An attempt is `interrupted` if it loses its lock, or if its schedule is closed and aborts it. */
+export type JobResult = 'succeeded' | 'failed' | 'timed-out' | 'interrupted';
 
 /** Current values of a client. They are computed when they are read. */
 export interface ClientGauges {

@@ -1,0 +1,89 @@
+import { type Feed, KnownOptions, type RequestOptions } from '@conclave/sdk';
+import { rejectUnknownOptions, toRevision } from './arguments.ts';
+import { invalidArgument } from './errors.ts';
+import {
+  type ChangeKind,
+  type ChangeList,
+  type ChangeSource,
+  followHistory,
+  type HistoryOptions,
+  type HistoryQuery,
+  historyNames,
+  readHistory,
+  undoChange,
+} from './history.ts';
+import { authorshipIn } from './journal.ts';
+import { type Changed, type ChangeOptions, changeOptions, type Operator, requestNames } from './operator.ts';
+
+export interface ChangeFilter extends HistoryOptions {
+  /** Default: all kinds. */
+  readonly kind?: ChangeKind | undefined;
+  /** Lists only changes with this `subject`. Default: all. */
+  readonly subject?: string | undefined;
+}
+
+const filterNames = { ...historyNames, kind: true, subject: true } as const;
+const listOptions = new KnownOptions<ChangeFilter & RequestOptions>('changes.list', { ...filterNames, ...requestNames });
+const watchOptions = new KnownOptions<ChangeFilter>('changes.watch', filterNames);
+
+/**
+ * Changes that people have made to settings, flags, overrides, jobs and locks.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const ops = operations(client, { by: 'ada' });
+ * const { changes } = await ops.changes.list({ since: new Date(Date.now() - 600_000) });
+ * for (const { at, by, action, subject } of changes) console.log(at, by, action, subject);
+ * if (changes[0] !== undefined) await ops.changes.undo(changes[0].revision, { reason: 'broke the checkout' });
+ * ops.changes.watch().subscribe((now) => console.log(now.changes.length)).unsubscribe();
+ * ```
+ */
+export class ChangeOperations {
+  readonly #operator: Operator;
+  readonly #sources: readonly ChangeSource[];
+
+  /** @internal */
+  constructor(operator: Operator, sources: readonly ChangeSource[]) {
+    this.#operator = operator;
+    this.#sources = sources;
+  }
+
+  /**
+   * Returns the latest changes, newest first.
+   *
+   * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, …
+   */
+  async list(options: ChangeFilter & RequestOptions = {}): Promise<ChangeList> {
+    rejectUnknownOptions(listOptions, options);
+    return await readHistory(this.#operator.client, this.#queryOf(options), options);
+  }
+
+  /** Emits the result of `list`, and again after each change. */
+  watch(options: ChangeFilter = {}): Feed<ChangeList> {
+    rejectUnknownOptions(watchOptions, options);
+    return followHistory(this.#operator.client, this.#queryOf(options));
+  }
+
+  /**
+   * Restores the values from before a change, as a new change.
+   *
+   * @throws ConclaveError `conflict` if a value was changed again, `invalid-value` if the old one is no longer valid, `compacted`
+   * for a secret that the history of the store no longer has, `invalid-argument` for an unknown revision and for a change that
+   * cannot be undone, …
+   */
+  async undo(revision: bigint | number | string, options: ChangeOptions = {}): Promise<Changed> {
+    rejectUnknownOptions(changeOptions, options);
+    const { client, by } = this.#operator;
+    const undo = { ...options, ...authorshipIn(options, by), revision: toRevision(revision, 'revision') };
+    return { revision: `${await undoChange(client, this.#sources, undo)}` };
+  }
+
+  #queryOf({ kind, subject, since, before, limit }: ChangeFilter): HistoryQuery {
+    const sources = this.#sources.filter((source) => (kind ?? source.kind) === source.kind);
+    if (sources.length === 0)
+      throw invalidArgument(`kind must be one of ${this.#sources.map((one) => one.kind).join(', ')}, not ${String(kind)}`);
+    return { sources, since, before, limit, keep: (change) => (subject ?? change.subject) === change.subject };
+  }
+}

@@ -1,0 +1,72 @@
+import { ConclaveError, isConclaveError, type RequestOptions, withCaller } from '@conclave/sdk';
+import { journalRoot, journalWrites, type Recording, surplusOf } from './journal.ts';
+import type { KeyStore, Snapshot, Targets, Writes } from './key-store.ts';
+
+/** Maximum attempts of a write that conflicts with writes of other processes. */
+const attemptsMax = 20;
+/** Number of written keys up to which each is guarded against its deletion. A transaction has at most 128 conditions. */
+const existingMax = 32;
+
+export interface Swap {
+  /** For messages, such as `the flags`. */
+  readonly subject: string;
+  /** Keys to read. They include all keys that the journal records. */
+  readonly targets: Targets;
+  /** Keys that must not be written between the read and the write. Default: `targets`. */
+  readonly guarded?: Targets | undefined;
+  /** Entry in the journal; undefined for a change that is not made by a person, or not in etcd. */
+  readonly record?: Recording | undefined;
+  /** Computes the keys to write. Called again after a conflict. */
+  plan(now: Snapshot): Writes | Promise<Writes>;
+}
+
+/**
+ * Reads keys, and writes the planned ones with their entry in the journal, unless another process has written in between. If the
+ * store refuses the entry, writes without it and warns. Resolves with the revision.
+ *
+ * @throws the error of `plan`; ConclaveError `conflict`, …
+ */
+export async function compareAndSwap(store: KeyStore, swap: Swap, given?: RequestOptions): Promise<bigint> {
+  const { subject, targets, guarded = targets, record } = swap;
+  const options = { deadlineMs: given?.deadlineMs, signal: given?.signal };
+  /** Reason why the change cannot be recorded. */
+  let refusal: unknown;
+  const noteRefusal = (error: unknown): undefined => {
+    const codes = ['permission-denied', 'request-too-large', 'too-many-operations'] as const;
+    if (!codes.some((code) => isConclaveError(error, code))) throw error;
+    refusal = error;
+    return undefined;
+  };
+  try {
+    for (let attempt = 0; attempt < attemptsMax; attempt++) {
+      const reading = refusal === undefined && record !== undefined ? surplusOf(record, options).catch(noteRefusal) : undefined;
+      const [now, surplus] = await Promise.all([store.read(targets, options), reading]);
+      const writes = await swap.plan(now);
+      if (writes.size === 0) return now.revision;
+      const entry = record && journalWrites(record, now, writes, surplus ?? []);
+      const existing = writes.size > existingMax ? [] : [...writes.keys()].flatMap((key) => now.keys.get(key) ?? []);
+      const guard = { targets: guarded, since: now.revision, existing };
+      const revision =
+        entry === undefined || refusal !== undefined
+          ? await store.write(writes, guard, options)
+          : await store.write(new Map([...writes, ...entry]), guard, options).catch(noteRefusal);
+      if (revision === undefined) continue;
+      if (record !== undefined && refusal !== undefined && entry?.size !== 0) warnOfRefusal(record, subject, refusal);
+      return revision;
+    }
+  } catch (error) {
+    throw withCaller(error);
+  }
+  const message = `other processes kept changing ${subject}: nothing was written`;
+  throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+}
+
+function warnOfRefusal({ client, scope }: Recording, subject: string, err: unknown): void {
+  const cure = isConclaveError(err, 'permission-denied')
+    ? `grant the user read and write permission for the prefix ${journalRoot}${scope}/`
+    : 'the transaction had no room for it, so make smaller changes';
+  client.runtime.log.warn(
+    { code: 'CONCLAVE_CHANGE_NOT_RECORDED', err },
+    `a change of ${subject} was made without an entry in the journal: ${cure}`,
+  );
+}

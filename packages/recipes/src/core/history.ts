@@ -1,0 +1,409 @@
+import {
+  ConclaveError,
+  type Feed,
+  isConclaveError,
+  type KeyRange,
+  type Namespace,
+  onAbort,
+  type RequestOptions,
+  type WatchEvent,
+  withCaller,
+} from '@conclave/sdk';
+import { toRevision } from './arguments.ts';
+import { invalidArgument, recipeError } from './errors.ts';
+import type { ProcessInfo } from './identity.ts';
+import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
+import type { Snapshot, Writes } from './key-store.ts';
+import { type Listing, liveListing, type Problem, readableParts, watchParts } from './listing.ts';
+import { pause } from './time.ts';
+
+export type ChangeKind = 'setting' | 'flag' | 'override' | 'job' | 'lock';
+
+/** Change of one key, with the name that people know it by. */
+export interface ChangeEdit extends Edit {
+  /** Path of the setting, name of the flag, job or lock, or id of the instance. */
+  readonly name: string;
+}
+
+/** Transaction in which a person has changed something. */
+export interface Change {
+  /** Identifies the change, for `undo`. */
+  readonly revision: string;
+  readonly kind: ChangeKind;
+  /** Layer of the settings, project, service, job or lock, such as `service/prod/cart` or `shop`. */
+  readonly subject: string;
+  /** Verb, such as `set`, `kill` or `pause`; `write` for a change that is not recorded. */
+  readonly action: string;
+  /** False for a change made with another client or without the permission for the journal. It has no time, author or reason. */
+  readonly isRecorded: boolean;
+  /** Time by the clock of the author's machine. */
+  readonly at: string | null;
+  readonly by: string | null;
+  readonly reason: string | null;
+  readonly process: ProcessInfo | null;
+  /** Revision of the change that this one has undone. */
+  readonly undoes: string | null;
+  readonly edits: readonly ChangeEdit[];
+}
+
+export interface ChangeList extends Listing {
+  /** Newest first. */
+  readonly changes: readonly Change[];
+  /** Whether older changes were left out because of `limit`. */
+  readonly hasMore: boolean;
+}
+
+export interface HistoryOptions {
+  /**
+   * Earliest time, as a date, or as text such as `2030-01-31T03:00:00Z`. A change without a time is left out only if a recorded
+   * change shows that it is older. Default: none.
+   */
+  readonly since?: Date | string | undefined;
+  /** Lists only changes before this revision, to continue a list. Default: none. */
+  readonly before?: bigint | number | string | undefined;
+  /** Maximum number of changes, from 1 to 10,000. Default: 100. */
+  readonly limit?: number | undefined;
+}
+
+export const historyNames = { since: true, before: true, limit: true } as const;
+
+/** Describes the keys of a recipe that people change. */
+export interface ChangeSource {
+  readonly kind: ChangeKind;
+  /** Prefixes within the journal, such as `flags/` or `flags/shop/`. */
+  readonly scopes: readonly string[];
+  /** Prefixes whose history shows the changes of other clients. */
+  readonly prefixes: readonly string[];
+  /** Returns undefined for a key that people do not change. `scope` is that of its entries in the journal. */
+  locate(key: string): { readonly scope: string; readonly subject: string; readonly name: string } | undefined;
+  /** Returns a function that tells whether a value must not be shown. Default: no value is secret. */
+  secrets?(client: Namespace, options: RequestOptions): Promise<(key: string, value: string) => boolean>;
+  /** Writes the result of {@link undoWrites} after validating it, with an entry in the journal. Default: nothing can be undone. */
+  undo?(client: Namespace, undo: Undo): Promise<bigint>;
+}
+
+/** Change to undo. All its keys are located in `scope`, and no value is hidden. */
+export interface Undo extends Authorship, RequestOptions {
+  readonly scope: string;
+  readonly subject: string;
+  readonly revision: bigint;
+  readonly edits: readonly ChangeEdit[];
+}
+
+export interface HistoryQuery extends HistoryOptions {
+  readonly sources: readonly ChangeSource[];
+  /** Default: all changes. */
+  keep?(change: Change): boolean;
+}
+
+interface Range {
+  readonly targets: readonly KeyRange[];
+  /** Changes up to this revision are left out. */
+  readonly after: bigint;
+  readonly upTo: bigint;
+}
+
+const limitMax = 10_000;
+const pageSize = 50;
+/** Time without events after which a replay counts as complete, on servers that do not report the progress of a watch. */
+const quietMs = 300;
+/** Size from which the values of a change that is not recorded are left out. */
+const valueBytesMax = 128 * 1_024;
+
+/** Lists the entries of the journal, together with the other changes that the history of the store still has. */
+export async function readHistory(
+  client: Namespace,
+  query: HistoryQuery,
+  options: RequestOptions | undefined,
+  after = 0n,
+): Promise<ChangeList> {
+  const { sources, keep = () => true } = query;
+  const { sinceMs, before, limit } = boundsOf(query);
+  const within = { deadlineMs: options?.deadlineMs, signal: options?.signal };
+  try {
+    const journal = await readableParts(client, journalPrefixes(sources), within);
+    const keys = await readableParts(
+      client,
+      sources.flatMap(({ prefixes }) => prefixes),
+      within,
+    );
+    const revision = keys.revision || journal.revision;
+    const upTo = before !== undefined && before <= revision ? before - 1n : revision;
+    const problems = [...journal.problems, ...keys.problems];
+    const {
+      changes: dated,
+      recorded,
+      floor,
+    } = await recordedChanges(client, { ...query, sinceMs, limit }, { targets: journal.targets, after, upTo, problems }, within);
+    const others = await otherChanges(client, sources, { targets: keys.targets, after: floor, upTo }, within);
+    const all = [...dated, ...others.filter((change) => !recorded.has(change.revision) && keep(change))];
+    all.sort((one, other) => Number(BigInt(other.revision) - BigInt(one.revision)));
+    const changes = await masked(client, sources, all.slice(0, limit), within);
+    return { changes, hasMore: all.length > limit, revision: `${revision}`, isSynced: true, problems };
+  } catch (error) {
+    throw withCaller(error);
+  }
+}
+
+/** Emits the result of {@link readHistory}, and again after each change. */
+export function followHistory(client: Namespace, query: HistoryQuery): Feed<ChangeList> {
+  const { sources } = query;
+  const { limit } = boundsOf(query);
+  return liveListing(client, undefined, async (source) => {
+    const { signal } = source;
+    const parts = await readableParts(client, [...journalPrefixes(sources), ...sources.flatMap(({ prefixes }) => prefixes)], { signal });
+    watchParts(client, parts, source, ({ key }) => {
+      if (key.startsWith(journalRoot) || sources.some((one) => isOwn(one, key))) source.changed();
+    });
+    let last: ChangeList | undefined;
+    return async () => {
+      const added = await readHistory(client, query, { signal }, BigInt(last?.revision ?? 0));
+      const changes = [...added.changes, ...(last?.changes ?? [])];
+      const problems = [...new Map([...(last?.problems ?? []), ...added.problems].map((problem) => [problem.key, problem])).values()];
+      last = {
+        ...added,
+        changes: changes.slice(0, limit),
+        hasMore: changes.length > limit || added.hasMore || last?.hasMore === true,
+        problems,
+      };
+      return last;
+    };
+  });
+}
+
+/** Restores the values from before a change. Resolves with the new revision. */
+export async function undoChange(
+  client: Namespace,
+  sources: readonly ChangeSource[],
+  options: Authorship & RequestOptions & { readonly revision: bigint },
+): Promise<bigint> {
+  const { revision, deadlineMs, signal } = options;
+  const { changes, problems } = await readHistory(client, { sources, before: revision + 1n }, options, revision - 1n);
+  const [change] = changes;
+  if (change === undefined) {
+    const why = problems.find(({ code }) => code === 'permission-denied')?.message ?? 'take the revision from the list of changes';
+    throw invalidArgument(`neither the journal nor the history of the store has a change at revision ${revision}; ${why}`);
+  }
+  if (changes.length > 1)
+    throw invalidArgument(
+      `revision ${revision} has changed ${changes.map(({ subject }) => subject).join(' and ')}: set each back by itself`,
+    );
+  const source = sources.find(({ kind }) => kind === change.kind);
+  const scope = source?.locate(change.edits[0]?.key ?? '')?.scope;
+  if (source?.undo === undefined || scope === undefined)
+    throw invalidArgument(`the ${change.action} of the ${change.kind} ${change.subject} cannot be undone`);
+  const textAt = async (key: string, at: bigint): Promise<string | null> =>
+    (await client.get(key, { revision: at, deadlineMs, signal }))?.value ?? null;
+  const edits: ChangeEdit[] = [];
+  try {
+    for (const edit of change.edits) {
+      const { key, hidden } = edit;
+      edits.push(
+        hidden === null ? edit : { ...edit, old: await textAt(key, revision - 1n), value: await textAt(key, revision), hidden: null },
+      );
+    }
+  } catch (cause) {
+    if (!isConclaveError(cause, 'compacted')) throw cause;
+    const message = `the journal has no secret or very large values, and the history of the store no longer has revision ${revision - 1n}: set the value again`;
+    throw new ConclaveError({ code: 'compacted', message, outcome: 'not-applied', cause, details: cause.details });
+  }
+  return await source.undo(client, { ...options, scope, subject: change.subject, edits });
+}
+
+/** Returns the writes that undo a change. @throws ConclaveError `conflict` if one of its keys has another value by now */
+export function undoWrites({ keys }: Snapshot, { revision, edits }: Undo): Writes {
+  for (const { key, name, value } of edits) {
+    if ((keys.get(key)?.value ?? null) === value) continue;
+    const message = `${name} was changed again after revision ${revision}, so nothing was written: undo the later changes first`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  }
+  return new Map(edits.map(({ key, old }) => [key, old ?? undefined]));
+}
+
+function boundsOf({ since, before, limit = 100 }: HistoryOptions): { sinceMs: number; before: bigint | undefined; limit: number } {
+  if (!(Number.isInteger(limit) && limit >= 1 && limit <= limitMax))
+    throw invalidArgument(`limit must be an integer from 1 to ${limitMax}, not ${String(limit)}`);
+  const isText = typeof since === 'string' && /^\d{4}-\d\d-\d\d/.test(since);
+  const sinceMs = since === undefined ? Number.NEGATIVE_INFINITY : isText || since instanceof Date ? new Date(since).getTime() : Number.NaN;
+  if (Number.isNaN(sinceMs)) throw invalidArgument(`since must be a Date, or text such as 2030-01-31T03:00:00Z, not ${String(since)}`);
+  return { sinceMs, before: before === undefined ? undefined : toRevision(before, 'before'), limit };
+}
+
+function journalPrefixes(sources: readonly ChangeSource[]): string[] {
+  return sources.flatMap(({ scopes }) => scopes.map((scope) => journalRoot + scope));
+}
+
+function isOwn({ prefixes, locate }: ChangeSource, key: string): boolean {
+  return prefixes.some((start) => key.startsWith(start)) && locate(key) !== undefined;
+}
+
+/** Reads the journal, newest first. `floor` is the revision up to which other changes are too old for the list. */
+async function recordedChanges(
+  client: Namespace,
+  { sources, keep, sinceMs, limit }: HistoryQuery & { readonly sinceMs: number; readonly limit: number },
+  { targets, after, upTo, problems }: Range & { readonly problems: Problem[] },
+  options: RequestOptions,
+): Promise<{ changes: Change[]; recorded: Set<string>; floor: bigint }> {
+  const [changes, recorded, old]: [Change[], Set<string>, bigint[]] = [[], new Set(), []];
+  let [floor, oldestRecent] = [after, upTo + 1n];
+  for (const target of targets) {
+    const before = changes.length;
+    // A single old entry does not end the list, because the clock of its author may have been wrong.
+    for (let [next, isRecent] = [upTo, true]; next > after; ) {
+      if (!isRecent || changes.length - before > limit) {
+        if (next > floor) floor = next;
+        break;
+      }
+      const sort = { by: 'modRevision', order: 'descend' } as const;
+      const { kvs, more } = await client.list(target, {
+        ...options,
+        sort,
+        limit: pageSize,
+        minModRevision: after + 1n,
+        maxModRevision: next,
+      });
+      isRecent = false;
+      for (const kv of kvs) {
+        const [entry, revision] = [readEntry(kv, problems), kv.modRevision];
+        if (entry !== undefined) recorded.add(`${revision}`);
+        if (entry !== undefined && Date.parse(entry.at) < sinceMs) {
+          old.push(revision);
+          continue;
+        }
+        isRecent = true;
+        if (entry !== undefined && revision < oldestRecent) oldestRecent = revision;
+        const change = entry && toChange(sources, revision, entry);
+        if (change !== undefined && keep?.(change) !== false) changes.push(change);
+      }
+      next = more ? (kvs.at(-1)?.modRevision ?? 1n) - 1n : after;
+    }
+  }
+  for (const revision of old) if (revision < oldestRecent && revision > floor) floor = revision;
+  return { changes, recorded, floor };
+}
+
+/** Leaves out keys of other scopes: a user who may write one part of the journal must not make an undo write elsewhere. */
+function toChange(
+  sources: readonly ChangeSource[],
+  revision: bigint,
+  { scope, edits: stored, ...entry }: JournalEntry,
+): Change | undefined {
+  const source = sources.find(({ scopes }) => scopes.some((start) => `${scope}/`.startsWith(start)));
+  let subject: string | undefined;
+  const edits = stored.flatMap((edit) => {
+    const place = source?.locate(edit.key);
+    if (place?.scope !== scope) return [];
+    subject = place.subject;
+    return [{ name: place.name, ...edit }];
+  });
+  if (source === undefined || subject === undefined) return undefined;
+  return { revision: `${revision}`, kind: source.kind, subject, isRecorded: true, ...entry, edits };
+}
+
+/** Returns all changes that the history of the store has, as if none was recorded. */
+async function otherChanges(client: Namespace, sources: readonly ChangeSource[], range: Range, options: RequestOptions): Promise<Change[]> {
+  const found = new Map<string, Change & { readonly edits: ChangeEdit[] }>();
+  const add = ({ key, kv, prevKv, type, revision }: WatchEvent): void => {
+    const source = sources.find((one) => isOwn(one, key));
+    const place = source?.locate(key);
+    const [old, value] = [prevKv?.value ?? null, type === 'put' ? kv.value : null];
+    if (source === undefined || place === undefined || old === value) return;
+    const { scope, subject, name } = place;
+    const unknown = { action: 'write', isRecorded: false, at: null, by: null, reason: null, process: null, undoes: null };
+    const change = found.get(`${revision} ${scope}`) ?? { revision: `${revision}`, kind: source.kind, subject, ...unknown, edits: [] };
+    found.set(`${revision} ${scope}`, change);
+    const isLarge = Math.max(kv.valueBytes.length, prevKv?.valueBytes.length ?? 0) > valueBytesMax;
+    change.edits.push(isLarge ? { name, key, old: null, value: null, hidden: 'too-large' } : { name, key, old, value, hidden: null });
+  };
+  for (let { after } = range; after < range.upTo; ) {
+    const replays = await Promise.allSettled(
+      range.targets.map((target) => replay(client, { target, after, upTo: range.upTo, add }, options)),
+    );
+    const failure = replays.find((one) => one.status === 'rejected');
+    if (failure === undefined) break;
+    if (!isConclaveError(failure.reason, 'compacted')) throw failure.reason;
+    // The previous values of the events at the compacted revision are gone.
+    const compacted = failure.reason.details?.compactRevision ?? 0n;
+    after = compacted > after ? compacted : after + 1n;
+    found.clear();
+  }
+  return [...found.values()];
+}
+
+interface Replay extends Omit<Range, 'targets'> {
+  readonly target: KeyRange;
+  add(event: WatchEvent): void;
+}
+
+/** Passes on the past events of a range. @throws ConclaveError `compacted`, … */
+async function replay(client: Namespace, { target, after, upTo, add }: Replay, options: RequestOptions): Promise<void> {
+  const ended = new AbortController();
+  const stopListening =
+    options.signal && onAbort(options.signal, () => ended.abort(recipeError('cancelled', 'reading the changes was cancelled')));
+  const watch = client.watch(target, { startRevision: after + 1n, prevKv: true });
+  /** Latest revision of an event, and the number of keys that the events have added. */
+  let [seen, added] = [after, 0];
+  const subscription = watch.subscribe({
+    next: (event) => {
+      seen = event.revision;
+      if (seen > upTo) return;
+      added += event.type === 'delete' ? -1 : Number(event.kv.version === 1n);
+      add(event);
+    },
+    error: (error: unknown) => ended.abort(error),
+  });
+  try {
+    const sort = { by: 'modRevision', order: 'descend' } as const;
+    const [then, now] = await Promise.all([
+      client.list(target, { ...options, revision: after > 0n ? after : 1n, countOnly: true }).catch(async (error: unknown) => {
+        // Only the watch names the revision that the history begins with.
+        if (isConclaveError(error, 'compacted') && !ended.signal.aborted) await pause(client, 10 * quietMs, ended.signal);
+        throw error;
+      }),
+      client.list(target, { ...options, revision: upTo, keysOnly: true, sort, limit: 1 }),
+    ]);
+    // The events lead to the keys of `upTo`, but a key that was created and deleted at the very end may still be missing.
+    const matches = (): boolean => seen >= (now.kvs[0]?.modRevision ?? 0n) && then.count + added === now.count;
+    for (let [before, hasProgress] = [-1n, true]; seen < upTo && !(before === seen && matches()); ) {
+      const progress: bigint | undefined = !hasProgress
+        ? undefined
+        : await watch.requestProgress(options).catch((error: unknown) => {
+            if (!isConclaveError(error, 'unimplemented')) throw error;
+            return undefined;
+          });
+      if (progress !== undefined && progress >= upTo) break;
+      hasProgress = progress !== undefined;
+      // Fails instead of waiting for a store that has gone away.
+      if (before === seen) await client.list(target, { ...options, revision: upTo, countOnly: true });
+      before = seen;
+      await pause(client, quietMs, ended.signal);
+      ended.signal.throwIfAborted();
+    }
+    ended.signal.throwIfAborted();
+  } catch (error) {
+    throw ended.signal.reason ?? error;
+  } finally {
+    subscription.unsubscribe();
+    stopListening?.();
+  }
+}
+
+/** Hides secret values, including those that became known as secret after their change. */
+async function masked(
+  client: Namespace,
+  sources: readonly ChangeSource[],
+  changes: readonly Change[],
+  options: RequestOptions,
+): Promise<Change[]> {
+  const secrets = new Map<ChangeKind, ((key: string, value: string) => boolean) | undefined>();
+  for (const { kind, secrets: read } of sources)
+    if (changes.some((change) => change.kind === kind)) secrets.set(kind, await read?.(client, options));
+  return changes.map((change) => {
+    const isSecret = ({ key, old, value }: Edit): boolean =>
+      [old, value].some((text) => text !== null && secrets.get(change.kind)?.(key, text));
+    return {
+      ...change,
+      edits: change.edits.map((edit) => (isSecret(edit) ? { ...edit, old: null, value: null, hidden: 'secret' } : edit)),
+    };
+  });
+}

@@ -1,0 +1,41 @@
+import { hostname } from 'node:os';
+import { basename } from 'node:path';
+import type { Namespace } from '@conclave/sdk';
+
+/** Process that holds a lock, runs a job, is registered or has made a change. */
+export interface ProcessInfo {
+  readonly application: string;
+  readonly host: string;
+  readonly pid: number;
+}
+
+const nameCharactersMax = 255;
+let host: string | undefined;
+
+/** Returns the process as the client names it, or undefined if its option `identity` is false. */
+export function processOf(client: Namespace): ProcessInfo | undefined {
+  const identity = client.context?.identity;
+  if (identity === false) return undefined;
+  host ??= hostname();
+  const { env, argv, pid } = process;
+  const application = identity?.application ?? (env['OTEL_SERVICE_NAME'] || env['npm_package_name'] || basename(argv[1] ?? 'node'));
+  return { application: application.slice(0, nameCharactersMax), host: identity?.host ?? host, pid: identity?.pid ?? pid };
+}
+
+/** Returns the process that a record of the store names in its fields `application`, `host` and `pid`, or null. */
+export function processIn(record: unknown): ProcessInfo | null {
+  const { application, host: name, pid } = Object(record) as Partial<ProcessInfo>;
+  if (typeof application !== 'string' || typeof name !== 'string' || !Number.isSafeInteger(pid)) return null;
+  return { application: application.slice(0, nameCharactersMax), host: name.slice(0, nameCharactersMax), pid: pid as number };
+}
+
+/** Returns a time of a record in the form of `toISOString`, or null if it is none. */
+export function timeIn(given: unknown): string | null {
+  return typeof given === 'string' ? new Date(given).toJSON() : null;
+}
+
+/** Returns a text for messages, such as `cart on web-3, pid 41`. Quotes names with unusual characters, which come from the store. */
+export function describeProcess({ application, host: name, pid }: ProcessInfo): string {
+  const quoted = (text: string): string => (/^[\w@./:-]+$/.test(text) ? text : JSON.stringify(text));
+  return `${quoted(application)} on ${quoted(name)}, pid ${pid}`;
+}

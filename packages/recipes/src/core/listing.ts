@@ -1,0 +1,291 @@
+import { isDeepStrictEqual } from 'node:util';
+import {
+  type Feed,
+  isConclaveError,
+  isRetryable,
+  type KeyRange,
+  type KeyValue,
+  key,
+  list,
+  type Namespace,
+  prefix,
+  type RequestOptions,
+  type WatchEvent,
+  withCaller,
+} from '@conclave/sdk';
+import { Following } from './following.ts';
+import { parseJson } from './json-text.ts';
+import { sleep } from './time.ts';
+
+/** Key or prefix that a list leaves out. */
+export interface Problem {
+  readonly code: 'invalid-value' | 'too-large' | 'permission-denied';
+  readonly key: string;
+  readonly message: string;
+}
+
+/** Fields of every answer of the operations. */
+export interface Listing {
+  /** Revision of the store that the answer shows. */
+  readonly revision: string;
+  /** False in a feed while the store does not answer, so that the content may be old. */
+  readonly isSynced: boolean;
+  readonly problems: readonly Problem[];
+}
+
+/** Question that is answered from the keys below some prefixes. */
+export interface Survey<T> {
+  /** For messages, such as `the jobs`. */
+  readonly subject: string;
+  readonly prefixes: readonly string[];
+  /** Computes the answer, and adds the keys that it leaves out to `problems`. Unchanged keys are the same objects in each call. */
+  build(kvs: readonly KeyValue[], problems: Problem[]): T | Promise<T>;
+  /** Interval at which a feed builds its answer again, for answers that depend on the time. Default: only after changes. */
+  readonly refreshMs?: number | undefined;
+}
+
+/** Largest record that a list parses. */
+const recordBytesMax = 512 * 1_024;
+/** Shortest time between two values of a feed. */
+const paceMs = 100;
+/** Interval at which a feed without a view checks that the store answers. */
+const heartbeatMs = 5_000;
+
+/** Parses a JSON record with `read`. If the record is too large or `read` throws, adds a problem and returns undefined. */
+export function parseRecord<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T): T | undefined {
+  const { key, valueBytes } = kv;
+  if (valueBytes.length > recordBytesMax) {
+    const message = `the value has ${valueBytes.length} bytes, and a list reads at most ${recordBytesMax}: correct or delete the key`;
+    problems.push({ code: 'too-large', key, message });
+    return undefined;
+  }
+  let reason = 'the value is not JSON';
+  try {
+    const json = parseJson(kv.value);
+    // The message of the parser would quote the value, which may be secret.
+    reason = '';
+    return read(json);
+  } catch (error) {
+    problems.push({ code: 'invalid-value', key, message: `${reason || (error as Error).message}: correct or delete the key` });
+    return undefined;
+  }
+}
+
+/** Returns the parts of the prefixes that the user may read, without overlaps, and the current revision. Names the other parts. */
+export async function readableParts(
+  client: Namespace,
+  prefixes: readonly string[],
+  options: RequestOptions | undefined,
+): Promise<{ readonly targets: readonly KeyRange[]; readonly revision: bigint; readonly problems: readonly Problem[] }> {
+  const within = { deadlineMs: options?.deadlineMs, signal: options?.signal };
+  const [targets, problems]: [KeyRange[], Problem[]] = [[], []];
+  let revision = 0n;
+  let readable: Promise<readonly KeyRange[] | undefined> | undefined;
+  const add = async (target: KeyRange): Promise<void> => {
+    // Checks the permission for the range without counting its keys.
+    const result = await client
+      .txn()
+      .if(key(firstKeyOf(target)).version.lessThan(0))
+      .then(list(target))
+      .commit(within);
+    if (result.revision > revision) revision = result.revision;
+    targets.push(target);
+  };
+  for (const text of new Set(prefixes)) {
+    try {
+      await add(prefix(text));
+    } catch (error) {
+      if (!isConclaveError(error, 'permission-denied')) throw error;
+      readable ??= client.context?.readable(within);
+      const parts = merged((await readable) ?? []).flatMap((one) => overlapOf(one, prefix(text)));
+      for (const part of parts) await add(part);
+      const keys = text === '' ? 'all keys' : `the prefix ${JSON.stringify(text)}`;
+      const message = `${parts.length === 0 ? 'nothing' : 'only a part'} of ${keys} is shown: grant the user read permission for it`;
+      problems.push({ code: 'permission-denied', key: text, message });
+    }
+  }
+  return { targets: merged(targets), revision, problems };
+}
+
+function firstKeyOf({ start }: KeyRange): Uint8Array {
+  return start.length === 0 ? new Uint8Array(1) : start;
+}
+
+function overlapOf(one: KeyRange, other: KeyRange): KeyRange[] {
+  const start = Buffer.compare(one.start, other.start) > 0 ? one.start : other.start;
+  const end = endsBefore(one.end, other.end) ? one.end : other.end;
+  return end === undefined || Buffer.compare(start, end) < 0 ? [{ kind: 'range', start, end }] : [];
+}
+
+function merged(ranges: readonly KeyRange[]): KeyRange[] {
+  const all: KeyRange[] = [];
+  for (const one of ranges.toSorted((first, second) => Buffer.compare(first.start, second.start))) {
+    const last = all.at(-1);
+    if (last === undefined || endsBefore(last.end, one.start)) all.push(one);
+    else if (endsBefore(last.end, one.end)) all[all.length - 1] = { ...last, end: one.end };
+  }
+  return all;
+}
+
+/** Compares ends of ranges, where undefined means no upper bound. */
+function endsBefore(one: Uint8Array | undefined, other: Uint8Array | undefined): boolean {
+  return one !== undefined && (other === undefined || Buffer.compare(one, other) < 0);
+}
+
+/** Answers a question once. Reads page by page, at one revision. */
+export async function readSurvey<T>(client: Namespace, survey: Survey<T>, options: RequestOptions | undefined): Promise<T & Listing> {
+  try {
+    const { targets, revision, problems: denied } = await readableParts(client, survey.prefixes, options);
+    const [kvs, problems]: [KeyValue[], Problem[]] = [[], [...denied]];
+    for (const target of targets)
+      for await (const kv of client.scan(target, { revision, deadlineMs: options?.deadlineMs, signal: options?.signal })) kvs.push(kv);
+    return { ...(await survey.build(kvs, problems)), revision: `${revision}`, isSynced: true, problems };
+  } catch (error) {
+    throw withCaller(error);
+  }
+}
+
+/** Answers a question, and again after each change. */
+export function followSurvey<T>(client: Namespace, survey: Survey<T>): Feed<T & Listing> {
+  return liveListing(client, survey.refreshMs, async (source) => {
+    const { signal } = source;
+    const { targets, problems: denied } = await readableParts(client, survey.prefixes, { signal });
+    const following = new Following({
+      client,
+      targets,
+      subject: survey.subject,
+      onKeys: source.changed,
+      onSynced: source.setSynced,
+      onFailure: source.fail,
+      onEnd: source.end,
+    });
+    if (targets.length > 0) await following.open({ signal });
+    return async () => {
+      const { view } = following;
+      const [problems, revision] = [[...denied], `${view?.revision ?? 0n}`];
+      return { ...(await survey.build([...(view?.values() ?? [])], problems)), revision, problems };
+    };
+  });
+}
+
+/** Receives the events that a feed of listings depends on. */
+export interface ListingSource {
+  /** Aborted when the feed ends or starts again. */
+  readonly signal: AbortSignal;
+  changed(): void;
+  setSynced(isSynced: boolean): void;
+  /** Starts again after a compaction or a temporary error. Any other error ends the feed. */
+  fail(error: unknown): void;
+  end(): void;
+}
+
+/**
+ * Returns a feed of the answers of the function that `start` resolves with. Skips equal answers, and a slow loop gets only the
+ * latest. An error before the first answer ends the feed. Later, an outage sets `isSynced` to false.
+ */
+export function liveListing<T>(
+  client: Namespace,
+  refreshMs: number | undefined,
+  start: (source: ListingSource) => Promise<() => Promise<T & Omit<Listing, 'isSynced'>>>,
+): Feed<T & Listing> {
+  const { runtime } = client;
+  return client.feed<T & Listing>((sink) => {
+    let run = new AbortController();
+    let last: (T & Listing) | undefined;
+    let [isDirty, isPaused, isSynced, isOver] = [true, false, true, false];
+    let wake = (): void => undefined;
+    const emit = (next: T & Listing): void => {
+      const isNew = last === undefined || !isDeepStrictEqual({ ...next, revision: '' }, { ...last, revision: '' });
+      last = next;
+      if (isNew && !isOver) sink.next(next);
+    };
+    const changed = (): void => {
+      isDirty = true;
+      wake();
+    };
+    const stop = (): void => {
+      isOver = true;
+      run.abort();
+      wake();
+    };
+    const follow = async (own: AbortController): Promise<void> => {
+      const fail = (error: unknown): void => {
+        own.abort(error);
+        wake();
+      };
+      const setSynced = (now: boolean): void => {
+        isSynced = now;
+        if (!now && last !== undefined) emit({ ...last, isSynced });
+        else changed();
+      };
+      const end = (): void => {
+        stop();
+        sink.complete();
+      };
+      [isDirty, isSynced] = [true, true];
+      const current = await start({ signal: own.signal, changed, setSynced, fail, end });
+      while (!own.signal.aborted) {
+        if (isDirty && !isPaused && (isSynced || last === undefined)) {
+          isDirty = false;
+          emit({ ...(await current()), isSynced });
+          await sleep(runtime, paceMs);
+          continue;
+        }
+        const timer = refreshMs === undefined ? undefined : runtime.timer(refreshMs, changed, { background: true });
+        await new Promise<void>((resolve) => {
+          wake = resolve;
+        });
+        timer?.cancel();
+      }
+    };
+    const keepFollowing = async (): Promise<void> => {
+      while (!isOver) {
+        const own = new AbortController();
+        run = own;
+        await follow(own).catch((error: unknown) => own.abort(error));
+        const error: unknown = own.signal.reason;
+        if (isOver) return;
+        if (isConclaveError(error, 'client-closed')) return sink.complete();
+        if (!isConclaveError(error, 'compacted')) {
+          if (last === undefined || !isRetryable(error)) return sink.error(error);
+          emit({ ...last, isSynced: false });
+        }
+        await sleep(runtime, 10 * paceMs);
+      }
+    };
+    void keepFollowing();
+    return {
+      cancel: stop,
+      pause: () => {
+        isPaused = true;
+      },
+      resume: () => {
+        isPaused = false;
+        wake();
+      },
+    };
+  });
+}
+
+/** Passes on the events after a revision, for ranges of which a feed keeps too little to hold them in a view. */
+export function watchParts(
+  client: Namespace,
+  { targets, revision }: { readonly targets: readonly KeyRange[]; readonly revision: bigint },
+  source: ListingSource,
+  onEvent: (event: WatchEvent) => void,
+): void {
+  const { signal, fail, end } = source;
+  for (const target of targets)
+    client
+      .watch(target, { startRevision: revision + 1n, endOnNewCluster: true, signal })
+      .subscribe({ next: onEvent, error: (error: unknown) => signal.aborted || fail(error), complete: end });
+  const [first] = targets;
+  const beat = async (): Promise<void> => {
+    // A watch waits in silence while the store is away.
+    while (first !== undefined && !signal.aborted) {
+      await sleep(client.runtime, heartbeatMs);
+      await client.get(firstKeyOf(first), { signal });
+    }
+  };
+  beat().catch((error: unknown) => signal.aborted || fail(error));
+}

@@ -1,0 +1,93 @@
+import { RoleClient } from './admin/role-client.ts';
+import { UserClient } from './admin/user-client.ts';
+import type { Engine } from './connection/engine.ts';
+import type { Middleware } from './connection/middleware.ts';
+import type { RequestOptions } from './connection/procedure.ts';
+import { invalidArgument } from './errors/conclave-error.ts';
+import { type KeyPrefix, type KeyRange, prefix } from './kv/key-range.ts';
+import { concatBytes, isBytes } from './kv/text.ts';
+import type { Metrics } from './metrics/metrics.ts';
+
+/** Names under which the recipes record this program in locks, runs of jobs, registrations and changes. */
+export interface Identity {
+  /** Default: the variable `OTEL_SERVICE_NAME`, else `npm_package_name`, else the name of the main script. */
+  readonly application?: string | undefined;
+  /** Default: the host name. */
+  readonly host?: string | undefined;
+  /** Default: the id of this process. */
+  readonly pid?: number | undefined;
+}
+
+/** Span of work that consists of many calls. */
+export interface WorkSpan {
+  /** Calls `work` with this span as the parent of the spans that it creates. */
+  run<T>(work: () => T): T;
+  /** Ends the span, as failed if there is an error. */
+  end(error?: unknown): void;
+}
+
+export type StartSpan = (name: string, attributes: Readonly<Record<string, string | number>>) => WorkSpan;
+
+/** Options and permissions of a client, for libraries that are built on it, such as the recipes. */
+export interface ClientContext {
+  /** Option `identity` of the client. */
+  readonly identity: Identity | false | undefined;
+  /** Option `metrics` of the client. Errors of its methods become warnings. */
+  readonly metrics: Metrics | undefined;
+  /** Starts a span. Undefined unless the client has the middleware `spans`. */
+  readonly startSpan: StartSpan | undefined;
+  /** Returns the keys of this namespace that the roles of the user may read, or undefined if the client has no user name. */
+  readable(options?: RequestOptions): Promise<readonly KeyRange[] | undefined>;
+}
+
+/** Options of `connect` that the context needs. */
+export interface ContextOptions {
+  readonly identity: Identity | false | undefined;
+  readonly username: string | undefined;
+}
+
+/** Functions that start spans, by the middleware that `spans` has returned. */
+export const spanStarters: WeakMap<Middleware, StartSpan> = new WeakMap();
+
+const nameCharactersMax = 255;
+
+export function assertIdentity(identity: Identity | false | undefined): void {
+  if (identity === undefined || identity === false) return;
+  if (typeof identity !== 'object' || identity === null)
+    throw invalidArgument("identity must be false, or an object such as { application: 'cart' }");
+  for (const name of ['application', 'host'] as const) {
+    const text = identity[name];
+    if (text !== undefined && !(typeof text === 'string' && text !== '' && text.length <= nameCharactersMax))
+      throw invalidArgument(`identity.${name} must be text of 1 to ${nameCharactersMax} characters`);
+  }
+  if (identity.pid !== undefined && !Number.isSafeInteger(identity.pid)) throw invalidArgument('identity.pid must be an integer');
+}
+
+export function contextOf(engine: Engine, { identity, username }: ContextOptions, namespace: KeyPrefix): ClientContext {
+  return {
+    identity,
+    metrics: engine.meter?.metrics,
+    startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
+    async readable(options) {
+      if (username === undefined) return undefined;
+      const { roles } = await new UserClient(engine).get(username, options);
+      if (roles.includes('root')) return [prefix('')];
+      const granted = await Promise.all(roles.map((role) => new RoleClient(engine).get(role, options)));
+      return granted
+        .flatMap(({ permissions }) => permissions)
+        .flatMap(({ type, target }) => (type === 'write' ? [] : within(namespace, toRange(target as Uint8Array | KeyRange))));
+    },
+  };
+}
+
+function toRange(target: Uint8Array | KeyRange): KeyRange {
+  return isBytes(target) ? { kind: 'range', start: target, end: concatBytes(target, new Uint8Array(1)) } : target;
+}
+
+/** Returns the part of a range of the store that lies in a namespace, without the prefix. */
+function within(namespace: KeyPrefix, { start, end }: KeyRange): KeyRange[] {
+  const [isBefore, isInside] = [Buffer.compare(start, namespace.bytes) <= 0, namespace.covers(start)];
+  if (!(isBefore || isInside) || (end !== undefined && Buffer.compare(end, namespace.bytes) <= 0)) return [];
+  const strip = (key: Uint8Array): Uint8Array => key.subarray(namespace.bytes.length);
+  return [{ kind: 'range', start: isInside ? strip(start) : new Uint8Array(), end: end && namespace.covers(end) ? strip(end) : undefined }];
+}
