@@ -9,6 +9,7 @@ export type RecipeErrorCode =
   | 'lock-timeout'
   | 'campaign-timeout'
   | 'lease-in-use'
+  | 'job-timeout'
   | 'no-instance';
 
 /** Creates an error of this package. The outcome is `not-applied` unless the error concerns a write. */

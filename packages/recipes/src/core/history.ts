@@ -76,6 +76,8 @@ export interface ChangeSource {
   readonly prefixes: readonly string[];
   /** Returns undefined for a key that people do not change. `scope` is that of its entries in the journal. */
   locate(key: string): { readonly scope: string; readonly subject: string; readonly name: string } | undefined;
+  /** Returns true for a key that the recipe deletes by itself, so that its deletion is not a change by a person. Default: none. */
+  isConsumed?(key: string): boolean;
   /** Returns a function that tells whether a value must not be shown. Default: no value is secret. */
   secrets?(client: Namespace, options: RequestOptions): Promise<(key: string, value: string) => boolean>;
   /** Writes the result of {@link undoWrites} after validating it, with an entry in the journal. Default: nothing can be undone. */
@@ -307,7 +309,7 @@ async function otherChanges(client: Namespace, sources: readonly ChangeSource[],
     const source = sources.find((one) => isOwn(one, key));
     const place = source?.locate(key);
     const [old, value] = [prevKv?.value ?? null, type === 'put' ? kv.value : null];
-    if (source === undefined || place === undefined || old === value) return;
+    if (source === undefined || place === undefined || old === value || (value === null && source.isConsumed?.(key))) return;
     const { scope, subject, name } = place;
     const unknown = { action: 'write', isRecorded: false, at: null, by: null, reason: null, process: null, undoes: null };
     const change = found.get(`${revision} ${scope}`) ?? { revision: `${revision}`, kind: source.kind, subject, ...unknown, edits: [] };
