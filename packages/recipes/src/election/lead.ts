@@ -1,16 +1,18 @@
+import { once } from 'node:events';
 import { isConclaveError, isRetryable, KnownOptions, type Namespace, onAbort, retry } from '@conclave/sdk';
-import { optionsAndBody } from '../core/arguments.ts';
+import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
+import { isFixed } from '../waitlist/contend.ts';
 import { electionKind } from '../waitlist/kind.ts';
-import { checked } from '../waitlist/scope.ts';
 import { type CampaignOptions, campaign, type Leadership } from './leadership.ts';
 
 export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'> {}
 
-const leadOptions = new KnownOptions<LeadOptions>('lead', { ttlSeconds: true, signal: true, value: true });
+const leadOptions = new KnownOptions<LeadOptions>('lead', { ttlSeconds: true, session: true, fixed: true, signal: true, value: true });
 
-type LeadBody = (leadership: Leadership) => Promise<void>;
+/** Work that runs while this process leads. */
+export type LeadBody = (leadership: Leadership) => Promise<void>;
 
 /**
  * Runs `body` whenever this process leads the election `name`. Campaigns again when `body` has ended. Resolves after `signal` is
@@ -19,6 +21,9 @@ type LeadBody = (leadership: Leadership) => Promise<void>;
  * `leadership.signal` aborts when the leadership is lost or `signal` is aborted; `body` should then end soon. The next leader can
  * start only after `body` has ended, however long that takes, or when the lease has ended. If `body` throws, `lead` rejects with
  * that error, unless the leadership was already lost.
+ *
+ * With `fixed: true` the body runs once. With `fixed: 'taken'` it does not run, and the call resolves when `signal` is aborted, or
+ * at once without one.
  *
  * @throws the error of the body; ConclaveError for problems that a retry cannot solve (`permission-denied`, `invalid-argument`,
  * …)
@@ -29,13 +34,23 @@ type LeadBody = (leadership: Leadership) => Promise<void>;
  * }, { signal: shutdown.signal });
  * ```
  */
-export function lead(client: Namespace, name: string, options: LeadOptions | undefined, body: LeadBody): Promise<void>;
-export function lead(client: Namespace, name: string, body: LeadBody, options?: LeadOptions): Promise<void>;
-export async function lead(client: Namespace, name: string, ...given: readonly (LeadBody | LeadOptions | undefined)[]): Promise<void> {
-  checked({ client, kind: electionKind, name });
+export function lead(client: Namespace | undefined, name: string, options: LeadOptions | undefined, body: LeadBody): Promise<void>;
+export function lead(client: Namespace | undefined, name: string, body: LeadBody, options?: LeadOptions): Promise<void>;
+export async function lead(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (LeadBody | LeadOptions | undefined)[]
+): Promise<void> {
   const { options = {}, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
   if (body === undefined) throw invalidArgument('lead needs a function to run while this process leads');
   const { signal } = options;
+  if (isFixed(options)) {
+    if (options.fixed === true && signal?.aborted !== true) await term(await campaign(undefined, name, options), body, signal);
+    else if (signal?.aborted === false) await once(signal, 'abort');
+    return;
+  }
+  assertClient(client);
+  toName(name, electionKind.contest);
   let isClosing = false;
   const letClose = beforeClose(client, () => {
     isClosing = true;
@@ -57,7 +72,7 @@ export async function lead(client: Namespace, name: string, ...given: readonly (
         throw error;
       }
       // Errors of the body are not inspected here, because they may come from other calls or other elections.
-      await term(client, leadership, body, signal);
+      await term(leadership, body, signal, client);
     }
   } finally {
     letClose();
@@ -66,24 +81,23 @@ export async function lead(client: Namespace, name: string, ...given: readonly (
 
 /** Runs the body for one term, and resigns when it has ended. */
 async function term(
-  client: Namespace,
   leadership: Leadership,
   body: (leadership: Leadership) => Promise<void>,
   signal: AbortSignal | undefined,
+  client?: Namespace,
 ): Promise<void> {
-  leadership.runBody();
   const stop = (): void => leadership.stop(recipeError('cancelled', `leading ${leadership.name} was cancelled`, signal?.reason));
   // The signal may have been aborted during the campaign.
   const stopListening = signal?.aborted === true ? stop() : signal && onAbort(signal, stop);
   try {
-    await body(leadership);
+    await leadership.runBody(() => body(leadership));
   } catch (error) {
     // A body that was told to stop may end with any error.
     if (leadership.isHeld) throw error;
     if (isCausedBy(error, leadership.signal)) return;
     const { name: election } = leadership;
     const message = `the body of the election "${election}" failed after its leadership had ended`;
-    client.runtime.log.warn({ code: 'CONCLAVE_LEADER_FAILED', err: error, election }, message);
+    client?.runtime.log.warn({ code: 'CONCLAVE_LEADER_FAILED', err: error, election }, message);
   } finally {
     stopListening?.();
     await leadership[Symbol.asyncDispose]();

@@ -35,6 +35,8 @@ export class Leadership extends Held {
   async proclaim(value: Value): Promise<void> {
     this.assertHeld();
     const { lease } = this.place;
+    // The leadership of the option `fixed` is not in a store.
+    if (lease.id === 0n) return;
     if (!(await writeTo(this.place, put(this.key, value, { lease })))) throw this.lost('its key was deleted');
   }
 
@@ -71,11 +73,11 @@ export class Leadership extends Held {
  * leadership.signal.addEventListener('abort', () => scheduler.stop());
  * ```
  */
-export function campaign(client: Namespace, name: string, options?: CampaignOptions): Promise<Leadership> {
+export function campaign(client: Namespace | undefined, name: string, options?: CampaignOptions): Promise<Leadership> {
   return quietAtClose(elect(client, name, options));
 }
 
-async function elect(client: Namespace, name: string, options: CampaignOptions | undefined): Promise<Leadership> {
+async function elect(client: Namespace | undefined, name: string, options: CampaignOptions | undefined): Promise<Leadership> {
   const { options: given = {}, body } = optionsAndBody(campaignOptions, [options]);
   if (body !== undefined) throw invalidArgument('campaign returns the leadership and does not run a function: use lead for that');
   const { place, revision } = await contend({ client, kind: electionKind, name }, given.value ?? '', given);

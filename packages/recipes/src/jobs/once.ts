@@ -6,7 +6,7 @@ import { later } from '../core/time.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
 import { retryWhileHeld, writeUnder } from './under-lock.ts';
 
-export interface OnceOptions extends Omit<LockOptions, 'lease'> {
+export interface OnceOptions extends Omit<LockOptions, 'lease' | 'session' | 'fixed'> {
   /**
    * Minimum time for which a finished run is remembered, in whole seconds. After that, the same name runs again. `Infinity`
    * remembers it for good, as a migration needs. Default: one day.

@@ -2,19 +2,25 @@ import { KnownOptions, type Namespace } from '@conclave/sdk';
 import { optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
-import { fixedLease, offlineClient } from '../core/offline.ts';
-import { type ContendOptions, contend, contendNames, contendOnce } from '../waitlist/contend.ts';
+import { type ContendOptions, contend, contendNames, contendOnce, fixedPlace } from '../waitlist/contend.ts';
 import { Held } from '../waitlist/held.ts';
 import { lockKind } from '../waitlist/kind.ts';
 
 export interface LockOptions extends ContendOptions {}
 
-type TryLockOptions = Omit<LockOptions, 'timeoutMs'>;
+export interface TryLockOptions extends Omit<LockOptions, 'timeoutMs'> {}
 
 const lockOptions = new KnownOptions<LockOptions>('lock', contendNames);
-const tryLockOptions = new KnownOptions<TryLockOptions>('tryLock', { ttlSeconds: true, lease: true, signal: true });
+const tryLockOptions = new KnownOptions<TryLockOptions>('tryLock', {
+  ttlSeconds: true,
+  lease: true,
+  session: true,
+  fixed: true,
+  signal: true,
+});
 
-type LockBody<Result> = (held: Lock) => Promise<Result>;
+/** Work that runs while a lock is held. */
+export type LockBody<Result> = (held: Lock) => Promise<Result>;
 
 /**
  * Lock that is held until it is released or lost.
@@ -61,16 +67,16 @@ export class Lock extends Held {
  * await fetch(storage, { signal: held.signal, headers: { 'x-fence': String(held.token) } });
  * ```
  */
-export function lock(client: Namespace, name: string, options?: LockOptions): Promise<Lock>;
-export function lock<Result>(client: Namespace, name: string, body: LockBody<Result>, options?: LockOptions): Promise<Result>;
+export function lock(client: Namespace | undefined, name: string, options?: LockOptions): Promise<Lock>;
+export function lock<Result>(client: Namespace | undefined, name: string, body: LockBody<Result>, options?: LockOptions): Promise<Result>;
 export function lock<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   options: LockOptions | undefined,
   body: (held: Lock) => Promise<Result>,
 ): Promise<Result>;
 export function lock<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   ...given: readonly (LockOptions | LockBody<Result> | undefined)[]
 ): Promise<Lock | Result> {
@@ -78,27 +84,26 @@ export function lock<Result>(
 }
 
 async function take<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   given: readonly (LockOptions | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result> {
   const { options = {}, body } = optionsAndBody<LockOptions, LockBody<Result>>(lockOptions, given);
-  const { place, revision } = await contend({ client, kind: lockKind, name }, '', options);
+  const { place, revision } = await contend({ client, kind: lockKind, name }, undefined, options);
   const held = new Lock(place, revision);
   return body === undefined ? held : await runUnder(held, body);
 }
 
 /** Runs the body under a lock that is not in a store and has no other contenders. */
 export async function underFixedLock(name: string, token: bigint, body: (held: Lock) => unknown): Promise<void> {
-  const place = { client: await offlineClient(), kind: lockKind, name, key: `${name}/0`, lease: fixedLease(), ownsLease: true, token };
+  const place = await fixedPlace({ client: undefined, kind: lockKind, name }, token);
   await runUnder(new Lock(place, undefined), async (held) => await body(held));
 }
 
 /** Runs the body and releases the lock when it has ended. */
 async function runUnder<Result>(held: Lock, body: LockBody<Result>): Promise<Result> {
-  held.runBody();
   try {
-    const result = await body(held);
+    const result = await held.runBody(() => body(held));
     if (!held.isHeld && held.signal.reason?.code === lockKind.lost)
       throw recipeError('lock-lost', `lock ${held.name}, held as ${held.key}, was lost while the body ran`, held.signal.reason, 'unknown');
     return result;
@@ -119,20 +124,20 @@ async function runUnder<Result>(held: Lock, body: LockBody<Result>): Promise<Res
  * ```
  */
 export function tryLock<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   body: LockBody<Result>,
   options?: TryLockOptions,
 ): Promise<Result | undefined>;
 export function tryLock<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   options: TryLockOptions | undefined,
   body: LockBody<Result>,
 ): Promise<Result | undefined>;
-export function tryLock(client: Namespace, name: string, options?: TryLockOptions): Promise<Lock | undefined>;
+export function tryLock(client: Namespace | undefined, name: string, options?: TryLockOptions): Promise<Lock | undefined>;
 export function tryLock<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   ...given: readonly (TryLockOptions | LockBody<Result> | undefined)[]
 ): Promise<Lock | Result | undefined> {
@@ -140,7 +145,7 @@ export function tryLock<Result>(
 }
 
 async function tryToTake<Result>(
-  client: Namespace,
+  client: Namespace | undefined,
   name: string,
   given: readonly (TryLockOptions | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result | undefined> {

@@ -12,11 +12,17 @@ import {
   prefix,
   put,
   retry,
+  type Session,
+  type Value,
   waitUntil,
   withCaller,
 } from '@conclave/sdk';
+import { toName } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
-import { logWaiting, warnOfStray, withHolder } from './holder.ts';
+import { fixedLease, offlineClient } from '../core/offline.ts';
+import { inSpan } from '../core/spans.ts';
+import { askerOf, logWaiting, warnOfStray, withHolder } from './holder.ts';
+import { lockKind } from './kind.ts';
 import { guardFailed, isTransient, leave, type Place, writeTo } from './place.ts';
 import { checked, Scope, type Target } from './scope.ts';
 import { claim, claimToken, disclaim, isClaimed } from './shared-lease.ts';
@@ -36,13 +42,23 @@ export interface ContendOptions {
    * Default: a new lease, which is revoked at the end.
    */
   readonly lease?: Lease | undefined;
+  /**
+   * Uses the present lease of this session, as `lease` does. Waits while the session has none. Cannot be combined with `lease` or
+   * `ttlSeconds`. Default: none.
+   */
+  readonly session?: Session | undefined;
+  /**
+   * For tests: the store is not used, and the client may be `undefined`. With `true` the caller has its turn at once. With `taken`
+   * it never has, and a call that would wait rejects as after `timeoutMs`. Default: false.
+   */
+  readonly fixed?: boolean | 'taken' | undefined;
   /** Stops waiting when aborted. The call then leaves the queue and rejects with `cancelled`. Default: none. */
   readonly signal?: AbortSignal | undefined;
   /** Maximum time to wait for the place, in milliseconds, 0 or more. Default: no limit. */
   readonly timeoutMs?: number | undefined;
 }
 
-export const contendNames = { ttlSeconds: true, lease: true, signal: true, timeoutMs: true } as const;
+export const contendNames = { ttlSeconds: true, lease: true, session: true, fixed: true, signal: true, timeoutMs: true } as const;
 
 const ttlSecondsDefault = 10;
 /**
@@ -60,57 +76,104 @@ const gates = new WeakMap<Namespace, Gate>();
 /** Place at the head of its queue, with the revision at which it was there. */
 export interface Won {
   readonly place: Place;
-  readonly revision: bigint;
+  /** Undefined if the place is not in a store. */
+  readonly revision: bigint | undefined;
 }
+
+/** Target whose client is missing with the option `fixed`. */
+type Wanted = Omit<Target, 'client'> & { readonly client: Namespace | undefined };
 
 /**
  * Queues under `<name>/` and waits until no older contender is left. Each contender has one key, which is named after its lease
  * and ordered by create revision. This is the layout of etcd's own Go packages, so `etcdctl lock`, `etcdctl elect` and all
  * clients built on those packages contend for the same place.
  */
-export async function contend(target: Target, value: string | Uint8Array, options: ContendOptions): Promise<Won> {
-  const contender = await attempt(target, options, (named, scope) => enter(named, value, options, scope, false));
-  if (contender === undefined) throw new Error('a contender that queues has a place');
+export async function contend(wanted: Wanted, value: Value | undefined, options: ContendOptions): Promise<Won> {
+  const contender = await attempt(wanted, options, (named, scope) => enter(named, value, options, scope, false));
+  if (contender === undefined)
+    throw recipeError(wanted.kind.timeout, `could not get ${wanted.kind.noun} ${wanted.name}: it is fixed as taken`);
   return contender;
 }
 
 /** Takes the place only if it has no holder and no other contender. */
-export async function contendOnce(target: Target, options: Omit<ContendOptions, 'timeoutMs'>): Promise<Won | undefined> {
-  return await attempt(target, { ...options, timeoutMs: undefined }, (named, scope) => enter(named, '', options, scope, true));
+export async function contendOnce(wanted: Wanted, options: Omit<ContendOptions, 'timeoutMs'>): Promise<Won | undefined> {
+  return await attempt(wanted, { ...options, timeoutMs: undefined }, (named, scope) => enter(named, undefined, options, scope, true));
+}
+
+/** Returns a place that is not in a store and has no other contenders. */
+export async function fixedPlace({ kind, name: given }: Wanted, token: bigint): Promise<Place> {
+  const name = toName(given, kind.contest);
+  return { client: await offlineClient(), kind, name, key: `${name}/0`, lease: fixedLease(), ownsLease: true, token };
 }
 
 async function attempt(
-  target: Target,
+  wanted: Wanted,
   options: ContendOptions,
   run: (named: Target, scope: Scope) => Promise<Won | undefined>,
 ): Promise<Won | undefined> {
-  const named = checked(target);
+  if (isFixed(options)) {
+    const place = await fixedPlace(wanted, 1n);
+    return options.fixed === 'taken' ? undefined : { place, revision: undefined };
+  }
+  const named = checked(wanted as Target);
   // JavaScript code may pass null for a missing option.
   const timeoutMs = options.timeoutMs ?? undefined;
   if (options.lease && typeof options.lease.assertHeld !== 'function')
     throw invalidArgument('lease must be a Lease returned by client.lease.grant, or the lease of a session');
+  if (options.session && typeof options.session.hold !== 'function')
+    throw invalidArgument('session must be a Session returned by client.session');
   if (timeoutMs !== undefined && !(timeoutMs >= 0)) throw invalidArgument(`timeoutMs must be 0 or more, not ${timeoutMs}`);
   const scope = new Scope(named, options.signal ?? undefined, timeoutMs);
   scope.endBeforeClient();
+  const { client, kind, name } = named;
+  const startedAt = client.runtime.monotonic();
+  let code = 'error';
   try {
-    return await run(named, scope);
+    const won = await inSpan(client, `${kind.noun} wait`, { 'conclave.name': name }, () => run(named, scope));
+    code = won === undefined ? 'taken' : 'ok';
+    return won;
   } catch (error) {
+    if (isConclaveError(error)) code = error.code;
     // The stack of such an error usually starts in a timer or a connection, so the caller is added.
     throw withCaller(error);
   } finally {
     scope.close();
+    if (kind === lockKind) client.context?.metrics?.lockWaited?.(name, code, (client.runtime.monotonic() - startedAt) / 1_000);
   }
 }
 
+export function isFixed({ fixed }: Pick<ContendOptions, 'fixed'>): boolean {
+  if (fixed && fixed !== true && fixed !== 'taken') throw invalidArgument(`fixed must be true, false or "taken", not ${String(fixed)}`);
+  return Boolean(fixed);
+}
+
+/** Returns the lease of a session, once it has one. @throws ConclaveError `session-closed`, `lease-handed-over` */
+async function leaseOf(session: Session, scope: Scope): Promise<Lease> {
+  const hasNone = (): boolean => session.state.state === 'connecting' || session.state.state === 'lost';
+  while (hasNone()) {
+    await scope.wait((resolve) => {
+      const status = session.status().subscribe(() => hasNone() || resolve());
+      return () => status.unsubscribe();
+    });
+  }
+  return session.lease;
+}
+
+/** @param given - value of a candidate; undefined for a lock */
 async function enter(
   target: Target,
-  value: string | Uint8Array,
+  given: Value | undefined,
   options: ContendOptions,
   scope: Scope,
   once: boolean,
 ): Promise<Won | undefined> {
   const { client, kind, name } = target;
-  const shared = options.lease ?? undefined;
+  const value = given ?? askerOf(client);
+  const { session } = options;
+  if (session && (options.lease || options.ttlSeconds !== undefined))
+    throw invalidArgument('session cannot be combined with lease or ttlSeconds');
+  // A single attempt does not wait for a lease.
+  const shared = session ? (once ? session.lease : await leaseOf(session, scope)) : (options.lease ?? undefined);
   if (shared !== undefined && options.ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
   const ttlSeconds = options.ttlSeconds ?? ttlSecondsDefault;
   const grant = (signal: AbortSignal): Promise<Lease> => client.lease.grant({ ttlSeconds, signal });
@@ -125,7 +188,7 @@ async function enter(
     scope.endWith(lease);
     const entry = await persist(client, scope, (_, isRepeat) => {
       // Not cancelled when the scope ends: a cancelled request could still reach the server, after the removal of the key.
-      const entering = once ? enterIfEmpty(place, isRepeat) : enqueue(place, value, isRepeat);
+      const entering = once ? enterIfEmpty(place, value, isRepeat) : enqueue(place, value, isRepeat);
       sent = entering;
       return scope.race(entering);
     });
@@ -159,7 +222,7 @@ interface Entry {
  * Writes the contender's key, or finds the key written by an earlier attempt. The transaction can be retried after a lost
  * response, because the key contains the id of the lease.
  */
-async function enqueue(place: Place, value: string | Uint8Array, isRepeat: boolean): Promise<Entry> {
+async function enqueue(place: Place, value: Value, isRepeat: boolean): Promise<Entry> {
   const { client, kind, name, key: own, lease } = place;
   // Not `keysOnly`, with which etcd 3.7 may leave out the lease.
   const newest = list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'descend' }, limit: kind.rule.aheadMax + 2 });
@@ -182,7 +245,7 @@ async function enqueue(place: Place, value: string | Uint8Array, isRepeat: boole
   return { token, revision, ahead: undefined };
 }
 
-function isSame(stored: Uint8Array, value: string | Uint8Array): boolean {
+function isSame(stored: Uint8Array, value: Value): boolean {
   return Buffer.compare(stored, typeof value === 'object' ? value : Buffer.from(String(value))) === 0;
 }
 
@@ -190,13 +253,13 @@ function leaseInUse(lease: Lease, name: string): ConclaveError {
   return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${name}/`);
 }
 
-async function enterIfEmpty(place: Place, isRepeat: boolean): Promise<Entry | undefined> {
+async function enterIfEmpty(place: Place, value: Value, isRepeat: boolean): Promise<Entry | undefined> {
   const { client, name, key: own, lease } = place;
   const nobody = key(prefix(`${name}/`)).missing();
   const result = await client
     .txn()
     .if(...lease.guards, nobody)
-    .then(put(own, '', { lease }))
+    .then(put(own, value, { lease }))
     .else(oldestUnder(name))
     .commit();
   const { revision } = result;
@@ -205,7 +268,9 @@ async function enterIfEmpty(place: Place, isRepeat: boolean): Promise<Entry | un
   if (oldest === undefined) throw guardFailed(lease);
   warnOfStray(place, [oldest]);
   if (!(isRepeat || lease.isTakenOver) || oldest.key !== own) return undefined;
-  return { token: oldest.createRevision, revision, ahead: [] };
+  const token = oldest.createRevision;
+  if (!isSame(oldest.valueBytes, value)) await writeTo({ ...place, token }, put(own, value, { lease }));
+  return { token, revision, ahead: [] };
 }
 
 /**

@@ -1,8 +1,9 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
-import { type Comparison, ConclaveError, isConclaveError, retry, withCaller } from '@conclave/sdk';
+import { type Comparison, ConclaveError, isConclaveError, retry, type WorkSpan, withCaller } from '@conclave/sdk';
 import { beforeClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
 import { forgetTaken, noteTaken } from './holder.ts';
+import { electionKind } from './kind.ts';
 import { guardOf, leave, type Place } from './place.ts';
 import { disclaim } from './shared-lease.ts';
 
@@ -24,6 +25,9 @@ export class Held implements AsyncDisposable {
   readonly #taken: Error;
   /** Tells a closing client, which waits for it, that nothing is held. */
   readonly #letClose: () => void;
+  readonly #span: WorkSpan | undefined;
+  /** Time at which the place was won; undefined once its end is reported. */
+  #since: number | undefined;
   #hasBody = false;
   #stopReminder: (() => void) | undefined;
   #stopWatching: (() => void) | undefined;
@@ -36,6 +40,10 @@ export class Held implements AsyncDisposable {
     this.#taken = noteTaken(place);
     this.name = place.name;
     this.key = place.key;
+    const { client, kind, name } = place;
+    this.#since = client.runtime.monotonic();
+    this.#span = client.context?.startSpan?.(`${kind.noun} hold`, { 'conclave.name': name, 'conclave.token': `${place.token}` });
+    if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, true);
     // Everything that the place guards may listen to this signal.
     setMaxListeners(0, this.#controller.signal);
     const onLeaseEnd = (): void => this.#lose('its lease ended', place.lease.signal.reason);
@@ -48,10 +56,11 @@ export class Held implements AsyncDisposable {
   }
 
   /**
-   * @internal Marks the place as held for a body. It is then released when the body has ended, even if the client closes before.
+   * @internal Calls a body. The place is then released when the body has ended, even if the client closes before.
    */
-  runBody(): void {
+  runBody<Result>(body: () => Result): Result {
     this.#hasBody = true;
+    return this.#span === undefined ? body() : this.#span.run(body);
   }
 
   /** Whether the place is held, by a cautious local estimate. */
@@ -208,7 +217,7 @@ export class Held implements AsyncDisposable {
         `${kind.noun} ${this.name} was lost: stop the work that it guards when its signal aborts`,
       );
     this.interrupt(err);
-    this.#stopListening();
+    this.#stopListening(err);
     // A lease that was granted for this place has no other use, but would be renewed forever.
     if (!this.place.ownsLease) {
       this.#disclaim();
@@ -226,7 +235,16 @@ export class Held implements AsyncDisposable {
     if (!this.place.ownsLease) disclaim(this.place);
   }
 
-  #stopListening(): void {
+  /** @param loss - reason, unless the place was released */
+  #stopListening(loss?: ConclaveError): void {
+    const { client, kind, name } = this.place;
+    if (this.#since !== undefined) {
+      const seconds = (client.runtime.monotonic() - this.#since) / 1_000;
+      this.#since = undefined;
+      this.#span?.end(loss);
+      if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, false);
+      else client.context?.metrics?.lockHeld?.(name, loss === undefined ? 'released' : 'lost', seconds);
+    }
     forgetTaken(this.place);
     this.#stopReminder?.();
     if (this.#onLeaseEnd !== undefined) this.place.lease.signal.removeEventListener('abort', this.#onLeaseEnd);

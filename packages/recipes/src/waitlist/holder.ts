@@ -1,4 +1,5 @@
 import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
+import { describeProcess, type ProcessInfo, processIn, processOf, timeIn } from '../core/identity.ts';
 import { lockKind } from './kind.ts';
 import type { Place } from './place.ts';
 import type { Target } from './scope.ts';
@@ -8,6 +9,27 @@ const askMsMax = 1_000;
 
 /** Places held by this process, by key, with the location in the program where they were taken. */
 const takenHere = new Map<string, { readonly taken: Error; readonly client: Namespace }>();
+
+/** Returns the value for the key of a lock: the process and the time of asking. Go's mutex ignores it. */
+export function askerOf(client: Namespace): string {
+  const process = processOf(client);
+  if (process === undefined) return '';
+  const { application, host, pid } = process;
+  return JSON.stringify({ kind: 'lock', application, host, pid, askedAt: new Date(client.runtime.wall()).toISOString() });
+}
+
+/** Reverses {@link askerOf}. Returns undefined for any other value, such as that of a candidate. */
+export function askerIn(value: string): { readonly process: ProcessInfo; readonly askedAt: string | null } | undefined {
+  if (!value.startsWith('{"kind":"lock",')) return undefined;
+  try {
+    const record = JSON.parse(value);
+    const process = processIn(record);
+    return process === null ? undefined : { process, askedAt: timeIn(record.askedAt) };
+  } catch {
+    // The value was written by hand.
+    return undefined;
+  }
+}
 
 /** Records that this process holds the place. Call it where the async stack still contains the caller. */
 export function noteTaken({ client, kind, name, key }: Place): Error {
@@ -38,10 +60,17 @@ export async function withHolder(error: ConclaveError, place: Place): Promise<Co
   if (holder === undefined) return new ConclaveError({ code, message: `${message}; it has no holder now`, outcome, details: { name } });
   const { key, lease, createRevision: token } = holder;
   const taken = takenHere.get(key)?.taken;
-  const who = taken === undefined ? `it is held as ${key}` : `this process holds it itself, as ${key}`;
+  const asker = askerIn(holder.value);
+  const since = asker === undefined ? '' : `, by ${describeProcess(asker.process)}, which asked for it at ${asker.askedAt}`;
+  const who = `${taken === undefined ? 'it is held as' : 'this process holds it itself, as'} ${key}${since}`;
   const stray = others.find(isStray);
   const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(name, stray)}`}`;
-  const init = { code, message: text, outcome, details: { name, holder: { key, lease, token, value: holder.value } } };
+  const init = {
+    code,
+    message: text,
+    outcome,
+    details: { name, holder: { key, lease, token, value: asker ? '' : holder.value, ...asker } },
+  };
   return new ConclaveError(taken === undefined ? init : { ...init, cause: taken });
 }
 

@@ -1,0 +1,120 @@
+import { type Feed, KnownOptions, type RequestOptions } from '@conclave/sdk';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import type { ChangeSource } from '../core/history.ts';
+import type { Listing } from '../core/listing.ts';
+import { type Changed, changeNames, type Operator, requestNames } from '../core/operator.ts';
+import {
+  type Contender,
+  filterNames,
+  followQueues,
+  type Queue,
+  type QueueFilter,
+  type RemoveOptions,
+  readQueues,
+  removeHolder,
+} from '../waitlist/queues.ts';
+import { type DeadlockStep, deadlocksIn } from './deadlocks.ts';
+
+/** Lock that is held or waited for. */
+export interface LockInfo {
+  readonly name: string;
+  /** `unknown` if no contender says that it is a lock. It may then be an election without values. */
+  readonly kind: 'lock' | 'unknown';
+  /** Null while the lock is blocked. */
+  readonly holder: Contender | null;
+  /** Next holder first. */
+  readonly waiters: readonly Contender[];
+  /** Key below `<name>/` that keeps everyone from getting the lock: other data, or the holder of a lock with a nested name. */
+  readonly blockedBy: string | null;
+}
+
+export interface LockList extends Listing {
+  readonly locks: readonly LockInfo[];
+  /**
+   * Up to 100 circles of processes that wait for each other. They are only possible deadlocks, because two requests of a process
+   * may be independent. A process that waits for its own lock is listed after 10 s.
+   */
+  readonly deadlocks: readonly (readonly DeadlockStep[])[];
+}
+
+/** Forced releases, which cannot be undone. */
+export const lockChanges: ChangeSource = {
+  kind: 'lock',
+  scopes: ['locks/'],
+  prefixes: [],
+  locate: (key) => {
+    const name = key.slice(0, key.lastIndexOf('/'));
+    return { scope: 'locks', subject: name, name };
+  },
+};
+
+const listOptions = new KnownOptions<QueueFilter & RequestOptions>('locks.list', { ...filterNames, ...requestNames });
+const watchOptions = new KnownOptions<QueueFilter>('locks.watch', filterNames);
+const releaseOptions = new KnownOptions<RemoveOptions>('locks.release', { ...changeNames, token: true });
+
+/**
+ * Locks of all processes, including those of Go and `etcdctl`.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const ops = operations(client, { by: 'ada' });
+ * ops.locks.watch({ prefixes: ['accounts/'] }).subscribe(({ deadlocks }) => console.log(deadlocks.length)).unsubscribe();
+ * for (const { name, holder, waiters } of (await ops.locks.list()).locks) {
+ *   console.log(name, holder?.process?.host, holder?.askedAt, waiters.length);
+ *   if (holder?.process?.host === 'web-3') await ops.locks.release(name, { token: holder.token, reason: 'web-3 hangs' });
+ * }
+ * ```
+ */
+export class LockOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /**
+   * Returns the locks with their holders and queues, sorted by name.
+   *
+   * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
+   */
+  async list(options: QueueFilter & RequestOptions = {}): Promise<LockList> {
+    rejectUnknownOptions(listOptions, options);
+    return await readQueues(this.#operator.client, options, (queues) => this.#answer(queues));
+  }
+
+  /** Emits the result of `list`, and again after each change. Without `name` or `prefixes`, it receives every write of the store. */
+  watch(options: QueueFilter = {}): Feed<LockList> {
+    rejectUnknownOptions(watchOptions, options);
+    return followQueues(this.#operator.client, options, (queues) => this.#answer(queues));
+  }
+
+  /**
+   * Takes a lock from its holder, so that the next waiter gets it. The signal of the holder aborts with `lock-lost`, but its work
+   * may go on: a holder in Go is not told at all.
+   *
+   * @throws ConclaveError `conflict` if the holder no longer has the token, `permission-denied`, …
+   */
+  async release(name: string, options: RemoveOptions): Promise<Changed> {
+    rejectUnknownOptions(releaseOptions, options);
+    return await removeHolder(this.#operator, name, 'release', options);
+  }
+
+  #answer(all: readonly Queue[]): Pick<LockList, 'locks' | 'deadlocks'> {
+    // Locks never have a value of their own.
+    const queues = all.filter(({ contenders }) => contenders.some(({ value }) => value === ''));
+    const locks = queues.map(({ name, contenders, blockedBy }): LockInfo => {
+      const kind = contenders.some(({ process }) => process !== null) ? 'lock' : 'unknown';
+      return {
+        name,
+        kind,
+        holder: blockedBy === null ? contenders[0] : null,
+        waiters: contenders.slice(blockedBy === null ? 1 : 0),
+        blockedBy,
+      };
+    });
+    return { locks, deadlocks: deadlocksIn(queues, this.#operator.client.runtime.wall()) };
+  }
+}

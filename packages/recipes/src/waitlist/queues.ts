@@ -1,0 +1,262 @@
+import {
+  ConclaveError,
+  type Feed,
+  get,
+  isConclaveError,
+  type KeyRange,
+  type KeyValue,
+  type ListResult,
+  list,
+  type Namespace,
+  type Operation,
+  prefix,
+  type RequestOptions,
+  withCaller,
+} from '@conclave/sdk';
+import { toName, toRevision } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import type { ProcessInfo } from '../core/identity.ts';
+import { authorshipIn } from '../core/journal.ts';
+import { etcdStore } from '../core/key-store.ts';
+import { type Listing, liveListing, type Problem, readableParts, watchParts } from '../core/listing.ts';
+import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
+import { askerIn } from './holder.ts';
+
+/** Holder or waiter of a lock, or leader or candidate of an election. */
+export interface Contender {
+  readonly key: string;
+  /** Fencing token, which also gives the order of the queue. */
+  readonly token: string;
+  /** Id of the lease in hex. */
+  readonly lease: string;
+  /** Null for an election, and for a key of Go, of an earlier release, or of a client with `identity: false`. */
+  readonly process: ProcessInfo | null;
+  /** Time at which the process asked for the lock, by its own clock. It may have got the lock later. */
+  readonly askedAt: string | null;
+  /** Value of a candidate, cut to 4,096 characters. Empty for a lock. */
+  readonly value: string;
+}
+
+export interface Queue {
+  readonly name: string;
+  /** Oldest first. */
+  readonly contenders: readonly [Contender, ...Contender[]];
+  /** Older key below `<name>/` that is not in this queue, and that all contenders wait for. */
+  readonly blockedBy: string | null;
+}
+
+export interface QueueFilter {
+  /** Lists only this name. Cannot be combined with `prefixes`. Default: all names. */
+  readonly name?: string | undefined;
+  /** Lists only names that begin with one of these. Default: all that the user may read. */
+  readonly prefixes?: readonly string[] | undefined;
+}
+
+export interface RemoveOptions extends ChangeOptions {
+  /** Token of the holder that you have seen. If there is another one by now, nothing is changed. */
+  readonly token: bigint | number | string;
+}
+
+export const filterNames = { name: true, prefixes: true } as const;
+
+const valueCharactersMax = 4_096;
+/** Number of reads in one transaction. Servers allow 128 by default. */
+const batchSize = 100;
+const callsMax = 64;
+/** Interval at which a feed looks at blocked queues and at the time again. */
+const refreshMs = 2_000;
+
+/** Converts the queues to an answer. */
+type Answer<T> = (queues: readonly Queue[]) => T;
+
+/** Returns the queues of all locks and elections, also those of Go and `etcdctl`, sorted by name. */
+export async function readQueues<T>(client: Namespace, options: QueueFilter & RequestOptions, answer: Answer<T>): Promise<T & Listing> {
+  const queues = new Queues(client, options, { deadlineMs: options.deadlineMs, signal: options.signal });
+  try {
+    const { revision, problems } = await queues.load();
+    return { ...answer(await queues.current()), revision: `${revision}`, isSynced: true, problems };
+  } catch (error) {
+    throw withCaller(error);
+  }
+}
+
+/** Emits the result of {@link readQueues}, and again after each change. */
+export function followQueues<T>(client: Namespace, filter: QueueFilter, answer: Answer<T>): Feed<T & Listing> {
+  prefixesOf(filter);
+  return liveListing(client, refreshMs, async (source) => {
+    const queues = new Queues(client, filter, { signal: source.signal });
+    const parts = await queues.load();
+    let { revision } = parts;
+    watchParts(client, parts, source, (event) => {
+      if (event.revision > revision) revision = event.revision;
+      if (queues.take(event.key, event.type === 'put' ? event.kv : undefined)) source.changed();
+    });
+    return async () => ({ revision: `${revision}`, ...answer(await queues.current()), problems: parts.problems });
+  });
+}
+
+/** Deletes the key of the holder if it has the token. The lease stays, because other keys may depend on it. */
+export async function removeHolder({ client, by }: Operator, given: string, action: string, options: RemoveOptions): Promise<Changed> {
+  const name = toName(given, 'a lock or an election');
+  if (options?.token === undefined) throw invalidArgument(`${action} needs the option token: pass that of the holder in the list`);
+  const token = toRevision(options.token, 'token');
+  const record = { client, scope: 'locks', action, ...authorshipIn(options, by) };
+  const { deadlineMs, signal } = options;
+  const { kvs } = await client.list(prefix(`${name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 });
+  const changed = (now: string): ConclaveError =>
+    new ConclaveError({ code: 'conflict', message: `${name} ${now}, so nothing was changed: list it again`, outcome: 'not-applied' });
+  const [oldest] = kvs;
+  if (oldest === undefined) throw changed('has no holder');
+  if (nameOf(oldest) !== name) throw changed(`has no holder, and its queue waits for the key ${oldest.key}`);
+  if (oldest.createRevision !== token) throw changed(`has the holder with the token ${oldest.createRevision}, not ${token}`);
+  // A holder stays the oldest key for as long as its key exists.
+  const revision = await compareAndSwap(
+    etcdStore(client),
+    {
+      subject: name,
+      targets: [oldest.key],
+      record,
+      plan: ({ keys }) => {
+        if ((keys.get(oldest.key) as KeyValue | undefined)?.createRevision !== token)
+          throw changed(`no longer has the holder with the token ${token}`);
+        return new Map([[oldest.key, undefined]]);
+      },
+    },
+    options,
+  );
+  return { revision: `${revision}` };
+}
+
+function prefixesOf({ name, prefixes }: QueueFilter): readonly string[] {
+  if (name !== undefined && prefixes !== undefined) throw invalidArgument('name cannot be combined with prefixes');
+  if (name !== undefined) return [`${toName(name, 'a lock or an election')}/`];
+  if (prefixes === undefined) return [''];
+  if (!Array.isArray(prefixes) || prefixes.length === 0 || prefixes.some((one) => typeof one !== 'string'))
+    throw invalidArgument("prefixes must be a list of at least one text, such as ['accounts/']");
+  return prefixes;
+}
+
+/** Returns the name of the queue if the key is a place in one. Such a key ends with the id of its own lease. */
+function nameOf({ key, lease, value }: KeyValue): string | undefined {
+  const suffix = `/${lease.toString(16)}`;
+  if (lease === 0n || !key.endsWith(suffix)) return undefined;
+  const name = key.slice(0, -suffix.length);
+  // Sessions and other records of Conclave can have that form too.
+  return /conclave\/(?:session$|[a-z-]+\/1\/)/.test(name) && askerIn(value) === undefined ? undefined : name;
+}
+
+/** Places in the queues below some prefixes. Keeps no other keys, because locks may lie between any amount of data. */
+class Queues {
+  readonly #client: Namespace;
+  readonly #name: string | undefined;
+  readonly #prefixes: readonly string[];
+  readonly #options: RequestOptions;
+  readonly #places = new Map<string, { readonly name: string; readonly token: bigint; readonly contender: Contender }>();
+  /** Contenders before which there is no key. None can appear, because a new key is always younger. */
+  readonly #unblocked = new WeakSet<Contender>();
+
+  constructor(client: Namespace, filter: QueueFilter, options: RequestOptions) {
+    this.#client = client;
+    this.#prefixes = prefixesOf(filter);
+    this.#name = filter.name === undefined ? undefined : String(filter.name);
+    this.#options = options;
+  }
+
+  async load(): Promise<{ readonly targets: readonly KeyRange[]; readonly revision: bigint; readonly problems: readonly Problem[] }> {
+    const parts = await readableParts(this.#client, this.#prefixes, this.#options);
+    const { targets, revision, problems } = parts;
+    const isEverything = problems.length === 0 && this.#prefixes.includes('');
+    const keys = (isEverything ? await this.#keysOfLeases() : undefined) ?? (await this.#keysIn(targets, revision));
+    const found = await this.#inBatches<KeyValue | undefined>(keys.map((key) => get(key, { revision })));
+    for (const kv of found) if (kv !== undefined) this.take(kv.key, kv);
+    return parts;
+  }
+
+  /** Notes the new content of a key. Returns whether it is or was a place. */
+  take(key: string, kv: KeyValue | undefined): boolean {
+    const name = kv && nameOf(kv);
+    if (kv === undefined || name === undefined || name !== (this.#name ?? name)) return this.#places.delete(key);
+    const { createRevision: token, lease, value } = kv;
+    const { process = null, askedAt = null } = askerIn(value) ?? {};
+    const text = process === null ? value.slice(0, valueCharactersMax) : '';
+    this.#places.set(key, { name, token, contender: { key, token: `${token}`, lease: lease.toString(16), process, askedAt, value: text } });
+    return true;
+  }
+
+  async current(): Promise<Queue[]> {
+    const byName = new Map<string, [Contender, ...Contender[]]>();
+    for (const { name, contender } of [...this.#places.values()].sort((one, other) => (one.token < other.token ? -1 : 1)))
+      if (byName.get(name)?.push(contender) === undefined) byName.set(name, [contender]);
+    const unsure = [...byName].filter(([, [first]]) => !this.#unblocked.has(first));
+    const older = await this.#inBatches<ListResult>(
+      unsure.map(([name, [first]]) =>
+        list(prefix(`${name}/`), { maxCreateRevision: BigInt(first.token) - 1n, sort: { by: 'createRevision' }, limit: 1, keysOnly: true }),
+      ),
+    );
+    const blockers = new Map(unsure.map(([name], at) => [name, older[at]?.kvs[0]?.key]));
+    for (const [name, [first]] of unsure) if (blockers.get(name) === undefined) this.#unblocked.add(first);
+    return [...byName]
+      .map(([name, contenders]) => ({ name, contenders, blockedBy: blockers.get(name) ?? null }))
+      .sort((one, other) => (one.name < other.name ? -1 : 1));
+  }
+
+  /** Finds the places without reading other keys. Returns undefined if the user may not list the leases. */
+  async #keysOfLeases(): Promise<string[] | undefined> {
+    const { lease } = this.#client;
+    const keys: string[] = [];
+    try {
+      await this.#each(await lease.list(this.#options), async (id) => {
+        const info = await lease.timeToLive(id, { ...this.#options, keys: true });
+        for (const key of info?.keys ?? []) if (key.endsWith(`/${id.toString(16)}`)) keys.push(key);
+      });
+      return keys;
+    } catch (error) {
+      if (isConclaveError(error, 'permission-denied')) return undefined;
+      throw error;
+    }
+  }
+
+  async #keysIn(targets: readonly KeyRange[], revision: bigint): Promise<string[]> {
+    const keys: string[] = [];
+    for (const target of targets) {
+      for await (const kv of this.#client.scan(target, { ...this.#options, revision, keysOnly: true })) {
+        // etcd 3.7 may leave out the lease together with the value. The ids that servers and clients choose are long.
+        if (kv.lease === 0n ? /\/[\da-f]{9,16}$/.test(kv.key) : nameOf(kv) !== undefined) keys.push(kv.key);
+      }
+    }
+    return keys;
+  }
+
+  async #inBatches<Result>(reads: readonly Operation[]): Promise<Result[]> {
+    const results: Result[][] = [];
+    const batches = Array.from({ length: Math.ceil(reads.length / batchSize) }, (_, at) => at);
+    await this.#each(
+      batches,
+      async (at) => {
+        const batch = reads.slice(at * batchSize, (at + 1) * batchSize);
+        const { responses } = await this.#client
+          .txn()
+          .then(...batch)
+          .commit(this.#options);
+        results[at] = responses as unknown as Result[];
+      },
+      4,
+    );
+    return results.flat();
+  }
+
+  /** Makes a call for each item, a limited number at a time. Starts no more after an error. */
+  async #each<Item>(items: readonly Item[], call: (item: Item) => Promise<void>, width = callsMax): Promise<void> {
+    let next = 0;
+    const work = async (): Promise<void> => {
+      try {
+        while (next < items.length) await call(items[next++] as Item);
+      } catch (error) {
+        next = items.length;
+        throw error;
+      }
+    };
+    await Promise.all(Array.from({ length: width }, work));
+  }
+}
