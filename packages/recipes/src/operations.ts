@@ -4,6 +4,9 @@ import { KnownOptions, type Namespace } from '@conclave/sdk';
 import { assertClient, rejectUnknownOptions } from './core/arguments.ts';
 import { ChangeOperations } from './core/change-operations.ts';
 import { authorshipIn } from './core/journal.ts';
+import { LeaderOperations } from './election/operations.ts';
+import { FlagOperations, flagChanges } from './flags/operations.ts';
+import { LockOperations, lockChanges } from './lock/operations.ts';
 
 export type { ChangeFilter, ChangeOperations } from './core/change-operations.ts';
 export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from './core/history.ts';
@@ -11,6 +14,13 @@ export type { ProcessInfo } from './core/identity.ts';
 export type { Authorship, Edit } from './core/journal.ts';
 export type { Listing, Problem } from './core/listing.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
+export type { ElectionInfo, ElectionList, LeaderOperations } from './election/operations.ts';
+export type { FlagEvaluation, FlagExport, FlagInfo } from './flags/flag-info.ts';
+export type { EvaluatorInfo, FlagChangeOptions, FlagFilter, FlagHistoryOptions, FlagList, FlagOperations } from './flags/operations.ts';
+export type { FlagDifference, FlagImport, FlagImportOptions } from './flags/project.ts';
+export type { DeadlockStep } from './lock/deadlocks.ts';
+export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
+export type { Contender, QueueFilter, RemoveOptions } from './waitlist/queues.ts';
 
 export interface OperationsOptions {
   /** Author of the changes that name none. Default: none. */
@@ -19,6 +29,9 @@ export interface OperationsOptions {
 
 /** Questions and changes for each recipe. All results are plain data for `JSON.stringify`. Created by {@link operations}. */
 export interface Operations {
+  readonly locks: LockOperations;
+  readonly leaders: LeaderOperations;
+  readonly flags: FlagOperations;
   readonly changes: ChangeOperations;
 }
 
@@ -40,6 +53,9 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   rejectUnknownOptions(operationsOptions, options);
   const operator = { client, by: authorshipIn(options).by };
   return {
-    changes: new ChangeOperations(operator, []),
+    locks: new LockOperations(operator),
+    leaders: new LeaderOperations(operator),
+    flags: new FlagOperations(operator),
+    changes: new ChangeOperations(operator, [flagChanges, lockChanges]),
   };
 }

@@ -46,19 +46,38 @@ export interface Survey<T> {
 
 /** Largest record that a list parses. */
 const recordBytesMax = 512 * 1_024;
+const depthMax = 200;
 /** Shortest time between two values of a feed. */
 const paceMs = 100;
 /** Interval at which a feed without a view checks that the store answers. */
 const heartbeatMs = 5_000;
 
+/** Returns whether a list reads a record. Adds a problem if it is too large, or nested too deeply for `JSON.stringify`. */
+export function isReadable({ key, valueBytes }: KeyValue, problems: Problem[]): boolean {
+  const isLarge = valueBytes.length > recordBytesMax;
+  if (!isLarge && !isTooDeep(valueBytes)) return true;
+  const fault = isLarge ? `has ${valueBytes.length} bytes, and a list reads at most ${recordBytesMax}` : `has more than ${depthMax} levels`;
+  problems.push({ code: 'too-large', key, message: `the value ${fault}: correct or delete the key` });
+  return false;
+}
+
+function isTooDeep(json: Uint8Array): boolean {
+  if (json.length <= depthMax) return false;
+  let depth = 0;
+  for (const [token] of Buffer.from(json)
+    .toString('latin1')
+    .matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"?|[[\]{}]/gs)) {
+    if (token === '[' || token === '{') depth++;
+    else if (token === ']' || token === '}') depth--;
+    if (depth > depthMax) return true;
+  }
+  return false;
+}
+
 /** Parses a JSON record with `read`. If the record is too large or `read` throws, adds a problem and returns undefined. */
 export function parseRecord<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T): T | undefined {
-  const { key, valueBytes } = kv;
-  if (valueBytes.length > recordBytesMax) {
-    const message = `the value has ${valueBytes.length} bytes, and a list reads at most ${recordBytesMax}: correct or delete the key`;
-    problems.push({ code: 'too-large', key, message });
-    return undefined;
-  }
+  if (!isReadable(kv, problems)) return undefined;
+  const { key } = kv;
   let reason = 'the value is not JSON';
   try {
     const json = parseJson(kv.value);

@@ -6,6 +6,8 @@ export interface FlagChange {
   readonly at: Date;
   /** Author, if specified. */
   readonly by: string | undefined;
+  /** Reason, if specified. */
+  readonly reason?: string | undefined;
   /** Definition that was set; undefined for other changes. */
   readonly flag: FlagDefinition | undefined;
 }
@@ -15,6 +17,7 @@ interface StoredChange {
   readonly did: FlagChange['did'];
   readonly at: string;
   readonly by?: string | undefined;
+  readonly reason?: string | undefined;
   readonly flag?: unknown;
 }
 
@@ -36,13 +39,19 @@ export function withChange(record: string | undefined, change: StoredChange): st
 
 /** Returns the changes of a record, newest first. */
 export function changesIn(record: string | undefined): readonly FlagChange[] {
-  return storedIn(record).map(({ did, at, by, flag }) => ({ did, at: new Date(at), by, flag: flag as FlagDefinition | undefined }));
+  return storedIn(record).map(({ did, at, by, reason, flag }) => ({
+    did,
+    at: new Date(at),
+    by,
+    reason,
+    flag: flag as FlagDefinition | undefined,
+  }));
 }
 
 function storedIn(record: string | undefined): readonly StoredChange[] {
   try {
     const changes: unknown = JSON.parse(record ?? '[]');
-    return Array.isArray(changes) ? changes : [];
+    return Array.isArray(changes) ? changes.filter((change) => typeof change === 'object' && change !== null) : [];
   } catch {
     // Someone has damaged the record by hand. That must not block a kill switch.
     return [];

@@ -1,3 +1,4 @@
+import type { JsonValue } from '@conclave/sdk';
 import type { FeatureFlag, FlagdCore } from '@openfeature/flagd-core';
 import type { StoredKey } from '../core/key-store.ts';
 import type { FlagContext } from './flag-definition.ts';
@@ -115,6 +116,22 @@ export class FlagSet {
       compiled.get(name)?.onFault(String(error));
       return { value: defaultValue, reason: 'ERROR', errorCode: 'GENERAL', errorMessage: String(error), flagMetadata: {} };
     }
+  }
+
+  canEvaluate(name: string): boolean {
+    return this.#init.compiled.has(name);
+  }
+
+  /** Evaluates a flag of any type. The value is undefined if callers get their default values. Never throws. */
+  evaluate(name: string, context: FlagContext, wall: () => number): FlagDetails<JsonValue | undefined> {
+    const [first] = this.#init.compiled.get(name)?.flag.variants.values() ?? [];
+    return this.answer<JsonValue | undefined>(
+      first === undefined ? 'boolean' : (typeof first as AnswerType),
+      name,
+      undefined,
+      context,
+      wall,
+    );
   }
 
   /** Returns the variant for a context, or undefined if callers get their default values. */

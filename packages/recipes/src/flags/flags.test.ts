@@ -76,7 +76,10 @@ onEveryTarget('flags', (target) => {
     expect(shop.boolean('new-checkout', false)).toBe(true);
     await store.put(`${home}/kill/new-checkout`, '');
     await eventually('the flag is killed', () => !shop.boolean('new-checkout', false));
-    await expect(shop.kill('new-chekout')).rejects.toMatchObject({ code: 'invalid-argument', message: 'shop has no flag "new-chekout"' });
+    await expect(shop.kill('new-chekout')).rejects.toMatchObject({
+      code: 'invalid-argument',
+      message: 'shop has no flag "new-chekout": did you mean "new-checkout"?',
+    });
   });
 
   test('can be killed without waiting for many concurrent changes', async () => {

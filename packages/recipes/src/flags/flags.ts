@@ -1,20 +1,21 @@
-import { ConclaveError, type Feed, Gate, type JsonValue, KnownOptions, type Namespace, prefix, withCaller } from '@conclave/sdk';
+import { ConclaveError, type Feed, Gate, type JsonValue, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
-import { compareAndSwap } from '../core/compare-and-swap.ts';
-import { invalidArgument } from '../core/errors.ts';
-import { parseJson } from '../core/json-text.ts';
-import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../core/key-store.ts';
+import { type Authorship, authorshipIn, authorshipNames } from '../core/journal.ts';
+import type { StoredKey } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';
-import type { Evaluator } from './evaluator.ts';
-import { changesIn, type FlagChange, withChange } from './flag-change.ts';
+import { changesIn, type FlagChange } from './flag-change.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
+import type { FlagFile } from './flag-file.ts';
+import { exportOf, type FlagExport, type FlagInfo, flagsIn } from './flag-info.ts';
 import { FlagReader } from './flag-reader.ts';
-import type { FlagIssue, FlagSet } from './flag-set.ts';
-import type { FlagKeyKind, FlagLayout } from './layout.ts';
+import type { FlagDetails, FlagIssue, FlagSet } from './flag-set.ts';
+import { type FlagEditOptions, type FlagImport, type FlagImportOptions, Project, type ProjectInit } from './project.ts';
 
-export interface FlagWriteOptions {
-  /** Author of the change, shown by `history`. Default: none. */
-  readonly by?: string | undefined;
+export interface FlagWriteOptions extends Authorship, FlagEditOptions {}
+
+export interface FlagRollBackOptions extends FlagWriteOptions {
+  /** Revision whose definition is restored. Default: the one before the last change of the definition. */
+  readonly to?: bigint | number | string | undefined;
 }
 
 /** State of the flags of a project. */
@@ -34,38 +35,19 @@ export interface FlagPreview {
   readonly variant: string | undefined;
 }
 
-const writeOptions = new KnownOptions<FlagWriteOptions>('a change of a flag', { by: true });
-const definitionFields = new KnownOptions<FlagDefinition>('a flag', {
-  state: true,
-  variants: true,
-  defaultVariant: true,
-  targeting: true,
-  metadata: true,
-});
+const writeNames = { ...authorshipNames, ifRevision: true } as const;
+const writeOptions = new KnownOptions<FlagWriteOptions>('a change of a flag', writeNames);
+const rollBackOptions = new KnownOptions<FlagRollBackOptions>('rollBack', { ...writeNames, to: true });
+const importOptions = new KnownOptions<Authorship & FlagImportOptions>('import', { ...writeNames, preview: true, prune: true });
 
-interface FlagsInit {
-  readonly client: Namespace;
-  readonly project: string;
-  readonly layout: FlagLayout;
-  readonly evaluator: Evaluator;
-  readonly store: KeyStore;
+interface FlagsInit extends ProjectInit {
   readonly present: LiveValue<FlagSet>;
   readonly state: LiveValue<FlagsState>;
+  /** Returns whether the flags have come from the store or the cache. */
+  isLoaded(): boolean;
   /** Resolves once a revision is in use, or cannot be read. */
   reach(revision: bigint): Promise<void>;
   close(): Promise<void>;
-}
-
-/** Computes the keys to write from the current ones. */
-type Plan = (keys: readonly StoredKey[]) => Writes;
-
-/** Change of one flag or evaluator. */
-interface Change {
-  readonly kind: Exclude<FlagKeyKind, 'kill'>;
-  readonly name: string;
-  readonly did: FlagChange['did'];
-  readonly definition?: unknown;
-  readonly by: string | undefined;
 }
 
 /**
@@ -90,6 +72,7 @@ interface Change {
  */
 export class Flags extends FlagReader implements AsyncDisposable {
   readonly #init: FlagsInit;
+  readonly #project: Project;
   /** The changes of a process run one after another, so that they do not conflict. */
   readonly #writing = new Gate(1);
 
@@ -100,6 +83,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
       () => init.client.runtime.wall(),
     );
     this.#init = init;
+    this.#project = new Project(init);
   }
 
   /** @internal */
@@ -109,14 +93,30 @@ export class Flags extends FlagReader implements AsyncDisposable {
 
   /** @internal */
   get project(): string {
-    return this.#init.project;
+    return this.#init.name;
+  }
+
+  /** @internal */
+  get isLoaded(): boolean {
+    return this.#init.isLoaded();
+  }
+
+  /** @internal Evaluates flags of any type at one point in time. A value is undefined if callers get their default values. */
+  evaluateAll(context: FlagContext, isWanted: (name: string) => boolean): ReadonlyMap<string, FlagDetails<JsonValue | undefined>> {
+    const [set, at] = [this.#init.present.value, this.#init.client.runtime.wall()];
+    return new Map(
+      [...set.versions.keys()]
+        .filter(isWanted)
+        .sort()
+        .map((name) => [name, set.evaluate(name, context, () => at)]),
+    );
   }
 
   /**
    * @internal Emits the flags as JSON for evaluators in other processes, by name: the current ones, then those after each change.
    */
   definitions(): Feed<ReadonlyMap<string, string>> {
-    return this.#init.present.feed(this.#init.client, (set) => set.definitions(this.#init.project));
+    return this.#init.present.feed(this.#init.client, (set) => set.definitions(this.project));
   }
 
   /** Current state: whether the flags are up to date, and the invalid keys. */
@@ -148,6 +148,20 @@ export class Flags extends FlagReader implements AsyncDisposable {
   }
 
   /**
+   * Returns all flags, sorted by name, and with a context what it gets.
+   *
+   * @example
+   * ```ts
+   * const shop = await flags(client, 'shop');
+   * for (const { name, state, evaluation } of shop.list({ targetingKey: 'ada' })) console.log(name, state, evaluation?.value);
+   * ```
+   */
+  list(context?: FlagContext): readonly FlagInfo[] {
+    const { client, name: project, layout, present } = this.#init;
+    return flagsIn({ project, layout, set: present.value }, context, () => client.runtime.wall());
+  }
+
+  /**
    * Validates a flag and writes it. `undefined` removes it. Resolves with the revision, once the flag is in use. A killed flag
    * stays killed.
    *
@@ -155,14 +169,89 @@ export class Flags extends FlagReader implements AsyncDisposable {
    * `conflict`, `unavailable`, `deadline-exceeded`, …
    */
   async set(name: string, flag: FlagDefinition | undefined, options?: FlagWriteOptions): Promise<bigint> {
-    const by = authorIn(options);
-    const key = this.#init.layout.keyOf('flag', name);
-    const text = flag === undefined ? undefined : this.#toText(name, flag);
-    const did = flag === undefined ? 'remove' : 'set';
-    return await this.#change({ kind: 'flag', name, did, definition: flag, by }, (keys) => {
-      if (flag !== undefined) this.#assertValid(name, flag, key, this.#rulesIn(keys, 'evaluator'));
-      return new Map([[key, text]]);
+    return await this.#inTurn(writeOptions, options, this.#project.setter(name, flag));
+  }
+
+  /**
+   * Changes the percentage of a flag, from 0 to 100 in steps of 0.01. Raising it keeps those who had the flag. A flag with two
+   * variants and no rule gets a percentage. Resolves with the revision.
+   *
+   * @throws ConclaveError `invalid-argument` if the flag does not exist, or has a rule without exactly one percentage; `conflict`, …
+   * @example
+   * ```ts
+   * const shop = await flags(client, 'shop');
+   * await shop.set('new-checkout', rollout({ percent: 10 }));
+   * await shop.setPercent('new-checkout', 50, { by: 'ada', reason: 'no errors for a day' });
+   * await shop.rollBack('new-checkout', { by: 'bob' });
+   * console.log(shop.list()[0]?.percent); // 10
+   * ```
+   */
+  async setPercent(name: string, percent: number, options?: FlagWriteOptions): Promise<bigint> {
+    return await this.#inTurn(writeOptions, options, (given) => this.#project.setPercent(name, percent, given));
+  }
+
+  /**
+   * Restores the previous definition of a flag, or the one that it had at a revision. A kill switch stays as it is. Resolves with the
+   * new revision.
+   *
+   * @throws ConclaveError `invalid-argument` if the flag did not exist then, `invalid-value`, `compacted` if neither the store nor
+   * the journal has that definition, `conflict`, …
+   * @example
+   * ```ts
+   * const shop = await flags(client, 'shop');
+   * const good = await shop.set('new-checkout', rollout({ users: ['ada'] }));
+   * await shop.set('new-checkout', rollout({ percent: 100 }));
+   * await shop.rollBack('new-checkout', { to: good });
+   * ```
+   */
+  async rollBack(name: string, options?: FlagRollBackOptions): Promise<bigint> {
+    return await this.#inTurn(rollBackOptions, options, (given) => this.#project.rollBack(name, given));
+  }
+
+  /**
+   * Returns the flags that this process knows as the content of a file of flagd.
+   *
+   * @throws ConclaveError `unavailable` if they are not loaded yet
+   * @example
+   * ```ts
+   * const shop = await flags(client, 'shop');
+   * console.log(JSON.stringify(shop.export().file, undefined, 2));
+   * ```
+   */
+  export(): FlagExport {
+    const { name: project, layout, present } = this.#init;
+    if (!this.isLoaded)
+      throw new ConclaveError({
+        code: 'unavailable',
+        message: `the flags of ${project} are not loaded yet: wait for state.isSynced`,
+        outcome: 'not-applied',
+      });
+    return exportOf({ project, layout, set: present.value });
+  }
+
+  /**
+   * Writes the flags and evaluators of a file of flagd in one transaction, or previews that. Kill switches stay as they are.
+   *
+   * @param file - parsed content, or JSON or YAML as text or bytes
+   * @throws ConclaveError `invalid-argument` if the file cannot be read, `invalid-value` with all invalid flags, `conflict`,
+   * `request-too-large`, …
+   * @example
+   * ```ts
+   * const shop = await flags(client, 'shop');
+   * const file = { flags: { 'new-checkout': rollout({ percent: 10 }) } };
+   * const { revision, differences } = await shop.import(file, { preview: true });
+   * for (const { action, name } of differences) console.log(action, name); // add new-checkout
+   * await shop.import(file, { ifRevision: revision, by: 'ada' });
+   * ```
+   */
+  async import(file: FlagFile | string | Uint8Array, options?: Authorship & FlagImportOptions): Promise<FlagImport> {
+    let differences: FlagImport['differences'] = [];
+    const revision = await this.#inTurn(importOptions, options, async (given) => {
+      const result = await this.#project.import(file, given);
+      ({ differences } = result);
+      return BigInt(result.revision);
     });
+    return { revision: `${revision}`, differences };
   }
 
   /**
@@ -178,24 +267,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
    * ```
    */
   async setEvaluator(name: string, rule: JsonValue | undefined, options?: FlagWriteOptions): Promise<bigint> {
-    const by = authorIn(options);
-    const { evaluator, layout } = this.#init;
-    const key = layout.keyOf('evaluator', name);
-    const did = rule === undefined ? 'remove' : 'set';
-    return await this.#change({ kind: 'evaluator', name, did, definition: rule, by }, (keys) => {
-      const before = this.#rulesIn(keys, 'evaluator');
-      const after = new Map(before);
-      if (rule === undefined) after.delete(name);
-      else after.set(name, rule);
-      const fault = rule === undefined ? undefined : evaluator.faultOfRule(name, after);
-      if (fault !== undefined) throw invalidValue(key, `the evaluator ${name} is invalid: ${fault}`, fault);
-      for (const [flagName, flag] of this.#rulesIn(keys, 'flag')) {
-        // A flag that is already invalid must not block the change.
-        if (!JSON.stringify(flag).includes('$ref') || evaluator.faultOf(flagName, flag as FlagDefinition, before) !== undefined) continue;
-        this.#assertValid(flagName, flag as FlagDefinition, key, after);
-      }
-      return new Map([[key, rule === undefined ? undefined : JSON.stringify(rule)]]);
-    });
+    return await this.#inTurn(writeOptions, options, this.#project.evaluatorSetter(name, rule));
   }
 
   /**
@@ -205,21 +277,12 @@ export class Flags extends FlagReader implements AsyncDisposable {
    * @throws ConclaveError `invalid-argument` if the flag does not exist, `conflict`, `unavailable`, `deadline-exceeded`, …
    */
   async kill(name: string, options?: FlagWriteOptions): Promise<bigint> {
-    const by = authorIn(options);
-    const { layout, project } = this.#init;
-    const [key, flagKey] = [layout.keyOf('kill', name), layout.keyOf('flag', name)];
-    return await this.#switch(name, 'kill', by, (keys) => {
-      // With a misspelt name, the call would succeed without an effect.
-      if (!keys.some((one) => one.key === flagKey)) throw invalidArgument(`${project} has no flag ${JSON.stringify(name)}`);
-      return new Map([[key, by ?? '']]);
-    });
+    return await this.#atOnce(writeOptions, options, (given) => this.#project.kill(name, given));
   }
 
   /** Reverts {@link Flags.kill}. Resolves with the revision. */
   async revive(name: string, options?: FlagWriteOptions): Promise<bigint> {
-    const by = authorIn(options);
-    const key = this.#init.layout.keyOf('kill', name);
-    return await this.#switch(name, 'revive', by, () => new Map([[key, undefined]]));
+    return await this.#atOnce(writeOptions, options, (given) => this.#project.revive(name, given));
   }
 
   /**
@@ -239,8 +302,9 @@ export class Flags extends FlagReader implements AsyncDisposable {
     const key = layout.keyOf('flag', name);
     const before = present.value;
     const others = before.keys.filter((one) => one.key !== key);
-    const changed: StoredKey[] = flag === undefined ? [] : [{ key, value: this.#toText(name, flag), modRevision: 0n }];
-    if (flag !== undefined) this.#assertValid(name, flag, key, this.#rulesIn(before.keys, 'evaluator'));
+    const value = this.#project.writerOf(name, flag)(before.keys.find((one) => one.key === key)?.value);
+    const changed: StoredKey[] = value === undefined ? [] : [{ key, value, modRevision: 0n }];
+    this.#project.assertValid({ keys: new Map(others.map((one) => [one.key, one])) }, new Map([[key, value]]));
     const after = evaluator.read([...others, ...changed]);
     const at = client.runtime.wall();
     return contexts.flatMap((context) => {
@@ -282,77 +346,23 @@ export class Flags extends FlagReader implements AsyncDisposable {
     );
   }
 
-  #change(change: Change, plan: Plan): Promise<bigint> {
-    return this.#writing.pass(() => this.#changeNow(change, plan, this.#init.layout.targets));
+  #inTurn<Options extends Authorship>(
+    known: KnownOptions<Options>,
+    options: Options | undefined,
+    write: (options: Options) => Promise<bigint>,
+  ): Promise<bigint> {
+    return this.#writing.pass(() => this.#atOnce(known, options, write));
   }
 
-  /** Writes the planned keys and a record of the change. */
-  async #changeNow({ kind, name, did, definition, by }: Change, plan: Plan, guarded: Targets): Promise<bigint> {
-    const { client, layout, store, reach } = this.#init;
-    const changesKey = layout.changesKeyOf(kind, name);
-    const withRecord = ({ keys }: Snapshot): Writes => {
-      const record = withChange(keys.get(changesKey)?.value, {
-        did,
-        at: new Date(client.runtime.wall()).toISOString(),
-        by,
-        flag: definition,
-      });
-      return new Map([...plan([...keys.values()].filter(({ key }) => key.startsWith(layout.home))), [changesKey, record]]);
-    };
-    const revision = await compareAndSwap(store, {
-      subject: 'the flags',
-      targets: [prefix(layout.home), changesKey],
-      guarded,
-      plan: withRecord,
-    });
-    await reach(revision);
+  /** Writes, and waits until the change is in use. */
+  async #atOnce<Options extends Authorship>(
+    known: KnownOptions<Options>,
+    options: Options | undefined,
+    write: (options: Options) => Promise<bigint>,
+  ): Promise<bigint> {
+    rejectUnknownOptions(known, options as Options);
+    const revision = await write({ ...options, ...authorshipIn(options) } as Options);
+    await this.#init.reach(revision);
     return revision;
   }
-
-  /** Writes or deletes a kill switch. Neither waits for other changes nor conflicts with changes of other flags. */
-  async #switch(name: string, did: 'kill' | 'revive', by: string | undefined, plan: Plan): Promise<bigint> {
-    return await this.#changeNow({ kind: 'flag', name, did, by }, plan, [this.#init.layout.changesKeyOf('flag', name)]);
-  }
-
-  /** Parses all flags or evaluators. Skips invalid JSON. */
-  #rulesIn(keys: readonly StoredKey[], wanted: FlagKeyKind): ReadonlyMap<string, unknown> {
-    const found = new Map<string, unknown>();
-    for (const { key, value } of keys) {
-      const [kind, name] = this.#init.layout.parse(key) ?? [];
-      if (kind !== wanted || name === undefined) continue;
-      try {
-        found.set(name, parseJson(value));
-      } catch {
-        // Reported in `state.issues`.
-      }
-    }
-    return found;
-  }
-
-  #toText(name: string, flag: FlagDefinition): string {
-    if (typeof flag !== 'object' || flag === null) throw invalidArgument(`the flag ${name} must be an object with state and variants`);
-    rejectUnknownOptions(definitionFields, flag);
-    try {
-      return JSON.stringify(flag);
-    } catch (error) {
-      throw invalidArgument(`the flag ${name} cannot be converted to JSON: ${(error as Error).message}`);
-    }
-  }
-
-  #assertValid(name: string, flag: FlagDefinition, key: string, evaluators: ReadonlyMap<string, unknown>): void {
-    const fault = this.#init.evaluator.faultOf(name, flag, evaluators);
-    if (fault !== undefined) throw invalidValue(key, `the flag ${name} would be invalid: ${fault}`, fault);
-  }
-}
-
-function authorIn(options: FlagWriteOptions | undefined): string | undefined {
-  rejectUnknownOptions(writeOptions, options ?? {});
-  const by = options?.by;
-  if (by !== undefined && typeof by !== 'string') throw invalidArgument(`by must be text, not ${typeof by}`);
-  return by;
-}
-
-function invalidValue(key: string, message: string, fault: string): ConclaveError<'invalid-value'> {
-  const details = { key, issues: [{ message: fault }] };
-  return new ConclaveError({ code: 'invalid-value', message: `nothing was written: ${message}`, outcome: 'not-applied', details });
 }

@@ -1,10 +1,23 @@
 import { type KeyRange, prefix } from '@conclave/sdk';
-import { assertName, nameInKey } from '../core/arguments.ts';
+import { assertName, nameInKey, namePart } from '../core/arguments.ts';
 
 /** Kinds of keys that affect the values of flags. */
 export type FlagKeyKind = 'flag' | 'evaluator' | 'kill';
 
 const kinds: readonly FlagKeyKind[] = ['flag', 'evaluator', 'kill'];
+
+/** Common prefix of all projects. Ends with the version of the format. */
+export const flagsRoot = 'conclave/flags/1/';
+
+/** Splits a key below {@link flagsRoot}. Returns undefined if it names no project; `kind` is undefined if it is unknown. */
+export function placeOf(key: string): { project: string; scope: string; kind: FlagKeyKind | undefined; name: string } | undefined {
+  const [, part] = (key.startsWith(flagsRoot) && /^([^/]+)\//.exec(key.slice(flagsRoot.length))) || [];
+  const project = part?.replaceAll(/%2F|%25/g, decodeURIComponent);
+  if (project === undefined || namePart(project) !== part) return undefined;
+  const layout = new FlagLayout(project);
+  const [kind, name = ''] = layout.parse(key) ?? [];
+  return { project, scope: layout.scope, kind, name };
+}
 
 /**
  * Keys of a project: `conclave/flags/1/<project>/<kind>/<name>`. The name comes last and needs no escapes. Records of changes
@@ -13,17 +26,21 @@ const kinds: readonly FlagKeyKind[] = ['flag', 'evaluator', 'kill'];
 export class FlagLayout {
   /** Prefix of all keys that affect the values of flags. */
   readonly home: string;
-  readonly #changes: string;
+  /** Prefix of the records of changes. */
+  readonly changes: string;
+  /** Part of the journal. */
+  readonly scope: string;
 
   constructor(project: string) {
     const name = nameInKey(project, 'project');
-    this.home = `conclave/flags/1/${name}/`;
-    this.#changes = `conclave/flag-changes/1/${name}/`;
+    this.home = `${flagsRoot}${name}/`;
+    this.scope = `flags/${name}`;
+    this.changes = `conclave/flag-changes/1/${name}/`;
   }
 
   /** Ranges that contain all keys written by changes of the project. */
   get targets(): readonly KeyRange[] {
-    return [prefix(this.home), prefix(this.#changes)];
+    return [prefix(this.home), prefix(this.changes)];
   }
 
   keyOf(kind: FlagKeyKind, name: string): string {
@@ -33,7 +50,7 @@ export class FlagLayout {
 
   /** Returns the key of the record of changes of a flag or an evaluator. */
   changesKeyOf(kind: Exclude<FlagKeyKind, 'kill'>, name: string): string {
-    return `${this.#changes}${kind}/${name}`;
+    return `${this.changes}${kind}/${name}`;
   }
 
   /** Splits a key into kind and name. Returns undefined if the kind is unknown. */

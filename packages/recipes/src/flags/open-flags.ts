@@ -1,5 +1,5 @@
 import { type JsonValue, KnownOptions, type Namespace, prefix, withCaller } from '@conclave/sdk';
-import { rejectUnknownOptions } from '../core/arguments.ts';
+import { assertStart, rejectUnknownOptions, type StartOptions, startNames } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { Following } from '../core/following.ts';
@@ -14,7 +14,7 @@ import type { FlagSet } from './flag-set.ts';
 import { Flags, type FlagsState } from './flags.ts';
 import { FlagLayout } from './layout.ts';
 
-export interface FlagsOptions {
+export interface FlagsOptions extends StartOptions {
   /**
    * Path of a file for the last known flags, so that a program can start while the store is down. Default: none. A start then
    * waits for the store.
@@ -28,13 +28,14 @@ export interface FlagsOptions {
   readonly fixed?: Readonly<Record<string, NonNullable<JsonValue> | FlagDefinition>> | undefined;
 }
 
-const flagsOptions = new KnownOptions<FlagsOptions>('flags', { cache: true, fixed: true });
+const flagsOptions = new KnownOptions<FlagsOptions>('flags', { ...startNames, cache: true, fixed: true });
 
 /**
  * Loads the feature flags of a project and follows their changes. Flags are JSON in the format of flagd, and are evaluated in
  * this process.
  *
- * With `cache`, and a client connected with `lazy`, a program can start while the store is down.
+ * With `cache` or `lazy`, and a client connected with `lazy`, a program can start while the store is down. Without a cache, callers
+ * get their default values until it is back.
  *
  * @throws ConclaveError `deadline-exceeded` if the store does not answer and there is no cache, `invalid-argument`,
  * `permission-denied`, …
@@ -50,7 +51,8 @@ export function flags(client: Namespace | undefined, project: string, options: F
 
 async function openFlags(client: Namespace | undefined, project: string, options: FlagsOptions): Promise<Flags> {
   rejectUnknownOptions(flagsOptions, options);
-  const { cache, fixed } = options ?? {};
+  const { cache, fixed, timeoutMs, signal, lazy } = options ?? {};
+  assertStart({ timeoutMs, signal, lazy });
   if ((client === undefined || client === null) && fixed === undefined)
     throw invalidArgument('flags needs the client returned by connect, or the option fixed');
   const layout = new FlagLayout(project);
@@ -61,9 +63,11 @@ async function openFlags(client: Namespace | undefined, project: string, options
   const state = new LiveValue<FlagsState>({ isSynced: fixed !== undefined, issues: [] });
   const lastGood = cache === undefined || fixed !== undefined ? undefined : new LastGood(cache, namespace.runtime);
   const subject = `the flags of ${project}`;
+  let isLoaded = fixed !== undefined;
   const take = (keys: readonly StoredKey[]): FlagSet => {
     const set = evaluator.read(keys);
     evaluator.report(set);
+    isLoaded = true;
     present.set(set);
     state.set({ ...state.value, issues: set.issues });
     return set;
@@ -96,10 +100,22 @@ async function openFlags(client: Namespace | undefined, project: string, options
     fixed === undefined
       ? etcdStore(namespace)
       : memoryStore(({ keys }) => take([...keys.values()].filter(({ key }) => key.startsWith(layout.home))));
-  const opened = new Flags({ client: namespace, project, layout, evaluator, store, present, state, reach, close });
+  const opened = new Flags({
+    client: namespace,
+    name: project,
+    layout,
+    evaluator,
+    store,
+    isFixed: fixed !== undefined,
+    present,
+    state,
+    isLoaded: () => isLoaded,
+    reach,
+    close,
+  });
   try {
     const cached = await lastGood?.read(subject, (text) => take(parseKeys(layout.home, text)));
-    if (fixed === undefined) await following.open({ cachePath: cached && lastGood?.path });
+    if (fixed === undefined) await following.open({ timeoutMs, signal, lazy, cachePath: cached && lastGood?.path });
     for (const [name, flag] of Object.entries(fixed ?? {})) await opened.set(name, isDefinition(flag) ? flag : always(flag));
   } catch (error) {
     await close();

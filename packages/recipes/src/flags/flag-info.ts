@@ -1,0 +1,93 @@
+import type { JsonValue } from '@conclave/sdk';
+import type { Problem } from '../core/listing.ts';
+import type { FlagContext, FlagDefinition } from './flag-definition.ts';
+import { type FlagFile, toFlagFile } from './flag-file.ts';
+import type { FlagSet } from './flag-set.ts';
+import type { FlagLayout } from './layout.ts';
+import { contentOf } from './project.ts';
+import { percentOf } from './rollout.ts';
+
+/** Flag as it is stored. */
+export interface FlagInfo {
+  readonly project: string;
+  readonly name: string;
+  /** With any other state than `enabled`, callers get their default values. */
+  readonly state: 'enabled' | 'disabled' | 'killed' | 'invalid';
+  /** Null if the flag cannot be evaluated. */
+  readonly definition: FlagDefinition | null;
+  /** Share of the variant that is on; null unless `setPercent` can change it. */
+  readonly percent: number | null;
+  /** Author or note in the kill switch. */
+  readonly killedBy: string | null;
+  /** Fault of the flag, which may still be in use. */
+  readonly issue: string | null;
+  /** Revision of the last change of the definition. */
+  readonly revision: string;
+  /** Result for the context that was passed; null without one. */
+  readonly evaluation: FlagEvaluation | null;
+}
+
+/** Result of a flag for a context. */
+export interface FlagEvaluation {
+  /** Null if the caller gets its default value. */
+  readonly value: JsonValue;
+  readonly variant: string | null;
+  /** `STATIC`, `TARGETING_MATCH`, `DEFAULT`, `DISABLED` or `ERROR`. */
+  readonly reason: string;
+}
+
+/** Flags of a project in the format of flagd. */
+export interface FlagExport {
+  /** Killed flags are disabled in it. */
+  readonly file: FlagFile;
+  /** Keys that are left out, because they are invalid. */
+  readonly problems: readonly Problem[];
+}
+
+interface Subject {
+  readonly project: string;
+  readonly layout: FlagLayout;
+  readonly set: FlagSet;
+}
+
+/** Returns the flags, sorted by name. */
+export function flagsIn({ project, layout, set }: Subject, context: FlagContext | undefined, wall: () => number): FlagInfo[] {
+  const keys = new Map(set.keys.map((one) => [one.key, one]));
+  const issues = new Map(set.issues.map(({ key, reason }) => [key, reason]));
+  const { flag: definitions } = contentOf(
+    layout,
+    set.keys.map(({ key, value }) => [key, value]),
+  );
+  return [...set.versions.keys()].sort().map((name): FlagInfo => {
+    const key = `${layout.home}flag/${name}`;
+    const kill = keys.get(`${layout.home}kill/${name}`);
+    const definition = set.canEvaluate(name) ? ((definitions.get(name) as FlagDefinition | undefined) ?? null) : null;
+    const { value = null, variant = null, reason = 'ERROR' } = context === undefined ? {} : set.evaluate(name, context, wall);
+    return {
+      project,
+      name,
+      state: kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled',
+      definition,
+      percent: definition && percentOf(definition),
+      killedBy: kill?.value.slice(0, 1_000) || null,
+      issue: issues.get(key) ?? null,
+      revision: `${keys.get(key)?.modRevision}`,
+      evaluation: context === undefined ? null : { value, variant, reason },
+    };
+  });
+}
+
+/** Leaves out flags with faults, because flagd would refuse the whole file. */
+export function exportOf({ layout, set }: Subject): FlagExport {
+  const faulty = set.issues.filter(({ key }) => layout.parse(key)?.[0] !== 'kill');
+  const [left, keys] = [new Set(faulty.map(({ key }) => key)), new Set(set.keys.map(({ key }) => key))];
+  const { flag, evaluator } = contentOf(
+    layout,
+    set.keys.flatMap(({ key, value }) => (left.has(key) ? [] : [[key, value]])),
+  );
+  const shown = [...flag].map(
+    ([name, one]) => [name, keys.has(`${layout.home}kill/${name}`) ? { ...(one as object), state: 'DISABLED' } : one] as const,
+  );
+  const problems = faulty.map(({ key, reason }): Problem => ({ code: 'invalid-value', key, message: reason }));
+  return { file: toFlagFile({ flag: new Map(shown), evaluator }), problems };
+}

@@ -1,0 +1,264 @@
+import {
+  type Feed,
+  type JsonValue,
+  type KeyValue,
+  KnownOptions,
+  type Logger,
+  type Namespace,
+  prefix,
+  type RequestOptions,
+} from '@conclave/sdk';
+import { nearest, rejectUnknownOptions } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
+import {
+  type Change,
+  type ChangeList,
+  type ChangeSource,
+  followHistory,
+  type HistoryOptions,
+  type HistoryQuery,
+  historyNames,
+  readHistory,
+} from '../core/history.ts';
+import { authorshipIn } from '../core/journal.ts';
+import { etcdStore } from '../core/key-store.ts';
+import { followSurvey, isReadable, type Listing, type Problem, readSurvey, type Survey } from '../core/listing.ts';
+import { type Changed, type ChangeOptions, changeNames, type Operator, requestNames, requestOptions } from '../core/operator.ts';
+import { holdingTime } from '../core/time.ts';
+import { Evaluator } from './evaluator.ts';
+import type { FlagContext, FlagDefinition } from './flag-definition.ts';
+import type { FlagFile } from './flag-file.ts';
+import { exportOf, type FlagExport, type FlagInfo, flagsIn } from './flag-info.ts';
+import type { FlagRollBackOptions } from './flags.ts';
+import { FlagLayout, flagsRoot, placeOf } from './layout.ts';
+import { contentOf, type FlagEditOptions, type FlagImport, type FlagImportOptions, flagSource, Project } from './project.ts';
+
+export interface FlagFilter {
+  /** Default: all projects. */
+  readonly project?: string | undefined;
+  /** Evaluates each flag for this context. Default: none. */
+  readonly context?: FlagContext | undefined;
+}
+
+/** Rule that flags refer to as `{ "$ref": name }`. */
+export interface EvaluatorInfo {
+  readonly project: string;
+  readonly name: string;
+  readonly rule: JsonValue;
+}
+
+export interface FlagList extends Listing {
+  /** Sorted by project and name. */
+  readonly flags: readonly FlagInfo[];
+  readonly evaluators: readonly EvaluatorInfo[];
+}
+
+export interface FlagHistoryOptions extends HistoryOptions {
+  /** Lists only the changes of this flag or evaluator. Default: all of the project. */
+  readonly name?: string | undefined;
+}
+
+export interface FlagChangeOptions extends ChangeOptions, FlagEditOptions {}
+
+export const flagChanges: ChangeSource = {
+  ...flagSource(),
+  undo: async (client, undo) => await (await projectOf(client, undo.subject)).undo(undo),
+};
+
+/** Faults are part of the answers, so they cause no warnings. */
+const quiet: Logger = { debug() {}, info() {}, warn() {}, error() {} };
+
+const filterNames = { project: true, context: true } as const;
+const listOptions = new KnownOptions<FlagFilter & RequestOptions>('flags.list', { ...filterNames, ...requestNames });
+const watchOptions = new KnownOptions<FlagFilter>('flags.watch', filterNames);
+const historyOptions = new KnownOptions<FlagHistoryOptions & RequestOptions>('flags.history', {
+  ...historyNames,
+  ...requestNames,
+  name: true,
+});
+const watchHistoryOptions = new KnownOptions<FlagHistoryOptions>('flags.watchHistory', { ...historyNames, name: true });
+const editNames = { ...changeNames, ifRevision: true } as const;
+const editOptions = new KnownOptions<FlagChangeOptions>('a change of a flag', editNames);
+const rollBackOptions = new KnownOptions<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...editNames, to: true });
+const importOptions = new KnownOptions<ChangeOptions & FlagImportOptions>('flags.import', { ...editNames, preview: true, prune: true });
+
+/**
+ * Feature flags of all projects. The changes are those of {@link Flags}, with the project as the first argument. They reject with
+ * `invalid-value` for an invalid flag, `invalid-argument` for an unknown one, and `conflict` for `ifRevision`.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const ops = operations(client, { by: 'ada' });
+ * await ops.flags.setEvaluator('shop', 'staff', { ends_with: [{ var: 'email' }, '@example.com'] });
+ * await ops.flags.set('shop', 'new-checkout', rollout({ percent: 10 }));
+ * await ops.flags.setPercent('shop', 'new-checkout', 50);
+ * await ops.flags.rollBack('shop', 'new-checkout');
+ * await ops.flags.kill('shop', 'new-checkout', { reason: 'payments fail' });
+ * await ops.flags.revive('shop', 'new-checkout');
+ *
+ * const { flags: all } = await ops.flags.list({ project: 'shop', context: { targetingKey: 'eve' } });
+ * for (const { name, state, percent, evaluation } of all) console.log(name, state, percent, evaluation?.value);
+ * for (const { at, by, action } of (await ops.flags.history('shop')).changes) console.log(at, by, action);
+ * ops.flags.watch().subscribe((now) => console.log(now.flags.length)).unsubscribe();
+ * ops.flags.watchHistory('shop').subscribe((now) => console.log(now.changes.length)).unsubscribe();
+ *
+ * const { file } = await ops.flags.export('shop');
+ * console.log((await ops.flags.import('staging', file, { preview: true })).differences.length); // 2
+ * await ops.flags.remove('shop', 'new-checkout');
+ * ```
+ */
+export class FlagOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /** Returns the flags, and with a context what it gets. @throws ConclaveError `unavailable`, `deadline-exceeded`, … */
+  async list(options: FlagFilter & RequestOptions = {}): Promise<FlagList> {
+    rejectUnknownOptions(listOptions, options);
+    return await readSurvey(this.#operator.client, this.#survey(options), options);
+  }
+
+  /** Emits the result of `list`, and again after each change. */
+  watch(options: FlagFilter = {}): Feed<FlagList> {
+    rejectUnknownOptions(watchOptions, options);
+    return followSurvey(this.#operator.client, this.#survey(options));
+  }
+
+  /** Returns the latest changes of a project, newest first. `changes.undo` takes their revisions. */
+  async history(project: string, options: FlagHistoryOptions & RequestOptions = {}): Promise<ChangeList> {
+    rejectUnknownOptions(historyOptions, options);
+    return await readHistory(this.#operator.client, queryOf(project, options), options);
+  }
+
+  /** Emits the result of `history`, and again after each change. */
+  watchHistory(project: string, options: FlagHistoryOptions = {}): Feed<ChangeList> {
+    rejectUnknownOptions(watchHistoryOptions, options);
+    return followHistory(this.#operator.client, queryOf(project, options));
+  }
+
+  /** Returns the flags of a project as the content of a file of flagd. @throws ConclaveError `invalid-argument` if it has none */
+  async export(project: string, options: RequestOptions = {}): Promise<FlagExport & Listing> {
+    rejectUnknownOptions(requestOptions, options);
+    const { client } = this.#operator;
+    const layout = new FlagLayout(project);
+    // An export must be complete, so a missing permission is an error here.
+    const { revision, keys } = await etcdStore(client).read([prefix(layout.home)], options);
+    if (keys.size === 0) {
+      const meant = nearest(
+        project,
+        (await this.list(options)).flags.map((flag) => flag.project),
+      );
+      throw invalidArgument(`the project ${project} has no flags${meant === undefined ? '' : `: did you mean "${meant}"?`}`);
+    }
+    const set = (await evaluatorOf(client, layout)).read([...keys.values()]);
+    return { ...exportOf({ project, layout, set }), revision: `${revision}`, isSynced: true };
+  }
+
+  /** Writes the flags and evaluators of a file of flagd in one transaction, or previews that. */
+  async import(
+    project: string,
+    file: FlagFile | string | Uint8Array,
+    options: ChangeOptions & FlagImportOptions = {},
+  ): Promise<FlagImport> {
+    rejectUnknownOptions(importOptions, options);
+    const { client, by } = this.#operator;
+    return await (await projectOf(client, project)).import(file, { ...options, ...authorshipIn(options, by) });
+  }
+
+  /** Creates or replaces a flag. */
+  async set(project: string, name: string, flag: FlagDefinition, options: FlagChangeOptions = {}): Promise<Changed> {
+    return await this.#change(project, editOptions, options, (flags, given) => flags.setter(name, flag ?? null)(given));
+  }
+
+  remove(project: string, name: string, options: FlagChangeOptions = {}): Promise<Changed> {
+    return this.#change(project, editOptions, options, (flags, given) => flags.remove(name, given));
+  }
+
+  /** Writes a rule that flags share. `undefined` removes it. */
+  setEvaluator(project: string, name: string, rule: JsonValue | undefined, options: FlagChangeOptions = {}): Promise<Changed> {
+    return this.#change(project, editOptions, options, (flags, given) => flags.evaluatorSetter(name, rule)(given));
+  }
+
+  /** Changes the percentage of a flag. Raising it keeps those who had the flag. */
+  setPercent(project: string, name: string, percent: number, options: FlagChangeOptions = {}): Promise<Changed> {
+    return this.#change(project, editOptions, options, (flags, given) => flags.setPercent(name, percent, given));
+  }
+
+  /** Makes all callers get their default values. */
+  kill(project: string, name: string, options: FlagChangeOptions = {}): Promise<Changed> {
+    return this.#change(project, editOptions, options, (flags, given) => flags.kill(name, given));
+  }
+
+  revive(project: string, name: string, options: FlagChangeOptions = {}): Promise<Changed> {
+    return this.#change(project, editOptions, options, (flags, given) => flags.revive(name, given, true));
+  }
+
+  /** Restores the previous definition of a flag, or the one that it had at the revision `to`. */
+  rollBack(project: string, name: string, options: FlagChangeOptions & FlagRollBackOptions = {}): Promise<Changed> {
+    return this.#change(project, rollBackOptions, options, (flags, given) => flags.rollBack(name, given));
+  }
+
+  async #change<Options extends ChangeOptions>(
+    project: string,
+    known: KnownOptions<Options>,
+    options: Options,
+    write: (flags: Project, options: Options) => Promise<bigint>,
+  ): Promise<Changed> {
+    rejectUnknownOptions(known, options);
+    const { client, by } = this.#operator;
+    return { revision: `${await write(await projectOf(client, project), { ...options, ...authorshipIn(options, by) })}` };
+  }
+
+  #survey({ project: only, context }: FlagFilter): Survey<Pick<FlagList, 'flags' | 'evaluators'>> {
+    if (context !== undefined && (typeof context !== 'object' || context === null || Array.isArray(context)))
+      throw invalidArgument("context must be an object, such as { targetingKey: 'ada' }");
+    const { client } = this.#operator;
+    /** Evaluators by project. They keep the flags that they have compiled. */
+    const known = new Map<string, Evaluator>();
+    const build = async (kvs: readonly KeyValue[], problems: Problem[]): Promise<Pick<FlagList, 'flags' | 'evaluators'>> => {
+      const byProject = new Map<string, KeyValue[]>();
+      for (const kv of kvs) {
+        const project = placeOf(kv.key)?.project;
+        if (project === undefined) problems.push({ code: 'invalid-value', key: kv.key, message: 'the key names no project: delete it' });
+        else if (isReadable(kv, problems) && byProject.get(project)?.push(kv) === undefined) byProject.set(project, [kv]);
+      }
+      const [flags, evaluators]: [FlagInfo[], EvaluatorInfo[]] = [[], []];
+      for (const [project, keys] of [...byProject].sort(([one], [other]) => (one < other ? -1 : 1))) {
+        const layout = new FlagLayout(project);
+        const evaluator = known.get(project) ?? (await evaluatorOf(client, layout));
+        known.set(project, evaluator);
+        const set = evaluator.read(keys);
+        for (const { key, reason } of set.issues) problems.push({ code: 'invalid-value', key, message: reason });
+        for (const flag of flagsIn({ project, layout, set }, context, () => client.runtime.wall())) flags.push(flag);
+        const rules = contentOf(
+          layout,
+          keys.flatMap(({ key, value }) => (layout.parse(key)?.[0] === 'evaluator' ? [[key, value]] : [])),
+        ).evaluator;
+        for (const name of [...rules.keys()].sort()) evaluators.push({ project, name, rule: rules.get(name) as JsonValue });
+      }
+      return { flags, evaluators };
+    };
+    // A rule may read the time.
+    const refreshMs = context === undefined ? undefined : 1_000;
+    return { subject: 'the flags', prefixes: [only === undefined ? flagsRoot : new FlagLayout(only).home], build, refreshMs };
+  }
+}
+
+function evaluatorOf(client: Namespace, layout: FlagLayout): Promise<Evaluator> {
+  return holdingTime(client.runtime, Evaluator.load(layout, quiet));
+}
+
+async function projectOf(client: Namespace, name: string): Promise<Project> {
+  const layout = new FlagLayout(name);
+  return new Project({ client, name, layout, evaluator: await evaluatorOf(client, layout), store: etcdStore(client), isFixed: false });
+}
+
+function queryOf(project: string, { name, since, before, limit }: FlagHistoryOptions): HistoryQuery {
+  const keep = ({ edits }: Change): boolean => name === undefined || edits.some((edit) => edit.name === name);
+  return { sources: [flagSource(new FlagLayout(project))], since, before, limit, keep };
+}

@@ -1,0 +1,377 @@
+import { isDeepStrictEqual } from 'node:util';
+import { ConclaveError, isConclaveError, type JsonValue, KnownOptions, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { nearest, rejectUnknownOptions, toRevision } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { type ChangeSource, type Change as RecordedChange, readHistory, type Undo, undoWrites } from '../core/history.ts';
+import type { Authorship } from '../core/journal.ts';
+import { parseJson } from '../core/json-text.ts';
+import type { KeyStore, Snapshot, Targets, Writes } from '../core/key-store.ts';
+import type { Evaluator } from './evaluator.ts';
+import { type FlagChange, withChange } from './flag-change.ts';
+import type { FlagDefinition } from './flag-definition.ts';
+import { type FlagContent, type FlagFile, readFlagFile } from './flag-file.ts';
+import { type FlagKeyKind, type FlagLayout, flagsRoot, placeOf } from './layout.ts';
+import { isRollout, withHashingOf, withPercent } from './rollout.ts';
+
+export interface FlagEditOptions {
+  /** Rejects with `conflict` if the flag was changed, killed or revived after this revision. Default: no check. */
+  readonly ifRevision?: bigint | number | string | undefined;
+}
+
+export interface FlagImportOptions {
+  /** Validates and compares the file, and writes nothing. Default: false. */
+  readonly preview?: boolean | undefined;
+  /** Also removes the flags and evaluators that the file does not have. Default: false. */
+  readonly prune?: boolean | undefined;
+  /** Rejects with `conflict` if the project was changed after this revision, such as that of a preview. Default: no check. */
+  readonly ifRevision?: bigint | number | string | undefined;
+}
+
+/** Flag or evaluator that an import changes. */
+export interface FlagDifference {
+  readonly kind: 'flag' | 'evaluator';
+  readonly name: string;
+  readonly action: 'add' | 'change' | 'remove';
+  /** Null if there was none, or if it was not JSON. */
+  readonly old: JsonValue;
+  /** Null for a removal. */
+  readonly value: JsonValue;
+}
+
+export interface FlagImport {
+  /** Revision of the import; for a preview, or without differences, the revision that the file was compared with. */
+  readonly revision: string;
+  readonly differences: readonly FlagDifference[];
+}
+
+export interface ProjectInit {
+  readonly client: Namespace;
+  readonly name: string;
+  readonly layout: FlagLayout;
+  readonly evaluator: Evaluator;
+  readonly store: KeyStore;
+  /** Set if the store is in memory, and has no journal. */
+  readonly isFixed: boolean;
+}
+
+type Options = Authorship & RequestOptions & FlagEditOptions;
+
+interface Change {
+  readonly action: string;
+  /** Flag or evaluator that is changed. Default: any in the project. */
+  readonly only?: readonly [kind: 'flag' | 'evaluator', name: string];
+  /** Set for a kill switch, which must not conflict with changes of other flags. */
+  readonly isSwitch?: boolean;
+  readonly undoes?: bigint;
+  /** Computes the flags, evaluators and kill switches to write. */
+  plan(now: Snapshot): Writes | Promise<Writes>;
+}
+
+const definitionFields = new KnownOptions<FlagDefinition>('a flag', {
+  state: true,
+  variants: true,
+  defaultVariant: true,
+  targeting: true,
+  metadata: true,
+});
+/** Number of faults that the message of an error names. */
+const faultsMax = 10;
+
+/** Returns the keys of flags that people change: those of one project, or of all. */
+export function flagSource(layout?: FlagLayout): ChangeSource {
+  return {
+    kind: 'flag',
+    scopes: [layout === undefined ? 'flags/' : `${layout.scope}/`],
+    prefixes: [layout?.home ?? flagsRoot],
+    locate: (key) => {
+      const place = placeOf(key);
+      return place?.kind && { scope: place.scope, subject: place.project, name: place.name };
+    },
+  };
+}
+
+/** Validates and writes the changes of the flags of a project. Each resolves with its revision. */
+export class Project {
+  readonly #init: ProjectInit;
+
+  constructor(init: ProjectInit) {
+    this.#init = init;
+  }
+
+  /** Returns a function that writes the flag as it is now, even if the caller modifies it in between. */
+  setter(name: string, flag: FlagDefinition | undefined): (options: Options) => Promise<bigint> {
+    const key = this.#init.layout.keyOf('flag', name);
+    const textAfter = this.writerOf(name, flag);
+    const plan = (now: Snapshot): Writes => new Map([[key, textAfter(now.keys.get(key)?.value)]]);
+    return (options) => this.#change({ action: flag === undefined ? 'remove' : 'set', only: ['flag', name], plan }, options);
+  }
+
+  async remove(name: string, options: Options): Promise<bigint> {
+    return await this.#change(
+      { action: 'remove', only: ['flag', name], plan: (now) => new Map([[this.#existing(now, name), undefined]]) },
+      options,
+    );
+  }
+
+  evaluatorSetter(name: string, rule: JsonValue | undefined): (options: Options) => Promise<bigint> {
+    const writes = new Map([
+      [this.#init.layout.keyOf('evaluator', name), rule === undefined ? undefined : toJson(`the evaluator ${name}`, rule)],
+    ]);
+    return (options) =>
+      this.#change({ action: rule === undefined ? 'remove' : 'set', only: ['evaluator', name], plan: () => writes }, options);
+  }
+
+  async setPercent(name: string, percent: number, options: Options): Promise<bigint> {
+    const plan = (now: Snapshot): Writes => {
+      const key = this.#existing(now, name);
+      return new Map([[key, JSON.stringify(withPercent(name, Object(parsed(now, key)), percent))]]);
+    };
+    return await this.#change({ action: 'set', only: ['flag', name], plan }, options);
+  }
+
+  async kill(name: string, options: Options): Promise<bigint> {
+    const key = this.#init.layout.keyOf('kill', name);
+    const plan = (now: Snapshot): Writes => {
+      // With a misspelt name, the call would succeed without an effect.
+      this.#existing(now, name);
+      return new Map([[key, options.by ?? '']]);
+    };
+    return await this.#change({ action: 'kill', only: ['flag', name], isSwitch: true, plan }, options);
+  }
+
+  /** @param isChecked - whether to reject a name that is neither a flag nor killed */
+  async revive(name: string, options: Options, isChecked = false): Promise<bigint> {
+    const key = this.#init.layout.keyOf('kill', name);
+    const plan = (now: Snapshot): Writes => {
+      if (isChecked && !now.keys.has(key)) this.#existing(now, name);
+      return new Map([[key, undefined]]);
+    };
+    return await this.#change({ action: 'revive', only: ['flag', name], isSwitch: true, plan }, options);
+  }
+
+  async rollBack(name: string, options: Options & { readonly to?: bigint | number | string | undefined }): Promise<bigint> {
+    const { layout } = this.#init;
+    const key = layout.keyOf('flag', name);
+    const to = options.to === undefined ? undefined : toRevision(options.to, 'to');
+    const plan = async (now: Snapshot): Promise<Writes> => {
+      // The record of changes has the revision of a removal.
+      const last = now.keys.get(key) ?? now.keys.get(layout.changesKeyOf('flag', name));
+      if (last === undefined && to === undefined) this.#existing(now, name);
+      const revision = to ?? (last?.modRevision ?? 1n) - 1n;
+      const text = await this.#textAt(key, revision, now, options);
+      if (text === undefined)
+        throw invalidArgument(`the flag ${name} did not exist at revision ${revision}, so it has nothing to roll back to`);
+      return new Map([[key, text]]);
+    };
+    return await this.#change({ action: 'roll back', only: ['flag', name], plan }, options);
+  }
+
+  async import(file: FlagFile | string | Uint8Array, options: Options & FlagImportOptions): Promise<FlagImport> {
+    const { layout, store } = this.#init;
+    for (const name of ['preview', 'prune'] as const)
+      if (typeof (options[name] ?? false) !== 'boolean') throw invalidArgument(`${name} must be true or false`);
+    const content = await readFlagFile(file);
+    let differences: FlagDifference[] = [];
+    const plan = (now: Snapshot): Writes => {
+      differences = this.#differences(now, content, options.prune === true);
+      return new Map(
+        differences.map(({ kind, name, action, value }) => [
+          layout.keyOf(kind, name),
+          action === 'remove' ? undefined : JSON.stringify(value),
+        ]),
+      );
+    };
+    if (options.preview !== true) return { revision: `${await this.#change({ action: 'import', plan }, options)}`, differences };
+    const now = await store.read([prefix(layout.home)], options);
+    this.assertValid(now, plan(now));
+    return { revision: `${now.revision}`, differences };
+  }
+
+  undo(undo: Undo): Promise<bigint> {
+    return this.#change({ action: 'undo', undoes: undo.revision, plan: (now) => undoWrites(now, undo) }, undo);
+  }
+
+  /** Returns a function that gives the text to store for a flag of a program, in place of the old text. */
+  writerOf(name: string, flag: FlagDefinition | undefined): (old: string | undefined) => string | undefined {
+    if (flag === undefined) return () => undefined;
+    if (typeof flag !== 'object' || flag === null) throw invalidArgument(`the flag ${name} must be an object with state and variants`);
+    rejectUnknownOptions(definitionFields, flag);
+    const text = toJson(`the flag ${name}`, flag);
+    return (old) => (isRollout(flag) ? JSON.stringify(withHashingOf(Object(tryParse(old)), JSON.parse(text))) : text);
+  }
+
+  /** Validates the written flags and evaluators, and the flags that depend on those. @throws ConclaveError `invalid-value` */
+  assertValid({ keys }: Pick<Snapshot, 'keys'>, writes: Writes): void {
+    const { evaluator, layout } = this.#init;
+    const texts = new Map([...keys].map(([key, { value }]) => [key, value]));
+    const [before, after] = [contentOf(layout, texts), contentOf(layout, new Map([...texts, ...writes]))];
+    const faults: { readonly key: string; readonly what: string; readonly fault: string }[] = [];
+    const check = (key: string, what: string, fault: string | undefined): void => void (fault && faults.push({ key, what, fault }));
+    const faultOf = (name: string, { flag, evaluator: rules }: FlagContent): string | undefined =>
+      flag.has(name) ? evaluator.faultOf(name, flag.get(name) as FlagDefinition, rules) : 'the value is not JSON';
+    let ruleKey: string | undefined;
+    for (const [key, text] of writes) {
+      const [kind, name = ''] = layout.parse(key) ?? [];
+      if (kind === 'evaluator') ruleKey = key;
+      if (text === undefined) continue;
+      if (kind === 'flag') check(key, `the flag ${name} would be invalid`, faultOf(name, after));
+      if (kind === 'evaluator') check(key, `the evaluator ${name} is invalid`, evaluator.faultOfRule(name, after.evaluator));
+    }
+    for (const name of ruleKey === undefined || faults.length > 0 ? [] : after.flag.keys()) {
+      const key = layout.keyOf('flag', name);
+      // A flag that is already invalid must not block the change.
+      if (!writes.has(key) && texts.get(key)?.includes('$ref') && faultOf(name, before) === undefined)
+        check(ruleKey ?? key, `the flag ${name} would be invalid`, faultOf(name, after));
+    }
+    const [first] = faults;
+    if (first === undefined) return;
+    const named = faults.slice(0, faultsMax).map(({ what, fault }) => `${what}: ${fault}`);
+    const more = faults.length > faultsMax ? `; and ${faults.length - faultsMax} more` : '';
+    const details = {
+      key: first.key,
+      issues: faults.map(({ what, fault }) => ({ message: faults.length === 1 ? fault : `${what}: ${fault}` })),
+    };
+    throw new ConclaveError({
+      code: 'invalid-value',
+      message: `nothing was written: ${named.join('; ')}${more}`,
+      outcome: 'not-applied',
+      details,
+    });
+  }
+
+  /** Writes the planned keys, with the record of changes of each flag or evaluator, and an entry in the journal. */
+  #change({ action, only, isSwitch, undoes, plan }: Change, options: Options): Promise<bigint> {
+    const { client, name: project, layout, store, isFixed } = this.#init;
+    const { by, reason } = options;
+    const since = options.ifRevision === undefined ? undefined : toRevision(options.ifRevision, 'ifRevision', 0n);
+    const records: Targets[number] = only === undefined ? prefix(layout.changes) : layout.changesKeyOf(...only);
+    const watched = only && [
+      layout.keyOf(...only),
+      layout.changesKeyOf(...only),
+      ...(only[0] === 'flag' ? [layout.keyOf('kill', only[1])] : []),
+    ];
+    const withRecords = async (now: Snapshot): Promise<Writes> => {
+      const later = [...now.keys.values()].find(
+        ({ key, modRevision }) => since !== undefined && modRevision > since && watched?.includes(key) !== false,
+      );
+      if (later !== undefined) {
+        const message = `${only?.[1] ?? project} was changed at revision ${later.modRevision}, after ${since}, so nothing was written: read it again`;
+        throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { revision: later.modRevision } });
+      }
+      const planned = await plan(now);
+      if (isSwitch !== true) this.assertValid(now, planned);
+      const [writes, at] = [new Map(planned), new Date(client.runtime.wall()).toISOString()];
+      for (const [key, text] of planned) {
+        const [kind, name] = layout.parse(key) as readonly [FlagKeyKind, string];
+        const recordKey = layout.changesKeyOf(kind === 'kill' ? 'flag' : kind, name);
+        const did: FlagChange['did'] = kind === 'kill' ? (text === undefined ? 'revive' : 'kill') : text === undefined ? 'remove' : 'set';
+        const flag = did === 'set' ? parseJson(text as string) : undefined;
+        writes.set(recordKey, withChange(writes.get(recordKey) ?? now.keys.get(recordKey)?.value, { did, at, by, reason, flag }));
+      }
+      return writes;
+    };
+    const isEdit = (key: string): boolean => key.startsWith(layout.home);
+    return compareAndSwap(
+      store,
+      {
+        subject: `the flags of ${project}`,
+        targets: [prefix(layout.home), records],
+        guarded: isSwitch === true ? [records] : layout.targets,
+        record: isFixed ? undefined : { client, scope: layout.scope, action, by, reason, undoes, isEdit },
+        plan: withRecords,
+      },
+      options,
+    );
+  }
+
+  /** Returns the key of a flag. @throws ConclaveError `invalid-argument` if it does not exist */
+  #existing({ keys }: Snapshot, name: string): string {
+    const { layout, name: project } = this.#init;
+    const key = layout.keyOf('flag', name);
+    if (keys.has(key)) return key;
+    const names = [...keys.keys()].flatMap((other) => (other.startsWith(`${layout.home}flag/`) ? (layout.parse(other)?.[1] ?? []) : []));
+    const meant = nearest(name, names);
+    throw invalidArgument(`${project} has no flag ${JSON.stringify(name)}${meant === undefined ? '' : `: did you mean "${meant}"?`}`);
+  }
+
+  /** Returns the value that a key had, from the history of the store, or from the journal if that is compacted. */
+  async #textAt(key: string, revision: bigint, now: Snapshot, options: RequestOptions): Promise<string | undefined> {
+    const { client, layout, store } = this.#init;
+    try {
+      return (await store.read([key], { ...options, revision })).keys.get(key)?.value;
+    } catch (cause) {
+      if (!isConclaveError(cause, 'compacted')) throw cause;
+      const query = {
+        sources: [flagSource(layout)],
+        limit: 10_000,
+        keep: ({ edits }: RecordedChange) => edits.some((edit) => edit.key === key),
+      };
+      const edits = (await readHistory(client, query, options)).changes.flatMap(({ revision: at, edits: all }) =>
+        all.filter((edit) => edit.key === key).map((edit) => ({ ...edit, at: BigInt(at) })),
+      );
+      const [earlier, later] = [edits.find(({ at }) => at <= revision), edits.findLast(({ at }) => at > revision)];
+      const next = later === undefined ? (now.keys.get(key)?.value ?? null) : later.old;
+      if (later?.at === revision + 1n && later.hidden === null) return later.old ?? undefined;
+      // Otherwise another client may have changed the key in between.
+      if (earlier?.hidden === null && (earlier.at === revision || earlier.value === next)) return earlier.value ?? undefined;
+      const message = `neither the history of the store nor the journal has ${key} at revision ${revision}: take a definition from its history, and set it`;
+      throw new ConclaveError({ code: 'compacted', message, outcome: 'not-applied', cause, details: cause.details });
+    }
+  }
+
+  #differences(now: Snapshot, content: FlagContent, isPruned: boolean): FlagDifference[] {
+    const { layout } = this.#init;
+    const differences: FlagDifference[] = [];
+    for (const kind of ['evaluator', 'flag'] as const) {
+      for (const [name, given] of content[kind]) {
+        const key = layout.keyOf(kind, name);
+        const [old, value] = [parsed(now, key) ?? null, JSON.parse(toJson(`the ${kind} ${name}`, given))];
+        // An export shows a killed flag as disabled.
+        const isKilled = kind === 'flag' && now.keys.has(layout.keyOf('kill', name));
+        const isSame = isDeepStrictEqual(old, value) || (isKilled && isDeepStrictEqual({ ...Object(old), state: 'DISABLED' }, value));
+        if (!now.keys.has(key) || !isSame) differences.push({ kind, name, action: now.keys.has(key) ? 'change' : 'add', old, value });
+      }
+    }
+    for (const key of isPruned ? now.keys.keys() : []) {
+      const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
+      if (kind !== undefined && kind !== 'kill' && name !== '' && !content[kind].has(name))
+        differences.push({ kind, name, action: 'remove', old: parsed(now, key) ?? null, value: null });
+    }
+    return differences;
+  }
+}
+
+/** Parses all flags and evaluators. Leaves out invalid JSON, which the evaluator reports. */
+export function contentOf(layout: FlagLayout, texts: Iterable<readonly [string, string | undefined]>): FlagContent {
+  const content = { flag: new Map<string, unknown>(), evaluator: new Map<string, unknown>() };
+  for (const [key, text] of texts) {
+    const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
+    const value = kind === undefined || kind === 'kill' ? undefined : tryParse(text);
+    if (value !== undefined && name !== '') content[kind as 'flag'].set(name, value);
+  }
+  return content;
+}
+
+function parsed({ keys }: Snapshot, key: string): JsonValue | undefined {
+  return tryParse(keys.get(key)?.value);
+}
+
+function tryParse(text: string | undefined): JsonValue | undefined {
+  try {
+    return text === undefined ? undefined : (parseJson(text) as JsonValue);
+  } catch {
+    // The caller treats the key as missing.
+    return undefined;
+  }
+}
+
+function toJson(what: string, value: unknown): string {
+  try {
+    const text: string | undefined = JSON.stringify(value);
+    if (text === undefined) throw new TypeError(`it is ${value === undefined ? 'undefined' : `a ${typeof value}`}`);
+    return text;
+  } catch (error) {
+    throw invalidArgument(`${what} cannot be converted to JSON: ${(error as Error).message}`);
+  }
+}

@@ -1,0 +1,225 @@
+/** OpenFeature's remote evaluation protocol (OFREP), with which browsers and apps get the flags of one user. */
+
+import { createHash } from 'node:crypto';
+import type { IncomingMessage, ServerResponse } from 'node:http';
+import { KnownOptions } from '@conclave/sdk';
+import { rejectUnknownOptions } from './core/arguments.ts';
+import { invalidArgument } from './core/errors.ts';
+import { parseJson } from './core/json-text.ts';
+import type { FlagContext } from './flags/flag-definition.ts';
+import type { FlagDetails } from './flags/flag-set.ts';
+import type { Flags } from './flags/flags.ts';
+
+/** `Incoming` is the request in the form in which the handler gets it. */
+export interface OfrepOptions<Incoming = Request> {
+  /**
+   * Returns the context to evaluate, or undefined to answer 401. Callers can claim any context, so take from your own session what
+   * they must not choose. Default: the context of the request.
+   */
+  context?(given: FlagContext, request: Incoming): FlagContext | undefined | Promise<FlagContext | undefined>;
+  /** Returns whether callers may see a flag. Default: they see the names, values and metadata of all flags, but no rules. */
+  include?(name: string): boolean;
+  /** Origins of other sites whose pages may call, such as `https://shop.example`, or `*` for all. Default: none. */
+  readonly origins?: readonly string[] | undefined;
+}
+
+interface Call<Incoming> {
+  readonly request: Incoming;
+  readonly method: string | undefined;
+  readonly url: string;
+  header(name: string): string | undefined;
+  /** Chunks of the body, or the body that a middleware has read. */
+  readonly body: unknown;
+}
+
+interface Answer {
+  readonly status: number;
+  readonly headers: Record<string, string>;
+  readonly text: string | undefined;
+}
+
+const ofrepOptions = new KnownOptions<OfrepOptions<never>>('an OFREP handler', { context: true, include: true, origins: true });
+const bodyBytesMax = 256 * 1_024;
+const route = /\/ofrep\/v1\/evaluate\/flags(?:\/([^?]+))?\/?(?:\?|$)/;
+
+/**
+ * Returns a handler from `Request` to `Response`, for Hono, Next.js and other frameworks on the Fetch API. It answers paths that end
+ * in `/ofrep/v1/evaluate/flags` and `/ofrep/v1/evaluate/flags/<name>`.
+ *
+ * @example
+ * ```ts
+ * import { ofrepHandler } from '@conclave/recipes/ofrep';
+ *
+ * const handle = ofrepHandler(await flags(undefined, 'shop', { fixed: { color: 'blue' } }));
+ * const response = await handle(new Request('http://127.0.0.1/ofrep/v1/evaluate/flags/color', { method: 'POST', body: '{}' }));
+ * console.log(await response.text()); // {"key":"color","value":"blue",…
+ * ```
+ */
+export function ofrepHandler(flags: Flags, options: OfrepOptions = {}): (request: Request) => Promise<Response> {
+  assertArguments(flags, options);
+  return async (request) => {
+    const { method, url, body } = request;
+    const { status, headers, text } = await answer(flags, options, {
+      request,
+      method,
+      url,
+      body,
+      header: (name) => request.headers.get(name) ?? undefined,
+    });
+    return new Response(text ?? null, { status, headers });
+  };
+}
+
+/**
+ * Returns the same handler as {@link ofrepHandler}, for `node:http` and Express.
+ *
+ * @example
+ * ```ts
+ * import { createServer } from 'node:http';
+ * import { ofrepListener } from '@conclave/recipes/ofrep';
+ *
+ * const server = createServer(ofrepListener(await flags(client, 'shop'), { include: (name) => name.startsWith('web-') }));
+ * server.close();
+ * ```
+ */
+export function ofrepListener<Incoming extends IncomingMessage = IncomingMessage>(
+  flags: Flags,
+  options: OfrepOptions<Incoming> = {},
+): (request: Incoming, response: ServerResponse) => void {
+  assertArguments(flags, options);
+  return (request, response) => {
+    // Express shortens `url` by the path that the handler is mounted at.
+    const { originalUrl, body } = request as { readonly originalUrl?: string; readonly body?: unknown };
+    const header = (name: string): string | undefined => request.headers[name]?.toString();
+    // An oversized body must not destroy the socket before the answer is sent.
+    const chunks = request.readableEnded ? body : request.iterator({ destroyOnReturn: false });
+    void answer(flags, options, { request, method: request.method, url: originalUrl ?? request.url ?? '', header, body: chunks }).then(
+      ({ status, headers, text }) => {
+        request.resume();
+        if (!response.headersSent) response.writeHead(status, headers).end(text);
+      },
+    );
+  };
+}
+
+function assertArguments(flags: Flags, options: OfrepOptions<never>): void {
+  if (typeof flags?.evaluateAll !== 'function') throw invalidArgument('an OFREP handler needs the result of await flags(client, project)');
+  rejectUnknownOptions(ofrepOptions, options);
+  const { context, include, origins = [] } = options;
+  if ([context, include].some((one) => one !== undefined && typeof one !== 'function'))
+    throw invalidArgument('context and include must be functions');
+  if (!Array.isArray(origins) || origins.some((origin) => origin !== '*' && !/^[a-z][a-z\d+.-]*:\/\/[^/A-Z]+$/.test(origin)))
+    throw invalidArgument("origins must be a list such as ['https://shop.example'], in lower case and without a path");
+}
+
+async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, call: Call<Incoming>): Promise<Answer> {
+  const headers = corsHeaders(options.origins ?? [], call);
+  const json = (status: number, content: object): Answer => ({
+    status,
+    headers: { ...headers, 'content-type': 'application/json', 'cache-control': 'no-store' },
+    text: JSON.stringify(content),
+  });
+  const found = route.exec(call.url);
+  if (found === null)
+    return json(404, { errorDetails: 'the path must end in /ofrep/v1/evaluate/flags, or in the name of a flag after that' });
+  if (call.method === 'OPTIONS') return { status: 204, headers, text: undefined };
+  if (call.method !== 'POST') {
+    headers['allow'] = 'POST, OPTIONS';
+    return json(405, { errorDetails: 'the method must be POST' });
+  }
+  const key = found[1] === undefined ? undefined : decoded(found[1]);
+  let given: FlagContext;
+  try {
+    given = await contextIn(call.body);
+  } catch (error) {
+    return json(error instanceof RangeError ? 413 : 400, { key, errorCode: 'INVALID_CONTEXT', errorDetails: (error as Error).message });
+  }
+  try {
+    const context = options.context === undefined ? given : await options.context(given, call.request);
+    if (context === undefined) return json(401, { errorDetails: 'the caller is not signed in' });
+    // An empty list would switch every flag to its default value.
+    if (!flags.isLoaded) return json(503, { key, errorCode: 'GENERAL', errorDetails: 'the flags are not loaded yet' });
+    const results = flags.evaluateAll(
+      context,
+      (name) => name === (key ?? name) && (options.include === undefined || options.include(name) === true),
+    );
+    if (key !== undefined) {
+      const details = results.get(key);
+      if (details === undefined) return json(404, { key, errorCode: 'FLAG_NOT_FOUND', errorDetails: 'there is no such flag' });
+      return json(details.errorCode === undefined ? 200 : 400, toResult(key, details));
+    }
+    const all = json(200, { flags: [...results].map(([name, details]) => toResult(name, details)) });
+    const etag = `"${createHash('sha256')
+      .update(all.text ?? '')
+      .digest('base64url')}"`;
+    // A proxy that compresses the answer may have made the tag weak.
+    if (call.header('if-none-match')?.includes(etag)) return { status: 304, headers: { ...headers, etag }, text: undefined };
+    return { ...all, headers: { ...all.headers, etag } };
+  } catch (err) {
+    const message = `a request for the flags of ${flags.project} failed in the function context or include: handle its errors`;
+    flags.client.runtime.log.warn({ code: 'CONCLAVE_OFREP_FAILED', err }, message);
+    return json(500, { key, errorCode: 'GENERAL', errorDetails: 'the request failed on the server' });
+  }
+}
+
+/** A result without a value makes the provider use the default value of its caller. Messages of errors may quote the rule. */
+function toResult(key: string, { value, reason, variant, errorCode, flagMetadata: metadata }: FlagDetails<unknown>): object {
+  if (errorCode === undefined) return { key, value, reason, variant, metadata };
+  return { key, errorCode: errorCode === 'PARSE_ERROR' ? errorCode : 'GENERAL', errorDetails: 'the flag cannot be evaluated' };
+}
+
+function corsHeaders(origins: readonly string[], { method, header }: Call<unknown>): Record<string, string> {
+  if (origins.length === 0) return {};
+  const origin = header('origin') ?? '';
+  const isNamed = origins.includes(origin);
+  if (!isNamed && !origins.includes('*')) return { vary: 'origin' };
+  const asked = header('access-control-request-headers') ?? 'content-type';
+  return {
+    vary: 'origin',
+    'access-control-allow-origin': isNamed ? origin : '*',
+    'access-control-expose-headers': 'etag',
+    ...(isNamed && { 'access-control-allow-credentials': 'true' }),
+    ...(method === 'OPTIONS' && {
+      'access-control-allow-methods': 'POST',
+      'access-control-allow-headers': asked,
+      'access-control-max-age': '600',
+    }),
+  };
+}
+
+/** Some providers do not escape names, so a percent sign may stand for itself. */
+function decoded(name: string): string {
+  try {
+    return decodeURIComponent(name);
+  } catch {
+    return name;
+  }
+}
+
+/** @throws RangeError for a body that is too large, TypeError for any other fault */
+async function contextIn(body: unknown): Promise<FlagContext> {
+  let content = body;
+  if (Symbol.asyncIterator in Object(body)) {
+    const chunks: Uint8Array[] = [];
+    let bytes = 0;
+    for await (const chunk of body as AsyncIterable<Uint8Array>) {
+      bytes += chunk.length;
+      if (bytes > bodyBytesMax) throw new RangeError(`the body has more than ${bodyBytesMax} bytes: send a smaller context`);
+      chunks.push(Buffer.from(chunk));
+    }
+    content = Buffer.concat(chunks);
+  }
+  try {
+    if (typeof content === 'string' || Buffer.isBuffer(content)) content = parseJson(content.toString().trim() || '{}');
+  } catch {
+    throw new TypeError('the body must be JSON, such as {"context":{"targetingKey":"ada"}}');
+  }
+  const context = isObject(content ?? {}) ? ((content as { readonly context?: unknown } | undefined)?.context ?? {}) : undefined;
+  if (!isObject(context)) throw new TypeError('the body must be an object whose context is an object');
+  if (typeof (context['targetingKey'] ?? '') !== 'string') throw new TypeError('targetingKey must be text');
+  return context;
+}
+
+function isObject(value: unknown): value is Record<string, unknown> {
+  return typeof value === 'object' && value !== null && !Array.isArray(value);
+}
