@@ -11,6 +11,7 @@
 //   npm run bench -- floods [--ms 20000]                               Conclave only: p99 of a client while others flood the server
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
+//   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //
 // Further options: [--heartbeat 100] [--election 1000] for the clusters, [--out bench/results/<benchmark>.json]. Each round gives
 // a ratio, Conclave divided by the other side; the output has the median and the range. Higher is better for rates, lower for CPU
@@ -25,6 +26,7 @@ import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
 import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
+import { benchLockList } from './lock-list.ts';
 import { benchServer } from './server.ts';
 import { benchKeys, benchSingle } from './single.ts';
 import { benchStart } from './start.ts';
@@ -69,6 +71,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
+  'lock-list': () => benchLockList(compared.rounds),
   views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
 const bench = benches[what];
@@ -77,7 +80,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags'].includes(what)) {
+if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

@@ -54,6 +54,25 @@ export function publicSymbols(entryPoint: EntryPoint): readonly PublicSymbol[] {
   );
 }
 
+/** Returns the types of a package that its public signatures name, and that none of its entry points exports. */
+export function unexportedTypes(entryPoints: readonly EntryPoint[]): readonly string[] {
+  const exported = new Set(entryPoints.flatMap(exportsOf).flatMap(({ declarations }) => declarations));
+  const missing = new Set<string>();
+  const visit = (node: ts.Node): void => {
+    if (ts.isBlock(node) || (ts.isClassElement(node) && !isPublic(node))) return;
+    const name = ts.isTypeReferenceNode(node) ? node.typeName : ts.isExpressionWithTypeArguments(node) ? node.expression : undefined;
+    for (const declared of name !== undefined && ts.isIdentifier(name) ? declarationsOrImportsIn(node.getSourceFile(), name.text) : [])
+      if (!exported.has(declared)) missing.add(`${name?.getText(node.getSourceFile())} in ${placeOf(declared)}`);
+    node.forEachChild(visit);
+  };
+  for (const declared of exported) visit(declared);
+  return [...missing];
+}
+
+function isPublic(member: ts.ClassElement): boolean {
+  return !(member.name !== undefined && ts.isPrivateIdentifier(member.name)) && !isHidden(member);
+}
+
 interface Exported {
   readonly name: string;
   readonly declarations: readonly Declared[];
@@ -128,7 +147,7 @@ function methodsOf(type: ts.ClassDeclaration | ts.InterfaceDeclaration): readonl
   return [...methods].map(([name, nodes]) => ({ name, nodes }));
 }
 
-function isHidden(member: ts.MethodDeclaration | ts.MethodSignature): boolean {
+function isHidden(member: ts.ClassElement | ts.MethodSignature): boolean {
   const hidden = ts.ModifierFlags.Private | ts.ModifierFlags.Protected;
   return (ts.getCombinedModifierFlags(member) & hidden) !== 0 || ts.getJSDocTags(member).some(({ tagName }) => tagName.text === 'internal');
 }
@@ -137,14 +156,18 @@ function isHidden(member: ts.MethodDeclaration | ts.MethodSignature): boolean {
 function typesNamed(file: ts.SourceFile, name: string): readonly (ts.ClassDeclaration | ts.InterfaceDeclaration)[] {
   const isType = (one: Declared): one is ts.ClassDeclaration | ts.InterfaceDeclaration =>
     ts.isClassDeclaration(one) || ts.isInterfaceDeclaration(one);
-  const here = declarationsIn(file, name).filter(isType);
+  return declarationsOrImportsIn(file, name).filter(isType);
+}
+
+function declarationsOrImportsIn(file: ts.SourceFile, name: string): readonly Declared[] {
+  const here = declarationsIn(file, name);
   if (here.length > 0) return here;
   for (const statement of file.statements) {
     if (!ts.isImportDeclaration(statement)) continue;
     const bindings = statement.importClause?.namedBindings;
     const isIt = bindings !== undefined && ts.isNamedImports(bindings) && bindings.elements.some((one) => one.name.text === name);
     const from = isIt ? targetFile(file, statement) : undefined;
-    if (from !== undefined) return declarationsIn(sourceOf(from), name).filter(isType);
+    if (from !== undefined) return declarationsIn(sourceOf(from), name);
   }
   return [];
 }

@@ -2,6 +2,7 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { Election, Lock } from '@conclave/protocol';
 import { campaign, leader, lock, tryLock } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { type EtcdLine, etcdBinary, eventually, RawClient, type RunningProcess, testTargets, within } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
@@ -92,6 +93,20 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
       const held = await within('the lock', waiting);
       expect(held.isHeld).toBe(true);
       await held.release();
+    });
+
+    it('the operations list the locks and elections of etcdctl, and release its lock for a waiter', async () => {
+      const [holder, elected] = [etcdctl('lock', mine), etcdctl('elect', `${mine}-boss`, 'go-1')];
+      await holder.prints(`${mine}/`);
+      await elected.prints('go-1');
+      const waiting = lock(client, mine);
+      await contenders(2);
+      const ops = operations(client);
+      const found = (await ops.locks.list()).locks.find(({ name }) => name === mine);
+      expect(found).toMatchObject({ holder: { process: null, key: holder.output.trim() }, waiters: [{ process: { pid: process.pid } }] });
+      expect((await ops.leaders.list({ prefixes: [`${mine}-`] })).elections).toMatchObject([{ leader: { value: 'go-1' } }]);
+      await ops.locks.release(mine, { token: found?.holder?.token ?? '' });
+      await (await within('the lock', waiting)).release();
     });
 
     it('etcdctl lock waits for lock()', async () => {

@@ -72,7 +72,9 @@ export class SimulatedClient {
     const isAlive = (): boolean => this.machine.process === runtime;
     const transport = recordingTransport(calls.transportOf(this.machine), { recorder, client: this.#number, now: () => time.monotonic() });
     const endpoints = members.map((member) => member.name);
-    connect({ endpoints, transport, runtime, lazy: true, deadlineMs: 3_000 }).then((client) => {
+    // The names of the real process would make the size of requests differ between runs.
+    const identity = { application: 'sim', host: 'sim', pid: 1 };
+    connect({ endpoints, transport, runtime, lazy: true, deadlineMs: 3_000, identity }).then((client) => {
       if (isAlive()) this.#begin(client, runtime, isAlive);
     }, this.#crashed);
   }

@@ -1,5 +1,8 @@
 // Processes of an earlier release and of today share locks and elections.
+
+import { once } from 'node:events';
 import * as today from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
@@ -22,3 +25,29 @@ test.for(recipeReleases)('processes of %s and of today hold a lock one at a time
   expect(tokens).toHaveLength(40);
   expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
 });
+
+test.for(recipeReleases)(
+  'the operations show and release a lock of %s, and both releases follow one election',
+  async (commit, { skip }) => {
+    const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+    await using server = await launchServer();
+    await using old = await earlier.connect({ endpoints: server.address });
+    await using client = await connect({ endpoints: server.address });
+    const ops = operations(client);
+    const held = await earlier.lock(old, 'shared');
+    const lost = once(held.signal, 'abort');
+    expect((await ops.locks.list()).locks).toMatchObject([{ name: 'shared', kind: 'unknown', holder: { process: null, askedAt: null } }]);
+    await ops.locks.release('shared', { token: held.token });
+    await lost;
+    // Today's recipes also work with the earlier client.
+    await using ours = await today.lock(old, 'shared');
+    await expect(earlier.lock(old, 'shared', { timeoutMs: 200 })).rejects.toMatchObject({ details: { holder: { key: ours.key } } });
+
+    const first = await earlier.campaign(old, 'boss', { value: 'old' });
+    const next = today.campaign(client, 'boss', { value: 'new' });
+    expect((await today.leader(client, 'boss'))?.value).toBe('old');
+    await first.resign();
+    await using _second = await next;
+    expect((await earlier.leader(old, 'boss'))?.value).toBe('new');
+  },
+);

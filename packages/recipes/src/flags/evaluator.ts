@@ -195,6 +195,8 @@ export class Evaluator {
 
   /** Validates a flag with flagd's schema, except for its values and metadata, which `structureFault` checks. */
   #flagSchemaFault({ state, variants, targeting }: FlagDefinition): string | undefined {
+    if (operationsIn(targeting).some(([operator]) => operator === 'fractionalEvaluation'))
+      return 'flagd has replaced fractionalEvaluation by fractional: write {"fractional": [{"var": "email"}, ["on", 10], ["off", 90]]}';
     const flag = { state, variants: variants && { any: true }, targeting: forSchema(targeting ?? undefined) };
     return this.#schemaFault({ flags: { flag } });
   }

@@ -146,6 +146,7 @@ onEveryTarget('operations on flags', (target) => {
       ['flags:\n  a: [', 'not valid YAML'],
       ['{"flags": [{}]}', 'needs the field "key"'],
       ['{"flags": {"a": null}}', 'must be an object'],
+      ['{"flags": {"a": {"state": "ENABLED", "variants": {"on": true}, "targeting": {"fractionalEvaluation": []}}}}', 'by fractional'],
       ['{"flags": {"": {}}}', 'needs a name'],
     ] as const;
     for (const [text, message] of unreadable) await expect(ops.flags.import('shop', text)).rejects.toThrow(message);

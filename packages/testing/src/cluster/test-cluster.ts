@@ -103,7 +103,9 @@ export class TestCluster implements AsyncDisposable {
     return this.#driver.drive(async () => {
       const runtime = machine.boot();
       const log = connectOptions.log ?? warningLog(runtime);
-      const client = await connect({ ...connectOptions, log, endpoints, runtime, transport: this.#transportOf(machine) });
+      // Each client is a process of its own, with the same names in every run.
+      const identity = connectOptions.identity !== false && { application: 'test', host: machine.name, pid: 1, ...connectOptions.identity };
+      const client = await connect({ ...connectOptions, identity, log, endpoints, runtime, transport: this.#transportOf(machine) });
       this.#machines.set(client, machine);
       const close = client.close.bind(client);
       client.close = () => this.#untilClosed(client, machine, close());

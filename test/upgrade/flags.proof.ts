@@ -1,0 +1,51 @@
+// Processes of an earlier release and of today share flags.
+import { join } from 'node:path';
+import { flags, rollout } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+import { loadRecipes, recipeReleases } from './release.ts';
+
+test.for(recipeReleases)('processes of %s and of today read the flags, records and caches of each other', async (commit, { skip }) => {
+  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+  await using server = await launchServer();
+  using dir = new ScratchDir('flags');
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const caches = [join(dir.path, 'old.json'), join(dir.path, 'new.json')] as const;
+  const theirs = await earlier.flags(old, 'shop', { cache: caches[0] });
+  const ours = await flags(client, 'shop', { cache: caches[1] });
+  const ops = operations(client, { by: 'ada' });
+  const users = Array.from({ length: 500 }, (_, at) => ({ targetingKey: `user ${at}` }));
+  const reached = (shop: typeof ours): object[] => users.filter((user) => shop.boolean('a', false, user));
+
+  const targeting = {
+    fractional: [
+      ['on', 10],
+      ['off', 90],
+    ],
+  };
+  await theirs.set('a', { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'off', targeting }, { by: 'bob' });
+  const first = reached(theirs);
+  await ours.set('a', rollout({ percent: 50, users: ['user 1'] }), { by: 'ada', reason: 'sale' });
+  await eventually('the earlier release has the change', () => reached(theirs).length > 200);
+  expect(reached(theirs)).toEqual(reached(ours));
+  expect(reached(ours)).toEqual(expect.arrayContaining(first));
+
+  const killed = await theirs.kill('a', { by: 'bob' });
+  expect((await ops.flags.list()).flags).toMatchObject([{ state: 'killed', killedBy: 'bob' }]);
+  await ops.changes.undo(killed);
+  await eventually('both have the undo', () => reached(theirs).length > 200 && reached(ours).length > 200);
+  expect((await ops.changes.list()).changes.map(({ action }) => action)).toEqual(['undo', 'write', 'set', 'write']);
+  for (const shop of [theirs, ours]) {
+    expect((await shop.history('a')).map(({ did, by }) => `${did} ${by}`)).toEqual(['revive ada', 'kill bob', 'set ada', 'set bob']);
+    expect(shop.state.issues).toEqual([]);
+    await shop.close();
+  }
+
+  await server[Symbol.asyncDispose]();
+  await using theirsAgain = await earlier.flags(old, 'shop', { cache: caches[1] });
+  await using oursAgain = await flags(client, 'shop', { cache: caches[0] });
+  expect([reached(theirsAgain), reached(oursAgain)]).toEqual([reached(ours), reached(ours)]);
+});
