@@ -3,10 +3,10 @@
 import { once } from 'node:events';
 import * as today from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { connect } from '@conclave/sdk';
+import { connect, type Middleware } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
-import { loadRecipes, recipeReleases } from './release.ts';
+import { loadRecipes, type RecipesRelease, recipeReleases } from './release.ts';
 
 test.for(recipeReleases)('processes of %s and of today hold a lock one at a time', async (commit, { skip }) => {
   const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
@@ -51,3 +51,21 @@ test.for(recipeReleases)(
     expect((await earlier.leader(old, 'boss'))?.value).toBe('new');
   },
 );
+
+test.for(recipeReleases)('an uncontended lock makes the same calls as in %s', async (commit, { skip }) => {
+  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+  await using server = await launchServer();
+  const callsOf = async (release: RecipesRelease): Promise<string[]> => {
+    const calls: string[] = [];
+    const count: Middleware = ({ kind, method }, next) => {
+      if (kind === 'unary') calls.push(method);
+      next();
+    };
+    await using client = await release.connect({ endpoints: server.address, middleware: [count] });
+    for (let round = 0; round < 10; round++) await release.lock(client, 'a', async () => undefined);
+    return calls;
+  };
+  const calls = await callsOf({ ...today, connect });
+  expect(calls).toHaveLength(30);
+  expect(calls).toEqual(await callsOf(earlier));
+});

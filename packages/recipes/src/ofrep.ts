@@ -16,9 +16,9 @@ export interface OfrepOptions<Incoming = Request> {
    * Returns the context to evaluate, or undefined to answer 401. Callers can claim any context, so take from your own session what
    * they must not choose. Default: the context of the request.
    */
-  context?(given: FlagContext, request: Incoming): FlagContext | undefined | Promise<FlagContext | undefined>;
+  readonly context?: ((given: FlagContext, request: Incoming) => FlagContext | undefined | Promise<FlagContext | undefined>) | undefined;
   /** Returns whether callers may see a flag. Default: they see the names, values and metadata of all flags, but no rules. */
-  include?(name: string): boolean;
+  readonly include?: ((name: string) => boolean) | undefined;
   /** Origins of other sites whose pages may call, such as `https://shop.example`, or `*` for all. Default: none. */
   readonly origins?: readonly string[] | undefined;
 }

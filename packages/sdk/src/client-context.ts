@@ -18,7 +18,16 @@ export interface Identity {
   readonly pid?: number | undefined;
 }
 
-/** Span of work that consists of many calls. */
+/**
+ * Span of work that consists of many calls.
+ *
+ * @example
+ * ```ts
+ * const span = client.context.startSpan?.('import', { rows: 2 });
+ * await span?.run(() => client.put('a', '1'));
+ * span?.end();
+ * ```
+ */
 export interface WorkSpan {
   /** Calls `work` with this span as the parent of the spans that it creates. */
   run<T>(work: () => T): T;
@@ -28,7 +37,14 @@ export interface WorkSpan {
 
 export type StartSpan = (name: string, attributes: Readonly<Record<string, string | number>>) => WorkSpan;
 
-/** Options and permissions of a client, for libraries that are built on it, such as the recipes. */
+/**
+ * Options and permissions of a client, for libraries that are built on it, such as the recipes.
+ *
+ * @example
+ * ```ts
+ * console.log(client.context.identity, await client.context.readable());
+ * ```
+ */
 export interface ClientContext {
   /** Option `identity` of the client. */
   readonly identity: Identity | false | undefined;

@@ -109,6 +109,8 @@ const limitMax = 10_000;
 const pageSize = 50;
 /** Time without events after which a replay counts as complete, on servers that do not report the progress of a watch. */
 const quietMs = 300;
+/** Time without events after which an incomplete replay fails. */
+const stallMs = 15_000;
 /** Size from which the values of a change that is not recorded are left out. */
 const valueBytesMax = 128 * 1_024;
 
@@ -339,6 +341,7 @@ interface Replay extends Omit<Range, 'targets'> {
 
 /** Passes on the past events of a range. @throws ConclaveError `compacted`, … */
 async function replay(client: Namespace, { target, after, upTo, add }: Replay, options: RequestOptions): Promise<void> {
+  const { runtime } = client;
   const ended = new AbortController();
   const stopListening =
     options.signal && onAbort(options.signal, () => ended.abort(recipeError('cancelled', 'reading the changes was cancelled')));
@@ -355,34 +358,33 @@ async function replay(client: Namespace, { target, after, upTo, add }: Replay, o
     error: (error: unknown) => ended.abort(error),
   });
   try {
-    const sort = { by: 'modRevision', order: 'descend' } as const;
     const [then, now] = await Promise.all([
-      client.list(target, { ...options, revision: after > 0n ? after : 1n, countOnly: true }).catch(async (error: unknown) => {
-        // Only the watch names the revision that the history begins with.
-        if (isConclaveError(error, 'compacted') && !ended.signal.aborted) await pause(client, 10 * quietMs, ended.signal);
-        throw error;
-      }),
-      client.list(target, { ...options, revision: upTo, keysOnly: true, sort, limit: 1 }),
+      client.list(target, { ...options, revision: after > 0n ? after : 1n, countOnly: true }),
+      client.list(target, { ...options, revision: upTo, keysOnly: true, sort: { by: 'modRevision', order: 'descend' }, limit: 1 }),
     ]);
     // The events lead to the keys of `upTo`, but a key that was created and deleted at the very end may still be missing.
     const matches = (): boolean => seen >= (now.kvs[0]?.modRevision ?? 0n) && then.count + added === now.count;
-    for (let [before, hasProgress] = [-1n, true]; seen < upTo && !(before === seen && matches()); ) {
-      const progress: bigint | undefined = !hasProgress
-        ? undefined
-        : await watch.requestProgress(options).catch((error: unknown) => {
-            if (!isConclaveError(error, 'unimplemented')) throw error;
-            return undefined;
-          });
-      if (progress !== undefined && progress >= upTo) break;
-      hasProgress = progress !== undefined;
-      // Fails instead of waiting for a store that has gone away.
-      if (before === seen) await client.list(target, { ...options, revision: upTo, countOnly: true });
+    let [before, movedAt] = [-1n, runtime.monotonic()];
+    while (seen < upTo && !(before === seen && matches())) {
+      if (before !== seen) movedAt = runtime.monotonic();
+      else if (runtime.monotonic() - movedAt > stallMs) {
+        const message = 'the store has stopped sending its history: try again, or ask for fewer changes with since or limit';
+        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
+      }
       before = seen;
+      const progress = await watch.requestProgress(options).catch((error: unknown) => {
+        // etcd does not answer while a watch catches up.
+        if (isConclaveError(error, 'unimplemented') || isConclaveError(error, 'deadline-exceeded')) return 0n;
+        throw error;
+      });
+      if (progress >= upTo) break;
       await pause(client, quietMs, ended.signal);
       ended.signal.throwIfAborted();
     }
     ended.signal.throwIfAborted();
   } catch (error) {
+    // Only the watch names the revision that the history begins with.
+    if (isConclaveError(error, 'compacted') && !ended.signal.aborted) await pause(client, 1_000, ended.signal);
     throw ended.signal.reason ?? error;
   } finally {
     subscription.unsubscribe();

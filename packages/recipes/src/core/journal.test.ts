@@ -61,6 +61,7 @@ onEveryTarget('the journal', (target) => {
     expect((await ops.flags.list()).flags).toMatchObject([{ percent: 10 }]);
     await compact();
     expect(lines(await ops.changes.list())).toEqual(['undo a ada', 'set a ada']);
+    expect(lines(await ops.changes.list({ before: revision }))).toEqual(['set a ada']);
   });
 
   it('follows recorded and other changes, each once', async () => {

@@ -15,7 +15,7 @@ import {
 } from '@conclave/sdk';
 import { Following } from './following.ts';
 import { parseJson } from './json-text.ts';
-import { sleep } from './time.ts';
+import { pause, sleep } from './time.ts';
 
 /** Key or prefix that a list leaves out. */
 export interface Problem {
@@ -209,21 +209,22 @@ export function liveListing<T>(
 ): Feed<T & Listing> {
   const { runtime } = client;
   return client.feed<T & Listing>((sink) => {
+    const life = new AbortController();
     let run = new AbortController();
     let last: (T & Listing) | undefined;
-    let [isDirty, isPaused, isSynced, isOver] = [true, false, true, false];
+    let [isDirty, isPaused, isSynced] = [true, false, true];
     let wake = (): void => undefined;
     const emit = (next: T & Listing): void => {
       const isNew = last === undefined || !isDeepStrictEqual({ ...next, revision: '' }, { ...last, revision: '' });
       last = next;
-      if (isNew && !isOver) sink.next(next);
+      if (isNew && !life.signal.aborted) sink.next(next);
     };
     const changed = (): void => {
       isDirty = true;
       wake();
     };
     const stop = (): void => {
-      isOver = true;
+      life.abort();
       run.abort();
       wake();
     };
@@ -258,18 +259,19 @@ export function liveListing<T>(
       }
     };
     const keepFollowing = async (): Promise<void> => {
-      while (!isOver) {
+      while (!life.signal.aborted) {
         const own = new AbortController();
         run = own;
         await follow(own).catch((error: unknown) => own.abort(error));
         const error: unknown = own.signal.reason;
-        if (isOver) return;
+        if (life.signal.aborted) return;
         if (isConclaveError(error, 'client-closed')) return sink.complete();
         if (!isConclaveError(error, 'compacted')) {
           if (last === undefined || !isRetryable(error)) return sink.error(error);
           emit({ ...last, isSynced: false });
         }
-        await sleep(runtime, 10 * paceMs);
+        // Nothing else keeps the process alive until the next start.
+        await pause(client, 10 * paceMs, life.signal);
       }
     };
     void keepFollowing();

@@ -15,6 +15,12 @@ const remindMs = 60_000;
  *
  * The state is checked on use as well as by events. If the process was paused for longer than its lease, the first access to
  * `signal`, `token` or `guard` reports the loss, before any timer has run.
+ *
+ * @example
+ * ```ts
+ * held.assertHeld(); // a lock or a leadership
+ * console.log(held.token);
+ * ```
  */
 export class Held implements AsyncDisposable {
   readonly name: string;

@@ -14,6 +14,8 @@ import type { ConnectionState } from '@conclave/wire';
  *   callRepeated: ignore, watchEvents: ignore, watchesResumed: ignore, viewResynced: ignore,
  *   leaseRenewed: ignore, leaseLost: ignore, endpointChanged: ignore,
  *   observe: () => ignore,
+ *   // Optional, for the recipes.
+ *   lockWaited: ignore, lockHeld: ignore, leadershipChanged: ignore, jobRan: ignore, jobOverdue: ignore, settingsRejected: ignore,
  * };
  * const client = await connect({ endpoints: '127.0.0.1:2379', metrics });
  * ```
