@@ -40,7 +40,7 @@ interface Answer {
 
 const ofrepOptions = new KnownOptions<OfrepOptions<never>>('an OFREP handler', { context: true, include: true, origins: true });
 const bodyBytesMax = 256 * 1_024;
-const route = /\/ofrep\/v1\/evaluate\/flags(?:\/([^?]+))?\/?(?:\?|$)/;
+const route = /\/ofrep\/v1\/evaluate\/flags(?:\/([^?]+?))?\/?(?:\?|$)/;
 
 /**
  * Returns a handler from `Request` to `Response`, for Hono, Next.js and other frameworks on the Fetch API. It answers paths that end
@@ -136,7 +136,7 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
   }
   try {
     const context = options.context === undefined ? given : await options.context(given, call.request);
-    if (context === undefined) return json(401, { errorDetails: 'the caller is not signed in' });
+    if (!isObject(context)) return json(401, { errorDetails: 'the caller is not signed in' });
     // An empty list would switch every flag to its default value.
     if (!flags.isLoaded) return json(503, { key, errorCode: 'GENERAL', errorDetails: 'the flags are not loaded yet' });
     const results = flags.evaluateAll(

@@ -46,10 +46,10 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       const entry = record && journalWrites(record, now, writes, surplus ?? []);
       const existing = writes.size > existingMax ? [] : [...writes.keys()].flatMap((key) => now.keys.get(key) ?? []);
       const guard = { targets: guarded, since: now.revision, existing };
-      const revision =
-        entry === undefined || refusal !== undefined
-          ? await store.write(writes, guard, options)
-          : await store.write(new Map([...writes, ...entry]), guard, options).catch(noteRefusal);
+      let revision: bigint | undefined;
+      if (entry !== undefined && refusal === undefined)
+        revision = await store.write(new Map([...writes, ...entry]), guard, options).catch(noteRefusal);
+      if (entry === undefined || refusal !== undefined) revision = await store.write(writes, guard, options);
       if (revision === undefined) continue;
       if (record !== undefined && refusal !== undefined && entry?.size !== 0) warnOfRefusal(record, subject, refusal);
       return revision;

@@ -3,6 +3,7 @@ import {
   type Feed,
   isConclaveError,
   type KeyRange,
+  type KeyValue,
   type Namespace,
   onAbort,
   type RequestOptions,
@@ -13,7 +14,7 @@ import { toRevision } from './arguments.ts';
 import { invalidArgument, recipeError } from './errors.ts';
 import type { ProcessInfo } from './identity.ts';
 import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
-import type { Snapshot, Writes } from './key-store.ts';
+import { etcdStore, type Snapshot, type Writes } from './key-store.ts';
 import { type Listing, liveListing, type Problem, readableParts, watchParts } from './listing.ts';
 import { pause } from './time.ts';
 
@@ -156,19 +157,21 @@ export function followHistory(client: Namespace, query: HistoryQuery): Feed<Chan
   return liveListing(client, undefined, async (source) => {
     const { signal } = source;
     const parts = await readableParts(client, [...journalPrefixes(sources), ...sources.flatMap(({ prefixes }) => prefixes)], { signal });
+    const problems = new Map<string, Problem>();
     watchParts(client, parts, source, ({ key }) => {
+      problems.delete(key);
       if (key.startsWith(journalRoot) || sources.some((one) => isOwn(one, key))) source.changed();
     });
     let last: ChangeList | undefined;
     return async () => {
       const added = await readHistory(client, query, { signal }, BigInt(last?.revision ?? 0));
       const changes = [...added.changes, ...(last?.changes ?? [])];
-      const problems = [...new Map([...(last?.problems ?? []), ...added.problems].map((problem) => [problem.key, problem])).values()];
+      for (const problem of added.problems) problems.set(problem.key, problem);
       last = {
         ...added,
-        changes: changes.slice(0, limit),
+        changes: await masked(client, sources, changes.slice(0, limit), { signal }),
         hasMore: changes.length > limit || added.hasMore || last?.hasMore === true,
-        problems,
+        problems: [...problems.values()],
       };
       return last;
     };
@@ -250,24 +253,26 @@ async function recordedChanges(
 ): Promise<{ changes: Change[]; recorded: Set<string>; floor: bigint }> {
   const [changes, recorded, old]: [Change[], Set<string>, bigint[]] = [[], new Set(), []];
   let [floor, oldestRecent] = [after, upTo + 1n];
-  for (const target of targets) {
+  for (const target of upTo > after ? targets : []) {
     const before = changes.length;
+    // The store reads the whole range for any sorted or filtered list, so there is only one, without values.
+    const { kvs } = await client.list(target, { ...options, keysOnly: true, minModRevision: after + 1n, maxModRevision: upTo });
+    const keys = kvs.toSorted((one, other) => Number(other.modRevision - one.modRevision));
     // A single old entry does not end the list, because the clock of its author may have been wrong.
-    for (let [next, isRecent] = [upTo, true]; next > after; ) {
+    for (let [at, isRecent] = [0, true]; at < keys.length; at += pageSize) {
+      const page = keys.slice(at, at + pageSize);
       if (!isRecent || changes.length - before > limit) {
+        const next = page[0]?.modRevision ?? 0n;
         if (next > floor) floor = next;
         break;
       }
-      const sort = { by: 'modRevision', order: 'descend' } as const;
-      const { kvs, more } = await client.list(target, {
-        ...options,
-        sort,
-        limit: pageSize,
-        minModRevision: after + 1n,
-        maxModRevision: next,
-      });
       isRecent = false;
-      for (const kv of kvs) {
+      for (const kv of (
+        await etcdStore(client).read(
+          page.map(({ keyBytes }) => keyBytes),
+          options,
+        )
+      ).keys.values() as Iterable<KeyValue>) {
         const [entry, revision] = [readEntry(kv, problems), kv.modRevision];
         if (entry !== undefined) recorded.add(`${revision}`);
         if (entry !== undefined && Date.parse(entry.at) < sinceMs) {
@@ -279,7 +284,6 @@ async function recordedChanges(
         const change = entry && toChange(sources, revision, entry);
         if (change !== undefined && keep?.(change) !== false) changes.push(change);
       }
-      next = more ? (kvs.at(-1)?.modRevision ?? 1n) - 1n : after;
     }
   }
   for (const revision of old) if (revision < oldestRecent && revision > floor) floor = revision;

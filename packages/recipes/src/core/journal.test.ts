@@ -154,6 +154,18 @@ onEveryTarget('flags with the permissions of earlier releases', (target) => {
     await root.roles.grantPermission('shop', { type: 'read', target: prefix('conclave/journal/') });
     await ops.flags.setPercent('shop', 'a', 30);
     expect((await ops.flags.list({ project: 'shop' })).flags).toMatchObject([{ percent: 30 }, { state: 'enabled' }]);
+    for (const feed of [ops.flags.watch({ project: 'bank' }), ops.locks.watch({ name: 'a' })])
+      await expect(feed[Symbol.asyncIterator]().next()).rejects.toMatchObject({ code: 'permission-denied' });
+
+    // etcd checks the permission of a watch only at its start.
+    if (target.name !== 'conclave-server') return;
+    const lists = ops.flags.watch({ project: 'shop' })[Symbol.asyncIterator]();
+    await lists.next();
+    await root.roles.revokePermission('shop', prefix('conclave/flags/1/shop/'));
+    const rest = async (): Promise<void> => {
+      while ((await lists.next()).done !== true);
+    };
+    await expect(rest()).rejects.toMatchObject({ code: 'permission-denied' });
   });
 });
 

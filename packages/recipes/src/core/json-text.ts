@@ -14,3 +14,20 @@ export function withDigits<Given extends object>(given: Given): Given {
     Object.fromEntries(Object.entries(given).map(([name, value]) => [name, typeof value === 'bigint' ? `${value}` : value]));
   return Object.defineProperty(given, 'toJSON', { value: toJSON });
 }
+
+/** Number of levels above which a stored value is refused, because recursion over it could overflow the stack. */
+export const depthMax = 200;
+
+/** @param wrapping - levels around the value that do not count */
+export function isTooDeep(json: string, wrapping = 0): boolean {
+  if (json.length <= depthMax) return false;
+  let depth = 0;
+  for (const [token] of Buffer.from(json)
+    .toString('latin1')
+    .matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"?|[[\]{}]/gs)) {
+    if (token === '[' || token === '{') depth++;
+    else if (token === ']' || token === '}') depth--;
+    if (depth > depthMax + wrapping) return true;
+  }
+  return false;
+}

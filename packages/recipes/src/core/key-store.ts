@@ -1,7 +1,6 @@
 import {
   ConclaveError,
   del,
-  type KeyRange,
   type KeyValue,
   key,
   type ListResult,
@@ -10,11 +9,12 @@ import {
   type Operation,
   put,
   type RequestOptions,
+  type Target,
   txn,
 } from '@conclave/sdk';
 
 export type StoredKey = Pick<KeyValue, 'key' | 'value' | 'modRevision'>;
-export type Targets = readonly (string | KeyRange)[];
+export type Targets = readonly Target[];
 /** Values to write, by key. Undefined deletes the key. */
 export type Writes = ReadonlyMap<string, string | undefined>;
 

@@ -1,5 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import {
+  ConclaveError,
   type Feed,
   isConclaveError,
   isRetryable,
@@ -14,7 +15,7 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { Following } from './following.ts';
-import { parseJson } from './json-text.ts';
+import { depthMax, isTooDeep, parseJson } from './json-text.ts';
 import { pause, sleep } from './time.ts';
 
 /** Key or prefix that a list leaves out. */
@@ -44,33 +45,26 @@ export interface Survey<T> {
   readonly refreshMs?: number | undefined;
 }
 
+/** Ranges that the user may read, the current revision, and the prefixes that lack a part. */
+export interface Parts {
+  readonly targets: readonly KeyRange[];
+  readonly revision: bigint;
+  readonly problems: readonly Problem[];
+}
+
 /** Largest record that a list parses. */
 const recordBytesMax = 512 * 1_024;
-const depthMax = 200;
 /** Shortest time between two values of a feed. */
 const paceMs = 100;
 /** Interval at which a feed without a view checks that the store answers. */
 const heartbeatMs = 5_000;
 
 /** Returns whether a list reads a record. Adds a problem if it is too large, or nested too deeply for `JSON.stringify`. */
-export function isReadable({ key, valueBytes }: KeyValue, problems: Problem[]): boolean {
+export function isReadable({ key, value, valueBytes }: KeyValue, problems: Problem[]): boolean {
   const isLarge = valueBytes.length > recordBytesMax;
-  if (!isLarge && !isTooDeep(valueBytes)) return true;
+  if (!isLarge && !isTooDeep(value)) return true;
   const fault = isLarge ? `has ${valueBytes.length} bytes, and a list reads at most ${recordBytesMax}` : `has more than ${depthMax} levels`;
   problems.push({ code: 'too-large', key, message: `the value ${fault}: correct or delete the key` });
-  return false;
-}
-
-function isTooDeep(json: Uint8Array): boolean {
-  if (json.length <= depthMax) return false;
-  let depth = 0;
-  for (const [token] of Buffer.from(json)
-    .toString('latin1')
-    .matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"?|[[\]{}]/gs)) {
-    if (token === '[' || token === '{') depth++;
-    else if (token === ']' || token === '}') depth--;
-    if (depth > depthMax) return true;
-  }
   return false;
 }
 
@@ -90,12 +84,8 @@ export function parseRecord<T>(kv: KeyValue, problems: Problem[], read: (json: u
   }
 }
 
-/** Returns the parts of the prefixes that the user may read, without overlaps, and the current revision. Names the other parts. */
-export async function readableParts(
-  client: Namespace,
-  prefixes: readonly string[],
-  options: RequestOptions | undefined,
-): Promise<{ readonly targets: readonly KeyRange[]; readonly revision: bigint; readonly problems: readonly Problem[] }> {
+/** Returns the parts of the prefixes that the user may read, without overlaps. */
+export async function readableParts(client: Namespace, prefixes: readonly string[], options: RequestOptions | undefined): Promise<Parts> {
   const within = { deadlineMs: options?.deadlineMs, signal: options?.signal };
   const [targets, problems]: [KeyRange[], Problem[]] = [[], []];
   let revision = 0n;
@@ -168,7 +158,7 @@ export async function readSurvey<T>(client: Namespace, survey: Survey<T>, option
 export function followSurvey<T>(client: Namespace, survey: Survey<T>): Feed<T & Listing> {
   return liveListing(client, survey.refreshMs, async (source) => {
     const { signal } = source;
-    const { targets, problems: denied } = await readableParts(client, survey.prefixes, { signal });
+    const { targets, problems: denied } = assertSome(await readableParts(client, survey.prefixes, { signal }));
     const following = new Following({
       client,
       targets,
@@ -176,14 +166,25 @@ export function followSurvey<T>(client: Namespace, survey: Survey<T>): Feed<T & 
       onKeys: source.changed,
       onSynced: source.setSynced,
       onFailure: source.fail,
-      onEnd: source.end,
+      // Also called when a failure aborts the signal.
+      onEnd: () => signal.aborted || source.end(),
     });
-    if (targets.length > 0) await following.open({ signal });
+    await following.open({ signal });
     return async () => {
       const { view } = following;
       const [problems, revision] = [[...denied], `${view?.revision ?? 0n}`];
       return { ...(await survey.build([...(view?.values() ?? [])], problems)), revision, problems };
     };
+  });
+}
+
+/** Refuses a feed that has nothing to follow, and would stay silent for good. */
+function assertSome(parts: Parts): Parts {
+  if (parts.targets.length > 0) return parts;
+  throw new ConclaveError({
+    code: 'permission-denied',
+    message: parts.problems.map(({ message }) => message).join('; '),
+    outcome: 'not-applied',
   });
 }
 
@@ -289,12 +290,8 @@ export function liveListing<T>(
 }
 
 /** Passes on the events after a revision, for ranges of which a feed keeps too little to hold them in a view. */
-export function watchParts(
-  client: Namespace,
-  { targets, revision }: { readonly targets: readonly KeyRange[]; readonly revision: bigint },
-  source: ListingSource,
-  onEvent: (event: WatchEvent) => void,
-): void {
+export function watchParts(client: Namespace, parts: Parts, source: ListingSource, onEvent: (event: WatchEvent) => void): void {
+  const { targets, revision } = assertSome(parts);
   const { signal, fail, end } = source;
   for (const target of targets)
     client

@@ -1,4 +1,4 @@
-import { type Feed, type KeyValue, KnownOptions, type Namespace, prefix, type RequestOptions, withCaller } from '@conclave/sdk';
+import { type Feed, type KeyValue, KnownOptions, type Namespace, prefix, type RequestOptions, type View, withCaller } from '@conclave/sdk';
 import { Following } from '../core/following.ts';
 import { warnOfStray } from '../waitlist/holder.ts';
 import { electionKind } from '../waitlist/kind.ts';
@@ -54,7 +54,7 @@ export function observe(client: Namespace, name: string): Feed<Leader | undefine
   const election = checked({ client, kind: electionKind, name });
   return client.feed<Leader | undefined>((sink) => {
     const candidates = new Map<string, KeyValue>();
-    let revision = 0n;
+    let [loaded, revision] = [0n, 0n];
     let last: { readonly first: KeyValue | undefined } | undefined;
     const notify = (): void => {
       let first: KeyValue | undefined;
@@ -64,18 +64,23 @@ export function observe(client: Namespace, name: string): Feed<Leader | undefine
       if (first !== undefined) warnOfStray(election, [first]);
       sink.next(first && toLeader(first));
     };
+    const load = (view: View): void => {
+      loaded = view.revision;
+      candidates.clear();
+      for (const kv of view.values()) candidates.set(kv.key, kv);
+    };
     const following = new Following({
       client,
       targets: [prefix(`${election.name}/`)],
       subject: `the candidates of ${election.name}`,
-      onView: (view) => {
-        for (const kv of view.values()) candidates.set(kv.key, kv);
-      },
-      onChange: (_, change) => {
+      onView: load,
+      onChange: (view, change) => {
+        if (change.type !== 'resync' && change.revision <= loaded) return;
         // Reports only the result of a transaction that changes the leader more than once.
         if (change.revision !== revision) notify();
         revision = change.revision;
-        if (change.type === 'resync') return;
+        // The differences that follow a resync may arrive over several turns.
+        if (change.type === 'resync') return load(view);
         if (change.kv === undefined) candidates.delete(change.old.key);
         else candidates.set(change.kv.key, change.kv);
       },

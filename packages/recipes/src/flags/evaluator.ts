@@ -1,7 +1,7 @@
 import type { Logger } from '@conclave/sdk';
 import type { FeatureFlag } from '@openfeature/flagd-core';
 import { nearest } from '../core/arguments.ts';
-import { parseJson, withDigits } from '../core/json-text.ts';
+import { depthMax, isTooDeep, parseJson, withDigits } from '../core/json-text.ts';
 import type { StoredKey } from '../core/key-store.ts';
 import { adaptVersions, compileAdapted } from './engine.ts';
 import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
@@ -25,6 +25,8 @@ interface Known {
 
 /** Maximum number of warnings of failed evaluations for one definition of a flag. */
 const reasonsMax = 5;
+
+const tooDeep = `the value has more than ${depthMax} levels`;
 
 const silent = { error() {}, warn() {}, info() {}, debug() {} };
 
@@ -65,7 +67,8 @@ export class Evaluator {
     const evaluators = new Map<string, unknown>();
     for (const [name, key] of found.evaluator) {
       try {
-        evaluators.set(name, parseJson(key.value));
+        if (isTooDeep(key.value)) addIssue(key, tooDeep);
+        else evaluators.set(name, parseJson(key.value));
       } catch (error) {
         addIssue(key, `the value is not JSON: ${(error as Error).message}`);
       }
@@ -144,6 +147,7 @@ export class Evaluator {
   }
 
   #compile(name: string, text: string, evaluators: ReadonlyMap<string, unknown>): Compiled {
+    if (isTooDeep(text)) return { fault: tooDeep };
     let definition: FlagDefinition;
     try {
       definition = parseJson(text) as FlagDefinition;

@@ -1,3 +1,4 @@
+import { isTooDeep } from '../core/json-text.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 
 /** Change of a flag. */
@@ -50,7 +51,7 @@ export function changesIn(record: string | undefined): readonly FlagChange[] {
 
 function storedIn(record: string | undefined): readonly StoredChange[] {
   try {
-    const changes: unknown = JSON.parse(record ?? '[]');
+    const changes: unknown = JSON.parse(record === undefined || isTooDeep(record, 2) ? '[]' : record);
     return Array.isArray(changes) ? changes.filter((change) => typeof change === 'object' && change !== null) : [];
   } catch {
     // Someone has damaged the record by hand. That must not block a kill switch.

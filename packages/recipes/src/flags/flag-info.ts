@@ -21,7 +21,7 @@ export interface FlagInfo {
   readonly killedBy: string | null;
   /** Fault of the flag, which may still be in use. */
   readonly issue: string | null;
-  /** Revision of the last change of the definition. */
+  /** Revision of the definition, or of a later kill switch. Changes take it as `ifRevision`. */
   readonly revision: string;
   /** Result for the context that was passed; null without one. */
   readonly evaluation: FlagEvaluation | null;
@@ -40,7 +40,7 @@ export interface FlagEvaluation {
 export interface FlagExport {
   /** Killed flags are disabled in it. */
   readonly file: FlagFile;
-  /** Keys that are left out, because they are invalid. */
+  /** Invalid keys. They are left out, except for flags with a small fault that flagd evaluates too. */
   readonly problems: readonly Problem[];
 }
 
@@ -60,6 +60,7 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
   );
   return [...set.versions.keys()].sort().map((name): FlagInfo => {
     const key = `${layout.home}flag/${name}`;
+    const written = keys.get(key)?.modRevision ?? 0n;
     const kill = keys.get(`${layout.home}kill/${name}`);
     const definition = set.canEvaluate(name) ? ((definitions.get(name) as FlagDefinition | undefined) ?? null) : null;
     const { value = null, variant = null, reason = 'ERROR' } = context === undefined ? {} : set.evaluate(name, context, wall);
@@ -71,16 +72,20 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
       percent: definition && percentOf(definition),
       killedBy: kill?.value.slice(0, 1_000) || null,
       issue: issues.get(key) ?? null,
-      revision: `${keys.get(key)?.modRevision}`,
+      revision: `${kill !== undefined && kill.modRevision > written ? kill.modRevision : written}`,
       evaluation: context === undefined ? null : { value, variant, reason },
     };
   });
 }
 
-/** Leaves out flags with faults, because flagd would refuse the whole file. */
+/** Leaves out flags for which flagd would refuse the whole file. */
 export function exportOf({ layout, set }: Subject): FlagExport {
+  const isPortable = (key: string): boolean => {
+    const [kind, name = ''] = layout.parse(key) ?? [];
+    return kind === 'flag' && set.isPortable(name);
+  };
   const faulty = set.issues.filter(({ key }) => layout.parse(key)?.[0] !== 'kill');
-  const [left, keys] = [new Set(faulty.map(({ key }) => key)), new Set(set.keys.map(({ key }) => key))];
+  const [left, keys] = [new Set(faulty.map(({ key }) => key).filter((key) => !isPortable(key))), new Set(set.keys.map(({ key }) => key))];
   const { flag, evaluator } = contentOf(
     layout,
     set.keys.flatMap(({ key, value }) => (left.has(key) ? [] : [[key, value]])),

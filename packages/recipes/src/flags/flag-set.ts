@@ -122,6 +122,10 @@ export class FlagSet {
     return this.#init.compiled.has(name);
   }
 
+  isPortable(name: string): boolean {
+    return this.#init.compiled.get(name)?.isPortable === true;
+  }
+
   /** Evaluates a flag of any type. The value is undefined if callers get their default values. Never throws. */
   evaluate(name: string, context: FlagContext, wall: () => number): FlagDetails<JsonValue | undefined> {
     const [first] = this.#init.compiled.get(name)?.flag.variants.values() ?? [];

@@ -72,6 +72,8 @@ test('the application decides the context and the flags that callers see', async
     include: (name) => name === 'checkout',
   };
   expect((await post(options, '')).status).toBe(401);
+  expect((await post({ context: () => null as never }, '')).status).toBe(401);
+  expect((await post({}, '/limit/')).status).toBe(200);
   const init = { headers: { cookie: 'session' }, body: '{"context":{"targetingKey":"ada"}}' };
   expect(await (await post(options, '', init)).json()).toMatchObject({ flags: [{ key: 'checkout', value: false }] });
   expect((await post(options, '/limit', init)).status).toBe(404);

@@ -106,6 +106,7 @@ onEveryTarget('operations on flags', (target) => {
     await expect(shop.rollBack('a')).rejects.toThrow('nothing to roll back to');
     await shop.setPercent('a', 2);
     await shop.setPercent('a', 3);
+    await shop.setPercent('a', 3);
     await shop.rollBack('a');
     expect(percent()).toBe(2);
     await shop.set('a', undefined);
@@ -114,6 +115,10 @@ onEveryTarget('operations on flags', (target) => {
     expect(percent()).toBe(2);
     await shop.rollBack('a', { to: first, by: 'ada' });
     expect(percent()).toBe(1);
+    await shop.setPercent('a', 1);
+    await target.client.compact((await target.client.put('noise', '')).revision);
+    await shop.rollBack('a', { by: 'ada' });
+    expect(percent()).toBe(2);
     expect((await shop.history('a'))[0]).toMatchObject({ did: 'set', by: 'ada' });
     await expect(shop.rollBack('a', { to: first - 2n })).rejects.toMatchObject({ code: 'compacted' });
   });
@@ -127,6 +132,27 @@ onEveryTarget('operations on flags', (target) => {
     for (const change of ['kill', 'revive', 'remove', 'rollBack'] as const)
       await expect(ops.flags[change]('shop', 'chekout')).rejects.toThrow('did you mean "checkout"');
     expect((await ops.flags.history('shop', { name: 'checkout' })).changes).toHaveLength(2);
+    for (const change of ['kill', 'revive', 'kill'] as const)
+      await ops.flags[change]('shop', 'checkout', { ifRevision: (await ops.flags.list()).flags[0]?.revision });
+  });
+
+  it('keeps following, exporting and killing beside values that are nested too deeply', async () => {
+    const ops = operations(target.namespace);
+    await using shop = await flags(target.namespace, 'shop');
+    await shop.set('a', rollout({ percent: 100 }));
+    const deep = `${'['.repeat(20_000)}${']'.repeat(20_000)}`;
+    await target.namespace.put('conclave/flag-changes/1/shop/flag/a', deep);
+    await target.namespace.put('conclave/flags/1/shop/evaluator/deep', deep);
+    await target.namespace.put('conclave/flags/1/shop/flag/deep', JSON.stringify(rollout()).replace('"fractional":', `"if":${deep},"x":`));
+    await shop.kill('a', { by: deep });
+    expect(shop.state.issues).toHaveLength(2);
+    expect((await ops.flags.list()).flags).toMatchObject([{ state: 'killed' }]);
+
+    const { file, problems } = await ops.flags.export('shop');
+    expect([Object.keys(file.flags), problems.length]).toEqual([['a'], 2]);
+    await shop.import(JSON.stringify(file).replace('"cbor"', '"text"'));
+    await shop.revive('a');
+    expect(shop.boolean('a', false)).toBe(true);
   });
 
   it('writes nothing of a file with a fault, and names each fault', async () => {

@@ -223,9 +223,11 @@ export class FlagOperations {
     const build = async (kvs: readonly KeyValue[], problems: Problem[]): Promise<Pick<FlagList, 'flags' | 'evaluators'>> => {
       const byProject = new Map<string, KeyValue[]>();
       for (const kv of kvs) {
-        const project = placeOf(kv.key)?.project;
+        const { project, kind } = placeOf(kv.key) ?? {};
         if (project === undefined) problems.push({ code: 'invalid-value', key: kv.key, message: 'the key names no project: delete it' });
-        else if (isReadable(kv, problems) && byProject.get(project)?.push(kv) === undefined) byProject.set(project, [kv]);
+        // Other keys decide the state of a flag, whatever their size.
+        else if ((kind !== 'flag' || isReadable(kv, problems)) && byProject.get(project)?.push(kv) === undefined)
+          byProject.set(project, [kv]);
       }
       const [flags, evaluators]: [FlagInfo[], EvaluatorInfo[]] = [[], []];
       for (const [project, keys] of [...byProject].sort(([one], [other]) => (one < other ? -1 : 1))) {

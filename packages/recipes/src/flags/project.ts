@@ -5,17 +5,17 @@ import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { type ChangeSource, type Change as RecordedChange, readHistory, type Undo, undoWrites } from '../core/history.ts';
 import type { Authorship } from '../core/journal.ts';
-import { parseJson } from '../core/json-text.ts';
-import type { KeyStore, Snapshot, Targets, Writes } from '../core/key-store.ts';
+import { isTooDeep, parseJson } from '../core/json-text.ts';
+import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../core/key-store.ts';
 import type { Evaluator } from './evaluator.ts';
 import { type FlagChange, withChange } from './flag-change.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { type FlagContent, type FlagFile, readFlagFile } from './flag-file.ts';
 import { type FlagKeyKind, type FlagLayout, flagsRoot, placeOf } from './layout.ts';
-import { isRollout, withHashingOf, withPercent } from './rollout.ts';
+import { isRollout, withPercent, withPlacesOf } from './rollout.ts';
 
 export interface FlagEditOptions {
-  /** Rejects with `conflict` if the flag was changed, killed or revived after this revision. Default: no check. */
+  /** Rejects with `conflict` if the flag was changed or killed after this revision, such as that in the list. Default: no check. */
   readonly ifRevision?: bigint | number | string | undefined;
 }
 
@@ -60,7 +60,7 @@ type Options = Authorship & RequestOptions & FlagEditOptions;
 interface Change {
   readonly action: string;
   /** Flag or evaluator that is changed. Default: any in the project. */
-  readonly only?: readonly [kind: 'flag' | 'evaluator', name: string];
+  readonly only?: readonly [kind: 'flag' | 'evaluator', name: string] | undefined;
   /** Set for a kill switch, which must not conflict with changes of other flags. */
   readonly isSwitch?: boolean;
   readonly undoes?: bigint;
@@ -158,11 +158,15 @@ export class Project {
       // The record of changes has the revision of a removal.
       const last = now.keys.get(key) ?? now.keys.get(layout.changesKeyOf('flag', name));
       if (last === undefined && to === undefined) this.#existing(now, name);
-      const revision = to ?? (last?.modRevision ?? 1n) - 1n;
-      const text = await this.#textAt(key, revision, now, options);
-      if (text === undefined)
-        throw invalidArgument(`the flag ${name} did not exist at revision ${revision}, so it has nothing to roll back to`);
-      return new Map([[key, text]]);
+      let earlier = await this.#versionAt(key, to ?? (last?.modRevision ?? 1n) - 1n, now, options);
+      // The present definition may have been written several times.
+      while (to === undefined && earlier !== undefined && earlier.value === now.keys.get(key)?.value)
+        earlier = await this.#versionAt(key, earlier.modRevision - 1n, now, options);
+      if (earlier === undefined)
+        throw invalidArgument(
+          `the flag ${name} did not exist ${to === undefined ? 'before' : `at revision ${to}`}, so it has nothing to roll back to`,
+        );
+      return new Map([[key, earlier.value]]);
     };
     return await this.#change({ action: 'roll back', only: ['flag', name], plan }, options);
   }
@@ -189,7 +193,12 @@ export class Project {
   }
 
   undo(undo: Undo): Promise<bigint> {
-    return this.#change({ action: 'undo', undoes: undo.revision, plan: (now) => undoWrites(now, undo) }, undo);
+    const [kind, name = ''] = (undo.edits.length === 1 && this.#init.layout.parse(undo.edits[0]?.key ?? '')) || [];
+    const only = kind && ([kind === 'kill' ? 'flag' : kind, name] as const);
+    return this.#change(
+      { action: 'undo', only, isSwitch: kind === 'kill', undoes: undo.revision, plan: (now) => undoWrites(now, undo) },
+      undo,
+    );
   }
 
   /** Returns a function that gives the text to store for a flag of a program, in place of the old text. */
@@ -198,7 +207,7 @@ export class Project {
     if (typeof flag !== 'object' || flag === null) throw invalidArgument(`the flag ${name} must be an object with state and variants`);
     rejectUnknownOptions(definitionFields, flag);
     const text = toJson(`the flag ${name}`, flag);
-    return (old) => (isRollout(flag) ? JSON.stringify(withHashingOf(Object(tryParse(old)), JSON.parse(text))) : text);
+    return (old) => (isRollout(flag) ? withPlacesOf(Object(tryParse(old)), text) : text);
   }
 
   /** Validates the written flags and evaluators, and the flags that depend on those. @throws ConclaveError `invalid-value` */
@@ -209,14 +218,19 @@ export class Project {
     const faults: { readonly key: string; readonly what: string; readonly fault: string }[] = [];
     const check = (key: string, what: string, fault: string | undefined): void => void (fault && faults.push({ key, what, fault }));
     const faultOf = (name: string, { flag, evaluator: rules }: FlagContent): string | undefined =>
-      flag.has(name) ? evaluator.faultOf(name, flag.get(name) as FlagDefinition, rules) : 'the value is not JSON';
+      flag.has(name) ? evaluator.faultOf(name, flag.get(name) as FlagDefinition, rules) : 'the value is not JSON, or is nested too deeply';
     let ruleKey: string | undefined;
     for (const [key, text] of writes) {
       const [kind, name = ''] = layout.parse(key) ?? [];
       if (kind === 'evaluator') ruleKey = key;
       if (text === undefined) continue;
       if (kind === 'flag') check(key, `the flag ${name} would be invalid`, faultOf(name, after));
-      if (kind === 'evaluator') check(key, `the evaluator ${name} is invalid`, evaluator.faultOfRule(name, after.evaluator));
+      if (kind === 'evaluator')
+        check(
+          key,
+          `the evaluator ${name} is invalid`,
+          after.evaluator.has(name) ? evaluator.faultOfRule(name, after.evaluator) : 'the value is not JSON, or is nested too deeply',
+        );
     }
     for (const name of ruleKey === undefined || faults.length > 0 ? [] : after.flag.keys()) {
       const key = layout.keyOf('flag', name);
@@ -246,12 +260,12 @@ export class Project {
     const { by, reason } = options;
     const since = options.ifRevision === undefined ? undefined : toRevision(options.ifRevision, 'ifRevision', 0n);
     const records: Targets[number] = only === undefined ? prefix(layout.changes) : layout.changesKeyOf(...only);
-    const watched = only && [
-      layout.keyOf(...only),
-      layout.changesKeyOf(...only),
-      ...(only[0] === 'flag' ? [layout.keyOf('kill', only[1])] : []),
-    ];
     const withRecords = async (now: Snapshot): Promise<Writes> => {
+      // The record of changes has the revision of a removal.
+      const watched = only && [
+        now.keys.has(layout.keyOf(...only)) ? layout.keyOf(...only) : records,
+        only[0] === 'flag' && layout.keyOf('kill', only[1]),
+      ];
       const later = [...now.keys.values()].find(
         ({ key, modRevision }) => since !== undefined && modRevision > since && watched?.includes(key) !== false,
       );
@@ -296,10 +310,10 @@ export class Project {
   }
 
   /** Returns the value that a key had, from the history of the store, or from the journal if that is compacted. */
-  async #textAt(key: string, revision: bigint, now: Snapshot, options: RequestOptions): Promise<string | undefined> {
+  async #versionAt(key: string, revision: bigint, now: Snapshot, options: RequestOptions): Promise<StoredKey | undefined> {
     const { client, layout, store } = this.#init;
     try {
-      return (await store.read([key], { ...options, revision })).keys.get(key)?.value;
+      return (await store.read([key], { ...options, revision })).keys.get(key);
     } catch (cause) {
       if (!isConclaveError(cause, 'compacted')) throw cause;
       const query = {
@@ -312,9 +326,11 @@ export class Project {
       );
       const [earlier, later] = [edits.find(({ at }) => at <= revision), edits.findLast(({ at }) => at > revision)];
       const next = later === undefined ? (now.keys.get(key)?.value ?? null) : later.old;
-      if (later?.at === revision + 1n && later.hidden === null) return later.old ?? undefined;
+      if (later?.at === revision + 1n && later.hidden === null)
+        return later.old === null ? undefined : { key, value: later.old, modRevision: revision };
       // Otherwise another client may have changed the key in between.
-      if (earlier?.hidden === null && (earlier.at === revision || earlier.value === next)) return earlier.value ?? undefined;
+      if (earlier?.hidden === null && (earlier.at === revision || earlier.value === next))
+        return earlier.value === null ? undefined : { key, value: earlier.value, modRevision: earlier.at };
       const message = `neither the history of the store nor the journal has ${key} at revision ${revision}: take a definition from its history, and set it`;
       throw new ConclaveError({ code: 'compacted', message, outcome: 'not-applied', cause, details: cause.details });
     }
@@ -327,10 +343,11 @@ export class Project {
       for (const [name, given] of content[kind]) {
         const key = layout.keyOf(kind, name);
         const [old, value] = [parsed(now, key) ?? null, JSON.parse(toJson(`the ${kind} ${name}`, given))];
-        // An export shows a killed flag as disabled.
-        const isKilled = kind === 'flag' && now.keys.has(layout.keyOf('kill', name));
-        const isSame = isDeepStrictEqual(old, value) || (isKilled && isDeepStrictEqual({ ...Object(old), state: 'DISABLED' }, value));
-        if (!now.keys.has(key) || !isSame) differences.push({ kind, name, action: now.keys.has(key) ? 'change' : 'add', old, value });
+        // An export shows a killed flag as disabled, which must not outlast the kill switch.
+        if (kind === 'flag' && now.keys.has(layout.keyOf('kill', name)) && value?.state === 'DISABLED')
+          value.state = Object(old).state ?? value.state;
+        if (!now.keys.has(key) || !isDeepStrictEqual(old, value))
+          differences.push({ kind, name, action: now.keys.has(key) ? 'change' : 'add', old, value });
       }
     }
     for (const key of isPruned ? now.keys.keys() : []) {
@@ -359,7 +376,7 @@ function parsed({ keys }: Snapshot, key: string): JsonValue | undefined {
 
 function tryParse(text: string | undefined): JsonValue | undefined {
   try {
-    return text === undefined ? undefined : (parseJson(text) as JsonValue);
+    return text === undefined || isTooDeep(text) ? undefined : (parseJson(text) as JsonValue);
   } catch {
     // The caller treats the key as missing.
     return undefined;

@@ -31,8 +31,17 @@ test.each<[string, FlagDefinition]>([
   expect(reached(shop)).toEqual([]);
 });
 
-test('rollout keeps the hashing of the percentage that it replaces', async () => {
-  await using shop = await withFlag({ ...rollout({ percent: 10 }), metadata: {} });
+test('rollout keeps the hashing and the order of the percentage that it replaces', async () => {
+  await using shop = await withFlag({
+    ...rollout(),
+    targeting: {
+      fractional: [
+        ['off', 90],
+        ['on', 10],
+      ],
+    },
+    metadata: {},
+  });
   const before = reached(shop);
   expect(shop.preview('a', rollout({ percent: 10 }), users)).toEqual([]);
   await shop.set('a', rollout({ percent: 20 }));

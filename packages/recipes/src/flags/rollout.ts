@@ -93,10 +93,17 @@ export function isRollout(flag: FlagDefinition): boolean {
   return written.has(flag);
 }
 
-/** Gives a result of `rollout` the hashing of the percentage that it replaces, because another hashing would move the users. */
-export function withHashingOf(old: FlagDefinition, flag: FlagDefinition): FlagDefinition {
-  if (splitsIn(old.targeting).length === 0) return flag;
-  return { ...flag, metadata: { ...flag.metadata, [hashingField]: old.metadata?.[hashingField] === 'cbor' ? 'cbor' : 'text' } };
+/** Gives a result of `rollout` the hashing and the order of the percentage that it replaces, because others would move the users. */
+export function withPlacesOf(old: FlagDefinition, text: string): string {
+  const [split] = splitsIn(old.targeting);
+  if (split === undefined) return text;
+  const isReversed = bucketsOf(split).at(-1)?.[0] === onOf(old);
+  const flag: FlagDefinition = JSON.parse(text);
+  for (const given of isReversed ? (splitsIn(flag.targeting) as unknown[][]) : []) given.push(...given.splice(-2).reverse());
+  return JSON.stringify({
+    ...flag,
+    metadata: { ...flag.metadata, [hashingField]: old.metadata?.[hashingField] === 'cbor' ? 'cbor' : 'text' },
+  });
 }
 
 /** Returns the share of the variant that is on, or null unless the flag has one percentage between two variants. */

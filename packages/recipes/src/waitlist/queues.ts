@@ -19,7 +19,7 @@ import { invalidArgument } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import { authorshipIn } from '../core/journal.ts';
 import { etcdStore } from '../core/key-store.ts';
-import { type Listing, liveListing, type Problem, readableParts, watchParts } from '../core/listing.ts';
+import { type Listing, liveListing, type Parts, readableParts, watchParts } from '../core/listing.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
 import { askerIn } from './holder.ts';
 
@@ -67,6 +67,9 @@ const callsMax = 64;
 /** Interval at which a feed looks at blocked queues and at the time again. */
 const refreshMs = 2_000;
 
+/** Time after which a feed checks that its list of leases did not come from a member that was behind. */
+const leaseLagMs = 5_000;
+
 /** Converts the queues to an answer. */
 type Answer<T> = (queues: readonly Queue[]) => T;
 
@@ -92,6 +95,7 @@ export function followQueues<T>(client: Namespace, filter: QueueFilter, answer: 
       if (event.revision > revision) revision = event.revision;
       if (queues.take(event.key, event.type === 'put' ? event.kv : undefined)) source.changed();
     });
+    client.runtime.timer(leaseLagMs, () => void queues.assertNoneMissed(parts.revision).catch(source.fail), { background: true });
     return async () => ({ revision: `${revision}`, ...answer(await queues.current()), problems: parts.problems });
   });
 }
@@ -155,6 +159,8 @@ class Queues {
   readonly #places = new Map<string, { readonly name: string; readonly token: bigint; readonly contender: Contender }>();
   /** Contenders before which there is no key. None can appear, because a new key is always younger. */
   readonly #unblocked = new WeakSet<Contender>();
+  /** Leases whose keys were looked up. */
+  #leases: ReadonlySet<bigint> | undefined;
 
   constructor(client: Namespace, filter: QueueFilter, options: RequestOptions) {
     this.#client = client;
@@ -163,7 +169,7 @@ class Queues {
     this.#options = options;
   }
 
-  async load(): Promise<{ readonly targets: readonly KeyRange[]; readonly revision: bigint; readonly problems: readonly Problem[] }> {
+  async load(): Promise<Parts> {
     const parts = await readableParts(this.#client, this.#prefixes, this.#options);
     const { targets, revision, problems } = parts;
     const isEverything = problems.length === 0 && this.#prefixes.includes('');
@@ -201,15 +207,32 @@ class Queues {
       .sort((one, other) => (one.name < other.name ? -1 : 1));
   }
 
-  /** Finds the places without reading other keys. Returns undefined if the user may not list the leases. */
+  /** Rejects with `unavailable` if a lease that was not listed before has a place that is as old as the revision. */
+  async assertNoneMissed(revision: bigint): Promise<void> {
+    if (this.#leases === undefined || this.#options.signal?.aborted === true) return;
+    const found = await this.#inBatches<KeyValue | undefined>(((await this.#keysOfLeases()) ?? []).map((key) => get(key)));
+    if (found.some((kv) => kv !== undefined && kv.createRevision <= revision))
+      throw new ConclaveError({
+        code: 'unavailable',
+        message: 'the leases were listed by a member that was behind',
+        outcome: 'not-applied',
+      });
+  }
+
+  /** Finds the places of the leases that were not listed before, without reading other keys. Returns undefined if the user may not list the leases. */
   async #keysOfLeases(): Promise<string[] | undefined> {
     const { lease } = this.#client;
     const keys: string[] = [];
     try {
-      await this.#each(await lease.list(this.#options), async (id) => {
-        const info = await lease.timeToLive(id, { ...this.#options, keys: true });
-        for (const key of info?.keys ?? []) if (key.endsWith(`/${id.toString(16)}`)) keys.push(key);
-      });
+      const [known, ids] = [this.#leases, await lease.list(this.#options)];
+      await this.#each(
+        ids.filter((id) => known?.has(id) !== true),
+        async (id) => {
+          const info = await lease.timeToLive(id, { ...this.#options, keys: true });
+          for (const key of info?.keys ?? []) if (key.endsWith(`/${id.toString(16)}`)) keys.push(key);
+        },
+      );
+      this.#leases = new Set(ids);
       return keys;
     } catch (error) {
       if (isConclaveError(error, 'permission-denied')) return undefined;
