@@ -73,8 +73,15 @@ function isBody<Options extends object, Body extends (held: never) => unknown>(g
 
 /** Returns the known name that an unknown one probably stands for, by the rules for misspelt options. */
 export function nearest(name: string, known: Iterable<string>): string | undefined {
-  const names = new KnownOptions<Record<string, unknown>>('', Object.fromEntries([...known].map((one) => [one, true])));
-  return /did you mean "(.*)"\?$/s.exec(names.objection({ [name]: true }) ?? '')?.[1];
+  const all = [...known];
+  const names = new KnownOptions<Record<string, unknown>>('', Object.fromEntries(all.map((one) => [one, true])));
+  // Those rules count two swapped letters as two mistakes, which is too many for a short name.
+  const isSwapped = (one: string): boolean =>
+    one.length === name.length &&
+    one !== name &&
+    one.length <= 16 &&
+    [...name].some((letter, at) => one === name.slice(0, at) + name.charAt(at + 1) + letter + name.slice(at + 2));
+  return /did you mean "(.*)"\?$/s.exec(names.objection({ [name]: true }) ?? '')?.[1] ?? all.find(isSwapped);
 }
 
 /** Escapes a name, so that the keys of a service called a/b are not below those of a. */

@@ -12,7 +12,7 @@ import {
 import { recipeError } from './errors.ts';
 import { patience } from './last-good.ts';
 import { Overdue } from './overdue.ts';
-import { sleep } from './time.ts';
+import { pause, sleep } from './time.ts';
 
 const retryMs = 5_000;
 
@@ -106,8 +106,9 @@ export class Following {
       if (lazy !== true && !waiting.signal.aborted && !isRetryable(error)) throw error;
       void this.#reopen(error);
     });
+    const limit = timeoutMs === undefined ? [] : [pause(client, timeoutMs, waiting.signal)];
     try {
-      await Promise.race([first, lazy === true ? undefined : wait(client, waiting.signal)]);
+      await Promise.race([first, lazy === true ? undefined : wait(client, waiting.signal), ...limit]);
     } finally {
       waiting.abort();
     }
