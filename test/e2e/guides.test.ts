@@ -81,6 +81,7 @@ describe.each([
       'service http.timeoutMs Invalid input: expected number, received string\n',
       'http.timeoutMs 500 soon undefined\nhttp.timeoutMs undefined 500 ada\n',
       'back to 500\n',
+      '1 of 1 processes\nservice ada slow backend\n',
       'in tests 50\nin tests 60\n',
     ],
   },

@@ -1,6 +1,8 @@
 /** Lists, follows and changes what the recipes store, without the code of the application. */
 
 import { KnownOptions, type Namespace } from '@conclave/sdk';
+import { settingChanges } from './config/editing.ts';
+import { ConfigOperations } from './config/operations.ts';
 import { assertClient, rejectUnknownOptions } from './core/arguments.ts';
 import { ChangeOperations } from './core/change-operations.ts';
 import { authorshipIn } from './core/journal.ts';
@@ -8,6 +10,24 @@ import { LeaderOperations } from './election/operations.ts';
 import { FlagOperations, flagChanges } from './flags/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
 
+export type { CheckedService, SettingsCheck } from './config/check.ts';
+export type { JsonSchema } from './config/json-schema.ts';
+export type {
+  ConfigOperations,
+  ProgressOptions,
+  ProgressWaitOptions,
+  RevealOptions,
+  SecretKeys,
+  SettingChanged,
+  SettingCheckOptions,
+  SettingSetOptions,
+  SettingUnsetOptions,
+} from './config/operations.ts';
+export type { EffectiveSetting, EffectiveSettings, SettingExplanation, SettingOrigin, ShownValue } from './config/overview.ts';
+export type { ProcessProgress, SettingsProgress } from './config/progress.ts';
+export type { SettingIssue } from './config/report.ts';
+export type { ConfigLayer, StoredLayer } from './config/setting.ts';
+export type { ConfiguredService, ConfiguredServices, SettingsNames, SettingsTarget } from './config/target.ts';
 export type { ChangeFilter, ChangeOperations } from './core/change-operations.ts';
 export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from './core/history.ts';
 export type { ProcessInfo } from './core/identity.ts';
@@ -31,6 +51,7 @@ export interface OperationsOptions {
 export interface Operations {
   readonly locks: LockOperations;
   readonly leaders: LeaderOperations;
+  readonly config: ConfigOperations;
   readonly flags: FlagOperations;
   readonly changes: ChangeOperations;
 }
@@ -55,7 +76,8 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   return {
     locks: new LockOperations(operator),
     leaders: new LeaderOperations(operator),
+    config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
-    changes: new ChangeOperations(operator, [flagChanges, lockChanges]),
+    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, lockChanges]),
   };
 }

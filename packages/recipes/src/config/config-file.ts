@@ -1,7 +1,8 @@
 import { readFile } from 'node:fs/promises';
-import type { ConclaveError } from '@conclave/sdk';
 import type { Document, ErrorCode } from 'yaml';
 import { invalidArgument } from '../core/errors.ts';
+import { decodeText, faultAt } from '../core/text-file.ts';
+import { expand, type Variables } from './expand.ts';
 import { jsonFault, repeatedNames } from './json-fault.ts';
 import { type Fragment, isPlain, type Setting } from './setting.ts';
 import { typedJson, typedScalar, valueFields } from './typed.ts';
@@ -11,41 +12,60 @@ type Parsed = { readonly content: unknown } & Pick<Setting, 'flaws' | 'fragments
 /**
  * Reads a JSON or YAML file in any encoding that editors save. Errors name the file, the line and the cause, and never quote the
  * content.
+ *
+ * @param variables - replace references such as `${NAME}`. Default: references stay as they are
  */
-export async function readConfigFile(path: string): Promise<Setting> {
+export async function readConfigFile(path: string, variables?: Variables): Promise<Setting> {
   const read = /\.json$/i.test(path) ? fromJson : /\.ya?ml$/i.test(path) ? fromYaml : undefined;
   if (read === undefined) throw invalidArgument(`the file ${path} must have a name that ends in .json, .yaml or .yml`);
+  const text = await readText(path);
+  // An interrupted write also leaves an empty file, so an empty file does not mean "no settings".
+  if (text.trim() === '') throw invalidArgument(`the file ${path} is empty`);
+  const { content, ...remarks } = await read(text, path);
+  const { content: whole, expanded } = variables === undefined ? { content, expanded: [] } : expand(content, variables, path);
+  const { value, typed } = valueFields(whole ?? {});
+  if (!isPlain(value))
+    throw invalidArgument(`${path} must contain settings by name, not ${Array.isArray(value) ? 'a list' : `a ${typeof value}`}`);
+  return { layer: 'file', key: path, revision: undefined, by: undefined, path: [], value, typed, expanded, ...remarks };
+}
+
+/**
+ * Returns the variables of the process, and those of `.env` files that the process does not have. Later files override earlier
+ * ones. Skips a missing file, because it usually exists only in development.
+ */
+export async function readVariables(paths: readonly string[]): Promise<Variables> {
+  const fromFiles = new Map<string, string>();
+  for (const path of paths) {
+    const text = await readText(path, '');
+    if (text === '') continue;
+    // The parser of Node 20 takes some comments for variables, and ends a quoted text at an escaped quote.
+    const { parse } = (await import('dotenv')).default;
+    for (const [name, value] of Object.entries(parse(text))) {
+      assertClosed({ path, text, name, value });
+      fromFiles.set(name, value);
+    }
+  }
+  return (name) => (Object.hasOwn(process.env, name) ? process.env[name] : fromFiles.get(name));
+}
+
+/** Rejects a value whose opening quote the parser has taken as a part of it. */
+function assertClosed({ path, text, name, value }: Record<'path' | 'text' | 'name' | 'value', string>): void {
+  if (!/^["'`]/.test(value) || value.includes(value.charAt(0), 1)) return;
+  const start = new RegExp(`^[ \\t]*(?:export +)?${name.replaceAll('.', '\\.')}[ \\t]*[=:][ \\t]*${value.charAt(0)}`, 'm');
+  const at = text.search(start);
+  if (at >= 0) throw faultAt(path, text, at, `the value of ${name} begins with a quote that is not closed`);
+}
+
+/** Reads a text file in any encoding that editors save. @param ifMissing - Default: a missing file is an error */
+export async function readText(path: string, ifMissing?: string): Promise<string> {
   let bytes: Uint8Array;
   try {
     bytes = await readFile(path);
   } catch (error) {
+    if (ifMissing !== undefined && (error as NodeJS.ErrnoException).code === 'ENOENT') return ifMissing;
     throw invalidArgument(`the file ${path} cannot be read: ${(error as Error).message}`);
   }
-  const text = decoded(bytes, path);
-  // An interrupted write also leaves an empty file, so an empty file does not mean "no settings".
-  if (text.trim() === '') throw invalidArgument(`the file ${path} is empty`);
-  const { content, ...remarks } = await read(text, path);
-  const { value, typed } = valueFields(content ?? {});
-  if (!isPlain(value))
-    throw invalidArgument(`${path} must contain settings by name, not ${Array.isArray(value) ? 'a list' : `a ${typeof value}`}`);
-  return { layer: 'file', key: path, revision: undefined, by: undefined, path: [], value, typed, ...remarks };
-}
-
-function decoded(bytes: Uint8Array, path: string): string {
-  const encoding = encodingOf(bytes);
-  const lines = (text: string): string => text.replaceAll(/\r\n?/g, '\n');
-  try {
-    return lines(new TextDecoder(encoding, { fatal: true }).decode(bytes));
-  } catch {
-    const before = lines(new TextDecoder(encoding).decode(bytes)).split('\uFFFD')[0] ?? '';
-    throw faultAt(path, before, before.length, `the text is not valid ${encoding.toUpperCase()}: save the file as UTF-8`);
-  }
-}
-
-/** Detects the encoding by the byte-order mark, or by the first character, which is ASCII in both formats. */
-function encodingOf([first, second]: Uint8Array): string {
-  if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) return 'utf-16le';
-  return (first === 0xfe && second === 0xff) || (first === 0 && second !== 0) ? 'utf-16be' : 'utf-8';
+  return decodeText(bytes, path);
 }
 
 async function fromJson(text: string, path: string): Promise<Parsed> {
@@ -82,6 +102,8 @@ async function fromYaml(text: string, path: string): Promise<Parsed> {
   const noBreakSpace = text.search(/(?<=^ *|: *)\u00A0/m);
   if (fault !== undefined && fault.code !== 'MULTIPLE_DOCS' && noBreakSpace >= 0)
     throw faultAt(path, text, noBreakSpace, 'YAML does not accept a no-break space here: replace it with a normal space');
+  if (fault !== undefined && text.startsWith('${', fault.pos[0] - 1))
+    throw faultAt(path, text, fault.pos[0], 'within [ ] or { }, put a reference to a variable in quotes');
   if (fault !== undefined) throw faultAt(path, text, fault.pos[0], yamlCauses[fault.code] ?? `this is not valid YAML: ${needsQuotes}`);
   visit(document, {
     Scalar: (place, scalar) => {
@@ -133,8 +155,4 @@ async function fragmentsIn(document: Document, text: string): Promise<readonly F
 
 function lineAt(text: string, offset: number): number {
   return text.slice(0, offset).split('\n').length;
-}
-
-function faultAt(path: string, text: string, offset: number, cause: string): ConclaveError {
-  return invalidArgument(`${path}, line ${lineAt(text, offset)}: ${cause}`);
 }

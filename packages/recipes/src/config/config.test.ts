@@ -260,7 +260,7 @@ onEveryTarget('settings', (target) => {
     expect(settings.why('http.timeoutMs')?.by).toBe('carol');
     await store.compact(good + 1n);
     await expect(settings.rollBack(good, { layer: 'service' })).rejects.toMatchObject({ code: 'compacted' });
-    expect((await settings.history()).map(({ by }) => by)).toEqual(['carol', undefined, 'bob']);
+    expect((await settings.history()).map(({ by }) => by)).toEqual(['carol', undefined, 'bob', 'bob', 'ada']);
   });
 
   test('can be rolled back in one change, even if that takes more operations than a transaction allows', async () => {

@@ -1,22 +1,21 @@
-import { ConclaveError, type Feed, Gate, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { type Feed, Gate, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { rejectUnknownOptions, toRevision } from '../core/arguments.ts';
-import { compareAndSwap } from '../core/compare-and-swap.ts';
-import { invalidArgument } from '../core/errors.ts';
+import { type Authorship, authorshipIn, authorshipNames } from '../core/journal.ts';
 import { withDigits } from '../core/json-text.ts';
-import type { KeyStore, Snapshot, Writes } from '../core/key-store.ts';
+import type { KeyStore, Writes } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import { type ConfigState, changed, type Decisions } from './decisions.ts';
 import type { Follower } from './follower.ts';
 import { type Archive, type ConfigChange, changesBetween, lastChanges } from './history.ts';
-import { authorKeyOf, authorOf, byKey, type Layers, namesOf, type Stored } from './layout.ts';
-import { type Accepted, refusal } from './rules.ts';
+import { isAuthorKey, type Layers, namesOf, noteOf } from './layout.ts';
+import { type Accepted, type Rules, refusal } from './rules.ts';
 import { type ConfigOrigin, decisive, type SettingPath, type StoredLayer } from './setting.ts';
+import { type Plan, replacing, toJson, writeSettings } from './writing.ts';
 
-export interface ConfigWriteOptions {
+/** Layer of a change, with the author and the reason that `why`, `history` and the journal show. */
+export interface ConfigWriteOptions extends Authorship {
   /** Layer to write to. */
   readonly layer: StoredLayer;
-  /** Author of the change, shown by `why` and `history`. Default: none. */
-  readonly by?: string | undefined;
 }
 
 export interface ConfigSetOptions extends ConfigWriteOptions {
@@ -24,13 +23,12 @@ export interface ConfigSetOptions extends ConfigWriteOptions {
   readonly ifRevision?: bigint | number | undefined;
 }
 
-const writeOptions = new KnownOptions<ConfigWriteOptions>('rollBack', { layer: true, by: true });
-const setOptions = new KnownOptions<ConfigSetOptions>('set', { layer: true, by: true, ifRevision: true });
-
-/** Computes the keys to write from the current content of the store. */
-type Plan = (now: Layers) => Writes | Promise<Writes>;
+const writeOptions = new KnownOptions<ConfigWriteOptions>('rollBack', { layer: true, ...authorshipNames });
+const setOptions = new KnownOptions<ConfigSetOptions>('set', { layer: true, ...authorshipNames, ifRevision: true });
 
 interface Change {
+  readonly layer: StoredLayer;
+  readonly action: string;
   readonly plan: Plan;
   /** False if the values may have been typed by a person. */
   readonly isExact: boolean;
@@ -41,6 +39,9 @@ interface ConfigInit<T> extends Archive {
   /** Undefined with the option `fixed`. */
   readonly follower: Follower<T> | undefined;
   readonly feeds: Pick<Namespace, 'feed'>;
+  readonly runtime: Namespace['runtime'];
+  readonly rules: Rules<T>;
+  close(): Promise<void>;
   readonly decisions: Decisions<T>;
   readonly accepted: LiveValue<Accepted<T>>;
 }
@@ -109,14 +110,15 @@ export class Config<T> implements AsyncDisposable {
   }
 
   /**
-   * Returns the origin of the value at a path: layer, key, revision and author. For an object, this is the highest layer that
-   * sets any part of it. Returns undefined if no layer sets the value. It is then a default of the schema, or does not exist.
+   * Returns the origin of the value at a path: layer, key, revision, author, time and reason. For an object, this is the highest
+   * layer that sets any part of it. Returns undefined if no layer sets the value. It is then a default of the schema, or does not
+   * exist.
    */
   why(path: SettingPath<T>): ConfigOrigin | undefined {
     const setting = decisive(this.#init.accepted.value.settings, namesOf(path));
     if (setting === undefined) return undefined;
     const { layer, key, revision, by } = setting;
-    return withDigits({ layer, key, revision, by });
+    return withDigits({ layer, key, revision, by, ...noteOf(this.#init.decisions.taken, setting) });
   }
 
   /**
@@ -129,21 +131,15 @@ export class Config<T> implements AsyncDisposable {
    */
   async set(path: SettingPath<T>, value: unknown, options: ConfigSetOptions): Promise<bigint> {
     rejectUnknownOptions(setOptions, options);
-    const { layer, by, ifRevision } = options ?? {};
-    const names = namesOf(path);
-    const key = this.#init.layout.keyOf(layer, names);
-    const text = value === undefined ? undefined : toJson(value, path);
-    const since = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
-    const plan = ({ stored }: Layers): Writes => {
-      const within = [...stored.keys()].filter((other) => other.startsWith(`${key}.`) && !this.#init.layout.isAuthorKey(other));
-      if (since !== undefined) assertUnchanged(stored, [key, ...within], since);
-      return new Map([...within.map((other) => [other, undefined] as const), [key, text]]);
-    };
-    return await this.#write({ plan, isExact: true }, by);
+    const { layer, ifRevision } = options ?? {};
+    const key = this.#init.layout.keyOf(layer, namesOf(path));
+    const plan = replacing(key, value === undefined ? undefined : toJson(value, path), ifRevision);
+    return await this.#write({ plan, isExact: true, layer, action: value === undefined ? 'unset' : 'set' }, options);
   }
 
   /**
-   * Returns the latest changes in the store, newest first. Ends where the history of the store was compacted.
+   * Returns the latest changes in the store, newest first. Before the latest compaction, it has only those of the journal, and
+   * only if the user may read that.
    *
    * @param limit - maximum number of transactions. Default: 10
    * @throws ConclaveError `unavailable`, `deadline-exceeded`, …
@@ -179,8 +175,8 @@ export class Config<T> implements AsyncDisposable {
   async diff(from: bigint | number, to?: bigint | number): Promise<readonly ConfigChange[]> {
     const { read } = this.#init;
     try {
-      const before = await read(toRevision(from, 'from'));
-      return changesBetween(this.#init, before, await read(to === undefined ? undefined : toRevision(to, 'to')));
+      const before = await read(revisionOf(from, 'from'));
+      return changesBetween(this.#init, before, await read(to === undefined ? undefined : revisionOf(to, 'to')));
     } catch (error) {
       throw withCaller(error);
     }
@@ -205,37 +201,35 @@ export class Config<T> implements AsyncDisposable {
     rejectUnknownOptions(writeOptions, options);
     const { layout, read } = this.#init;
     const start = layout.prefixOf(options?.layer);
-    const at = toRevision(revision, 'revision');
+    const at = revisionOf(revision, 'revision');
     const plan = async ({ stored }: Layers): Promise<Writes> => {
       const then = (await read(at)).stored;
-      const keys = [...new Set([...then.keys(), ...stored.keys()])].filter((key) => key.startsWith(start) && !layout.isAuthorKey(key));
+      const keys = [...new Set([...then.keys(), ...stored.keys()])].filter((key) => key.startsWith(start) && !isAuthorKey(key));
       return new Map(keys.flatMap((key) => (then.get(key)?.value === stored.get(key)?.value ? [] : [[key, then.get(key)?.value]])));
     };
-    return await this.#write({ plan, isExact: false }, options.by);
+    return await this.#write({ plan, isExact: false, layer: options.layer, action: 'roll-back' }, options);
   }
 
   /** Stops following the store, and completes all subscriptions. {@link Config.value} remains available. */
-  async close(): Promise<void> {
-    this.#init.decisions.end();
-    await this.#init.follower?.close();
+  close(): Promise<void> {
+    return this.#init.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
-  async #write({ plan, isExact }: Change, by: string = ''): Promise<bigint> {
-    if (typeof by !== 'string') throw invalidArgument(`by must be text, not ${typeof by}`);
-    const { store, layout, follower } = this.#init;
-    const signedPlan = async ({ revision, keys }: Snapshot): Promise<Writes> => {
-      const now = { revision, stored: byKey(keys.values()) };
+  async #write({ plan, isExact, layer, action }: Change, options: Authorship): Promise<bigint> {
+    const { store, layout, follower, client, rules, runtime } = this.#init;
+    const place = layout.placeOf(layer);
+    const checkedPlan: Plan = async (now) => {
       const writes = await plan(now);
       if (writes.size > 0) await this.#assertValid(now, writes, isExact);
-      // The author key of a deleted setting remains, and contains the author of the deletion.
-      return new Map([...writes, ...[...writes.keys()].map((key) => [authorKeyOf(key), by] as const)]);
+      return writes;
     };
+    const edit = { store, client, runtime, place, action, ...authorshipIn(options), targets: layout.targets, plan: checkedPlan };
     return await this.#writing.pass(async () => {
-      const revision = await compareAndSwap(store, { subject: 'settings', targets: layout.targets, plan: signedPlan });
+      const revision = await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: rules.secretPaths } });
       // The write has succeeded, even if this process cannot see it yet.
       await follower?.settled(revision).catch(() => undefined);
       return revision;
@@ -257,26 +251,7 @@ export class Config<T> implements AsyncDisposable {
   }
 }
 
-function toJson(value: unknown, path: string): string {
-  let text: string | undefined;
-  try {
-    text = JSON.stringify(value);
-  } catch (error) {
-    throw invalidArgument(`the value for ${path} cannot be converted to JSON: ${(error as Error).message}`);
-  }
-  if (text === undefined) throw invalidArgument(`the value for ${path} cannot be converted to JSON: it is a ${typeof value}`);
-  return text;
-}
-
-function assertUnchanged(stored: Stored, keys: readonly string[], since: bigint): void {
-  for (const key of keys) {
-    const written = stored.get(key)?.revision ?? 0n;
-    // The author key of a removed setting remains.
-    const signed = stored.get(authorKeyOf(key))?.revision ?? 0n;
-    const revision = written > signed ? written : signed;
-    if (revision <= since) continue;
-    const by = authorOf(stored, { key, revision });
-    const message = `${key} was changed at revision ${revision}${by === undefined ? '' : ` by ${by}`}, after ${since}: nothing was written`;
-    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { revision, by } });
-  }
+/** Rejects text, which the operations take as a revision and these methods do not. */
+function revisionOf(given: bigint | number, name: string): bigint {
+  return toRevision(typeof given === 'string' ? JSON.stringify(given) : given, name);
 }

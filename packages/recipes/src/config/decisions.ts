@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import type { Logger } from '@conclave/sdk';
+import { Gate, type Logger } from '@conclave/sdk';
 import { LiveValue } from '../core/live-value.ts';
 import { authorKeyOf, authorOf, type Layout, type Stored, type StoredKey } from './layout.ts';
 import { type Accepted, type ConfigIssue, type Refused, type RefusedSetting, type Rules, sentenceOf, toIssue } from './rules.ts';
@@ -17,6 +17,8 @@ export interface ConfigState {
   readonly isSynced: boolean;
   /** Settings that are not in use: invalid ones in the store, and those that the schema drops or replaces. */
   readonly issues: readonly ConfigIssue[];
+  /** With the option `report`: true while the store has the report of this process. Otherwise missing. */
+  readonly isReported?: boolean;
 }
 
 export interface DecisionsInit<T> {
@@ -24,6 +26,8 @@ export interface DecisionsInit<T> {
   readonly layout: Layout;
   readonly rules: Rules<T>;
   readonly log: Logger;
+  /** Called with the number of stored settings that are refused: at the start, and when it changes. */
+  onRejected(count: number): void;
 }
 
 /**
@@ -36,6 +40,11 @@ export class Decisions<T> {
   #taken: Stored = new Map();
   /** Issues of refused changes, until their keys change again or the whole store is valid. */
   #refused: readonly RefusedSetting[] = [];
+  /** Issues of secret files whose new content is not in use. */
+  #unusedFiles: readonly RefusedSetting[] = [];
+  #rejectedCount: number | undefined;
+  /** Changes of the store and of secret files are decided one after another. */
+  readonly #deciding = new Gate(1);
   /** Valid settings in use; undefined before the first ones. */
   accepted: LiveValue<Accepted<T>> | undefined;
   readonly state: LiveValue<ConfigState> = new LiveValue<ConfigState>({ isSynced: false, issues: [] });
@@ -54,14 +63,18 @@ export class Decisions<T> {
     return this.#taken;
   }
 
-  /** Starts with content that was valid in an earlier run. Resolves with false if it is no longer valid. */
-  async restore(stored: Stored): Promise<boolean> {
+  get hasUnusedFiles(): boolean {
+    return this.#unusedFiles.length > 0;
+  }
+
+  /** Starts with content that was valid in an earlier run, or with none. Resolves with the issues if it is not valid. */
+  async restore(stored: Stored): Promise<Refused | undefined> {
     const verdict = await this.judge(stored);
-    if (verdict.issues !== undefined) return false;
+    if (verdict.issues !== undefined) return verdict;
     this.#actual = stored;
     this.#take(stored, verdict);
     this.#report([]);
-    return true;
+    return undefined;
   }
 
   /**
@@ -69,7 +82,40 @@ export class Decisions<T> {
    * process then has the same settings as the processes that ran when the invalid one was written. Resolves with the issues if
    * there are no valid settings at all.
    */
-  async begin(stored: Stored, earlier: Earlier): Promise<Refused | undefined> {
+  begin(stored: Stored, earlier: Earlier): Promise<Refused | undefined> {
+    return this.#deciding.pass(() => this.#begin(stored, earlier));
+  }
+
+  decide(changes: Changes): Promise<void> {
+    return this.#deciding.pass(() => this.#decide(changes));
+  }
+
+  /**
+   * Uses new content of the secret files if the schema accepts it. Otherwise the previous content stays.
+   *
+   * @param unreadable - issues of the files that have kept their previous content
+   * @param onDecided - called before the next change of the store is decided
+   */
+  remount(mounted: readonly Setting[], unreadable: readonly RefusedSetting[], onDecided: () => void): Promise<void> {
+    const { layout, rules, log, service } = this.#init;
+    return this.#deciding.pass(async () => {
+      let verdict = await rules.judge(layout.settingsOf(this.#taken), mounted);
+      // A refused change in the store may have waited for the new content.
+      if (verdict.issues !== undefined && this.#actual !== this.#taken)
+        verdict = await rules.judge(layout.settingsOf(this.#actual), mounted);
+      if (verdict.issues === undefined) rules.mounted = mounted;
+      this.#unusedFiles = [...unreadable, ...(verdict.issues ?? [])];
+      if (this.#unusedFiles.length > 0)
+        log.warn(
+          { code: 'CONCLAVE_SECRET_FILE_IGNORED', service },
+          `${service} keeps the previous content of its secret files until they are corrected: ${sentenceOf(this.#unusedFiles)}`,
+        );
+      await this.#decide(new Map());
+      onDecided();
+    });
+  }
+
+  async #begin(stored: Stored, earlier: Earlier): Promise<Refused | undefined> {
     const before = this.#taken;
     this.#actual = stored;
     const whole = await this.judge(stored);
@@ -102,7 +148,7 @@ export class Decisions<T> {
     return this.accepted === undefined ? (whole as Refused) : undefined;
   }
 
-  async decide(changes: Changes): Promise<void> {
+  async #decide(changes: Changes): Promise<void> {
     const before = this.#actual;
     this.#actual = changed(before, changes);
     const whole = await this.judge(this.#actual);
@@ -130,6 +176,7 @@ export class Decisions<T> {
 
   end(): void {
     this.setSynced(false);
+    if (this.#rejectedCount) this.#countRejected(0);
     this.accepted?.end();
     this.state.end();
   }
@@ -145,7 +192,8 @@ export class Decisions<T> {
     this.#refused = refused;
     const invalid = refused.length > 0 ? refused : otherwise;
     const unknown = [...(this.accepted?.value.unknown ?? []), ...this.#mistakenAuthors()];
-    const reported = [...invalid, ...unknown].map(toIssue);
+    const reported = [...invalid, ...this.#unusedFiles, ...unknown].map(toIssue);
+    this.#countRejected(new Set(invalid.map(({ setting }) => setting?.key)).size);
     const before = this.state.value.issues;
     if (isDeepStrictEqual(reported, before)) return;
     const { log, service } = this.#init;
@@ -158,6 +206,12 @@ export class Decisions<T> {
       warn('CONCLAVE_INVALID_SETTING', invalid, `${service} does not use invalid settings in the store, so correct or delete them`);
     warn('CONCLAVE_UNKNOWN_SETTING', unknown, `paths in the settings of ${service} have no effect, so correct or remove them`);
     this.state.set({ ...this.state.value, issues: reported });
+  }
+
+  #countRejected(count: number): void {
+    if (count === this.#rejectedCount) return;
+    this.#rejectedCount = count;
+    this.#init.onRejected(count);
   }
 
   /** Returns keys such as `sort/by`, if the settings have `sort.by`. */

@@ -1,12 +1,14 @@
-import type { Namespace, View, ViewChange, ViewResync } from '@conclave/sdk';
+import { type Namespace, type View, type ViewChange, type ViewResync, waitUntil } from '@conclave/sdk';
 import { Following, type FollowingStart } from '../core/following.ts';
 import { type LastGood, parseKeys, writeKeys } from '../core/last-good.ts';
 import { changed, type Decisions } from './decisions.ts';
 import { byKey, type Layout, type Stored, type StoredKey, toStoredKey } from './layout.ts';
-import type { Refused } from './rules.ts';
+import { type Refused, refusal } from './rules.ts';
 
 /** Maximum number of previous values looked up when the store contains invalid settings. */
 const earlierMax = 100;
+/** Time for which a write waits for the first view, after a start without the store. */
+const firstViewMs = 10_000;
 
 export interface FollowerInit<T> {
   readonly client: Namespace;
@@ -14,6 +16,10 @@ export interface FollowerInit<T> {
   readonly layout: Layout;
   readonly decisions: Decisions<T>;
   readonly cache: LastGood | undefined;
+  /** Called when all changes up to a revision are accepted or refused. */
+  onDecided(revision: bigint): void;
+  /** Called when the client was closed, or the signal of the start was aborted. */
+  onEnd(): void;
 }
 
 interface ReceivedChange {
@@ -53,7 +59,7 @@ export class Follower<T> {
         init.decisions.setSynced(isSynced);
         this.#wake();
       },
-      onEnd: () => void this.close(),
+      onEnd: init.onEnd,
     });
   }
 
@@ -63,7 +69,12 @@ export class Follower<T> {
    * @throws errors of the view
    */
   async open(start: FollowingStart): Promise<Refused | undefined> {
-    await this.#following.open({ ...start, cachePath: (await this.#restore()) ? this.#init.cache?.path : undefined });
+    const { cache, decisions, service } = this.#init;
+    const isRestored = await this.#restore();
+    const refused = start.lazy === true && !isRestored ? await decisions.restore(new Map()) : undefined;
+    if (refused !== undefined)
+      throw refusal(`with the option lazy, ${service} needs valid settings without the store: add defaults, or remove lazy`, refused);
+    await this.#following.open({ ...start, cachePath: isRestored ? cache?.path : undefined });
     return this.#refused;
   }
 
@@ -73,6 +84,13 @@ export class Follower<T> {
    * @throws ConclaveError `deadline-exceeded`, …
    */
   async settled(revision: bigint): Promise<void> {
+    if (this.#following.view === undefined && !this.#following.signal.aborted)
+      await waitUntil<void>(
+        this.#init.client,
+        { deadlineMs: firstViewMs },
+        (resolve) => void this.#waiting.push(resolve),
+        () => undefined,
+      );
     const { view } = this.#following;
     if (view === undefined) return;
     await view.reach({ atLeast: revision });
@@ -92,8 +110,12 @@ export class Follower<T> {
   async #take(view: View): Promise<void> {
     this.#known = new Map(byKey(view.values()));
     this.#undecided = [];
+    const { revision } = view;
     const begun = this.#begin(new Map(this.#known));
-    this.#work = begun.then(() => this.#decideAll(view));
+    this.#work = begun.then(() => {
+      if (this.#following.view === view) this.#init.onDecided(revision);
+      return this.#decideAll(view);
+    });
     this.#refused = await begun;
     this.#save();
   }
@@ -129,6 +151,7 @@ export class Follower<T> {
       // A resync can combine many changes. One invalid setting must not block the others.
       if (received.some(({ key }) => key === undefined)) await this.#begin(changed(decisions.actual, changes));
       else await decisions.decide(changes);
+      if (this.#following.view === view) this.#init.onDecided(revision);
       this.#save();
     }
     if (this.#following.view !== view) return;
@@ -164,7 +187,7 @@ export class Follower<T> {
     const { cache, decisions, client, layout, service } = this.#init;
     const keys = await cache?.read(`the settings of ${service}`, (text) => parseKeys(layout.prefixOf('service'), text));
     if (keys === undefined) return false;
-    if (await decisions.restore(byKey(keys))) return true;
+    if ((await decisions.restore(byKey(keys))) === undefined) return true;
     // This is normal after a change of the schema.
     client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
     return false;

@@ -1,7 +1,9 @@
 import { isDeepStrictEqual } from 'node:util';
-import { isConclaveError } from '@conclave/sdk';
+import { isConclaveError, type Namespace } from '@conclave/sdk';
+import { readHistory } from '../core/history.ts';
 import { withDigits } from '../core/json-text.ts';
-import { authorKeyOf, authorOf, type Layers, type Layout, textOf } from './layout.ts';
+import { changesOf } from './changes.ts';
+import { authorKeyOf, authorOf, type Layers, type Layout, noteOf, textOf } from './layout.ts';
 import type { Rules } from './rules.ts';
 import type { Setting, StoredLayer } from './setting.ts';
 
@@ -18,22 +20,34 @@ export interface ConfigChange {
   readonly revision: bigint | undefined;
   /** Author of the change, if specified. */
   readonly by: string | undefined;
+  /** Time of the change by the clock of its author, as ISO text. Missing for changes by other clients and by earlier releases. */
+  readonly at?: string | undefined;
+  /** Reason for the change, if specified. */
+  readonly reason?: string | undefined;
 }
 
 /** Parts of a configuration that are needed to read its history. */
 export interface Archive {
   /** Reads all layers at a revision. Default: the current one. */
   read(revision?: bigint): Promise<Layers>;
+  /** Client for the journal; undefined with the option `fixed`. */
+  readonly client: Namespace | undefined;
   readonly layout: Layout;
   readonly rules: Pick<Rules<unknown>, 'isSecret'>;
 }
 
-/** Reads the latest changes, newest first, until the history ends. Needs two or three reads for each transaction. */
+/**
+ * Reads the latest changes, newest first: from the history of the store, with two or three reads for each transaction, and then
+ * from the journal.
+ */
 export async function lastChanges(archive: Archive, limit: number): Promise<readonly ConfigChange[]> {
   const found: ConfigChange[] = [];
+  let now = await archive.read();
+  let count = 0;
+  // The history of the store shows nothing once all keys were deleted by hand.
+  let hasEnded = now.stored.size === 0;
   try {
-    let now = await archive.read();
-    for (let count = 0; count < limit && now.stored.size > 0; ) {
+    while (count < limit && now.stored.size > 0) {
       const at = await changeBefore(archive, now);
       const before = at > 1n ? await archive.read(at - 1n) : { revision: 0n, stored: new Map() };
       const changes = changesBetween(archive, before, now);
@@ -43,8 +57,30 @@ export async function lastChanges(archive: Archive, limit: number): Promise<read
     }
   } catch (error) {
     if (!isConclaveError(error, 'compacted')) throw error;
+    hasEnded = true;
   }
-  return found;
+  return hasEnded && count < limit ? [...found, ...(await recordedUpTo(archive, now.revision, limit - count))] : found;
+}
+
+/** Returns the changes that the journal has, as far as the user may read it. */
+async function recordedUpTo({ client, layout, rules }: Archive, revision: bigint, limit: number): Promise<readonly ConfigChange[]> {
+  if (client === undefined) return [];
+  const sources = [{ ...changesOf(layout.prefixes), prefixes: [] }];
+  const { changes } = await readHistory(client, { sources, before: revision + 1n, limit: Math.min(Math.ceil(limit), 10_000) }, undefined);
+  return changes.flatMap((change) =>
+    change.edits.flatMap(({ key, old, value }): ConfigChange[] => {
+      const [was, setting] = [old, value].map((text) => layout.settingOf(key, text ?? ''));
+      if (setting === undefined) return [];
+      const shown = rules.isSecret(setting.path) ? { old: undefined, value: undefined } : { old: was?.value, value: setting.value };
+      const made = {
+        revision: BigInt(change.revision),
+        by: change.by || undefined,
+        at: change.at ?? undefined,
+        reason: change.reason ?? undefined,
+      };
+      return [withDigits({ layer: setting.layer as StoredLayer, path: textOf(setting.path), ...shown, ...made })];
+    }),
+  );
 }
 
 /** Compares two snapshots setting by setting. */
@@ -61,7 +97,8 @@ export function changesBetween({ layout, rules }: Archive, before: Layers, after
     const by = is?.by ?? authorOf(after.stored, { key, revision });
     const shown = rules.isSecret(setting.path) ? {} : { old: was?.value, value: is?.value };
     const { layer, path } = setting;
-    return [withDigits({ layer: layer as StoredLayer, path: textOf(path), old: undefined, value: undefined, ...shown, revision, by })];
+    const made = { revision, by, ...noteOf(after.stored, { key, revision }) };
+    return [withDigits({ layer: layer as StoredLayer, path: textOf(path), old: undefined, value: undefined, ...shown, ...made })];
   });
 }
 

@@ -1,38 +1,73 @@
-import { KnownOptions, type Namespace, type SchemaInput, type SchemaOutput, type StandardSchemaV1, withCaller } from '@conclave/sdk';
-import { rejectUnknownOptions } from '../core/arguments.ts';
+import {
+  KnownOptions,
+  type Namespace,
+  onAbort,
+  type SchemaInput,
+  type SchemaOutput,
+  type StandardSchemaV1,
+  withCaller,
+} from '@conclave/sdk';
+import { assertName, assertStart, rejectUnknownOptions, type StartOptions, startNames } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
-import { invalidArgument } from '../core/errors.ts';
-import { etcdStore, memoryStore } from '../core/key-store.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { etcdStore, type KeyStore, memoryStore } from '../core/key-store.ts';
 import { LastGood } from '../core/last-good.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
-import { readConfigFile } from './config-file.ts';
+import { readConfigFile, readVariables } from './config-file.ts';
 import { Decisions } from './decisions.ts';
 import { Follower } from './follower.ts';
-import { byKey, type Layers, Layout, namesOf } from './layout.ts';
-import { type Accepted, Rules, refusal } from './rules.ts';
+import { byKey, type Layers, Layout, namesOf, storedLayers } from './layout.ts';
+import { Reporter } from './reporter.ts';
+import { type Accepted, Rules, type RulesInit, refusal } from './rules.ts';
+import { followSecretFiles, readSecretFile } from './secret-files.ts';
 import { isPlain, type Setting, type SettingPath } from './setting.ts';
 import { fromVariable, valueFields } from './typed.ts';
 
 /** Makes every property of a type optional, at any depth. */
-type Parts<T> = T extends readonly unknown[] | ((...given: never) => unknown)
+export type PartialSettings<T> = T extends readonly unknown[] | ((...given: never) => unknown)
   ? T
   : T extends object
-    ? { readonly [Name in keyof T]?: Parts<T[Name]> }
+    ? { readonly [Name in keyof T]?: PartialSettings<T[Name]> }
     : T;
 
-export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV1> {
+export interface ConfigReportOptions {
+  /** JSON Schema of the settings, for a library that gives none; null to report none. Default: that of the option `schema`. */
+  readonly jsonSchema?: object | null | undefined;
+}
+
+export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV1> extends StartOptions {
   /**
    * Schema of zod, valibot, arktype or any other library that follows the Standard Schema specification. Validates all layers
    * together. If it is asynchronous, later changes wait for its result.
    */
   readonly schema: Schema;
   /** Values of the lowest layer. Default: none, so that only the defaults of the schema apply. */
-  readonly defaults?: Parts<SchemaInput<Schema>> | undefined;
+  readonly defaults?: PartialSettings<SchemaInput<Schema>> | undefined;
   /** Path of a JSON or YAML file, which is read once. Default: none. */
   readonly file?: string | undefined;
+  /**
+   * Replaces `${NAME}` and `${NAME:-default}` in the values of `file` by environment variables. `$${` stands for `${`. Default:
+   * false.
+   */
+  readonly expand?: boolean | undefined;
+  /**
+   * Path of a `.env` file, or several, with variables for `env` and `expand`. Those of the process override them, and later files
+   * override earlier ones. A missing file is skipped. `process.env` is not modified. Default: none.
+   */
+  readonly envFile?: string | readonly string[] | undefined;
+  /**
+   * Paths of settings, each with the file that contains its value, such as `{ 'db.password': '/run/secrets/db' }`. The values are
+   * secret, and override the store. The files are read again every 5 s. Default: none.
+   */
+  readonly secretFiles?: { readonly [Path in SettingPath<SchemaInput<Schema>>]?: string | undefined } | undefined;
+  /**
+   * Publishes the schema, the secret paths, the layers outside of the store without their secrets, and the changes that this
+   * process accepts or refuses, for the operations. Never delays or fails the service. Default: false.
+   */
+  readonly report?: boolean | ConfigReportOptions | undefined;
   /** Name of the environment. Only the layer `shared` applies to all environments. Default: `default`. */
   readonly environment?: string | undefined;
   /** Name of this instance. Enables the layer `instance`. Default: none. */
@@ -43,14 +78,15 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    */
   readonly env?: Readonly<Record<string, SettingPath<SchemaInput<Schema>>>> | undefined;
   /**
-   * Path of a file for the last valid settings, so that a service can start while the store is down. The file contains secrets
+   * Path of a file for the last valid settings, so that a service can start while the store is down. With the option `lazy` it starts
+   * at once, and needs valid settings from the cache or from the layers outside of the store. The file contains secrets
    * and is readable only by its owner. Default: none. A start then waits for the store.
    */
   readonly cache?: string | undefined;
-  /** Paths of secret values, which are omitted from errors, logs and the history. Default: none. */
+  /** Paths of secret values, which are omitted from errors, logs, the history and the journal. Default: none. */
   readonly secret?: readonly SettingPath<SchemaInput<Schema>>[] | undefined;
-  /** Values for tests. Store, file, variables and cache are then not used, and the client may be `undefined`. Default: none. */
-  readonly fixed?: Parts<SchemaInput<Schema>> | undefined;
+  /** Values for tests. Store, files, variables and cache are then not used, and the client may be `undefined`. Default: none. */
+  readonly fixed?: PartialSettings<SchemaInput<Schema>> | undefined;
 }
 
 const configOptions = new KnownOptions<ConfigOptions>('config', {
@@ -63,17 +99,23 @@ const configOptions = new KnownOptions<ConfigOptions>('config', {
   cache: true,
   secret: true,
   fixed: true,
+  expand: true,
+  envFile: true,
+  secretFiles: true,
+  report: true,
+  ...startNames,
 });
+const reportOptions = new KnownOptions<ConfigReportOptions>('report', { jsonSchema: true });
 
 /**
  * Loads the settings of a service and follows their changes. Later layers override earlier ones: defaults, a file, the store (for
- * all services, an environment, the service, and one instance of it), and environment variables. The schema validates the merged
- * result. Invalid changes are not used.
+ * all services, an environment, the service, and one instance of it), secret files, and environment variables. The schema
+ * validates the merged result. Invalid changes are not used.
  *
  * With `cache`, and a client connected with `lazy`, a service can start while the store is down.
  *
  * @throws ConclaveError `invalid-value` if there are no valid settings, `invalid-argument` also for an unreadable file,
- * `deadline-exceeded` if the store does not answer and there is no cache, `permission-denied`, …
+ * `deadline-exceeded` if the store does not answer and there is no cache, `permission-denied`, `cancelled`, …
  * @example
  * ```ts
  * const settings = await config(client, 'cart', {
@@ -97,64 +139,124 @@ async function openConfig<Schema extends StandardSchemaV1>(
   service: string,
   options: ConfigOptions<Schema>,
 ): Promise<Config<SchemaOutput<Schema>>> {
-  rejectUnknownOptions(configOptions, options);
-  const { schema, fixed, environment = 'default', instance, secret = [], cache } = options ?? {};
-  if (schema === null || (typeof schema !== 'object' && typeof schema !== 'function'))
-    throw invalidArgument('config needs a schema, for example of zod, valibot or arktype');
-  if (!('~standard' in schema))
-    throw invalidArgument('the schema must follow the Standard Schema specification, like those of zod, valibot and arktype');
+  assertOptions(options);
+  const { schema, fixed, environment = 'default', instance, report = false, timeoutMs, signal, lazy } = options;
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
-  const layout = new Layout({ service, environment, instance });
+  const names = [environment, service, ...(instance === undefined ? [] : [instance])];
+  for (const [at, name] of names.entries()) assertName(name, storedLayers[at + 1] as string);
+  const layout = new Layout(names);
   const namespace = client ?? (await offlineClient());
-  const below = [...wholeLayer(options.defaults, 'defaults'), ...(await holdingTime(namespace.runtime, belowStore(options)))];
-  const rules = await Rules.of<SchemaOutput<Schema>>({
+  const { runtime, context } = namespace;
+  const local = await holdingTime(runtime, localLayers(options));
+  const rules = await Rules.of({
     schema: schema as StandardSchemaV1<unknown, SchemaOutput<Schema>>,
-    below,
-    variables: fixed === undefined ? variablesOf(options.env) : [],
-    secret: secret.map(namesOf),
+    ...local,
+    secret: (options.secret ?? []).map(namesOf),
   });
-  const { log } = namespace.runtime;
-  const decisions = new Decisions({ service, layout, rules, log });
-  const lastGood = cache === undefined ? undefined : new LastGood(cache, namespace.runtime);
-  const follower = fixed === undefined ? new Follower({ client: namespace, service, layout, decisions, cache: lastGood }) : undefined;
-  const store =
+  const onRejected = (count: number): void => context?.metrics?.settingsRejected?.(service, count);
+  const decisions = new Decisions({ service, layout, rules, log: runtime.log, onRejected });
+  const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
+  const reporter =
+    fixed === undefined && report !== false ? new Reporter({ client: namespace, names, decisions, rules, schema, jsonSchema }) : undefined;
+  const life = new AbortController();
+  let closed: Promise<unknown> | undefined;
+  const close = async (): Promise<void> => {
+    life.abort();
+    closed ??= Promise.all([reporter?.close(), follower?.close() ?? decisions.end()]);
+    await closed;
+  };
+  const follower =
     fixed === undefined
-      ? etcdStore(namespace)
-      : memoryStore(({ revision }, writes) =>
-          decisions.decide(new Map([...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision }]))),
-        );
+      ? new Follower({
+          client: namespace,
+          service,
+          layout,
+          decisions,
+          cache: options.cache === undefined ? undefined : new LastGood(options.cache, runtime),
+          onDecided: (revision) => reporter?.decided(revision),
+          onEnd: () => void close(),
+        })
+      : undefined;
+  try {
+    if (follower === undefined) decisions.setSynced(true);
+    const refused = await (follower?.open({ timeoutMs, signal, lazy }) ?? decisions.begin(new Map(), async () => undefined));
+    if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
+    if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
+  } catch (error) {
+    await close();
+    throw withCaller(error);
+  }
+  if (follower === undefined && signal !== undefined)
+    life.signal.addEventListener(
+      'abort',
+      onAbort(signal, () => void close()),
+    );
+  reporter?.start();
+  const { mounted } = local;
+  if (mounted.length > 0)
+    void followSecretFiles({ runtime, decisions, mounted, signal: life.signal, onDecided: () => reporter?.decided() });
+  const store = follower === undefined ? fixedStore(decisions) : etcdStore(namespace);
   const read = async (at?: bigint): Promise<Layers> => {
     const { revision, keys } = await store.read(layout.targets, { revision: at });
     return { revision, stored: byKey(keys.values()) };
   };
-  try {
-    if (follower === undefined) decisions.setSynced(true);
-    const refused = await (follower?.open({}) ?? decisions.begin(new Map(), async () => undefined));
-    if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
-  } catch (error) {
-    await follower?.close();
-    throw withCaller(error);
-  }
   const accepted = decisions.accepted as LiveValue<Accepted<SchemaOutput<Schema>>>;
-  return new Config({ feeds: namespace, store, read, follower, layout, rules, decisions, accepted });
+  const journaled = follower === undefined ? undefined : namespace;
+  return new Config({ feeds: namespace, client: journaled, runtime, store, read, follower, layout, rules, decisions, accepted, close });
 }
 
-async function belowStore({ file, fixed }: ConfigOptions): Promise<readonly Setting[]> {
-  if (fixed !== undefined) return wholeLayer(fixed, 'fixed');
-  return file === undefined ? [] : [await readConfigFile(file)];
+function assertOptions(options: ConfigOptions): void {
+  rejectUnknownOptions(configOptions, options);
+  const { schema, report = false, expand = false, file, envFile, env, secretFiles = {}, secret = [] } = options ?? {};
+  if (schema === null || (typeof schema !== 'object' && typeof schema !== 'function'))
+    throw invalidArgument('config needs a schema, for example of zod, valibot or arktype');
+  if (!('~standard' in schema))
+    throw invalidArgument('the schema must follow the Standard Schema specification, like those of zod, valibot and arktype');
+  assertStart(options);
+  if (!Array.isArray(secret)) throw invalidArgument("secret must be a list of paths, such as ['db.password']");
+  if (typeof report !== 'boolean') {
+    if (!isPlain(report)) throw invalidArgument(`report must be true, false or { jsonSchema }, not ${String(report)}`);
+    rejectUnknownOptions(reportOptions, report);
+    const { jsonSchema = {} } = report;
+    if (jsonSchema !== null && !isPlain(jsonSchema)) throw invalidArgument('report.jsonSchema must be a JSON Schema as a plain object');
+  }
+  if (typeof expand !== 'boolean') throw invalidArgument(`expand must be true or false, not ${String(expand)}`);
+  const isPath = (given: unknown): boolean => typeof given === 'string' && given !== '';
+  if (envFile !== undefined && ![envFile].flat().every(isPath))
+    throw invalidArgument("envFile must be a path such as '.env', or a list of paths");
+  if (envFile !== undefined && env === undefined && !(expand && file !== undefined))
+    throw invalidArgument('envFile has no effect by itself: name its variables in the option env, or use them in a file with expand');
+  if (!isPlain(secretFiles) || !Object.values(secretFiles).every((one) => one === undefined || isPath(one)))
+    throw invalidArgument("secretFiles must name a file for each path, such as { 'db.password': '/run/secrets/db' }");
+}
+
+/** Reads the layers that are not in the store. */
+async function localLayers(options: ConfigOptions): Promise<Pick<RulesInit<unknown>, 'below' | 'mounted' | 'variables'>> {
+  const { fixed, file, expand, env = {}, envFile = [], secretFiles = {} } = options;
+  const defaults = wholeLayer(options.defaults, 'defaults');
+  if (fixed !== undefined) return { below: [...defaults, ...wholeLayer(fixed, 'fixed')], mounted: [], variables: [] };
+  const variables = await readVariables([envFile].flat());
+  const files = Object.entries(secretFiles).flatMap(([path, key]) => (key === undefined ? [] : [{ path: namesOf(path), key }]));
+  return {
+    below: file === undefined ? defaults : [...defaults, await readConfigFile(file, expand === true ? variables : undefined)],
+    mounted: await Promise.all(files.map(readSecretFile)),
+    variables: Object.entries(env).map(([key, path]) => {
+      const text = variables(key);
+      const fields = valueFields(text === undefined ? undefined : fromVariable(text));
+      return { layer: 'env', key, revision: undefined, by: undefined, path: namesOf(path), ...fields };
+    }),
+  };
+}
+
+function fixedStore(decisions: Decisions<unknown>): KeyStore {
+  return memoryStore(({ revision }, writes) =>
+    decisions.decide(new Map([...writes].map(([key, value]) => [key, value === undefined ? undefined : { key, value, revision }]))),
+  );
 }
 
 function wholeLayer(value: unknown, option: 'defaults' | 'fixed'): readonly Setting[] {
   if (value === undefined) return [];
   if (!isPlain(value)) throw invalidArgument(`${option} must be an object with settings by name`);
   return [{ layer: 'defaults', key: undefined, revision: undefined, by: undefined, path: [], value }];
-}
-
-function variablesOf(env: Readonly<Record<string, string>> = {}): readonly Setting[] {
-  return Object.entries(env).map(([key, path]) => {
-    const text = process.env[key];
-    const fields = valueFields(text === undefined ? undefined : fromVariable(text));
-    return { layer: 'env', key, revision: undefined, by: undefined, path: namesOf(path), ...fields };
-  });
 }

@@ -42,6 +42,8 @@ export interface RulesInit<T> {
   readonly schema: StandardSchemaV1<unknown, T>;
   /** Layers below the store. */
   readonly below: readonly Setting[];
+  /** Content of the files of the option `secretFiles` at the start. */
+  readonly mounted: readonly Setting[];
   /** Environment variables. Those that are not set have the value undefined. */
   readonly variables: readonly Setting[];
   readonly secret: readonly (readonly string[])[];
@@ -56,10 +58,13 @@ export class Rules<T> {
   readonly #secret: (readonly string[])[];
   /** Paths in the options `secret` and `env` that the schema does not have. */
   readonly #unknownOptions: RefusedSetting[] = [];
+  /** Content of the secret files that is in use. */
+  mounted: readonly Setting[];
 
   private constructor(init: RulesInit<T>) {
     this.#init = init;
-    this.#secret = [...init.secret];
+    this.mounted = init.mounted;
+    this.#secret = [...init.secret, ...init.mounted.map(({ path }) => path)];
     this.#unknownPaths = new UnknownPaths(init.schema, this.#validate);
   }
 
@@ -69,18 +74,22 @@ export class Rules<T> {
     return rules;
   }
 
+  get secretPaths(): readonly (readonly string[])[] {
+    return this.#secret;
+  }
+
   isSecret(path: readonly string[]): boolean {
     return this.#secret.some((secret) => areRelated(secret, path));
   }
 
   /** Validates the settings from the store together with the other layers. */
-  async judge(stored: readonly Setting[]): Promise<Accepted<T> | Refused> {
+  async judge(stored: readonly Setting[], mounted: readonly Setting[] = this.mounted): Promise<Accepted<T> | Refused> {
     const { below, variables } = this.#init;
     const unreadable = stored.filter(({ fault }) => fault !== undefined);
     if (unreadable.length > 0)
       return { issues: unreadable.map((setting) => ({ path: setting.path, reason: setting.fault ?? '', setting })) };
     try {
-      const reading = await new Readings([...below, ...stored, ...variables], this.#validate).find();
+      const reading = await new Readings([...below, ...stored, ...mounted, ...variables], this.#validate).find();
       const { settings } = reading;
       if (reading.issues !== undefined)
         return { issues: reading.issues.map((issue) => this.#withoutFragments(this.#explain(issue, settings), false)) };
@@ -115,7 +124,7 @@ export class Rules<T> {
     ];
     if (named.length === 0) return;
     const offers = named.map(({ path }) => ({ path, value: '' }));
-    for (const unknown of await this.#unknownPaths.in(merged([...offers, ...below, ...variables]))) {
+    for (const unknown of await this.#unknownPaths.in(merged([...offers, ...below, ...this.mounted, ...variables]))) {
       const { meant, path: start } = unknown;
       // The name may belong to another alternative of a union.
       if (meant === undefined && start.length > 1 && !this.#unknownPaths.knowsAlternatives) continue;

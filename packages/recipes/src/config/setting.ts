@@ -1,8 +1,11 @@
 /** Layers in the store: for all services, for one environment, for one service in it, and for one instance of that service. */
 export type StoredLayer = 'shared' | 'environment' | 'service' | 'instance';
 
-/** All layers. Later ones override earlier ones: `defaults`, `file`, `shared`, `environment`, `service`, `instance`, `env`. */
-export type ConfigLayer = 'defaults' | 'file' | StoredLayer | 'env';
+/**
+ * All layers. Later ones override earlier ones: `defaults`, `file`, `shared`, `environment`, `service`, `instance`, `secret-file`,
+ * `env`.
+ */
+export type ConfigLayer = 'defaults' | 'file' | StoredLayer | 'secret-file' | 'env';
 
 /** Origin of a value. */
 export interface ConfigOrigin {
@@ -13,6 +16,10 @@ export interface ConfigOrigin {
   readonly revision: bigint | undefined;
   /** Author, if specified. */
   readonly by: string | undefined;
+  /** Time of the change by the clock of its author, as ISO text. Missing for changes by other clients and by earlier releases. */
+  readonly at?: string | undefined;
+  /** Reason for the change, if specified. */
+  readonly reason?: string | undefined;
 }
 
 /** Value of a layer, such as a number or the content of a whole file. */
@@ -28,6 +35,8 @@ export interface Setting extends ConfigOrigin {
   readonly flaws?: readonly string[];
   /** Names in a file that may be parts of values. No message quotes them. */
   readonly fragments?: readonly Fragment[];
+  /** Paths of the values in a file that refer to variables. */
+  readonly expanded?: readonly (readonly string[])[];
 }
 
 /** Text that YAML reads as a name, such as `b` in `{password: a,b}`. */
@@ -79,6 +88,23 @@ export function leavesOf(value: unknown): readonly unknown[] {
   return Object.values(value).flatMap(leavesOf);
 }
 
+/** Splits a value into its parts that are not objects with names. Lists and empty objects stay whole. */
+export function partsOf(value: unknown, path: readonly string[]): readonly Pick<Setting, 'path' | 'value'>[] {
+  if (value === undefined) return [];
+  if (!isPlain(value)) return [{ path, value }];
+  const entries = Object.entries(value);
+  if (entries.length === 0) return path.length === 0 ? [] : [{ path, value }];
+  return entries.flatMap(([name, part]) => partsOf(part, [...path, name]));
+}
+
+/** Number of levels of stored data that the operations follow. */
+export const depthMax = 100;
+
+export function isTooDeep(value: unknown, depthLeft: number = depthMax): boolean {
+  if (depthLeft < 0) return true;
+  return typeof value === 'object' && value !== null && Object.values(value).some((part) => isTooDeep(part, depthLeft - 1));
+}
+
 /** Returns the value at a path, or undefined if there is none. */
 export function valueAt(value: unknown, path: readonly string[]): unknown {
   return path.reduce(
@@ -107,7 +133,7 @@ function lay(target: Plain, above: unknown): Plain {
 }
 
 /** Returns whether a setting sets any part of the value at a path. */
-export function decides({ path: own, value }: Setting, path: readonly string[]): boolean {
+export function decides({ path: own, value }: Pick<Setting, 'path' | 'value'>, path: readonly string[]): boolean {
   if (!areRelated(own, path)) return false;
   let inner = value;
   for (const name of path.slice(own.length)) {

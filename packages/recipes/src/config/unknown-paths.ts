@@ -1,6 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { StandardSchemaV1 } from '@conclave/sdk';
 import { nearest } from '../core/arguments.ts';
+import { jsonSchemaOf } from './json-schema.ts';
 import type { Validate } from './readings.ts';
 import { areRelated, isPlain, merged, valueAt } from './setting.ts';
 
@@ -22,11 +23,6 @@ interface Description {
   readonly anyOf?: readonly Description[];
   readonly oneOf?: readonly Description[];
   readonly allOf?: readonly Description[];
-}
-
-/** Optional part of a schema, from the specification Standard JSON Schema. */
-interface Describing {
-  readonly jsonSchema?: { input(options: object): Description };
 }
 
 /**
@@ -91,13 +87,7 @@ export class UnknownPaths {
   }
 
   #described(): Description | null {
-    try {
-      const options = { target: 'draft-2020-12', libraryOptions: { unrepresentable: 'any' } };
-      this.#description ??= (this.#schema['~standard'] as Describing).jsonSchema?.input(options) ?? null;
-    } catch {
-      // Not every schema has a form in JSON.
-      this.#description = null;
-    }
+    if (this.#description === undefined) this.#description = (jsonSchemaOf(this.#schema) as Description | undefined) ?? null;
     return this.#description;
   }
 }

@@ -1,0 +1,313 @@
+import { type Config, type ConfigOptions, config } from '@conclave/recipes';
+import { type Operations, operations } from '@conclave/recipes/operations';
+import { type Feed, type Namespace, prefix } from '@conclave/sdk';
+import { captureWarnings, eventually } from '@conclave/testkit';
+import { onEveryTarget } from '@conclave/testkit/vitest';
+import { afterEach, beforeEach, expect, test, vi } from 'vitest';
+import { z } from 'zod';
+
+const schemaUpTo = (max: number) =>
+  z
+    .object({
+      http: z.object({ timeoutMs: z.number().max(max), retries: z.number().default(2), name: z.string().optional() }),
+      pool: z.object({ min: z.number(), max: z.number() }),
+      db: z.object({ host: z.string(), login: z.string().default('dev hunter2') }).optional(),
+    })
+    .refine(({ pool }) => pool.min <= pool.max, { path: ['pool', 'min'], message: 'must not be above max' });
+const schema = schemaUpTo(1_000);
+const defaults = { http: { timeoutMs: 100 }, pool: { min: 1, max: 10 } };
+const root = 'conclave/config/1';
+const cart = `${root}/service/default/cart`;
+const failure = (code: string, text: RegExp) => ({ code, message: expect.stringMatching(text) });
+
+onEveryTarget('the operations on settings', (target) => {
+  let store: Namespace;
+  let ops: Operations;
+  let warnings: ReturnType<typeof captureWarnings>;
+  const opened: Config<unknown>[] = [];
+
+  beforeEach(() => {
+    store = target.namespace;
+    ops = operations(store, { by: 'ada' });
+    warnings = captureWarnings();
+  });
+  afterEach(async () => {
+    for (const one of opened.splice(0)) await one.close();
+    warnings[Symbol.dispose]();
+    vi.unstubAllEnvs();
+  });
+
+  async function open(options: Partial<ConfigOptions> = {}, service = 'cart', client = store): Promise<Config<z.infer<typeof schema>>> {
+    const settings = await config(client, service, { schema, defaults, report: true, ...options } as ConfigOptions<typeof schema>);
+    opened.push(settings);
+    await eventually('the process has reported', () => settings.state.isReported !== false);
+    return settings;
+  }
+
+  async function until<T>(feed: Feed<T>, holds: (value: T) => boolean): Promise<T> {
+    for await (const value of feed) if (holds(value)) return value;
+    throw new Error('the feed has ended');
+  }
+
+  const textBelow = async (start: string): Promise<string> => (await store.list(prefix(start))).kvs.map(({ value }) => value).join('\n');
+
+  test('list the services, and show their settings with all layers', async () => {
+    vi.stubEnv('CART_MAX', '20');
+    await open({ environment: 'prod', instance: 'a/1', env: { CART_MAX: 'pool.max' } });
+    const prod = { service: 'cart', environment: 'prod' };
+    await ops.config.set({ layer: 'shared' }, 'http.timeoutMs', 200);
+    const { revision } = await ops.config.set(prod, 'http.timeoutMs', 500, { reason: 'slow backend' });
+    await ops.config.set({ ...prod, instance: 'a/1' }, 'http.timeoutMs', 700);
+    await store.put(`${root}/service/prod/cart/http.name`, '12345');
+    await store.put(`${root}/service/test/mail/limit`, '1');
+    const [list, shown, why] = [await ops.config.list(), await ops.config.get(prod), await ops.config.why(prod, 'http.timeoutMs')];
+    expect(list).toMatchObject({ sharedSettings: 1, environments: [{ environment: 'prod' }, { environment: 'test' }], problems: [] });
+    expect(list.services).toEqual([
+      { ...prod, settings: 2, instances: ['a/1'], hasSchema: true, processes: 1, refusing: 0 },
+      { service: 'mail', environment: 'test', settings: 1, instances: [], hasSchema: false, processes: 0, refusing: 0 },
+    ]);
+    expect(shown.settings.map(({ path, value, origins }) => [path, value, ...origins.map(({ layer }) => layer)])).toEqual([
+      ['http.name', '12345', 'service'],
+      ['http.retries', 2, 'schema'],
+      ['http.timeoutMs', 500, 'service', 'shared', 'defaults'],
+      ['pool.max', 20, 'env', 'defaults'],
+      ['pool.min', 1, 'defaults'],
+    ]);
+    expect(why.origins[0]).toMatchObject({ value: 500, revision, by: 'ada', reason: 'slow backend', at: expect.stringMatching(/Z$/) });
+    expect(why.exceptions).toMatchObject([{ instance: 'a/1', process: { pid: process.pid }, origin: { layer: 'instance', value: 700 } }]);
+    expect((await ops.config.why({ subject: 'instance/prod/cart/a%2F1' }, 'http')).value).toEqual({
+      name: '12345',
+      retries: 2,
+      timeoutMs: 700,
+    });
+    const all = [list, shown, why, await ops.config.history(prod), await ops.config.progress(prod), await ops.config.check(prod, 'a', 1)];
+    expect(JSON.parse(JSON.stringify(all))).toStrictEqual(all);
+    expect(warnings.codes()).toEqual([]);
+  });
+
+  test('follow each answer', async () => {
+    const { config: live } = ops;
+    await live.set('cart', 'limit', 1);
+    const answers = Promise.all([
+      until(live.watch(), ({ services }) => services[0]?.settings === 2),
+      until(live.watchSettings('cart'), ({ settings }) => settings.length === 2),
+      until(live.watchWhy('cart', 'other'), ({ value }) => value === 2),
+      until(live.watchHistory('cart'), ({ changes }) => changes.length === 2),
+    ]);
+    await live.set('cart', 'other', 2);
+    expect((await answers)[3].changes[0]).toMatchObject({ subject: 'service/default/cart', edits: [{ name: 'other', value: '2' }] });
+  });
+
+  test('check a change against every running version, and against the latest one when none runs', async () => {
+    expect(await ops.config.check('cart', 'http.timeoutMs', 'soon')).toMatchObject({ isValid: true, isChecked: false });
+    const [strict, wide] = [await open(), await open({ schema: schemaUpTo(5_000) })];
+    const before = (await ops.config.list()).revision;
+    const { services } = await ops.config.check('cart', 'http.timeoutMs', 2_000);
+    expect(services.map(({ result }) => result).sort()).toEqual(['invalid', 'valid']);
+    await expect(ops.config.set('cart', 'http.timeoutMs', 2_000)).rejects.toMatchObject(
+      failure('invalid-value', /http\.timeoutMs \(cart in default\): the value is greater than 1000/),
+    );
+    await expect(ops.config.set('cart', 'http.timeoutMS', 1)).rejects.toMatchObject(failure('invalid-value', /did you mean "timeoutMs"/));
+    await expect(ops.config.set('cart', 'db.login', 'a')).rejects.toMatchObject(failure('invalid-value', /db\.host.*missing/));
+    expect((await ops.config.list()).revision).toBe(before);
+    await strict.close();
+    await wide.close();
+    expect(await ops.config.set('cart', 'http.timeoutMs', 2_000)).toMatchObject({ isChecked: true });
+    expect(await ops.config.check('cart', 'http.timeoutMs', 6_000)).toMatchObject({ isValid: false, isChecked: true });
+    expect(await ops.config.set('cart', 'http.timeoutMs', 6_000, { force: true })).toMatchObject({ isChecked: false });
+    // An invalid setting blocks no other one, and is not replaced by another invalid value.
+    expect(await ops.config.check('cart', 'pool.max', 5)).toMatchObject({ isValid: true });
+    expect(await ops.config.check('cart', 'http.timeoutMs', 7_000)).toMatchObject({ isValid: false });
+    expect((await ops.config.get('cart')).issues).toMatchObject([{ path: 'http.timeoutMs' }]);
+  });
+
+  test('check a wide layer against each service that it affects', async () => {
+    await open({ environment: 'prod' });
+    await open({ environment: 'test', schema: schemaUpTo(300) }, 'mail');
+    const check = (layer: 'shared' | 'environment', path: string) => ops.config.check({ layer, environment: 'prod' }, path, 500);
+    expect(await check('environment', 'http.timeoutMs')).toMatchObject({ isValid: true, isChecked: true, services: [{ service: 'cart' }] });
+    expect(await check('shared', 'http.timeoutMs')).toMatchObject({
+      isValid: false,
+      services: [{ result: 'valid' }, { result: 'invalid' }],
+    });
+    expect(await check('shared', 'forOthers')).toMatchObject({ isValid: true, isChecked: false });
+    await store.put(`${root}/service/test/mail/http.timeoutMs`, '200');
+    expect(await check('shared', 'http.timeoutMs')).toMatchObject({ isValid: true, isChecked: true });
+    await store.put(`${root}/service/prod/silent/limit`, '1');
+    expect(await check('shared', 'http.timeoutMs')).toMatchObject({
+      isValid: true,
+      isChecked: false,
+      services: [{}, {}, { result: 'unchecked' }],
+    });
+  });
+
+  test('tell how far a change has come, and who refuses it why', async () => {
+    await open({ instance: 'a' });
+    await open({ instance: 'b', defaults: { ...defaults, pool: { min: 1, max: 3 } } });
+    const refused = await ops.config.set('cart', 'pool.min', 5);
+    const progress = await ops.config.wait('cart', { revision: refused.revision });
+    expect([refused.isChecked, progress]).toMatchObject([true, { total: 2, accepted: 1, refused: 1, lagging: 0, isComplete: false }]);
+    expect(progress.processes.filter(({ state }) => state === 'refused')).toMatchObject([
+      { instance: 'b', process: { pid: process.pid }, issues: [{ path: 'pool.min', reason: 'must not be above max' }] },
+    ]);
+    expect((await ops.config.why('cart', 'pool.min')).origins[0]?.refusedBy).toBe(1);
+    const later = await ops.config.set({ service: 'cart', instance: 'a' }, 'http.name', 'shop');
+    expect(await ops.config.wait('cart', { revision: later.revision })).toMatchObject({ accepted: 2, isComplete: true });
+    expect(await ops.config.progress('cart')).toMatchObject({ refused: 1 });
+    await store.delete(`${cart}/pool.min`);
+    expect(await until(ops.config.watchProgress('cart'), ({ isComplete }) => isComplete)).toMatchObject({ accepted: 2 });
+    expect(await ops.config.progress('cart', { revision: refused.revision })).toMatchObject({ refused: 1 });
+    await expect(ops.config.wait('cart', { revision: 10 ** 9 })).rejects.toMatchObject({ code: 'future-revision' });
+    expect(await ops.config.wait('unheard')).toMatchObject({ total: 0, isComplete: false });
+  });
+
+  test('count a refused change as accepted once another one has made it valid', async () => {
+    await open();
+    const { revision } = await ops.config.set('cart', 'pool.min', 50);
+    expect(await ops.config.wait('cart', { revision })).toMatchObject({ refused: 1 });
+    await ops.config.wait('cart', { revision: (await ops.config.set('cart', 'pool.max', 60)).revision });
+    expect(await ops.config.progress('cart', { revision })).toMatchObject({ isComplete: true });
+  });
+
+  test('record who, when and why, and undo a change after a compaction', async () => {
+    const settings = await open();
+    const good = await settings.set('pool.max', 20, { layer: 'service', by: 'bob', reason: 'sale' });
+    expect(settings.why('pool.max')).toMatchObject({ by: 'bob', reason: 'sale', at: expect.stringMatching(/Z$/) });
+    await ops.config.set('cart', 'pool', { max: 30 }, { reason: 'more' });
+    const back = await settings.rollBack(good, { layer: 'service', by: 'eve', reason: 'too much' });
+    const own = await settings.history();
+    await store.compact((await store.put('other', '')).revision);
+    const sorted = (changes: typeof own) =>
+      changes.toSorted((one, other) => one.path.localeCompare(other.path)).map((one) => ({ ...one, at: typeof one.at }));
+    expect(sorted(await settings.history())).toEqual(sorted(own));
+    expect(own.at(-1)).toMatchObject({ path: 'pool.max', value: 20, by: 'bob', reason: 'sale', at: expect.any(String) });
+    const undone = await ops.changes.undo(back, { reason: 'fine after all' });
+    await ops.config.wait('cart', undone);
+    expect(settings.value.pool.max).toBe(30);
+    expect((await ops.config.history('cart')).changes.map(({ action, by, reason }) => [action, by, reason])).toEqual([
+      ['undo', 'ada', 'fine after all'],
+      ['roll-back', 'eve', 'too much'],
+      ['set', 'ada', 'more'],
+      ['set', 'bob', 'sale'],
+    ]);
+    await expect(ops.changes.undo(good)).rejects.toMatchObject({ code: 'conflict' });
+  });
+
+  test('refuse an undo that the schema refuses, a lost update, and a misspelt name', async () => {
+    await store.put(`${root}/service/prod/cart/http.timeoutMs`, '9000');
+    await open({ environment: 'prod', instance: 'cart-7' });
+    const prod = { service: 'cart', environment: 'prod' };
+    const seen = (await ops.config.get(prod)).revision;
+    const { revision } = await ops.config.set(prod, 'http', { timeoutMs: 1 }, { ifRevision: seen });
+    const attempts: [() => Promise<unknown>, string, RegExp][] = [
+      [() => ops.changes.undo(revision), 'invalid-value', /greater than 1000/],
+      [() => ops.config.unset(prod, 'http', { ifRevision: seen }), 'conflict', /by ada/],
+      [() => ops.config.unset(prod, 'http.timeoutMs'), 'invalid-argument', /a part of the value of http/],
+      [() => ops.config.unset(prod, 'htpp'), 'invalid-argument', /did you mean "http"/],
+      [() => ops.config.set({ ...prod, service: 'crat' }, 'a', 1), 'invalid-argument', /did you mean "cart"/],
+      [() => ops.config.get({ ...prod, environment: 'prdo' }), 'invalid-argument', /did you mean "prod"/],
+      [() => ops.config.progress({ ...prod, instance: 'cart-8' }), 'invalid-argument', /did you mean "cart-7"/],
+      [() => ops.config.history('cart'), 'invalid-argument', /only in "prod"/],
+      [() => ops.config.why(prod, 'http.timeoutMS'), 'invalid-argument', /did you mean "timeoutMs"/],
+      [() => ops.config.set({ environment: 'prod' }, 'a', 1), 'invalid-argument', /name a service/],
+      [() => ops.config.set(prod, 'a', undefined), 'invalid-argument', /call unset/],
+      [() => ops.config.set(prod, 'a', '', { isText: true }), 'invalid-argument', /empty/],
+      [() => ops.config.set(prod, 'a', 1, { forse: true } as object), 'invalid-argument', /did you mean "force"/],
+    ];
+    for (const [attempt, code, cause] of attempts) await expect(attempt()).rejects.toMatchObject(failure(code, cause));
+    expect((await ops.config.history(prod)).changes[0]?.revision).toBe(revision);
+    await ops.config.unset(prod, 'http');
+    expect((await ops.config.why(prod, 'http.timeoutMs')).value).toBe(100);
+  });
+
+  test('keep secrets out of reports, answers and the journal, whoever writes them', async () => {
+    vi.stubEnv('CART_NAME', 'hunter2');
+    await open({
+      secret: ['db.login'],
+      env: { CART_NAME: 'http.name' },
+      defaults: { ...defaults, db: { host: 'pg://a:hunter2@b', login: 'hunter2' } },
+    });
+    expect(await textBelow('conclave/')).not.toContain('hunter2');
+    const other = await open({ report: false, schema: z.any(), secret: ['smtp.login'] }, 'mail');
+    await other.set('db.login', 'hunter2', { layer: 'shared' });
+    await other.set('smtp.login', 'hunter2', { layer: 'service' });
+    await ops.config.set('mail', 'smtp.login', 'new hunter2');
+    await ops.config.set('mail', 'api', { maxTokens: 5, list: [{ apiKey: 'hunter2' }] });
+    const { revision } = await ops.config.set('cart', 'db', { host: 'b', login: 'second hunter2' });
+    await store.put(`${root}/service/default/mail/dbPassword`, 'hunter2');
+    const answers = await Promise.all(
+      ['cart', 'mail'].flatMap((name) => [ops.config.get(name), ops.config.why(name, 'db'), ops.config.history(name)]),
+    );
+    expect(JSON.stringify([answers, await ops.changes.list(), await textBelow('conclave/journal/')])).not.toContain('hunter2');
+    expect((await ops.config.get('mail')).settings.filter(({ hidden }) => hidden === null)).toMatchObject([
+      { path: 'api.maxTokens', value: 5 },
+    ]);
+    expect(await ops.config.why('cart', 'db.login', { reveal: true })).toMatchObject({ value: 'second hunter2', hidden: null });
+    await store.put('app/token', 'hunter2');
+    const { kvs } = await store.list(prefix(''));
+    expect((await ops.config.findSecrets(kvs)).keys).toEqual(kvs.filter(({ value }) => value.includes('hunter2')).map(({ key }) => key));
+    const undone = await ops.changes.undo(revision);
+    expect((await ops.config.why('cart', 'db.login', { reveal: true })).value).toBe('hunter2');
+    await store.compact(BigInt(undone.revision));
+    await expect(ops.changes.undo(undone.revision)).rejects.toMatchObject({ code: 'compacted' });
+  });
+
+  test('report damaged keys as problems, and go on', async () => {
+    const deep = `${'['.repeat(5_000)}${']'.repeat(5_000)}`;
+    const damaged = {
+      [`${cart}/empty`]: '',
+      [`${cart}/deep`]: `${'['.repeat(500)}${']'.repeat(500)}`,
+      [`${cart}/${'a.'.repeat(5_000)}a`]: '1',
+      [`${cart}/huge`]: 'x'.repeat(1_000_000),
+      [`${root}/process/default/cart/a`]: 'null',
+      [`${root}/process/default/cart/b`]: deep,
+      [`${root}/process/default/cart/c`]: '{"version":"v","keys":1,"revision":"x"}',
+      [`${root}/schema/default/cart/a`]: '{"schema":[],"layers":[]}',
+      [`${root}/schema/default/cart/b`]: '{"schema":{"$ref":"other.json"},"layers":[]}',
+    };
+    const harmless = {
+      [`${cart}/__proto__.a`]: '1',
+      [`${cart}/__proto__.a/note/by`]: 'null',
+      [`${root}/secret/%zz`]: '',
+      [`${root}/service/%zz/a/b`]: '1',
+    };
+    for (const [key, value] of Object.entries({ ...damaged, ...harmless })) await store.put(key, value);
+    const { settings, problems } = await ops.config.get('cart');
+    expect(problems.map(({ key }) => key).sort()).toEqual(Object.keys(damaged).sort());
+    expect(settings).toMatchObject([{ path: '__proto__.a', value: 1 }]);
+    expect((await ops.config.list()).services).toHaveLength(1);
+    expect(await ops.config.set('cart', 'limit', 1)).toMatchObject({ isChecked: false });
+    expect(({} as { a?: unknown }).a).toBeUndefined();
+  });
+
+  test('work for a user with permissions for the four layers alone', async () => {
+    const { client: admin, space } = target;
+    for (const name of ['root', 'app']) {
+      await admin.roles.add(name);
+      await admin.users.add(name, { password: 'secret' });
+      await admin.users.grantRole(name, name);
+    }
+    const grant = (start: string) => admin.roles.grantPermission('app', { type: 'readwrite', target: prefix(`${space}${start}/`) });
+    for (const layer of ['shared', 'environment/default', 'service/default/cart', 'instance/default/cart/a'])
+      await grant(`${root}/${layer}`);
+    await admin.auth.enable();
+    const as = (username: string) => target.connect({ namespace: space, credentials: { username, password: 'secret' } });
+    try {
+      const app = await as('app');
+      const settings = await open({ report: false, instance: 'a' }, 'cart', app);
+      await settings.set('pool.max', 20, { layer: 'service', reason: 'sale' });
+      expect([settings.why('pool.max'), await settings.history()]).toMatchObject([{ reason: 'sale' }, [{ value: 20, reason: 'sale' }]]);
+      const limited = operations(app).config;
+      expect(await limited.set('cart', 'pool.max', 30)).toMatchObject({ isChecked: false });
+      const { settings: shown, problems } = await limited.get('cart');
+      expect([shown, new Set(problems.map(({ code }) => code))]).toMatchObject([[{ value: 30 }], new Set(['permission-denied'])]);
+      await expect(limited.set('mail', 'limit', 1)).rejects.toMatchObject({ code: 'permission-denied' });
+      await using reporting = await config(app, 'cart', { schema, defaults, report: true });
+      await eventually('the process warns', () => warnings.codes().includes('CONCLAVE_NOT_REPORTED'));
+      expect([reporting.value.pool.max, reporting.state.isReported]).toEqual([30, false]);
+      expect(new Set(warnings.codes())).toEqual(new Set(['CONCLAVE_CHANGE_NOT_RECORDED', 'CONCLAVE_NOT_REPORTED']));
+    } finally {
+      await (await as('root')).auth.disable();
+    }
+  });
+});

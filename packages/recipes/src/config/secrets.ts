@@ -1,0 +1,126 @@
+import type { Namespace, RequestOptions } from '@conclave/sdk';
+import { parseJson } from '../core/json-text.ts';
+import { type Listing, readSurvey } from '../core/listing.ts';
+import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, prefixBelow, textOf } from './layout.ts';
+import { areRelated, decides, isTooDeep } from './setting.ts';
+
+type Path = readonly string[];
+
+/** Path that a service has named as secret. */
+export interface Declaration {
+  /** Environment and service, or fewer names if the service is not known. */
+  readonly names: readonly string[];
+  readonly path: Path;
+  /** Whether all secret paths of the service are declared. A note has only those of its own setting. */
+  readonly isComplete: boolean;
+}
+
+/** Prefix of the keys `<environment>/<service>/<path>`, one for each secret path that a service has reported. */
+export const secretRoot: string = prefixBelow('secret', []);
+
+const keyWords = '(?:api|private|access|signing|encryption|master|licen[cs]e|auth|client|app|account|session|ssh|hmac|jwt)_?keys?';
+/** Matches a name of a secret text, after its words were joined by `_`. */
+const textName = new RegExp(
+  `passw(?:or)?d|passphrase|secret|credential|(?:^|_)(?:pass|pwd|pin|dsn|salt|authorization|${keyWords})(?:_|$)|tokens?(?:_|$)`,
+);
+/** Matches a name of a secret number. A name such as `maxTokens` or `passwordMinLength` is none. */
+const numberName = new RegExp(`(?:passw(?:or)?d|passphrase|secret|token|(?:^|_)(?:pass|pwd|pin|${keyWords}))$`);
+/** Match a password in a URL, a secret in a query, a connection string or broken JSON, and a private key. */
+const secretTexts = [
+  /:\/\/[^\s/:]{0,256}:(?!\d{1,5}[/?])[^\s@]{1,1024}@/,
+  /(?:passw(?:or)?d|pwd|secret|token|(?:api|access|account|private)[_-]?key)\\?["']? ?[=:]/i,
+  /PRIVATE KEY-----/,
+];
+
+/** Returns whether a value has a secret by one of its names, or by its content. */
+export function looksSecret(path: Path, value: unknown): boolean {
+  return isTooDeep(value) || hasSecret(path, value, true);
+}
+
+function hasSecret(path: Path, value: unknown, isByName: boolean): boolean {
+  if (typeof value === 'object' && value !== null)
+    return Object.entries(value).some(([name, part]) => hasSecret(Array.isArray(value) ? path : [...path, name], part, isByName));
+  const words = (name: string): string => name.replaceAll(/(?<=[a-z\d])(?=[A-Z])|[^a-zA-Z]+/g, '_').toLowerCase();
+  if (typeof value === 'string') return secretTexts.some((one) => one.test(value)) || (isByName && textName.test(words(path.join('.'))));
+  return isByName && (typeof value === 'number' || typeof value === 'bigint') && numberName.test(words(path.at(-1) ?? ''));
+}
+
+/** Decides which values are secret: by the paths that services have declared, and otherwise by their names. */
+export class Secrets {
+  readonly #declared: readonly Declaration[];
+  readonly #byNames = new Map<string, readonly Declaration[]>();
+
+  /** @param keys - any keys of the store, of which reported secret paths and notes count */
+  constructor(keys: Iterable<{ readonly key: string; readonly value: string }>, own: readonly Declaration[] = []) {
+    this.#declared = [...own, ...[...keys].flatMap(({ key, value }) => declarationsIn(key, value))];
+  }
+
+  /** Returns the declared paths that apply to a layer with these names. */
+  declaredFor(names: readonly string[]): readonly Declaration[] {
+    const id = JSON.stringify(names.slice(0, 2));
+    const found = this.#byNames.get(id) ?? this.#declared.filter((one) => areRelated(one.names, names));
+    this.#byNames.set(id, found);
+    return found;
+  }
+
+  /** Returns whether a value in a layer is secret, or contains a secret. */
+  inValue(names: readonly string[], path: Path, value: unknown): boolean {
+    const declared = this.declaredFor(names);
+    // Services that declare nothing also read the layers `shared` and `environment`.
+    const isByName = names.length < 2 || !declared.some(({ isComplete }) => isComplete);
+    return declared.some((one) => decides({ path, value }, one.path)) || isTooDeep(value) || hasSecret(path, value, isByName);
+  }
+
+  /** Returns whether the text of any key is secret, or contains a secret. */
+  inKey(key: string, text: string): boolean {
+    let value: unknown = text;
+    try {
+      value = parseJson(text);
+    } catch {
+      // The value is plain text.
+    }
+    const found = locate(key);
+    if (found === undefined) return looksSecret([key], value);
+    // A slash is a frequent mistake for a dot.
+    return !isAuthorKey(key) && this.inValue(found.place.names, pathIn(found.rest.replaceAll('/', '.')), value);
+  }
+}
+
+/** Reads the reported secret paths, and those in the notes below some prefixes of settings. */
+export function readSecrets(
+  client: Namespace,
+  prefixes: readonly string[],
+  options: RequestOptions,
+): Promise<{ secrets: Secrets } & Listing> {
+  const survey = { subject: 'the secret paths', prefixes: [secretRoot, ...prefixes] };
+  return readSurvey(client, { ...survey, build: (kvs) => ({ secrets: new Secrets(kvs) }) }, options);
+}
+
+export function secretKeyOf(names: readonly string[], path: Path): string {
+  return prefixBelow('secret', names) + textOf(path);
+}
+
+function declarationsIn(key: string, value: string): readonly Declaration[] {
+  if (key.startsWith(secretRoot)) {
+    const [environment = '', service = '', path] = key.slice(secretRoot.length).split('/');
+    const names = namesIn([environment, service]);
+    return names === undefined || !path ? [] : [{ names, path: pathIn(path), isComplete: true }];
+  }
+  if (!isNoteKey(key)) return [];
+  const names = locate(key)?.place.names.slice(0, 2) ?? [];
+  try {
+    return (JSON.parse(value).secret ?? []).map((path: string) => ({ names, path: namesOf(path), isComplete: false }));
+  } catch {
+    // A damaged note declares nothing.
+    return [];
+  }
+}
+
+function pathIn(text: string): Path {
+  try {
+    return namesOf(text);
+  } catch {
+    // The key is no valid setting, and may hold a secret nevertheless.
+    return text.split('.');
+  }
+}

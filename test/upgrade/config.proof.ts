@@ -1,0 +1,58 @@
+// Processes of an earlier release and of today share settings, and read each other's cache.
+import { join } from 'node:path';
+import * as today from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { captureWarnings, eventually, freePort, launchServer, ScratchDir } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+import { z } from 'zod';
+import { loadRecipes, recipeReleases } from './release.ts';
+
+// The schema is strict, so that it refuses any new key that an earlier release takes for a setting.
+const schema = z.strictObject({ pool: z.strictObject({ max: z.number().max(100) }), login: z.string().optional() });
+const options = { schema, defaults: { pool: { max: 1 } }, instance: 'a', secret: ['login'] };
+
+test.for(recipeReleases)('processes of %s and of today share their settings', async (commit, { skip }) => {
+  const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
+  using warnings = captureWarnings();
+  using dir = new ScratchDir('config');
+  const [oldCache, newCache] = [join(dir.path, 'old.json'), join(dir.path, 'new.json')];
+  await using server = await launchServer();
+  await using oldClient = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const ops = operations(client, { by: 'ada' });
+  const old = await earlier.config(oldClient, 'cart', { ...options, cache: oldCache });
+  const current = await today.config(client, 'cart', { ...options, cache: newCache, report: true });
+  await eventually('the process has reported', () => current.state.isReported);
+  const bothHave = async (max: number, by: string): Promise<void> => {
+    await eventually(`both have ${max}`, () => [old, current].every(({ value }) => value.pool.max === max));
+    for (const one of [old, current]) expect([one.why('pool.max')?.by, one.state.issues]).toEqual([by, []]);
+  };
+
+  await current.set('login', 'hunter2', { layer: 'instance' });
+  const good = await current.set('pool.max', 2, { layer: 'service', by: 'new', reason: 'sale' });
+  await bothHave(2, 'new');
+  const byOld = await old.set('pool.max', 3, { layer: 'service', by: 'old' });
+  await bothHave(3, 'old');
+  expect(current.why('pool.max')?.reason).toBeUndefined();
+  expect(await ops.config.wait('cart', { revision: byOld })).toMatchObject({ total: 1, isComplete: true });
+  await ops.changes.undo(byOld);
+  await bothHave(2, 'ada');
+  await ops.config.set('cart', 'pool', { max: 4 });
+  await bothHave(4, 'ada');
+  await old.rollBack(good, { layer: 'service', by: 'old' });
+  await bothHave(2, 'old');
+  const told = async (one: typeof old) => (await one.history()).map(({ path, value, by, revision }) => [path, value, by, revision]);
+  expect(await told(old)).toEqual(await told(current));
+  await Promise.all([old.close(), current.close()]);
+
+  const nowhere = { endpoints: `127.0.0.1:${await freePort()}`, lazy: true };
+  await using oldOffline = await earlier.connect(nowhere);
+  await using offline = await connect(nowhere);
+  const restarted = [
+    await earlier.config(oldOffline, 'cart', { ...options, cache: newCache }),
+    await today.config(offline, 'cart', { ...options, cache: oldCache }),
+  ];
+  for (const { value } of restarted) expect(value).toEqual({ pool: { max: 2 }, login: 'hunter2' });
+  expect(warnings.codes()).toEqual([]);
+});
