@@ -169,6 +169,19 @@ onEveryTarget('the operations on settings', (target) => {
     expect(await ops.config.progress('cart', { revision })).toMatchObject({ isComplete: true });
   });
 
+  test('show a refused deletion, and a refusal of a process that starts later', async () => {
+    await ops.config.set('cart', 'db', { host: 'a' });
+    await ops.config.set('cart', 'db.login', 'b');
+    await open();
+    const { revision } = await store.delete(`${cart}/db`);
+    expect((await ops.config.wait('cart', { revision })).processes).toMatchObject([{ state: 'refused', issues: [{ path: 'db.host' }] }]);
+    await ops.config.set('cart', 'db.host', 'c');
+    const bad = await ops.config.set('cart', 'pool.min', 50);
+    await open();
+    expect(await ops.config.wait('cart', { revision: bad.revision })).toMatchObject({ total: 2, refused: 2 });
+    expect((await ops.config.list()).services).toMatchObject([{ refusing: 2 }]);
+  });
+
   test('record who, when and why, and undo a change after a compaction', async () => {
     const settings = await open();
     const good = await settings.set('pool.max', 20, { layer: 'service', by: 'bob', reason: 'sale' });

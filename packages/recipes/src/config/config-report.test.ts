@@ -69,7 +69,7 @@ test('a service keeps its latest ten versions, and those that run', async () => 
     if (max > 10) await c.run(settings.close());
   }
   const { kvs } = await c.run(client.list(prefix('conclave/config/1/schema/')));
-  expect(kvs.map(({ value }) => JSON.parse(value).schema.properties.limit.maximum).sort()).toEqual([
+  expect(kvs.map(({ value }) => Number(JSON.parse(value).schema.properties.limit.maximum)).sort((one, other) => one - other)).toEqual([
     10, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23,
   ]);
 });

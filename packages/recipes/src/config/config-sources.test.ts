@@ -122,13 +122,14 @@ describe('a .env file', () => {
 });
 
 describe('a secret file', () => {
-  const schema = z.object({ db: z.object({ login: z.string().min(4, { error: ({ input }) => `${input} is short` }) }) });
+  const schema = z.object({ db: z.object({ login: z.string().min(4, { error: ({ input }) => `${JSON.stringify(input)} is short` }) }) });
 
-  test('is followed when a link is swapped, keeps its content while it is invalid, and stays out of the cache', async () => {
+  // Windows cannot replace a link by renaming another.
+  test.skipIf(process.platform === 'win32')('follows a swapped link, ignores invalid content, and stays out of the cache', async () => {
     const mount = (version: string, content: string): void => {
       mkdirSync(join(dir, version));
       saved(`${version}/db`, content);
-      symlinkSync(join(dir, version), join(dir, '..next'), 'junction');
+      symlinkSync(join(dir, version), join(dir, '..next'));
       renameSync(join(dir, '..next'), join(dir, '..data'));
     };
     mount('v1', '12345\r\n');
@@ -214,6 +215,17 @@ describe('the start', () => {
     expect(own.runtime.monotonic() - began).toBeCloseTo(300, -2);
     controller.abort();
     expect(await c.run(cancelled)).toMatchObject({ code: 'cancelled' });
+  });
+
+  test('uses the cache after timeoutMs, if the store is connected and slow', async () => {
+    await using c = await cluster();
+    const own = await c.client();
+    const options = { schema, defaults: { limit: 1 }, cache: join(dir, 'slow.json') };
+    await (await c.run(config(own, 'cart', options))).close();
+    const slow = Object.assign(own.namespace(''), { state: own.state, view: () => new Promise<never>(() => undefined) });
+    const began = own.runtime.monotonic();
+    expect((await c.run(config(slow, 'cart', { ...options, timeoutMs: 300 }))).state.isSynced).toBe(false);
+    expect(own.runtime.monotonic() - began).toBeCloseTo(300, -2);
   });
 
   test.each([{ defaults: { limit: 1 } }, { fixed: { limit: 1 } }])(

@@ -216,7 +216,8 @@ function assertOptions(options: ConfigOptions): void {
   assertStart(options);
   if (!Array.isArray(secret)) throw invalidArgument("secret must be a list of paths, such as ['db.password']");
   if (typeof report !== 'boolean') {
-    if (!isPlain(report)) throw invalidArgument(`report must be true, false or { jsonSchema }, not ${String(report)}`);
+    if (!isPlain(report))
+      throw invalidArgument(`report must be true, false or { jsonSchema }, not ${report === null ? 'null' : typeof report}`);
     rejectUnknownOptions(reportOptions, report);
     const { jsonSchema = {} } = report;
     if (jsonSchema !== null && !isPlain(jsonSchema)) throw invalidArgument('report.jsonSchema must be a JSON Schema as a plain object');

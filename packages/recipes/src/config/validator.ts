@@ -79,7 +79,7 @@ function asJson(value: unknown): unknown {
   try {
     return JSON.parse(JSON.stringify(value));
   } catch (error) {
-    if (error instanceof TypeError) return undefined;
+    if ((error as Error).name === 'TypeError') return undefined;
     throw error;
   }
 }

@@ -80,7 +80,7 @@ export function nearest(name: string, known: Iterable<string>): string | undefin
     one.length === name.length &&
     one !== name &&
     one.length <= 16 &&
-    [...name].some((letter, at) => one === name.slice(0, at) + name.charAt(at + 1) + letter + name.slice(at + 2));
+    name.split('').some((letter, at) => one === name.slice(0, at) + name.charAt(at + 1) + letter + name.slice(at + 2));
   return /did you mean "(.*)"\?$/s.exec(names.objection({ [name]: true }) ?? '')?.[1] ?? all.find(isSwapped);
 }
 
