@@ -112,6 +112,7 @@ onEveryTarget('the operations on settings', (target) => {
     expect((await ops.config.list()).revision).toBe(before);
     await strict.close();
     await wide.close();
+    await until(ops.config.watchProgress('cart'), ({ total }) => total === 0);
     expect(await ops.config.set('cart', 'http.timeoutMs', 2_000)).toMatchObject({ isChecked: true });
     expect(await ops.config.check('cart', 'http.timeoutMs', 6_000)).toMatchObject({ isValid: false, isChecked: true });
     expect(await ops.config.set('cart', 'http.timeoutMs', 6_000, { force: true })).toMatchObject({ isChecked: false });
