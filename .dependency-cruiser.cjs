@@ -99,12 +99,12 @@ module.exports = {
       severity: 'error',
       from: {
         path: '^packages/recipes/src',
-        pathNot: ['^packages/recipes/src/(flagd|grpc-js|services/grpc-zones|openfeature|undici)\\.ts$', '\\.test\\.ts$'],
+        pathNot: ['^packages/recipes/src/(flagd|grpc-js|services/grpc-sides|openfeature|undici)\\.ts$', '\\.test\\.ts$'],
       },
       to: {
         path: [
           'node_modules/(@grpc|@openfeature/server-sdk|undici)/',
-          '^packages/recipes/src/(flagd|grpc-js|services/grpc-zones|openfeature|undici)\\.ts$',
+          '^packages/recipes/src/(flagd|grpc-js|services/grpc-sides|openfeature|undici)\\.ts$',
         ],
       },
     },

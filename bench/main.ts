@@ -12,6 +12,7 @@
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
+//   npm run bench -- picks [--rounds 5] [--ms 1000]                    Conclave only: picks and changes among 10 and 5,000 instances
 //
 // Further options: [--heartbeat 100] [--election 1000] for the clusters, [--out bench/results/<benchmark>.json]. Each round gives
 // a ratio, Conclave divided by the other side; the output has the median and the range. Higher is better for rates, lower for CPU
@@ -27,6 +28,7 @@ import { benchFlags } from './flags.ts';
 import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchLockList } from './lock-list.ts';
+import { benchPicks } from './picks.ts';
 import { benchServer } from './server.ts';
 import { benchKeys, benchSingle } from './single.ts';
 import { benchStart } from './start.ts';
@@ -72,6 +74,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
   'lock-list': () => benchLockList(compared.rounds),
+  picks: () => benchPicks(compared),
   views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
 const bench = benches[what];
@@ -80,7 +83,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list'].includes(what)) {
+if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list', 'picks'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

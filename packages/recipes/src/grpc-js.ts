@@ -1,12 +1,16 @@
 import { type ConclaveError, KnownOptions, type Namespace } from '@conclave/sdk';
-import { type ChannelOptions, experimental, Metadata, type ServiceConfig, status } from '@grpc/grpc-js';
+import { type ChannelOptions, experimental, Metadata, type ServiceConfig, type StatusObject, status } from '@grpc/grpc-js';
 import { assertClient, rejectUnknownOptions } from './core/arguments.ts';
 import { invalidArgument } from './core/errors.ts';
-import { type DiscoverOptions, type Discovery, discover } from './services/discover.ts';
-import { registerZonesPolicy, type Zones, zonesAttribute, zonesPolicy } from './services/grpc-zones.ts';
+import { type DiscoverOptions, discover } from './services/discover.ts';
+import type { Discovery } from './services/discovery.ts';
+import { registerSidesPolicy, type Sides, sidesAttribute, sidesPolicy } from './services/grpc-sides.ts';
 import type { Instance } from './services/instance.ts';
+import { assertSelection, CanaryShare } from './services/selection.ts';
 
-export interface ResolverOptions extends Pick<DiscoverOptions, 'zone' | 'layout'> {
+export interface ResolverOptions extends Pick<DiscoverOptions, 'zone' | 'layout' | 'select' | 'canary'> {
+  /** Name of the metadata, such as `x-user`, whose value is the key that keeps calls on one side of the `canary`. Default: none. */
+  readonly canaryKey?: string | undefined;
   /**
    * Scheme of the targets that name services, as in `etcd:///cart`. Clients of different stores need different schemes. Default:
    * `etcd`, as in Go.
@@ -14,7 +18,14 @@ export interface ResolverOptions extends Pick<DiscoverOptions, 'zone' | 'layout'
   readonly scheme?: string | undefined;
 }
 
-const resolverOptions = new KnownOptions<ResolverOptions>('registerResolver', { zone: true, layout: true, scheme: true });
+const resolverOptions = new KnownOptions<ResolverOptions>('registerResolver', {
+  zone: true,
+  layout: true,
+  select: true,
+  canary: true,
+  canaryKey: true,
+  scheme: true,
+});
 
 type Listener = experimental.ResolverListener;
 
@@ -41,16 +52,22 @@ const inTurn: ServiceConfig = {
 export function registerResolver(client: Namespace, options: ResolverOptions = {}): void {
   assertClient(client);
   rejectUnknownOptions(resolverOptions, options);
-  const { scheme = 'etcd', zone, layout } = options;
+  const { scheme = 'etcd', zone, layout, select, canary, canaryKey } = options;
+  assertSelection(options);
+  if (canaryKey !== undefined && (canary === undefined || typeof canaryKey !== 'string' || !/^[\w.-]+$/.test(canaryKey)))
+    throw invalidArgument('canaryKey must be the name of metadata, such as x-user, and needs the option canary');
   if (!/^[a-z][a-z\d+.-]*$/i.test(scheme))
     throw invalidArgument(`scheme must be a name such as etcd, without colon and slashes, not ${scheme}`);
   class Bound extends ServiceResolver {
     constructor({ path }: experimental.GrpcUri, listener: Listener, channel: ChannelOptions) {
-      const open = (): Promise<Discovery> => discover(client, path, { layout, deadlineMs: Number.POSITIVE_INFINITY });
-      super({ open, runtime: client.runtime, zone }, listener, channel);
+      const { runtime } = client;
+      const open = (): Promise<Discovery> => discover(client, path, { layout, select, canary, timeoutMs: Number.POSITIVE_INFINITY });
+      const split = canary && new CanaryShare(runtime, path, canary.share).split();
+      const isForCanary = split && ((metadata: Metadata) => split(canaryKey && metadata.get(canaryKey)[0]?.toString()));
+      super({ open, runtime, zone, isForCanary }, listener, channel);
     }
   }
-  registerZonesPolicy();
+  registerSidesPolicy();
   experimental.registerResolver(scheme, Bound);
 }
 
@@ -58,6 +75,7 @@ interface ResolverInit {
   open(): Promise<Discovery>;
   readonly runtime: Namespace['runtime'];
   readonly zone: string | undefined;
+  readonly isForCanary: Sides['prefersSecond'];
 }
 
 /** Follows one service for one channel while the channel is in use. */
@@ -74,8 +92,9 @@ class ServiceResolver implements experimental.Resolver {
     this.#init = init;
     this.#listener = listener;
     const own = channel['grpc.service_config'];
-    if (init.zone !== undefined) this.#serviceConfig = experimental.statusOrFromValue(byZones(own ? serviceConfigIn(own) : inTurn));
-    else this.#serviceConfig = own === undefined ? experimental.statusOrFromValue(inTurn) : null;
+    const divisions = [init.zone, init.isForCanary].filter((one) => one !== undefined);
+    const isOwn = own !== undefined && divisions.length === 0;
+    this.#serviceConfig = isOwn ? null : experimental.statusOrFromValue(divisions.reduce(bySides, own ? serviceConfigIn(own) : inTurn));
   }
 
   /** Returns the name that the certificates of the instances must contain, unless the channel sets another one. */
@@ -102,8 +121,8 @@ class ServiceResolver implements experimental.Resolver {
       const discovery = await this.#init.open();
       if (this.#use !== use) return await discovery.close();
       this.#discovery = discovery;
-      discovery.changes().subscribe((instances) => {
-        if (this.#use === use) this.#tell(discovery, instances);
+      discovery.changes().subscribe(() => {
+        if (this.#use === use) this.#tell(discovery);
       });
     } catch (error) {
       if (this.#use !== use) return;
@@ -113,33 +132,45 @@ class ServiceResolver implements experimental.Resolver {
     }
   }
 
-  #tell(discovery: Discovery, instances: readonly Instance[]): void {
-    const leftOut = discovery.leftOutBy(unfitForGrpc);
-    const called = instances.filter(({ id, state, weight }) => state === 'up' && weight > 0 && !leftOut.has(id));
-    const isNear = ({ zone }: Instance): boolean => zone !== undefined && zone === this.#init.zone;
-    const near = called.filter(isNear);
-    const ordered = [...near, ...called.filter((instance) => !isNear(instance))];
-    this.#report(
-      experimental.statusOrFromValue(ordered.map(({ address }) => ({ addresses: [toSubchannelAddress(address)] }))),
-      near.length,
-    );
+  #tell(discovery: Discovery): void {
+    const called = discovery.candidates(unfitForGrpc);
+    const sideOf = (isCanary: boolean): Instance[] => called.filter((one) => one.isCanary === isCanary).map(({ instance }) => instance);
+    const [usual, canaries] = [sideOf(false), sideOf(true)];
+    if (usual.length > 0) this.#report(usual, canaries);
+    else this.#report(canaries, []);
     // Without an error, calls would wait until their deadline and not report the reason.
     if (called.length === 0) this.#refuse(discovery.nobody(unfitForGrpc));
   }
 
   #refuse({ message: details }: ConclaveError): void {
-    this.#report(experimental.statusOrFromError({ code: status.UNAVAILABLE, details, metadata: new Metadata() }), 0);
+    this.#report([], [], { code: status.UNAVAILABLE, details, metadata: new Metadata() });
   }
 
-  #report(endpoints: Parameters<Listener>[0], nearCount: number): void {
-    const zones: Zones = { runtime: this.#init.runtime, nearCount };
-    this.#listener(endpoints, { [zonesAttribute]: zones }, this.#serviceConfig, '');
+  #report(usual: readonly Instance[], canaries: readonly Instance[], error?: StatusObject): void {
+    const { runtime, isForCanary } = this.#init;
+    const [first, second] = [this.#byZones(usual), this.#byZones(canaries)];
+    const sides: Sides =
+      isForCanary === undefined
+        ? first.sides
+        : { runtime, firstCount: usual.length, prefersSecond: isForCanary, inner: [first.sides, second.sides] };
+    const endpoints = [...first.ordered, ...second.ordered].map(({ address }) => ({ addresses: [toSubchannelAddress(address)] }));
+    const result =
+      error === undefined ? experimental.statusOrFromValue(endpoints) : experimental.statusOrFromError<typeof endpoints>(error);
+    this.#listener(result, { [sidesAttribute]: sides }, this.#serviceConfig, '');
+  }
+
+  /** Puts the instances of the caller's zone first. If it has none, all others count as near. */
+  #byZones(instances: readonly Instance[]): { readonly ordered: readonly Instance[]; readonly sides: Sides } {
+    const isNear = ({ zone }: Instance): boolean => zone !== undefined && zone === this.#init.zone;
+    const near = instances.filter(isNear);
+    const sides = { runtime: this.#init.runtime, firstCount: near.length || instances.length };
+    return { ordered: [...near, ...instances.filter((instance) => !isNear(instance))], sides };
   }
 }
 
-/** Applies the load balancing of a service config to the caller's zone, and separately to the other zones. */
-function byZones(config: ServiceConfig): ServiceConfig {
-  return { ...config, loadBalancingConfig: [{ [zonesPolicy]: { child_policy: config.loadBalancingConfig } }] };
+/** Applies the load balancing of a service config to each of two sides. */
+function bySides(config: ServiceConfig): ServiceConfig {
+  return { ...config, loadBalancingConfig: [{ [sidesPolicy]: { child_policy: config.loadBalancingConfig } }] };
 }
 
 /** Parses the service config of a channel, which gRPC has already validated. */
@@ -155,7 +186,7 @@ function serviceConfigIn(json: string): ServiceConfig {
 
 const urlScheme = /^[a-z][a-z\d+.-]*:\/\//i;
 
-function unfitForGrpc({ address }: Instance): string | undefined {
+function unfitForGrpc(address: string): string | undefined {
   const hasPath = !address.startsWith('unix:') && /^[^/?#]*\/+[^/?#]/.test(address.replace(urlScheme, ''));
   return hasPath ? 'is registered with a path, which gRPC cannot use' : undefined;
 }

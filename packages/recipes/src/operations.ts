@@ -9,6 +9,7 @@ import { authorshipIn } from './core/journal.ts';
 import { LeaderOperations } from './election/operations.ts';
 import { FlagOperations, flagChanges } from './flags/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
+import { overrideChanges, ServiceOperations } from './services/operations.ts';
 
 export type { CheckedService, SettingsCheck } from './config/check.ts';
 export type { JsonSchema } from './config/json-schema.ts';
@@ -41,6 +42,16 @@ export type { FlagDifference, FlagImport, FlagImportOptions } from './flags/proj
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
 export type { Contender, QueueFilter, RemoveOptions } from './waitlist/queues.ts';
+export type {
+  OverrideOptions,
+  ServiceDetails,
+  ServiceList,
+  ServiceListOptions,
+  ServiceOperations,
+  ServiceOptions,
+} from './services/operations.ts';
+export type { Health, NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
+export type { InstanceInfo, OverrideInfo, ServiceInfo } from './services/service-list.ts';
 
 export interface OperationsOptions {
   /** Author of the changes that name none. Default: none. */
@@ -53,6 +64,7 @@ export interface Operations {
   readonly leaders: LeaderOperations;
   readonly config: ConfigOperations;
   readonly flags: FlagOperations;
+  readonly services: ServiceOperations;
   readonly changes: ChangeOperations;
 }
 
@@ -78,6 +90,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     leaders: new LeaderOperations(operator),
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
-    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, lockChanges]),
+    services: new ServiceOperations(operator),
+    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, lockChanges]),
   };
 }

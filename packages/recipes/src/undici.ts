@@ -1,8 +1,26 @@
+import { KnownOptions } from '@conclave/sdk';
 import type { Dispatcher } from 'undici';
+import { rejectUnknownOptions } from './core/arguments.ts';
 import { invalidArgument } from './core/errors.ts';
 import { hasIpHost } from './services/address.ts';
-import type { Discovery } from './services/discover.ts';
-import type { Instance } from './services/instance.ts';
+import { type Discovery, type PickOptions, pickOptions } from './services/discovery.ts';
+
+/** Request that is about to be sent to a service. */
+export interface ServiceRequest {
+  readonly service: string;
+  readonly method: string;
+  /** Path with the query. */
+  readonly path: string;
+  /** By name in lower case. Several values are joined with commas. */
+  readonly headers: Readonly<Record<string, string | undefined>>;
+}
+
+export interface ToServicesOptions {
+  /** Returns the `key` and the `select` for a request. If it throws, the request fails with that error. Default: neither. */
+  readonly pick?: ((request: ServiceRequest) => PickOptions | undefined) | undefined;
+}
+
+const toServicesOptions = new KnownOptions<ToServicesOptions>('toServices', { pick: true });
 
 type Options = Dispatcher.DispatchOptions;
 type Handler = Dispatcher.DispatchHandler;
@@ -26,7 +44,8 @@ class Ending {
 /**
  * Sends requests for some hosts to the instances of services, and passes on all others. Use it with `compose` of an undici
  * dispatcher. Pass the dispatcher to `fetch`, or to `setGlobalDispatcher` for the whole program. Follows the rules of {@link
- * Discovery.call}; responses with a status of 500 or more count as failures.
+ * Discovery.call}, with the selection and the canary of each Discovery. Responses with a status of 500 or more count as
+ * failures.
  *
  * A request keeps its host name, in the header `Host` and for the check of the certificate. If an instance is registered as a URL,
  * its path precedes that of the request. A request for `https` never goes to an instance that is registered with `http://`.
@@ -42,12 +61,18 @@ class Ending {
  * await request('http://cart/items', { dispatcher }).catch((error) => console.log(error.code)); // no-instance
  * ```
  */
-export function toServices(services: Readonly<Record<string, Discovery>>): Dispatcher.DispatcherComposeInterceptor {
+export function toServices(
+  services: Readonly<Record<string, Discovery>>,
+  settings: ToServicesOptions = {},
+): Dispatcher.DispatcherComposeInterceptor {
+  rejectUnknownOptions(toServicesOptions, settings);
+  const pick = settings?.pick;
+  if (pick !== undefined && typeof pick !== 'function') throw invalidArgument('pick must be a function that returns { key, select }');
   const byHost = new Map<string, Route>();
   for (const [host, discovery] of Object.entries(services)) {
     if (typeof discovery?.call !== 'function')
       throw invalidArgument(`${host} needs a Discovery returned by discover: an await may be missing`);
-    byHost.set(hostIn(host), new Route(discovery));
+    byHost.set(hostIn(host), new Route(discovery, pick));
   }
   return (dispatch) => (options, handler) => {
     const origin = new URL(String(options.origin));
@@ -68,26 +93,34 @@ export function toServices(services: Readonly<Record<string, Discovery>>): Dispa
 /** Sends the requests for one host to the instances of its service. */
 class Route {
   readonly #discovery: Discovery;
+  readonly #pick: ToServicesOptions['pick'];
   /** Addresses whose certificate has only the second of their two names. */
   #renamed = new Set<string>();
 
-  constructor(discovery: Discovery) {
+  constructor(discovery: Discovery, pick: ToServicesOptions['pick']) {
     this.#discovery = discovery;
+    this.#pick = pick;
   }
 
   send(origin: URL, exchange: Exchange): void {
-    this.#discovery
-      .callUnless(origin.protocol === 'https:' ? unfitForHttps : unfitForHttp, async ({ address }) => {
-        try {
-          await this.#sendTo(address, origin, exchange);
-        } catch (error) {
-          throw error instanceof Ending || exchange.isRepeatable ? error : new Ending(undefined, error as Error);
-        }
-      })
-      .catch((ended: Ending | Error) => {
-        const error = ended instanceof Ending ? ended.error : ended;
-        if (error !== undefined) exchange.fail(error);
-      });
+    this.#call(origin, exchange).catch((ended: Ending | Error) => {
+      const error = ended instanceof Ending ? ended.error : ended;
+      if (error !== undefined) exchange.fail(error);
+    });
+  }
+
+  async #call(origin: URL, exchange: Exchange): Promise<void> {
+    const options = this.#pick?.(exchange.describe(this.#discovery.service)) ?? {};
+    if (options instanceof Promise) throw invalidArgument('pick must not be async: return { key, select } at once');
+    rejectUnknownOptions(pickOptions, options);
+    const send = async ({ address }: { readonly address: string }): Promise<void> => {
+      try {
+        await this.#sendTo(address, origin, exchange);
+      } catch (error) {
+        throw error instanceof Ending || exchange.isRepeatable ? error : new Ending(undefined, error as Error);
+      }
+    };
+    await this.#discovery.callUnless(origin.protocol === 'https:' ? unfitForHttps : unfitForHttp, send, options);
   }
 
   /** Accepts a certificate for the name of the service or for the address of the instance. A refused handshake has sent nothing. */
@@ -130,6 +163,12 @@ class Exchange {
   get isRepeatable(): boolean {
     const { body } = this.#options;
     return !(typeof body === 'object' && body !== null && 'pipe' in body);
+  }
+
+  describe(service: string): ServiceRequest {
+    const { method, path } = this.#options;
+    const headers = Object.entries(this.#headers).map(([name, value]) => [name.toLowerCase(), value?.toString()]);
+    return { service, method, path, headers: Object.fromEntries(headers) };
   }
 
   /** @param host - for the header `Host`, from which undici also takes the name for TLS. Undefined for the host of `url` */
@@ -195,7 +234,7 @@ function urlOf(address: string, protocol: string): URL {
   return new URL(address.includes('://') ? address : `${protocol}//${address}`);
 }
 
-function unfitForHttp({ address }: Instance): string | undefined {
+function unfitForHttp(address: string): string | undefined {
   let url: URL;
   try {
     url = urlOf(address, 'http:');
@@ -206,10 +245,10 @@ function unfitForHttp({ address }: Instance): string | undefined {
   return url.username + url.password + url.search === '' ? undefined : 'is registered with a user or a query, which requests cannot use';
 }
 
-function unfitForHttps(instance: Instance): string | undefined {
-  const isPlain = (): boolean => urlOf(instance.address, 'https:').protocol === 'http:';
+function unfitForHttps(address: string): string | undefined {
+  const isPlain = (): boolean => urlOf(address, 'https:').protocol === 'http:';
   return (
-    unfitForHttp(instance) ?? (isPlain() ? 'is registered with http://, and a request for https is never sent in clear text' : undefined)
+    unfitForHttp(address) ?? (isPlain() ? 'is registered with http://, and a request for https is never sent in clear text' : undefined)
   );
 }
 

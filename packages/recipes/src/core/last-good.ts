@@ -18,7 +18,7 @@ const patienceWhenReadyMs = 5_000;
 export class LastGood {
   readonly path: string;
   readonly #runtime: Namespace['runtime'];
-  #next: string | undefined;
+  #next: string | Uint8Array | undefined;
   #saving: Promise<void> | undefined;
 
   constructor(path: string, runtime: Namespace['runtime']) {
@@ -53,7 +53,7 @@ export class LastGood {
   }
 
   /** Saves the state in the background. If states follow each other quickly, only the last one may be saved. */
-  save(state: string): void {
+  save(state: string | Uint8Array): void {
     this.#next = state;
     this.#saving ??= this.#saveAll();
   }
@@ -77,7 +77,7 @@ export class LastGood {
     this.#saving = undefined;
   }
 
-  async #replace(state: string): Promise<void> {
+  async #replace(state: string | Uint8Array): Promise<void> {
     await mkdir(dirname(this.path), { recursive: true });
     // Each process uses its own temporary file, because several processes may share the path.
     const unfinished = `${this.path}.${process.pid}.tmp`;

@@ -68,13 +68,17 @@ export function isReadable({ key, value, valueBytes }: KeyValue, problems: Probl
   return false;
 }
 
-/** Parses a JSON record with `read`. If the record is too large or `read` throws, adds a problem and returns undefined. */
-export function parseRecord<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T): T | undefined {
+/**
+ * Parses a record with `read`. If the record is too large or `read` throws, adds a problem and returns undefined.
+ *
+ * @param parse - for a format other than JSON
+ */
+export function parseRecord<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T, parse: (text: string) => unknown = parseJson): T | undefined {
   if (!isReadable(kv, problems)) return undefined;
   const { key } = kv;
-  let reason = 'the value is not JSON';
+  let reason = parse === parseJson ? 'the value is not JSON' : 'the value does not have the expected format';
   try {
-    const json = parseJson(kv.value);
+    const json = parse(kv.value);
     // The message of the parser would quote the value, which may be secret.
     reason = '';
     return read(json);

@@ -1,6 +1,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Feed, FeedSink, Namespace } from '@conclave/sdk';
 
+type IsEqual<Part> = (one: Part, other: Part) => boolean;
+
 interface Follower {
   notify(): void;
   complete(): void;
@@ -33,10 +35,14 @@ export class LiveValue<T> {
     this.#followers.clear();
   }
 
-  /** Emits a part of the value: the current one, then each new one. Skips equal values. A slow loop gets only the latest. */
-  feed<Part>(client: Pick<Namespace, 'feed'>, pick: (value: T) => Part): Feed<Part> {
+  /**
+   * Emits a part of the value: the current one, then each new one. Skips equal values. A slow loop gets only the latest.
+   *
+   * @param isEqual - a cheaper comparison, for large values
+   */
+  feed<Part>(client: Pick<Namespace, 'feed'>, pick: (value: T) => Part, isEqual: IsEqual<Part> = isDeepStrictEqual): Feed<Part> {
     return client.feed<Part>((sink) => {
-      const follower = new PartFollower(() => pick(this.#value), sink);
+      const follower = new PartFollower(() => pick(this.#value), sink, isEqual);
       this.#followers.add(follower);
       follower.notify();
       if (this.#isEnded) follower.complete();
@@ -52,13 +58,15 @@ export class LiveValue<T> {
 class PartFollower<Part> implements Follower {
   readonly #read: () => Part;
   readonly #sink: FeedSink<Part>;
+  readonly #isEqual: IsEqual<Part>;
   #last: { readonly part: Part } | undefined;
   #isPaused = false;
   #hasFailed = false;
 
-  constructor(read: () => Part, sink: FeedSink<Part>) {
+  constructor(read: () => Part, sink: FeedSink<Part>, isEqual: IsEqual<Part>) {
     this.#read = read;
     this.#sink = sink;
+    this.#isEqual = isEqual;
   }
 
   notify(): void {
@@ -72,7 +80,7 @@ class PartFollower<Part> implements Follower {
       this.#sink.error(error);
       return;
     }
-    if (this.#last !== undefined && isDeepStrictEqual(this.#last.part, part)) return;
+    if (this.#last !== undefined && this.#isEqual(this.#last.part, part)) return;
     this.#last = { part };
     this.#sink.next(part);
   }

@@ -1,99 +1,99 @@
-import type { Namespace } from '@conclave/sdk';
+import { withoutLogin } from './address.ts';
 import type { Instance } from './instance.ts';
+import { hashOf } from './key-hash.ts';
 import type { CallOutcome } from './outcome.ts';
+import { type Member, Pool, type PoolRules, whyNotSelected } from './pool.ts';
+import type { ServiceIssue, WhyNoCalls } from './records.ts';
 import type { Listed } from './roster.ts';
+import { assertSelector, type Match, matcherOf, type Selector } from './selection.ts';
 
 /** Number of consecutive failures that eject an instance. If the instance was ejected before, a single failure is enough. */
 export const failuresMax = 3;
 /** Duration of the first ejection, in milliseconds. Longer than a crashed instance stays registered. */
 export const ejectMs = 30_000;
 const ejectMsMax = 300_000;
-/** Share of its weight with which a new instance starts. */
-const slowStartMin = 0.1;
+/** Number of different filters whose pools are kept. */
+const filtersMax = 100;
+/** Keeps the log of a small service from beginning anew at almost every change. */
+const logSlack = 100;
 
-/** How calls are spread over the instances. Both ways respect weights. */
-export type Balance = 'round-robin' | 'least-in-flight';
+/** Returns why an adapter cannot call an address, as the rest of a sentence that begins with the instance, or undefined if it can. */
+export type Unfit = (address: string) => string | undefined;
 
-export interface BalancerInit {
-  readonly runtime: Namespace['runtime'];
-  readonly balance: Balance;
-  readonly zone: string | undefined;
-  readonly keysWithinZone: boolean;
-  readonly slowStartMs: number;
+export interface BalancerInit extends PoolRules {
+  readonly service: string;
+  readonly select: Selector | undefined;
+  readonly selectCanary: Selector | undefined;
 }
 
-/** Instance with the state of its calls. */
-export interface Member {
-  readonly run: bigint | undefined;
-  /** Hash of the id, used to choose an instance by key. */
-  readonly hash: number;
-  instance: Instance;
-  weight: number;
-  /** Time since which it receives calls. */
-  upSince: number;
-  inFlight: number;
-  /** Number of consecutive failures. */
-  failures: number;
-  ejections: number;
-  ejectedUntil: number;
-  /** Balance in the round-robin. */
-  credit: number;
+/** Pools of one adapter, or of direct calls. */
+interface Pools {
+  readonly all: Pool;
+  readonly byFilter: Map<string, Pool>;
+  readonly byPredicate: WeakMap<object, Pool>;
+  readonly whyUnfit: (member: Member) => WhyNoCalls | null;
 }
 
-/** Members that can receive a call, and the time until which this is valid. */
-interface Choice {
-  readonly members: readonly Member[];
-  /** Members for calls with a key. */
-  readonly keyed: readonly Member[];
-  readonly until: number;
-}
+type Matcher = (instance: Instance) => Match;
 
-/** Chooses the instance for a call, from the entries in the store and the results of earlier calls in this process. */
+/** Keeps the members of a service and their pools, from the entries in the store and the results of earlier calls in this process. */
 export class Balancer {
   readonly #init: BalancerInit;
-  readonly #slowStartMs: number;
-  #members = new Map<string, Member>();
-  #choice: Choice | undefined;
+  readonly #selects: Matcher | undefined;
+  readonly #selectsCanary: Matcher | undefined;
+  readonly #byId = new Map<string, Member>();
+  readonly #pools = new Map<Unfit | undefined, Pools>();
+  /** Failures of the predicates `select` and `canary.select`. */
+  readonly #issues = new Map<string, ServiceIssue>();
+  /** Members that have come, changed or gone. Each pool catches up with it at its next pick. */
+  #log: Member[] = [];
+  /** Time until which no further member may be ejected, unless the members change. */
+  #noEjectionUntil = Number.NEGATIVE_INFINITY;
 
   constructor(init: BalancerInit) {
     this.#init = init;
-    this.#slowStartMs = init.slowStartMs;
+    this.#selects = init.select && this.#reporting(init.select);
+    this.#selectsCanary = init.selectCanary && this.#reporting(init.selectCanary);
   }
 
-  /** Takes over a new list. Treats the members of the first list as long established. */
-  follow(listed: readonly Listed[]): void {
-    const { runtime } = this.#init;
-    const isFirst = this.#members.size === 0;
-    const now = runtime.monotonic();
-    const members = new Map<string, Member>();
-    for (const { instance, run } of listed) {
-      const before = this.#members.get(instance.id);
-      // An instance that was restarted or has moved starts with a clean record.
-      const isSame = before !== undefined && before.instance.address === instance.address && before.run === run;
-      const member = isSame ? before : newMember(instance, run, runtime.random());
-      // The last good state does not contain runs.
-      if (isFirst || (before !== undefined && before.run === undefined)) member.upSince = Number.NEGATIVE_INFINITY;
-      else if (!isSame || before.instance.state !== 'up') member.upSince = now;
-      member.instance = instance;
-      member.weight = instance.weight;
-      members.set(instance.id, member);
-    }
-    this.#members = members;
-    this.#choice = undefined;
+  /** @param id - of a listed instance */
+  member(id: string): Member {
+    return this.#byId.get(id) as Member;
   }
 
-  /** Returns undefined if there is no instance to call outside of `tried`. */
-  pick(key: string | undefined, tried?: ReadonlySet<string>): Member | undefined {
-    const now = this.#init.runtime.monotonic();
-    let choice = this.#choice;
-    if (choice === undefined || choice.until <= now || tried !== undefined) {
-      choice = this.#choose(now, tried);
-      this.#choice = tried === undefined ? choice : undefined;
+  get issues(): readonly ServiceIssue[] {
+    return [...this.#issues.values()];
+  }
+
+  /** Takes over changes, in which undefined removes an instance. Treats the members of the first list as long established. */
+  follow(changes: ReadonlyMap<string, Listed | undefined>): void {
+    const upSince = this.#byId.size === 0 ? Number.NEGATIVE_INFINITY : this.#init.runtime.monotonic();
+    for (const [id, listed] of changes) {
+      const before = this.#byId.get(id);
+      this.#issues.delete(id);
+      const member = listed && this.#admit(listed, before, upSince);
+      if (member === undefined) this.#byId.delete(id);
+      else this.#byId.set(id, member);
+      if (before !== undefined && before !== member) {
+        before.isGone = true;
+        this.#note(before);
+      }
+      if (member !== undefined) this.#note(member);
     }
-    const members = key === undefined ? choice.members : choice.keyed;
-    if (members.length <= 1) return members[0];
-    if (key !== undefined) return byKey(members, hashOf(`${key}`));
-    return this.#init.balance === 'least-in-flight' ? this.#leastInFlight(members, now) : this.#next(members, now);
+    this.#noEjectionUntil = Number.NEGATIVE_INFINITY;
+  }
+
+  /** Returns the pool for a call. @throws ConclaveError `invalid-argument` */
+  pool(select: Selector | undefined, unfit: Unfit | undefined, now: number): Pool {
+    const pools = this.#pools.get(unfit) ?? this.#addPools(unfit);
+    const pool = select === undefined ? pools.all : this.#selectedIn(pools, select);
+    pool.update(this.#log, now);
+    return pool;
+  }
+
+  /** Returns why one of the adapters that were used cannot call a member, or null. */
+  whyUnfit(member: Member): WhyNoCalls | null {
+    return [...this.#pools.values()].map(({ whyUnfit }) => whyUnfit(member)).find((why) => why !== null) ?? null;
   }
 
   /** Records the end of a call. If it ejects the instance, returns the duration in milliseconds. */
@@ -111,123 +111,114 @@ export class Balancer {
     const ms = Math.min(ejectMs * 2 ** member.ejections, ejectMsMax);
     member.ejections++;
     member.ejectedUntil = now + ms;
-    this.#choice = undefined;
+    this.#note(member);
     return ms;
+  }
+
+  #note(member: Member): void {
+    if (this.#log.push(member) > 2 * this.#byId.size + logSlack) this.#log = [...this.#byId.values()];
   }
 
   /** Ejects at most half of the instances, and never the last one: a problem that affects all of them is not their fault. */
   #mayEject(now: number): boolean {
-    const fit = [...this.#members.values()].filter(isFit);
-    const ejected = fit.filter(({ ejectedUntil }) => ejectedUntil > now).length;
-    return ejected < Math.min(Math.ceil(fit.length / 2), fit.length - 1);
+    if (now < this.#noEjectionUntil) return false;
+    const callable = [...this.#byId.values()].filter(({ whyNoCalls }) => whyNoCalls === null);
+    const ejected = callable.filter(({ ejectedUntil }) => ejectedUntil > now);
+    if (ejected.length < Math.min(Math.ceil(callable.length / 2), callable.length - 1)) return true;
+    this.#noEjectionUntil = ejected.reduce((first, { ejectedUntil }) => Math.min(first, ejectedUntil), Number.POSITIVE_INFINITY);
+    return false;
   }
 
-  #choose(now: number, tried: ReadonlySet<string> | undefined): Choice {
-    const fit = [...this.#members.values()].filter((member) => isFit(member) && tried?.has(member.instance.id) !== true);
-    const well = fit.filter(({ ejectedUntil }) => ejectedUntil <= now);
-    const { zone, keysWithinZone } = this.#init;
-    const near = zone === undefined ? [] : well.filter(({ instance }) => instance.zone === zone);
-    // A failing instance is better than none.
-    const anywhere = well.length > 0 ? well : fit;
-    const members = near.length > 0 ? near : anywhere;
-    const ends = fit.map(({ ejectedUntil }) => ejectedUntil).filter((until) => until > now);
-    return { members, keyed: keysWithinZone ? members : anywhere, until: Math.min(...ends) };
-  }
-
-  /**
-   * Smooth weighted round-robin: each member gains its weight, and the member with the highest balance is chosen and pays the
-   * total.
-   */
-  #next(members: readonly Member[], now: number): Member | undefined {
-    let best: Member | undefined;
-    let total = 0;
-    for (const member of members) {
-      const weight = this.#weightOf(member, now);
-      member.credit += weight;
-      total += weight;
-      if (best === undefined || member.credit > best.credit) best = member;
+  #admit(listed: Listed, before: Member | undefined, upSince: number): Member {
+    const { instance, run } = listed;
+    // An instance that was restarted or has moved starts with a clean record.
+    const isSame = before !== undefined && before.instance.address === instance.address && before.run === run;
+    const member = isSame ? before : newMember(listed);
+    // The last good state does not contain runs.
+    if (before !== undefined && before.run === undefined) member.upSince = Number.NEGATIVE_INFINITY;
+    else if (!isSame || before.instance.state !== 'up') member.upSince = upSince;
+    const selected = this.#selects?.(instance) ?? true;
+    const canary = selected === true && (this.#selectsCanary?.(instance) ?? false);
+    member.instance = instance;
+    member.record = listed.record;
+    member.weight = instance.weight;
+    member.whyNoCalls = listed.whyNoCalls ?? whyNotSelected(selected);
+    member.isCanary = canary === true;
+    const failure = [selected, canary].find((match) => typeof match === 'string');
+    if (failure !== undefined) {
+      const message = `a predicate has failed for the instance ${withoutLogin(instance.id)}: ${failure}`;
+      this.#issues.set(instance.id, { code: 'selection-failed', message });
     }
-    if (best !== undefined) best.credit -= total;
-    return best;
+    return member;
   }
 
-  /** Chooses the less busy of two random members. Comparing all members would send every caller to the same one. */
-  #leastInFlight(members: readonly Member[], now: number): Member | undefined {
-    const one = this.#random(members, now, undefined);
-    const other = this.#random(members, now, one);
-    if (one === undefined || other === undefined) return one;
-    return other.inFlight / this.#weightOf(other, now) < one.inFlight / this.#weightOf(one, now) ? other : one;
+  #addPools(unfit: Unfit | undefined): Pools {
+    const known = new WeakMap<Member, WhyNoCalls | null>();
+    const whyUnfit = (member: Member): WhyNoCalls | null => {
+      if (unfit !== undefined && !known.has(member)) known.set(member, this.#judge(member.instance, unfit));
+      return known.get(member) ?? null;
+    };
+    const pools = { all: new Pool(this.#init, whyUnfit), byFilter: new Map(), byPredicate: new WeakMap(), whyUnfit };
+    this.#pools.set(unfit, pools);
+    return pools;
   }
 
-  #random(members: readonly Member[], now: number, except: Member | undefined): Member | undefined {
-    let total = 0;
-    for (const member of members) if (member !== except) total += this.#weightOf(member, now);
-    let left = this.#init.runtime.random() * total;
-    let last: Member | undefined;
-    for (const member of members) {
-      if (member === except) continue;
-      last = member;
-      left -= this.#weightOf(member, now);
-      if (left < 0) break;
-    }
-    return last;
+  #judge({ id, address }: Instance, unfit: Unfit): WhyNoCalls | null {
+    const message = unfit(address);
+    if (message === undefined) return null;
+    const [{ runtime, service }, instance] = [this.#init, withoutLogin(id)];
+    runtime.log.warn(
+      { code: 'CONCLAVE_INSTANCE_LEFT_OUT', service, instance },
+      `the instance ${instance} of ${service} is left out, because it ${message}: register it with another address`,
+    );
+    return { cause: 'unfit', message };
   }
 
-  #weightOf({ weight, upSince }: Member, now: number): number {
-    const age = now - upSince;
-    return age >= this.#slowStartMs ? weight : weight * Math.max(slowStartMin, age / this.#slowStartMs);
+  #selectedIn({ byFilter, byPredicate, whyUnfit }: Pools, select: Selector): Pool {
+    assertSelector(select);
+    const text = typeof select === 'function' ? undefined : JSON.stringify([select.tags, select.version]);
+    const known = text === undefined ? byPredicate.get(select) : byFilter.get(text);
+    if (known !== undefined) return known;
+    const selects = this.#reporting(select);
+    const pool = new Pool(this.#init, (member) => whyNotSelected(selects(member.instance)) ?? whyUnfit(member));
+    if (text === undefined) byPredicate.set(select, pool);
+    else byFilter.set(text, pool);
+    if (byFilter.size > filtersMax) byFilter.delete(byFilter.keys().next().value as string);
+    return pool;
+  }
+
+  /** Returns the test of a selector. It warns of a failure, unless the last one had the same reason. */
+  #reporting(selector: Selector): Matcher {
+    const [{ runtime, service }, matches] = [this.#init, matcherOf(selector)];
+    let last: string | undefined;
+    return (instance) => {
+      const match = matches(instance);
+      if (typeof match !== 'string' || match === last) return match;
+      last = match;
+      runtime.log.warn(
+        { code: 'CONCLAVE_SELECTION_FAILED', err: match, service, instance: withoutLogin(instance.id) },
+        `a predicate fails for instances of ${service}, which therefore do not match: make it return true or false for every instance`,
+      );
+      return match;
+    };
   }
 }
 
-/**
- * Chooses an instance by key with weighted rendezvous hashing. Every process sends the same key to the same instance, and when an
- * instance comes or goes, only its own keys move.
- */
-function byKey(members: readonly Member[], key: number): Member | undefined {
-  let best: Member | undefined;
-  let highest = Number.NEGATIVE_INFINITY;
-  for (const member of members) {
-    const uniform = (mixed(key ^ member.hash) + 0.5) / 2 ** 32;
-    const score = -member.weight / Math.log(uniform);
-    if (score > highest) {
-      highest = score;
-      best = member;
-    }
-  }
-  return best;
-}
-
-/** FNV-1a over UTF-16. Must never change, because other processes choose instances with it, too. */
-function hashOf(text: string): number {
-  let hash = 0x811c9dc5;
-  for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x01000193);
-  return mixed(hash);
-}
-
-/** Makes each bit depend on all others, like the final step of MurmurHash3. */
-function mixed(hash: number): number {
-  let bits = Math.imul(hash ^ (hash >>> 16), 0x85ebca6b);
-  bits = Math.imul(bits ^ (bits >>> 13), 0xc2b2ae35);
-  return (bits ^ (bits >>> 16)) >>> 0;
-}
-
-function isFit({ instance, weight }: Member): boolean {
-  return instance.state === 'up' && weight > 0;
-}
-
-/** @param chance random number, so that callers do not all begin with the same instance */
-function newMember(instance: Instance, run: bigint | undefined, chance: number): Member {
-  const { id, weight } = instance;
+function newMember({ instance, record, run }: Listed): Member {
   return {
+    id: instance.id,
     run,
-    hash: hashOf(id),
+    hash: hashOf(instance.id),
     instance,
-    weight,
+    record,
+    weight: instance.weight,
+    whyNoCalls: null,
+    isCanary: false,
+    isGone: false,
     upSince: Number.NEGATIVE_INFINITY,
     inFlight: 0,
     failures: 0,
     ejections: 0,
     ejectedUntil: Number.NEGATIVE_INFINITY,
-    credit: chance * weight,
   };
 }

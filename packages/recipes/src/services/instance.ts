@@ -37,6 +37,8 @@ export interface Instance extends InstanceValues {
   readonly isStale: boolean;
 }
 
+export const valueNames = { address: true, state: true, weight: true, zone: true, tags: true, version: true, metadata: true } as const;
+
 interface Field {
   readonly form: string;
   fits(value: unknown): boolean;

@@ -1,11 +1,12 @@
 import type { JsonValue } from '@conclave/sdk';
-import { hasLoneSurrogate, namePart, toName } from '../core/arguments.ts';
+import { hasLoneSurrogate, namePart, nearest, toName } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import type { InstanceState, InstanceValues } from './instance.ts';
+import type { InstanceDetails } from './records.ts';
 
 /** Instance in the form that a layout writes. */
-interface RegisteredInstance extends InstanceValues {
+export interface RegisteredInstance extends InstanceValues {
   readonly service: string;
   readonly id: string;
   readonly state: InstanceState;
@@ -29,8 +30,11 @@ interface RegisteredInstance extends InstanceValues {
 export interface ServiceLayout {
   /** Returns the prefix of a service's keys. The id of each instance is appended. */
   prefix(service: string): string;
-  /** Returns the value for an instance's key, or undefined to have no key in this state. */
-  write(instance: RegisteredInstance): string | undefined;
+  /**
+   * Returns the value for an instance's key, or undefined to have no key in this state. A format with room for the `details` can
+   * store them, and return them from `read` beside the values.
+   */
+  write(instance: RegisteredInstance, details?: InstanceDetails): string | undefined;
   /** Parses a value. If it throws, the instance is left out and reported. */
   read(value: string, id: string): InstanceValues;
 }
@@ -41,26 +45,41 @@ export function toServiceName(given: string): string {
   return name;
 }
 
+export function assertLayout(given: ServiceLayout, name = 'layout'): void {
+  if (typeof given?.prefix !== 'function' || typeof given.read !== 'function')
+    throw invalidArgument(`${name} must be a layout with the functions prefix, write and read, such as goEndpoints`);
+}
+
 /** Validates text for a part of a key. */
 export function assertText(given: unknown, what: string): asserts given is string {
   if (typeof given !== 'string' || given === '') throw invalidArgument(`${what} must be non-empty text`);
   if (hasLoneSurrogate(given)) throw invalidArgument(`${what} contains half a character: the text was cut in the middle of a character`);
 }
 
-/** Returns the prefix of all keys that Conclave keeps for a service. It contains the version of the format. */
+/** Prefix of all services. Ends with the version of the format. */
+export const servicesRoot = 'conclave/services/1/';
+
+/** Returns the prefix of all keys that Conclave keeps for a service. */
 export function homeOf(service: string): string {
   // Escaped, so that the keys of a service `a/b` are not below those of a service `a`.
-  return `conclave/services/1/${namePart(service)}/`;
+  return `${servicesRoot}${namePart(service)}/`;
 }
 
 export function overridesOf(service: string): string {
   return `${homeOf(service)}overrides/`;
 }
 
+/** Returns why a key within the home of a service has no effect, if its folder resembles that of the instances or of the overrides. */
+export function misplacedBecause(path: string): string | undefined {
+  const [folder = ''] = path.split('/');
+  const meant = nearest(folder, ['instances', 'overrides']);
+  return meant && `a service has no keys below ${folder}/: did you mean ${meant}/?`;
+}
+
 export const ownLayout: ServiceLayout = {
   prefix: (service) => `${homeOf(service)}instances/`,
-  write: ({ address, state, weight, zone, tags, version, metadata }) =>
-    JSON.stringify({ address, state, weight, zone, tags, version, metadata }),
+  write: ({ address, state, weight, zone, tags, version, metadata }, details) =>
+    JSON.stringify({ address, state, weight, zone, tags, version, metadata, ...details }),
   read: (value) => parseJson(value) as InstanceValues,
 };
 

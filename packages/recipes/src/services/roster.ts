@@ -1,12 +1,12 @@
 import { ConclaveError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
-import { nearest } from '../core/arguments.ts';
 import { Following, type FollowingStart } from '../core/following.ts';
 import { parseJson } from '../core/json-text.ts';
-import { LastGood } from '../core/last-good.ts';
 import { pause, sleep } from '../core/time.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
-import { type Instance, type InstanceValues, instanceIn, misspeltIn, overrideIn, toInstance } from './instance.ts';
-import { homeOf, overridesOf, type ServiceLayout } from './layout.ts';
+import { type Instance, type InstanceValues, misspeltIn, toInstance } from './instance.ts';
+import { InstanceCache } from './instance-cache.ts';
+import { homeOf, misplacedBecause, overridesOf, type ServiceLayout } from './layout.ts';
+import { type InstanceRecord, instanceRecordIn, type OverrideRecord, overrideRecordIn, type WhyNoCalls, whyNoCallsOf } from './records.ts';
 
 /**
  * Time after which the store is asked whether vanished instances are gone for good. Instances that only lost their lease are back
@@ -17,15 +17,16 @@ const confirmMs = 30_000;
 const startMs = 100;
 const askAgainMs = 1_000;
 
-/** Instance with the lease of its entry. Another lease means that the instance was restarted, or was away. */
-export interface Listed {
-  readonly instance: Instance;
+interface Known {
+  readonly record: InstanceRecord;
+  /** Lease of the entry. Another lease means that the instance was restarted, or was away. */
   readonly run: bigint | undefined;
 }
 
-interface Known {
-  readonly values: InstanceValues;
-  readonly run: bigint | undefined;
+/** Instance with its override applied. */
+export interface Listed extends Known {
+  readonly instance: Instance;
+  readonly whyNoCalls: WhyNoCalls | null;
 }
 
 /** Instance that vanished without draining. */
@@ -36,7 +37,13 @@ interface Vanished extends Known {
 }
 
 /** Content of one key. */
-type Entry = { readonly id: string } & ({ readonly known: Known } | { readonly override: Partial<InstanceValues> });
+type Content = ({ readonly id: string } & ({ readonly known: Known } | { readonly override: OverrideRecord })) | InvalidEntry;
+
+interface Parsed {
+  readonly kv: KeyValue;
+  /** Undefined for a key that is neither an instance nor an override, and may belong to a later release. */
+  readonly content: Content | undefined;
+}
 
 export interface RosterInit {
   readonly client: Namespace;
@@ -44,8 +51,13 @@ export interface RosterInit {
   readonly layout: ServiceLayout;
   /** File for the last good state. */
   readonly cache: string | undefined;
-  onChange(listed: readonly Listed[]): void;
-  /** Called when the client was closed and nothing will change anymore. */
+  /**
+   * @param changes - by id; undefined for an instance that is gone
+   * @param instances - ordered by id; undefined if none of them has changed
+   */
+  onChange(changes: ReadonlyMap<string, Listed | undefined>, instances: readonly Instance[] | undefined): void;
+  onSynced(isSynced: boolean): void;
+  /** Called when the client was closed or the signal aborted, and nothing will change anymore. */
   onEnd(): void;
 }
 
@@ -54,39 +66,48 @@ export class Roster {
   readonly #init: RosterInit;
   readonly #instances: string;
   readonly #overrides: string;
-  readonly #lastGood: LastGood | undefined;
+  readonly #cache: InstanceCache | undefined;
   readonly #following: Following;
   /** Parsed keys, so that each one is parsed only once. */
-  readonly #read = new WeakMap<KeyValue, Entry | InvalidEntry>();
+  readonly #parsed = new Map<string, Parsed>();
+  /** Keys that may differ from the view, with their bytes. */
+  readonly #dirty = new Map<string, Uint8Array>();
+  readonly #invalid = new Map<string, InvalidEntry>();
+  readonly #present = new Map<string, Known>();
   readonly #gone = new Map<string, Vanished>();
-  #present: ReadonlyMap<string, Known> = new Map();
   /** Overrides of operators, by instance. */
-  #overridden: ReadonlyMap<string, Partial<InstanceValues>> = new Map();
-  #invalid: readonly InvalidEntry[] = [];
+  readonly #overridden = new Map<string, OverrideRecord>();
+  /** Ids whose place in the list may be out of date. */
+  readonly #touched = new Set<string>();
+  readonly #listed: Instance[] = [];
+  /** False while all instances come from the last good state. */
+  #hasView = false;
   #isConfirming = false;
   #hasOutage = false;
-  #saved: string | undefined;
 
   constructor(init: RosterInit) {
     const { client, service, layout, cache } = init;
     this.#init = init;
     this.#instances = layout.prefix(service);
     this.#overrides = overridesOf(service);
-    this.#lastGood = cache === undefined ? undefined : new LastGood(cache, client.runtime);
+    this.#cache = cache === undefined ? undefined : new InstanceCache(cache, service, client.runtime);
     const home = homeOf(service);
     this.#following = new Following({
       client,
       // A single stream is enough if the keys have a common prefix.
       targets: this.#instances.startsWith(home) ? [prefix(home)] : [prefix(this.#instances), prefix(this.#overrides)],
       subject: `the instances of ${service}`,
+      onView: (view) => this.#markAll(view),
+      onChange: (view, change) => (change.type === 'resync' ? this.#markAll(view) : this.#mark(change.kv ?? change.old)),
       onKeys: (view) => this.#refresh(view),
+      onSynced: init.onSynced,
       onEnd: init.onEnd,
     });
   }
 
   /** Keys that cannot be read, with the reason. */
   get invalid(): readonly InvalidEntry[] {
-    return this.#invalid;
+    return [...this.#invalid.values()];
   }
 
   /** Whether the store has answered. */
@@ -95,56 +116,107 @@ export class Roster {
   }
 
   /** Resolves once the store has answered. Waits at most `startMs` with a last good state, and not at all with `lazy`. */
-  async open({ timeoutMs, lazy }: FollowingStart): Promise<void> {
+  async open({ timeoutMs, lazy, signal }: FollowingStart): Promise<void> {
     await this.#restore();
-    const cachePath = this.#present.size > 0 ? this.#lastGood?.path : undefined;
-    await this.#following.open({ timeoutMs, lazy, cachePath, wait: (client, signal) => pause(client, startMs, signal) });
+    const cachePath = this.#present.size > 0 ? this.#cache?.path : undefined;
+    await this.#following.open({ timeoutMs, lazy, signal, cachePath, wait: (client, ended) => pause(client, startMs, ended) });
   }
 
   async close(): Promise<void> {
     await this.#following.close();
-    await this.#lastGood?.saved();
+    await this.#cache?.saved();
+  }
+
+  #mark({ key, keyBytes }: KeyValue): void {
+    this.#dirty.set(key, keyBytes);
+  }
+
+  /** Takes a new list as a whole. Its differences arrive in slices, and a part of them could look like an outage. */
+  #markAll(view: View): void {
+    for (const { kv } of this.#parsed.values()) this.#mark(kv);
+    if (view.state.state === 'synced' || view.state.state === 'stale') for (const kv of view.values()) this.#mark(kv);
   }
 
   #refresh(view: View): void {
-    const present = new Map<string, Known>();
-    const overridden = new Map<string, Partial<InstanceValues>>();
-    const invalid: InvalidEntry[] = [];
-    for (const kv of view.values()) {
-      const read = this.#parse(kv);
-      if (read === undefined) continue;
-      if ('error' in read) invalid.push(read);
-      else if ('known' in read) present.set(read.id, read.known);
-      else overridden.set(read.id, read.override);
-    }
     const [at, among] = [this.#init.client.runtime.monotonic(), this.#present.size];
-    for (const [id, known] of this.#present) {
-      // An instance that leaves intentionally drains first.
-      if (!present.has(id) && (known.values.state ?? 'up') === 'up') this.#gone.set(id, { ...known, at, among });
+    const left = new Map(this.#hasView ? [] : this.#present);
+    this.#hasView = true;
+    const { added, removed } = this.#compare(view);
+    for (const content of removed) {
+      if ('known' in content) left.set(content.id, content.known);
+      else if ('override' in content) this.#override(content.id, undefined);
     }
-    for (const id of present.keys()) this.#gone.delete(id);
-    this.#present = present;
-    this.#overridden = overridden;
-    this.#invalid = invalid;
+    for (const [id, known] of left) {
+      this.#present.delete(id);
+      this.#touched.add(id);
+      // An instance that leaves intentionally drains first.
+      if ((known.record.values.state ?? 'up') === 'up') this.#gone.set(id, { ...known, at, among });
+    }
+    for (const content of added) {
+      if ('override' in content) this.#override(content.id, content.override);
+      if (!('known' in content)) continue;
+      this.#present.set(content.id, content.known);
+      this.#gone.delete(content.id);
+      this.#touched.add(content.id);
+    }
     if (this.#gone.size > 0) void this.#confirm();
-    this.#notify(false);
+    this.#notify();
   }
 
-  #notify(isRestored: boolean): void {
+  #compare(view: View): { readonly added: readonly Content[]; readonly removed: readonly Content[] } {
+    const [added, removed]: [Content[], Content[]] = [[], []];
+    for (const [key, bytes] of this.#dirty) {
+      const [before, kv] = [this.#parsed.get(key), view.get(bytes)];
+      if (kv === before?.kv) continue;
+      const content = kv && this.#parse(kv);
+      if (before?.content !== undefined) removed.push(before.content);
+      if (content !== undefined) added.push(content);
+      if (kv === undefined) this.#parsed.delete(key);
+      else this.#parsed.set(key, { kv, content });
+      if (content !== undefined && 'error' in content) this.#invalid.set(key, content);
+      else this.#invalid.delete(key);
+    }
+    this.#dirty.clear();
+    return { added, removed };
+  }
+
+  #override(id: string, override: OverrideRecord | undefined): void {
+    if (override === undefined) this.#overridden.delete(id);
+    else this.#overridden.set(id, override);
+    this.#touched.add(id);
+  }
+
+  #notify(): void {
     // Others may have replaced them, as in a rolling restart.
     const hasOutage = [...this.#gone.values()].some(({ among }) => 2 * this.#present.size < among);
     if (hasOutage && !this.#hasOutage)
       this.#warn({ vanished: this.#gone.size }, 'most instances of a service vanished at once; keeping them until the store confirms it');
+    if (hasOutage !== this.#hasOutage) for (const id of this.#gone.keys()) this.#touched.add(id);
     this.#hasOutage = hasOutage;
-    const listed = [...this.#present].map((one) => this.#listedAs(one, isRestored));
-    if (hasOutage) listed.push(...[...this.#gone].map((one) => this.#listedAs(one, true)));
-    listed.sort((one, other) => (one.instance.id < other.instance.id ? -1 : 1));
-    if (!isRestored) this.#save(listed);
-    this.#init.onChange(listed);
+    const changes = new Map<string, Listed | undefined>();
+    let isNew = false;
+    // In this order, a first list only appends.
+    for (const id of [...this.#touched].sort()) {
+      const known = this.#present.get(id) ?? (hasOutage ? this.#gone.get(id) : undefined);
+      const listed =
+        known && toListed(id, known, { override: this.#overridden.get(id), isStale: !this.#hasView || !this.#present.has(id) });
+      changes.set(id, listed);
+      if (this.#relist(id, listed?.instance)) isNew = true;
+    }
+    this.#touched.clear();
+    if (this.#hasView) this.#cache?.save(this.#listed);
+    this.#init.onChange(changes, isNew ? this.#listed.slice() : undefined);
   }
 
-  #listedAs([id, { values, run }]: readonly [string, Known], isStale: boolean): Listed {
-    return { instance: toInstance(id, { ...values, ...this.#overridden.get(id) }, isStale), run };
+  /** Brings one instance of the list up to date. Returns whether the list has changed. */
+  #relist(id: string, instance: Instance | undefined): boolean {
+    const at = placeOf(this.#listed, id);
+    const before = this.#listed[at]?.id === id ? this.#listed[at] : undefined;
+    if (JSON.stringify(before) === JSON.stringify(instance)) return false;
+    const [deleted, added] = [before === undefined ? 0 : 1, instance === undefined ? [] : [instance]];
+    this.#listed.splice(at, deleted, ...added);
+    this.#cache?.splice(at, deleted, added);
+    return true;
   }
 
   /** Asks the store after a while whether vanished instances are gone, and repeats this until it answers. */
@@ -163,45 +235,42 @@ export class Roster {
         // Without an answer, nothing is confirmed. A lasting outage has its own warning.
         continue;
       }
-      for (const [id, { at }] of this.#gone) if (askedAt - at >= confirmMs) this.#gone.delete(id);
+      for (const [id, { at }] of this.#gone) {
+        if (askedAt - at < confirmMs) continue;
+        this.#gone.delete(id);
+        this.#touched.add(id);
+      }
       this.#following.notifySoon();
     }
     this.#isConfirming = false;
   }
 
-  /** Returns undefined for a key that is neither an instance nor an override, and may belong to a later release. */
-  #parse(kv: KeyValue): Entry | InvalidEntry | undefined {
-    const before = this.#read.get(kv);
-    if (before !== undefined) return before;
+  #parse(kv: KeyValue): Content | undefined {
     const isOverride = kv.key.startsWith(this.#overrides);
     if (!isOverride && !kv.key.startsWith(this.#instances)) return this.#misplaced(kv);
     const id = kv.key.slice((isOverride ? this.#overrides : this.#instances).length);
-    let read: Entry | InvalidEntry;
     try {
       const given = isOverride ? parseJson(kv.value) : this.#init.layout.read(kv.value, id);
-      read = isOverride ? { id, override: overrideIn(given) } : { id, known: { values: instanceIn(given), run: kv.lease } };
+      const content = isOverride
+        ? { id, override: overrideRecordIn(given) }
+        : { id, known: { record: instanceRecordIn(given), run: kv.lease } };
       this.#warnOfFlaws(kv, given as Partial<InstanceValues>);
+      return content;
     } catch (cause) {
-      read = { key: kv.key, error: invalidValue(kv, cause), kv };
+      const error = invalidValue(kv, cause);
       this.#warn(
-        { code: 'CONCLAVE_INVALID_INSTANCE', err: read.error, key: kv.key, revision: `${kv.modRevision}` },
+        { code: 'CONCLAVE_INVALID_INSTANCE', err: error, key: kv.key, revision: `${kv.modRevision}` },
         `the ${isOverride ? 'override' : 'instance'} ${withoutLogin(id)} of ${this.#init.service} cannot be read and is left out: correct or delete its key`,
       );
+      return { key: kv.key, error, kv };
     }
-    this.#read.set(kv, read);
-    return read;
   }
 
-  /** Reports a key whose folder resembles that of the instances or of the overrides. */
   #misplaced(kv: KeyValue): InvalidEntry | undefined {
-    const [folder = ''] = kv.key.slice(homeOf(this.#init.service).length).split('/');
-    const meant = nearest(folder, ['instances', 'overrides']);
-    if (meant === undefined) return undefined;
-    const reason = `a service has no keys below ${folder}/: did you mean ${meant}/?`;
-    const read = { key: kv.key, error: invalidValue(kv, new TypeError(reason)), kv };
-    this.#read.set(kv, read);
+    const reason = misplacedBecause(kv.key.slice(homeOf(this.#init.service).length));
+    if (reason === undefined) return undefined;
     this.#warn({ code: 'CONCLAVE_INVALID_INSTANCE', key: kv.key }, `${withoutLogin(kv.key)} has no effect, because ${reason}`);
-    return read;
+    return { key: kv.key, error: invalidValue(kv, new TypeError(reason)), kv };
   }
 
   /** Warns of mistakes in an entry that stays in use. */
@@ -221,26 +290,36 @@ export class Roster {
   }
 
   async #restore(): Promise<void> {
-    await this.#lastGood?.read(`the instances of ${this.#init.service}`, (text) => {
-      const { service, instances } = JSON.parse(text) as { service: unknown; instances: readonly { id: string }[] };
-      if (service !== this.#init.service) throw new TypeError(`it belongs to the service ${service}`);
-      this.#present = new Map(instances.map((one) => [one.id, { values: instanceIn(one), run: undefined }]));
-      this.#saved = text;
-      this.#notify(true);
-    });
-  }
-
-  /** Saves the last good state. An empty list would be useless for a start. */
-  #save(listed: readonly Listed[]): void {
-    if (this.#lastGood === undefined || listed.length === 0) return;
-    const text = JSON.stringify({ service: this.#init.service, instances: listed.map(({ instance }) => instance) });
-    if (text !== this.#saved) this.#lastGood.save(text);
-    this.#saved = text;
+    for (const [id, record] of (await this.#cache?.read()) ?? []) {
+      this.#present.set(id, { record, run: undefined });
+      this.#touched.add(id);
+    }
+    this.#notify();
   }
 
   #warn(fields: object, message: string): void {
     this.#init.client.runtime.log.warn({ service: this.#init.service, ...fields }, message);
   }
+}
+
+export function toListed(
+  id: string,
+  { record, run }: Known,
+  { override, isStale }: { override?: OverrideRecord | undefined; isStale: boolean },
+): Listed {
+  const instance = toInstance(id, { ...record.values, ...override?.values }, isStale);
+  return { record, run, instance, whyNoCalls: whyNoCallsOf(record, override) };
+}
+
+/** Returns the index that an id has, or would have, in a sorted list. */
+function placeOf(list: readonly Instance[], id: string): number {
+  let [low, high] = [0, list.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if ((list[middle] as Instance).id < id) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }
 
 function invalidValue({ key, modRevision: revision }: KeyValue, cause: unknown): ConclaveError<'invalid-value'> {

@@ -1,0 +1,340 @@
+import { type ConclaveError, type Feed, type InvalidEntry, KnownOptions, type Namespace, onAbort } from '@conclave/sdk';
+import { rejectUnknownOptions, type StartOptions } from '../core/arguments.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import type { ProcessInfo } from '../core/identity.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { withoutLogin } from './address.ts';
+import { Balancer, type Unfit } from './balancer.ts';
+import type { Instance } from './instance.ts';
+import { outcomeOf, wasNeverSent } from './outcome.ts';
+import { Called, Picked } from './picked.ts';
+import type { Balance, Member } from './pool.ts';
+import type { Health, ServiceIssue, WhyNoCalls } from './records.ts';
+import { type Listed, Roster, type RosterInit } from './roster.ts';
+import { type Canary, CanaryShare, type Selector } from './selection.ts';
+
+/** Options of `discover` that decide which instance gets a call. */
+export interface BalanceOptions {
+  /**
+   * How calls without a key are spread: `round-robin`, or `least-in-flight`, which takes the less busy of two random instances.
+   * Both respect weights. Default: `round-robin`.
+   */
+  readonly balance?: Balance | undefined;
+  /** Zone of the caller. Calls without a key prefer instances in this zone, as long as one of them works. Default: no preference. */
+  readonly zone?: string | undefined;
+  /**
+   * Whether calls with a key also prefer the caller's `zone`. Callers in different zones then send the same key to different
+   * instances. Default: false.
+   */
+  readonly keysWithinZone?: boolean | undefined;
+  /** Time in which a new instance ramps up from a tenth of its share to all of it, in milliseconds. Default: 0. */
+  readonly slowStartMs?: number | undefined;
+  /** Instances that get calls. Default: all. */
+  readonly select?: Selector | undefined;
+  /** Sends a share of the calls to some of the selected instances, and the rest to the others. Default: none. */
+  readonly canary?: Canary | undefined;
+}
+
+export interface PickOptions {
+  /** Calls with the same key go to the same instance, from every process, as long as it is registered and works. */
+  readonly key?: string | undefined;
+  /**
+   * Narrows the instances for this call, within the `select` of `discover`. Keep a predicate in a constant: a new function has to
+   * be asked about every instance. Default: all.
+   */
+  readonly select?: Selector | undefined;
+}
+
+export interface CallOptions extends PickOptions {
+  /** Passed on to the call. A timeout, as with `AbortSignal.timeout`, counts against the instance; any other abort does not. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** State of a {@link Discovery}. */
+export interface DiscoveryState {
+  /** True while the instances are up to date with the store. Otherwise they are the last known ones. */
+  readonly isSynced: boolean;
+  /** Invalid keys, and instances for which a predicate of `discover` has failed. */
+  readonly issues: readonly ServiceIssue[];
+}
+
+/** Instance with the reason why it gets no calls from one caller. */
+export interface ExplainedInstance extends Instance {
+  /** Null if the instance gets calls. */
+  readonly whyNoCalls: WhyNoCalls | null;
+  readonly isCanary: boolean;
+  /** Process that has registered the instance; null if the entry does not name it. */
+  readonly process: ProcessInfo | null;
+  /** Time of the registration, by the clock of the instance. */
+  readonly since: string | null;
+  /** Null without a health check. */
+  readonly health: Health | null;
+}
+
+export const pickOptions: KnownOptions<PickOptions> = new KnownOptions('pick', { key: true, select: true });
+const callOptions = new KnownOptions<CallOptions>('call', { key: true, select: true, signal: true });
+const explainOptions = new KnownOptions<Pick<PickOptions, 'select'>>('explain', { select: true });
+/** Number of instances that the error `no-instance` names. */
+const reasonsMax = 5;
+const neverAborted = new AbortController().signal;
+
+/**
+ * Instances of a service, with a load balancer. Created by {@link discover}.
+ *
+ * Remains usable after it or its client was closed: the instances then stay as they were.
+ *
+ * @example
+ * ```ts
+ * await using instance = await register(client, 'cart', { address: '10.0.0.7:8080' });
+ * await using cart = await discover(client, 'cart');
+ * console.log(await cart.call(async ({ address }) => address)); // 10.0.0.7:8080
+ *
+ * const picked = cart.pick({ key: 'user 7' }); // to make the call yourself
+ * picked.done();
+ *
+ * cart.changes().subscribe((instances) => console.log(instances.length)); // 1
+ * for (const { key, error } of cart.invalid()) console.log(key, error.message);
+ * for (const { id, whyNoCalls } of cart.explain()) console.log(id, whyNoCalls?.message ?? 'gets calls');
+ * cart.status().subscribe(({ isSynced, issues }) => console.log(isSynced, issues.length)); // true 0
+ * await cart.close();
+ * ```
+ */
+export class Discovery implements AsyncDisposable {
+  /** The name of the service. */
+  readonly service: string;
+  readonly #client: Namespace;
+  readonly #balancer: Balancer;
+  readonly #instances = new LiveValue<readonly Instance[]>([]);
+  readonly #state = new LiveValue<DiscoveryState>({ isSynced: false, issues: [] });
+  #roster: Roster | undefined;
+  #stopListening: (() => void) | undefined;
+
+  /** @internal */
+  constructor(client: Namespace, service: string, options: BalanceOptions) {
+    const { balance = 'round-robin', zone, keysWithinZone = false, slowStartMs = 0, select, canary } = options;
+    const { runtime } = client;
+    this.#client = client;
+    this.service = service;
+    const rules = {
+      runtime,
+      balance,
+      zone,
+      keysWithinZone,
+      slowStartMs,
+      canary: canary && new CanaryShare(runtime, service, canary.share),
+    };
+    this.#balancer = new Balancer({ ...rules, service, select, selectCanary: canary?.select });
+  }
+
+  /** All registered instances ordered by id, including those that cannot be called or are not selected. */
+  get instances(): readonly Instance[] {
+    return this.#instances.value;
+  }
+
+  /** Current value of {@link Discovery.status}. */
+  get state(): DiscoveryState {
+    return this.#state.value;
+  }
+
+  /** Returns the current {@link Discovery.state}, followed by each change. Completes when this object or the client is closed. */
+  status(): Feed<DiscoveryState> {
+    return this.#state.feed(this.#client, (state) => state);
+  }
+
+  /**
+   * Returns the current {@link Discovery.instances}, followed by each new list. A slow loop gets only the latest. Completes when
+   * this object or the client is closed.
+   */
+  changes(): Feed<readonly Instance[]> {
+    return this.#instances.feed(this.#client, (instances) => instances, Object.is);
+  }
+
+  /**
+   * Returns all instances, each with the reason why it gets no calls from this caller now.
+   *
+   * @throws ConclaveError `invalid-argument`
+   */
+  explain(options: Pick<PickOptions, 'select'> = {}): readonly ExplainedInstance[] {
+    rejectUnknownOptions(explainOptions, options);
+    const now = this.#client.runtime.monotonic();
+    const pool = this.#balancer.pool(options.select, undefined, now);
+    return this.#members().map((member) => {
+      const { instance, record } = member;
+      const whyNoCalls = pool.whyNoCalls(member, now) ?? this.#balancer.whyUnfit(member);
+      return { ...instance, whyNoCalls, isCanary: member.isCanary, process: record.process, since: record.since, health: record.health };
+    });
+  }
+
+  /** Returns the keys that are left out because they are invalid. Each of them also causes a warning. */
+  invalid(): readonly InvalidEntry[] {
+    return this.#roster?.invalid ?? [];
+  }
+
+  /**
+   * Chooses an instance for a call that you make yourself.
+   *
+   * @throws ConclaveError `no-instance`; the message lists the registered instances and why none of them can be called
+   */
+  pick(options: PickOptions = {}): Picked {
+    rejectUnknownOptions(pickOptions, options);
+    const member = this.#pick(options);
+    return new Picked(member.instance, (error) => this.#settle(member, error));
+  }
+
+  /**
+   * Calls an instance: `fn` makes one request to the given address. If the request was certainly not sent, for example because
+   * the connection was refused, the next instance gets it. All other errors are thrown, because only the caller knows whether the
+   * request may be repeated.
+   *
+   * An instance that fails three times in a row gets no calls for a while. Errors caused by the caller do not count: a `status`
+   * of 4xx, gRPC's INVALID_ARGUMENT, NOT_FOUND and similar codes.
+   *
+   * @throws the error of `fn`; ConclaveError `no-instance`
+   * @example
+   * ```ts
+   * const cart = await discover(undefined, 'cart', { fixed: [{ address: '10.0.0.7:8080' }] });
+   * const path = await cart.call(async ({ address }) => `http://${address}/items`, { key: 'user 7' });
+   * console.log(path); // http://10.0.0.7:8080/items
+   * ```
+   */
+  async call<Result>(fn: (called: Called) => Result | Promise<Result>, options: CallOptions = {}): Promise<Result> {
+    if (typeof fn !== 'function') throw invalidArgument('call needs a function that makes the request');
+    rejectUnknownOptions(callOptions, options);
+    return await this.callUnless(undefined, fn, options);
+  }
+
+  /** @internal Same as `call`, without the instances that are unfit. */
+  async callUnless<Result>(
+    unfit: Unfit | undefined,
+    fn: (called: Called) => Result | Promise<Result>,
+    options: CallOptions = {},
+  ): Promise<Result> {
+    const { key, select, signal = neverAborted } = options;
+    signal.throwIfAborted();
+    const tried = new Set<string>();
+    for (let member = this.#pick(options, unfit); ; ) {
+      const { instance } = member;
+      try {
+        const result = await fn(new Called(instance, signal));
+        this.#settle(member, undefined);
+        return result;
+      } catch (error) {
+        this.#settle(member, error ?? new Error('the call failed with nothing'), signal);
+        if (signal.aborted || !wasNeverSent(error, instance.address)) throw error;
+        tried.add(instance.id);
+        const now = this.#client.runtime.monotonic();
+        const next = this.#balancer.pool(select, unfit, now).pickAgain(key, tried);
+        if (next === undefined) throw error;
+        next.inFlight++;
+        member = next;
+      }
+    }
+  }
+
+  /** Stops following the service. */
+  async close(): Promise<void> {
+    this.#end();
+    await this.#roster?.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  /** @internal */
+  async open(source: Pick<RosterInit, 'layout' | 'cache'>, start: StartOptions): Promise<void> {
+    this.#roster = new Roster({
+      ...source,
+      client: this.#client,
+      service: this.service,
+      onChange: (changes, instances) => this.#follow(changes, instances),
+      onSynced: (isSynced) => this.#setState(isSynced),
+      onEnd: () => this.#end(),
+    });
+    await this.#roster.open(start);
+  }
+
+  /** @internal Takes the instances of the option `fixed`. */
+  fix(listed: readonly Listed[], signal: AbortSignal | undefined): void {
+    if (signal?.aborted === true) throw recipeError('cancelled', `reading the instances of ${this.service} was cancelled`, signal.reason);
+    this.#stopListening = signal && onAbort(signal, () => this.#end());
+    const instances = listed.map(({ instance }) => instance);
+    this.#follow(new Map(listed.map((one) => [one.instance.id, one])), instances);
+    this.#setState(true);
+  }
+
+  /** @internal Returns the instances for an adapter that balances by itself. */
+  candidates(unfit: Unfit): readonly { readonly instance: Instance; readonly isCanary: boolean }[] {
+    const pool = this.#balancer.pool(undefined, unfit, this.#client.runtime.monotonic());
+    return this.#members().filter((member) => pool.has(member));
+  }
+
+  /** @internal Returns an error that lists the registered instances and why none of them can be called. */
+  nobody(unfit: Unfit | undefined, select?: Selector): ConclaveError {
+    const [{ instances }, invalid, now] = [this, this.invalid(), this.#client.runtime.monotonic()];
+    const pool = this.#balancer.pool(select, unfit, now);
+    const whyOf = ({ id }: Instance): WhyNoCalls | null => pool.whyNoCalls(this.#balancer.member(id), now);
+    // In a large service, the few selected instances matter most.
+    const isOther = (instance: Instance): boolean => whyOf(instance)?.cause === 'not-selected';
+    const selected = firstOf(instances, (instance) => !isOther(instance), reasonsMax);
+    const shown = [...selected, ...firstOf(instances, isOther, reasonsMax - selected.length)];
+    const reasons = shown.map((instance) => `${withoutLogin(instance.id)} ${whyOf(instance)?.message}`);
+    if (instances.length > reasonsMax) reasons.push(`and ${instances.length - reasonsMax} more`);
+    if (reasons.length === 0) reasons.push(this.#roster?.isKnown === false ? 'the store has not been reachable yet' : 'none is registered');
+    if (invalid.length > 0) reasons.push(`${invalid.length} cannot be read, such as ${withoutLogin(invalid[0]?.key ?? '')}`);
+    return recipeError('no-instance', `no instance of ${this.service} can be called: ${reasons.join(', ')}`);
+  }
+
+  #members(): readonly Member[] {
+    return this.instances.map(({ id }) => this.#balancer.member(id));
+  }
+
+  #follow(changes: ReadonlyMap<string, Listed | undefined>, instances: readonly Instance[] | undefined): void {
+    this.#balancer.follow(changes);
+    if (instances !== undefined) this.#instances.set(instances);
+    this.#setState(this.state.isSynced);
+  }
+
+  #setState(isSynced: boolean): void {
+    const invalid = this.invalid().map(({ error }): ServiceIssue => ({ code: 'invalid-value', message: withoutLogin(error.message) }));
+    this.#state.set({ isSynced, issues: [...invalid, ...this.#balancer.issues] });
+  }
+
+  #end(): void {
+    this.#stopListening?.();
+    this.#setState(false);
+    this.#state.end();
+    this.#instances.end();
+  }
+
+  #pick({ key, select }: PickOptions, unfit?: Unfit): Member {
+    const now = this.#client.runtime.monotonic();
+    const member = this.#balancer.pool(select, unfit, now).pick(key, now);
+    if (member === undefined) throw this.nobody(unfit, select);
+    member.inFlight++;
+    return member;
+  }
+
+  #settle(member: Member, error: unknown, signal?: AbortSignal): void {
+    const isGivenUp = signal?.aborted === true && signal.reason?.name !== 'TimeoutError';
+    const ejectedMs = this.#balancer.settle(member, isGivenUp ? 'unknown' : outcomeOf(error));
+    if (ejectedMs === undefined) return;
+    const { service } = this;
+    const instance = withoutLogin(member.instance.id);
+    // The first ejection outlasts the entry of a crashed instance.
+    const code = member.ejections > 1 ? { code: 'CONCLAVE_INSTANCE_FAILS' } : {};
+    this.#client.runtime.log.warn(
+      { ...code, err: error, service, instance, ejectedMs },
+      `the instance ${instance} of ${service} fails repeatedly and gets no calls for a while: check its health and its address`,
+    );
+  }
+}
+
+function firstOf(instances: readonly Instance[], test: (instance: Instance) => boolean, count: number): readonly Instance[] {
+  const found: Instance[] = [];
+  for (const instance of instances) {
+    if (found.length === count) break;
+    if (test(instance)) found.push(instance);
+  }
+  return found;
+}

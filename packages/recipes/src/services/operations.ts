@@ -1,0 +1,303 @@
+import { ConclaveError, type Feed, KnownOptions, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { namePart, nearest, rejectUnknownOptions, toRevision } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { type ChangeSource, undoWrites } from '../core/history.ts';
+import { type Authorship, authorshipIn, type Recording } from '../core/journal.ts';
+import { parseJson } from '../core/json-text.ts';
+import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
+import { followSurvey, type Listing, readableParts, readSurvey, type Survey } from '../core/listing.ts';
+import { type Changed, type ChangeOptions, changeNames, type Operator, requestNames } from '../core/operator.ts';
+import { withoutLogin } from './address.ts';
+import { givenInstance, overrideIn } from './instance.ts';
+import { assertLayout, assertText, homeOf, overridesOf, ownLayout, type ServiceLayout, servicesRoot, toServiceName } from './layout.ts';
+import { overrideRecordIn, toLine } from './records.ts';
+import { placeOf, type ServiceInfo, ServiceLister } from './service-list.ts';
+
+export interface ServiceList extends Listing {
+  /** Sorted by name. A service is listed while it has a key, or is named in `layouts`. */
+  readonly services: readonly ServiceInfo[];
+}
+
+/** Answer about one service. */
+export interface ServiceDetails extends ServiceInfo, Listing {}
+
+export interface ServiceListOptions {
+  /** Layouts of the services that do not use Conclave's own, by name: `{ cart: goEndpoints }`. Default: none. */
+  readonly layouts?: Readonly<Record<string, ServiceLayout>> | undefined;
+}
+
+export interface ServiceOptions {
+  /** Format of the service's entries. Default: Conclave's own format. */
+  readonly layout?: ServiceLayout | undefined;
+}
+
+export interface OverrideOptions extends ServiceOptions, ChangeOptions {
+  /** Changes the override only if it still has this `revision`, or with 0 if there is none. Default: no condition. */
+  readonly ifRevision?: bigint | number | string | undefined;
+}
+
+/** Change of an override: a field with its new value, where undefined removes the field. Without a field, it removes all. */
+type Edit = { readonly action: string; readonly field?: 'state' | 'weight'; readonly value?: string | number | undefined };
+
+const listOptions = new KnownOptions<ServiceListOptions & RequestOptions>('services.list', { layouts: true, ...requestNames });
+const watchOptions = new KnownOptions<ServiceListOptions>('services.watch', { layouts: true });
+const getOptions = new KnownOptions<ServiceOptions & RequestOptions>('services.get', { layout: true, ...requestNames });
+const watchOneOptions = new KnownOptions<ServiceOptions>('services.watch', { layout: true });
+const overrideOptions = new KnownOptions<OverrideOptions>('a change of an instance', { layout: true, ifRevision: true, ...changeNames });
+
+/**
+ * Services with their instances, and the overrides of operators. An override belongs to an id, so it outlasts restarts.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * await using instance = await register(client, 'cart', { address: '10.0.0.7:8080', drainMs: 0 });
+ * const { services } = operations(client, { by: 'ada' });
+ * await services.weight('cart', instance.id, 0.1);
+ * await services.drain('cart', instance.id, { reason: 'slow disk' });
+ * for (const { id, whyNoCalls } of (await services.get('cart')).instances) console.log(id, whyNoCalls?.message);
+ * await services.restore('cart', instance.id);
+ * for (const { name, available } of (await services.list()).services) console.log(name, available); // cart 1
+ * services.watch('cart').subscribe(({ available }) => console.log(available)).unsubscribe();
+ * ```
+ */
+export class ServiceOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /**
+   * Returns all services with their instances.
+   *
+   * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, …
+   */
+  async list(options: ServiceListOptions & RequestOptions = {}): Promise<ServiceList> {
+    rejectUnknownOptions(listOptions, options);
+    return await readSurvey(this.#operator.client, surveyOfAll(options), options);
+  }
+
+  /**
+   * Returns one service with its instances.
+   *
+   * @throws ConclaveError `invalid-argument` if the service has no key, `unavailable`, `deadline-exceeded`, …
+   */
+  async get(service: string, options: ServiceOptions & RequestOptions = {}): Promise<ServiceDetails> {
+    rejectUnknownOptions(getOptions, options);
+    const { client } = this.#operator;
+    const found = await readSurvey(client, surveyOfOne(service, options), options);
+    if (found.instances.length + found.unusedOverrides.length + found.problems.length > 0) return found;
+    throw await unknownService(client, found.name, options);
+  }
+
+  /** Emits the result of `list`, or with a name that of `get`, and again after each change. A service without keys is empty. */
+  watch(options?: ServiceListOptions): Feed<ServiceList>;
+  watch(service: string, options?: ServiceOptions): Feed<ServiceDetails>;
+  watch(first: string | ServiceListOptions = {}, options: ServiceOptions = {}): Feed<ServiceList> | Feed<ServiceDetails> {
+    const { client } = this.#operator;
+    if (typeof first === 'object') {
+      rejectUnknownOptions(watchOptions, first);
+      return followSurvey(client, surveyOfAll(first));
+    }
+    rejectUnknownOptions(watchOneOptions, options);
+    return followSurvey(client, surveyOfOne(first, options));
+  }
+
+  /**
+   * Sets an instance to `draining`, so that callers start no new calls, until it is restored.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown service or id, `conflict`, `permission-denied`, …
+   */
+  drain(service: string, id: string, options: OverrideOptions = {}): Promise<Changed> {
+    return this.#change({ service, id }, { action: 'drain', field: 'state', value: 'draining' }, options);
+  }
+
+  /**
+   * Removes the whole override of an id, so that the instance's own state and weight apply again.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown service or id, `conflict`, `permission-denied`, …
+   */
+  restore(service: string, id: string, options: OverrideOptions = {}): Promise<Changed> {
+    return this.#change({ service, id }, { action: 'restore' }, options);
+  }
+
+  /**
+   * Overrides the weight of an instance with a number of 0 or more. With null, its own weight applies again.
+   *
+   * @throws ConclaveError `invalid-argument`, also for an unknown service or id, `conflict`, `permission-denied`, …
+   */
+  async weight(service: string, id: string, weight: number | null, options: OverrideOptions = {}): Promise<Changed> {
+    if (weight === undefined) throw invalidArgument('weight must be a number of 0 or more, or null for that of the instance');
+    if (weight !== null) givenInstance({ address: 'any', weight });
+    return await this.#change({ service, id }, { action: 'weight', field: 'weight', value: weight ?? undefined }, options);
+  }
+
+  async #change(given: { readonly service: string; readonly id: string }, edit: Edit, options: OverrideOptions): Promise<Changed> {
+    rejectUnknownOptions(overrideOptions, options);
+    const [{ client, by }, service, { id }] = [this.#operator, toServiceName(given.service), given];
+    const { layout = ownLayout, ifRevision } = options;
+    assertText(id, 'the id of an instance');
+    assertLayout(layout);
+    const authorship = authorshipIn(options, by);
+    const expected = ifRevision === undefined ? undefined : toRevision(ifRevision, 'ifRevision', 0n);
+    const key = overridesOf(service) + id;
+    let isKnown = true;
+    const plan = ({ keys }: Snapshot): Writes => {
+      isKnown = keys.size > 0;
+      if (!isKnown) return new Map();
+      const stored = keys.get(key);
+      if (expected !== undefined && expected !== (stored?.modRevision ?? 0n)) {
+        const message = `the override of ${withoutLogin(id)} in ${service} no longer has revision ${expected}, so nothing was written: read it again`;
+        throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+      }
+      const value = edited(stored?.value, edit, { ...authorship, at: new Date(client.runtime.wall()).toISOString() });
+      return new Map(value === stored?.value ? [] : [[key, value]]);
+    };
+    const record = { ...recordingOf(client, service), action: edit.action, ...authorship };
+    const swap = { subject: `an override of ${service}`, targets: [key, layout.prefix(service) + id], guarded: [key], record, plan };
+    const revision = await compareAndSwap(etcdStore(client), swap, options);
+    if (isKnown) return { revision: `${revision}` };
+    return await this.#change({ service, id: await storedId(client, { service, id, layout }, options) }, edit, options);
+  }
+}
+
+/** Changes of overrides, for `ops.changes`. */
+export const overrideChanges: ChangeSource = {
+  kind: 'override',
+  scopes: ['services/'],
+  prefixes: [servicesRoot],
+  locate(key) {
+    const place = placeOf(key);
+    if (place?.path.startsWith('overrides/') !== true) return undefined;
+    return { scope: scopeOf(place.service), subject: place.service, name: withoutLogin(place.path.slice('overrides/'.length)) };
+  },
+  secrets: async () => hasLogin,
+  async undo(client, undo) {
+    const { subject, edits, revision, by, reason } = undo;
+    for (const { name, old } of edits) {
+      if (old === null || fieldsIn(old) !== undefined) continue;
+      const message = `nothing was written, because the override of ${name} was invalid before revision ${revision}: restore the instance instead`;
+      throw new ConclaveError({ code: 'invalid-value', message, outcome: 'not-applied' });
+    }
+    const record = { ...recordingOf(client, subject), action: 'undo', undoes: revision, by, reason };
+    const plan = (now: Snapshot): Writes => undoWrites(now, undo);
+    return await compareAndSwap(
+      etcdStore(client),
+      { subject: `an override of ${subject}`, targets: edits.map(({ key }) => key), record, plan },
+      undo,
+    );
+  },
+};
+
+function scopeOf(service: string): string {
+  return `services/${namePart(service)}`;
+}
+
+function recordingOf(client: Namespace, service: string): Omit<Recording, 'action'> {
+  return { client, scope: scopeOf(service), isSecret: hasLogin };
+}
+
+/** Returns whether an override has an address with a user or a password. */
+function hasLogin(_key: string, value: string): boolean {
+  const address = fieldsIn(value)?.['address'];
+  return typeof address === 'string' && withoutLogin(address) !== address;
+}
+
+/** Returns all fields of an override, including those of later releases, or undefined if it is invalid. */
+function fieldsIn(text: string): Readonly<Record<string, unknown>> | undefined {
+  try {
+    const fields = parseJson(text) as Record<string, unknown>;
+    overrideIn(fields);
+    // Throws for nesting that cannot be written again.
+    JSON.stringify(fields);
+    return fields;
+  } catch {
+    // An invalid override has no effect, and lists report it.
+    return undefined;
+  }
+}
+
+/** Returns the text of an override after an edit, or undefined if it overrides nothing. Replaces an invalid override. */
+function edited(text: string | undefined, { field, value }: Edit, note: Authorship & { readonly at: string }): string | undefined {
+  if (field === undefined) return undefined;
+  const fields = fieldsIn(text ?? '') ?? {};
+  const { values, notes } = overrideRecordIn(fields);
+  const isSameNote = (notes[field]?.by ?? undefined) === note.by && (notes[field]?.reason ?? undefined) === note.reason;
+  if (values[field] === value && (value === undefined || isSameNote)) return text;
+  // Callers reject an override that has only fields which they do not know.
+  if (value === undefined && Object.keys(values).length === 1) return undefined;
+  return JSON.stringify({
+    ...fields,
+    [field]: value,
+    notes: { ...Object(fields['notes']), [field]: value === undefined ? undefined : note },
+  });
+}
+
+function surveyOfAll(options: ServiceListOptions): Survey<Omit<ServiceList, keyof Listing>> {
+  const given = options.layouts ?? {};
+  if (typeof given !== 'object' || Symbol.iterator in given)
+    throw invalidArgument('layouts must be an object such as { cart: goEndpoints }');
+  const layouts = new Map(Object.entries(given));
+  for (const [name, layout] of layouts) assertLayout(layout, `layouts.${toServiceName(name)}`);
+  const lister = new ServiceLister(layouts);
+  return {
+    subject: 'the services',
+    prefixes: [servicesRoot, ...[...layouts].map(([name, layout]) => layout.prefix(name))],
+    build: (kvs, problems) => ({ services: lister.list(kvs, problems) }),
+  };
+}
+
+function surveyOfOne(service: string, { layout = ownLayout }: ServiceOptions): Survey<ServiceInfo> {
+  const name = toServiceName(service);
+  assertLayout(layout);
+  const lister = new ServiceLister(new Map([[name, layout]]));
+  return {
+    subject: `the instances of ${name}`,
+    prefixes: layout === ownLayout ? [homeOf(name)] : [layout.prefix(name), overridesOf(name)],
+    build: (kvs, problems) => lister.list(kvs, problems).find((one) => one.name === name) as ServiceInfo,
+  };
+}
+
+/** Returns the id that lists show as `id`, because it contains a login. @throws ConclaveError `invalid-argument` if there is none */
+async function storedId(
+  client: Namespace,
+  { service, id, layout }: { readonly service: string; readonly id: string; readonly layout: ServiceLayout },
+  options: RequestOptions,
+): Promise<string> {
+  const ids = new Set<string>();
+  for (const start of [layout.prefix(service), overridesOf(service)])
+    for (const key of await keysBelow(client, start, options)) ids.add(key.slice(start.length));
+  const [found, other] = [...ids].filter((one) => one !== id && withoutLogin(one) === id);
+  if (found !== undefined && other === undefined) return found;
+  if (ids.size === 0) throw await unknownService(client, service, options);
+  const hint = hintFor(id, [...ids].map(withoutLogin), 'ids');
+  throw invalidArgument(`${service} has no instance ${JSON.stringify(withoutLogin(id))}, so nothing was written: ${hint}`);
+}
+
+async function unknownService(client: Namespace, service: string, options: RequestOptions): Promise<ConclaveError> {
+  const names = new Set((await keysBelow(client, servicesRoot, options)).flatMap((key) => placeOf(key)?.service ?? []));
+  names.delete(service);
+  const hint = names.size === 0 ? '' : `; ${hintFor(service, [...names], 'services')}`;
+  return invalidArgument(
+    `the service ${JSON.stringify(service)} has no instance, or has another layout and needs the option layout${hint}`,
+  );
+}
+
+function hintFor(name: string, known: readonly string[], plural: string): string {
+  const quoted = (one: string): string => JSON.stringify(toLine(one));
+  const meant = nearest(name, known);
+  if (meant !== undefined) return `did you mean ${quoted(meant)}?`;
+  return `known ${plural} are ${known.slice(0, 5).map(quoted).join(', ')}${known.length > 5 ? ` and ${known.length - 5} more` : ''}`;
+}
+
+/** Returns the keys that the user may read. */
+async function keysBelow(client: Namespace, start: string, { deadlineMs, signal }: RequestOptions): Promise<readonly string[]> {
+  const keys: string[] = [];
+  for (const target of (await readableParts(client, [start], { deadlineMs, signal })).targets)
+    for await (const { key } of client.scan(target, { keysOnly: true, deadlineMs, signal })) keys.push(key);
+  return keys;
+}

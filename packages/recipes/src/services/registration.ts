@@ -1,0 +1,308 @@
+import {
+  ConclaveError,
+  type Feed,
+  isRetryable,
+  KnownOptions,
+  type Namespace,
+  onAbort,
+  type RequestOptions,
+  type Session,
+  withCaller,
+} from '@conclave/sdk';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { beforeClose } from '../core/closing.ts';
+import { processOf } from '../core/identity.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { Overdue } from '../core/overdue.ts';
+import { unreachableBecause, withoutLogin } from './address.ts';
+import { assertCheckable, HealthChecker, type HealthSettings } from './health-check.ts';
+import { HeldEntry } from './held-entry.ts';
+import { givenInstance, type InstanceState, type InstanceValues, valueNames } from './instance.ts';
+import type { ServiceLayout } from './layout.ts';
+import { describeHealth, type Health, type InstanceDetails, type ServiceIssue } from './records.ts';
+
+const instanceValues = new KnownOptions<InstanceValues>('update', valueNames);
+/** Time limit for announcing that the instance is draining. A process that shuts down has little time. */
+const drainDeadlineMs = 2_000;
+const stateByHealth = { pending: 'starting', passing: 'up', failing: 'down' } as const;
+
+interface RegistrationInit {
+  readonly client: Namespace;
+  readonly service: string;
+  readonly id: string;
+  /** Undefined if the entry is not in a store. */
+  readonly session: Session | undefined;
+  readonly ownsSession: boolean;
+  readonly drainMs: number;
+  readonly layout: ServiceLayout;
+  readonly values: InstanceValues;
+  readonly health: HealthSettings | undefined;
+  readonly signal: AbortSignal | undefined;
+}
+
+/** State of a {@link Registration}. */
+export interface RegistrationStatus {
+  /** Value of {@link Registration.state}. */
+  readonly state: InstanceState;
+  /** Null without a health check. */
+  readonly health: Health | null;
+  /** True while the process has its entry in the store, or the layout has no entry for its state. */
+  readonly isSynced: boolean;
+  /** Problems that keep calls from the instance. */
+  readonly issues: readonly ServiceIssue[];
+}
+
+/**
+ * Registered instance, until it is closed. Created by {@link register}.
+ *
+ * @example
+ * ```ts
+ * const instance = await register(client, 'cart', { address: '10.0.0.7:8080', state: 'starting' });
+ * await instance.update({ state: 'up', weight: 2 });
+ * instance.status().subscribe(({ state, isSynced }) => console.log(state, isSynced)); // up true
+ * await instance.drain(); // no new calls from now on
+ * await instance.close();
+ * ```
+ */
+export class Registration implements AsyncDisposable {
+  /** Id that identifies the instance over restarts. */
+  readonly id: string;
+  readonly #init: RegistrationInit;
+  readonly #entry: HeldEntry;
+  readonly #checker: HealthChecker | undefined;
+  readonly #origin: InstanceDetails | undefined;
+  readonly #status: LiveValue<RegistrationStatus>;
+  /** Tells a closing client, which waits for it, that the instance has left. */
+  readonly #letClose: () => void;
+  readonly #stopListening: (() => void) | undefined;
+  readonly #unhealthy: Overdue;
+  /** Aborted when the instance begins to leave. */
+  readonly #life = new AbortController();
+  /** Values that the program has declared. */
+  #values: InstanceValues;
+  #isClientClosed = false;
+  #drain: Promise<void> | undefined;
+  #close: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(init: RegistrationInit) {
+    const { client, service, id, session, layout, values, health, signal } = init;
+    const { runtime } = client;
+    this.#init = init;
+    this.id = id;
+    this.#values = values;
+    const process = processOf(client);
+    this.#origin = process && { ...process, since: new Date(runtime.wall()).toISOString() };
+    this.#checker = health && new HealthChecker(runtime, health, () => this.#onHealth());
+    this.#unhealthy = new Overdue(runtime, () => this.#warnOfHealth());
+    this.#entry = new HeldEntry({
+      client,
+      key: `${layout.prefix(service)}${id}`,
+      session,
+      signal: this.#life.signal,
+      value: () => this.#write(this.#values),
+      addressIn: (value) => layout.read(value, id).address,
+      warn: (fields, predicate) => this.#warn(fields, predicate),
+      onChange: () => this.#publish(),
+    });
+    this.#status = new LiveValue(this.#statusNow());
+    const leave = (): void => void this[Symbol.asyncDispose]();
+    this.#checkAddress();
+    this.#letClose = beforeClose(client, () => {
+      this.#isClientClosed = true;
+      leave();
+    });
+    if (signal?.aborted === true) leave();
+    else this.#stopListening = signal && onAbort(signal, leave);
+  }
+
+  /**
+   * State that the instance declares. While that is `up` and the health check does not pass, it is `starting` or `down`. An
+   * operator can override it for callers.
+   */
+  get state(): InstanceState {
+    return this.#stateOf(this.#values);
+  }
+
+  /** Returns the current {@link RegistrationStatus}, followed by each change. Completes when the instance has left. */
+  status(): Feed<RegistrationStatus> {
+    return this.#status.feed(this.#init.client, (status) => status);
+  }
+
+  /**
+   * Changes the given properties, and waits until the entry is written. If the store is unreachable, the call rejects and the
+   * entry is written later. `undefined` restores the default of a property. A new address has to pass the health check.
+   *
+   * @throws ConclaveError `invalid-argument`, `deadline-exceeded`, `session-closed` or `hold-released` after the instance has
+   * left, …
+   */
+  async update(changes: Partial<InstanceValues>, options: RequestOptions = {}): Promise<void> {
+    rejectUnknownOptions(instanceValues, changes);
+    const values = givenInstance({ ...this.#values, ...changes });
+    // Rejects properties that the layout cannot store.
+    this.#write(values);
+    assertCheckable(this.#init.health, values.address);
+    if (values.address !== this.#values.address && !this.#life.signal.aborted) this.#checker?.start(values.address);
+    this.#values = values;
+    if (changes?.address !== undefined) this.#checkAddress();
+    if (this.state !== 'draining') this.#drain = undefined;
+    const placed = this.#entry.place(options);
+    this.#publish();
+    try {
+      await placed;
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  /**
+   * Sets the state to `draining` and waits for `drainMs`. From then on, callers start no new calls. The instance stays registered
+   * until it is closed, or set to `up` with {@link Registration.update}.
+   *
+   * @throws ConclaveError `deadline-exceeded`, … when the state could not be written
+   */
+  drain(): Promise<void> {
+    this.#drain ??= this.#drainNow().catch((error: unknown) => {
+      this.#drain = undefined;
+      throw withCaller(error);
+    });
+    return this.#drain;
+  }
+
+  /**
+   * Drains and leaves the service. Idempotent. If the call rejects, the entry is removed when its lease expires.
+   *
+   * @throws ConclaveError `unavailable`, `deadline-exceeded`, …
+   */
+  close(): Promise<void> {
+    this.#close ??= this.#leave();
+    return this.#close;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    try {
+      await this.close();
+    } catch (err) {
+      // The entry is removed when its lease expires. Leaving a scope must not fail because of it.
+      const isLasting = !isRetryable(err) && !this.#isClientClosed;
+      this.#warn(
+        isLasting ? { code: 'CONCLAVE_STILL_REGISTERED', err } : { err },
+        'could not leave, and stays listed until its lease ends: check the permissions of the user',
+      );
+    }
+  }
+
+  /** @internal Writes the first entry. With `isLazy`, problems cause warnings. Otherwise the instance leaves, and the call rejects. */
+  async begin(options: RequestOptions, isLazy: boolean): Promise<void> {
+    this.#entry.isAwaited = !isLazy;
+    try {
+      const placed = this.#entry.place(options);
+      if (isLazy) placed.catch(() => undefined);
+      else await placed;
+      this.#entry.isAwaited = false;
+      if (!this.#life.signal.aborted) this.#checker?.start(this.#values.address);
+      this.#publish();
+    } catch (cause) {
+      void this[Symbol.asyncDispose]();
+      if (!this.#isClientClosed) throw cause;
+      const message = `the client was closed while registering for ${this.#init.service}`;
+      throw new ConclaveError({ code: 'client-closed', message, outcome: 'unknown', cause });
+    }
+  }
+
+  #stateOf({ state = 'up' }: InstanceValues): InstanceState {
+    return state === 'up' ? stateByHealth[this.#checker?.health.state ?? 'passing'] : state;
+  }
+
+  /** The field `state` has the effective state, because callers of earlier releases read no other. */
+  #write(values: InstanceValues): string | undefined {
+    const { service, id, layout } = this.#init;
+    const state = this.#stateOf(values);
+    const setBy = state === (values.state ?? 'up') ? undefined : 'health';
+    return layout.write({ ...values, state, service, id }, { ...this.#origin, health: this.#checker?.health, setBy });
+  }
+
+  #onHealth(): void {
+    // The entry keeps trying, and warns by itself.
+    this.#entry.place({}).catch(() => undefined);
+    this.#publish();
+  }
+
+  get #isUnhealthy(): boolean {
+    return this.state !== (this.#values.state ?? 'up') && !this.#life.signal.aborted;
+  }
+
+  #publish(): void {
+    this.#unhealthy.set(this.#isUnhealthy);
+    this.#status.set(this.#statusNow());
+  }
+
+  #statusNow(): RegistrationStatus {
+    const [{ trouble }, health = null, unreachable] = [this.#entry, this.#checker?.health, this.#unreachableBecause];
+    const issues: ServiceIssue[] = [];
+    if (trouble !== undefined) issues.push({ code: 'not-registered', message: trouble });
+    if (health?.reason) issues.push({ code: 'unhealthy', message: describeHealth(health) });
+    if (unreachable !== undefined)
+      issues.push({ code: 'unreachable-address', message: `other machines cannot call its address, because ${unreachable}` });
+    return { state: this.state, health, isSynced: trouble === undefined, issues };
+  }
+
+  get #unreachableBecause(): string | undefined {
+    return this.#init.session === undefined ? undefined : unreachableBecause(this.#values.address);
+  }
+
+  #warnOfHealth(): void {
+    this.#warn(
+      { code: 'CONCLAVE_INSTANCE_UNHEALTHY', err: this.#checker?.health.reason ?? undefined },
+      'has got no calls for 30 s or more, because its health check does not pass: remove the cause, or correct the check',
+    );
+  }
+
+  #checkAddress(): void {
+    const { address } = this.#values;
+    const reason = this.#unreachableBecause;
+    if (reason === undefined) return;
+    this.#warn(
+      { code: 'CONCLAVE_UNREACHABLE_ADDRESS' },
+      `has the address ${withoutLogin(address)}, which other machines cannot call, because ${reason}: register the host name or IP ` +
+        'address under which callers reach this machine, with the port of the server',
+    );
+  }
+
+  /** @param predicate - rest of a sentence that begins with the instance */
+  #warn(fields: object, predicate: string): void {
+    const { client, service } = this.#init;
+    const instance = withoutLogin(this.id);
+    client.runtime.log.warn({ ...fields, service, instance }, `the instance ${instance} of ${service} ${predicate}`);
+  }
+
+  async #drainNow(): Promise<void> {
+    const { client, drainMs } = this.#init;
+    const wasCalled = this.state === 'up' && !this.#entry.isTaken;
+    if (this.state !== 'draining') await this.update({ state: 'draining' }, { deadlineMs: drainDeadlineMs });
+    if (wasCalled) await new Promise<void>((resolve) => void client.runtime.timer(drainMs, resolve));
+  }
+
+  async #leave(): Promise<void> {
+    const { session, ownsSession } = this.#init;
+    this.#life.abort();
+    this.#stopListening?.();
+    this.#checker?.stop();
+    this.#unhealthy.set(false);
+    try {
+      // If its entry was never in place, callers do not know the instance.
+      if (this.state === 'up' && this.#entry.hasBegun) await this.drain();
+      else await this.#drain;
+    } catch (err) {
+      this.#warn({ err }, 'leaves without draining, because its state could not be written');
+    }
+    try {
+      if (ownsSession) await session?.close();
+      else await this.#entry.release();
+    } finally {
+      this.#status.set({ ...this.#statusNow(), isSynced: false });
+      this.#status.end();
+      this.#letClose();
+    }
+  }
+}
