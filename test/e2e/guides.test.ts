@@ -63,7 +63,9 @@ describe.each([
     says: [
       'you asked for /items',
       '200\nyou asked for /again\n',
+      '1.5.0\n',
       'true up 1',
+      'cart 0 is draining (set by the operator ada: slow disk)\n',
       'one\n',
       'draining\n',
       '{"Op":0,"Addr":"10.0.0.7:9000","Metadata":{"zone":"eu-1"}}\n',

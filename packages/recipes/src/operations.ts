@@ -41,7 +41,6 @@ export type { EvaluatorInfo, FlagChangeOptions, FlagFilter, FlagHistoryOptions, 
 export type { FlagDifference, FlagImport, FlagImportOptions } from './flags/project.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
-export type { Contender, QueueFilter, RemoveOptions } from './waitlist/queues.ts';
 export type {
   OverrideOptions,
   ServiceDetails,
@@ -52,6 +51,7 @@ export type {
 } from './services/operations.ts';
 export type { Health, NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
 export type { InstanceInfo, OverrideInfo, ServiceInfo } from './services/service-list.ts';
+export type { Contender, QueueFilter, RemoveOptions } from './waitlist/queues.ts';
 
 export interface OperationsOptions {
   /** Author of the changes that name none. Default: none. */

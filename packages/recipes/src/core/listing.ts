@@ -73,7 +73,12 @@ export function isReadable({ key, value, valueBytes }: KeyValue, problems: Probl
  *
  * @param parse - for a format other than JSON
  */
-export function parseRecord<T>(kv: KeyValue, problems: Problem[], read: (json: unknown) => T, parse: (text: string) => unknown = parseJson): T | undefined {
+export function parseRecord<T>(
+  kv: KeyValue,
+  problems: Problem[],
+  read: (json: unknown) => T,
+  parse: (text: string) => unknown = parseJson,
+): T | undefined {
   if (!isReadable(kv, problems)) return undefined;
   const { key } = kv;
   let reason = parse === parseJson ? 'the value is not JSON' : 'the value does not have the expected format';

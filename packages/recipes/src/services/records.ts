@@ -130,7 +130,7 @@ export function toLine(text: string): string {
 export function reasonOf(thrown: unknown): string {
   const text = messageOf(thrown, 0)
     .slice(0, 20 * lineCharactersMax)
-    .replaceAll(/(?<=:\/\/)\S*@|(?<!\S)[^\s:]+:\S+@/g, '')
+    .replaceAll(/(?<=:\/\/)\S*@|(?<!\S)[^\s:]+:(?!\/\/)\S+@/g, '')
     .replaceAll(/(:\/\/[^\s?]*)\?\S*/g, '$1')
     .replaceAll(/\b(Bearer|Basic) +\S{8,}/gi, '$1 ***')
     .replaceAll(

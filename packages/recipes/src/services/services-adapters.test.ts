@@ -2,13 +2,21 @@
 import { createServer, type RequestListener } from 'node:http';
 import { createServer as createSecureServer } from 'node:https';
 import { type AddressInfo, createServer as createTcpServer, type Server } from 'node:net';
-import { discover, register } from '@conclave/recipes';
+import { discover, type PickOptions, register } from '@conclave/recipes';
 import { registerResolver } from '@conclave/recipes/grpc-js';
-import { toServices } from '@conclave/recipes/undici';
+import { type ServiceRequest, toServices } from '@conclave/recipes/undici';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { CertificateAuthority, captureWarnings, eventually, freePort } from '@conclave/testkit';
-import { type ChannelOptions, credentials, Client as GrpcClient, Server as GrpcServer, ServerCredentials, status } from '@grpc/grpc-js';
+import {
+  type ChannelOptions,
+  credentials,
+  Client as GrpcClient,
+  Server as GrpcServer,
+  Metadata,
+  ServerCredentials,
+  status,
+} from '@grpc/grpc-js';
 import { Agent, type Dispatcher, request } from 'undici';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import manifest from '../../package.json' with { type: 'json' };
@@ -63,6 +71,26 @@ describe('toServices', () => {
     // The instance has not failed, and still gets requests for http.
     const overHttp = [await answer('http://cart/', mixed), await answer('http://cart/', mixed), await answer('http://cart/', mixed)];
     expect(new Set(overHttp)).toEqual(new Set(['cart /open/', 'cart /closed/']));
+  });
+
+  test('applies the selection and the canary, with the key and the selector of each request', async () => {
+    const at = `127.0.0.1:${await plain()}`;
+    const fixed = [...['1', '2', '3'].map((version) => ({ address: `${at}/${version}`, version })), { address: 'grpc://a', version: '1' }];
+    const canary = { select: { version: '2' }, share: 0.5 };
+    const cart = await discover(undefined, 'cart', { fixed, select: { version: ['1', '2'] }, canary });
+    const pick = ({ headers, path }: ServiceRequest): PickOptions => {
+      if (path === '/broken') throw new Error('no user');
+      return { key: headers['x-user'], select: { version: headers['x-version'] } };
+    };
+    const dispatcher = new Agent().compose(toServices({ cart }, { pick }));
+    undo.push(() => dispatcher.destroy());
+    const versions = async (headers: object): Promise<string> =>
+      (await Promise.all([1, 2, 3, 4].map(() => answer('http://cart/', dispatcher, { headers })))).map((text) => text[6]).join('');
+    expect([...(await versions({}))].sort().join('')).toBe('1122');
+    expect(await versions({ 'X-Version': '2' })).toBe('2222');
+    for (const key of ['ada', 'bob', 'eve', 'joe']) expect(await versions({ 'X-User': key })).toBe(cart.pick({ key }).version?.repeat(4));
+    await expect(answer('http://cart/broken', dispatcher)).rejects.toThrow('no user');
+    expect(cart.explain().map(({ whyNoCalls }) => whyNoCalls?.cause)).toEqual([undefined, undefined, 'not-selected', 'unfit']);
   });
 
   test('puts the path of a registered URL before that of the request', async () => {
@@ -163,16 +191,20 @@ describe('a gRPC channel', () => {
   const enter = (port: number, zone: string): Promise<unknown> =>
     register(client, 'cart', { address: `127.0.0.1:${port}`, zone, drainMs: 0 });
 
-  function caller(options: ChannelOptions = {}): (calls: number) => Promise<readonly string[]> {
+  function caller(options: ChannelOptions = {}): (calls: number, user?: string) => Promise<readonly string[]> {
     const channel = new GrpcClient('zoned:///cart', credentials.createInsecure(), { 'grpc.initial_reconnect_backoff_ms': 50, ...options });
     undo.push(() => channel.close());
-    const call = (): Promise<string> =>
+    const call = (metadata: Metadata): Promise<string> =>
       new Promise((resolve) => {
-        channel.makeUnaryRequest(who.path, same, same, Buffer.alloc(0), (error, bytes) => resolve(error?.details ?? String(bytes)));
+        channel.makeUnaryRequest(who.path, same, same, Buffer.alloc(0), metadata, (error, bytes) =>
+          resolve(error?.details ?? String(bytes)),
+        );
       });
-    return async (calls) => {
+    return async (calls, user) => {
+      const metadata = new Metadata();
+      if (user !== undefined) metadata.set('x-user', user);
       const answers: string[] = [];
-      while (answers.length < calls) answers.push(await call());
+      while (answers.length < calls) answers.push(await call(metadata));
       return answers;
     };
   }
@@ -208,6 +240,39 @@ describe('a gRPC channel', () => {
     await enter(await serving('far'), 'far');
     const answers = await caller()(12);
     expect([answers.slice(0, 3), answers.at(-1)]).toEqual([['broken', 'broken', 'broken'], next]);
+  });
+
+  const canary = { select: { version: '2' }, share: 0.5 };
+  const enterAs = (port: number, version: string, zone = 'near') =>
+    register(client, 'cart', { address: `127.0.0.1:${port}`, version, zone, drainMs: 0 });
+
+  test.each([undefined, 'near'])('sends a share to the canary, by key too, and the rest to selected instances (zone %s)', async (zone) => {
+    registerResolver(client, { scheme: 'zoned', zone, select: { version: ['1', '2'] }, canary, canaryKey: 'X-User' });
+    const usual = await enterAs(await serving('1'), '1');
+    await enterAs(await serving('3'), '3');
+    const calls = caller();
+    expect(await calls(2)).toEqual(['1', '1']);
+    const next = await enterAs(await serving('2'), '2', 'far');
+    await eventually('the canary answers', async () => (await calls(1))[0] === '2');
+    expect((await calls(4)).toSorted()).toEqual(['1', '1', '2', '2']);
+    await using cart = await discover(client, 'cart', { select: { version: ['1', '2'] }, canary });
+    for (const key of ['ada', 'bob', 'eve', 'joe']) expect(await calls(2, key)).toEqual(Array(2).fill(cart.pick({ key }).version));
+    await usual.close();
+    await eventually('the canary gets all calls', async () => (await calls(4)).join('') === '2222');
+    await next.close();
+    await eventually('calls fail with the reason', async () => (await calls(1))[0]?.endsWith('is not selected'));
+  });
+
+  test('leaves a canary that is dead or fails', async () => {
+    registerResolver(client, { scheme: 'zoned', canary });
+    await enterAs(await serving('1'), '1');
+    const dead = await freePort();
+    await enterAs(dead, '2');
+    const calls = caller();
+    expect((await calls(4)).join('')).toBe('1111');
+    await serving(status.INTERNAL, dead);
+    await eventually('the canary is called', async () => (await calls(1))[0] === 'broken');
+    expect((await calls(12)).filter((answer) => answer === 'broken')).toHaveLength(2);
   });
 
   test('refuses an instance whose URL has a path', async () => {
