@@ -111,7 +111,7 @@ class Route {
 
   async #call(origin: URL, exchange: Exchange): Promise<void> {
     const options = this.#pick?.(exchange.describe(this.#discovery.service)) ?? {};
-    if (options instanceof Promise) throw invalidArgument('pick must not be async: return { key, select } at once');
+    if (typeof Object(options).then === 'function') throw invalidArgument('pick must not be async: return { key, select } at once');
     rejectUnknownOptions(pickOptions, options);
     const send = async ({ address }: { readonly address: string }): Promise<void> => {
       try {

@@ -7,7 +7,7 @@ import { withoutLogin } from './address.ts';
 import { Balancer, type Unfit } from './balancer.ts';
 import type { Instance } from './instance.ts';
 import { outcomeOf, wasNeverSent } from './outcome.ts';
-import { Called, Picked } from './picked.ts';
+import { type Called, CalledInstance, type Picked, PickedInstance } from './picked.ts';
 import type { Balance, Member } from './pool.ts';
 import type { Health, ServiceIssue, WhyNoCalls } from './records.ts';
 import { type Listed, Roster, type RosterInit } from './roster.ts';
@@ -178,7 +178,7 @@ export class Discovery implements AsyncDisposable {
   pick(options: PickOptions = {}): Picked {
     rejectUnknownOptions(pickOptions, options);
     const member = this.#pick(options);
-    return new Picked(member.instance, (error) => this.#settle(member, error));
+    return new PickedInstance(member.instance, (error) => this.#settle(member, error));
   }
 
   /**
@@ -215,7 +215,7 @@ export class Discovery implements AsyncDisposable {
     for (let member = this.#pick(options, unfit); ; ) {
       const { instance } = member;
       try {
-        const result = await fn(new Called(instance, signal));
+        const result = await fn(new CalledInstance(instance, signal));
         this.#settle(member, undefined);
         return result;
       } catch (error) {

@@ -190,7 +190,9 @@ class SidesBalancer implements experimental.LoadBalancer {
     const [first, second, { prefersSecond }] = [this.#first, this.#second, this.#sides];
     if (first.isAvoided && second.count > 0) this.#connectSecond();
     const isOpen = (side: Side): boolean => side.count > 0 && side.state !== connectivityState.TRANSIENT_FAILURE;
-    const usual = first.isAvoided && isOpen(second) ? second : first;
+    // Trouble on both sides, such as the outage of a database, must not send all calls to a canary.
+    const isBetter = isOpen(second) && !(second.isAvoided && first.state === connectivityState.READY);
+    const usual = first.isAvoided && isBetter ? second : first;
     const picker = this.#pickerOf(usual);
     if (picker === undefined) return;
     const isSplit = prefersSecond !== undefined && usual === first && isOpen(second) && !second.isAvoided;

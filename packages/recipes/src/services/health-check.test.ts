@@ -160,6 +160,22 @@ describe('a health check', () => {
     }
   });
 
+  test("removes the entry of Go's endpoints after a short outage, without a warning", async () => {
+    using warnings = captureWarnings();
+    await using c = await cluster({ size: 1 });
+    const client = await c.client();
+    let isWell = true;
+    const health = { check: () => isWell, intervalMs: 100 };
+    await c.run(register(client, 'cart', { address: 'a:1', layout: goEndpoints, ttlSeconds: 120, health }));
+    await c.advance(1_000);
+    c.isolate(client);
+    isWell = false;
+    await c.advance(20_000);
+    c.heal();
+    await c.advance(10_000);
+    expect([await c.run(client.get('cart/a:1')), warnings.codes()]).toEqual([undefined, []]);
+  });
+
   test.each<[object, string]>([
     [{ health: 'healthz' }, 'a path such as /healthz'],
     [{ health: 'http://a:1/healthz' }, 'without a host'],
@@ -180,7 +196,7 @@ describe('a health check by path', () => {
   async function serving(listener: RequestListener): Promise<string> {
     const server = createServer(listener);
     await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
-    onTestFinished(() => void server.close().closeAllConnections());
+    onTestFinished(() => server.close().closeAllConnections());
     return `127.0.0.1:${(server.address() as AddressInfo).port}`;
   }
 

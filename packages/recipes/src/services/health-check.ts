@@ -99,7 +99,7 @@ export class HealthChecker {
   start(address: string): void {
     this.stop();
     [this.#address, this.#streak, this.#changedAt] = [address, 0, Number.NEGATIVE_INFINITY];
-    if (this.#health.state !== 'pending') this.#health = this.#verdict('pending', null);
+    this.#health = this.#verdict('pending', null);
     this.#after(0, () => this.#check());
   }
 

@@ -57,6 +57,9 @@ const fields: { readonly [Name in keyof InstanceValues]-?: Field } = {
   metadata: { form: 'a value that can be stored as JSON', fits: isJson },
 };
 
+/** Further fields of entries and overrides. Looking for a similar name is too slow to do it for each of them. */
+const otherNames: ReadonlySet<string> = new Set(['application', 'host', 'pid', 'since', 'health', 'setBy', 'notes']);
+
 /** Returns the known fields of `given`. Ignores others, which a later format may add. Throws for a field of the wrong type. */
 function valuesIn(given: unknown): Partial<InstanceValues> {
   if (typeof given !== 'object' || given === null || Array.isArray(given)) throw new TypeError('an instance is an object with an address');
@@ -84,7 +87,7 @@ export function overrideIn(given: unknown): Partial<InstanceValues> {
 /** Returns the unknown fields that resemble a missing one, each with the name of that field. */
 export function misspeltIn(given: object): readonly (readonly [name: string, meant: string])[] {
   return Object.keys(given).flatMap((name) => {
-    const meant = Object.hasOwn(fields, name) ? undefined : nearest(name, Object.keys(fields));
+    const meant = Object.hasOwn(fields, name) || otherNames.has(name) ? undefined : nearest(name, Object.keys(fields));
     return meant === undefined || meant in given || Math.abs(meant.length - name.length) > 1 ? [] : [[name, meant] as const];
   });
 }

@@ -1,6 +1,29 @@
 import type { JsonValue } from '@conclave/sdk';
 import type { Instance, InstanceState } from './instance.ts';
 
+/**
+ * Instance that was picked for a call.
+ *
+ * @example
+ * ```ts
+ * const cart = await discover(undefined, 'cart', { fixed: [{ address: '10.0.0.7:8080' }] });
+ * const picked = cart.pick();
+ * picked.done(new Error(`${picked.address} did not answer`));
+ * ```
+ */
+export interface Picked extends Instance {
+  /**
+   * Reports the end of the call, with its error if it failed. The balancer needs this to know how busy the instance is and
+   * whether it works.
+   */
+  done(error?: unknown): void;
+}
+
+/** Instance that is being called, with the signal of the caller. */
+export interface Called extends Instance {
+  readonly signal: AbortSignal;
+}
+
 /** Copy of an instance for one call. A class, because spreading an object takes twenty times as long. */
 class Chosen implements Instance {
   readonly id: string;
@@ -26,48 +49,23 @@ class Chosen implements Instance {
   }
 }
 
-/**
- * Instance that was picked for a call.
- *
- * @example
- * ```ts
- * const cart = await discover(undefined, 'cart', { fixed: [{ address: '10.0.0.7:8080' }] });
- * const picked = cart.pick();
- * picked.done(new Error(`${picked.address} did not answer`));
- * ```
- */
-export class Picked extends Chosen {
+export class PickedInstance extends Chosen implements Picked {
   #settle: ((error: unknown) => void) | undefined;
 
-  /** @internal */
   constructor(instance: Instance, settle: (error: unknown) => void) {
     super(instance);
     this.#settle = settle;
   }
 
-  /**
-   * Reports the end of the call, with its error if it failed. The balancer needs this to know how busy the instance is and
-   * whether it works.
-   */
   done(error?: unknown): void {
     this.#settle?.(error);
     this.#settle = undefined;
   }
 }
 
-/**
- * Instance that is being called, with the signal of the caller.
- *
- * @example
- * ```ts
- * const cart = await discover(undefined, 'cart', { fixed: [{ address: '10.0.0.7:8080' }] });
- * await cart.call(({ address, signal }) => console.log(address, signal.aborted)); // 10.0.0.7:8080 false
- * ```
- */
-export class Called extends Chosen {
+export class CalledInstance extends Chosen implements Called {
   readonly signal: AbortSignal;
 
-  /** @internal */
   constructor(instance: Instance, signal: AbortSignal) {
     super(instance);
     this.signal = signal;

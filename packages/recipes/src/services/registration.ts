@@ -1,6 +1,7 @@
 import {
   ConclaveError,
   type Feed,
+  isConclaveError,
   isRetryable,
   KnownOptions,
   type Namespace,
@@ -223,8 +224,14 @@ export class Registration implements AsyncDisposable {
   }
 
   #onHealth(): void {
-    // The entry keeps trying, and warns by itself.
-    this.#entry.place({}).catch(() => undefined);
+    this.#entry.place({}).catch((err: unknown) => {
+      // After a temporary error the entry keeps trying, and warns if that lasts.
+      if (isRetryable(err) || isConclaveError(err, 'deadline-exceeded') || this.#life.signal.aborted) return;
+      this.#warn(
+        { code: 'CONCLAVE_NOT_REGISTERED', err },
+        'cannot write the result of its health check, so callers see an old state: check the permissions of the user, and the layout',
+      );
+    });
     this.#publish();
   }
 

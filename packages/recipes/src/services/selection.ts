@@ -40,7 +40,7 @@ const canaryOptions = new KnownOptions<Canary>('canary', { select: true, share: 
 
 export function assertSelector(given: Selector, name = 'select'): void {
   if (typeof given === 'function') return;
-  if (typeof given !== 'object' || given === null || Array.isArray(given) || given instanceof RegExp)
+  if (Object.prototype.toString.call(given) !== '[object Object]')
     throw invalidArgument(`${name} must be a function, or an object such as { tags: ['gpu'] } or { version: '1.4.2' }`);
   rejectUnknownOptions(filterOptions, given);
   const { tags, version } = given;

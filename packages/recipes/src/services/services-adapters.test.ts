@@ -86,7 +86,7 @@ describe('toServices', () => {
     undo.push(() => dispatcher.destroy());
     const versions = async (headers: object): Promise<string> =>
       (await Promise.all([1, 2, 3, 4].map(() => answer('http://cart/', dispatcher, { headers })))).map((text) => text[6]).join('');
-    expect([...(await versions({}))].sort().join('')).toBe('1122');
+    expect((await versions({})).split('').sort().join('')).toBe('1122');
     expect(await versions({ 'X-Version': '2' })).toBe('2222');
     for (const key of ['ada', 'bob', 'eve', 'joe']) expect(await versions({ 'X-User': key })).toBe(cart.pick({ key }).version?.repeat(4));
     await expect(answer('http://cart/broken', dispatcher)).rejects.toThrow('no user');
