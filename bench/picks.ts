@@ -62,6 +62,8 @@ interface ChangeRow {
   readonly caller: string;
   readonly p50: number;
   readonly p90: number;
+  /** Includes the occasional saving of the cache. */
+  readonly mean: number;
 }
 
 export async function benchPicks({ rounds, ms }: { readonly rounds: number; readonly ms: number }): Promise<unknown> {
@@ -175,7 +177,6 @@ async function measureChanges({ client, writer }: { client: Client; writer: Work
     const before = cart.instances;
     writer.postMessage([keyOf('changing', at), value]);
     const start = performance.eventLoopUtilization();
-    // The pause also covers the saving of the cache.
     do await new Promise((resolve) => setTimeout(resolve, 20));
     while (cart.instances === before);
     cart.pick().done();
@@ -183,7 +184,7 @@ async function measureChanges({ client, writer }: { client: Client; writer: Work
   }
   await cart.close();
   rmSync(dir, { recursive: true });
-  const row = { caller, p50: median(samples), p90: quantile(samples, 0.9) };
-  console.log(`${caller.padEnd(38)} p50 ${row.p50.toFixed(2)}  p90 ${row.p90.toFixed(2)} ms`);
+  const row = { caller, p50: median(samples), p90: quantile(samples, 0.9), mean: samples.reduce((sum, one) => sum + one) / samples.length };
+  console.log(`${caller.padEnd(38)} p50 ${row.p50.toFixed(2)}  p90 ${row.p90.toFixed(2)}  mean ${row.mean.toFixed(2)} ms`);
   return row;
 }

@@ -18,7 +18,7 @@ const patienceWhenReadyMs = 5_000;
 export class LastGood {
   readonly path: string;
   readonly #runtime: Namespace['runtime'];
-  #next: string | Uint8Array | undefined;
+  #next: Iterable<string> | undefined;
   #saving: Promise<void> | undefined;
 
   constructor(path: string, runtime: Namespace['runtime']) {
@@ -52,9 +52,13 @@ export class LastGood {
     );
   }
 
-  /** Saves the state in the background. If states follow each other quickly, only the last one may be saved. */
-  save(state: string | Uint8Array): void {
-    this.#next = state;
+  /**
+   * Saves the state in the background. If states follow each other quickly, only the last one may be saved.
+   *
+   * @param state - text, or its parts, each of which is taken in its own turn of the event loop
+   */
+  save(state: string | Iterable<string>): void {
+    this.#next = typeof state === 'string' ? [state] : state;
     this.#saving ??= this.#saveAll();
   }
 
@@ -77,17 +81,18 @@ export class LastGood {
     this.#saving = undefined;
   }
 
-  async #replace(state: string | Uint8Array): Promise<void> {
+  async #replace(parts: Iterable<string>): Promise<void> {
     await mkdir(dirname(this.path), { recursive: true });
     // Each process uses its own temporary file, because several processes may share the path.
     const unfinished = `${this.path}.${process.pid}.tmp`;
     const file = await open(unfinished, 'w', 0o600);
+    const write = async (): Promise<void> => {
+      for (const part of parts) await file.writeFile(part);
+      // The file handles of Yarn's Plug'n'Play have no `sync`.
+      await promisify(fsync)(file.fd);
+    };
     try {
-      await file
-        .writeFile(state)
-        // The file handles of Yarn's Plug'n'Play have no `sync`.
-        .then(() => promisify(fsync)(file.fd))
-        .finally(() => file.close());
+      await write().finally(() => file.close());
       await rename(unfinished, this.path);
     } catch (error) {
       await rm(unfinished, { force: true });

@@ -3,24 +3,23 @@ import { LastGood } from '../core/last-good.ts';
 import type { Instance } from './instance.ts';
 import { type InstanceRecord, instanceRecordIn } from './records.ts';
 
-/** Number of changes between two saves from which the whole text is made again, instead of being patched for each. */
-const patchesMax = 4;
+/** Number of instances that one turn of the event loop encodes. */
+const partSize = 200;
+/** Pause after a save, for each full part of its list. */
+const pausePerPartMs = 200;
 
-/** File with the last known instances of a service. A change patches the bytes, because encoding thousands of instances is slow. */
+/** File with the last known instances of a service. A large list is saved less often, so that changes stay cheap. */
 export class InstanceCache {
   readonly #lastGood: LastGood;
   readonly #service: string;
-  readonly #head: string;
-  /** Content of the file; undefined if it has to be made again. */
-  #bytes: Buffer | undefined;
-  /** Size of each instance in `bytes`, with the comma or bracket that follows it. */
-  #sizes: number[] = [];
-  #patches = 0;
+  readonly #runtime: Namespace['runtime'];
+  #unsaved: readonly Instance[] | undefined;
+  #pause: ReturnType<Namespace['runtime']['timer']> | undefined;
 
   constructor(path: string, service: string, runtime: Namespace['runtime']) {
     this.#lastGood = new LastGood(path, runtime);
     this.#service = service;
-    this.#head = `{"service":${JSON.stringify(service)},"instances":[`;
+    this.#runtime = runtime;
   }
 
   get path(): string {
@@ -37,34 +36,34 @@ export class InstanceCache {
     });
   }
 
-  /** Follows a call of `splice` on the list of instances. */
-  splice(at: number, deleted: number, added: readonly Instance[]): void {
-    const bytes = this.#bytes;
-    this.#bytes = undefined;
-    if (++this.#patches > patchesMax || bytes === undefined) return;
-    const parts = added.map((one) => Buffer.from(`${JSON.stringify(one)},`));
-    let start = Buffer.byteLength(this.#head);
-    for (let before = 0; before < at; before++) start += this.#sizes[before] as number;
-    const end = this.#sizes.splice(at, deleted, ...parts.map(({ length }) => length)).reduce((sum, size) => sum + size, start);
-    if (this.#sizes.length === 0) return;
-    this.#bytes = Buffer.concat([bytes.subarray(0, start), ...parts, bytes.subarray(end)]);
-    if (at > 0) this.#bytes.write(',', start - 1);
-    this.#bytes.write(']}', this.#bytes.length - 2);
-  }
-
-  /** Saves the list in the background, if it has changed. An empty list would be useless for a start. */
+  /** Saves a list in the background. An empty list would be useless for a start. */
   save(instances: readonly Instance[]): void {
-    if (this.#patches === 0 || instances.length === 0) return;
-    this.#patches = 0;
-    if (this.#bytes === undefined) {
-      const texts = instances.map((one) => JSON.stringify(one));
-      this.#sizes = texts.map((text) => Buffer.byteLength(text) + 1);
-      this.#bytes = Buffer.from(`${this.#head}${texts.join()}]}`);
-    }
-    this.#lastGood.save(this.#bytes);
+    if (instances.length === 0) return;
+    this.#unsaved = instances;
+    if (this.#pause === undefined) this.#saveNow();
   }
 
-  saved(): Promise<void> {
-    return this.#lastGood.saved();
+  /** Saves the last list without a pause. Resolves when that has ended, or failed. */
+  async close(): Promise<void> {
+    this.#saveNow();
+    this.#pause?.cancel();
+    await this.#lastGood.saved();
+  }
+
+  #saveNow(): void {
+    const instances = this.#unsaved;
+    this.#pause?.cancel();
+    [this.#unsaved, this.#pause] = [undefined, undefined];
+    if (instances === undefined) return;
+    this.#lastGood.save(this.#partsOf(instances));
+    const pauseMs = Math.floor(instances.length / partSize) * pausePerPartMs;
+    if (pauseMs > 0) this.#pause = this.#runtime.timer(pauseMs, () => this.#saveNow(), { background: true });
+  }
+
+  *#partsOf(instances: readonly Instance[]): Iterable<string> {
+    for (let at = 0; at < instances.length; at += partSize) {
+      const before = at === 0 ? `{"service":${JSON.stringify(this.#service)},"instances":[` : ',';
+      yield before + JSON.stringify(instances.slice(at, at + partSize)).slice(1, -1) + (at + partSize < instances.length ? '' : ']}');
+    }
   }
 }

@@ -101,7 +101,10 @@ export class Roster {
       onChange: (view, change) => (change.type === 'resync' ? this.#markAll(view) : this.#mark(change.kv ?? change.old)),
       onKeys: (view) => this.#refresh(view),
       onSynced: init.onSynced,
-      onEnd: init.onEnd,
+      onEnd: () => {
+        void this.#cache?.close();
+        init.onEnd();
+      },
     });
   }
 
@@ -124,7 +127,7 @@ export class Roster {
 
   async close(): Promise<void> {
     await this.#following.close();
-    await this.#cache?.saved();
+    await this.#cache?.close();
   }
 
   #mark({ key, keyBytes }: KeyValue): void {
@@ -204,8 +207,9 @@ export class Roster {
       if (this.#relist(id, listed?.instance)) isNew = true;
     }
     this.#touched.clear();
-    if (this.#hasView) this.#cache?.save(this.#listed);
-    this.#init.onChange(changes, isNew ? this.#listed.slice() : undefined);
+    const instances = isNew ? this.#listed.slice() : undefined;
+    if (instances !== undefined && this.#hasView) this.#cache?.save(instances);
+    this.#init.onChange(changes, instances);
   }
 
   /** Brings one instance of the list up to date. Returns whether the list has changed. */
@@ -213,9 +217,7 @@ export class Roster {
     const at = placeOf(this.#listed, id);
     const before = this.#listed[at]?.id === id ? this.#listed[at] : undefined;
     if (JSON.stringify(before) === JSON.stringify(instance)) return false;
-    const [deleted, added] = [before === undefined ? 0 : 1, instance === undefined ? [] : [instance]];
-    this.#listed.splice(at, deleted, ...added);
-    this.#cache?.splice(at, deleted, added);
+    this.#listed.splice(at, before === undefined ? 0 : 1, ...(instance === undefined ? [] : [instance]));
     return true;
   }
 

@@ -1,8 +1,9 @@
 // Tests of selectors, canaries and explanations, and of picks while the instances change.
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type DiscoverOptions, type Discovery, discover, type FixedInstance, type Instance, type PickOptions } from '@conclave/recipes';
+import { put } from '@conclave/sdk';
 import { cluster, Random } from '@conclave/testing';
 import { captureWarnings, eventually, repetitions } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test } from 'vitest';
@@ -162,21 +163,50 @@ test('a change asks a predicate about the changed instance only, and frequent ch
   await using c = await cluster({ size: 1, seed: 2 });
   const client = await c.client();
   await c.run(async () => {
-    const put = (id: string, metadata: number): Promise<unknown> =>
+    const write = (id: string, metadata: number): Promise<unknown> =>
       client.put(`conclave/services/1/cart/instances/${id}`, JSON.stringify({ address: id, metadata }));
-    for (const id of 'abcd') await put(id, 0);
+    for (const id of 'abcd') await write(id, 0);
     const cart = await discover(client, 'cart');
     let asked = 0;
     const select = (): boolean => ++asked > 0;
     const ids: string[] = [];
     for (let change = 1; change <= 120; change++) {
       ids.push(cart.pick({ select }).id);
-      await put('b', change);
+      await write('b', change);
       await c.until(() => cart.instances[1]?.metadata === change);
     }
     expect([asked, ids.join('')]).toEqual([4 + 119, ids.slice(0, 4).join('').repeat(30)]);
     expect(new Set(ids).size).toBe(4);
   });
+});
+
+test('the cache of a large service gets its last change after a pause, and when it is closed', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const dir = mkdtempSync(join(tmpdir(), 'conclave-services-'));
+  onTestFinished(() => rmSync(dir, { recursive: true }));
+  const cache = join(dir, 'cart.json');
+  const add = (first: number, count: number): Promise<unknown> => {
+    const puts = Array.from({ length: count }, (_, at) => put(`conclave/services/1/cart/instances/${first + at}`, '{"address":"a"}'));
+    return c.run(
+      client
+        .txn()
+        .then(...puts)
+        .commit(),
+    );
+  };
+  const saved = (): number => (existsSync(cache) ? JSON.parse(readFileSync(cache, 'utf8')).instances.length : 0);
+  for (const first of [0, 100, 200, 300]) await add(first, 100);
+  const cart = await c.run(discover(client, 'cart', { cache }));
+  await eventually('the first list is saved', () => saved() === 400);
+  await add(400, 1);
+  await c.advance(500);
+  await eventually('the change is saved', () => saved() === 401);
+  await add(401, 1);
+  await c.advance(50);
+  expect([cart.instances.length, saved()]).toEqual([402, 401]);
+  await cart.close();
+  expect(saved()).toBe(402);
 });
 
 test('extreme weights end every pick', async () => {
