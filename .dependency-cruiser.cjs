@@ -60,7 +60,12 @@ module.exports = {
     room('metrics', 'api/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'storage/contract\\.ts', 'transport/packet\\.ts', 'version\\.ts'),
     room('http', 'metrics/', 'api/'),
     room('upkeep', 'api/', 'replica/', 'apply/', 'mvcc/', 'membership/', 'storage/'),
-    { name: 'server-member-below-cli', severity: 'error', from: { path: '^packages/server/src/member/', pathNot: '\\.test\\.ts$' }, to: { path: '^packages/server/src/(cli/|index)' } },
+    {
+      name: 'server-member-below-cli',
+      severity: 'error',
+      from: { path: '^packages/server/src/member/', pathNot: '\\.test\\.ts$' },
+      to: { path: '^packages/server/src/(cli/|index)' },
+    },
     room('cli', 'member/', 'api/', 'membership/', '(message-with-causes|version)\\.ts'),
     {
       name: 'server-shared-files-import-downwards',

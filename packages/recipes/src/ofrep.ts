@@ -132,7 +132,11 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
   try {
     given = await contextIn(call.body);
   } catch (error) {
-    return json(error instanceof RangeError ? 413 : 400, { key, errorCode: 'INVALID_CONTEXT', errorDetails: (error as Error).message });
+    return json((error as Error).name === 'RangeError' ? 413 : 400, {
+      key,
+      errorCode: 'INVALID_CONTEXT',
+      errorDetails: (error as Error).message,
+    });
   }
   try {
     const context = options.context === undefined ? given : await options.context(given, call.request);

@@ -72,7 +72,7 @@ function startWork(tracer: Tracer, name: string, attributes: Attributes): WorkSp
     run: (work) => context.with(trace.setSpan(context.active(), span), work),
     end(error) {
       if (error !== undefined) {
-        const { code, name: type, message } = Object(error) as { code?: unknown; name?: unknown; message?: unknown };
+        const { code, name: type, message } = Object(error) as { code?: string | number; name?: string; message?: string };
         span.setAttribute('error.type', String(code ?? type ?? '_OTHER'));
         span.setStatus({ code: SpanStatusCode.ERROR, message: String(message ?? '') });
       }

@@ -1,3 +1,4 @@
+import { isDate } from 'node:util/types';
 import {
   ConclaveError,
   type Feed,
@@ -231,7 +232,7 @@ function boundsOf({ since, before, limit = 100 }: HistoryOptions): { sinceMs: nu
   if (!(Number.isInteger(limit) && limit >= 1 && limit <= limitMax))
     throw invalidArgument(`limit must be an integer from 1 to ${limitMax}, not ${String(limit)}`);
   const isText = typeof since === 'string' && /^\d{4}-\d\d-\d\d/.test(since);
-  const sinceMs = since === undefined ? Number.NEGATIVE_INFINITY : isText || since instanceof Date ? new Date(since).getTime() : Number.NaN;
+  const sinceMs = since === undefined ? Number.NEGATIVE_INFINITY : isText || isDate(since) ? new Date(since).getTime() : Number.NaN;
   if (Number.isNaN(sinceMs)) throw invalidArgument(`since must be a Date, or text such as 2030-01-31T03:00:00Z, not ${String(since)}`);
   return { sinceMs, before: before === undefined ? undefined : toRevision(before, 'before'), limit };
 }

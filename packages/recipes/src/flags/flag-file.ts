@@ -1,3 +1,4 @@
+import { isUint8Array } from 'node:util/types';
 import type { JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { withoutMark } from '../core/json-text.ts';
@@ -24,7 +25,7 @@ const fileBytesMax = 4 * 1_024 * 1_024;
 
 /** Reads a file of flagd: its parsed content, or its JSON or YAML as text or bytes. */
 export async function readFlagFile(given: FlagFile | string | Uint8Array): Promise<FlagContent> {
-  const isText = typeof given === 'string' || given instanceof Uint8Array;
+  const isText = typeof given === 'string' || isUint8Array(given);
   if (isText && given.length > fileBytesMax) throw invalidArgument('the file has more than 4 MiB: import its flags in parts');
   const file: unknown = isText ? await parse(typeof given === 'string' ? withoutMark(given) : decodeText(given, 'the file')) : given;
   const { flags, $evaluators, metadata, evaluators } = Object(file) as Record<string, unknown>;
