@@ -165,6 +165,7 @@ onEveryTarget('services with the permissions of earlier releases', (target) => {
     expect(warnings.codes()).toEqual([]);
     await services.drain('cart', 'a:1');
     await eventually('the caller names the operator', () => cart.explain()[0]?.whyNoCalls?.message.includes('ada'));
+    await eventually('the warning is emitted', () => warnings.codes().length > 0);
     expect(warnings.codes()).toEqual(['CONCLAVE_CHANGE_NOT_RECORDED']);
     await expect(services.drain('cart', 'a:2')).rejects.toMatchObject(refused('"a:1"'));
     await expect(services.drain('bank', 'a')).rejects.toMatchObject({ code: 'permission-denied' });
