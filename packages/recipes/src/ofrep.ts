@@ -18,7 +18,7 @@ export interface OfrepOptions<Incoming = Request> {
    */
   readonly context?: ((given: FlagContext, request: Incoming) => FlagContext | undefined | Promise<FlagContext | undefined>) | undefined;
   /** Returns whether callers may see a flag. Default: they see the names, values and metadata of all flags, but no rules. */
-  readonly include?: ((name: string) => boolean) | undefined;
+  readonly include?: ((name: string) => boolean | Promise<boolean>) | undefined;
   /** Origins of other sites whose pages may call, such as `https://shop.example`, or `*` for all. Default: none. */
   readonly origins?: readonly string[] | undefined;
 }
@@ -71,7 +71,7 @@ export function ofrepHandler(flags: Flags, options: OfrepOptions = {}): (request
 }
 
 /**
- * Returns the same handler as {@link ofrepHandler}, for `node:http` and Express.
+ * Returns the same handler as {@link ofrepHandler}, for `node:http` and Express. As a middleware, it passes other paths on.
  *
  * @example
  * ```ts
@@ -85,11 +85,12 @@ export function ofrepHandler(flags: Flags, options: OfrepOptions = {}): (request
 export function ofrepListener<Incoming extends IncomingMessage = IncomingMessage>(
   flags: Flags,
   options: OfrepOptions<Incoming> = {},
-): (request: Incoming, response: ServerResponse) => void {
+): (request: Incoming, response: ServerResponse, next?: () => void) => void {
   assertArguments(flags, options);
-  return (request, response) => {
+  return (request, response, next) => {
     // Express shortens `url` by the path that the handler is mounted at.
     const { originalUrl, body } = request as { readonly originalUrl?: string; readonly body?: unknown };
+    if (next !== undefined && !route.test(originalUrl ?? request.url ?? '')) return next();
     const header = (name: string): string | undefined => request.headers[name]?.toString();
     // An oversized body must not destroy the socket before the answer is sent.
     const chunks = request.readableEnded ? body : request.iterator({ destroyOnReturn: false });
@@ -143,10 +144,10 @@ async function answer<Incoming>(flags: Flags, options: OfrepOptions<Incoming>, c
     if (!isObject(context)) return json(401, { errorDetails: 'the caller is not signed in' });
     // An empty list would switch every flag to its default value.
     if (!flags.isLoaded) return json(503, { key, errorCode: 'GENERAL', errorDetails: 'the flags are not loaded yet' });
-    const results = flags.evaluateAll(
-      context,
-      (name) => name === (key ?? name) && (options.include === undefined || options.include(name) === true),
-    );
+    const wanted = new Set<string>();
+    for (const name of key === undefined ? flags.versions.keys() : [key])
+      if (options.include === undefined || (await options.include(name))) wanted.add(name);
+    const results = flags.evaluateAll(context, (name) => wanted.has(name));
     if (key !== undefined) {
       const details = results.get(key);
       if (details === undefined) return json(404, { key, errorCode: 'FLAG_NOT_FOUND', errorDetails: 'there is no such flag' });

@@ -9,6 +9,8 @@ export function assertClient(client: Namespace | undefined): asserts client {
 /** @param noun description of what has the name, such as `a lock` */
 export function toName(given: string, noun: string): string {
   if (given === '') throw invalidArgument(`${noun} needs a name that is not empty`);
+  if (typeof given === 'string' && hasLoneSurrogate(given))
+    throw invalidArgument(`the name of ${noun} contains half a character: the text was cut in the middle of a character`);
   if (typeof given === 'string') return given;
   if (typeof given === 'bigint' || Number.isFinite(given)) return String(given);
   throw invalidArgument(`${noun} needs a name of type string, not ${given === null ? 'null' : typeof given}`);

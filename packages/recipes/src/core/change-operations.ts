@@ -10,15 +10,16 @@ import {
   type HistoryQuery,
   historyNames,
   readHistory,
+  redactChange,
   undoChange,
 } from './history.ts';
 import { authorshipIn } from './journal.ts';
-import { type Changed, type ChangeOptions, changeOptions, type Operator, requestNames } from './operator.ts';
+import { type Changed, type ChangeOptions, changeOptions, type Operator, requestNames, requestOptions } from './operator.ts';
 
 export interface ChangeFilter extends HistoryOptions {
   /** Default: all kinds. */
   readonly kind?: ChangeKind | undefined;
-  /** Lists only changes with this `subject`. Default: all. */
+  /** Lists only changes with exactly this `subject`, such as `service/prod/cart`. Default: all. */
   readonly subject?: string | undefined;
 }
 
@@ -78,6 +79,25 @@ export class ChangeOperations {
     const { client, by } = this.#operator;
     const undo = { ...options, ...authorshipIn(options, by), revision: toRevision(revision, 'revision') };
     return { revision: `${await undoChange(client, this.#sources, undo)}` };
+  }
+
+  /**
+   * Removes the values from the entry of a change, for a secret that the journal did not know as one. The history of the store has
+   * them until it is compacted.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown revision, `permission-denied`, …
+   * @example
+   * ```ts
+   * import { operations } from '@conclave/recipes/operations';
+   *
+   * const ops = operations(client);
+   * const { revision } = await ops.config.set('cart', 'signing', 'not for the journal');
+   * await ops.changes.redact(revision);
+   * ```
+   */
+  async redact(revision: bigint | number | string, options: RequestOptions = {}): Promise<void> {
+    rejectUnknownOptions(requestOptions, options);
+    await redactChange(this.#operator.client, toRevision(revision, 'revision'), options);
   }
 
   #queryOf({ kind, subject, since, before, limit }: ChangeFilter): HistoryQuery {

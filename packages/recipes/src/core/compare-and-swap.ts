@@ -40,7 +40,7 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
   try {
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
       const reading = refusal === undefined && record !== undefined ? surplusOf(record, options).catch(noteRefusal) : undefined;
-      const [now, surplus] = await Promise.all([store.read(targets, options), reading]);
+      const [now, surplus] = await Promise.all([store.read(targets, options).catch(askForBoth), reading]);
       const writes = await swap.plan(now);
       if (writes.size === 0) return now.revision;
       const entry = record && journalWrites(record, now, writes, surplus ?? []);
@@ -59,6 +59,13 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
   }
   const message = `other processes kept changing ${subject}: nothing was written`;
   throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+}
+
+/** Saves a second request to the administrator, because the error of the read names only that permission. */
+function askForBoth(cause: unknown): never {
+  if (!isConclaveError(cause, 'permission-denied')) throw cause;
+  const message = `${cause.message}. The change also needs write permission for the keys that it changes, so grant readwrite`;
+  throw new ConclaveError({ code: cause.code, message, outcome: 'not-applied', grpcCode: cause.grpcCode, cause });
 }
 
 function warnOfRefusal({ client, scope }: Recording, subject: string, err: unknown): void {

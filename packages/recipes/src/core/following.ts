@@ -2,9 +2,9 @@ import {
   ConclaveError,
   isConclaveError,
   isRetryable,
-  type KeyRange,
   type Namespace,
   onAbort,
+  type Target,
   type View,
   type ViewChange,
   type ViewResync,
@@ -18,7 +18,7 @@ const retryMs = 5_000;
 
 export interface FollowingInit {
   readonly client: Namespace;
-  readonly targets: readonly KeyRange[];
+  readonly targets: readonly Target[];
   /** For messages, such as `the settings of cart`. */
   readonly subject: string;
   /** Called with each new view. */

@@ -5,8 +5,10 @@ import {
   isConclaveError,
   type KeyRange,
   type KeyValue,
+  key as keyOf,
   type Namespace,
   onAbort,
+  put,
   type RequestOptions,
   type WatchEvent,
   withCaller,
@@ -15,6 +17,7 @@ import { toRevision } from './arguments.ts';
 import { invalidArgument, recipeError } from './errors.ts';
 import type { ProcessInfo } from './identity.ts';
 import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
+import { parseJson } from './json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from './key-store.ts';
 import { type Listing, liveListing, type Problem, readableParts, watchParts } from './listing.ts';
 import { pause } from './time.ts';
@@ -159,12 +162,16 @@ export function followHistory(client: Namespace, query: HistoryQuery): Feed<Chan
     const { signal } = source;
     const parts = await readableParts(client, [...journalPrefixes(sources), ...sources.flatMap(({ prefixes }) => prefixes)], { signal });
     const problems = new Map<string, Problem>();
-    watchParts(client, parts, source, ({ key }) => {
+    let isOutdated = false;
+    watchParts(client, parts, source, ({ key, type, kv }) => {
       problems.delete(key);
+      // An entry was redacted.
+      if (key.startsWith(journalRoot) && type === 'put' && kv.version > 1n) isOutdated = true;
       if (key.startsWith(journalRoot) || sources.some((one) => isOwn(one, key))) source.changed();
     });
     let last: ChangeList | undefined;
     return async () => {
+      if (isOutdated) [last, isOutdated] = [undefined, false];
       const added = await readHistory(client, query, { signal }, BigInt(last?.revision ?? 0));
       const changes = [...added.changes, ...(last?.changes ?? [])];
       for (const problem of added.problems) problems.set(problem.key, problem);
@@ -189,8 +196,7 @@ export async function undoChange(
   const { changes, problems } = await readHistory(client, { sources, before: revision + 1n }, options, revision - 1n);
   const [change] = changes;
   if (change === undefined) {
-    const why = problems.find(({ code }) => code === 'permission-denied')?.message ?? 'take the revision from the list of changes';
-    throw invalidArgument(`neither the journal nor the history of the store has a change at revision ${revision}; ${why}`);
+    throw noSuchChange(`neither the journal nor the history of the store has a change at revision ${revision}`, problems);
   }
   if (changes.length > 1)
     throw invalidArgument(
@@ -216,6 +222,27 @@ export async function undoChange(
     throw new ConclaveError({ code: 'compacted', message, outcome: 'not-applied', cause, details: cause.details });
   }
   return await source.undo(client, { ...options, scope, subject: change.subject, edits });
+}
+
+/** Removes the values from the entry of a change. */
+export async function redactChange(client: Namespace, revision: bigint, options: RequestOptions): Promise<void> {
+  const { targets, problems } = await readableParts(client, [journalRoot], options);
+  for (const target of targets) {
+    const [kv] = (await client.list(target, { ...options, minCreateRevision: revision, maxCreateRevision: revision })).kvs;
+    const entry = kv && readEntry(kv, []);
+    if (kv === undefined || entry === undefined) continue;
+    const text = JSON.stringify({ ...(parseJson(kv.value) as object), edits: entry.edits.map(({ key }) => ({ key, hidden: 'secret' })) });
+    // An entry that was deleted in between must not come back.
+    await client.txn().if(keyOf(kv.key).createRevision.equals(revision)).then(put(kv.key, text)).commit(options);
+    return;
+  }
+  throw noSuchChange(`the journal has no change at revision ${revision}`, problems);
+}
+
+function noSuchChange(text: string, problems: readonly Problem[]): ConclaveError {
+  const denial = problems.find(({ code }) => code === 'permission-denied');
+  const message = `${text}; ${denial?.message ?? 'take the revision from the list of changes'}`;
+  return new ConclaveError({ code: denial === undefined ? 'invalid-argument' : 'permission-denied', message, outcome: 'not-applied' });
 }
 
 /** Returns the writes that undo a change. @throws ConclaveError `conflict` if one of its keys has another value by now */
@@ -257,13 +284,13 @@ async function recordedChanges(
   for (const target of upTo > after ? targets : []) {
     const before = changes.length;
     // The store reads the whole range for any sorted or filtered list, so there is only one, without values.
-    const { kvs } = await client.list(target, { ...options, keysOnly: true, minModRevision: after + 1n, maxModRevision: upTo });
-    const keys = kvs.toSorted((one, other) => Number(other.modRevision - one.modRevision));
+    const { kvs } = await client.list(target, { ...options, keysOnly: true, minCreateRevision: after + 1n, maxCreateRevision: upTo });
+    const keys = kvs.toSorted((one, other) => Number(other.createRevision - one.createRevision));
     // A single old entry does not end the list, because the clock of its author may have been wrong.
     for (let [at, isRecent] = [0, true]; at < keys.length; at += pageSize) {
       const page = keys.slice(at, at + pageSize);
       if (!isRecent || changes.length - before > limit) {
-        const next = page[0]?.modRevision ?? 0n;
+        const next = page[0]?.createRevision ?? 0n;
         if (next > floor) floor = next;
         break;
       }
@@ -274,7 +301,7 @@ async function recordedChanges(
           options,
         )
       ).keys.values() as Iterable<KeyValue>) {
-        const [entry, revision] = [readEntry(kv, problems), kv.modRevision];
+        const [entry, revision] = [readEntry(kv, problems), kv.createRevision];
         if (entry !== undefined) recorded.add(`${revision}`);
         if (entry !== undefined && Date.parse(entry.at) < sinceMs) {
           old.push(revision);

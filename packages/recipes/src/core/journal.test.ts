@@ -80,6 +80,23 @@ onEveryTarget('the journal', (target) => {
     feed.unsubscribe();
   });
 
+  it('redacts an entry, which keeps its place, author and time, also in a feed', async () => {
+    const ops = operations(target.namespace, { by: 'ada' });
+    const { revision } = await ops.flags.set('shop', 'a', rollout({ users: ['private'] }));
+    await ops.flags.kill('shop', 'a');
+    let now: ChangeList | undefined;
+    const feed = ops.changes.watch().subscribe((list) => {
+      now = list;
+    });
+    await eventually('the value', () => JSON.stringify(now ?? '').includes('private'));
+    await ops.changes.redact(revision);
+    await eventually('the value is gone', () => !JSON.stringify(now).includes('private'));
+    expect(now?.changes).toMatchObject([{ action: 'kill' }, { revision, by: 'ada', edits: [{ name: 'a', hidden: 'secret' }] }]);
+    expect((await target.namespace.list(prefix('conclave/journal/'))).kvs.map(({ value }) => value).join()).not.toContain('private');
+    await expect(ops.changes.redact(1)).rejects.toThrow('has no change at revision 1');
+    feed.unsubscribe();
+  });
+
   it('reports invalid and huge entries, and does not undo keys outside the scope of an entry', async () => {
     const { namespace } = target;
     const ops = operations(namespace);
@@ -147,7 +164,10 @@ onEveryTarget('flags with the permissions of earlier releases', (target) => {
     expect(changes.map(({ isRecorded }) => isRecorded)).toEqual([false, false, false, false, false]);
     expect(problems).toContainEqual(expect.objectContaining({ key: 'conclave/journal/1/flags/' }));
     await ops.changes.undo(killed);
-    await expect(ops.flags.kill('bank', 'a')).rejects.toMatchObject({ code: 'permission-denied' });
+    await expect(ops.flags.kill('bank', 'a')).rejects.toMatchObject({
+      code: 'permission-denied',
+      message: expect.stringContaining('grant readwrite'),
+    });
 
     // With permission to read the journal, the write of the entry is refused instead.
     const root = await target.connect({ credentials: { username: 'root', password: 'secret' } });

@@ -56,8 +56,6 @@ export interface Parts {
 const recordBytesMax = 512 * 1_024;
 /** Shortest time between two values of a feed. */
 const paceMs = 100;
-/** Interval at which a feed without a view checks that the store answers. */
-const heartbeatMs = 5_000;
 
 /** Returns whether a list reads a record. Adds a problem if it is too large, or nested too deeply for `JSON.stringify`. */
 export function isReadable({ key, value, valueBytes }: KeyValue, problems: Problem[]): boolean {
@@ -117,8 +115,8 @@ export async function readableParts(client: Namespace, prefixes: readonly string
       readable ??= client.context?.readable(within);
       const parts = merged((await readable) ?? []).flatMap((one) => overlapOf(one, prefix(text)));
       for (const part of parts) await add(part);
-      const keys = text === '' ? 'all keys' : `the prefix ${JSON.stringify(text)}`;
-      const message = `${parts.length === 0 ? 'nothing' : 'only a part'} of ${keys} is shown: grant the user read permission for it`;
+      const keys = text === '' ? 'keys' : `keys below ${JSON.stringify(text)}`;
+      const message = `the user may read ${parts.length === 0 ? 'no' : 'only some'} ${keys}, so the answer may be incomplete: grant read permission for them`;
       problems.push({ code: 'permission-denied', key: text, message });
     }
   }
@@ -301,18 +299,19 @@ export function liveListing<T>(
 /** Passes on the events after a revision, for ranges of which a feed keeps too little to hold them in a view. */
 export function watchParts(client: Namespace, parts: Parts, source: ListingSource, onEvent: (event: WatchEvent) => void): void {
   const { targets, revision } = assertSome(parts);
-  const { signal, fail, end } = source;
+  const { signal, setSynced, fail, end } = source;
   for (const target of targets)
     client
       .watch(target, { startRevision: revision + 1n, endOnNewCluster: true, signal })
       .subscribe({ next: onEvent, error: (error: unknown) => signal.aborted || fail(error), complete: end });
-  const [first] = targets;
-  const beat = async (): Promise<void> => {
-    // A watch waits in silence while the store is away.
-    while (first !== undefined && !signal.aborted) {
-      await sleep(client.runtime, heartbeatMs);
-      await client.get(firstKeyOf(first), { signal });
-    }
-  };
-  beat().catch((error: unknown) => signal.aborted || fail(error));
+  // A watch waits in silence while the store is away. A view of one key reports that.
+  const sentinel = new Following({
+    client,
+    targets: targets.slice(0, 1).map(firstKeyOf),
+    subject: 'the changes',
+    onSynced: setSynced,
+    onFailure: fail,
+    onEnd: () => undefined,
+  });
+  sentinel.open({ signal, lazy: true }).catch(fail);
 }

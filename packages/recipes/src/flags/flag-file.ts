@@ -21,6 +21,8 @@ export interface FlagContent {
   readonly evaluator: ReadonlyMap<string, unknown>;
 }
 
+/** Field of the metadata of a killed flag in a file, with the state of its definition. */
+const killedField = 'killedFrom';
 const fileBytesMax = 4 * 1_024 * 1_024;
 
 /** Reads a file of flagd: its parsed content, or its JSON or YAML as text or bytes. */
@@ -31,7 +33,7 @@ export async function readFlagFile(given: FlagFile | string | Uint8Array): Promi
   const { flags, $evaluators, metadata, evaluators } = Object(file) as Record<string, unknown>;
   if (typeof flags !== 'object' || flags === null)
     throw invalidArgument(
-      `a file of flagd needs the field "flags"${typeof file === 'string' ? ': pass the content of the file, not its path' : ''}`,
+      `a file of flagd needs the field "flags"${typeof file === 'string' ? ': pass the content of the file, not its path' : 'file' in Object(file) ? ': pass the field "file" of the export' : ''}`,
     );
   if (evaluators !== undefined && $evaluators === undefined)
     throw invalidArgument('a file of flagd has no field "evaluators": write "$evaluators"');
@@ -44,6 +46,20 @@ export async function readFlagFile(given: FlagFile | string | Uint8Array): Promi
     flag.set(name, isObject(metadata) && isObject(own) ? { ...(definition as object), metadata: { ...metadata, ...own } } : definition);
   }
   return { flag, evaluator: new Map(Object.entries($evaluators ?? {})) };
+}
+
+/** Returns a killed flag for a file. Every reader finds it disabled, and an import restores its state and its kill switch. */
+export function asKilled(flag: FlagDefinition): FlagDefinition {
+  return { ...flag, state: 'DISABLED', metadata: { ...flag.metadata, [killedField]: flag.state } };
+}
+
+/** Reverses {@link asKilled}. A flag that was enabled in the file since then is not killed. */
+export function fromKilled(given: JsonValue): { readonly flag: JsonValue; readonly isKilled: boolean } {
+  const { metadata, ...flag } = Object(given);
+  const { [killedField]: state, ...rest } = Object(metadata);
+  if (state === undefined) return { flag: given, isKilled: false };
+  const isKilled = flag.state === 'DISABLED';
+  return { flag: { ...flag, ...(isKilled && { state }), ...(Object.keys(rest).length > 0 && { metadata: rest }) }, isKilled };
 }
 
 export function toFlagFile({ flag, evaluator }: FlagContent): FlagFile {

@@ -1,7 +1,7 @@
 import type { JsonValue } from '@conclave/sdk';
 import type { Problem } from '../core/listing.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
-import { type FlagFile, toFlagFile } from './flag-file.ts';
+import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
 import type { FlagSet } from './flag-set.ts';
 import type { FlagLayout } from './layout.ts';
 import { contentOf } from './project.ts';
@@ -91,7 +91,7 @@ export function exportOf({ layout, set }: Subject): FlagExport {
     set.keys.flatMap(({ key, value }) => (left.has(key) ? [] : [[key, value]])),
   );
   const shown = [...flag].map(
-    ([name, one]) => [name, keys.has(`${layout.home}kill/${name}`) ? { ...(one as object), state: 'DISABLED' } : one] as const,
+    ([name, one]) => [name, keys.has(`${layout.home}kill/${name}`) ? asKilled(one as FlagDefinition) : one] as const,
   );
   const problems = faulty.map(({ key, reason }): Problem => ({ code: 'invalid-value', key, message: reason }));
   return { file: toFlagFile({ flag: new Map(shown), evaluator }), problems };

@@ -230,7 +230,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
   }
 
   /**
-   * Writes the flags and evaluators of a file of flagd in one transaction, or previews that. Kill switches stay as they are.
+   * Writes the flags and evaluators of a file of flagd in one transaction, or previews that. Revives no flag.
    *
    * @param file - parsed content, or JSON or YAML as text or bytes
    * @throws ConclaveError `invalid-argument` if the file cannot be read, `invalid-value` with all invalid flags, `conflict`,

@@ -8,7 +8,7 @@ import { eventually } from '@conclave/testkit';
 import { OFREPApi } from '@openfeature/ofrep-core';
 import { OFREPWebProvider } from '@openfeature/ofrep-web-provider';
 import { OpenFeature, type Provider } from '@openfeature/web-sdk';
-import { beforeEach, expect, test } from 'vitest';
+import { beforeEach, expect, test, vi } from 'vitest';
 
 let shop: Flags;
 
@@ -69,7 +69,7 @@ test("OpenFeature's client for servers evaluates single flags, and a large body 
 test('the application decides the context and the flags that callers see', async () => {
   const options: OfrepOptions = {
     context: (given, request) => (request.headers.has('cookie') ? { ...given, targetingKey: 'bob' } : undefined),
-    include: (name) => name === 'checkout',
+    include: async (name) => name === 'checkout',
   };
   expect((await post(options, '')).status).toBe(401);
   expect((await post({ context: () => null as never }, '')).status).toBe(401);
@@ -79,6 +79,12 @@ test('the application decides the context and the flags that callers see', async
   expect((await post(options, '/limit', init)).status).toBe(404);
   const failed = await post({ context: () => Promise.reject(new Error('the password is 1234')) }, '');
   expect([failed.status, (await failed.text()).includes('1234')]).toEqual([500, false]);
+});
+
+test('as a middleware, the listener passes other paths on', () => {
+  const next = vi.fn();
+  ofrepListener(shop)({ url: '/page', headers: {} } as never, {} as never, next);
+  expect(next).toHaveBeenCalledOnce();
 });
 
 test('only pages of the named origins may read the answers', async () => {

@@ -88,6 +88,10 @@ onEveryTarget('operations on flags', (target) => {
     expect((await ops.flags.import('shop', JSON.stringify(file, undefined, '\t'), { prune: true })).differences).toEqual([]);
     await expect(ops.flags.export('shopp')).rejects.toThrow('did you mean "shop"');
     await ops.changes.undo(killed.revision);
+    const restored = await ops.flags.import('shop', file);
+    expect(restored.differences).toMatchObject([{ name: 'color', action: 'kill' }]);
+    await ops.flags.revive('shop', 'color');
+    expect((await ops.flags.list()).flags[0]?.state).toBe('enabled');
     await ops.changes.undo(done.revision);
     expect(await ops.flags.list()).toMatchObject({ flags: [{ name: 'old' }, { name: 'size', percent: 0 }], evaluators: [] });
   });

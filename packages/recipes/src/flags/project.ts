@@ -10,7 +10,7 @@ import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../core/key
 import type { Evaluator } from './evaluator.ts';
 import { type FlagChange, withChange } from './flag-change.ts';
 import type { FlagDefinition } from './flag-definition.ts';
-import { type FlagContent, type FlagFile, readFlagFile } from './flag-file.ts';
+import { type FlagContent, type FlagFile, fromKilled, readFlagFile } from './flag-file.ts';
 import { type FlagKeyKind, type FlagLayout, flagsRoot, placeOf } from './layout.ts';
 import { isRollout, withPercent, withPlacesOf } from './rollout.ts';
 
@@ -32,10 +32,10 @@ export interface FlagImportOptions {
 export interface FlagDifference {
   readonly kind: 'flag' | 'evaluator';
   readonly name: string;
-  readonly action: 'add' | 'change' | 'remove';
+  readonly action: 'add' | 'change' | 'remove' | 'kill';
   /** Null if there was none, or if it was not JSON. */
   readonly old: JsonValue;
-  /** Null for a removal. */
+  /** Null for a removal and a kill. */
   readonly value: JsonValue;
 }
 
@@ -180,10 +180,11 @@ export class Project {
     const plan = (now: Snapshot): Writes => {
       differences = this.#differences(now, content, options.prune === true);
       return new Map(
-        differences.map(({ kind, name, action, value }) => [
-          layout.keyOf(kind, name),
-          action === 'remove' ? undefined : JSON.stringify(value),
-        ]),
+        differences.map(({ kind, name, action, value }) =>
+          action === 'kill'
+            ? [layout.keyOf('kill', name), options.by ?? '']
+            : [layout.keyOf(kind, name), action === 'remove' ? undefined : JSON.stringify(value)],
+        ),
       );
     };
     if (options.preview !== true) return { revision: `${await this.#change({ action: 'import', plan }, options)}`, differences };
@@ -342,12 +343,11 @@ export class Project {
     for (const kind of ['evaluator', 'flag'] as const) {
       for (const [name, given] of content[kind]) {
         const key = layout.keyOf(kind, name);
-        const [old, value] = [parsed(now, key) ?? null, JSON.parse(toJson(`the ${kind} ${name}`, given))];
-        // An export shows a killed flag as disabled, which must not outlast the kill switch.
-        if (kind === 'flag' && now.keys.has(layout.keyOf('kill', name)) && value?.state === 'DISABLED')
-          value.state = Object(old).state ?? value.state;
+        const [old, json] = [parsed(now, key) ?? null, JSON.parse(toJson(`the ${kind} ${name}`, given))];
+        const { flag: value, isKilled } = kind === 'flag' ? fromKilled(json) : { flag: json, isKilled: false };
         if (!now.keys.has(key) || !isDeepStrictEqual(old, value))
           differences.push({ kind, name, action: now.keys.has(key) ? 'change' : 'add', old, value });
+        if (isKilled && !now.keys.has(layout.keyOf('kill', name))) differences.push({ kind, name, action: 'kill', old: null, value: null });
       }
     }
     for (const key of isPruned ? now.keys.keys() : []) {

@@ -67,6 +67,7 @@ test.each<[RolloutOptions, FlagContext[], FlagContext[]]>([
   ],
   [{ when: [{ plan: 'pro' }, { 'team.size': 7 }] }, [{ plan: 'pro' }, { team: { size: 7 } }], [{ team: { size: '7' } }, {}]],
   [{ when: { email: { endsWith: '@a.example', not: 'x@a.example' } } }, [{ email: 'y@a.example' }], [{ email: 'x@a.example' }, {}]],
+  [{ when: { roles: { contains: 'admin' } } }, [{ roles: ['dev', 'admin'] }], [{ roles: ['administrator'] }, {}]],
   [{ when: { name: { startsWith: 'a' } } }, [{ name: 'ada' }], [{ name: 'bob' }, {}]],
   [{ when: { age: { atLeast: 0, below: 18 } } }, [{ age: 0 }, { age: 17 }], [{ age: 18 }, { age: null }, {}]],
   [{ when: { app: { atLeast: '2.9.0' } } }, [{ app: '2.10.0' }], [{ app: '2.8.9' }, {}]],

@@ -11,6 +11,8 @@ export type AttributeValue = string | number | boolean;
 /** Tests of one attribute, which must all hold. Only `not` holds for a missing attribute. */
 export interface AttributeTest {
   readonly not?: AttributeValue | readonly AttributeValue[] | undefined;
+  /** Item of an attribute that is a list, or part of one that is text. */
+  readonly contains?: AttributeValue | undefined;
   readonly startsWith?: string | undefined;
   readonly endsWith?: string | undefined;
   /** A number, or a version as text, such as `'2.1.0'`. */
@@ -38,6 +40,7 @@ export interface RolloutOptions {
 const rolloutOptions = new KnownOptions<RolloutOptions>('rollout', { users: true, when: true, percent: true, splitBy: true, values: true });
 const attributeTests = new KnownOptions<AttributeTest>('a test of an attribute', {
   not: true,
+  contains: true,
   startsWith: true,
   endsWith: true,
   atLeast: true,
@@ -191,6 +194,7 @@ function testsOf(attribute: string, test: FlagCondition[string]): JsonValue[] {
   const tests = Object.entries(test).flatMap(([name, given]): JsonValue[] => {
     if (given === undefined) return [];
     if (name === 'not') return [{ '!': [isAmong(given)] }];
+    if (name === 'contains' && typeof given !== 'object') return [{ in: [given, { var: [attribute, ''] }] }];
     const comparison = name === 'atLeast' ? '>=' : name === 'below' ? '<' : undefined;
     if (typeof given === 'string')
       return [

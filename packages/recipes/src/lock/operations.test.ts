@@ -93,6 +93,8 @@ onEveryTarget('operations on locks and elections', (target) => {
     await queued('a', 2);
     await expect(ops.locks.release('a', { token: token + 1n })).rejects.toMatchObject({ code: 'conflict' });
     await expect(ops.locks.release('a', {} as never)).rejects.toThrow('needs the option token');
+    await expect(ops.leaders.depose('a', { token })).rejects.toThrow('is a lock');
+    await expect(lock(target.namespace, '\ud800')).rejects.toThrow('half a character');
     await expect(ops.locks.release('b', { token })).rejects.toThrow('b has no holder');
 
     const { revision } = await ops.locks.release('a', { token: `${token}`, reason: 'hangs' });
@@ -113,6 +115,7 @@ onEveryTarget('operations on locks and elections', (target) => {
     await using first = await campaign(target.namespace, 'boss', { value: 'one' });
     const next = campaign(target.namespace, 'boss', { value: 'two' });
     await queued('boss', 2);
+    await expect(ops.locks.release('boss', { token: first.token })).rejects.toThrow('is an election');
     await ops.leaders.depose('boss', { token: first.token });
     await using _second = await next;
     expect((await ops.leaders.list({ name: 'boss' })).elections).toMatchObject([{ leader: { value: 'two' }, candidates: [] }]);
@@ -183,7 +186,7 @@ onEveryTarget('operations on locks with few permissions', (target) => {
     const list = await ops.locks.list();
     expect(list).toMatchObject({
       locks: [{ name: 'accounts/1' }],
-      problems: [{ code: 'permission-denied', message: expect.stringContaining('only a part') }],
+      problems: [{ code: 'permission-denied', message: expect.stringContaining('only some keys') }],
     });
     for await (const first of ops.locks.watch()) {
       expect(first.locks).toEqual(list.locks);
@@ -217,7 +220,8 @@ describe('in virtual time', () => {
     await c.advance(1_000);
     c.isolate(client);
     await c.run(lock(other, 'a', { ttlSeconds: 60 }));
-    await c.advance(15_000);
+    c.disconnect(client);
+    await c.advance(1_000);
     expect(feed.seen.at(-1)).toMatchObject({ isSynced: false, locks: [] });
     c.heal();
     await c.advance(20_000);

@@ -101,7 +101,12 @@ export function followQueues<T>(client: Namespace, filter: QueueFilter, answer: 
 }
 
 /** Deletes the key of the holder if it has the token. The lease stays, because other keys may depend on it. */
-export async function removeHolder({ client, by }: Operator, given: string, action: string, options: RemoveOptions): Promise<Changed> {
+export async function removeHolder(
+  { client, by }: Operator,
+  given: string,
+  action: 'release' | 'depose',
+  options: RemoveOptions,
+): Promise<Changed> {
   const name = toName(given, 'a lock or an election');
   if (options?.token === undefined) throw invalidArgument(`${action} needs the option token: pass that of the holder in the list`);
   const token = toRevision(options.token, 'token');
@@ -114,6 +119,9 @@ export async function removeHolder({ client, by }: Operator, given: string, acti
   if (oldest === undefined) throw changed('has no holder');
   if (nameOf(oldest) !== name) throw changed(`has no holder, and its queue waits for the key ${oldest.key}`);
   if (oldest.createRevision !== token) throw changed(`has the holder with the token ${oldest.createRevision}, not ${token}`);
+  const isLock = askerIn(oldest.value) !== undefined;
+  if (action === 'depose' && isLock) throw invalidArgument(`${name} is a lock: use locks.release`);
+  if (action === 'release' && !isLock && oldest.value !== '') throw invalidArgument(`${name} is an election: use leaders.depose`);
   // A holder stays the oldest key for as long as its key exists.
   const revision = await compareAndSwap(
     etcdStore(client),
