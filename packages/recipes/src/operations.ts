@@ -8,6 +8,8 @@ import { ChangeOperations } from './core/change-operations.ts';
 import { authorshipIn } from './core/journal.ts';
 import { LeaderOperations } from './election/operations.ts';
 import { FlagOperations, flagChanges } from './flags/operations.ts';
+import { jobChanges } from './jobs/control.ts';
+import { JobOperations } from './jobs/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
 
@@ -39,6 +41,11 @@ export type { ElectionInfo, ElectionList, LeaderOperations } from './election/op
 export type { FlagEvaluation, FlagExport, FlagInfo } from './flags/flag-info.ts';
 export type { EvaluatorInfo, FlagChangeOptions, FlagFilter, FlagHistoryOptions, FlagList, FlagOperations } from './flags/operations.ts';
 export type { FlagDifference, FlagImport, FlagImportOptions } from './flags/project.ts';
+export type { RunOptions } from './jobs/control.ts';
+export type { JobInfo, OnceInfo } from './jobs/job-list.ts';
+export type { JobAnswer, JobList, JobOperations, OnceList } from './jobs/operations.ts';
+export type { JobAttempt, JobOrder, JobRequest, JobRun, RunResult } from './jobs/run.ts';
+export type { JobDefinition, WaitingRequest } from './jobs/stored-job.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
 export type {
@@ -62,6 +69,7 @@ export interface OperationsOptions {
 export interface Operations {
   readonly locks: LockOperations;
   readonly leaders: LeaderOperations;
+  readonly jobs: JobOperations;
   readonly config: ConfigOperations;
   readonly flags: FlagOperations;
   readonly services: ServiceOperations;
@@ -88,9 +96,10 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   return {
     locks: new LockOperations(operator),
     leaders: new LeaderOperations(operator),
+    jobs: new JobOperations(operator),
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
     services: new ServiceOperations(operator),
-    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, lockChanges]),
+    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, jobChanges, lockChanges]),
   };
 }

@@ -2,16 +2,26 @@ import { isConclaveError, type KeyValue, KnownOptions, type Lease, type Namespac
 import { assertClient, namePart, optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
+import { processOf } from '../core/identity.ts';
+import { offlineClient } from '../core/offline.ts';
 import { later } from '../core/time.ts';
 import { type Lock, type LockOptions, lock, underFixedLock } from '../lock/lock.ts';
+import { assertTimeLimit, attempt } from './attempt.ts';
+import { onceDoneRoot, onceQueueRoot } from './layout.ts';
+import { isoOf } from './run.ts';
 import { retryWhileHeld, writeUnder } from './under-lock.ts';
 
-export interface OnceOptions extends Omit<LockOptions, 'lease' | 'session' | 'fixed'> {
+export interface OnceOptions extends Pick<LockOptions, 'ttlSeconds' | 'signal' | 'timeoutMs'> {
   /**
    * Minimum time for which a finished run is remembered, in whole seconds. After that, the same name runs again. `Infinity`
    * remembers it for good, as a migration needs. Default: one day.
    */
   readonly keepSeconds?: number | undefined;
+  /**
+   * Time after which the run has failed and its `held.signal` aborts, in milliseconds. The lock stays held until the body ends, and
+   * the call then rejects with `job-timeout`. Default: no limit.
+   */
+  readonly timeLimitMs?: number | undefined;
   /**
    * Result for tests. The store is then not used, and the client may be `undefined`. The body runs if `ran` is true. Default:
    * none.
@@ -20,17 +30,20 @@ export interface OnceOptions extends Omit<LockOptions, 'lease' | 'session' | 'fi
 }
 
 /** The result of {@link once}. */
-export interface OnceResult {
+export interface OnceResult<Result = unknown> {
   /** Whether the body ran in this process. */
   readonly ran: boolean;
   /** Fencing token of the run that finished, in this process or another. */
   readonly token: bigint;
+  /** Value that the body returned, if it ran in this process. It is not stored. */
+  readonly result?: Result | undefined;
 }
 
-type OnceBody = (held: Lock) => unknown;
+export type OnceBody<Result = unknown> = (held: Lock) => Result;
 
 const onceOptions = new KnownOptions<OnceOptions>('once', {
   keepSeconds: true,
+  timeLimitMs: true,
   fixed: true,
   ttlSeconds: true,
   signal: true,
@@ -45,16 +58,27 @@ const keepSecondsMax = 4_500_000_000;
  * fails, or its process stops, the next caller runs it again with a higher token. The body must therefore tolerate a restart.
  *
  * @throws the error of `body`; ConclaveError `lock-lost` when the end of the run could not be recorded, so that another process
- * may run it again, `lock-timeout`, `cancelled`
+ * may run it again, `job-timeout`, `lock-timeout`, `cancelled`
  * @example
  * ```ts
- * const { ran } = await once(client, 'migrations/42', async (held) => {
- *   console.log(`adds the column, with the token ${held.token}`);
- * }, { keepSeconds: Infinity });
+ * const { ran, result } = await once(client, 'migrations/42', { keepSeconds: Infinity }, async (held) => {
+ *   return `added the column, with the token ${held.token}`;
+ * });
+ * if (ran) console.log(result);
  * ```
  */
-export function once(client: Namespace | undefined, name: string, body: OnceBody, options?: OnceOptions): Promise<OnceResult>;
-export function once(client: Namespace | undefined, name: string, options: OnceOptions | undefined, body: OnceBody): Promise<OnceResult>;
+export function once<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: OnceBody<Result>,
+  options?: OnceOptions,
+): Promise<OnceResult<Awaited<Result>>>;
+export function once<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: OnceOptions | undefined,
+  body: OnceBody<Result>,
+): Promise<OnceResult<Awaited<Result>>>;
 export function once(
   client: Namespace | undefined,
   given: string,
@@ -69,29 +93,40 @@ async function runOnce(
   rest: readonly (OnceOptions | OnceBody | undefined)[],
 ): Promise<OnceResult> {
   const { options = {}, body } = optionsAndBody<OnceOptions, OnceBody>(onceOptions, rest);
-  const { keepSeconds = daySeconds, fixed, ...lockOptions } = options;
+  const { keepSeconds = daySeconds, fixed, timeLimitMs, ...lockOptions } = options;
   const name = toName(given, 'once');
   if (body === undefined) throw invalidArgument('once needs a function to run');
   if (!(Number.isInteger(keepSeconds) || keepSeconds === Number.POSITIVE_INFINITY) || keepSeconds < 1)
     throw invalidArgument(`keepSeconds must be an integer of 1 or more, or Infinity, not ${keepSeconds}`);
+  assertTimeLimit(timeLimitMs);
+  /** Returns the field `result`, or no field if the body returns nothing. */
+  const run = async (host: Namespace, held: Lock): Promise<Pick<OnceResult, 'result'>> => {
+    const { value, failure } = await attempt({ client: host, name, held, timeLimitMs }, body);
+    if (failure !== undefined) throw failure.err;
+    return value === undefined ? {} : { result: value };
+  };
   if (fixed !== undefined) {
-    if (fixed.ran) await underFixedLock(name, fixed.token, body);
-    return fixed;
+    let returned = {};
+    const host = client ?? (await offlineClient());
+    if (fixed.ran) await underFixedLock(name, fixed.token, async (held) => (returned = await run(host, held)));
+    return { ...fixed, ...returned };
   }
   assertClient(client);
 
-  const done = `conclave/once/done/${namePart(name)}`;
+  const done = onceDoneRoot + namePart(name);
   // A late caller need not queue. Errors of the store are reported by the calls below.
   const before = await client.get(done).catch(() => undefined);
   if (before !== undefined) return elsewhere(before);
-  return lock(client, `conclave/once/queue/${namePart(name)}`, lockOptions, async (held) => {
+  return lock(client, onceQueueRoot + namePart(name), lockOptions, async (held) => {
     const ended = await retryWhileHeld(client, held, (within) => client.get(done, within));
     if (ended !== undefined) return elsewhere(ended);
-    await body(held);
+    const startedAt = isoOf(client.runtime.wall());
+    const returned = await run(client, held);
     const { token } = held;
+    const value = JSON.stringify({ format: 1, token: `${token}`, startedAt, endedAt: isoOf(client.runtime.wall()), ...processOf(client) });
     const record = async (): Promise<void> => {
       const lease = keepSeconds > keepSecondsMax ? undefined : await retryWhileHeld(client, held, () => keptFor(client, keepSeconds));
-      await writeUnder(client, held, put(done, JSON.stringify({ format: 1, token: `${token}` }), { lease }));
+      await writeUnder(client, held, put(done, value, { lease }));
     };
     await record().catch((error: unknown) => {
       if (!isConclaveError(error, 'lease-not-found')) throw error;
@@ -99,14 +134,18 @@ async function runOnce(
       leases.get(client)?.delete(keepSeconds);
       return record();
     });
-    return { ran: true, token };
+    return { ran: true, token, ...returned };
   });
 }
 
-function elsewhere({ value, modRevision }: KeyValue): OnceResult {
-  // Also accepts a value that an operator wrote manually to mark the run as finished.
-  const token = /"token":\s*"?(\d+)/.exec(value)?.[1];
-  return { ran: false, token: token === undefined ? modRevision : BigInt(token) };
+function elsewhere(mark: KeyValue): OnceResult {
+  return { ran: false, token: tokenOfMark(mark) };
+}
+
+/** Returns the token of a finished run. Also accepts a value that an operator wrote manually to mark the run as finished. */
+export function tokenOfMark({ value, modRevision }: KeyValue): bigint {
+  const token = /"token":\s*"?(\d{1,19})/.exec(value)?.[1];
+  return token === undefined ? modRevision : BigInt(token);
 }
 
 /** Leases for finished runs, by duration. Many runs share one. */

@@ -1,58 +1,42 @@
-import { inspect } from 'node:util';
-import { ConclaveError, isConclaveError, type KeyValue, type Logger } from '@conclave/sdk';
-
-/** Run of a schedule, by any process of the fleet. */
-export interface ScheduledRun {
-  /** Scheduled time of the run. */
-  readonly dueAt: Date;
-  readonly token: bigint;
-  readonly startedAt: Date;
-  /** Undefined while the run is in progress. If its process has stopped, another process runs it again. */
-  readonly endedAt: Date | undefined;
-  /** Message of the error that ended the run, cut to 1000 characters; undefined if it succeeded. */
-  readonly error: string | undefined;
-}
+import { ConclaveError } from '@conclave/sdk';
+import { isoOf, type JobRun, readRun, requiredTime, runsMax, storedRun } from './run.ts';
+import type { Timetable } from './timetable.ts';
 
 /** First and last of consecutive scheduled times, in milliseconds since 1970. */
 type Span = readonly [from: number, to: number];
 
-/** Returns the scheduled time that follows `time`. */
-type After = (time: number) => number | undefined;
-
-/** History of a schedule, stored in one key for the whole fleet. */
+/**
+ * Progress of a schedule, in one key for the whole fleet. Earlier releases share it: they take its first run as the progress, and
+ * rewrite it without the fields that they do not know.
+ */
 export interface RunRecord {
   /** Time at which the schedule was first used. */
-  readonly since: Date;
-  /** The run that started last comes first. */
-  readonly runs: readonly ScheduledRun[];
+  readonly since: number;
+  /** Scheduled runs; the one that started last comes first. Has more than one only if the writer cannot give them keys. */
+  readonly runs: readonly JobRun[];
   /**
    * Times that must not run again, earliest first. The gap between two spans tells a clock that was ahead, after which the others
-   * go on, from a clock that is behind, which must not repeat runs. Undefined in a record of an earlier release.
+   * go on, from a clock that is behind, which must not repeat runs. Undefined if the first release has written the record.
    */
   readonly done: readonly Span[] | undefined;
 }
 
-/** Record in its stored form. */
-interface StoredRecord {
-  readonly format: number;
-  readonly since: string;
-  readonly runs: readonly (Record<'dueAt' | 'token' | 'startedAt', string> & Partial<Record<'endedAt' | 'error', string>>)[];
-  readonly done?: readonly (readonly [string, string])[];
+const spansMax = 6;
+
+export function emptyRecord(since: number): RunRecord {
+  return { since, runs: [], done: [] };
 }
 
-const runsMax = 20;
-const spansMax = 6;
-const errorCharactersMax = 1_000;
-
-export function emptyRecord(wall: number): RunRecord {
-  return { since: new Date(wall), runs: [], done: [] };
+/** Returns the scheduled time of the last run, or the time of the first use. */
+export function lastOf({ since, runs: [newest] }: RunRecord): number {
+  return newest === undefined ? since : Date.parse(newest.dueAt);
 }
 
 /** Adds a run, replacing an earlier one for the same scheduled time. */
-export function addRun(record: RunRecord, run: ScheduledRun, after: After): RunRecord {
-  const dueAt = run.dueAt.getTime();
-  const runs = [run, ...record.runs.filter((other) => other.dueAt.getTime() !== dueAt)].slice(0, runsMax).map(toRun);
-  const done = joined([...doneOf(record, after), [dueAt, dueAt]], after);
+export function addRun(record: RunRecord, run: JobRun, timetable: Timetable): RunRecord {
+  const dueAt = Date.parse(run.dueAt);
+  const runs = [run, ...record.runs.filter((other) => other.dueAt !== run.dueAt)].slice(0, runsMax);
+  const done = joined([...doneOf(record, timetable), [dueAt, dueAt]], timetable);
   // Gives up the oldest gap, but not the one that the schedule is working through.
   while (done.length > spansMax) {
     const at = (done[0] as Span)[1] === dueAt ? 1 : 0;
@@ -62,76 +46,40 @@ export function addRun(record: RunRecord, run: ScheduledRun, after: After): RunR
 }
 
 /** Returns the times that must not run again. Without a stored list, all before the oldest known run count as done. */
-export function doneOf({ since, runs, done }: RunRecord, after: After): readonly Span[] {
+export function doneOf({ since, runs, done }: RunRecord, timetable: Timetable): readonly Span[] {
   if (done !== undefined) return done;
-  const times = runs.map(({ dueAt }) => dueAt.getTime());
+  const times = runs.map(({ dueAt }) => Date.parse(dueAt));
   const spans = times.map((time): Span => [time, time]);
-  if (runs.length >= runsMax) spans.push([Math.min(since.getTime(), ...times), Math.min(...times)]);
-  return joined(spans, after);
+  if (runs.length > 0) spans.push([Math.min(since, ...times), Math.min(...times)]);
+  return joined(spans, timetable);
 }
 
-function joined(spans: readonly Span[], after: After): Span[] {
+function joined(spans: readonly Span[], timetable: Timetable): Span[] {
   const all: Span[] = [];
   for (const [from, to] of [...spans].sort(([one], [other]) => one - other)) {
     const last = all.at(-1);
-    if (last === undefined || (after(last[1]) ?? from) < from) all.push([from, to]);
+    if (last === undefined || (timetable.after(last[1]) ?? from) < from) all.push([from, to]);
     else all[all.length - 1] = [last[0], Math.max(last[1], to)];
   }
   return all;
 }
 
 export function writeRecord({ since, runs, done }: RunRecord): string {
-  return JSON.stringify({ format: 1, since, runs, done: done?.map((span) => span.map((time) => new Date(time))) });
+  return JSON.stringify({ format: 1, since: isoOf(since), runs: runs.map(storedRun), done: done?.map((span) => span.map(isoOf)) });
 }
 
-/**
- * Parses a record. Returns undefined if it is invalid and warns of it; the schedule then starts a new record.
- *
- * @throws ConclaveError `invalid-value` for a format of a later release
- */
-export function readRecord({ key, value, modRevision }: KeyValue, log: Logger): RunRecord | undefined {
-  try {
-    const { format, since, runs, done } = JSON.parse(value) as StoredRecord;
-    if (format > 1) throw laterFormat(key, format);
-    return {
-      since: toDate(since),
-      runs: runs.map(({ dueAt, token, startedAt, endedAt, error }) =>
-        toRun({
-          dueAt: toDate(dueAt),
-          token: BigInt(token),
-          startedAt: toDate(startedAt),
-          endedAt: endedAt === undefined ? undefined : toDate(endedAt),
-          error,
-        }),
-      ),
-      done: done?.map(([from, to]) => [toDate(from).getTime(), toDate(to).getTime()]),
-    };
-  } catch (err) {
-    if (isConclaveError(err)) throw err;
-    const message = `the runs of a schedule cannot be read from ${key}; starting a new record, so its last run may be repeated`;
-    log.warn({ code: 'CONCLAVE_JOB_RECORD_INVALID', err, key, revision: modRevision }, message);
-    return undefined;
-  }
-}
-
-/** Returns the message of anything that was thrown. */
-export function messageOf(error: unknown): string {
-  if (typeof error !== 'object' || error === null) return String(error);
-  const { message, name } = error as Partial<Error>;
-  return String(message || name || inspect(error, { depth: 1, breakLength: Number.POSITIVE_INFINITY }));
-}
-
-/** Cuts the error, and adds the form for JSON. That is not enumerable, so the run still compares as a plain object. */
-function toRun(run: ScheduledRun): ScheduledRun {
-  const isLong = run.error !== undefined && run.error.length > errorCharactersMax;
-  const cut = { ...run, error: isLong ? `${run.error.slice(0, errorCharactersMax - 1)}…` : run.error };
-  return Object.defineProperty(cut, 'toJSON', { value: () => ({ ...cut, token: `${cut.token}` }) });
-}
-
-function toDate(text: string): Date {
-  const date = new Date(text);
-  if (Number.isNaN(date.getTime())) throw new TypeError(`"${text}" is not a date`);
-  return date;
+/** @throws TypeError if the record is invalid; ConclaveError `invalid-value` for a format of a later release */
+export function readRecord(json: unknown, key: string): RunRecord {
+  const { format, since, runs, done } = Object(json) as Record<string, unknown>;
+  if (typeof format === 'number' && format > 1) throw laterFormat(key, format);
+  if (!Array.isArray(runs) || !(done === undefined || (Array.isArray(done) && done.every(Array.isArray))))
+    throw new TypeError('the record of a schedule needs a list of runs, and pairs of times in done');
+  const timeOf = (given: unknown): number => Date.parse(requiredTime(given, 'a time in done'));
+  return {
+    since: Date.parse(requiredTime(since, 'since')),
+    runs: runs.slice(0, runsMax).map((run) => ({ ...readRun(run), request: null })),
+    done: done?.map(([from, to]) => [timeOf(from), timeOf(to)]),
+  };
 }
 
 function laterFormat(key: string, format: number): ConclaveError {

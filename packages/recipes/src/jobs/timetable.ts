@@ -2,7 +2,7 @@ import type { Namespace } from '@conclave/sdk';
 import type { Cron } from 'croner';
 import { invalidArgument } from '../core/errors.ts';
 import { holdingTime } from '../core/time.ts';
-import { messageOf } from './run-record.ts';
+import { messageOf } from './run.ts';
 
 /** The times of a cron pattern or a date, in milliseconds since 1970. */
 export class Timetable {

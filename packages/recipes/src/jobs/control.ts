@@ -1,0 +1,119 @@
+import { ConclaveError, KnownOptions, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { type ChangeSource, undoWrites } from '../core/history.ts';
+import { authorshipIn } from '../core/journal.ts';
+import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
+import { type ChangeOptions, changeNames, changeOptions } from '../core/operator.ts';
+import { controlRoot, type JobKeys, keysOf, nameIn } from './layout.ts';
+import { isoOf } from './run.ts';
+import type { Command } from './runner.ts';
+
+export interface RunOptions extends ChangeOptions {
+  /**
+   * Time that the body receives, such as that of last night's run: a date, or text such as `2030-01-31T03:00:00Z`. Default: the
+   * time of the request.
+   */
+  readonly dueAt?: Date | string | undefined;
+}
+
+const runOptions = new KnownOptions<RunOptions>('run', { ...changeNames, dueAt: true });
+/** Number of requests that can wait for one job. */
+const requestsMax = 100;
+
+/** Validates the options of a change. @param by - default author */
+export function commandOf(action: Command['action'], options: RunOptions, by?: string): Command {
+  if (typeof options !== 'object' || options === null || options instanceof Date)
+    throw invalidArgument(`${action} takes an object of options, such as { ${action === 'run' ? 'dueAt' : 'reason'}: … }`);
+  rejectUnknownOptions(action === 'run' ? runOptions : changeOptions, options);
+  const authorship = authorshipIn(options, by);
+  return action === 'run' ? { action, ...authorship, dueAt: dueAtOf(options.dueAt) } : { action, ...authorship };
+}
+
+function dueAtOf(given: Date | string | undefined): string | null {
+  if (given === undefined) return null;
+  // Text without an offset would depend on the time zone of the machine, and `Date` turns the 30th of February into a day of March.
+  const day = typeof given === 'string' ? /^(\d{4}-\d\d-\d\d)T[\d:.]+(?:Z|[+-]\d\d:\d\d)$/.exec(given)?.[1] : undefined;
+  const isTime = day === undefined ? given instanceof Date : new Date(day).toJSON()?.startsWith(day);
+  const dueAt = isTime ? new Date(given).toJSON() : null;
+  if (dueAt === null)
+    throw invalidArgument(`dueAt must be a Date, or text with an offset such as 2030-01-31T03:00:00Z, not ${String(given)}`);
+  return dueAt;
+}
+
+/**
+ * Pauses or resumes a job, or requests a run, with an entry in the journal. Writes nothing if that is already so. Resolves with the
+ * revision; for an equal request that still waits, with the revision of that one.
+ */
+export async function control(client: Namespace, name: string, command: Command, options: RequestOptions): Promise<bigint> {
+  const keys = keysOf(name);
+  const { action, by, reason } = command;
+  const order = (): string => JSON.stringify({ at: isoOf(client.runtime.wall()), by: by?.slice(0, 2_000), reason });
+  let waiting: bigint | undefined;
+  const plan = ({ keys: stored }: Snapshot): Writes => {
+    if (command.action !== 'run') {
+      if (stored.has(keys.pause) === (action === 'pause')) return new Map();
+      return withResumed(client, keys, new Map([[keys.pause, action === 'pause' ? order() : undefined]]));
+    }
+    const request = keys.requests + (command.dueAt ?? 'now');
+    waiting = stored.get(request)?.modRevision;
+    if (waiting !== undefined) return new Map();
+    if (stored.size < requestsMax) return new Map([[request, order()]]);
+    const message = `${requestsMax} requests already wait for the job "${name}", so nothing was written: let them run first`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  };
+  const targets = [action === 'run' ? prefix(keys.requests) : keys.pause];
+  const record = { client, scope: keys.scope, action, by, reason, isEdit: (key: string) => key !== keys.resumed };
+  const revision = await compareAndSwap(etcdStore(client), { subject: `the job "${name}"`, targets, plan, record }, options);
+  return waiting ?? revision;
+}
+
+/** Adds the time at which a pause ends, by which a process that has not seen the pause knows its times. */
+function withResumed(client: Namespace, keys: JobKeys, writes: Writes): Writes {
+  if (!writes.has(keys.pause) || writes.get(keys.pause) !== undefined) return writes;
+  return new Map([...writes, [keys.resumed, JSON.stringify({ at: isoOf(client.runtime.wall()) })]]);
+}
+
+function isRequest(key: string): boolean {
+  const name = nameIn(key);
+  return name !== undefined && key.startsWith(keysOf(name).requests);
+}
+
+/** Pauses, requests and removals of jobs, for the list of changes. */
+export const jobChanges: ChangeSource = {
+  kind: 'job',
+  scopes: ['jobs/'],
+  prefixes: [controlRoot],
+  locate(key) {
+    const name = nameIn(key);
+    return name === undefined || key === keysOf(name).resumed ? undefined : { scope: keysOf(name).scope, subject: name, name };
+  },
+  isConsumed: isRequest,
+  async undo(client, undo) {
+    const { subject: name, edits, revision, by, reason } = undo;
+    const keys = keysOf(name);
+    if (!edits.every(({ key }) => key === keys.pause || isRequest(key)))
+      throw invalidArgument(`only a pause, a resume or a waiting request can be undone, not the removal of the job "${name}"`);
+    const plan = (now: Snapshot): Writes => {
+      if (!edits.some(({ key, value }) => isRequest(key) && value !== null && !now.keys.has(key)))
+        return withResumed(client, keys, undoWrites(now, undo));
+      const message = `the request for the job "${name}" no longer waits, so nothing was written: a run that has started cannot be undone`;
+      throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    };
+    const record = {
+      client,
+      scope: keys.scope,
+      action: 'undo',
+      undoes: revision,
+      by,
+      reason,
+      isEdit: (key: string) => key !== keys.resumed,
+    };
+    return await compareAndSwap(
+      etcdStore(client),
+      { subject: `the job "${name}"`, targets: edits.map(({ key }) => key), plan, record },
+      undo,
+    );
+  },
+};

@@ -1,0 +1,180 @@
+import type { KeyValue, Namespace } from '@conclave/sdk';
+import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
+import { isReadable, type Problem, type Survey } from '../core/listing.ts';
+import { askerIn } from '../waitlist/holder.ts';
+import { keysOf, nameIn, onceDoneRoot, onceQueueRoot, scheduleRoot } from './layout.ts';
+import { tokenOfMark } from './once.ts';
+import { isoOf, type JobOrder, type JobRun } from './run.ts';
+import {
+  expectedAt,
+  isFailing,
+  type JobDefinition,
+  overdueMs,
+  runsOf,
+  type StoredJob,
+  storedJob,
+  type WaitingRequest,
+} from './stored-job.ts';
+import { Timetable } from './timetable.ts';
+
+/** Schedule as the store shows it. */
+export interface JobInfo {
+  readonly name: string;
+  /** Pattern and options. Null if only processes that ignore pauses and requests have run the job. */
+  readonly definition: JobDefinition | null;
+  /** Next time of the pattern, also during a pause. Null if there is none, or if the pattern is not known. */
+  readonly nextAt: string | null;
+  /** Null if the job is not paused. */
+  readonly pause: JobOrder | null;
+  /** Requests that no process has taken yet, oldest first. */
+  readonly requests: readonly WaitingRequest[];
+  /** Run whose body is running now. */
+  readonly running: JobRun | null;
+  /** Whether a scheduled time or a request has waited for 30 s without its run, by the clock of this machine. */
+  readonly isOverdue: boolean;
+  /** Time at which that run should have started; null if the job is not overdue. */
+  readonly overdueSince: string | null;
+  /** Whether the latest run that has a result has failed. */
+  readonly isFailing: boolean;
+  /** Last 20 scheduled and last 20 manual runs, newest first. */
+  readonly runs: readonly JobRun[];
+}
+
+/** Call of `once` that is running, or has finished and is remembered. */
+export interface OnceInfo {
+  readonly name: string;
+  readonly state: 'running' | 'done';
+  readonly token: string;
+  /** Null for an earlier release, a mark written by hand, and a client with `identity: false`. */
+  readonly process: ProcessInfo | null;
+  /** While the body runs, the time at which its process asked for the lock. */
+  readonly startedAt: string | null;
+  readonly endedAt: string | null;
+  /** Number of callers that wait for the run. */
+  readonly waiting: number;
+  /** Whether the store forgets the run after its `keepSeconds`. False while it runs. */
+  readonly expires: boolean;
+}
+
+/** Interval at which a feed checks what is next and what is overdue. */
+const refreshMs = 1_000;
+
+/** Keys of a job in their parsed form, which stays valid for as long as they do not change. */
+interface Parsed {
+  readonly kvs: readonly KeyValue[];
+  readonly stored: StoredJob;
+  readonly runs: readonly JobRun[];
+  readonly timetable: Timetable | undefined;
+  readonly problems: readonly Problem[];
+  readonly expectedAt: number | undefined;
+  /** Next scheduled time after `from`. */
+  next?: { readonly from: number; readonly at: number | undefined };
+}
+
+/** @param only - name of the one job to read */
+export function jobSurvey(client: Namespace, only?: string): Survey<{ readonly jobs: readonly JobInfo[] }> {
+  const own = only === undefined ? undefined : keysOf(only);
+  let known = new Map<string, Parsed>();
+  return {
+    subject: only === undefined ? 'the jobs' : `the job "${only}"`,
+    prefixes: own === undefined ? [scheduleRoot] : [own.record, `${own.queue}/`, own.details, own.control],
+    refreshMs,
+    async build(all, problems) {
+      const parsed = new Map<string, Parsed>();
+      // The prefix of one record also covers those with longer names.
+      const wanted = own === undefined ? all : all.filter(({ key }) => nameIn(key) === only);
+      for (const [name, kvs] of byName(wanted, problems)) {
+        const before = known.get(name);
+        const isSame = before?.kvs.length === kvs.length && kvs.every((kv, at) => kv === before.kvs[at]);
+        parsed.set(name, isSame ? before : await parse(client, name, kvs));
+      }
+      known = parsed;
+      for (const job of parsed.values()) for (const problem of job.problems) problems.push(problem);
+      return { jobs: [...parsed].map(([name, job]) => infoOf(name, job, client.runtime.wall())) };
+    },
+  };
+}
+
+async function parse({ runtime }: Namespace, name: string, kvs: readonly KeyValue[]): Promise<Parsed> {
+  const keys = keysOf(name);
+  const problems: Problem[] = [];
+  const stored = storedJob(keys, kvs, problems);
+  const { definition } = stored;
+  let timetable: Timetable | undefined;
+  try {
+    timetable = definition && (await Timetable.load(definition.pattern, definition.timezone, runtime));
+  } catch {
+    problems.push({ code: 'invalid-value', key: keys.definition, message: 'the pattern or the time zone is not valid: delete the key' });
+  }
+  return { kvs, stored, runs: runsOf(stored), timetable, problems, expectedAt: expectedAt(stored, definition, timetable) };
+}
+
+function infoOf(name: string, job: Parsed, now: number): JobInfo {
+  const { stored, runs, timetable, expectedAt: expected } = job;
+  if (job.next === undefined || now < job.next.from || now >= (job.next.at ?? Number.POSITIVE_INFINITY))
+    job.next = { from: now, at: timetable?.after(now) };
+  const isOverdue = expected !== undefined && now - expected >= overdueMs;
+  return {
+    name,
+    definition: stored.definition ?? null,
+    nextAt: job.next.at === undefined ? null : isoOf(job.next.at),
+    pause: stored.pause ?? null,
+    requests: stored.requests,
+    running: runs.find(({ result }) => result === 'running') ?? null,
+    isOverdue,
+    overdueSince: isOverdue ? isoOf(expected) : null,
+    isFailing: isFailing(runs),
+    runs,
+  };
+}
+
+export const onceSurvey: Survey<{ readonly runs: readonly OnceInfo[] }> = {
+  subject: 'the runs of once',
+  prefixes: [onceDoneRoot, onceQueueRoot],
+  build: (all, problems) => ({ runs: byName(all, problems).map(([name, kvs]) => onceOf(name, kvs, problems)) }),
+};
+
+function onceOf(name: string, kvs: readonly KeyValue[], problems: Problem[]): OnceInfo {
+  const mark = kvs.find(({ key }) => key.startsWith(onceDoneRoot));
+  if (mark === undefined) {
+    const holder = kvs.reduce((one, other) => (one.createRevision < other.createRevision ? one : other));
+    const { process = null, askedAt: startedAt = null } = askerIn(holder.value) ?? {};
+    return {
+      name,
+      state: 'running',
+      token: `${holder.createRevision}`,
+      process,
+      startedAt,
+      endedAt: null,
+      waiting: kvs.length - 1,
+      expires: false,
+    };
+  }
+  let record: Record<string, unknown> = {};
+  try {
+    if (isReadable(mark, problems)) record = Object(JSON.parse(mark.value));
+  } catch {
+    // Any value marks a run as finished.
+  }
+  const times = { startedAt: timeIn(record['startedAt']), endedAt: timeIn(record['endedAt']) };
+  return {
+    name,
+    state: 'done',
+    token: `${tokenOfMark(mark)}`,
+    process: processIn(record),
+    ...times,
+    waiting: 0,
+    expires: mark.lease !== 0n,
+  };
+}
+
+/** Groups keys by the name of their job, sorted by name. */
+function byName(kvs: readonly KeyValue[], problems: Problem[]): [string, KeyValue[]][] {
+  const groups = new Map<string, KeyValue[]>();
+  for (const kv of kvs) {
+    const name = nameIn(kv.key);
+    if (name === undefined) problems.push({ code: 'invalid-value', key: kv.key, message: 'the key belongs to no job: delete it' });
+    else if (groups.get(name)?.push(kv) === undefined) groups.set(name, [kv]);
+  }
+  return [...groups].sort(([one], [other]) => (one < other ? -1 : 1));
+}

@@ -1,0 +1,236 @@
+import { isDeepStrictEqual } from 'node:util';
+import {
+  type Comparison,
+  del,
+  get,
+  isConclaveError,
+  type KeyValue,
+  key,
+  type ListResult,
+  list,
+  type Namespace,
+  type Operation,
+  prefix,
+  put,
+  type RequestOptions,
+  txn,
+} from '@conclave/sdk';
+import { recipeError } from '../core/errors.ts';
+import type { Problem } from '../core/listing.ts';
+import type { JobKeys } from './layout.ts';
+import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
+import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';
+import { type JobDefinition, keyOfRun, type StoredJob, storedJob } from './stored-job.ts';
+import type { Timetable } from './timetable.ts';
+
+export interface JobStoreInit {
+  readonly client: Namespace;
+  readonly keys: JobKeys;
+  readonly timetable: Timetable;
+  /** Definition of this process. */
+  readonly definition: JobDefinition;
+}
+
+export interface Reading extends StoredJob {
+  readonly revision: bigint;
+  readonly problems: readonly Problem[];
+}
+
+/** Write of a run by the holder of the lock. */
+export interface RunWrite {
+  readonly guard: Comparison;
+  /** Full reading from under the lock. */
+  readonly job: StoredJob;
+  readonly run: JobRun;
+}
+
+/** Number of characters of an error that a server with a very low limit on requests is sent. */
+const shortErrorCharacters = 50;
+
+/** Reads and writes the keys of one schedule for a process that runs it. */
+export class JobStore {
+  readonly #init: JobStoreInit;
+  /** Reason why the user may use only the record and the queue, which are the keys of earlier releases. */
+  limitedBy: unknown;
+
+  constructor(init: JobStoreInit) {
+    this.#init = init;
+  }
+
+  /** Returns the definition of this process, with the time from which its pattern has applied in the fleet. */
+  definitionIn({ definition: stored }: StoredJob): JobDefinition {
+    const { definition } = this.#init;
+    const isSame = stored?.pattern === definition.pattern && stored.timezone === definition.timezone;
+    return isSame ? { ...definition, since: stored.since } : definition;
+  }
+
+  /** Finds out which keys the user may use, and reads them. @throws ConclaveError `permission-denied`, `no-space`, … */
+  async open(options: RequestOptions): Promise<Reading> {
+    const { keys } = this.#init;
+    const needed = [put(keys.record, ''), del(prefix(`${keys.queue}/`))];
+    try {
+      const reading = await this.#read(
+        this.#lists(false, false),
+        [...needed, del(prefix(keys.details)), del(prefix(keys.requests))],
+        options,
+      );
+      this.limitedBy = undefined;
+      return reading;
+    } catch (error) {
+      if (!isConclaveError(error, 'permission-denied')) throw error;
+      const reading = await this.#read(this.#lists(false, true), needed, options);
+      this.limitedBy = error;
+      return reading;
+    }
+  }
+
+  /** Reads the keys, of the runs only the latest ones. */
+  read(options?: RequestOptions): Promise<Reading> {
+    return this.#read(this.#lists(false), [], options);
+  }
+
+  readFully(options?: RequestOptions): Promise<Reading> {
+    return this.#read(this.#lists(true), [], options);
+  }
+
+  /** Stores the definition if it differs, and a new record if there is no valid one. */
+  async register(job: StoredJob, since: number, options: RequestOptions): Promise<void> {
+    const { client, keys } = this.#init;
+    const writes = this.#definitionWrites(job);
+    if (job.record === undefined) {
+      const forget = this.limitedBy === undefined ? [del(prefix(keys.scheduled))] : [];
+      writes.push(
+        txn()
+          .if(unchanged(job, keys.record))
+          .then(put(keys.record, writeRecord(emptyRecord(since))), ...forget),
+      );
+    }
+    if (writes.length > 0)
+      await client
+        .txn()
+        .then(...writes)
+        .commit(options);
+  }
+
+  /**
+   * Records the start of an attempt, and takes its request. Returns false and writes nothing if the job was paused or the request
+   * withdrawn since the reading. Can be repeated after a lost response.
+   */
+  begin(write: RunWrite, options: RequestOptions): Promise<boolean> {
+    const { keys } = this.#init;
+    const { job, run } = write;
+    const request = job.requests.find(({ revision }) => revision === run.request?.revision);
+    if (request !== undefined) {
+      const requestKey = keys.requests + (request.dueAt ?? 'now');
+      return this.#write(write, { conditions: [unchanged(job, requestKey)], more: [del(requestKey)] }, options);
+    }
+    const conditions = [unchanged(job, run.request === null ? keys.record : keyOfRun(keys, run))];
+    if (run.request === null && this.limitedBy === undefined) conditions.push(key(keys.pause).missing());
+    return this.#write(write, { conditions, more: this.#definitionWrites(job) }, options);
+  }
+
+  /** Records the end of an attempt. */
+  async end(write: RunWrite, options: RequestOptions): Promise<void> {
+    // The start of the attempt has given keys to the other runs, unless the run ends without one.
+    const job = write.run.result === 'given-up' ? write.job : { ...write.job, withoutKey: [] };
+    await this.#write({ ...write, job }, { conditions: [], more: [] }, options);
+  }
+
+  /** Calls back when a run starts or ends, or a person changes something. Returns a function that stops watching. */
+  watch(after: bigint, onChange: () => void, onError: (error: unknown) => void): () => void {
+    const { client, keys } = this.#init;
+    const options = { startRevision: after + 1n, endOnNewCluster: true };
+    const watches = [client.watch(keys.record, options), client.watch(prefix(`${keys.queue}/`), { ...options, ignore: 'put' })];
+    if (this.limitedBy === undefined) watches.push(client.watch(prefix(keys.control), options));
+    const subscriptions = watches.map((watch) => watch.subscribe({ next: onChange, error: onError }));
+    return () => {
+      for (const subscription of subscriptions) subscription.unsubscribe();
+    };
+  }
+
+  #lists(isFull: boolean, isLimited = this.limitedBy !== undefined): Operation[] {
+    const { keys } = this.#init;
+    const base = [list(keys.record), list(prefix(`${keys.queue}/`), { sort: { by: 'createRevision' }, limit: 1 })];
+    if (isLimited) return base;
+    const newest = { sort: { by: 'createRevision', order: 'descend' }, limit: 1 } as const;
+    const details = isFull
+      ? [list(prefix(keys.details))]
+      : [list(keys.definition), list(prefix(keys.scheduled), newest), list(prefix(keys.manual), newest)];
+    return [...base, ...details, list(prefix(keys.control))];
+  }
+
+  /** @param probes - writes that are not made. The server checks the permissions of a branch even if it is not taken */
+  async #read(lists: readonly Operation[], probes: readonly Operation[], options: RequestOptions | undefined): Promise<Reading> {
+    const { client, keys } = this.#init;
+    const { responses, revision } = await client
+      .txn()
+      .then(...lists)
+      .else(...probes)
+      .commit(options);
+    const problems: Problem[] = [];
+    const job = storedJob(
+      keys,
+      (responses as readonly ListResult[]).flatMap(({ kvs }) => kvs),
+      problems,
+    );
+    if (job.formatError !== undefined) throw job.formatError;
+    return { ...job, revision, problems };
+  }
+
+  #definitionWrites(job: StoredJob): Operation[] {
+    const definition = this.definitionIn(job);
+    if (this.limitedBy !== undefined || isDeepStrictEqual(definition, job.definition)) return [];
+    return [put(this.#init.keys.definition, JSON.stringify(definition))];
+  }
+
+  async #write(
+    { guard, job, run }: RunWrite,
+    { conditions, more }: { readonly conditions: readonly Comparison[]; readonly more: readonly Operation[] },
+    options: RequestOptions,
+  ): Promise<boolean> {
+    const { client, keys } = this.#init;
+    const commit = async (values: ReadonlyMap<string, string>, others: readonly Operation[]): Promise<boolean> => {
+      const [own, value] = [...values][0] as [string, string];
+      const puts = [...values].map(([name, text]) => put(name, text));
+      const writing = txn()
+        .if(...conditions)
+        .then(...puts, ...others)
+        .else(get(own));
+      const result = await client.txn().if(guard).then(writing).commit(options);
+      if (!result.succeeded) throw recipeError('lock-lost', `lock ${keys.queue} was lost: nothing was written`);
+      const [written] = result;
+      return written.succeeded || (written[0] as KeyValue | undefined)?.value === value;
+    };
+    try {
+      return await commit(this.#values(job, run), [...more, ...this.#surplus(job, run).map((name) => del(name))]);
+    } catch (error) {
+      if (!isConclaveError(error, 'request-too-large') && !isConclaveError(error, 'too-many-operations')) throw error;
+      // The smallest write that keeps the run from being repeated.
+      const record = job.record && { ...job.record, runs: job.record.runs.slice(0, job.record.done === undefined ? runsMax : 0) };
+      return await commit(this.#values({ ...job, record, withoutKey: [] }, briefRun(run, shortErrorCharacters)), more);
+    }
+  }
+
+  /** Returns the values that record a run. The first one always contains the run. */
+  #values(job: StoredJob, run: JobRun): Map<string, string> {
+    const { keys, timetable } = this.#init;
+    const entry = (one: JobRun): [string, string] => [keyOfRun(keys, one), JSON.stringify(storedRun(one))];
+    if (run.request !== null) return new Map([entry(run)]);
+    const record: RunRecord = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
+    if (this.limitedBy !== undefined) return new Map([[keys.record, writeRecord(record)]]);
+    const others = job.withoutKey.filter(({ dueAt }) => dueAt !== run.dueAt).slice(0, runsMax - 1);
+    return new Map([entry(run), [keys.record, writeRecord({ ...record, runs: [briefRun(run)] })], ...others.map(entry)]);
+  }
+
+  /** Returns the keys of the runs that are too old once `run` is added, and the invalid ones. */
+  #surplus(job: StoredJob, run: JobRun): string[] {
+    const { keys } = this.#init;
+    const [start, runs] = run.request === null ? [keys.scheduled, job.scheduled] : [keys.manual, job.manual];
+    const kept = new Set([...new Set([run, ...runs].map((one) => keyOfRun(keys, one)))].slice(0, runsMax));
+    return [...job.kvs.keys()].filter((name) => name.startsWith(start) && !kept.has(name)).slice(0, 2 * runsMax);
+  }
+}
+
+function unchanged({ kvs }: StoredJob, name: string): Comparison {
+  return key(name).modRevision.equals(kvs.get(name)?.modRevision ?? 0n);
+}

@@ -1,0 +1,59 @@
+import { namePart } from '../core/arguments.ts';
+
+export const scheduleRoot = 'conclave/schedule/';
+/** Prefix of the keys that people change. */
+export const controlRoot = 'conclave/schedule/control/';
+export const recordRoot = 'conclave/schedule/runs/';
+export const onceDoneRoot = 'conclave/once/done/';
+export const onceQueueRoot = 'conclave/once/queue/';
+
+/** Keys and prefixes of one schedule. Earlier releases know only `record` and `queue`. */
+export interface JobKeys {
+  readonly record: string;
+  /** Name of the lock. */
+  readonly queue: string;
+  /** Prefix of the three following. */
+  readonly details: string;
+  readonly definition: string;
+  /** Prefix of the scheduled runs, by their time. */
+  readonly scheduled: string;
+  /** Prefix of the manual runs, by the revision of their request. */
+  readonly manual: string;
+  /** Prefix of the three following. */
+  readonly control: string;
+  readonly pause: string;
+  /** Holds the time at which the last pause ended. */
+  readonly resumed: string;
+  /** Prefix of the waiting requests, by their `dueAt` or `now`. */
+  readonly requests: string;
+  /** Part of the journal. */
+  readonly scope: string;
+}
+
+export function keysOf(name: string): JobKeys {
+  const part = namePart(name);
+  const [details, control] = [`${scheduleRoot}jobs/${part}/`, `${controlRoot}${part}/`];
+  return {
+    record: recordRoot + part,
+    queue: `${scheduleRoot}queue/${part}`,
+    details,
+    definition: `${details}definition`,
+    scheduled: `${details}scheduled/`,
+    manual: `${details}manual/`,
+    control,
+    pause: `${control}pause`,
+    resumed: `${control}resumed`,
+    requests: `${control}run/`,
+    scope: `jobs/${part}`,
+  };
+}
+
+/** Returns the name of the schedule or `once` that a key belongs to; undefined if no recipe would write such a key. */
+export function nameIn(key: string): string | undefined {
+  const match = /^conclave\/(?:(?:schedule\/runs|once\/done)\/([^/]+)$|(?:schedule\/(?:queue|jobs|control)|once\/queue)\/([^/]+)\/)/.exec(
+    key,
+  );
+  const part = match?.[1] ?? match?.[2];
+  const name = part?.replaceAll('%2F', '/').replaceAll('%25', '%');
+  return name !== undefined && namePart(name) === part ? name : undefined;
+}

@@ -1,0 +1,217 @@
+import { ConclaveError, type Feed, isConclaveError, prefix, type RequestOptions } from '@conclave/sdk';
+import { assertName, namePart, nearest, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { compareAndSwap, type Swap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { authorshipIn } from '../core/journal.ts';
+import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
+import { followSurvey, type Listing, readSurvey, type Survey } from '../core/listing.ts';
+import { type Changed, type ChangeOptions, changeOptions, type Operator, requestOptions } from '../core/operator.ts';
+import { commandOf, control, type RunOptions } from './control.ts';
+import { type JobInfo, jobSurvey, type OnceInfo, onceSurvey } from './job-list.ts';
+import { keysOf, nameIn, onceDoneRoot, recordRoot } from './layout.ts';
+import type { Command } from './runner.ts';
+
+export interface JobList extends Listing {
+  readonly jobs: readonly JobInfo[];
+}
+
+export interface JobAnswer<Job = JobInfo> extends Listing {
+  readonly job: Job;
+}
+
+export interface OnceList extends Listing {
+  readonly runs: readonly OnceInfo[];
+}
+
+/** Number of names among which a mistyped one is looked for. */
+const namesMax = 10_000;
+
+/**
+ * Schedules and runs of `once` in the whole fleet.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * await using _nightly = await schedule(client, 'nightly', '0 3 * * *', () => console.log('closing the books'));
+ * const ops = operations(client, { by: 'ada' });
+ * for (const { name, nextAt, isOverdue, runs } of (await ops.jobs.list()).jobs) console.log(name, nextAt, isOverdue, runs[0]?.result);
+ * await ops.jobs.pause('nightly', { reason: 'the database is moving' });
+ * await ops.jobs.run('nightly', { dueAt: '2026-01-31T03:00:00Z' });
+ * await ops.jobs.resume('nightly');
+ * ```
+ */
+export class JobOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /**
+   * Returns all schedules with their runs, sorted by name.
+   *
+   * @throws ConclaveError `unavailable`, `deadline-exceeded`, …
+   */
+  async list(options: RequestOptions = {}): Promise<JobList> {
+    rejectUnknownOptions(requestOptions, options);
+    return await readSurvey(this.#operator.client, jobSurvey(this.#operator.client), options);
+  }
+
+  /** Emits the result of `list`, and again after each change. */
+  watch(): Feed<JobList> {
+    return followSurvey(this.#operator.client, jobSurvey(this.#operator.client));
+  }
+
+  /**
+   * Returns one schedule.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown name, `permission-denied`, `unavailable`, …
+   */
+  async get(name: string, options: RequestOptions = {}): Promise<JobAnswer> {
+    rejectUnknownOptions(requestOptions, options);
+    const { job, ...listing } = await readSurvey(this.#operator.client, this.#surveyOf(name), options);
+    if (job !== null) return { job, ...listing };
+    // Rejects if the user may not read the job.
+    await this.#operator.client.get(keysOf(nameOf(name)).record, options);
+    throw await this.#unknown(nameOf(name), recordRoot, options);
+  }
+
+  /** Emits the result of `get`, and again after each change. `job` is null while there is no such schedule. */
+  watchJob(name: string): Feed<JobAnswer<JobInfo | null>> {
+    return followSurvey(this.#operator.client, this.#surveyOf(name));
+  }
+
+  /**
+   * Requests one run, also of a paused job. A process starts it as soon as no other run is in progress. Until then it is listed in
+   * `requests`, and `changes.undo` withdraws it. Its run has the same revision in `request`.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown name, `conflict` if 100 requests wait, …
+   */
+  run(name: string, options: RunOptions = {}): Promise<Changed> {
+    return this.#control('run', name, options);
+  }
+
+  /**
+   * Stops the scheduled runs and their retries. An attempt in progress goes on.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown name, …
+   */
+  pause(name: string, options: ChangeOptions = {}): Promise<Changed> {
+    return this.#control('pause', name, options);
+  }
+
+  /**
+   * Ends a pause. Its times are made up for only with `missed: 'last'` or `'all'`.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown name, …
+   */
+  resume(name: string, options: ChangeOptions = {}): Promise<Changed> {
+    return this.#control('resume', name, options);
+  }
+
+  /**
+   * Deletes a schedule that no process has any more, with its runs, pause and requests. Cannot be undone. A process that still has
+   * the schedule goes on, and stores it again.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown name, `conflict` during a run, …
+   */
+  async remove(given: string, options: ChangeOptions = {}): Promise<Changed> {
+    const name = nameOf(given);
+    const { record, queue, details, control: controls, definition, pause } = keysOf(name);
+    const plan = async ({ keys }: Snapshot): Promise<Writes> => {
+      if (keys.size === 0) throw await this.#unknown(name, recordRoot, options);
+      if (![...keys.keys()].some((key) => key.startsWith(`${queue}/`))) return new Map([...keys.keys()].map((key) => [key, undefined]));
+      const message = `the job "${name}" is running, so nothing was removed: end the schedule in its processes first`;
+      throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    };
+    const targets = [record, prefix(`${queue}/`), prefix(details), prefix(controls)];
+    return await this.#delete(name, { action: 'remove', targets, plan, recorded: [record, definition, pause] }, options);
+  }
+
+  /**
+   * Returns the calls of `once` that are running or remembered, sorted by name.
+   *
+   * @throws ConclaveError `unavailable`, `deadline-exceeded`, …
+   */
+  async listOnce(options: RequestOptions = {}): Promise<OnceList> {
+    rejectUnknownOptions(requestOptions, options);
+    return await readSurvey(this.#operator.client, onceSurvey, options);
+  }
+
+  /** Emits the result of `listOnce`, and again after each change. */
+  watchOnce(): Feed<OnceList> {
+    return followSurvey(this.#operator.client, onceSurvey);
+  }
+
+  /**
+   * Forgets a finished run of `once`, so that the next call runs its body again. Cannot be undone.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown name, …
+   */
+  async forgetOnce(given: string, options: ChangeOptions = {}): Promise<Changed> {
+    const name = nameOf(given);
+    const mark = onceDoneRoot + namePart(name);
+    const plan = async ({ keys }: Snapshot): Promise<Writes> => {
+      if (keys.size === 0) throw await this.#unknown(name, onceDoneRoot, options);
+      return new Map([[mark, undefined]]);
+    };
+    return await this.#delete(name, { action: 'forget', targets: [mark], plan, recorded: [mark] }, options);
+  }
+
+  #surveyOf(name: string): Survey<{ readonly job: JobInfo | null }> {
+    const survey = jobSurvey(this.#operator.client, nameOf(name));
+    return { ...survey, build: async (kvs, problems) => ({ job: (await survey.build(kvs, problems)).jobs[0] ?? null }) };
+  }
+
+  async #control(action: Command['action'], given: string, options: RunOptions): Promise<Changed> {
+    const { client, by } = this.#operator;
+    const [name, command] = [nameOf(given), commandOf(action, options, by)];
+    const { record, definition, pause } = keysOf(name);
+    const { keys } = await etcdStore(client).read([record, definition, pause], { deadlineMs: options.deadlineMs, signal: options.signal });
+    if (keys.size === 0) throw await this.#unknown(name, recordRoot, options);
+    const revision = await control(client, name, command, options);
+    if (!keys.has(definition) && action !== 'resume') {
+      const message = `the job "${name}" has no process that follows pauses and requests, so this one waits: update its processes, and check their permissions`;
+      client.runtime.log.warn({ code: 'CONCLAVE_JOB_LIMITED', schedule: name }, message);
+    }
+    return { revision: `${revision}` };
+  }
+
+  async #delete(
+    name: string,
+    { action, recorded, ...swap }: Pick<Swap, 'targets' | 'plan'> & { readonly action: string; readonly recorded: readonly string[] },
+    options: ChangeOptions,
+  ): Promise<Changed> {
+    rejectUnknownOptions(changeOptions, options);
+    const { client, by } = this.#operator;
+    const record = {
+      client,
+      scope: keysOf(name).scope,
+      action,
+      ...authorshipIn(options, by),
+      isEdit: (key: string) => recorded.includes(key),
+    };
+    return { revision: `${await compareAndSwap(etcdStore(client), { ...swap, subject: `the job "${name}"`, record }, options)}` };
+  }
+
+  /** Returns the error for a name that has no key below `root`. */
+  async #unknown(name: string, root: string, options: RequestOptions | undefined): Promise<ConclaveError> {
+    const within = { deadlineMs: options?.deadlineMs, signal: options?.signal, keysOnly: true, limit: namesMax };
+    const listed = await this.#operator.client.list(prefix(root), within).catch((error: unknown) => {
+      if (!isConclaveError(error, 'permission-denied')) throw error;
+    });
+    const similar = nearest(name, listed?.kvs.flatMap(({ key }) => nameIn(key) ?? []) ?? []);
+    const what = root === recordRoot ? 'schedule' : 'finished run of once';
+    return invalidArgument(
+      `there is no ${what} "${name}"; ${similar === undefined ? 'take the name from the list' : `did you mean "${similar}"?`}`,
+    );
+  }
+}
+
+function nameOf(given: string): string {
+  const name = toName(given, 'a job');
+  assertName(name, 'job');
+  return name;
+}

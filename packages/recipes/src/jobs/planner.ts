@@ -1,0 +1,195 @@
+import { invalidArgument } from '../core/errors.ts';
+import { later } from '../core/time.ts';
+import type { LocalJob } from './local-job.ts';
+import { isoOf, type JobRun } from './run.ts';
+import { doneOf, emptyRecord, lastOf, type RunRecord } from './run-record.ts';
+import type { StoredJob } from './stored-job.ts';
+
+/** Run to make next. */
+export interface Plan extends Pick<JobRun, 'dueAt' | 'request'> {
+  /** Set if the run has begun before. */
+  readonly earlier: JobRun | undefined;
+}
+
+/** Delay up to which `skip` runs a time, however often the job runs. */
+const lateMs = 60_000;
+/** Age from which a skipped time is worth a warning. Shorter outages stay quiet. */
+const skipWarnedMs = 30_000;
+/** Number of runs in a row that each skip a time, from which that is worth a warning at any age. */
+const skipsWarned = 3;
+/** Period from which a time that passed before the start is worth a warning. */
+const rareMs = 3_600_000;
+/** Difference between clocks that is worth a warning. */
+const skewWarnedMs = 10_000;
+
+/** Decides from the clock and the stored keys which run comes next. Warns of times that are left out. */
+export class Planner {
+  readonly #job: LocalJob;
+  /** Called when the decision changes without a change of the keys or a scheduled time. */
+  readonly #wake: () => void;
+  /** Time at which this process last looked at its clock. */
+  #lookedAt: number;
+  /** Latest scheduled time that has passed. */
+  #due: number | undefined;
+  /** Value of `#due` that has run or was left out on purpose. It never runs here, even if the record is lost. */
+  #settled: number | undefined;
+  /** Skipped times up to this one need no warning: the process was not running, the job was paused, or it has warned. */
+  #accountedTo: number;
+  /** Number of runs in a row before which a time was skipped. */
+  #skips = 0;
+  /** End of the last pause as it is stored, and no later than this process learnt of it, because its author's clock may be ahead. */
+  #resumed: { readonly stored: number | undefined; readonly at: number } | undefined;
+  /** A record that is ahead of the clock, and whether it has stayed unchanged for a whole period. */
+  #ahead: { readonly newest: string; hasStood: boolean; readonly cancel: () => void } | undefined;
+
+  constructor(job: LocalJob, wake: () => void) {
+    this.#job = job;
+    this.#wake = wake;
+    this.#lookedAt = job.client.runtime.wall();
+    this.#accountedTo = this.#lookedAt;
+    job.closing.signal.addEventListener('abort', () => this.#ahead?.cancel());
+  }
+
+  /** Next scheduled time; undefined if the pattern has no further one. */
+  get next(): number | undefined {
+    return this.#job.timetable.after(this.#lookedAt);
+  }
+
+  /** Time of the first use, for a record that replaces a deleted or invalid one. */
+  get since(): number {
+    return this.#due === undefined ? this.#accountedTo : this.#due - (this.#due === this.#settled ? 0 : 1);
+  }
+
+  /** Finds what is left from before the start. @throws ConclaveError `invalid-argument` if the schedule can never run */
+  start(stored: StoredJob): void {
+    const { name, timetable, settings } = this.#job;
+    const { record, pause, resumedAt = 0 } = stored;
+    if (record === undefined) {
+      if (settings.missed === 'skip' && timetable.after(this.#accountedTo) === undefined)
+        throw invalidArgument(`the schedule "${name}" never runs: its last time has passed`);
+      return;
+    }
+    const latest = timetable.latest(lastOf(record), this.#accountedTo);
+    if (latest === undefined) return;
+    if (settings.missed !== 'skip') this.#due ??= latest;
+    const isIntended = settings.hasMissed || pause !== undefined || latest <= resumedAt || this.#cameDuringRun(stored, latest);
+    if (isIntended || this.#periodAfter(latest) < rareMs) return;
+    const text = "skips a run, because no process was running. Set missed: 'last' to make up for such a run, or 'skip' to accept it";
+    this.#job.warn('CONCLAVE_JOB_SKIPPED', text, `it was due at ${isoOf(latest)}`);
+  }
+
+  /** Notes the scheduled times that have passed since the last look at the clock. */
+  look(): void {
+    const { client, timetable } = this.#job;
+    const now = client.runtime.wall();
+    const latest = timetable.latest(this.#lookedAt, now);
+    this.#lookedAt = now;
+    this.#accountedTo = Math.min(this.#accountedTo, now);
+    // The clock was set back.
+    if (this.#due !== undefined && this.#due > now) this.#due = undefined;
+    this.#due = latest ?? this.#due;
+  }
+
+  /** Returns the next run to make; undefined if nothing is left to do. */
+  plan(stored: StoredJob): Plan | undefined {
+    this.look();
+    this.#notePause(stored);
+    const { scheduled, manual, requests, pause, isManualLast } = stored;
+    const [newest] = scheduled;
+    const earlier =
+      manual.find(({ endedAt }) => endedAt === null) ?? (pause === undefined && newest?.endedAt === null ? newest : undefined);
+    if (earlier !== undefined) return { dueAt: earlier.dueAt, request: earlier.request, earlier };
+    const time = pause === undefined ? this.#nextTime(stored) : undefined;
+    const [waiting] = requests;
+    // Scheduled and manual runs take turns, so that neither kind waits for ever.
+    if (waiting !== undefined && (time === undefined || !isManualLast)) {
+      const { dueAt, ...request } = waiting;
+      return { dueAt: dueAt ?? request.at ?? isoOf(this.#lookedAt), request, earlier: undefined };
+    }
+    return time === undefined ? undefined : { dueAt: isoOf(time), request: null, earlier: undefined };
+  }
+
+  /** Notes that this process has recorded the start of a run. Returns whether it makes up for an earlier time than the latest. */
+  noteStart({ record }: StoredJob, { dueAt, request, earlier }: Plan): boolean {
+    if (request !== null) return false;
+    const time = Date.parse(dueAt);
+    const expected = record && this.#job.timetable.after(lastOf(record));
+    if (earlier === undefined) this.#skips = (expected ?? time) < time ? this.#skips + 1 : 0;
+    if (time === this.#due) this.#settled = time;
+    return time !== this.#due;
+  }
+
+  #notePause({ pause, resumedAt }: StoredJob): void {
+    if (this.#resumed === undefined || this.#resumed.stored !== resumedAt)
+      this.#resumed = { stored: resumedAt, at: Math.min(resumedAt ?? 0, this.#lookedAt) };
+    const pausedTo = pause === undefined ? this.#resumed.at : this.#lookedAt;
+    this.#accountedTo = Math.max(this.#accountedTo, Math.min(pausedTo, this.#lookedAt));
+    if (this.#job.settings.missed === 'skip' && this.#due !== undefined && this.#due <= pausedTo) this.#settled = this.#due;
+  }
+
+  #nextTime(stored: StoredJob): number | undefined {
+    const { timetable, settings } = this.#job;
+    const [due, now] = [this.#due, this.#lookedAt];
+    const record = stored.record ?? emptyRecord(this.since);
+    const last = lastOf(record);
+    if (due === last) this.#settled = due;
+    if (due === undefined || due === this.#settled) return undefined;
+    const done = doneOf(record, timetable);
+    const isDone = done.some(([from, to]) => from <= due && due <= to);
+    if (last - now > skewWarnedMs || (isDone && last < due)) {
+      const text = 'has runs for times that this machine has not reached, so it leaves out runs. Correct the clocks of the machines';
+      this.#job.warn('CONCLAVE_JOB_CLOCK', text, `it is ${isoOf(now)} here, and the last run was for ${isoOf(last)}`);
+    }
+    if (isDone || (last > due && !this.#hasStood(record, due))) return undefined;
+    const before = done.findLast(([, to]) => to < due)?.[1] ?? Math.min(record.since, due - 1);
+    if (settings.missed === 'all') return timetable.after(before);
+    if (this.#cameDuringRun(stored, due)) {
+      [this.#settled, this.#accountedTo] = [due, due];
+      return undefined;
+    }
+    const isTooLate = settings.missed !== 'last' && now - due > Math.max(lateMs, this.#periodAfter(due) / 2);
+    const skipped = timetable.after(Math.max(before, this.#accountedTo));
+    const isSkipped = skipped !== undefined && (skipped < due || (isTooLate && skipped === due)) && !this.#cameDuringRun(stored, skipped);
+    if (isSkipped && (now - skipped >= skipWarnedMs || this.#skips >= skipsWarned)) {
+      this.#accountedTo = due;
+      const text = "skips runs, because a run took long, the store was away or a clock jumped. Use missed: 'all' to make up for them";
+      this.#job.warn('CONCLAVE_JOB_SKIPPED', text, `the first was due at ${isoOf(skipped)}`);
+    }
+    return isTooLate ? undefined : due;
+  }
+
+  /** Returns whether the option `overlap` leaves out a time. An end in the future comes from a wrong clock, and does not count. */
+  #cameDuringRun({ scheduled, manual }: StoredJob, time: number): boolean {
+    if (this.#job.settings.overlap !== 'skip') return false;
+    return [scheduled[0], manual[0]].some((run) => {
+      if (!run?.endedAt) return false;
+      const from = run.request === null ? run.dueAt : (run.earlierAttempts[0] ?? run).startedAt;
+      const to = Date.parse(run.endedAt);
+      return Date.parse(from) < time && time <= to && to - this.#lookedAt <= skewWarnedMs;
+    });
+  }
+
+  /**
+   * Returns whether a record that is ahead of the clock has not changed for a whole period. Then no machine is running the schedule
+   * by that other clock.
+   */
+  #hasStood(record: RunRecord, due: number): boolean {
+    const newest = `${record.runs[0]?.token} ${lastOf(record)}`;
+    if (this.#ahead?.newest === newest) return this.#ahead.hasStood;
+    this.#ahead?.cancel();
+    const periodMs = (this.#job.timetable.after(due) ?? due + lateMs) - due;
+    // The margin allows for a run of the other machine that starts a little late.
+    const cancel = later(this.#job.client.runtime, periodMs + Math.min(5_000, periodMs / 2), () => {
+      ahead.hasStood = true;
+      this.#wake();
+    });
+    const ahead = { newest, hasStood: false, cancel };
+    this.#ahead = ahead;
+    if (this.#job.closing.signal.aborted) cancel();
+    return false;
+  }
+
+  #periodAfter(time: number): number {
+    return (this.#job.timetable.after(time) ?? Number.POSITIVE_INFINITY) - time;
+  }
+}

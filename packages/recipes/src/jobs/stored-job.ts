@@ -1,0 +1,213 @@
+import { isConclaveError, type KeyValue } from '@conclave/sdk';
+import { timeIn } from '../core/identity.ts';
+import { type Problem, parseRecord } from '../core/listing.ts';
+import type { JobKeys } from './layout.ts';
+import { type JobOrder, type JobRequest, type JobRun, orderIn, readRun, requiredTime, runsMax } from './run.ts';
+import { lastOf, type RunRecord, readRecord } from './run-record.ts';
+import type { Timetable } from './timetable.ts';
+
+/** Pattern and options of a schedule, as its processes have stored them. */
+export interface JobDefinition {
+  readonly pattern: string;
+  readonly timezone: string;
+  readonly missed: 'skip' | 'last' | 'all';
+  readonly overlap: 'wait' | 'skip';
+  readonly retries: number;
+  /** Null for no limit. */
+  readonly maxAttempts: number | null;
+  /** Null for no limit. */
+  readonly timeLimitMs: number | null;
+  /** Time from which the pattern and the time zone have applied. */
+  readonly since: string;
+}
+
+/** Request that no process has taken yet. */
+export interface WaitingRequest extends JobRequest {
+  /** Time that the body will receive; null for the time of the request. */
+  readonly dueAt: string | null;
+}
+
+/** Keys of one schedule at one revision. A process and an operator read them alike. */
+export interface StoredJob {
+  /** All keys that were read, valid or not. */
+  readonly kvs: ReadonlyMap<string, KeyValue>;
+  /** Undefined if it is missing or invalid. */
+  readonly record: RunRecord | undefined;
+  /** Set if the record has the format of a later release. */
+  readonly formatError: unknown;
+  readonly definition: JobDefinition | undefined;
+  /** Newest first. */
+  readonly scheduled: readonly JobRun[];
+  /** Runs of `scheduled` that only the record has. */
+  readonly withoutKey: readonly JobRun[];
+  /** Newest first. */
+  readonly manual: readonly JobRun[];
+  /** Whether the last run was a manual one. */
+  readonly isManualLast: boolean;
+  readonly pause: JobOrder | undefined;
+  /** Time at which the last pause ended. */
+  readonly resumedAt: number | undefined;
+  /** Oldest first. */
+  readonly requests: readonly WaitingRequest[];
+  /** First key in the queue. */
+  readonly holder: KeyValue | undefined;
+}
+
+/** Time for which a scheduled time or a request may wait before the job is overdue. */
+export const overdueMs = 30_000;
+const patternCharactersMax = 2_000;
+
+/** Parses the keys of a schedule. Adds the invalid ones to `problems`. */
+export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Problem[]): StoredJob {
+  const kvs = new Map(all.map((kv) => [kv.key, kv]));
+  const parse = <T>(key: string, read: (json: unknown) => T): T | undefined => {
+    const kv = kvs.get(key);
+    return kv && parseRecord(kv, problems, read);
+  };
+  const oldestFirst = (start: string): KeyValue[] =>
+    all.filter(({ key }) => key.startsWith(start)).sort((one, other) => Number(one.createRevision - other.createRevision));
+  const runsUnder = (start: string): JobRun[] =>
+    oldestFirst(start)
+      .reverse()
+      .flatMap(({ key }) => parse(key, (json) => runAt(key, keys, json)) ?? []);
+
+  let formatError: unknown;
+  const record = parse(keys.record, (json) => {
+    try {
+      return readRecord(json, keys.record);
+    } catch (error) {
+      if (isConclaveError(error)) formatError = error;
+      throw error;
+    }
+  });
+  const manual = runsUnder(keys.manual);
+  const manualRevision = manual[0] && kvs.get(keyOfRun(keys, manual[0]))?.modRevision;
+  const resumedAt = parse(keys.resumed, orderIn)?.at ?? undefined;
+  const requests = oldestFirst(keys.requests).flatMap(({ key, modRevision }): WaitingRequest[] => {
+    const id = key.slice(keys.requests.length);
+    const dueAt = timeIn(id);
+    if (id === 'now' || id === dueAt) return [{ ...orderIn(parse(key, Object)), revision: `${modRevision}`, dueAt }];
+    problems.push({
+      code: 'invalid-value',
+      key,
+      message: 'a request ends in now, or in a time such as 2030-01-31T03:00:00.000Z: delete the key',
+    });
+    return [];
+  });
+  return {
+    kvs,
+    record,
+    formatError,
+    definition: parse(keys.definition, readDefinition),
+    ...scheduledRuns(record, runsUnder(keys.scheduled)),
+    manual,
+    isManualLast: (manualRevision ?? 0n) > (kvs.get(keys.record)?.modRevision ?? 0n),
+    // Any value pauses the job.
+    pause: kvs.has(keys.pause) ? orderIn(parse(keys.pause, Object)) : undefined,
+    resumedAt: resumedAt === undefined ? undefined : Date.parse(resumedAt),
+    requests,
+    holder: oldestFirst(`${keys.queue}/`)[0],
+  };
+}
+
+export function keyOfRun(keys: JobKeys, { request, dueAt }: JobRun): string {
+  return request === null ? keys.scheduled + dueAt : keys.manual + request.revision;
+}
+
+function runAt(key: string, keys: JobKeys, json: unknown): JobRun {
+  const run = readRun(json);
+  if (keyOfRun(keys, run) !== key) throw new TypeError('the run belongs under another key');
+  return run;
+}
+
+/** Joins the runs of the record with those that have keys. The record decides, because earlier releases write nothing else. */
+function scheduledRuns(record: RunRecord | undefined, keyed: readonly JobRun[]): Pick<StoredJob, 'scheduled' | 'withoutKey'> {
+  const withoutKey: JobRun[] = [];
+  // Deleting the record forgets all runs.
+  if (record === undefined) return { scheduled: [], withoutKey };
+  const others = new Map(keyed.map((run) => [run.dueAt, run]));
+  const recorded = record.runs.map((run) => {
+    const detailed = others.get(run.dueAt);
+    others.delete(run.dueAt);
+    if (detailed?.token === run.token && detailed.endedAt === run.endedAt) return detailed;
+    // A process that cannot write the key has taken the run over.
+    const taken = detailed === undefined || run.attempt > 1 ? run : { ...detailed, ...run, ...countsAfter(detailed) };
+    withoutKey.push(taken);
+    return taken;
+  });
+  return { scheduled: [...recorded, ...others.values()], withoutKey };
+}
+
+function countsAfter({ attempt, failures, handovers, earlierAttempts }: JobRun): Partial<JobRun> {
+  return { attempt: attempt + 1, failures, handovers, earlierAttempts };
+}
+
+function readDefinition(json: unknown): JobDefinition {
+  const { pattern, timezone, missed, overlap, retries, maxAttempts, timeLimitMs, since } = Object(json) as Record<string, unknown>;
+  if (typeof pattern !== 'string' || typeof timezone !== 'string' || pattern.length + timezone.length > patternCharactersMax)
+    throw new TypeError(`the definition of a schedule needs a pattern and a timezone, of up to ${patternCharactersMax} characters`);
+  const numberIn = (given: unknown): number | null => (Number.isFinite(given) && (given as number) > 0 ? (given as number) : null);
+  return {
+    pattern,
+    timezone,
+    missed: missed === 'last' || missed === 'all' ? missed : 'skip',
+    overlap: overlap === 'skip' ? overlap : 'wait',
+    retries: numberIn(retries) ?? 0,
+    maxAttempts: numberIn(maxAttempts),
+    timeLimitMs: numberIn(timeLimitMs),
+    since: requiredTime(since, 'since'),
+  };
+}
+
+/** Returns the scheduled and the manual runs, newest first. A run whose process no longer has the lock is `interrupted`. */
+export function runsOf({ scheduled, manual, holder }: StoredJob): JobRun[] {
+  const runs = scheduled.slice(0, runsMax);
+  for (const run of manual.slice(0, runsMax).reverse()) {
+    const at = runs.findIndex(({ startedAt }) => startedAt <= run.startedAt);
+    runs.splice(at < 0 ? runs.length : at, 0, run);
+  }
+  return runs.map((run) =>
+    run.result === 'running' && run.token !== `${holder?.createRevision}` ? { ...run, result: 'interrupted' } : run,
+  );
+}
+
+/** Returns whether the latest run that has a result has failed. */
+export function isFailing(runs: readonly JobRun[]): boolean {
+  const latest = runs.find(({ endedAt, failures }) => endedAt !== null || failures > 0);
+  return latest !== undefined && latest.result !== 'succeeded';
+}
+
+/** Returns the run that a process is working on, or waiting to retry. */
+export function runInHand({ scheduled, manual, holder }: StoredJob): JobRun | undefined {
+  return holder && [manual[0], scheduled[0]].find((run) => run?.endedAt === null);
+}
+
+/**
+ * Returns the earliest time at which a run should start, which may lie in the future; undefined if none should. The job is overdue
+ * from {@link overdueMs} later on.
+ */
+export function expectedAt(job: StoredJob, definition: JobDefinition | undefined, timetable: Timetable | undefined): number | undefined {
+  const { record, pause, resumedAt, scheduled, manual, requests } = job;
+  const current = runInHand(job);
+  const endOf = (run: JobRun | undefined): number | undefined => (run?.endedAt ? Date.parse(run.endedAt) : undefined);
+  const times: number[] = [];
+  if (current === undefined) {
+    const free = latestOf([endOf(scheduled[0]), endOf(manual[0])]);
+    for (const { at } of requests) if (at !== null) times.push(latestOf([Date.parse(at), free]));
+  }
+  if (pause === undefined && definition !== undefined) {
+    const { since, overlap, timeLimitMs } = definition;
+    // A manual run makes up for the times up to its own.
+    const madeUp = manual.map(({ dueAt, startedAt }) => Math.min(Date.parse(dueAt), Date.parse(startedAt)));
+    const limit =
+      current === undefined || timeLimitMs === null ? undefined : Date.parse(current.retryAt ?? current.startedAt) + timeLimitMs;
+    const skipped = overlap === 'skip' ? [endOf(scheduled[0]), endOf(manual[0]), limit] : [];
+    const next = timetable?.after(latestOf([Date.parse(since), record && lastOf(record), resumedAt, ...madeUp, ...skipped]));
+    if (next !== undefined) times.push(next);
+  }
+  return times.length === 0 ? undefined : times.reduce((one, other) => Math.min(one, other));
+}
+
+function latestOf(times: readonly (number | undefined)[]): number {
+  return times.reduce<number>((latest, time) => Math.max(latest, time ?? latest), 0);
+}

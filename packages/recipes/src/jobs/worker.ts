@@ -1,0 +1,127 @@
+import { type Comparison, isConclaveError, onAbort, type RequestOptions, retry, waitUntil } from '@conclave/sdk';
+import { later } from '../core/time.ts';
+import type { Lock } from '../lock/lock.ts';
+import type { JobStore, Reading } from './job-store.ts';
+import type { LocalJob } from './local-job.ts';
+import type { Plan, Planner } from './planner.ts';
+import { givenUp, hasAttemptsLeft, type JobRun } from './run.ts';
+import { retryWhileHeld } from './under-lock.ts';
+
+export interface WorkerInit {
+  readonly job: LocalJob;
+  readonly store: JobStore;
+  readonly planner: Planner;
+  /** Reports an error that keeps the job from running until somebody corrects it. */
+  onBlocked(text: string, err: unknown): void;
+  /** Reports that the store has accepted the start of an attempt. */
+  onBegun(): void;
+}
+
+/** Time for which a closing client tries to record that it hands over its run. The client waits for 2 s in all. */
+const handoverMs = 1_000;
+
+/** Makes the runs of a schedule while this process holds its lock. */
+export class Worker {
+  readonly #init: WorkerInit;
+  /** Result of the last attempt, until it is recorded. It spares the body a repetition if the lock was lost only afterwards. */
+  #unrecorded: JobRun | undefined;
+  /** Ends the wait before a retry. */
+  #resting: AbortController | undefined;
+
+  constructor(init: WorkerInit) {
+    this.#init = init;
+    init.job.closing.signal.addEventListener('abort', () => this.wake());
+  }
+
+  /** Makes a run that waits for its retry read the keys again. */
+  wake(): void {
+    this.#resting?.abort();
+  }
+
+  /** Makes the next run with its retries, and the following ones while it makes up for missed times. */
+  async work(held: Lock): Promise<void> {
+    const { job, store, planner } = this.#init;
+    const persist = <T>(call: (options: RequestOptions) => Promise<T>): Promise<T> => retryWhileHeld(job.client, held, call);
+    /** Attempt after which this process has waited, by a clock that cannot jump. */
+    let restedAfter: string | undefined;
+    for (let hasMore = true; hasMore && !job.closing.signal.aborted; ) {
+      const resting = new AbortController();
+      this.#resting = resting;
+      const stored = await persist((options) => store.readFully(options));
+      const plan = job.closing.signal.aborted ? undefined : planner.plan(stored);
+      if (plan === undefined) return;
+      const { earlier } = plan;
+      const attempt = earlier && `${earlier.token} ${earlier.startedAt} ${earlier.attempt}`;
+      const own = this.#unrecorded;
+      if (stored.record === undefined) await persist((options) => store.register(stored, planner.since, options));
+      else if (earlier?.result === 'running' && own?.token === earlier.token && own.startedAt === earlier.startedAt)
+        await this.#record(held, stored, own);
+      else if (earlier !== undefined && !hasAttemptsLeft(earlier, job.settings)) await this.#giveUp(held, stored, earlier);
+      else if (earlier?.retryAt && restedAfter !== attempt)
+        restedAfter = (await this.#rest(held, earlier.retryAt, resting.signal)) ? attempt : undefined;
+      else hasMore = await this.#attempt(held, stored, plan);
+    }
+  }
+
+  /** Returns whether more is to be done under this lock. */
+  async #attempt(held: Lock, stored: Reading, plan: Plan): Promise<boolean> {
+    const { job, store, planner } = this.#init;
+    const { guard } = held;
+    const begun = job.begun(held, plan, plan.earlier);
+    // The attempt is counted first, because the body may kill the process.
+    if (!(await retryWhileHeld(job.client, held, (options) => store.begin({ guard, job: stored, run: begun }, options)))) return true;
+    this.#init.onBegun();
+    const isBehind = planner.noteStart(stored, plan);
+    const run = await job.attempt(held, begun);
+    if (held.isHeld || run.result !== 'interrupted') {
+      await this.#record(held, stored, run);
+      return isBehind || run.endedAt === null;
+    }
+    if (job.closing.signal.aborted) await this.#handOver(guard, stored, run);
+    else {
+      const text = 'lost its lock during a run, which is repeated up to maxAttempts. If the job blocks the event loop, raise ttlSeconds';
+      job.warn('CONCLAVE_JOB_INTERRUPTED', text, held.signal.reason);
+    }
+    held.assertHeld();
+    return false;
+  }
+
+  /** Records the end of an attempt. Keeps the lock while the store refuses that, because the next holder would repeat the run. */
+  async #record(held: Lock, stored: Reading, run: JobRun): Promise<void> {
+    const { job, store, onBlocked } = this.#init;
+    const { client } = job;
+    this.#unrecorded = run;
+    const mayRetry = (err: unknown): boolean => {
+      if (!held.isHeld || isConclaveError(err, 'lock-lost') || job.closing.signal.aborted) return false;
+      onBlocked('cannot record the end of a run until this is corrected; retrying', err);
+      return true;
+    };
+    const end = (options: RequestOptions): Promise<void> => store.end({ guard: held.guard, job: stored, run }, options);
+    await retry(client, { signal: held.signal }, () => retryWhileHeld(client, held, end), mayRetry);
+    this.#unrecorded = undefined;
+  }
+
+  /** Records that the closing client has cut the attempt short, so that a deploy does not use up the attempts of a long run. */
+  async #handOver(guard: Comparison, stored: Reading, run: JobRun): Promise<void> {
+    // Without this record the run is repeated all the same.
+    await this.#init.store.end({ guard, job: stored, run }, { deadlineMs: handoverMs }).catch(() => undefined);
+  }
+
+  async #giveUp(held: Lock, stored: Reading, run: JobRun): Promise<void> {
+    const { job } = this.#init;
+    await this.#record(held, stored, givenUp(run, job.client.runtime.wall()));
+    const text =
+      'gave up a run whose process died or lost its lock in its last attempt. Find out why, then run it again or raise maxAttempts';
+    job.warn('CONCLAVE_JOB_INTERRUPTED', text, `it was due at ${run.dueAt}, and had ${run.attempt} attempts`);
+  }
+
+  /** Waits for the time of a retry. Keeps the lock, so that no other run starts. Returns false if it was woken before. */
+  async #rest(held: Lock, retryAt: string, woken: AbortSignal): Promise<boolean> {
+    const { client, settings } = this.#init.job;
+    const leftMs = Math.min(settings.maxRetryDelayMs, Date.parse(retryAt) - client.runtime.wall());
+    const start = (resolve: (hasRested: boolean) => void): (() => void) => later(client.runtime, leftMs, () => resolve(true));
+    if (!held.isHeld) return false;
+    const stopListening = onAbort(held.signal, () => this.wake());
+    return await waitUntil(client, { signal: woken }, start, () => false).finally(stopListening);
+  }
+}
