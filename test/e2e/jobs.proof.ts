@@ -3,6 +3,7 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { schedule } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { eventually, proofSize, testTargets } from '@conclave/testkit';
 import { expect, test } from 'vitest';
@@ -94,6 +95,44 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
       for (const child of members.values()) child.kill('SIGKILL');
       rmSync(dir, { recursive: true, force: true });
     }
+  },
+  3_600_000,
+);
+
+test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
+  'a tick of three processes adds at most 2.5 KB to the database of $name',
+  async ({ name, start }) => {
+    const jobs = 20;
+    await using server = await start();
+    const options = { endpoints: server.address, identity: { application: 'checkout', host: 'checkout-7d9f8b6c5d-x2k4p', pid: 12_345 } };
+    await using first = await connect(options);
+    await using second = await connect(options);
+    await using third = await connect(options);
+    // The most costly case: a full history, which also deletes a run with each tick, and the most gaps that a record keeps.
+    const day = (count: number): Date => new Date(Date.UTC(2020, 0, count));
+    const runs = Array.from({ length: 20 }, (_, at) => ({
+      dueAt: day(20 - at),
+      token: '1',
+      startedAt: day(20 - at),
+      endedAt: day(20 - at),
+    }));
+    const record = JSON.stringify({ format: 1, since: day(0), runs, done: [1, 4, 8, 12, 16, 20].map((count) => [day(count), day(count)]) });
+    let ticks = 0;
+    for (let job = 0; job < jobs; job++) {
+      await first.put(`conclave/schedule/runs/nightly-report-${job}`, record);
+      for (const client of [first, second, third])
+        await schedule(client, `nightly-report-${job}`, '* * * * * *', { missed: 'skip' }, () => void ticks++);
+    }
+    const sizeAfter = async (count: number): Promise<readonly [bytes: number, ticks: number]> => {
+      const goal = ticks + count * jobs;
+      await eventually(`${count} runs of each job`, () => ticks >= goal, 600_000);
+      return [(await first.maintenance.at(server.address).status()).dbSizeInUseBytes, ticks];
+    };
+    const [before, after] = [await sizeAfter(3), await sizeAfter(proofSize(15, 100))];
+    const bytes = Math.round((after[0] - before[0]) / (after[1] - before[1]));
+    console.log(`${name}: ${bytes} bytes for each tick`);
+    expect(bytes).toBeGreaterThan(0);
+    expect(bytes).toBeLessThanOrEqual(2_500);
   },
   3_600_000,
 );

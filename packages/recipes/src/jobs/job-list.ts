@@ -67,8 +67,6 @@ interface Parsed {
   readonly timetable: Timetable | undefined;
   readonly problems: readonly Problem[];
   readonly expectedAt: number | undefined;
-  /** Next scheduled time after `from`. */
-  next?: { readonly from: number; readonly at: number | undefined };
 }
 
 /** @param only - name of the one job to read */
@@ -111,13 +109,12 @@ async function parse({ runtime }: Namespace, name: string, kvs: readonly KeyValu
 
 function infoOf(name: string, job: Parsed, now: number): JobInfo {
   const { stored, runs, timetable, expectedAt: expected } = job;
-  if (job.next === undefined || now < job.next.from || now >= (job.next.at ?? Number.POSITIVE_INFINITY))
-    job.next = { from: now, at: timetable?.after(now) };
+  const next = timetable?.after(now);
   const isOverdue = expected !== undefined && now - expected >= overdueMs;
   return {
     name,
     definition: stored.definition ?? null,
-    nextAt: job.next.at === undefined ? null : isoOf(job.next.at),
+    nextAt: next === undefined ? null : isoOf(next),
     pause: stored.pause ?? null,
     requests: stored.requests,
     running: runs.find(({ result }) => result === 'running') ?? null,

@@ -4,9 +4,13 @@ import { invalidArgument } from '../core/errors.ts';
 import { holdingTime } from '../core/time.ts';
 import { messageOf } from './run.ts';
 
+const answersMax = 16;
+
 /** The times of a cron pattern or a date, in milliseconds since 1970. */
 export class Timetable {
   readonly #cron: Cron;
+  /** Latest answers of `after`, each valid from `from` until `next`. The library is slow because of the time zone. */
+  #answers: readonly { readonly from: number; readonly next: number | undefined }[] = [];
 
   private constructor(cron: Cron) {
     this.#cron = cron;
@@ -33,7 +37,10 @@ export class Timetable {
 
   /** Returns the first time after `time`; undefined if there is none. */
   after(time: number): number | undefined {
-    return this.#cron.nextRun(new Date(time))?.getTime();
+    const known = this.#answers.find(({ from, next }) => from <= time && time < (next ?? Number.POSITIVE_INFINITY));
+    const answer = known ?? { from: time, next: this.#cron.nextRun(new Date(time))?.getTime() };
+    this.#answers = [answer, ...this.#answers.filter((other) => other !== answer)].slice(0, answersMax);
+    return answer.next;
   }
 
   /** Returns the latest time after `from` and up to `to`; undefined if there is none. */
