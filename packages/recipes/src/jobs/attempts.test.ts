@@ -247,7 +247,7 @@ describe('close()', () => {
   });
 });
 
-test('with three processes a tick takes the lock once, writes less than 1,500 bytes, and leaves a bounded history', async () => {
+test('with three processes a tick takes the lock once, writes less than 1,200 bytes, and leaves a bounded history', async () => {
   for (const host of 'abc') await join(`${host}.eu-west-1.compute.internal`, '*/2 * * * * *', {}, () => undefined);
   await advanceTo(45);
   const client = await c.client();
@@ -255,7 +255,7 @@ test('with three processes a tick takes the lock once, writes less than 1,500 by
   await advanceTo(65);
   const bytes = events.values.reduce((sum, { kv }) => sum + kv.key.length + kv.valueBytes.length, 0);
   expect(events.values.filter(({ key, type }) => type === 'put' && key.includes('/queue/'))).toHaveLength(10);
-  expect(bytes / 10).toBeLessThan(1_500);
+  expect(bytes / 10).toBeLessThan(1_200);
   expect((await c.run(client.list(prefix('conclave/schedule/jobs/job/scheduled/')))).count).toBe(20);
 });
 

@@ -2,11 +2,11 @@ import { isConclaveError, isRetryable, retry } from '@conclave/sdk';
 import { LiveValue } from '../core/live-value.ts';
 import type { ChangeOptions } from '../core/operator.ts';
 import { later } from '../core/time.ts';
-import { tryLock } from '../lock/lock.ts';
+import { tryLockIf } from '../lock/lock.ts';
 import { warnOfStray } from '../waitlist/holder.ts';
 import { lockKind } from '../waitlist/kind.ts';
 import { control } from './control.ts';
-import { JobStore, type Reading } from './job-store.ts';
+import { JobStore, type Reading, unchanged } from './job-store.ts';
 import { type JobKeys, keysOf } from './layout.ts';
 import type { LocalJob } from './local-job.ts';
 import { Planner } from './planner.ts';
@@ -184,7 +184,9 @@ export class FleetRunner implements Runner {
     const { client, settings, closing } = this.#job;
     const options = { ttlSeconds: settings.ttlSeconds, signal: closing.signal };
     await this.#retry(async (attempt) => {
-      if (attempt === 0 || this.#isDue()) await tryLock(client, this.#keys.queue, options, (held) => this.#worker.work(held));
+      // Another process may have made the whole run since the keys were read.
+      const target = { client, name: this.#keys.queue, onlyIf: unchanged(this.#stored, this.#keys.record) };
+      if (attempt === 0 || this.#isDue()) await tryLockIf(target, options, (held) => this.#worker.work(held));
     });
     this.#working = undefined;
     this.#ownChanges++;

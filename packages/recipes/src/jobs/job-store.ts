@@ -219,6 +219,9 @@ export class JobStore {
     const record: RunRecord = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
     if (this.limitedBy !== undefined) return new Map([[keys.record, writeRecord(record)]]);
     const others = job.withoutKey.filter(({ dueAt }) => dueAt !== run.dueAt).slice(0, runsMax - 1);
+    // The record alone counts the first attempt, which saves a write with each tick.
+    if (run.result === 'running' && run.attempt === 1)
+      return new Map([[keys.record, writeRecord({ ...record, runs: [run] })], ...others.map(entry)]);
     return new Map([entry(run), [keys.record, writeRecord({ ...record, runs: [briefRun(run)] })], ...others.map(entry)]);
   }
 
@@ -231,6 +234,7 @@ export class JobStore {
   }
 }
 
-function unchanged({ kvs }: StoredJob, name: string): Comparison {
+/** Returns the condition that a key is as it was read. */
+export function unchanged({ kvs }: StoredJob, name: string): Comparison {
   return key(name).modRevision.equals(kvs.get(name)?.modRevision ?? 0n);
 }

@@ -162,7 +162,7 @@ export function storedRun(run: JobRun): object {
 }
 
 /** Returns the run without the fields that grow, for the record, and for a server with a very low limit on requests. */
-export function briefRun(run: JobRun, errorCharacters: number = errorCharactersMax): JobRun {
+export function briefRun(run: JobRun, errorCharacters: number = earlierErrorCharactersMax): JobRun {
   const request = run.request && { ...run.request, by: null, reason: null };
   return { ...run, error: cut(run.error, errorCharacters), process: null, request, earlierAttempts: [] };
 }

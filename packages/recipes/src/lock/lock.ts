@@ -5,6 +5,7 @@ import { recipeError } from '../core/errors.ts';
 import { type ContendOptions, contend, contendNames, contendOnce, fixedPlace } from '../waitlist/contend.ts';
 import { Held } from '../waitlist/held.ts';
 import { lockKind } from '../waitlist/kind.ts';
+import type { Target } from '../waitlist/scope.ts';
 
 export interface LockOptions extends ContendOptions {}
 
@@ -154,4 +155,10 @@ async function tryToTake<Result>(
   if (won === undefined) return undefined;
   const held = new Lock(won.place, won.revision);
   return body === undefined ? held : await runUnder(held, body);
+}
+
+/** Runs the body as {@link tryLock} does, but only if the condition of the target holds as well. */
+export async function tryLockIf(target: Omit<Target, 'kind'>, options: TryLockOptions, body: LockBody<void>): Promise<void> {
+  const won = await contendOnce({ ...target, kind: lockKind }, options);
+  if (won !== undefined) await runUnder(new Lock(won.place, won.revision), body);
 }

@@ -254,17 +254,18 @@ function leaseInUse(lease: Lease, name: string): ConclaveError {
 }
 
 async function enterIfEmpty(place: Place, value: Value, isRepeat: boolean): Promise<Entry | undefined> {
-  const { client, name, key: own, lease } = place;
+  const { client, name, key: own, lease, onlyIf } = place;
   const nobody = key(prefix(`${name}/`)).missing();
   const result = await client
     .txn()
-    .if(...lease.guards, nobody)
+    .if(...lease.guards, nobody, ...(onlyIf === undefined ? [] : [onlyIf]))
     .then(put(own, value, { lease }))
     .else(oldestUnder(name))
     .commit();
   const { revision } = result;
   if (result.succeeded) return { token: revision, revision, ahead: [] };
   const oldest = result.responses[0].kvs[0];
+  if (oldest === undefined && onlyIf !== undefined) return undefined;
   if (oldest === undefined) throw guardFailed(lease);
   warnOfStray(place, [oldest]);
   if (!(isRepeat || lease.isTakenOver) || oldest.key !== own) return undefined;

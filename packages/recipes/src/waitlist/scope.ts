@@ -1,4 +1,4 @@
-import { ConclaveError, type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
+import { type Comparison, ConclaveError, type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 import { assertClient, toName } from '../core/arguments.ts';
 import { beforeClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
@@ -9,15 +9,17 @@ export interface Target {
   readonly client: Namespace;
   readonly kind: QueueKind;
   readonly name: string;
+  /** Condition without which a single attempt takes no place, and writes nothing. */
+  readonly onlyIf?: Comparison | undefined;
 }
 
 /**
  * Validates what a caller contends for, and converts the name to text. Rejects names such as `undefined`, which JavaScript code
  * can pass by mistake: all such callers would wait for the same lock. Accepts numbers, because they have only one text form.
  */
-export function checked({ client, kind, name }: Target): Target {
+export function checked({ client, kind, name, onlyIf }: Target): Target {
   assertClient(client);
-  return { client, kind, name: toName(name, kind.contest) };
+  return { client, kind, name: toName(name, kind.contest), onlyIf };
 }
 
 /**
