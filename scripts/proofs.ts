@@ -38,6 +38,7 @@ const repeating = [
   'packages/testkit/src/checkers/check-history.test.ts',
   'packages/wire/src/paused-streams.test.ts',
   'packages/recipes/src/flags/flags-model.test.ts',
+  'packages/recipes/src/jobs/jobs-model.test.ts',
   'packages/recipes/src/jobs/jobs.test.ts',
   'packages/recipes/src/services/services-trouble.test.ts',
   'test/http2/transports.test.ts',

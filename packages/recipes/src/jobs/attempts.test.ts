@@ -256,7 +256,7 @@ test('with three processes a tick takes the lock once, writes less than 1,200 by
   const bytes = events.values.reduce((sum, { kv }) => sum + kv.key.length + kv.valueBytes.length, 0);
   expect(events.values.filter(({ key, type }) => type === 'put' && key.includes('/queue/'))).toHaveLength(10);
   expect(bytes / 10).toBeLessThan(1_200);
-  expect((await c.run(client.list(prefix('conclave/schedule/jobs/job/scheduled/')))).count).toBe(20);
+  expect((await c.run(client.list(prefix('conclave/schedule/jobs/job/runs/')))).count).toBe(20);
 });
 
 test('with lazy, a schedule starts at once while the store is away, and runs when it is back', async () => {

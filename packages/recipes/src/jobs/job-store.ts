@@ -20,7 +20,7 @@ import type { Problem } from '../core/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
 import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';
-import { type JobDefinition, keyOfRun, type StoredJob, storedJob } from './stored-job.ts';
+import { type JobDefinition, type StoredJob, slotsOf, storedJob } from './stored-job.ts';
 import type { Timetable } from './timetable.ts';
 
 export interface JobStoreInit {
@@ -124,7 +124,7 @@ export class JobStore {
       const requestKey = keys.requests + (request.dueAt ?? 'now');
       return this.#write(write, { conditions: [unchanged(job, requestKey)], more: [del(requestKey)] }, options);
     }
-    const conditions = [unchanged(job, run.request === null ? keys.record : keyOfRun(keys, run))];
+    const conditions = [unchanged(job, run.request === null ? keys.record : keys.manual + run.request.revision)];
     if (run.request === null && this.limitedBy === undefined) conditions.push(key(keys.pause).missing());
     return this.#write(write, { conditions, more: this.#definitionWrites(job) }, options);
   }
@@ -152,7 +152,7 @@ export class JobStore {
     const { keys } = this.#init;
     const base = [list(keys.record), list(prefix(`${keys.queue}/`), { sort: { by: 'createRevision' }, limit: 1 })];
     if (isLimited) return base;
-    const newest = { sort: { by: 'createRevision', order: 'descend' }, limit: 1 } as const;
+    const newest = { sort: { by: 'modRevision', order: 'descend' }, limit: 1 } as const;
     const details = isFull
       ? [list(prefix(keys.details))]
       : [list(keys.definition), list(prefix(keys.scheduled), newest), list(prefix(keys.manual), newest)];
@@ -214,23 +214,25 @@ export class JobStore {
   /** Returns the values that record a run. The first one always contains the run. */
   #values(job: StoredJob, run: JobRun): Map<string, string> {
     const { keys, timetable } = this.#init;
-    const entry = (one: JobRun): [string, string] => [keyOfRun(keys, one), JSON.stringify(storedRun(one))];
-    if (run.request !== null) return new Map([entry(run)]);
+    if (run.request !== null) return new Map([[keys.manual + run.request.revision, JSON.stringify(storedRun(run))]]);
     const record: RunRecord = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
     if (this.limitedBy !== undefined) return new Map([[keys.record, writeRecord(record)]]);
-    const others = job.withoutKey.filter(({ dueAt }) => dueAt !== run.dueAt).slice(0, runsMax - 1);
+    const kept = [run, ...job.scheduled.filter(({ dueAt }) => dueAt !== run.dueAt)].slice(0, runsMax);
+    const free = slotsOf(keys).filter((slot) => !kept.some(({ dueAt }) => job.slots.get(dueAt) === slot));
+    const [own, ...others] = kept
+      .filter((one) => one === run || job.withoutKey.includes(one))
+      .map((one) => [job.slots.get(one.dueAt) ?? (free.shift() as string), JSON.stringify(storedRun(one))] as const);
     // The record alone counts the first attempt, which saves a write with each tick.
-    if (run.result === 'running' && run.attempt === 1)
-      return new Map([[keys.record, writeRecord({ ...record, runs: [run] })], ...others.map(entry)]);
-    return new Map([entry(run), [keys.record, writeRecord({ ...record, runs: [briefRun(run)] })], ...others.map(entry)]);
+    if (run.result === 'running' && run.attempt === 1) return new Map([[keys.record, writeRecord({ ...record, runs: [run] })], ...others]);
+    return new Map([own as [string, string], [keys.record, writeRecord({ ...record, runs: [briefRun(run)] })], ...others]);
   }
 
-  /** Returns the keys of the runs that are too old once `run` is added, and the invalid ones. */
+  /** Returns the keys of the manual runs that are too old once `run` is added, and the invalid ones. */
   #surplus(job: StoredJob, run: JobRun): string[] {
-    const { keys } = this.#init;
-    const [start, runs] = run.request === null ? [keys.scheduled, job.scheduled] : [keys.manual, job.manual];
-    const kept = new Set([...new Set([run, ...runs].map((one) => keyOfRun(keys, one)))].slice(0, runsMax));
-    return [...job.kvs.keys()].filter((name) => name.startsWith(start) && !kept.has(name)).slice(0, 2 * runsMax);
+    const { manual } = this.#init.keys;
+    if (run.request === null) return [];
+    const kept = [...new Set([run, ...job.manual].map(({ request }) => manual + request?.revision))].slice(0, runsMax);
+    return [...job.kvs.keys()].filter((name) => name.startsWith(manual) && !kept.includes(name)).slice(0, runsMax);
   }
 }
 

@@ -15,7 +15,7 @@ export interface JobKeys {
   /** Prefix of the three following. */
   readonly details: string;
   readonly definition: string;
-  /** Prefix of the scheduled runs, by their time. */
+  /** Prefix of the scheduled runs. A new one takes the number of the oldest, because a deletion would add to the history. */
   readonly scheduled: string;
   /** Prefix of the manual runs, by the revision of their request. */
   readonly manual: string;
@@ -38,7 +38,7 @@ export function keysOf(name: string): JobKeys {
     queue: `${scheduleRoot}queue/${part}`,
     details,
     definition: `${details}definition`,
-    scheduled: `${details}scheduled/`,
+    scheduled: `${details}runs/`,
     manual: `${details}manual/`,
     control,
     pause: `${control}pause`,

@@ -244,7 +244,7 @@ describe('in virtual time', () => {
       token: `${100 + minutes}`,
       startedAt: at(minutes),
       endedAt: at(minutes),
-      error: 'x',
+      error: 'x'.repeat(30_000),
     });
     const runs = Array.from({ length: 20 }, (_, index) => run(-index));
     await c.run(operator.put('conclave/schedule/runs/job', JSON.stringify({ format: 1, since: at(-50), runs })));
@@ -265,7 +265,7 @@ describe('in virtual time', () => {
       [
         `runs/other${index}`,
         `jobs/other${index}/definition`,
-        `jobs/job/scheduled/${index}`,
+        `jobs/job/runs/${index}`,
         `jobs/job/manual/${index}`,
         `control/job/run/x${index}`,
       ]

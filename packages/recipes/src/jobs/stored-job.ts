@@ -1,5 +1,6 @@
 import { isConclaveError, type KeyValue } from '@conclave/sdk';
 import { timeIn } from '../core/identity.ts';
+import { parseJson } from '../core/json-text.ts';
 import { type Problem, parseRecord } from '../core/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { type JobOrder, type JobRequest, type JobRun, orderIn, readRun, requiredTime, runsMax } from './run.ts';
@@ -38,6 +39,8 @@ export interface StoredJob {
   readonly definition: JobDefinition | undefined;
   /** Newest first. */
   readonly scheduled: readonly JobRun[];
+  /** Keys of the scheduled runs that have one, by their `dueAt`. */
+  readonly slots: ReadonlyMap<string, string>;
   /** Runs of `scheduled` that only the record has. */
   readonly withoutKey: readonly JobRun[];
   /** Newest first. */
@@ -66,22 +69,14 @@ export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Pro
   };
   const oldestFirst = (start: string): KeyValue[] =>
     all.filter(({ key }) => key.startsWith(start)).sort((one, other) => Number(one.createRevision - other.createRevision));
-  const runsUnder = (start: string): JobRun[] =>
+  const runsUnder = (start: string): KeyedRun[] =>
     oldestFirst(start)
-      .reverse()
-      .flatMap(({ key }) => parse(key, (json) => runAt(key, keys, json)) ?? []);
+      .flatMap(({ key, modRevision }) => parse(key, (json) => ({ key, modRevision, run: runAt(key, keys, json) })) ?? [])
+      .sort(newestFirst);
 
-  let formatError: unknown;
-  const record = parse(keys.record, (json) => {
-    try {
-      return readRecord(json, keys.record);
-    } catch (error) {
-      if (isConclaveError(error)) formatError = error;
-      throw error;
-    }
-  });
+  const { record, formatError } = recordIn(kvs.get(keys.record), problems);
   const manual = runsUnder(keys.manual);
-  const manualRevision = manual[0] && kvs.get(keyOfRun(keys, manual[0]))?.modRevision;
+  const scheduled = runsUnder(keys.scheduled);
   const resumedAt = parse(keys.resumed, orderIn)?.at ?? undefined;
   const requests = oldestFirst(keys.requests).flatMap(({ key, modRevision }): WaitingRequest[] => {
     const id = key.slice(keys.requests.length);
@@ -99,9 +94,9 @@ export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Pro
     record,
     formatError,
     definition: parse(keys.definition, readDefinition),
-    ...scheduledRuns(record, runsUnder(keys.scheduled)),
-    manual,
-    isManualLast: (manualRevision ?? 0n) > (kvs.get(keys.record)?.modRevision ?? 0n),
+    ...scheduledRuns(record, scheduled),
+    manual: manual.map(({ run }) => run),
+    isManualLast: (manual[0]?.modRevision ?? 0n) > (kvs.get(keys.record)?.modRevision ?? 0n),
     // Any value pauses the job.
     pause: kvs.has(keys.pause) ? orderIn(parse(keys.pause, Object)) : undefined,
     resumedAt: resumedAt === undefined ? undefined : Date.parse(resumedAt),
@@ -110,22 +105,47 @@ export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Pro
   };
 }
 
-export function keyOfRun(keys: JobKeys, { request, dueAt }: JobRun): string {
-  return request === null ? keys.scheduled + dueAt : keys.manual + request.revision;
+/** Parses the record at any size. The first release did not cut errors, and a record that is passed over would repeat a run. */
+function recordIn(kv: KeyValue | undefined, problems: Problem[]): Pick<StoredJob, 'record' | 'formatError'> {
+  try {
+    return { record: kv && readRecord(parseJson(kv.value), kv.key), formatError: undefined };
+  } catch (error) {
+    const formatError = isConclaveError(error) ? error : undefined;
+    const fault = error instanceof SyntaxError ? 'the value is not JSON' : (error as Error).message;
+    problems.push({ code: 'invalid-value', key: kv?.key ?? '', message: formatError?.message ?? `${fault}: correct or delete the key` });
+    return { record: undefined, formatError };
+  }
+}
+
+interface KeyedRun extends Pick<KeyValue, 'key' | 'modRevision'> {
+  readonly run: JobRun;
+}
+
+/** Runs that were moved out of the record together have the same revision. */
+function newestFirst(one: KeyedRun, other: KeyedRun): number {
+  const later = other.modRevision - one.modRevision || BigInt(other.run.token) - BigInt(one.run.token);
+  return Number(later) || Date.parse(other.run.dueAt) - Date.parse(one.run.dueAt);
+}
+
+/** Returns all keys that scheduled runs can have. */
+export function slotsOf(keys: JobKeys): string[] {
+  return Array.from({ length: runsMax }, (_, number) => keys.scheduled + number);
 }
 
 function runAt(key: string, keys: JobKeys, json: unknown): JobRun {
   const run = readRun(json);
-  if (keyOfRun(keys, run) !== key) throw new TypeError('the run belongs under another key');
+  const isInPlace = run.request === null ? slotsOf(keys).includes(key) : key === keys.manual + run.request.revision;
+  if (!isInPlace) throw new TypeError('the run belongs under another key');
   return run;
 }
 
 /** Joins the runs of the record with those that have keys. The record decides, because earlier releases write nothing else. */
-function scheduledRuns(record: RunRecord | undefined, keyed: readonly JobRun[]): Pick<StoredJob, 'scheduled' | 'withoutKey'> {
+function scheduledRuns(record: RunRecord | undefined, keyed: readonly KeyedRun[]): Pick<StoredJob, 'scheduled' | 'slots' | 'withoutKey'> {
+  const slots = new Map(keyed.map(({ key, run }) => [run.dueAt, key]));
   const withoutKey: JobRun[] = [];
   // Deleting the record forgets all runs.
-  if (record === undefined) return { scheduled: [], withoutKey };
-  const others = new Map(keyed.map((run) => [run.dueAt, run]));
+  if (record === undefined) return { scheduled: [], slots, withoutKey };
+  const others = new Map(keyed.map(({ run }) => [run.dueAt, run]));
   const recorded = record.runs.map((run) => {
     const detailed = others.get(run.dueAt);
     others.delete(run.dueAt);
@@ -135,7 +155,7 @@ function scheduledRuns(record: RunRecord | undefined, keyed: readonly JobRun[]):
     withoutKey.push(taken);
     return taken;
   });
-  return { scheduled: [...recorded, ...others.values()], withoutKey };
+  return { scheduled: [...recorded, ...others.values()], slots, withoutKey };
 }
 
 function countsAfter({ attempt, failures, handovers, earlierAttempts }: JobRun): Partial<JobRun> {
