@@ -4,6 +4,8 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, type Metrics, prefix, put, type WatchEvent } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
+import { spans } from '@conclave/sdk/opentelemetry';
+import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 
 /** Virtual time begins here. */
@@ -224,6 +226,22 @@ test('being overdue is a state and a metric in every process, until the run that
   ]);
   expect(states.values.map(({ isOverdue }) => isOverdue)).toContain(true);
   expect(jobs[1]?.state).toEqual({ isSynced: true, issues: [], pause: null, isRunning: false, isOverdue: false, isFailing: false });
+});
+
+test('each attempt of a schedule and of once() is a span', async () => {
+  const exporter = new InMemorySpanExporter();
+  const tracer = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).getTracer('test');
+  const client = await c.client({ middleware: [spans({ tracer })] });
+  await c.run(once(client, 'import', () => undefined));
+  await c.run(schedule(client, 'job', '1 * * * * *', { retries: 1 }, (_, __, { attempt }) => attempt > 1 || fail()));
+  await advanceTo(65);
+  const runs = exporter.getFinishedSpans().filter(({ name }) => name === 'job run');
+  const shown = runs.map(({ attributes }) => [attributes['conclave.name'], attributes['conclave.job.attempt'], 'error.type' in attributes]);
+  expect(shown.slice(0, 3)).toEqual([
+    ['import', undefined, false],
+    ['job', 1, true],
+    ['job', 2, false],
+  ]);
 });
 
 describe('close()', () => {

@@ -96,9 +96,12 @@ export class FleetRunner implements Runner {
   }
 
   async runs(): Promise<readonly JobRun[]> {
-    // Only the start finds out which keys the user may read.
-    if (!this.#isOpen) await this.#store.open({}).catch(() => undefined);
-    return runsOf(await this.#store.readFully());
+    const reading = await this.#store.readFully().catch(async (error: unknown) => {
+      // The start has not yet found out which keys the user may read.
+      if (this.#isOpen || !isConclaveError(error, 'permission-denied')) throw error;
+      return await this.#store.open({});
+    });
+    return runsOf(reading);
   }
 
   async control(command: Command, options: ChangeOptions): Promise<bigint> {

@@ -29,7 +29,8 @@ export class LocalJob {
   readonly stopping: AbortController = new AbortController();
   readonly #body: ScheduleBody;
   /** Enabled only during an attempt, because it slows down all promises. */
-  readonly #inBody = new AsyncLocalStorage<true>();
+  readonly #inBody = new AsyncLocalStorage<JobRun>();
+  #current: JobRun | undefined;
 
   constructor({ client, name, pattern, timetable, settings, body }: JobInit) {
     this.client = client;
@@ -42,7 +43,7 @@ export class LocalJob {
 
   /** Whether the calling code was started by the running body. */
   get isCalledByBody(): boolean {
-    return this.#inBody.getStore() === true;
+    return this.#current !== undefined && this.#inBody.getStore() === this.#current;
   }
 
   /** Returns the run with an attempt that starts now. */
@@ -58,10 +59,12 @@ export class LocalJob {
     const { log } = client.runtime;
     const info = { attempt: begun.attempt, isManual: begun.request !== null };
     const attributes = { 'conclave.job.due_at': begun.dueAt, 'conclave.job.attempt': begun.attempt };
+    this.#current = begun;
     const { result, failure } = await attempt(
       { client, name, held, attributes, timeLimitMs: settings.timeLimitMs, stop: this.stopping.signal },
-      (own) => this.#inBody.run(true, this.#body, own, new Date(begun.dueAt), info),
+      (own) => this.#inBody.run(begun, this.#body, own, new Date(begun.dueAt), info),
     );
+    this.#current = undefined;
     this.#inBody.disable();
     const run = afterAttempt(
       begun,

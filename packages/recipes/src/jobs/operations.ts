@@ -33,12 +33,22 @@ const namesMax = 10_000;
  * ```ts
  * import { operations } from '@conclave/recipes/operations';
  *
- * await using _nightly = await schedule(client, 'nightly', '0 3 * * *', () => console.log('closing the books'));
+ * const nightly = await schedule(client, 'nightly', '0 3 * * *', () => console.log('closing the books'));
  * const ops = operations(client, { by: 'ada' });
  * for (const { name, nextAt, isOverdue, runs } of (await ops.jobs.list()).jobs) console.log(name, nextAt, isOverdue, runs[0]?.result);
  * await ops.jobs.pause('nightly', { reason: 'the database is moving' });
  * await ops.jobs.run('nightly', { dueAt: '2026-01-31T03:00:00Z' });
  * await ops.jobs.resume('nightly');
+ * console.log((await ops.jobs.get('nightly')).job.requests);
+ * ops.jobs.watch().subscribe(({ jobs }) => console.log(jobs.length)).unsubscribe();
+ * ops.jobs.watchJob('nightly').subscribe(({ job }) => console.log(job?.running)).unsubscribe();
+ * await nightly.close();
+ * await ops.jobs.remove('nightly');
+ *
+ * await once(client, 'import', () => console.log('importing'));
+ * for (const { name, state, process } of (await ops.jobs.listOnce()).runs) console.log(name, state, process?.host);
+ * ops.jobs.watchOnce().subscribe(({ runs }) => console.log(runs.length)).unsubscribe();
+ * await ops.jobs.forgetOnce('import');
  * ```
  */
 export class JobOperations {
@@ -173,7 +183,7 @@ export class JobOperations {
     if (keys.size === 0) throw await this.#unknown(name, recordRoot, options);
     const revision = await control(client, name, command, options);
     if (!keys.has(definition) && action !== 'resume') {
-      const message = `the job "${name}" has no process that follows pauses and requests, so this one waits: update its processes, and check their permissions`;
+      const message = `the job "${name}" has no process that follows pauses and requests: update its processes, and check their permissions`;
       client.runtime.log.warn({ code: 'CONCLAVE_JOB_LIMITED', schedule: name }, message);
     }
     return { revision: `${revision}` };

@@ -38,7 +38,7 @@ export class Planner {
   /** Number of runs in a row before which a time was skipped. */
   #skips = 0;
   /** End of the last pause as it is stored, and no later than this process learnt of it, because its author's clock may be ahead. */
-  #resumed: { readonly stored: number | undefined; readonly at: number } | undefined;
+  #resumed: { readonly stored: number | undefined; readonly at: number } = { stored: undefined, at: 0 };
   /** A record that is ahead of the clock, and whether it has stayed unchanged for a whole period. */
   #ahead: { readonly newest: string; hasStood: boolean; readonly cancel: () => void } | undefined;
 
@@ -120,10 +120,10 @@ export class Planner {
   }
 
   #notePause({ pause, resumedAt }: StoredJob): void {
-    if (this.#resumed === undefined || this.#resumed.stored !== resumedAt)
-      this.#resumed = { stored: resumedAt, at: Math.min(resumedAt ?? 0, this.#lookedAt) };
+    const known = this.#resumed.stored === resumedAt ? this.#resumed.at : (resumedAt ?? 0);
+    this.#resumed = { stored: resumedAt, at: Math.min(known, this.#lookedAt) };
     const pausedTo = pause === undefined ? this.#resumed.at : this.#lookedAt;
-    this.#accountedTo = Math.max(this.#accountedTo, Math.min(pausedTo, this.#lookedAt));
+    this.#accountedTo = Math.max(this.#accountedTo, pausedTo);
     if (this.#job.settings.missed === 'skip' && this.#due !== undefined && this.#due <= pausedTo) this.#settled = this.#due;
   }
 
