@@ -2,9 +2,9 @@
 import { type Lock, once, type RunInfo, type Schedule, type ScheduleOptions, type ScheduleState, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, type Metrics, prefix, put, type WatchEvent } from '@conclave/sdk';
+import { spans } from '@conclave/sdk/opentelemetry';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
-import { spans } from '@conclave/sdk/opentelemetry';
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 
