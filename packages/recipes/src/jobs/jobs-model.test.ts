@@ -77,7 +77,8 @@ test.each(Array.from({ length: repetitions(2, 60) }, (_, seed) => seed))(
     };
 
     const play = async (): Promise<void> => {
-      const { jobs } = operations(await c.client({ log: false, deadlineMs: 60_000 }));
+      const operator = await c.client({ log: false, deadlineMs: 60_000 });
+      const { jobs } = operations(operator);
       await join();
       const first = Math.floor(now() / everyMs + 1) * everyMs;
       const resume = async (): Promise<void> => {
@@ -104,7 +105,7 @@ test.each(Array.from({ length: repetitions(2, 60) }, (_, seed) => seed))(
         if (act === 'crash') crash(client);
         else if (act === 'close') void job.close({ abort: true }).then(() => members.delete(client));
         else if (act === 'disconnect') c.disconnect(client);
-        else if (act === 'leader') await (size === 1 ? c.compact() : c.moveLeader());
+        else if (act === 'leader') await (size === 1 ? operator.put('step', `${step}`).then(() => c.compact()) : c.moveLeader());
         else if (act === 'resume') await resume();
         else if (act === 'isolate') {
           c.isolate(client);
