@@ -1,3 +1,4 @@
+import { types } from 'node:util';
 import { ConclaveError, KnownOptions, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
 import { compareAndSwap } from '../core/compare-and-swap.ts';
@@ -24,7 +25,7 @@ const requestsMax = 100;
 
 /** Validates the options of a change. @param by - default author */
 export function commandOf(action: Command['action'], options: RunOptions, by?: string): Command {
-  if (typeof options !== 'object' || options === null || options instanceof Date)
+  if (typeof options !== 'object' || options === null || types.isDate(options))
     throw invalidArgument(`${action} takes an object of options, such as { ${action === 'run' ? 'dueAt' : 'reason'}: … }`);
   rejectUnknownOptions(action === 'run' ? runOptions : changeOptions, options);
   const authorship = authorshipIn(options, by);
@@ -35,7 +36,7 @@ function dueAtOf(given: Date | string | undefined): string | null {
   if (given === undefined) return null;
   // Text without an offset would depend on the time zone of the machine, and `Date` turns the 30th of February into a day of March.
   const day = typeof given === 'string' ? /^(\d{4}-\d\d-\d\d)T[\d:.]+(?:Z|[+-]\d\d:\d\d)$/.exec(given)?.[1] : undefined;
-  const isTime = day === undefined ? given instanceof Date : new Date(day).toJSON()?.startsWith(day);
+  const isTime = day === undefined ? types.isDate(given) : new Date(day).toJSON()?.startsWith(day);
   const dueAt = isTime ? new Date(given).toJSON() : null;
   if (dueAt === null)
     throw invalidArgument(`dueAt must be a Date, or text with an offset such as 2030-01-31T03:00:00Z, not ${String(given)}`);

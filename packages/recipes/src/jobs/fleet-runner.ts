@@ -44,7 +44,7 @@ export class FleetRunner implements Runner {
   #isStale = false;
   /** Counts the changes that this process has made. A read that began before one of them is out of date. */
   #ownChanges = 0;
-  #reading: Promise<void> | undefined;
+  #isReading = false;
   #working: Promise<void> | undefined;
   #stopWatching: (() => void) | undefined;
   #cancelCheck: (() => void) | undefined;
@@ -154,10 +154,12 @@ export class FleetRunner implements Runner {
     const readAll = async (): Promise<void> => {
       do await this.#retry(read);
       while (this.#isStale && !signal.aborted);
-      this.#reading = undefined;
+      this.#isReading = false;
     };
     this.#isStale = true;
-    this.#reading ??= readAll();
+    if (this.#isReading) return;
+    this.#isReading = true;
+    void readAll();
   }
 
   #take(reading: Reading): void {

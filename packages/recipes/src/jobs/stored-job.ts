@@ -35,7 +35,7 @@ export interface StoredJob {
   /** Undefined if it is missing or invalid. */
   readonly record: RunRecord | undefined;
   /** Set if the record has the format of a later release. */
-  readonly formatError: unknown;
+  readonly formatError: Error | undefined;
   readonly definition: JobDefinition | undefined;
   /** Newest first. */
   readonly scheduled: readonly JobRun[];
@@ -111,7 +111,7 @@ function recordIn(kv: KeyValue | undefined, problems: Problem[]): Pick<StoredJob
     return { record: kv && readRecord(parseJson(kv.value), kv.key), formatError: undefined };
   } catch (error) {
     const formatError = isConclaveError(error) ? error : undefined;
-    const fault = error instanceof SyntaxError ? 'the value is not JSON' : (error as Error).message;
+    const fault = (error as Error).name === 'SyntaxError' ? 'the value is not JSON' : (error as Error).message;
     problems.push({ code: 'invalid-value', key: kv?.key ?? '', message: formatError?.message ?? `${fault}: correct or delete the key` });
     return { record: undefined, formatError };
   }
