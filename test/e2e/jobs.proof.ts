@@ -126,9 +126,11 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
     const sizeAfter = async (count: number): Promise<readonly [bytes: number, ticks: number]> => {
       const goal = ticks + count * jobs;
       await eventually(`${count} runs of each job`, () => ticks >= goal, 600_000);
+      // A run in progress is counted, but has not written its end.
+      await eventually('no run is in progress', async () => (await first.list(prefix('conclave/schedule/queue/'))).count === 0, 600_000);
       return [(await first.maintenance.at(server.address).status()).dbSizeInUseBytes, ticks];
     };
-    const [before, after] = [await sizeAfter(3), await sizeAfter(proofSize(15, 100))];
+    const [before, after] = [await sizeAfter(3), await sizeAfter(proofSize(25, 100))];
     const bytes = Math.round((after[0] - before[0]) / (after[1] - before[1]));
     console.log(`${name}: ${bytes} bytes for each tick`);
     expect(bytes).toBeGreaterThan(0);
