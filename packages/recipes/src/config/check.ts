@@ -3,7 +3,7 @@ import type { Writes } from '../core/key-store.ts';
 import type { Listing, Problem } from '../core/listing.ts';
 import { changed } from './decisions.ts';
 import { type JsonSchema, unknownName } from './json-schema.ts';
-import { namesOf, type Place, type Stored, textOf } from './layout.ts';
+import { namesOf, type Place, prefixBelow, type Stored, textOf } from './layout.ts';
 import { type LocalValue, type ReportedVersion, reportsIn, type ServiceReport, type SettingIssue } from './report.ts';
 import { areRelated, decisive, partsOf, type Setting } from './setting.ts';
 import { StoredLayers } from './stored-layers.ts';
@@ -26,6 +26,8 @@ export interface SettingsCheck extends Listing {
   readonly isValid: boolean;
   /** True if the change was checked against every known service that it affects, and a schema has its path. */
   readonly isChecked: boolean;
+  /** Reason why `isChecked` is false; otherwise null. */
+  readonly whyUnchecked: string | null;
   /** Issues of all services. */
   readonly issues: readonly SettingIssue[];
   readonly services: readonly CheckedService[];
@@ -73,6 +75,8 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
     const own = names.slice(0, 2) as [string, string];
     if (!reports.has(JSON.stringify(own))) reports.set(JSON.stringify(own), { names: own, versions: [], processes: [] });
   }
+  const denied = problems.filter(({ code }) => code === 'permission-denied').map(({ key }) => key);
+  const denial = denied.length === 0 ? undefined : `the user lacks read permission for ${denied.join(', ')}`;
   const [services, schemas]: [CheckedService[], JsonSchema[]] = [[], []];
   for (const report of reports.values()) {
     const { names, versions } = report;
@@ -81,7 +85,8 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
         void services.push({ environment: names[0], service: names[1], version, result, issues });
       const reported = versions.find((one) => one.version === version);
       if (!reported?.schema) {
-        add('unchecked', [{ path: '', reason: 'the service has reported no JSON Schema' }]);
+        const isHidden = reported === undefined && denied.some((key) => prefixBelow('schema', names).startsWith(key));
+        add('unchecked', [{ path: '', reason: (isHidden && denial) || 'the service has reported no JSON Schema' }]);
         continue;
       }
       const found = await newIssues(comparison, reported.schema, variants);
@@ -94,19 +99,21 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
       }
     }
   }
-  const isComplete =
-    services.length > 0 &&
-    services.every(({ result }) => result !== 'unchecked') &&
-    !problems.some(({ code }) => code === 'permission-denied');
+  const unchecked = services.find(({ result }) => result === 'unchecked');
+  const gap =
+    denial ??
+    (unchecked && `${unchecked.service} in ${unchecked.environment}: ${unchecked.issues[0]?.reason}`) ??
+    (services.length === 0 ? 'no service that reads the layer has reported' : undefined);
   const written = after.upTo(place.names).filter(({ key = '' }) => writes.has(key));
   const unknown = schemas.length === 0 || proposal.isRestoring ? [] : unknownPaths(written, schemas);
   // Services that do not report may have the path.
-  const misspelt = unknown.filter(({ meant }) => meant !== undefined || (isComplete && place.names.length >= 2));
+  const misspelt = unknown.filter(({ meant }) => meant !== undefined || (gap === undefined && place.names.length >= 2));
   const issues = [
     ...misspelt.map(({ path, reason }) => ({ path, reason })),
     ...services.flatMap((one) => (one.result === 'invalid' ? one.issues : [])),
   ];
-  return { isValid: issues.length === 0, isChecked: isComplete && unknown.length === misspelt.length, issues: distinct(issues), services };
+  const whyUnchecked = gap ?? (unknown.length === misspelt.length ? null : 'no reported schema has the path');
+  return { isValid: issues.length === 0, isChecked: whyUnchecked === null, whyUnchecked, issues: distinct(issues), services };
 }
 
 export function unusable({ key }: ReportedVersion, reason: string): Problem {

@@ -33,7 +33,7 @@ export async function readConfigFile(path: string, variables?: Variables): Promi
  * Returns the variables of the process, and those of `.env` files that the process does not have. Later files override earlier
  * ones. Skips a missing file, because it usually exists only in development.
  */
-export async function readVariables(paths: readonly string[]): Promise<Variables> {
+export async function readVariables(paths: readonly string[], warn: (message: string) => void): Promise<Variables> {
   const fromFiles = new Map<string, string>();
   for (const path of paths) {
     const text = await readText(path, '');
@@ -44,8 +44,29 @@ export async function readVariables(paths: readonly string[]): Promise<Variables
       assertClosed({ path, text, name, value });
       fromFiles.set(name, value);
     }
+    const dropped = droppedLines(text, parse).slice(0, 10);
+    if (dropped.length > 0) warn(`${path} sets no variable in line ${dropped.join(', ')}: write NAME=value, or begin a comment with #`);
   }
   return (name) => (Object.hasOwn(process.env, name) ? process.env[name] : fromFiles.get(name));
+}
+
+/** Returns the numbers of the lines that the parser skips, apart from comments and empty lines. */
+function droppedLines(text: string, parse: (text: string) => Record<string, string>): readonly number[] {
+  const lines = text.split(/\r\n?|\n/);
+  const dropped: number[] = [];
+  for (let at = 0; at < lines.length; at++) {
+    const line = lines[at] ?? '';
+    if (/^\s*(?:#|$)/.test(line)) continue;
+    const [name, value] = Object.entries(parse(line))[0] ?? [];
+    if (name === undefined) dropped.push(at + 1);
+    const quote = /^[^=:]*[=:]\s*(["'`])/.exec(line)?.[1];
+    if (name === undefined || quote === undefined) continue;
+    // A value continues up to the next quote, if the parser reads it differently together with those lines.
+    let end = at + 1;
+    while (end < lines.length && !lines[end]?.replaceAll(`\\${quote}`, '').includes(quote)) end++;
+    if (parse(lines.slice(at, end + 1).join('\n'))[name] !== value) at = end;
+  }
+  return dropped;
 }
 
 /** Rejects a value whose opening quote the parser has taken as a part of it. */

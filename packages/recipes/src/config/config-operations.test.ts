@@ -266,6 +266,91 @@ onEveryTarget('the operations on settings', (target) => {
     await expect(ops.changes.undo(undone.revision)).rejects.toMatchObject({ code: 'compacted' });
   });
 
+  test('hide secrets by their names, by the reports of other environments, and by the option secret', async () => {
+    const settings = await open({ schema: z.any(), secret: ['sign'] });
+    const prod = { service: 'cart', environment: 'prod' };
+    await ops.config.set('cart', 'password', 'hunter2');
+    await settings.set('apiKey', 'hunter2', { layer: 'service' });
+    await store.put(`${cart}/db.passwd`, 'hunter2');
+    await ops.config.set(prod, 'sign', 'hunter2');
+    await ops.config.set({ layer: 'environment', environment: 'prod' }, 'sign', 'hunter2');
+    await ops.config.set({ service: 'mail', instance: 'a' }, 'smtp.login', 'hunter2', { secret: true });
+    await ops.config.unset({ service: 'mail', instance: 'a' }, 'smtp');
+    await ops.config.set({ service: 'mail', environment: 'prod' }, 'smtp', { login: 'hunter2' });
+    await ops.config.set({ layer: 'shared' }, 'seed', 'hunter2', { secret: true });
+    await ops.config.set('mail', 'seed', 'hunter2');
+    await ops.config.set('mail', 'sign', 'Yours, Ada');
+    const targets = ['cart', prod, 'mail', { service: 'mail', environment: 'prod' }];
+    const answers = await Promise.all(targets.flatMap((one) => [ops.config.get(one), ops.config.history(one)]));
+    const journal = await textBelow('conclave/journal/');
+    expect(JSON.stringify([answers, await ops.changes.list(), journal])).not.toContain('hunter2');
+    expect([journal.includes('Yours, Ada'), journal.includes('/secret/')]).toEqual([true, false]);
+    expect(await settings.history(3)).toMatchObject([{ path: 'seed' }, { value: 'hunter2' }, { path: 'apiKey', value: 'hunter2' }]);
+  });
+
+  test('refuse a target that is spelt out as the name of a service', async () => {
+    await ops.config.set({ service: 'cart', environment: 'prod' }, 'limit', 1);
+    const meant = {
+      'prod/cart': { environment: 'prod', service: 'cart' },
+      'cart/prod': { environment: 'prod', service: 'cart' },
+      'test/mail/a': { environment: 'test', service: 'mail', instance: 'a' },
+      'service/prod/cart': { subject: 'service/prod/cart' },
+      shared: { subject: 'shared' },
+      prod: { layer: 'environment', environment: 'prod' },
+    };
+    for (const [name, one] of Object.entries(meant))
+      await expect(ops.config.set(name, 'limit', 2)).rejects.toThrow(`did you mean the target ${JSON.stringify(one)}?`);
+    await expect(ops.config.get('prod/cart')).rejects.toMatchObject({ code: 'invalid-argument' });
+    expect((await ops.config.get('team/mail')).settings).toEqual([]);
+    await ops.config.set('team/mail', 'limit', 1, { force: true });
+    await ops.config.set('team/mail', 'limit', 2);
+    expect((await ops.config.list()).services).toMatchObject([{ service: 'team/mail' }, { service: 'cart' }]);
+  });
+
+  test('confirm only a revision that affects the target', async () => {
+    await open();
+    const overwritten = await ops.config.set({ layer: 'shared' }, 'pool.max', 20);
+    await ops.config.set({ layer: 'shared' }, 'pool.max', 30);
+    const [put, deleted] = [await store.put(`${cart}/pool.min`, '2'), await store.delete(`${cart}/pool.min`)];
+    const other = await ops.config.set('mail', 'limit', 1);
+    const refusal = failure('invalid-argument', /changed no setting that affects service\/default\/cart/);
+    await expect(ops.config.wait('cart', { revision: other.revision })).rejects.toMatchObject(refusal);
+    await expect(until(ops.config.watchProgress('cart', { revision: other.revision }), () => true)).rejects.toMatchObject(refusal);
+    const confirm = async (changes: readonly { revision: string | bigint }[]): Promise<void> => {
+      for (const { revision } of changes) expect(await ops.config.wait('cart', { revision })).toMatchObject({ isComplete: true });
+    };
+    await confirm([overwritten, put, deleted, await ops.config.unset('cart', 'http.name')]);
+    await store.compact(deleted.revision);
+    await confirm([overwritten, put, deleted]);
+  });
+
+  test('name the nearest path for a removal, and do nothing for a known one that is not set', async () => {
+    await open();
+    await expect(ops.config.unset('cart', 'http.retires')).rejects.toMatchObject(failure('invalid-argument', /mean "http.retries"/));
+    await expect(ops.config.check({ layer: 'shared' }, 'htpp.name', undefined)).rejects.toThrow('mean "http.name"');
+    await ops.config.set({ layer: 'shared' }, 'limit', 1);
+    await expect(ops.config.unset('mail', 'limti')).rejects.toThrow('mean "limit"');
+    const { revision } = await ops.config.set('cart', 'http.names', 'a', { force: true });
+    expect((await ops.config.wait('cart', { revision })).processes).toMatchObject([
+      { state: 'accepted', issues: [{ path: 'http.names' }] },
+    ]);
+    await ops.config.unset('cart', 'http.name');
+    await ops.config.unset('cart', 'http.retires', { force: true });
+    expect((await ops.config.history('cart')).changes[0]?.revision).toBe(revision);
+    await ops.config.unset('cart', 'http.names');
+    expect(await ops.config.unset('cart', 'http.names')).toMatchObject({ whyUnchecked: 'there was nothing to change' });
+  });
+
+  test('list the keys that have no effect as problems', async () => {
+    const stray = ['services/prod/cart/mode', 'service/prod/mode', 'service/prod/cart/a/b', 'shared', 'secret/cart/a'];
+    const keys = [...stray.map((rest) => `${root}/${rest}`), 'conclave/config/shared/mode'];
+    for (const key of [...keys, 'conclave/config/2/shared/mode']) await store.put(key, '1');
+    await ops.config.set('mail', 'login', 'a', { secret: true });
+    const { problems } = await ops.config.list();
+    expect(problems.map(({ key }) => key)).toEqual(keys.toSorted());
+    expect(problems.find(({ key }) => key === keys[0])?.message).toContain('did you mean "service"');
+  });
+
   test('report damaged keys as problems, and go on', async () => {
     const deep = `${'['.repeat(5_000)}${']'.repeat(5_000)}`;
     const damaged = {
@@ -312,14 +397,22 @@ onEveryTarget('the operations on settings', (target) => {
       await settings.set('pool.max', 20, { layer: 'service', reason: 'sale' });
       expect([settings.why('pool.max'), await settings.history()]).toMatchObject([{ reason: 'sale' }, [{ value: 20, reason: 'sale' }]]);
       const limited = operations(app).config;
-      expect(await limited.set('cart', 'pool.max', 30)).toMatchObject({ isChecked: false });
+      const whyUnchecked = expect.stringMatching(/lacks read permission for .*conclave\/config\/1\/schema\/default\/cart\//);
+      expect(await limited.set('cart', 'pool.max', 30)).toMatchObject({ isChecked: false, whyUnchecked });
+      expect((await limited.check('cart', 'pool.max', 'a')).services).toMatchObject([{ issues: [{ reason: whyUnchecked }] }]);
+      expect((await limited.list()).problems.map(({ key }) => key)).not.toContain('conclave/config/');
       const { settings: shown, problems } = await limited.get('cart');
       expect([shown, new Set(problems.map(({ code }) => code))]).toMatchObject([[{ value: 30 }], new Set(['permission-denied'])]);
       await expect(limited.set('mail', 'limit', 1)).rejects.toMatchObject({ code: 'permission-denied' });
       await using reporting = await config(app, 'cart', { schema, defaults, report: true });
       await eventually('the process warns', () => warnings.codes().includes('CONCLAVE_NOT_REPORTED'));
       expect([reporting.value.pool.max, reporting.state.isReported]).toEqual([30, false]);
-      expect(new Set(warnings.codes())).toEqual(new Set(['CONCLAVE_CHANGE_NOT_RECORDED', 'CONCLAVE_NOT_REPORTED']));
+      expect(new Set(warnings.codes())).toEqual(
+        new Set(['CONCLAVE_CHANGE_NOT_RECORDED', 'CONCLAVE_CHANGE_NOT_CHECKED', 'CONCLAVE_NOT_REPORTED']),
+      );
+      await limited.set('cart', 'http.name', 'hunter2', { secret: true });
+      expect(await limited.why('cart', 'http.name')).toMatchObject({ hidden: 'secret' });
+      await eventually('the operations warn', () => warnings.codes().includes('CONCLAVE_SECRET_NOT_SHARED'));
     } finally {
       await (await as('root')).auth.disable();
     }

@@ -43,8 +43,15 @@ describe('a reference to a variable', () => {
   test('is replaced only on request', async () => {
     vi.stubEnv('CART_HOST', 'db.example');
     const file = saved('a.yaml', 'url: pg://${CART_HOST}/shop\n');
-    expect(await load({ file })).toEqual({ url: 'pg://${CART_HOST}/shop' });
+    using warnings = captureWarnings();
     expect(await load({ file, expand: true })).toEqual({ url: 'pg://db.example/shop' });
+    expect(await load({ file, expand: false })).toEqual({ url: 'pg://${CART_HOST}/shop' });
+    await load({ file: saved('template.yaml', 'greeting: Hello ${cartUser}, $${CART_HOST}\n') });
+    expect(await load({ file })).toEqual({ url: 'pg://${CART_HOST}/shop' });
+    await eventually('the start warns', () => warnings.all.length > 0);
+    expect(warnings.all).toMatchObject([
+      { code: 'CONCLAVE_VARIABLE_IGNORED', message: expect.stringMatching(/a\.yaml .* in url: pass expand/) },
+    ]);
   });
 
   test.each([
@@ -109,6 +116,17 @@ describe('a .env file', () => {
   test('overrides earlier ones, may be missing, and serves references', async () => {
     const envFile = [saved('.env', 'CART_A=1\nCART_B=1'), join(dir, 'missing'), saved('.env.local', 'CART_B=2')];
     expect(await load({ envFile, expand: true, file: saved('a.yaml', 'a: ${CART_A}-${CART_B}') })).toEqual({ a: '1-2' });
+  });
+
+  test('causes a warning with the numbers of the lines that set nothing', async () => {
+    using warnings = captureWarnings();
+    const lines = ['set CART_A=hunter2', 'CART_B="one', 'two \\"', 'three"', '[db]', "CART_C='c'", 'CART_D:hunter2', " # it's", 'CART E=1'];
+    await load({ env, envFile: saved('.env', text) });
+    expect(await load({ env, envFile: saved('.env', lines.join('\r\n')) })).toEqual({ b: 'one\ntwo \\"\nthree', c: 'c' });
+    await eventually('the start warns', () => warnings.all.length > 0);
+    expect(warnings.all).toMatchObject([
+      { code: 'CONCLAVE_VARIABLE_IGNORED', message: expect.stringMatching(/^(?!.*hunter2).*no variable in line 1, 5, 7, 9: write/) },
+    ]);
   });
 
   test('is refused if it is unreadable, has an open quote, or would have no effect', async () => {

@@ -3,10 +3,11 @@ import { nearest } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { type ChangeSource, undoWrites } from '../core/history.ts';
 import type { Authorship } from '../core/journal.ts';
-import { etcdStore, type Writes } from '../core/key-store.ts';
+import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
 import { readableParts, readSurvey } from '../core/listing.ts';
 import { changesOf } from './changes.ts';
 import { checkChange, type Verdict } from './check.ts';
+import { unknownName } from './json-schema.ts';
 import {
   isAuthorKey,
   type Layers,
@@ -19,9 +20,10 @@ import {
   subjectOf,
   textOf,
 } from './layout.ts';
-import { reportPrefixes } from './report.ts';
+import { reportPrefixes, reportsIn } from './report.ts';
 import { readSecrets } from './secrets.ts';
-import { decides, depthMax, isTooDeep } from './setting.ts';
+import { areRelated, decides, depthMax, isTooDeep, partsOf } from './setting.ts';
+import { StoredLayers } from './stored-layers.ts';
 import { toPlace } from './target.ts';
 import { type Plan, replacing, toJson, writeSettings } from './writing.ts';
 
@@ -30,7 +32,9 @@ export interface OperatorEdit extends Authorship {
   readonly place: Place;
   readonly action: string;
   readonly undoes?: bigint | undefined;
-  readonly plan: Plan;
+  /** Path that the change marks as secret. */
+  readonly secret?: readonly string[] | undefined;
+  plan(now: Layers & Snapshot, reports: readonly KeyValue[]): Writes;
   /** False if the values may have been typed by a person. */
   readonly isExact: boolean;
   /** Set to write although the check fails. */
@@ -43,18 +47,24 @@ export interface SettingEdit {
   readonly value: unknown;
   readonly isText: boolean;
   readonly ifRevision: bigint | number | string | undefined;
+  /** Set to accept a path that looks misspelt. */
+  readonly force?: boolean | undefined;
 }
 
 /** Plans to set or remove one setting. Rejects at once what no service could read. */
-export function planOf(place: Place, { path, value, isText, ifRevision }: SettingEdit): (now: Layers) => Writes {
+export function planOf(
+  place: Place,
+  { path, value, isText, ifRevision, force }: SettingEdit,
+): (now: Layers, reports: readonly KeyValue[]) => Writes {
   const layout = new Layout(place.names);
   const key = layout.keyOf(place.layer, namesOf(path));
   if (value === undefined) {
     const plan = replacing(key, undefined, ifRevision);
-    return (now) => {
+    return (now, reports) => {
       const writes = plan(now);
       if ([...writes.keys()].some((one) => now.stored.has(one))) return writes;
-      assertNotSet(now, place, namesOf(path));
+      assertNoPart(now, place, namesOf(path));
+      if (force !== true) assertSpelling(now, reports, place, namesOf(path));
       return new Map();
     };
   }
@@ -68,19 +78,32 @@ export function planOf(place: Place, { path, value, isText, ifRevision }: Settin
   return replacing(key, text, ifRevision);
 }
 
-/** Rejects the removal of a setting that has no key, if it is a part of another one or resembles one. */
-function assertNotSet({ stored }: Layers, place: Place, path: readonly string[]): void {
-  const own = new Layout(place.names).settingsOf(stored).filter(({ layer }) => layer === place.layer);
-  const whole = own.find((setting) => decides(setting, path));
+/** Rejects the removal of a setting that has no key, if it is a part of another one. */
+function assertNoPart({ stored }: Layers, place: Place, path: readonly string[]): void {
+  const whole = new Layout(place.names).settingsOf(stored).find((setting) => setting.layer === place.layer && decides(setting, path));
   if (whole !== undefined)
     throw invalidArgument(`${textOf(path)} is a part of the value of ${textOf(whole.path)}: set that value without it`);
-  const start = prefixBelow(place.layer, place.names);
+}
+
+/** Rejects the removal of a path that neither a schema nor a layer has, if it resembles a known one. */
+function assertSpelling({ stored }: Layers, reports: readonly KeyValue[], place: Place, path: readonly string[]): void {
+  const start = prefixBelow(place.layer, place.names) + textOf(path);
   // The author key of a removed setting remains, so that a repeated call succeeds.
-  if ([...stored.keys()].some((key) => isAuthorKey(key) && key.startsWith(`${start}${textOf(path)}/`))) return;
-  const meant = nearest(
-    textOf(path),
-    own.map((setting) => textOf(setting.path)),
-  );
+  if ([...stored.keys()].some((key) => isAuthorKey(key) && (key.startsWith(`${start}/`) || key.startsWith(`${start}.`)))) return;
+  const versions = reportsIn(reports, []).flatMap((report) => report.versions);
+  const schemas = versions.flatMap(({ schema }) => (schema === null ? [] : [schema]));
+  const unknown = unknownName(schemas, path);
+  // A schema that takes any name in this place does not tell whether the path exists.
+  if (unknown === undefined && unknownName(schemas, path.with(-1, '')) !== undefined) return;
+  const known = [
+    ...new StoredLayers(stored).upTo(place.names).flatMap((setting) => partsOf(setting.value, setting.path).map((part) => part.path)),
+    ...versions.flatMap(({ layers }) => layers.map((one) => namesOf(one.path))),
+  ];
+  if (known.some((one) => one.length >= path.length && areRelated(one, path))) return;
+  const meant =
+    unknown?.meant === undefined
+      ? nearest(textOf(path), new Set(known.map((one) => textOf(one.slice(0, path.length)))))
+      : textOf(path.with(path.indexOf(unknown.name), unknown.meant));
   if (meant !== undefined)
     throw invalidArgument(`${subjectOf(place)} has no setting ${textOf(path)}: did you mean ${JSON.stringify(meant)}?`);
 }
@@ -90,25 +113,34 @@ export async function writeChecked(
   client: Namespace,
   edit: OperatorEdit,
   options: RequestOptions,
-): Promise<{ revision: bigint; isChecked: boolean }> {
+): Promise<{ revision: bigint; whyUnchecked: string | null; isEmpty: boolean }> {
   const { place, isExact, force, undoes } = edit;
   const { runtime } = client;
   const survey = { subject: 'the reports', prefixes: reportPrefixes(place), build: (kvs: readonly KeyValue[]) => ({ kvs }) };
   const [reports, layers] = await Promise.all([readSurvey(client, survey, options), readableParts(client, prefixesAround(place), options)]);
-  let isChecked = false;
+  let whyUnchecked: string | null = null;
+  let isEmpty = false;
   const plan: Plan = async (now) => {
-    const writes = await edit.plan(now);
-    if (writes.size === 0) return writes;
+    const writes = edit.plan(now, reports.kvs);
+    isEmpty = writes.size === 0;
+    if (isEmpty) return writes;
     const proposal = { runtime, place, stored: now.stored, writes, reports: reports.kvs, isExact, isRestoring: undoes !== undefined };
     const verdict = await checkChange(proposal, [...reports.problems, ...layers.problems]);
     if (!verdict.isValid && force !== true) throw refusalOf(verdict, [...writes.keys()].at(-1) ?? '');
-    isChecked = verdict.isChecked && verdict.isValid;
+    whyUnchecked = verdict.isValid ? verdict.whyUnchecked : 'the check has failed, and the option force has overridden it';
     return writes;
   };
   // A layer that the user may not read must fail the change, and not look empty.
   const targets = layers.problems.length === 0 ? layers.targets : [...layers.targets, prefix(prefixBelow(place.layer, place.names))];
   const revision = await writeSettings({ ...edit, store: etcdStore(client), client, runtime, targets, plan }, options);
-  return { revision, isChecked };
+  if (isEmpty) return { revision, whyUnchecked: 'there was nothing to change', isEmpty };
+  const denied = reports.problems.filter(({ code }) => code === 'permission-denied').map(({ key }) => key);
+  if (denied.length > 0 && force !== true)
+    runtime.log.warn(
+      { code: 'CONCLAVE_CHANGE_NOT_CHECKED' },
+      `a change of ${subjectOf(place)} was written without a full check: grant the user read permission for ${denied.join(', ')}`,
+    );
+  return { revision, whyUnchecked, isEmpty };
 }
 
 function refusalOf({ issues, services }: Verdict, key: string): ConclaveError {
@@ -132,7 +164,7 @@ export function settingChanges(prefixes: readonly string[] = prefixesAround(plac
     },
     async undo(client, undo) {
       const { subject, revision: undoes, by, reason } = undo;
-      const plan: Plan = (now) => undoWrites(now, undo);
+      const plan = (now: Snapshot): Writes => undoWrites(now, undo);
       return (await writeChecked(client, { place: toPlace({ subject }), action: 'undo', undoes, by, reason, plan, isExact: false }, undo))
         .revision;
     },

@@ -1,6 +1,6 @@
 import { invalidArgument } from '../core/errors.ts';
 import { textOf } from './layout.ts';
-import { isPlain } from './setting.ts';
+import { isPlain, leavesOf, partsOf } from './setting.ts';
 import { fromVariable, Typed } from './typed.ts';
 
 /** Returns the text of an environment variable, or undefined if it is not set. */
@@ -42,6 +42,14 @@ export function expand(content: unknown, variables: Variables, file: string): { 
   const result = visit(content, []);
   if (faults.size > 0) throw invalidArgument(`${file}: ${[...faults].join('; ')}`);
   return { content: result, expanded };
+}
+
+/** Returns the paths of the values that seem to refer to a variable. A name such as `${user}` is rather a part of a template. */
+export function referringPaths(content: unknown, variables: Variables): readonly string[] {
+  const isVariable = ([, name]: RegExpMatchArray): boolean =>
+    name !== undefined && (name === name.toUpperCase() || variables(name) !== undefined);
+  const refers = (leaf: unknown): boolean => typeof leaf === 'string' && [...leaf.matchAll(reference)].some(isVariable);
+  return partsOf(content, []).flatMap(({ path, value }) => (leavesOf(value).some(refers) ? textOf(path) : []));
 }
 
 /** Keeps the readings as text, number and boolean. */

@@ -18,6 +18,7 @@ import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
 import { readConfigFile, readVariables } from './config-file.ts';
 import { Decisions } from './decisions.ts';
+import { referringPaths } from './expand.ts';
 import { Follower } from './follower.ts';
 import { byKey, type Layers, Layout, namesOf, storedLayers } from './layout.ts';
 import { Reporter } from './reporter.ts';
@@ -50,7 +51,7 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   readonly file?: string | undefined;
   /**
    * Replaces `${NAME}` and `${NAME:-default}` in the values of `file` by environment variables. `$${` stands for `${`. Default:
-   * false.
+   * references stay as they are, with a warning that `false` turns off.
    */
   readonly expand?: boolean | undefined;
   /**
@@ -148,7 +149,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const layout = new Layout(names);
   const namespace = client ?? (await offlineClient());
   const { runtime, context } = namespace;
-  const local = await holdingTime(runtime, localLayers(options));
+  const local = await holdingTime(runtime, localLayers(options, runtime));
   const rules = await Rules.of({
     schema: schema as StandardSchemaV1<unknown, SchemaOutput<Schema>>,
     ...local,
@@ -233,14 +234,22 @@ function assertOptions(options: ConfigOptions): void {
 }
 
 /** Reads the layers that are not in the store. */
-async function localLayers(options: ConfigOptions): Promise<Pick<RulesInit<unknown>, 'below' | 'mounted' | 'variables'>> {
+async function localLayers(
+  options: ConfigOptions,
+  { log }: Namespace['runtime'],
+): Promise<Pick<RulesInit<unknown>, 'below' | 'mounted' | 'variables'>> {
   const { fixed, file, expand, env = {}, envFile = [], secretFiles = {} } = options;
   const defaults = wholeLayer(options.defaults, 'defaults');
   if (fixed !== undefined) return { below: [...defaults, ...wholeLayer(fixed, 'fixed')], mounted: [], variables: [] };
-  const variables = await readVariables([envFile].flat());
+  const warn = (message: string): void => log.warn({ code: 'CONCLAVE_VARIABLE_IGNORED' }, message);
+  const variables = await readVariables([envFile].flat(), warn);
+  const fromFile = file === undefined ? undefined : await readConfigFile(file, expand === true ? variables : undefined);
+  const referring = expand === undefined ? referringPaths(fromFile?.value, variables).slice(0, 10) : [];
+  if (referring.length > 0)
+    warn(`${file} refers to variables in ${referring.join(', ')}: pass expand: true to replace them, or expand: false to keep the text`);
   const files = Object.entries(secretFiles).flatMap(([path, key]) => (key === undefined ? [] : [{ path: namesOf(path), key }]));
   return {
-    below: file === undefined ? defaults : [...defaults, await readConfigFile(file, expand === true ? variables : undefined)],
+    below: fromFile === undefined ? defaults : [...defaults, fromFile],
     mounted: await Promise.all(files.map(readSecretFile)),
     variables: Object.entries(env).map(([key, path]) => {
       const text = variables(key);

@@ -7,9 +7,9 @@ import { followSurvey, type Listing, type Problem, readSurvey, type Survey } fro
 import { type Changed, type ChangeOptions, changeNames, type Operator, requestNames, requestOptions } from '../core/operator.ts';
 import { checkChange, type SettingsCheck } from './check.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
-import { byKey, Layout, locate, namesOf, placeOf, prefixBelow, prefixesAround, root } from './layout.ts';
+import { byKey, Layout, locate, namesOf, placeOf, prefixBelow, prefixesAround, root, subjectOf } from './layout.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
-import { progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
+import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import { reportPrefixes } from './report.ts';
 import { readSecrets } from './secrets.ts';
 import { type ConfiguredServices, directoryOf, directorySurvey, isKnown, mistakeIn, type SettingsTarget, toPlace } from './target.ts';
@@ -31,15 +31,20 @@ export interface SettingUnsetOptions extends ChangeOptions {
   readonly force?: boolean | undefined;
 }
 
-export interface SettingSetOptions extends SettingUnsetOptions, SettingCheckOptions {}
+export interface SettingSetOptions extends SettingUnsetOptions, SettingCheckOptions {
+  /** Marks the path as secret for good, so that the operations and the journal hide this value and later ones. Default: false. */
+  readonly secret?: boolean | undefined;
+}
 
 export interface SettingChanged extends Changed {
   /** True if the schemas of all known services that the change affects have accepted it. */
   readonly isChecked: boolean;
+  /** Reason why `isChecked` is false; otherwise null. */
+  readonly whyUnchecked: string | null;
 }
 
 export interface ProgressOptions {
-  /** Revision of the change. Default: the current content of the layers. */
+  /** Revision of a change that affects the target. Default: the current content of the layers. */
   readonly revision?: bigint | number | string | undefined;
 }
 
@@ -59,6 +64,7 @@ type Options = RevealOptions & SettingSetOptions & ProgressWaitOptions & History
 const editNames = { ...changeNames, ifRevision: true, force: true } as const;
 /** Time for which `wait` at least waits for its first answer. */
 const firstAnswerMs = 2_000;
+const emptyChangesMax = 100;
 
 /**
  * Settings of all services, without their code. A check needs the option `report` of `config`, and so does the progress of a
@@ -86,6 +92,8 @@ const firstAnswerMs = 2_000;
  */
 export class ConfigOperations {
   readonly #operator: Operator;
+  /** Revisions that the latest calls without an effect have returned, each with its subject. `wait` takes them like any other. */
+  #emptyChanges: readonly string[] = [];
 
   /** @internal */
   constructor(operator: Operator) {
@@ -142,7 +150,7 @@ export class ConfigOperations {
     const plan = planOf(place, { path, value, isText, ifRevision: undefined });
     const build = (kvs: readonly KeyValue[], problems: Problem[]) => {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
-      const writes = plan({ revision: 0n, stored });
+      const writes = plan({ revision: 0n, stored }, kvs);
       return checkChange({ runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, isRestoring: false }, problems);
     };
     return await readSurvey(client, this.#survey(target, options, [...prefixesAround(place), ...reportPrefixes(place)], build), options);
@@ -154,7 +162,7 @@ export class ConfigOperations {
    * @throws ConclaveError `invalid-value`, `conflict`, `invalid-argument`, `permission-denied`, …
    */
   async set(target: SettingsTarget, path: string, value: unknown, options: SettingSetOptions = {}): Promise<SettingChanged> {
-    assertOptions('set', options, { ...editNames, isText: true });
+    assertOptions('set', options, { ...editNames, isText: true, secret: true });
     if (value === undefined) throw invalidArgument(`set needs a value for ${String(path)}: to remove the setting, call unset`);
     return await this.#edit(target, path, value, options ?? {});
   }
@@ -184,11 +192,7 @@ export class ConfigOperations {
     assertOptions('progress', options, { revision: true, ...requestNames });
     const progress = await readSurvey(this.#operator.client, this.#progress(target, options ?? {}), options);
     if (progress.revision !== '0' && BigInt(options?.revision ?? 0) > BigInt(progress.revision))
-      throw new ConclaveError({
-        code: 'future-revision',
-        message: `revision ${options.revision} does not exist yet`,
-        outcome: 'not-applied',
-      });
+      throw futureRevision(options.revision ?? 0);
     return progress;
   }
 
@@ -201,7 +205,8 @@ export class ConfigOperations {
   /**
    * Resolves with the progress once no process lags, or when the time is up. `isComplete` tells whether all have accepted.
    *
-   * @throws ConclaveError `cancelled`, `future-revision`, `deadline-exceeded` if the store gives no answer at all, …
+   * @throws ConclaveError `invalid-argument` for a revision that does not affect the target, `cancelled`, `future-revision`,
+   * `deadline-exceeded` if the store gives no answer at all, …
    */
   async wait(target: SettingsTarget, options: ProgressWaitOptions = {}): Promise<SettingsProgress> {
     assertOptions('wait', options, { revision: true, timeoutMs: true, signal: true });
@@ -258,12 +263,22 @@ export class ConfigOperations {
     const { client, by } = this.#operator;
     const { isText = false, ifRevision, force } = options;
     const place = toPlace(target);
-    const plan = planOf(place, { path, value, isText, ifRevision });
-    const edit = { place, plan, force, action: value === undefined ? 'unset' : 'set', isExact: !isText, ...authorshipIn(options, by) };
+    const plan = planOf(place, { path, value, isText, ifRevision, force });
+    const secret = options.secret === true ? namesOf(path) : undefined;
+    const edit = {
+      place,
+      plan,
+      force,
+      secret,
+      action: value === undefined ? 'unset' : 'set',
+      isExact: !isText,
+      ...authorshipIn(options, by),
+    };
     try {
-      if (force !== true) await this.#assertSpelling(target, options, ' If the name is right, pass the option force');
-      const { revision, isChecked } = await writeChecked(client, edit, options);
-      return { revision: `${revision}`, isChecked };
+      if (force !== true) await this.#assertSpelling(target, options, true);
+      const { revision, whyUnchecked, isEmpty } = await writeChecked(client, edit, options);
+      if (isEmpty) this.#emptyChanges = [`${revision} ${subjectOf(place)}`, ...this.#emptyChanges].slice(0, emptyChangesMax);
+      return { revision: `${revision}`, isChecked: whyUnchecked === null, whyUnchecked };
     } catch (error) {
       throw withCaller(error);
     }
@@ -288,7 +303,13 @@ export class ConfigOperations {
   #progress(target: SettingsTarget, options: ProgressOptions & RequestOptions): Survey<Omit<SettingsProgress, keyof Listing>> {
     const place = toPlace(target);
     const change = options.revision === undefined ? undefined : toRevision(options.revision, 'revision');
-    return this.#survey(target, options, progressPrefixes(place), (kvs, problems) => progressOf(kvs, problems, place, change));
+    return this.#survey(target, options, progressPrefixes(place), async (kvs, problems, isFirst) => {
+      if (isFirst && change !== undefined && !this.#emptyChanges.includes(`${change} ${subjectOf(place)}`)) {
+        const isInLayers = kvs.some(({ key, modRevision }) => modRevision === change && locate(key) !== undefined);
+        if (!isInLayers) await assertAffected(this.#operator.client, place, change, options);
+      }
+      return progressOf(kvs, problems, place, change);
+    });
   }
 
   /** Returns a survey that rejects a misspelt target before its first answer. */
@@ -309,7 +330,7 @@ export class ConfigOperations {
   }
 
   /** Reads the names of all services only if the layer has no key. */
-  async #assertSpelling(target: SettingsTarget, { deadlineMs, signal }: RequestOptions, advice = ''): Promise<void> {
+  async #assertSpelling(target: SettingsTarget, { deadlineMs, signal }: RequestOptions, isWrite = false): Promise<void> {
     const { client } = this.#operator;
     const place = toPlace(target);
     if (place.layer === 'shared') return;
@@ -320,14 +341,15 @@ export class ConfigOperations {
     };
     if ((await readSurvey(client, own, { deadlineMs, signal })).kvs.length > 0) return;
     const directory = await readSurvey(client, directorySurvey, { deadlineMs, signal });
-    const mistake = isKnown(directory, place) ? undefined : mistakeIn(directory, target);
-    if (mistake !== undefined) throw invalidArgument(mistake + (advice === '' || mistake.endsWith('?') ? advice : `.${advice}`));
+    const mistake = isKnown(directory, place) ? undefined : mistakeIn(directory, target, isWrite);
+    if (mistake === undefined) return;
+    throw invalidArgument(isWrite ? `${mistake}${mistake.endsWith('?') ? '' : '.'} If the name is right, pass the option force` : mistake);
   }
 }
 
 function assertOptions(method: string, options: Options, names: Partial<Record<keyof Options, true>>): void {
   rejectUnknownOptions(new KnownOptions<Options>(`config.${method}`, names as Record<keyof Options, true>), options);
-  for (const name of ['reveal', 'isText', 'force'] as const)
+  for (const name of ['reveal', 'isText', 'force', 'secret'] as const)
     if (typeof (options?.[name] ?? false) !== 'boolean')
       throw invalidArgument(`${name} must be true or false, not ${String(options[name])}`);
 }

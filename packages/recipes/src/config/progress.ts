@@ -1,4 +1,14 @@
-import type { KeyValue } from '@conclave/sdk';
+import {
+  ConclaveError,
+  isConclaveError,
+  type KeyValue,
+  type ListResult,
+  list,
+  type Namespace,
+  prefix,
+  type RequestOptions,
+} from '@conclave/sdk';
+import { invalidArgument } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import type { Listing, Problem } from '../core/listing.ts';
 import { locate, type Place, placeOf, prefixBelow, prefixesAround, storedLayers, subjectOf } from './layout.ts';
@@ -38,6 +48,40 @@ export interface SettingsProgress extends Listing {
 
 export function progressPrefixes(place: Place): readonly string[] {
   return [...prefixesAround(place), prefixBelow('process', place.names.slice(0, 2))];
+}
+
+/**
+ * Rejects a revision that has changed none of the layers around a place, because every process would seem to have accepted it.
+ * Accepts one that cannot be examined, after a compaction or without the permission.
+ */
+export async function assertAffected(client: Namespace, place: Place, revision: bigint, options: RequestOptions): Promise<void> {
+  const targets = prefixesAround(place).map((start) => prefix(start));
+  const read = async (query: Parameters<typeof list>[1]): Promise<readonly ListResult[]> => {
+    const lists = targets.map((target) => list(target, query));
+    const { responses } = await client
+      .txn()
+      .then(...lists)
+      .commit({ deadlineMs: options.deadlineMs, signal: options.signal });
+    return responses as readonly ListResult[];
+  };
+  try {
+    const [written, before, after] = await Promise.all([
+      read({ revision, minModRevision: revision, keysOnly: true, limit: 1 }),
+      read({ revision: revision > 1n ? revision - 1n : revision, countOnly: true }),
+      read({ revision, countOnly: true }),
+    ]);
+    if (written.some(({ kvs }) => kvs.length > 0) || before.some(({ count }, at) => count !== after[at]?.count)) return;
+  } catch (error) {
+    if (isConclaveError(error, 'compacted') || isConclaveError(error, 'permission-denied')) return;
+    throw isConclaveError(error, 'future-revision') ? futureRevision(revision) : error;
+  }
+  throw invalidArgument(
+    `revision ${revision} has changed no setting that affects ${subjectOf(place)}: name the target of that change, or omit the revision to ask about the current settings`,
+  );
+}
+
+export function futureRevision(revision: bigint | number | string): ConclaveError {
+  return new ConclaveError({ code: 'future-revision', message: `revision ${revision} does not exist yet`, outcome: 'not-applied' });
 }
 
 /** @param change - revision of the change. Default: the current content of the layers */

@@ -87,6 +87,7 @@ export class Readings<T> {
       const issues = await this.#misreadings(attempt, result.value);
       return issues.length === 0 ? { settings, value: result.value, replaced } : { settings, issues };
     }
+    const hasRightType = rightTypeAmong(result.issues);
     const issues = result.issues.map((issue): Objection => {
       const path = pathOf(issue);
       const isBelow = (leaf: Leaf): boolean => leaf.typed.doubt === 'not-json' && path.length > 0 && areRelated(path, leaf.path);
@@ -107,6 +108,7 @@ export class Readings<T> {
       const { result } = attempt;
       if (result.issues === undefined) return attempt;
       const refused = new Map<string, Leaf>(result.hasThrown ? moved.map((leaf) => [leaf.id, leaf]) : []);
+      const hasRightType = rightTypeAmong(result.issues);
       for (const issue of result.issues) {
         const leaf = leafAt(attempt, pathOf(issue));
         if (leaf === undefined) continue;
@@ -129,6 +131,7 @@ export class Readings<T> {
 
   /** Returns other readings for issues that name no single value, such as those of a union: of all variables, then of one value. */
   #guesses({ choices, leaves, result }: Attempt<T>): readonly Choices[] {
+    const hasRightType = rightTypeAmong(result.issues ?? []);
     const paths = (result.issues ?? []).filter((issue) => !hasRightType(issue)).map(pathOf);
     const open = leaves.filter(
       ({ id, path, typed }) =>
@@ -239,10 +242,17 @@ function leafAt({ settings, leaves }: Attempt<unknown>, path: readonly string[])
   });
 }
 
-/** Returns whether an issue of zod, valibot or arktype is known to concern a value of the right type. */
-function hasRightType(issue: ValueIssue): boolean {
-  const { code, kind } = issue as { readonly code?: unknown; readonly kind?: unknown };
-  return kind === 'validation' || /^(?:too_|not_multiple|invalid_format|invalid_string|custom|min|max|pattern|divisor)/.test(String(code));
+/** Returns a test of whether one of these issues of zod, valibot or arktype is known to concern a value of the right type. */
+function rightTypeAmong(issues: readonly ValueIssue[]): (issue: ValueIssue) => boolean {
+  const fieldsOf = (issue: ValueIssue) => issue as Partial<Record<'code' | 'kind' | 'expected', unknown>>;
+  const placeOf = (issue: ValueIssue): string => JSON.stringify(pathOf(issue));
+  // Zod also checks the length of a list in the place of a text, and the other way round.
+  const wrong = new Set(issues.filter((one) => fieldsOf(one).code === 'invalid_type' && fieldsOf(one).expected !== 'int').map(placeOf));
+  return (issue) => {
+    const { code, kind } = fieldsOf(issue);
+    const isLimit = /^(?:too_|not_multiple|invalid_format|invalid_string|custom|min|max|pattern|divisor)/.test(String(code));
+    return (kind === 'validation' || isLimit) && !wrong.has(placeOf(issue));
+  };
 }
 
 /** Returns the position of the reading as JSON, or else of the first one. */

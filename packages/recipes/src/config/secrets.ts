@@ -6,16 +6,14 @@ import { areRelated, decides, isTooDeep } from './setting.ts';
 
 type Path = readonly string[];
 
-/** Path that a service has named as secret. */
+/** Path that a service or an operator has named as secret. */
 export interface Declaration {
   /** Environment and service, or fewer names if the service is not known. */
   readonly names: readonly string[];
   readonly path: Path;
-  /** Whether all secret paths of the service are declared. A note has only those of its own setting. */
-  readonly isComplete: boolean;
 }
 
-/** Prefix of the keys `<environment>/<service>/<path>`, one for each secret path that a service has reported. */
+/** Prefix of the keys `<environment>/<service>/<path>`, one for each secret path of a service. */
 export const secretRoot: string = prefixBelow('secret', []);
 
 const keyWords = '(?:api|private|access|signing|encryption|master|licen[cs]e|auth|client|app|account|session|ssh|hmac|jwt)_?keys?';
@@ -34,18 +32,18 @@ const secretTexts = [
 
 /** Returns whether a value has a secret by one of its names, or by its content. */
 export function looksSecret(path: Path, value: unknown): boolean {
-  return isTooDeep(value) || hasSecret(path, value, true);
+  return isTooDeep(value) || hasSecret(path, value);
 }
 
-function hasSecret(path: Path, value: unknown, isByName: boolean): boolean {
+function hasSecret(path: Path, value: unknown): boolean {
   if (typeof value === 'object' && value !== null)
-    return Object.entries(value).some(([name, part]) => hasSecret(Array.isArray(value) ? path : [...path, name], part, isByName));
+    return Object.entries(value).some(([name, part]) => hasSecret(Array.isArray(value) ? path : [...path, name], part));
   const words = (name: string): string => name.replaceAll(/(?<=[a-z\d])(?=[A-Z])|[^a-zA-Z]+/g, '_').toLowerCase();
-  if (typeof value === 'string') return secretTexts.some((one) => one.test(value)) || (isByName && textName.test(words(path.join('.'))));
-  return isByName && (typeof value === 'number' || typeof value === 'bigint') && numberName.test(words(path.at(-1) ?? ''));
+  if (typeof value === 'string') return secretTexts.some((one) => one.test(value)) || textName.test(words(path.join('.')));
+  return (typeof value === 'number' || typeof value === 'bigint') && numberName.test(words(path.at(-1) ?? ''));
 }
 
-/** Decides which values are secret: by the paths that services have declared, and otherwise by their names. */
+/** Decides which values are secret: by the declared paths, and by their names and content. */
 export class Secrets {
   readonly #declared: readonly Declaration[];
   readonly #byNames = new Map<string, readonly Declaration[]>();
@@ -55,20 +53,18 @@ export class Secrets {
     this.#declared = [...own, ...[...keys].flatMap(({ key, value }) => declarationsIn(key, value))];
   }
 
-  /** Returns the declared paths that apply to a layer with these names. */
+  /** Returns the declared paths that apply to a layer with these names. Those of a service apply in every environment. */
   declaredFor(names: readonly string[]): readonly Declaration[] {
     const id = JSON.stringify(names.slice(0, 2));
-    const found = this.#byNames.get(id) ?? this.#declared.filter((one) => areRelated(one.names, names));
+    const applies = ({ names: own }: Declaration): boolean => (own.length < 2 ? areRelated(own, names) : (names[1] ?? own[1]) === own[1]);
+    const found = this.#byNames.get(id) ?? this.#declared.filter(applies);
     this.#byNames.set(id, found);
     return found;
   }
 
   /** Returns whether a value in a layer is secret, or contains a secret. */
   inValue(names: readonly string[], path: Path, value: unknown): boolean {
-    const declared = this.declaredFor(names);
-    // Services that declare nothing also read the layers `shared` and `environment`.
-    const isByName = names.length < 2 || !declared.some(({ isComplete }) => isComplete);
-    return declared.some((one) => decides({ path, value }, one.path)) || isTooDeep(value) || hasSecret(path, value, isByName);
+    return this.declaredFor(names).some((one) => decides({ path, value }, one.path)) || looksSecret(path, value);
   }
 
   /** Returns whether the text of any key is secret, or contains a secret. */
@@ -100,16 +96,19 @@ export function secretKeyOf(names: readonly string[], path: Path): string {
   return prefixBelow('secret', names) + textOf(path);
 }
 
+/** Reverses {@link secretKeyOf}. Returns undefined for a key that lacks a part. */
+export function markIn(key: string): Declaration | undefined {
+  const [environment = '', service = '', path] = key.slice(secretRoot.length).split('/');
+  const names = namesIn([environment, service]);
+  return names === undefined || !path ? undefined : { names, path: pathIn(path) };
+}
+
 function declarationsIn(key: string, value: string): readonly Declaration[] {
-  if (key.startsWith(secretRoot)) {
-    const [environment = '', service = '', path] = key.slice(secretRoot.length).split('/');
-    const names = namesIn([environment, service]);
-    return names === undefined || !path ? [] : [{ names, path: pathIn(path), isComplete: true }];
-  }
+  if (key.startsWith(secretRoot)) return [markIn(key) ?? []].flat();
   if (!isNoteKey(key)) return [];
   const names = locate(key)?.place.names.slice(0, 2) ?? [];
   try {
-    return (JSON.parse(value).secret ?? []).map((path: string) => ({ names, path: namesOf(path), isComplete: false }));
+    return (JSON.parse(value).secret ?? []).map((path: string) => ({ names, path: namesOf(path) }));
   } catch {
     // A damaged note declares nothing.
     return [];

@@ -47,17 +47,21 @@ export interface Fragment {
   readonly reason: string;
 }
 
-/** Paths of a type, such as `http.timeoutMs`, for suggestions in editors. Any other text is accepted too. */
-export type SettingPath<T> = PathsOf<T, []> | (string & {});
-
-type PathsOf<T, Depth extends readonly unknown[]> = Depth['length'] extends 5
-  ? never
-  : T extends readonly unknown[] | Date | URL | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | ((...given: never) => unknown)
-    ? never
-    : T extends object
-      ? { [Name in keyof T & string]: string extends Name ? never : Name | `${Name}.${PathsOf<T[Name], [...Depth, unknown]>}` }[keyof T &
-          string]
-      : never;
+/**
+ * Paths of a type, such as `http.timeoutMs`, for suggestions in editors. Any other text is accepted too. Omit `Depth`, which counts
+ * the levels above.
+ */
+export type SettingPath<T, Depth extends readonly unknown[] = []> =
+  | (Depth['length'] extends 0 ? string & {} : never)
+  | (Depth['length'] extends 5
+      ? never
+      : T extends readonly unknown[] | Date | URL | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | ((...given: never) => unknown)
+        ? never
+        : T extends object
+          ? {
+              [Name in keyof T & string]: string extends Name ? never : Name | `${Name}.${SettingPath<T[Name], [...Depth, unknown]>}`;
+            }[keyof T & string]
+          : never);
 
 type Plain = Record<string, unknown>;
 

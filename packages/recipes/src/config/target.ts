@@ -4,6 +4,7 @@ import { invalidArgument } from '../core/errors.ts';
 import type { Listing, Problem, Survey } from '../core/listing.ts';
 import { isAuthorKey, locate, type Place, placeOf, prefixesAround, root, storedLayers, subjectOf } from './layout.ts';
 import { reportPrefixes, reportsIn } from './report.ts';
+import { markIn, secretRoot } from './secrets.ts';
 import type { StoredLayer } from './setting.ts';
 
 /** Layer in the store. A text is the name of a service in the environment `default`. */
@@ -78,11 +79,38 @@ export function toPlace(target: SettingsTarget): Place {
   return placeOf(names);
 }
 
+/** Prefix of the keys of all versions of the format. */
+const allVersions = root.replace(/\d+\/$/, '');
+
 export const directorySurvey: Survey<Directory> = {
   subject: 'the settings',
-  prefixes: [...prefixesAround(placeOf([])), ...reportPrefixes(placeOf([]))],
-  build: directoryOf,
+  prefixes: [...prefixesAround(placeOf([])), ...reportPrefixes(placeOf([])), allVersions],
+  build(kvs, problems) {
+    // The last prefix only serves to find stray keys, so the user needs no permission for it.
+    const denied = problems.findIndex(({ key }) => key === allVersions);
+    if (denied >= 0) problems.splice(denied, 1);
+    for (const { key } of kvs) {
+      const fault = faultOf(key);
+      if (fault !== undefined) problems.push({ code: 'invalid-value', key, message: `${fault}: correct or delete the key` });
+    }
+    return directoryOf(kvs, problems);
+  },
 };
+
+/** Explains why a key has no effect. Reports are checked when they are parsed. */
+function faultOf(key: string): string | undefined {
+  if (!key.startsWith(root))
+    return /^\d+\//.test(key.slice(allVersions.length)) ? undefined : `no service reads a key that does not begin with ${root}`;
+  const rest = locate(key)?.rest;
+  if (rest !== undefined)
+    return isAuthorKey(key) || /^[^./]+(?:\.[^./]+)*$/.test(rest) ? undefined : 'the key does not end with a path such as http.timeoutMs';
+  if (key.startsWith(secretRoot)) return markIn(key) ? undefined : 'the mark of a secret needs an environment, a service and a path';
+  if (reportPrefixes(placeOf([])).some((start) => key.startsWith(start))) return undefined;
+  const [layer = ''] = key.slice(root.length).split('/');
+  if (storedLayers.includes(layer as StoredLayer)) return 'the key lacks the names of its layer or its path, so no service reads it';
+  const meant = nearest(layer, storedLayers);
+  return `no service reads a layer ${JSON.stringify(layer)}${meant === undefined ? '' : ` (did you mean ${JSON.stringify(meant)}?)`}`;
+}
 
 export function directoryOf(kvs: readonly KeyValue[], problems: Problem[]): Directory {
   const environments = new Map<string, number>();
@@ -101,10 +129,8 @@ export function directoryOf(kvs: readonly KeyValue[], problems: Problem[]): Dire
   for (const { key } of kvs) {
     const names = locate(key)?.place.names;
     const count = isAuthorKey(key) ? 0 : 1;
-    if (names === undefined) {
-      if (storedLayers.some((layer) => key.startsWith(`${root}${layer}/`)))
-        problems.push({ code: 'invalid-value', key, message: 'the key lacks the names of its layer, so no service reads it: delete it' });
-    } else if (names.length >= 2) add(names).settings += names.length === 2 ? count : 0;
+    if (names === undefined) continue;
+    if (names.length >= 2) add(names).settings += names.length === 2 ? count : 0;
     else if (names[0] === undefined) sharedSettings += count;
     else environments.set(names[0], (environments.get(names[0]) ?? 0) + count);
   }
@@ -135,7 +161,7 @@ export function isKnown({ services, environments }: Directory, { names: [environ
  * Explains why the names of an unknown layer are probably a mistake. Returns undefined if they resemble no others: the store does
  * not know a service before its first setting or report.
  */
-export function mistakeIn({ services, environments }: Directory, target: SettingsTarget): string | undefined {
+export function mistakeIn({ services, environments }: Directory, target: SettingsTarget, isWrite: boolean): string | undefined {
   const [environment = '', service, instance] = toPlace(target).names;
   const suggest = (noun: string, name: string, known: readonly string[]): string | undefined => {
     const meant = known.includes(name) ? undefined : nearest(name, known);
@@ -148,6 +174,9 @@ export function mistakeIn({ services, environments }: Directory, target: Setting
     return instance === undefined || entry.processes === 0 ? undefined : suggest('instance', instance, entry.instances);
   if (namesakes.length > 0 && (typeof target === 'string' || (target.environment ?? target.subject) === undefined))
     return `the store knows ${JSON.stringify(service)} only in ${namesakes.map((one) => JSON.stringify(one.environment)).join(', ')}: name the environment`;
+  const meant = service === undefined || namesakes.length > 0 ? undefined : targetIn(service, { services, environments }, isWrite);
+  if (meant !== undefined)
+    return `the store knows no service ${JSON.stringify(service)}: did you mean the target ${JSON.stringify(meant)}?`;
   const ofEnvironment = suggest(
     'environment',
     environment,
@@ -162,4 +191,26 @@ export function mistakeIn({ services, environments }: Directory, target: Setting
         services.map((one) => one.service),
       ))
   );
+}
+
+/** Returns the target that the name of an unknown service spells out, such as `prod/cart` or the subject of a change. */
+function targetIn(
+  name: string,
+  { services, environments }: Omit<Directory, 'sharedSettings'>,
+  isWrite: boolean,
+): SettingsNames | undefined {
+  const parts = name.replace(root, '').split('/').filter(Boolean);
+  const [first = '', second] = parts;
+  const isEnvironment = (part: string): boolean => environments.some(({ environment }) => environment === part);
+  const place = locate(`${root}${parts.join('/')}/`)?.place;
+  if (place !== undefined) return { subject: subjectOf(place) };
+  if (second === undefined) return isEnvironment(first) ? { layer: 'environment', environment: first } : undefined;
+  // The name of a service may have a slash, so a question about one that has no settings yet is answered.
+  if (!isWrite && !parts.some((part) => isEnvironment(part) || services.some(({ service }) => service === part))) return undefined;
+  const known = services.find(({ service }) => service === first);
+  if (known !== undefined && !isEnvironment(first))
+    return isEnvironment(second)
+      ? { environment: second, service: first }
+      : { environment: known.environment, service: first, instance: second };
+  return { environment: first, service: second, instance: parts[2] };
 }

@@ -18,7 +18,7 @@ import {
   subjectOf,
   textOf,
 } from './layout.ts';
-import { Secrets } from './secrets.ts';
+import { type Declaration, Secrets, secretKeyOf, secretRoot } from './secrets.ts';
 
 /** Number of changed settings up to which each gets a note. The journal has the time and the reason of larger changes. */
 const notesMax = 100;
@@ -39,13 +39,18 @@ export interface SettingsEdit extends Authorship {
   readonly targets: Targets;
   /** Service that makes the change, with its secret paths; undefined for the operations. */
   readonly own?: { readonly place: Place; readonly paths: readonly (readonly string[])[] };
+  /** Path that the change marks as secret. */
+  readonly secret?: readonly string[] | undefined;
   readonly plan: Plan;
 }
 
 /** Writes settings together with their authors, their notes and the entry in the journal. Resolves with the revision. */
 export async function writeSettings(edit: SettingsEdit, options?: RequestOptions): Promise<bigint> {
-  const { store, client, place, action, undoes, by, reason, targets, own } = edit;
-  const declared = own?.paths.map((path) => ({ names: own.place.names, path, isComplete: true }));
+  const { store, client, place, action, undoes, by, reason, targets, own, secret } = edit;
+  const marked: Declaration[] = secret === undefined ? [] : [{ names: place.names.slice(0, 2), path: secret }];
+  const declared = [...marked, ...(own?.paths.map((path) => ({ names: own.place.names, path })) ?? [])];
+  // The note marks a path for all who read its layer. Other instances and environments of a service need a key in `secret/`.
+  let marks = marked.filter(({ names }) => names.length === 2).map(({ names, path }) => [secretKeyOf(names, path), ''] as const);
   // This read runs at the same time as that of the settings. If it fails, the plan rejects.
   const reading = reportedSecrets(edit, options);
   reading.catch(() => undefined);
@@ -56,10 +61,10 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
     const secrets = new Secrets([...snapshot.keys.values(), ...(reported ?? [])], declared);
     // Without the reported paths, a service knows only the secrets of its own layers.
     if (reported !== undefined || (own !== undefined && place.names.length >= 2)) isSecret = (key, value) => secrets.inKey(key, value);
-    return signed(writes, edit, secrets);
+    return new Map([...signed(writes, edit, secrets), ...marks]);
   };
   const scope = `config/${subjectOf(place)}`;
-  const isEdit = (key: string): boolean => !isAuthorKey(key);
+  const isEdit = (key: string): boolean => !isAuthorKey(key) && !key.startsWith(secretRoot);
   const record = client && {
     client,
     scope,
@@ -70,18 +75,35 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
     isEdit,
     isSecret: (key: string, text: string) => isSecret(key, text),
   };
-  return await compareAndSwap(store, { subject: 'settings', targets, record, plan }, options);
+  const swap = { subject: 'settings', targets, record, plan };
+  try {
+    return await compareAndSwap(store, swap, options);
+  } catch (err) {
+    if (marks.length === 0 || !isConclaveError(err, 'permission-denied')) throw err;
+    marks = [];
+    const revision = await compareAndSwap(store, swap, options);
+    edit.runtime.log.warn(
+      { code: 'CONCLAVE_SECRET_NOT_SHARED', err },
+      `a path is marked as secret only for ${subjectOf(place)}: grant the user write permission for ${prefixBelow('secret', place.names.slice(0, 2))}`,
+    );
+    return revision;
+  }
 }
 
-/** Reads the secret paths of the services that read a layer. Resolves with undefined if the user may not. */
+/** Reads the secret paths of all services, or else of those that read the layer. Resolves with undefined if the user may not. */
 async function reportedSecrets({ client, place }: SettingsEdit, options: RequestOptions = {}): Promise<readonly StoredKey[] | undefined> {
   const { deadlineMs, signal } = options;
-  try {
-    return (await client?.list(prefix(prefixBelow('secret', place.names.slice(0, 2))), { deadlineMs, signal }))?.kvs;
-  } catch (error) {
-    if (isConclaveError(error, 'permission-denied')) return undefined;
-    throw error;
-  }
+  const read = async (start: string): Promise<readonly StoredKey[] | undefined> => {
+    try {
+      return (await client?.list(prefix(start), { deadlineMs, signal }))?.kvs;
+    } catch (error) {
+      if (isConclaveError(error, 'permission-denied')) return undefined;
+      throw error;
+    }
+  };
+  // Both reads run at once, so that a user with few permissions needs no further round trip.
+  const [all, own] = await Promise.all([...new Set([secretRoot, prefixBelow('secret', place.names.slice(0, 2))])].map(read));
+  return all ?? own;
 }
 
 /** Adds the author and the note of each setting. Those of a deleted setting remain, and describe the deletion. */
