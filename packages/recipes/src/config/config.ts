@@ -222,14 +222,17 @@ export class Config<T> implements AsyncDisposable {
   async #write({ plan, isExact, layer, action }: Change, options: Authorship): Promise<bigint> {
     const { store, layout, follower, client, rules, runtime } = this.#init;
     const place = layout.placeOf(layer);
+    /** Result if there is nothing to write. */
+    let current = 0n;
     const checkedPlan: Plan = async (now) => {
+      current = now.revision;
       const writes = await plan(now);
       if (writes.size > 0) await this.#assertValid(now, writes, isExact);
       return writes;
     };
     const edit = { store, client, runtime, place, action, ...authorshipIn(options), targets: layout.targets, plan: checkedPlan };
     return await this.#writing.pass(async () => {
-      const revision = await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: rules.secretPaths } });
+      const revision = (await writeSettings({ ...edit, own: { place: layout.placeOf('service'), paths: rules.secretPaths } })) || current;
       // The write has succeeded, even if this process cannot see it yet.
       await follower?.settled(revision).catch(() => undefined);
       return revision;

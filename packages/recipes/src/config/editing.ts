@@ -113,17 +113,15 @@ export async function writeChecked(
   client: Namespace,
   edit: OperatorEdit,
   options: RequestOptions,
-): Promise<{ revision: bigint; whyUnchecked: string | null; isEmpty: boolean }> {
+): Promise<{ revision: bigint; whyUnchecked: string | null }> {
   const { place, isExact, force, undoes } = edit;
   const { runtime } = client;
   const survey = { subject: 'the reports', prefixes: reportPrefixes(place), build: (kvs: readonly KeyValue[]) => ({ kvs }) };
   const [reports, layers] = await Promise.all([readSurvey(client, survey, options), readableParts(client, prefixesAround(place), options)]);
   let whyUnchecked: string | null = null;
-  let isEmpty = false;
   const plan: Plan = async (now) => {
     const writes = edit.plan(now, reports.kvs);
-    isEmpty = writes.size === 0;
-    if (isEmpty) return writes;
+    if (writes.size === 0) return writes;
     const proposal = { runtime, place, stored: now.stored, writes, reports: reports.kvs, isExact, isRestoring: undoes !== undefined };
     const verdict = await checkChange(proposal, [...reports.problems, ...layers.problems]);
     if (!verdict.isValid && force !== true) throw refusalOf(verdict, [...writes.keys()].at(-1) ?? '');
@@ -133,14 +131,14 @@ export async function writeChecked(
   // A layer that the user may not read must fail the change, and not look empty.
   const targets = layers.problems.length === 0 ? layers.targets : [...layers.targets, prefix(prefixBelow(place.layer, place.names))];
   const revision = await writeSettings({ ...edit, store: etcdStore(client), client, runtime, targets, plan }, options);
-  if (isEmpty) return { revision, whyUnchecked: 'there was nothing to change', isEmpty };
+  if (revision === 0n) return { revision, whyUnchecked: 'there was nothing to change' };
   const denied = reports.problems.filter(({ code }) => code === 'permission-denied').map(({ key }) => key);
   if (denied.length > 0 && force !== true)
     runtime.log.warn(
       { code: 'CONCLAVE_CHANGE_NOT_CHECKED' },
       `a change of ${subjectOf(place)} was written without a full check: grant the user read permission for ${denied.join(', ')}`,
     );
-  return { revision, whyUnchecked, isEmpty };
+  return { revision, whyUnchecked };
 }
 
 function refusalOf({ issues, services }: Verdict, key: string): ConclaveError {

@@ -7,7 +7,7 @@ import { followSurvey, type Listing, type Problem, readSurvey, type Survey } fro
 import { type Changed, type ChangeOptions, changeNames, type Operator, requestNames, requestOptions } from '../core/operator.ts';
 import { checkChange, type SettingsCheck } from './check.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
-import { byKey, Layout, locate, namesOf, placeOf, prefixBelow, prefixesAround, root, subjectOf } from './layout.ts';
+import { byKey, Layout, locate, namesOf, placeOf, prefixBelow, prefixesAround, root } from './layout.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
 import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import { reportPrefixes } from './report.ts';
@@ -64,7 +64,6 @@ type Options = RevealOptions & SettingSetOptions & ProgressWaitOptions & History
 const editNames = { ...changeNames, ifRevision: true, force: true } as const;
 /** Time for which `wait` at least waits for its first answer. */
 const firstAnswerMs = 2_000;
-const emptyChangesMax = 100;
 
 /**
  * Settings of all services, without their code. A check needs the option `report` of `config`, and so does the progress of a
@@ -92,8 +91,6 @@ const emptyChangesMax = 100;
  */
 export class ConfigOperations {
   readonly #operator: Operator;
-  /** Revisions that the latest calls without an effect have returned, each with its subject. `wait` takes them like any other. */
-  #emptyChanges: readonly string[] = [];
 
   /** @internal */
   constructor(operator: Operator) {
@@ -276,8 +273,7 @@ export class ConfigOperations {
     };
     try {
       if (force !== true) await this.#assertSpelling(target, options, true);
-      const { revision, whyUnchecked, isEmpty } = await writeChecked(client, edit, options);
-      if (isEmpty) this.#emptyChanges = [`${revision} ${subjectOf(place)}`, ...this.#emptyChanges].slice(0, emptyChangesMax);
+      const { revision, whyUnchecked } = await writeChecked(client, edit, options);
       return { revision: `${revision}`, isChecked: whyUnchecked === null, whyUnchecked };
     } catch (error) {
       throw withCaller(error);
@@ -302,9 +298,10 @@ export class ConfigOperations {
 
   #progress(target: SettingsTarget, options: ProgressOptions & RequestOptions): Survey<Omit<SettingsProgress, keyof Listing>> {
     const place = toPlace(target);
-    const change = options.revision === undefined ? undefined : toRevision(options.revision, 'revision');
+    // A change that wrote nothing has the revision 0.
+    const change = toRevision(options.revision ?? 0n, 'revision', 0n) || undefined;
     return this.#survey(target, options, progressPrefixes(place), async (kvs, problems, isFirst) => {
-      if (isFirst && change !== undefined && !this.#emptyChanges.includes(`${change} ${subjectOf(place)}`)) {
+      if (isFirst && change !== undefined) {
         const isInLayers = kvs.some(({ key, modRevision }) => modRevision === change && locate(key) !== undefined);
         if (!isInLayers) await assertAffected(this.#operator.client, place, change, options);
       }

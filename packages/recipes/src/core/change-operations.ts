@@ -68,7 +68,7 @@ export class ChangeOperations {
   }
 
   /**
-   * Restores the values from before a change, as a new change.
+   * Restores the values from before a change, as a new change. Does nothing for the revision 0.
    *
    * @throws ConclaveError `conflict` if a value was changed again, `invalid-value` if the old one is no longer valid, `compacted`
    * for a secret that the history of the store no longer has, `invalid-argument` for an unknown revision and for a change that
@@ -77,7 +77,8 @@ export class ChangeOperations {
   async undo(revision: bigint | number | string, options: ChangeOptions = {}): Promise<Changed> {
     rejectUnknownOptions(changeOptions, options);
     const { client, by } = this.#operator;
-    const undo = { ...options, ...authorshipIn(options, by), revision: toRevision(revision, 'revision') };
+    const undo = { ...options, ...authorshipIn(options, by), revision: toRevision(revision, 'revision', 0n) };
+    if (undo.revision === 0n) return { revision: '0' };
     return { revision: `${await undoChange(client, this.#sources, undo)}` };
   }
 

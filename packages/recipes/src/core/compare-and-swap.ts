@@ -22,7 +22,7 @@ export interface Swap {
 
 /**
  * Reads keys, and writes the planned ones with their entry in the journal, unless another process has written in between. If the
- * store refuses the entry, writes without it and warns. Resolves with the revision.
+ * store refuses the entry, writes without it and warns. Resolves with the revision, or with 0 if the plan writes nothing.
  *
  * @throws the error of `plan`; ConclaveError `conflict`, …
  */
@@ -42,7 +42,7 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       const reading = refusal === undefined && record !== undefined ? surplusOf(record, options).catch(noteRefusal) : undefined;
       const [now, surplus] = await Promise.all([store.read(targets, options).catch(askForBoth), reading]);
       const writes = await swap.plan(now);
-      if (writes.size === 0) return now.revision;
+      if (writes.size === 0) return 0n;
       const entry = record && journalWrites(record, now, writes, surplus ?? []);
       const existing = writes.size > existingMax ? [] : [...writes.keys()].flatMap((key) => now.keys.get(key) ?? []);
       const guard = { targets: guarded, since: now.revision, existing };

@@ -80,6 +80,14 @@ onEveryTarget('the journal', (target) => {
     feed.unsubscribe();
   });
 
+  it('undoes nothing for a change that wrote nothing', async () => {
+    const ops = operations(target.namespace);
+    await ops.flags.set('shop', 'a', rollout());
+    await ops.flags.kill('shop', 'a');
+    await ops.changes.undo((await ops.flags.import('other', { flags: {} })).revision);
+    expect((await ops.flags.list()).flags).toMatchObject([{ state: 'killed' }]);
+  });
+
   it('redacts an entry, which keeps its place, author and time, also in a feed', async () => {
     const ops = operations(target.namespace, { by: 'ada' });
     const { revision } = await ops.flags.set('shop', 'a', rollout({ users: ['private'] }));

@@ -12,7 +12,7 @@ export interface ChangeOptions extends Authorship, RequestOptions {}
 
 /** Result of every change that the operations make. */
 export interface Changed {
-  /** Revision of the change, which `changes.undo` takes. If there was nothing to change, the current revision of the store. */
+  /** Revision of the change, which `changes.undo` takes. It is `0` if nothing was written, so that an undo cannot hit the change of someone else. */
   readonly revision: string;
 }
 

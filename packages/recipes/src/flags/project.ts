@@ -40,7 +40,7 @@ export interface FlagDifference {
 }
 
 export interface FlagImport {
-  /** Revision of the import; for a preview, or without differences, the revision that the file was compared with. */
+  /** Revision of the import, or `0` without differences. For a preview, the revision that the file was compared with. */
   readonly revision: string;
   readonly differences: readonly FlagDifference[];
 }

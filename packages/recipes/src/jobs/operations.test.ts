@@ -294,6 +294,7 @@ describe('in virtual time', () => {
     await expect(c.run(jobs.run('nightly', new Date() as never))).rejects.toThrow('takes an object of options');
     await expect(c.run(jobs.pause('nightly', { reson: 'x' } as never))).rejects.toThrow('did you mean "reason"');
     await expect(c.run(jobs.pause(''))).rejects.toMatchObject({ code: 'invalid-argument' });
-    expect(await c.run(jobs.resume('nightly'))).toEqual({ revision });
+    expect(await c.run(jobs.resume('nightly'))).toEqual({ revision: '0' });
+    expect((await c.run(jobs.list())).revision).toBe(revision);
   });
 });
