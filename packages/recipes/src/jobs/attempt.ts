@@ -55,6 +55,8 @@ export async function attempt<Result>(init: AttemptInit, body: (held: Lock) => R
   const startedAt = runtime.monotonic();
   let outcome: Outcome<Awaited<Result>> = { result: 'failed' };
   const judge = ({ value, failure }: Omit<typeof outcome, 'result'>): typeof outcome => {
+    // A body that blocks the event loop can end before the timer runs.
+    if (timeLimitMs !== undefined && runtime.monotonic() - startedAt > timeLimitMs) onTimeLimit();
     if (held.isHeld && timeout !== undefined) return { result: 'timed-out', failure: { err: timeout } };
     if (!held.isHeld || signal.aborted) return { result: 'interrupted', failure };
     return failure === undefined ? { result: 'succeeded', value: value as Awaited<Result> } : { result: 'failed', failure };

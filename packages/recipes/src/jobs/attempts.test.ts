@@ -141,6 +141,17 @@ describe('a run that kills its process', () => {
     expect([began.length, await lastRun()]).toMatchObject([2, { result: 'given-up', request: { by: null } }]);
   });
 
+  test('is given up also if it makes each process close its client', async () => {
+    const work: Work = ({ client, held }) => {
+      const stopped = aborted(held);
+      void client.close();
+      return stopped;
+    };
+    for (const host of 'abcdefghijklm') await join(host, atMinuteOne, { maxAttempts: 1 }, work);
+    await advanceTo(170);
+    expect([began.length, (await lastRun())?.result]).toEqual([11, 'given-up']);
+  });
+
   test('is not confused with a deploy that closes one client after the other', async () => {
     for (const host of 'abcde') {
       const { client } = await join(host, atMinuteOne, {}, ({ held }) => aborted(held));
@@ -189,6 +200,12 @@ describe('a time limit', () => {
     expect([seconds(), await lastRun()]).toMatchObject([[60, 66], { result: 'timed-out', attempt: 2 }]);
   });
 
+  test('also applies to a body that blocks the event loop', async () => {
+    const block = (): void => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20);
+    const job = await schedule(undefined, 'job', atMinuteOne, { fixed: [new Date(start)], timeLimitMs: 1 }, block);
+    expect(await job.runs()).toMatchObject([{ result: 'timed-out' }]);
+  });
+
   test('makes once() reject, and the next call runs the body and gets its result', async () => {
     const client = await c.client();
     await expect(c.run(once(client, 'import', { timeLimitMs: 1_000 }, aborted))).rejects.toMatchObject({ code: 'job-timeout' });
@@ -226,6 +243,46 @@ test('being overdue is a state and a metric in every process, until the run that
   ]);
   expect(states.values.map(({ isOverdue }) => isOverdue)).toContain(true);
   expect(jobs[1]?.state).toEqual({ isSynced: true, issues: [], pause: null, isRunning: false, isOverdue: false, isFailing: false });
+});
+
+test('a request that waits behind a run that hangs makes the job overdue', async () => {
+  const { job } = await join('a', atMinuteOne, {}, ({ held }) => aborted(held));
+  await advanceTo(100);
+  await c.run(job.run());
+  await advanceTo(125);
+  expect(job.state.isOverdue).toBe(false);
+  await advanceTo(135);
+  expect(job.state.isOverdue).toBe(true);
+});
+
+test("with overlap: 'skip', a time that passed while a crashed run had no process is made up for", async () => {
+  const options = { overlap: 'skip', missed: 'last' } as const;
+  const first = await join('a', '1,3 * * * *', options, () => new Promise(() => undefined));
+  await advanceTo(61);
+  c.crash(first.client);
+  await advanceTo(400);
+  await join('b', '1,3 * * * *', options, () => undefined);
+  await advanceTo(410);
+  expect(began.map(([, attempt, host]) => `${host}${attempt}`)).toEqual(['a1', 'b2', 'b1']);
+});
+
+test("with missed: 'all', the times of an outage at the very first start all run", async () => {
+  const client = await c.client();
+  c.isolate(client);
+  const minutes: number[] = [];
+  await c.run(schedule(client, 'job', '* * * * *', { missed: 'all' }, (_, dueAt) => void minutes.push(dueAt.getUTCMinutes())));
+  await advanceTo(190);
+  c.heal();
+  await advanceTo(230);
+  expect(minutes).toEqual([1, 2, 3]);
+});
+
+test('a lazy schedule of a closed client ends without a warning', async () => {
+  const client = await c.client();
+  await c.run(client.close());
+  const job = await c.run(schedule(client, 'job', atMinuteOne, { lazy: true }, fail));
+  await advanceTo(200);
+  expect([job.state.issues, warnings.all]).toEqual([[], []]);
 });
 
 test('each attempt of a schedule and of once() is a span', async () => {

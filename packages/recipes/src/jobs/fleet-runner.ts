@@ -124,7 +124,7 @@ export class FleetRunner implements Runner {
     const reading = await this.#store.open(options);
     this.#warnOfInvalid(reading);
     if (!this.#hasStarted) this.#planner.start(reading);
-    await this.#store.register(reading, this.#planner.since, options);
+    await this.#store.register(reading, this.#hasStarted ? this.#planner.since : this.#planner.startedAt, options);
     [this.#hasStarted, this.#isOpen] = [true, true];
     this.#unwatch();
     this.#issues.delete('CONCLAVE_JOB_LIMITED');
@@ -163,7 +163,7 @@ export class FleetRunner implements Runner {
   }
 
   #take(reading: Reading): void {
-    const { client, closing } = this.#job;
+    const { client, closing, settings } = this.#job;
     if (closing.signal.aborted) return;
     const { holder, pause, revision } = reading;
     [this.#stored, this.#isSynced] = [reading, true];
@@ -175,7 +175,8 @@ export class FleetRunner implements Runner {
       if (this.#isDue()) this.#working = this.#work();
     }
     // After its last time, the schedule no longer keeps the process alive.
-    const isOver = [this.next, holder, pause, this.#working].every((reason) => reason === undefined);
+    const heldBack = settings.missed !== 'skip' || reading.scheduled[0]?.endedAt === null ? pause : undefined;
+    const isOver = [this.next, holder, heldBack, this.#working].every((reason) => reason === undefined);
     if (isOver) this.#unwatch();
     else this.#stopWatching ??= this.#watch(revision);
     this.#show();
@@ -203,6 +204,9 @@ export class FleetRunner implements Runner {
     const { client, name, closing } = this.#job;
     const { signal } = closing;
     const note = (err: unknown): boolean => {
+      // The client was closed before the schedule could ask to be told.
+      if (isConclaveError(err, 'client-closed')) closing.abort();
+      if (signal.aborted) return false;
       // `retry` itself warns of an outage that lasts.
       if (isRetryable(err, 'lock-lost'))
         client.runtime.log.warn({ err, schedule: name }, 'a scheduled run could not be completed; retrying');

@@ -60,6 +60,11 @@ export class Planner {
     return this.#due === undefined ? this.#accountedTo : this.#due - (this.#due === this.#settled ? 0 : 1);
   }
 
+  /** Time of the first use, for the record that a process writes at its start, however long the store has kept it waiting. */
+  get startedAt(): number {
+    return this.#accountedTo;
+  }
+
   /** Finds what is left from before the start. @throws ConclaveError `invalid-argument` if the schedule can never run */
   start(stored: StoredJob): void {
     const { name, timetable, settings } = this.#job;
@@ -162,10 +167,13 @@ export class Planner {
   #cameDuringRun({ scheduled, manual }: StoredJob, time: number): boolean {
     if (this.#job.settings.overlap !== 'skip') return false;
     return [scheduled[0], manual[0]].some((run) => {
-      if (!run?.endedAt) return false;
-      const from = run.request === null ? run.dueAt : (run.earlierAttempts[0] ?? run).startedAt;
-      const to = Date.parse(run.endedAt);
-      return Date.parse(from) < time && time <= to && to - this.#lookedAt <= skewWarnedMs;
+      if (!run?.endedAt || Date.parse(run.endedAt) - this.#lookedAt > skewWarnedMs) return false;
+      // A long gap between two attempts is a pause, or a time without any process.
+      const gapMs = this.#job.settings.maxRetryDelayMs + lateMs;
+      return [...run.earlierAttempts, run].some(({ attempt, startedAt, endedAt }) => {
+        const from = attempt > 1 ? Date.parse(startedAt) - gapMs : Date.parse(run.request === null ? run.dueAt : startedAt);
+        return from < time && time <= Date.parse(endedAt ?? startedAt);
+      });
     });
   }
 

@@ -125,8 +125,11 @@ export function afterAttempt(begun: JobRun, end: { result: JobResult; error: str
   return { ...run, result: 'retrying', failures, retryAt: isoOf(wall + delayMs), earlierAttempts };
 }
 
+/** Number of hand-overs that are not counted as attempts. The run itself may be the reason why its processes shut down. */
+const handoversMax = 10;
+
 export function hasAttemptsLeft({ attempt, handovers }: JobRun, { maxAttempts }: RetryRule): boolean {
-  return attempt - handovers < maxAttempts;
+  return attempt - Math.min(handovers, handoversMax) < maxAttempts;
 }
 
 export function givenUp(run: JobRun, wall: number): JobRun {

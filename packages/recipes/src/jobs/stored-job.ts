@@ -211,16 +211,14 @@ export function expectedAt(job: StoredJob, definition: JobDefinition | undefined
   const current = runInHand(job);
   const endOf = (run: JobRun | undefined): number | undefined => (run?.endedAt ? Date.parse(run.endedAt) : undefined);
   const times: number[] = [];
-  if (current === undefined) {
-    const free = latestOf([endOf(scheduled[0]), endOf(manual[0])]);
-    for (const { at } of requests) if (at !== null) times.push(latestOf([Date.parse(at), free]));
-  }
+  const timeLimitMs = definition?.timeLimitMs ?? null;
+  const limit = current === undefined || timeLimitMs === null ? undefined : Date.parse(current.retryAt ?? current.startedAt) + timeLimitMs;
+  const free = latestOf([endOf(scheduled[0]), endOf(manual[0]), limit, current && Date.parse(current.startedAt)]);
+  for (const { at } of requests) if (at !== null) times.push(latestOf([Date.parse(at), free]));
   if (pause === undefined && definition !== undefined) {
-    const { since, overlap, timeLimitMs } = definition;
+    const { since, overlap } = definition;
     // A manual run makes up for the times up to its own.
     const madeUp = manual.map(({ dueAt, startedAt }) => Math.min(Date.parse(dueAt), Date.parse(startedAt)));
-    const limit =
-      current === undefined || timeLimitMs === null ? undefined : Date.parse(current.retryAt ?? current.startedAt) + timeLimitMs;
     const skipped = overlap === 'skip' ? [endOf(scheduled[0]), endOf(manual[0]), limit] : [];
     const next = timetable?.after(latestOf([Date.parse(since), record && lastOf(record), resumedAt, ...madeUp, ...skipped]));
     if (next !== undefined) times.push(next);

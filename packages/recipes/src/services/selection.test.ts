@@ -29,6 +29,13 @@ function shares(cart: Discovery, calls: number, options: () => PickOptions = () 
 }
 
 describe('a selector', () => {
+  test('that is new in each call reaches the last instances of a large service as often as the first', async () => {
+    const cart = await open({ fixed: Array.from({ length: 600 }, (_, at) => ({ address: `${1_000 + at}` })) });
+    const counts = Object.entries(shares(cart, 600, () => ({ select: () => true })));
+    // A fair share is 200 calls, with a standard deviation of 12.
+    expect(counts.reduce((sum, [id, count]) => sum + (Number(id) >= 1_400 ? count : 0), 0)).toBeGreaterThan(135);
+  });
+
   test.each([
     [{ tags: 'gpu' }, { b: 3, c: 3 }],
     [{ tags: ['gpu', 'web'] }, { b: 6 }],

@@ -120,7 +120,8 @@ export class Wheel<Item extends Spoke> {
     if (this.size === 0) return undefined;
     if (!this.#hasTurned) {
       this.#hasTurned = true;
-      // The very first turn favours the heaviest ring, and a wheel may be used only once.
+      // The very first turn favours the heaviest ring and its early items, and a wheel may be used only once.
+      for (const ring of this.#rings) ring.visited = Math.floor(this.#random() * ring.items.length);
       for (let skips = Math.floor(this.#random() * skipsMax); skips > 0; skips--) this.next(now);
     }
     for (;;) {
