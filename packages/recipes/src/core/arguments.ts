@@ -50,7 +50,9 @@ export function assertStart({ timeoutMs, signal, lazy }: StartOptions): void {
 export function toRevision(given: bigint | number | string, name: string, min: bigint = 1n): bigint {
   const isInteger = typeof given === 'string' ? /^\d{1,18}$/.test(given) : typeof given === 'bigint' || Number.isSafeInteger(given);
   if (isInteger && BigInt(given) >= min) return BigInt(given);
-  throw invalidArgument(`${name} must be a revision, as returned by a change or a list, not ${String(given)}`);
+  throw invalidArgument(
+    `${name} must be a revision, as returned by a change or a list, not ${typeof given === 'object' && given !== null ? 'an object: pass its field revision' : String(given)}`,
+  );
 }
 
 /** Separates options and body, which may be passed in either order, and warns about unknown options. */

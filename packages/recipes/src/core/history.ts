@@ -249,7 +249,7 @@ function noSuchChange(text: string, problems: readonly Problem[]): ConclaveError
 export function undoWrites({ keys }: Snapshot, { revision, edits }: Undo): Writes {
   for (const { key, name, value } of edits) {
     if ((keys.get(key)?.value ?? null) === value) continue;
-    const message = `${name} was changed again after revision ${revision}, so nothing was written: undo the later changes first`;
+    const message = `${name} was changed again after revision ${revision}, so nothing was written: if that was not an undo, undo the later changes first`;
     throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
   }
   return new Map(edits.map(({ key, old }) => [key, old ?? undefined]));

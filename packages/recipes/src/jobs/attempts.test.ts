@@ -55,6 +55,12 @@ async function join(host: string, pattern: string, options: ScheduleOptions, wor
   return { client, job };
 }
 
+test('the error of a run is stored without the password of a URL', async () => {
+  await join('a', atMinuteOne, {}, () => Promise.reject(new Error('no postgres://app:hunter2@db/shop')));
+  await advanceTo(70);
+  expect((await lastRun())?.error).toBe('no postgres://app:***@db/shop');
+});
+
 describe('retries', () => {
   test('are off by default', async () => {
     const { job } = await join('a', atMinuteOne, {}, fail);

@@ -143,7 +143,9 @@ export class FleetRunner implements Runner {
       this.#isStale = false;
       try {
         const ownChanges = this.#ownChanges;
-        const reading = await (this.#isOpen ? this.#store.read({ signal }) : this.#open(undefined));
+        const wasOpen = this.#isOpen;
+        const reading = await (wasOpen ? this.#store.read({ signal }) : this.#open(undefined));
+        if (wasOpen) await this.#store.restoreDefinition(reading, { signal });
         if (ownChanges === this.#ownChanges) this.#take(reading);
       } catch (error) {
         this.#isSynced = false;
@@ -256,7 +258,8 @@ export class FleetRunner implements Runner {
   #checkOverdue(): void {
     const expected = this.#show();
     if (expected === undefined || !this.state.value.isOverdue || !this.#isSynced || runInHand(this.#stored) === undefined) return;
-    const text = 'is behind, because a run hangs or takes longer than the interval. Give the job a time limit, or run it less often';
+    const text =
+      'is behind, because a run hangs, takes longer than the interval, or had no process. Give the job a time limit, or run it less often';
     this.#job.warn('CONCLAVE_JOB_LATE', text, `the run for ${isoOf(expected)} has not started`);
   }
 

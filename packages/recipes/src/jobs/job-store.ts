@@ -177,6 +177,17 @@ export class JobStore {
     return { ...job, revision, problems };
   }
 
+  /** Stores the definition again if it was removed, so that the job stays visible and can be paused. */
+  async restoreDefinition(job: StoredJob, options: RequestOptions): Promise<void> {
+    const { client, keys } = this.#init;
+    const writes = job.kvs.has(keys.definition) ? [] : this.#definitionWrites(job);
+    if (writes.length > 0)
+      await client
+        .txn()
+        .then(...writes)
+        .commit(options);
+  }
+
   #definitionWrites(job: StoredJob): Operation[] {
     const definition = this.definitionIn(job);
     if (this.limitedBy !== undefined || isDeepStrictEqual(definition, job.definition)) return [];

@@ -68,7 +68,7 @@ export class LocalJob {
     this.#inBody.disable();
     const run = afterAttempt(
       begun,
-      { result, error: failure === undefined ? null : messageOf(failure.err), wall: client.runtime.wall() },
+      { result, error: failure === undefined ? null : withoutPasswords(messageOf(failure.err)), wall: client.runtime.wall() },
       settings,
     );
     const fields = { err: failure?.err, schedule: name, dueAt: new Date(begun.dueAt) };
@@ -82,4 +82,9 @@ export class LocalJob {
   warn(code: string, text: string, err: unknown): void {
     this.client.runtime.log.warn({ code, err, schedule: this.name }, `the job "${this.name}" ${text}`);
   }
+}
+
+/** Hides the passwords of URLs, which errors of database clients often quote. Every operator can read the error of a run. */
+function withoutPasswords(message: string): string {
+  return message.replaceAll(/(:\/\/[^\s:/@]{0,200}:)[^\s@]{1,500}@/g, '$1***@');
 }

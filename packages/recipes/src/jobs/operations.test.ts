@@ -238,6 +238,22 @@ describe('in virtual time', () => {
     expect([ran, await shown()]).toMatchObject([[1, 2], { definition: { pattern: '* * * * *' }, runs: [{ result: 'succeeded' }] }]);
   });
 
+  test('a rare job that is removed while a process has it is listed again, and can be paused', async () => {
+    await join('0 3 1 6 *');
+    await c.run(jobs.remove('job'));
+    await advanceTo(0.2);
+    await c.run(jobs.pause('job'));
+    expect(await shown()).toMatchObject({ definition: { pattern: '0 3 1 6 *' }, pause: {} });
+  });
+
+  test('a process warns when it runs a job that another has with a different pattern', async () => {
+    await join('1 * * * *');
+    await join('2 * * * *');
+    expect(warnings.codes()).toEqual([]);
+    await advanceTo(1.5);
+    expect(warnings.codes()).toEqual(['CONCLAVE_JOB_PATTERN_DIFFERS']);
+  });
+
   test('the runs in a record of an earlier release stay, and a pause of such a job warns', async () => {
     const run = (minutes: number) => ({
       dueAt: at(minutes),
@@ -272,7 +288,7 @@ describe('in virtual time', () => {
         .slice(0, value.length > 100_000 ? 1 : undefined)
         .map((key) => [key, value]),
     );
-    bad.push(['runs/%zz', '{}'], ['runs/later', '{"format":2}']);
+    bad.push(['control/job/paused', ''], ['queue/zone/x', ''], ['runs/%zz', '{}'], ['runs/later', '{"format":2}']);
     bad.push(['jobs/zone/definition', JSON.stringify({ pattern: '* * * * *', timezone: 'Nowhere', since: at(0) })]);
     for (const [key, value] of bad) await c.run(operator.put(`conclave/schedule/${key}`, value as string));
     const { problems, jobs: listed } = await c.run(jobs.list());
@@ -293,6 +309,7 @@ describe('in virtual time', () => {
       await expect(c.run(jobs.run('nightly', { dueAt } as never))).rejects.toThrow('dueAt must be a Date');
     await expect(c.run(jobs.run('nightly', new Date() as never))).rejects.toThrow('takes an object of options');
     await expect(c.run(jobs.pause('nightly', { reson: 'x' } as never))).rejects.toThrow('did you mean "reason"');
+    expect(() => (jobs.watch as (name: string) => unknown)('nightly')).toThrow('use watchJob');
     await expect(c.run(jobs.pause(''))).rejects.toMatchObject({ code: 'invalid-argument' });
     expect(await c.run(jobs.resume('nightly'))).toEqual({ revision: '0' });
     expect((await c.run(jobs.list())).revision).toBe(revision);

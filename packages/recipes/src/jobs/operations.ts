@@ -70,7 +70,9 @@ export class JobOperations {
   }
 
   /** Emits the result of `list`, and again after each change. */
-  watch(): Feed<JobList> {
+  watch(): Feed<JobList>;
+  watch(name?: unknown): Feed<JobList> {
+    if (typeof name === 'string') throw invalidArgument('watch follows all jobs: use watchJob for one');
     return followSurvey(this.#operator.client, jobSurvey(this.#operator.client));
   }
 
@@ -123,7 +125,7 @@ export class JobOperations {
 
   /**
    * Deletes a schedule that no process has any more, with its runs, pause and requests. Cannot be undone. A process that still has
-   * the schedule goes on, and stores it again.
+   * the schedule goes on without the pause, and stores it again.
    *
    * @throws ConclaveError `invalid-argument` for an unknown name, `conflict` during a run, …
    */

@@ -94,7 +94,7 @@ export function settingsOf(options: ScheduleOptions): Settings {
   const { maxAttempts = retries + 3, maxRetryDelayMs = Math.max(60_000, retryDelayMs) } = options;
   const signal = options.signal ?? undefined;
   const assert = (isValid: boolean, rule: string, given: unknown): void => {
-    if (!isValid) throw invalidArgument(`${rule}, not ${String(given)}`);
+    if (!isValid) throw invalidArgument(`${rule}, not ${typeof given === 'string' ? JSON.stringify(given) : String(given)}`);
   };
   assert(['skip', 'last', 'all'].includes(missed), 'missed must be "skip", "last" or "all"', missed);
   assert(['wait', 'skip'].includes(overlap), 'overlap must be "wait" or "skip"', overlap);

@@ -89,6 +89,13 @@ export function storedJob(keys: JobKeys, all: readonly KeyValue[], problems: Pro
     });
     return [];
   });
+  for (const { key, lease } of all) {
+    const isControl = key === keys.pause || key === keys.resumed || key.startsWith(keys.requests);
+    if (key.startsWith(keys.control) && !isControl)
+      problems.push({ code: 'invalid-value', key, message: 'the key has no effect: a job is paused by the key pause' });
+    if (key.startsWith(`${keys.queue}/`) && lease === 0n)
+      problems.push({ code: 'invalid-value', key, message: 'the key has no lease, and blocks the job: delete it' });
+  }
   return {
     kvs,
     record,

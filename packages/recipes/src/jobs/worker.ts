@@ -71,6 +71,11 @@ export class Worker {
     // The attempt is counted first, because the body may kill the process.
     if (!(await retryWhileHeld(job.client, held, (options) => store.begin({ guard, job: stored, run: begun }, options)))) return true;
     this.#init.onBegun();
+    const other = stored.definition;
+    if (plan.request === null && other !== undefined && (other.pattern !== job.pattern || other.timezone !== job.settings.timezone)) {
+      const text = 'has another pattern or time zone in another process, and runs at the times of both: give all processes the same';
+      job.warn('CONCLAVE_JOB_PATTERN_DIFFERS', text, `the other is "${other.pattern}" in ${other.timezone}`);
+    }
     const isBehind = planner.noteStart(stored, plan);
     const run = await job.attempt(held, begun);
     if (held.isHeld || run.result !== 'interrupted') {

@@ -223,7 +223,7 @@ export class Discovery implements AsyncDisposable {
         if (signal.aborted || !wasNeverSent(error, instance.address)) throw error;
         tried.add(instance.id);
         const now = this.#client.runtime.monotonic();
-        const next = this.#balancer.pool(select, unfit, now).pickAgain(key, tried);
+        const next = this.#balancer.pool(select, unfit, now).pickAgain(key ?? undefined, tried);
         if (next === undefined) throw error;
         next.inFlight++;
         member = next;
@@ -309,7 +309,7 @@ export class Discovery implements AsyncDisposable {
 
   #pick({ key, select }: PickOptions, unfit?: Unfit): Member {
     const now = this.#client.runtime.monotonic();
-    const member = this.#balancer.pool(select, unfit, now).pick(key, now);
+    const member = this.#balancer.pool(select, unfit, now).pick(key ?? undefined, now);
     if (member === undefined) throw this.nobody(unfit, select);
     member.inFlight++;
     return member;

@@ -91,11 +91,21 @@ describe('a health check', () => {
     [new Error('fetch failed', { cause: new AggregateError([new Error('refused')]) }), 'fetch failed: refused'],
     ['two\nlines\u001b[2J', 'two lines [2J'],
     [new Error('x'.repeat(1_000_000)), `${'x'.repeat(199)}…`],
+    [new Error('sent Authorization: Token 9944b0 twice'), 'sent Authorization: *** twice'],
     [null, 'it failed without a message'],
   ])('has a short reason without credentials (%#)', async (thrown, reason) => {
     await using instance = await register(undefined, 'cart', { address: 'a:1', fixed: true, health: () => Promise.reject(thrown) });
     await eventually('the check has run', () => statusOf(instance).issues.length > 0);
     expect(statusOf(instance).health?.reason).toBe(reason);
+  });
+
+  test.each([
+    [{ statusCode: 503 }, 'it got the status 503'],
+    [new Error('no index'), 'no index'],
+  ])('fails if it returns %o', async (result, reason) => {
+    await using instance = await register(undefined, 'cart', { address: 'a:1', fixed: true, health: () => result });
+    await eventually('the check has run', () => statusOf(instance).health?.reason === reason);
+    expect(statusOf(instance).state).not.toBe('up');
   });
 
   test('does not undo a declared state, checks a new address first, and ends with the instance', async () => {

@@ -1,3 +1,4 @@
+import { isNativeError } from 'node:util/types';
 import { KnownOptions, type Namespace } from '@conclave/sdk';
 import { rejectUnknownOptions } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
@@ -14,7 +15,8 @@ export interface HealthContext {
 }
 
 /**
- * Check of an instance. A function fails if it throws, or returns `false` or an object whose `ok` is false, such as a `Response`.
+ * Check of an instance. A function fails if it throws, or returns `false`, an error, or a response whose `ok` is false or whose
+ * `statusCode` is not 2xx.
  * A path such as `/healthz` is requested at the address of the instance, and fails unless the status is 2xx.
  */
 export type HealthCheck = string | ((context: HealthContext) => unknown);
@@ -163,7 +165,9 @@ async function failureOf(check: HealthCheck, context: HealthContext): Promise<st
   try {
     const result = typeof check === 'string' ? await request(check, context) : await check(context);
     if (result === false) return 'it returned false';
-    const { ok, status } = Object(result) as Partial<Response>;
+    if (isNativeError(result)) return reasonOf(result);
+    const { ok, status, statusCode } = Object(result) as Partial<Response> & { readonly statusCode?: unknown };
+    if (typeof statusCode === 'number' && (statusCode < 200 || statusCode > 299)) return `it got the status ${statusCode}`;
     if (ok !== false) return null;
     return typeof status === 'number' ? `it got the status ${status}` : 'it returned ok: false';
   } catch (error) {

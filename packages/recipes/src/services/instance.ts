@@ -126,5 +126,5 @@ function shown(value: unknown): string {
   // Quoted, to distinguish text from numbers.
   if (typeof value === 'string') return JSON.stringify(value);
   if (typeof value === 'number' || typeof value === 'boolean' || value === null) return `${value}`;
-  return `a ${typeof value}`;
+  return typeof value === 'object' ? 'an object' : `a ${typeof value}`;
 }

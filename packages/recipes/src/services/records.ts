@@ -132,6 +132,7 @@ export function reasonOf(thrown: unknown): string {
     .slice(0, 20 * lineCharactersMax)
     .replaceAll(/(?<=:\/\/)\S*@|(?<!\S)[^\s:]+:(?!\/\/)\S+@/g, '')
     .replaceAll(/(:\/\/[^\s?]*)\?\S*/g, '$1')
+    .replaceAll(/(authorization *[=:] *)\w+ +[^\s,;&]+/gi, '$1***')
     .replaceAll(/\b(Bearer|Basic) +\S{8,}/gi, '$1 ***')
     .replaceAll(
       /((?:pass(?:word|wd|phrase)?|pwd|secret|token|key|credentials?|authorization)["']? *[=:] *)(?:"[^"]*"|'[^']*'|[^\s,;&]+)/gi,

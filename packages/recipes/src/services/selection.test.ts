@@ -28,6 +28,10 @@ function shares(cart: Discovery, calls: number, options: () => PickOptions = () 
   return counts;
 }
 
+test('a key that is null, as for a missing header, counts as none', async () => {
+  expect(shares(await open(), 6, () => ({ key: null as never }))).toEqual({ a: 2, b: 2, c: 2 });
+});
+
 describe('a selector', () => {
   test('that is new in each call reaches the last instances of a large service as often as the first', async () => {
     const cart = await open({ fixed: Array.from({ length: 600 }, (_, at) => ({ address: `${1_000 + at}` })) });
