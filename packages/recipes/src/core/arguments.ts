@@ -79,7 +79,7 @@ function isBody<Options extends object, Body extends (held: never) => unknown>(g
 export function nearest(name: string, known: Iterable<string>): string | undefined {
   const all = [...known];
   const names = new KnownOptions<Record<string, unknown>>('', Object.fromEntries(all.map((one) => [one, true])));
-  // Those rules count two swapped letters as two mistakes, which is too many for a short name.
+  // The rules for options count two swapped letters as two mistakes, which is too many for a short name.
   const isSwapped = (one: string): boolean =>
     one.length === name.length &&
     one !== name &&

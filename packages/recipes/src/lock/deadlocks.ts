@@ -14,7 +14,7 @@ const deadlocksMax = 100;
 /** Returns circles of processes that wait for each other. Contenders without a process count as one if they share a lease. */
 export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep[][] {
   const byKey = new Map(queues.flatMap(({ contenders }) => contenders.map((one) => [one.key, one])));
-  /** One step for each party and each party that it waits for. */
+  /** Steps by the waiting party, and by the party that it waits for. */
   const waits = new Map<string, Map<string, DeadlockStep>>();
   for (const { name, contenders, blockedBy } of queues) {
     const holder = blockedBy === null ? contenders[0] : byKey.get(blockedBy);
