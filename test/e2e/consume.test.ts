@@ -250,7 +250,7 @@ onEveryTarget('consumers with a durable cursor', (target) => {
       const random = new Random(11);
       let runs = 0;
       await using proxy = await TcpProxy.to(target.server.address);
-      const last = await lastWritten();
+      let last = await lastWritten();
       while ((await cursor()) < last) {
         runs++;
         expect(runs).toBeLessThan(400);
@@ -277,6 +277,10 @@ onEveryTarget('consumers with a durable cursor', (target) => {
         await faulty.close();
         await ended;
         proxy.behave();
+        // The number of faults depends on timing, so the test goes on with more events until there were enough.
+        if ((runs > 12 && proxy.cuts > 6) || (await cursor()) < last) continue;
+        for (const [name, more] of await write(50)) expected.set(name, (expected.get(name) ?? 0) + more);
+        last = await lastWritten();
       }
       expect(runs).toBeGreaterThan(12);
       expect(proxy.cuts).toBeGreaterThan(6);
