@@ -2,12 +2,12 @@ import { type ConclaveError, KnownOptions, type Namespace, put, type Value } fro
 import { optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { type ContendOptions, contend, contendNames } from '../waitlist/contend.ts';
+import { type ContendOptions, contend, contendNames, type FixedTurnOptions } from '../waitlist/contend.ts';
 import { Held } from '../waitlist/held.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import { writeTo } from '../waitlist/place.ts';
 
-export interface CampaignOptions extends ContendOptions {
+export interface CampaignOptions extends ContendOptions, FixedTurnOptions {
   /** Value that observers of the election see. Default: empty. */
   readonly value?: Value | undefined;
 }

@@ -71,13 +71,14 @@ export interface ScheduledRun {
   readonly endedAt: Date | undefined;
   /** Message of the error of the latest attempt, cut to 1000 characters; undefined if it succeeded. */
   readonly error: string | undefined;
-  readonly result: RunResult;
+  /** Always set by `runs`, as are `attempt` and `isManual`. They are optional for programs that build a run themselves. */
+  readonly result?: RunResult;
   /** Number of the latest attempt, from 1. */
-  readonly attempt: number;
+  readonly attempt?: number;
   /** Undefined for a process of an earlier release, or with `identity: false`. */
-  readonly process: ProcessInfo | undefined;
+  readonly process?: ProcessInfo | undefined;
   /** Whether `run` has requested it. */
-  readonly isManual: boolean;
+  readonly isManual?: boolean;
 }
 
 /** Limits of the attempts of a run, with the meaning of the options of the same names. */

@@ -2,16 +2,16 @@ import { KnownOptions, type Namespace } from '@conclave/sdk';
 import { optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
-import { type ContendOptions, contend, contendNames, contendOnce, fixedPlace } from '../waitlist/contend.ts';
+import { type ContendOptions, contend, contendNames, contendOnce, type FixedTurnOptions, fixedPlace } from '../waitlist/contend.ts';
 import { Held } from '../waitlist/held.ts';
 import { lockKind } from '../waitlist/kind.ts';
 import type { Target } from '../waitlist/scope.ts';
 
 export interface LockOptions extends ContendOptions {}
 
-export interface TryLockOptions extends Omit<LockOptions, 'timeoutMs'> {}
+export interface TryLockOptions extends Omit<LockOptions, 'timeoutMs'>, FixedTurnOptions {}
 
-const lockOptions = new KnownOptions<LockOptions>('lock', contendNames);
+const lockOptions = new KnownOptions<LockOptions & FixedTurnOptions>('lock', contendNames);
 const tryLockOptions = new KnownOptions<TryLockOptions>('tryLock', {
   ttlSeconds: true,
   lease: true,
@@ -68,18 +68,23 @@ export class Lock extends Held {
  * await fetch(storage, { signal: held.signal, headers: { 'x-fence': String(held.token) } });
  * ```
  */
-export function lock(client: Namespace | undefined, name: string, options?: LockOptions): Promise<Lock>;
-export function lock<Result>(client: Namespace | undefined, name: string, body: LockBody<Result>, options?: LockOptions): Promise<Result>;
+export function lock(client: Namespace | undefined, name: string, options?: LockOptions & FixedTurnOptions): Promise<Lock>;
 export function lock<Result>(
   client: Namespace | undefined,
   name: string,
-  options: LockOptions | undefined,
+  body: LockBody<Result>,
+  options?: LockOptions & FixedTurnOptions,
+): Promise<Result>;
+export function lock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: (LockOptions & FixedTurnOptions) | undefined,
   body: (held: Lock) => Promise<Result>,
 ): Promise<Result>;
 export function lock<Result>(
   client: Namespace | undefined,
   name: string,
-  ...given: readonly (LockOptions | LockBody<Result> | undefined)[]
+  ...given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[]
 ): Promise<Lock | Result> {
   return quietAtClose(take(client, name, given));
 }
@@ -87,9 +92,9 @@ export function lock<Result>(
 async function take<Result>(
   client: Namespace | undefined,
   name: string,
-  given: readonly (LockOptions | LockBody<Result> | undefined)[],
+  given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result> {
-  const { options = {}, body } = optionsAndBody<LockOptions, LockBody<Result>>(lockOptions, given);
+  const { options = {}, body } = optionsAndBody<LockOptions & FixedTurnOptions, LockBody<Result>>(lockOptions, given);
   const { place, revision } = await contend({ client, kind: lockKind, name }, undefined, options);
   const held = new Lock(place, revision);
   return body === undefined ? held : await runUnder(held, body);

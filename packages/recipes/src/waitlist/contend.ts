@@ -47,15 +47,19 @@ export interface ContendOptions {
    * `ttlSeconds`. Default: none.
    */
   readonly session?: Session | undefined;
+  /** Stops waiting when aborted. The call then leaves the queue and rejects with `cancelled`. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+  /** Maximum time to wait for the place, in milliseconds, 0 or more. Default: no limit. */
+  readonly timeoutMs?: number | undefined;
+}
+
+/** Kept out of {@link ContendOptions}, so that those can also be passed to `once`, whose `fixed` is a result. */
+export interface FixedTurnOptions {
   /**
    * For tests: the store is not used, and the client may be `undefined`. With `true` the caller has its turn at once. With `taken`
    * it never has, and a call that would wait rejects as after `timeoutMs`. Default: false.
    */
   readonly fixed?: boolean | 'taken' | undefined;
-  /** Stops waiting when aborted. The call then leaves the queue and rejects with `cancelled`. Default: none. */
-  readonly signal?: AbortSignal | undefined;
-  /** Maximum time to wait for the place, in milliseconds, 0 or more. Default: no limit. */
-  readonly timeoutMs?: number | undefined;
 }
 
 export const contendNames = { ttlSeconds: true, lease: true, session: true, fixed: true, signal: true, timeoutMs: true } as const;
@@ -88,7 +92,7 @@ type Wanted = Omit<Target, 'client'> & { readonly client: Namespace | undefined 
  * and ordered by create revision. This is the layout of etcd's own Go packages, so `etcdctl lock`, `etcdctl elect` and all
  * clients built on those packages contend for the same place.
  */
-export async function contend(wanted: Wanted, value: Value | undefined, options: ContendOptions): Promise<Won> {
+export async function contend(wanted: Wanted, value: Value | undefined, options: ContendOptions & FixedTurnOptions): Promise<Won> {
   const contender = await attempt(wanted, options, (named, scope) => enter(named, value, options, scope, false));
   if (contender === undefined)
     throw recipeError(wanted.kind.timeout, `could not get ${wanted.kind.noun} ${wanted.name}: it is fixed as taken`);
@@ -108,7 +112,7 @@ export async function fixedPlace({ kind, name: given }: Wanted, token: bigint): 
 
 async function attempt(
   wanted: Wanted,
-  options: ContendOptions,
+  options: ContendOptions & FixedTurnOptions,
   run: (named: Target, scope: Scope) => Promise<Won | undefined>,
 ): Promise<Won | undefined> {
   if (isFixed(options)) {
@@ -142,7 +146,7 @@ async function attempt(
   }
 }
 
-export function isFixed({ fixed }: Pick<ContendOptions, 'fixed'>): boolean {
+export function isFixed({ fixed }: FixedTurnOptions): boolean {
   if (fixed && fixed !== true && fixed !== 'taken') throw invalidArgument(`fixed must be true, false or "taken", not ${String(fixed)}`);
   return Boolean(fixed);
 }
