@@ -25,7 +25,8 @@ const statuses: readonly Case[] = [
     name: 'status: the applied index grows with every write',
     async run(t) {
       const before = (await t.ok(methods.status, {})).raftAppliedIndex;
-      await t.write('a=1', 'a=2');
+      // etcd answers a write before it raises the index, so only the first two of three writes are certain to count.
+      await t.write('a=1', 'a=2', 'a=3');
       assert.ok((await t.ok(methods.status, {})).raftAppliedIndex >= before + 2);
     },
   },
