@@ -44,6 +44,8 @@ module.exports = {
     packageRule('server', 'raft', 'protocol', 'wire'),
     packageRule('sdk', 'protocol', 'wire'),
     packageRule('recipes', 'sdk'),
+    packageRule('dashboard', 'recipes', 'sdk'),
+    packageRule('cli', 'dashboard', 'recipes', 'sdk', 'server'),
     packageRule('testing', 'sdk', 'recipes', 'server', 'wire', 'protocol', 'raft'),
     room('storage'),
     room('mvcc', 'storage/'),

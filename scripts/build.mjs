@@ -3,7 +3,7 @@
 // and Node needs about a millisecond per file.
 import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 process.chdir(fileURLToPath(new URL('..', import.meta.url)));
@@ -19,22 +19,24 @@ for (const name of readdirSync('packages')) {
 
 /** Compares the bundle's age with tsc's build info, which changes with every source file. */
 function isOutdated(dir) {
-  const built = join(dir, 'dist', 'index.js');
+  const built = join(dir, 'dist', `${Object.keys(entriesOf(dir))[0]}.js`);
   const inputs = [join(dir, 'dist', 'tsconfig.tsbuildinfo'), join(dir, 'package.json'), 'package.json', join('scripts', 'build.mjs')];
   return !existsSync(built) || inputs.some((input) => statSync(input).mtimeMs > statSync(built).mtimeMs);
 }
 
-/** Writes one file per export and command of the package, plus files for shared code and for modules loaded on demand. */
+/** Returns the sources of the exports of a package, and of its programs, which are called main.ts. */
+function entriesOf(dir) {
+  const exported = Object.values(read(join(dir, 'package.json')).exports).flatMap((entry) => entry['@conclave/source'] ?? []);
+  const programs = readdirSync(join(dir, 'src'), { recursive: true }).filter((file) => basename(file) === 'main.ts');
+  const files = [...exported.map((file) => file.slice('./src/'.length)), ...programs];
+  return Object.fromEntries(files.map((file) => [file.replaceAll('\\', '/').slice(0, -'.ts'.length), join(dir, 'src', file)]));
+}
+
+/** Writes one file per export and program of the package, plus files for shared code and for modules loaded on demand. */
 async function bundle(dir) {
   const { rolldown } = await import('rolldown');
-  const { exports, bin } = read(join(dir, 'package.json'));
-  const doors = Object.values(exports).filter((door) => typeof door === 'object');
-  const input = Object.fromEntries(
-    doors.map((door) => [door.default.slice('./dist/'.length, -'.js'.length), join(dir, door['@conclave/source'])]),
-  );
-  if (bin !== undefined) input['cli/main'] = join(dir, 'src', 'cli', 'main.ts');
   // Other packages are external: every import that is not a path such as ./a, /a or C:\a.
-  const bundled = await rolldown({ input, platform: 'node', external: /^(?!\w:)[^./]/ });
+  const bundled = await rolldown({ input: entriesOf(dir), platform: 'node', external: /^(?!\w:)[^./]/ });
   // No hashes in file names, so that running processes still find the modules they load on demand.
   const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js' });
   const written = new Set(output.map(({ fileName }) => join(fileName)));
