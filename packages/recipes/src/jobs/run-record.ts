@@ -21,7 +21,8 @@ export interface RunRecord {
   readonly done: readonly Span[] | undefined;
 }
 
-const spansMax = 6;
+/** Each span is written twice with every run. */
+const spansMax = 4;
 
 export function emptyRecord(since: number): RunRecord {
   return { since, runs: [], done: [] };
