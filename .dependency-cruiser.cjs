@@ -84,6 +84,7 @@ module.exports = {
     recipe('services'),
     recipe('config'),
     recipe('flags'),
+    recipe('keys'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

@@ -10,6 +10,7 @@ import { LeaderOperations } from './election/operations.ts';
 import { FlagOperations, flagChanges } from './flags/operations.ts';
 import { jobChanges } from './jobs/control.ts';
 import { JobOperations } from './jobs/operations.ts';
+import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
 
@@ -46,6 +47,19 @@ export type { JobInfo, OnceInfo } from './jobs/job-list.ts';
 export type { JobAnswer, JobList, JobOperations, OnceList } from './jobs/operations.ts';
 export type { JobAttempt, JobOrder, JobRequest, JobRun, RunResult } from './jobs/run.ts';
 export type { JobDefinition, WaitingRequest } from './jobs/stored-job.ts';
+export type {
+  DeletedKey,
+  DeletedKeys,
+  KeyEditOptions,
+  KeyHistory,
+  KeyHistoryOptions,
+  KeyOperations,
+  KeyPageOptions,
+  KeySearch,
+  KeySearchOptions,
+  KeyVersion,
+} from './keys/operations.ts';
+export type { KeyName, KeyTree, TreeEntry } from './keys/tree.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
 export type {
@@ -74,6 +88,7 @@ export interface Operations {
   readonly flags: FlagOperations;
   readonly services: ServiceOperations;
   readonly changes: ChangeOperations;
+  readonly keys: KeyOperations;
 }
 
 const operationsOptions = new KnownOptions<OperationsOptions>('operations', { by: true });
@@ -100,6 +115,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
     services: new ServiceOperations(operator),
+    keys: new KeyOperations(client, (keys, request) => new ConfigOperations(operator).findSecrets(keys, request)),
     changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, jobChanges, lockChanges]),
   };
 }

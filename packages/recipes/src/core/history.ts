@@ -7,20 +7,19 @@ import {
   type KeyValue,
   key as keyOf,
   type Namespace,
-  onAbort,
   put,
   type RequestOptions,
   type WatchEvent,
   withCaller,
 } from '@conclave/sdk';
 import { toRevision } from './arguments.ts';
-import { invalidArgument, recipeError } from './errors.ts';
+import { invalidArgument } from './errors.ts';
 import type { ProcessInfo } from './identity.ts';
 import { type Authorship, type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
 import { parseJson } from './json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from './key-store.ts';
 import { type Listing, liveListing, type Problem, readableParts, watchParts } from './listing.ts';
-import { pause } from './time.ts';
+import { replayHistory } from './replay.ts';
 
 export type ChangeKind = 'setting' | 'flag' | 'override' | 'job' | 'lock';
 
@@ -112,10 +111,6 @@ interface Range {
 
 const limitMax = 10_000;
 const pageSize = 50;
-/** Time without events after which a replay counts as complete, on servers that do not report the progress of a watch. */
-const quietMs = 300;
-/** Time without events after which an incomplete replay fails. */
-const stallMs = 15_000;
 /** Size from which the values of a change that is not recorded are left out. */
 const valueBytesMax = 128 * 1_024;
 
@@ -351,77 +346,8 @@ async function otherChanges(client: Namespace, sources: readonly ChangeSource[],
     const isLarge = Math.max(kv.valueBytes.length, prevKv?.valueBytes.length ?? 0) > valueBytesMax;
     change.edits.push(isLarge ? { name, key, old: null, value: null, hidden: 'too-large' } : { name, key, old, value, hidden: null });
   };
-  for (let { after } = range; after < range.upTo; ) {
-    const replays = await Promise.allSettled(
-      range.targets.map((target) => replay(client, { target, after, upTo: range.upTo, add }, options)),
-    );
-    const failure = replays.find((one) => one.status === 'rejected');
-    if (failure === undefined) break;
-    if (!isConclaveError(failure.reason, 'compacted')) throw failure.reason;
-    // The previous values of the events at the compacted revision are gone.
-    const compacted = failure.reason.details?.compactRevision ?? 0n;
-    after = compacted > after ? compacted : after + 1n;
-    found.clear();
-  }
+  await replayHistory(client, { ...range, add, restart: () => found.clear() }, options);
   return [...found.values()];
-}
-
-interface Replay extends Omit<Range, 'targets'> {
-  readonly target: KeyRange;
-  add(event: WatchEvent): void;
-}
-
-/** Passes on the past events of a range. @throws ConclaveError `compacted`, … */
-async function replay(client: Namespace, { target, after, upTo, add }: Replay, options: RequestOptions): Promise<void> {
-  const { runtime } = client;
-  const ended = new AbortController();
-  const stopListening =
-    options.signal && onAbort(options.signal, () => ended.abort(recipeError('cancelled', 'reading the changes was cancelled')));
-  const watch = client.watch(target, { startRevision: after + 1n, prevKv: true });
-  /** Latest revision of an event, and the number of keys that the events have added. */
-  let [seen, added] = [after, 0];
-  const subscription = watch.subscribe({
-    next: (event) => {
-      seen = event.revision;
-      if (seen > upTo) return;
-      added += event.type === 'delete' ? -1 : Number(event.kv.version === 1n);
-      add(event);
-    },
-    error: (error: unknown) => ended.abort(error),
-  });
-  try {
-    const [then, now] = await Promise.all([
-      client.list(target, { ...options, revision: after > 0n ? after : 1n, countOnly: true }),
-      client.list(target, { ...options, revision: upTo, keysOnly: true, sort: { by: 'modRevision', order: 'descend' }, limit: 1 }),
-    ]);
-    // The events lead to the keys of `upTo`, but a key that was created and deleted at the very end may still be missing.
-    const matches = (): boolean => seen >= (now.kvs[0]?.modRevision ?? 0n) && then.count + added === now.count;
-    let [before, movedAt] = [-1n, runtime.monotonic()];
-    while (seen < upTo && !(before === seen && matches())) {
-      if (before !== seen) movedAt = runtime.monotonic();
-      else if (runtime.monotonic() - movedAt > stallMs) {
-        const message = 'the store has stopped sending its history: try again, or ask for fewer changes with since or limit';
-        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
-      }
-      before = seen;
-      const progress = await watch.requestProgress(options).catch((error: unknown) => {
-        // etcd does not answer while a watch catches up.
-        if (isConclaveError(error, 'unimplemented') || isConclaveError(error, 'deadline-exceeded')) return 0n;
-        throw error;
-      });
-      if (progress >= upTo) break;
-      await pause(client, quietMs, ended.signal);
-      ended.signal.throwIfAborted();
-    }
-    ended.signal.throwIfAborted();
-  } catch (error) {
-    // Only the watch names the revision that the history begins with.
-    if (isConclaveError(error, 'compacted') && !ended.signal.aborted) await pause(client, 1_000, ended.signal);
-    throw ended.signal.reason ?? error;
-  } finally {
-    subscription.unsubscribe();
-    stopListening?.();
-  }
 }
 
 /** Hides secret values, including those that became known as secret after their change. */

@@ -4,6 +4,7 @@ import {
   type Feed,
   isConclaveError,
   isRetryable,
+  type Key,
   type KeyRange,
   type KeyValue,
   key,
@@ -92,7 +93,7 @@ export function parseRecord<T>(
 }
 
 /** Returns the parts of the prefixes that the user may read, without overlaps. */
-export async function readableParts(client: Namespace, prefixes: readonly string[], options: RequestOptions | undefined): Promise<Parts> {
+export async function readableParts(client: Namespace, prefixes: readonly Key[], options: RequestOptions | undefined): Promise<Parts> {
   const within = { deadlineMs: options?.deadlineMs, signal: options?.signal };
   const [targets, problems]: [KeyRange[], Problem[]] = [[], []];
   let revision = 0n;
@@ -107,13 +108,14 @@ export async function readableParts(client: Namespace, prefixes: readonly string
     if (result.revision > revision) revision = result.revision;
     targets.push(target);
   };
-  for (const text of new Set(prefixes)) {
+  for (const given of new Set(prefixes)) {
+    const text = Buffer.from(given).toString();
     try {
-      await add(prefix(text));
+      await add(prefix(given));
     } catch (error) {
       if (!isConclaveError(error, 'permission-denied')) throw error;
       readable ??= client.context?.readable(within);
-      const parts = merged((await readable) ?? []).flatMap((one) => overlapOf(one, prefix(text)));
+      const parts = merged((await readable) ?? []).flatMap((one) => overlapOf(one, prefix(given)));
       for (const part of parts) await add(part);
       const keys = text === '' ? 'keys' : `keys below ${JSON.stringify(text)}`;
       const message = `the user may read ${parts.length === 0 ? 'no' : 'only some'} ${keys}, so the answer may be incomplete: grant read permission for them`;
