@@ -1,3 +1,6 @@
-import { Command } from 'commander';
+import { run } from './run.ts';
 
-await new Command('conclave').parseAsync();
+const code = await run(process.argv.slice(2), process);
+// Waits until pipes have taken the output, because `exit` drops the rest.
+await Promise.all([process.stdout, process.stderr].map((stream) => new Promise((resolve) => stream.write('', resolve))));
+process.exit(code);

@@ -1,0 +1,26 @@
+import type { Command } from './command.ts';
+import { locks } from './commands/locks.ts';
+
+/** Commands under the headings of the help. Empty groups are left out. */
+export const groups: Readonly<Record<string, readonly Command[]>> = {
+  'Get started': [],
+
+  'On call': [],
+
+  Recipes: [locks],
+
+  'Run a program': [],
+
+  Keys: [],
+
+  Cluster: [],
+
+  Shell: [],
+};
+
+export const conclave: Command = {
+  name: 'conclave',
+  summary: "See and operate locks, jobs, services, settings, flags and keys, on Conclave's server or any etcd",
+  examples: [['Who holds this lock, since when, and who waits?', 'conclave locks accounts/42']],
+  verbs: Object.values(groups).flat(),
+};

@@ -1,0 +1,84 @@
+import type { Context } from './context.ts';
+
+/** Command as plain data. The parser, the help, the completion and the reference are all derived from it. */
+export interface Command<Input = never> {
+  readonly name: string;
+  /** Line in the list of commands, without a full stop. */
+  readonly summary: string;
+  /** Paragraphs for the help of this command. */
+  readonly details?: readonly string[];
+  /** Pairs of a question or purpose, and a line for a shell. */
+  readonly examples: readonly (readonly [purpose: string, line: string])[];
+  /** Arguments in their order, by `<required>`, `[optional]` or `<several...>`. */
+  readonly arguments?: Parameters;
+  /** Options by `--switch` or `--name <value>`. */
+  readonly options?: Parameters;
+  readonly verbs?: readonly Command[];
+  /** Leaves SIGINT, SIGTERM and SIGHUP to the command, which passes them on to a program. */
+  readonly ownsSignals?: boolean;
+  /** Receives arguments and options under their names in camelCase. A command that has only verbs prints its help. */
+  run?(input: Input, cli: Context): Promise<void>;
+  /** Returns the names that the shell may offer after the arguments that are typed so far. */
+  complete?(typed: readonly string[], cli: Context, begun: string): Promise<readonly string[]>;
+}
+
+/** Parameters by their syntax. A text stands for `{ help }`. */
+export type Parameters = Readonly<Record<string, string | Parameter>>;
+
+export interface Parameter {
+  readonly help: string;
+  /** Converts the text, or throws an error that says what is expected. See `values.ts`. */
+  readonly parse?: (text: string) => unknown;
+  /** Text that is taken if the parameter is missing. It goes through `parse`. */
+  readonly default?: string;
+  readonly choices?: readonly string[];
+  /** Collects the values of an option that is given several times. The result is undefined without any. */
+  readonly isRepeatable?: boolean;
+}
+
+export function parametersOf(parameters: Parameters = {}): (readonly [syntax: string, Parameter])[] {
+  return Object.entries(parameters).map(([syntax, given]) => [syntax, typeof given === 'string' ? { help: given } : given]);
+}
+
+/** Option of lists, which `cli.list` obeys. */
+export const watchOption: Parameters = { '-w, --watch': 'Keep showing changes until Ctrl-C' };
+
+/** Option of recorded changes, which `cli.change` carries. */
+export const reasonOption: Parameters = { '--reason <text>': 'Reason to record with the change' };
+
+/** Options of commands that destroy, which `cli.confirm` obeys. */
+export const confirmOptions: Parameters = { '-y, --yes': 'Do not ask', '--dry-run': 'Show what would be done, and change nothing' };
+
+/** Options that every command takes, before or after its name. */
+export const commonOptions: Parameters = {
+  '--url <url>': 'Store, as host:port,… or etcd://user@host:port/namespace. Default: CONCLAVE_URL, ETCDCTL_ENDPOINTS or 127.0.0.1:2379',
+  '--endpoints <list>': 'The same as --url',
+  '--namespace <prefix>': 'Prefix of all keys. A slash is added after a letter or digit. Default: that of the URL',
+  '--user <name>': 'User. The password comes from CONCLAVE_PASSWORD, ETCDCTL_PASSWORD, --password-file or a prompt',
+  '--password-file <file>': 'File whose first line is the password',
+  '--cacert <file>': 'Authorities to trust for TLS',
+  '--cert <file>': 'Client certificate for TLS',
+  '--key <file>': 'Private key of the client certificate',
+  '--timeout <duration>': 'Time to wait for the connection, and for each request. Default: 5s',
+  '--by <name>': 'Author to record with changes. Default: CONCLAVE_BY or your login name',
+  '--json': 'Print JSON for scripts',
+};
+
+/** Values of the options above. */
+export interface CommonInput {
+  readonly url?: string;
+  readonly endpoints?: string;
+  readonly namespace?: string;
+  readonly user?: string;
+  readonly passwordFile?: string;
+  readonly cacert?: string;
+  readonly cert?: string;
+  readonly key?: string;
+  readonly timeout?: string;
+  readonly by?: string;
+  readonly json?: boolean;
+  readonly watch?: boolean;
+  readonly reason?: string;
+  readonly yes?: boolean;
+  readonly dryRun?: boolean;
+}

@@ -1,0 +1,113 @@
+import type { Contender, LockInfo, LockList } from '@conclave/recipes/operations';
+import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
+import { Failure, notFound } from '../failure.ts';
+import { line, table, type View } from '../output/layout.ts';
+import { age, processName, type Text, tinted } from '../output/text.ts';
+import { parseRevision } from '../values.ts';
+
+const release: Command<{ name: string; token?: string }> = {
+  name: 'release',
+  summary: 'Take a lock from its holder, so that the next waiter gets it',
+  details: ['The holder is told that it has lost the lock, but its work may go on. A holder in Go is not told. This cannot be undone.'],
+  examples: [['Free a lock whose holder hangs', "conclave locks release accounts/42 --reason 'the holder hangs'"]],
+  arguments: { '<name>': 'Name of the lock' },
+  options: {
+    '--token <token>': { help: 'Release only the holder with this token', parse: parseRevision },
+    ...reasonOption,
+    ...confirmOptions,
+  },
+  complete: completeName,
+  async run({ name, token }, cli) {
+    const ops = await cli.operations();
+    const [lock] = (await readLock(name, cli)).locks as [LockInfo];
+    const { holder, waiters } = lock;
+    if (holder === null) throw new Failure('conflict', `the lock "${name}" has no holder: the key "${lock.blockedBy}" blocks it`);
+    if (token !== undefined && token !== holder.token)
+      throw new Failure('conflict', `the holder of "${name}" has the token ${holder.token}, not ${token}, so nothing was changed`);
+    const plan = [
+      line(`This takes the lock "${name}" from `, processName(holder.process), ', whose work may go on.'),
+      waiters[0] ? line('The next holder is ', processName(waiters[0].process), '.') : 'Nobody waits for it.',
+    ];
+    if (!(await cli.confirm('Release it?', plan, { lock }))) return;
+    const changed = await ops.locks.release(name, { token: holder.token, ...cli.change });
+    cli.show(changed, line(`Released "${name}" from `, processName(holder.process), '.'));
+  },
+};
+
+export const locks: Command<{ name?: string; prefix?: string[] }> = {
+  name: 'locks',
+  summary: 'Show who holds each lock, since when, and who waits',
+  details: ['The time is that of asking for the lock. Holders in Go, of etcdctl or of an earlier release are unknown.'],
+  examples: [
+    ['Which locks are held, and is there a deadlock?', 'conclave locks'],
+    ['Who holds this lock, since when, and who waits?', 'conclave locks accounts/42'],
+    ['Follow some locks', 'conclave locks --prefix accounts/ --watch'],
+  ],
+  arguments: { '[name]': 'Show the queue of this lock' },
+  options: { '--prefix <prefix>': { help: 'List only names that begin with this', isRepeatable: true }, ...watchOption },
+  verbs: [release],
+  complete: completeName,
+  async run({ name, prefix }, cli) {
+    if (name !== undefined && prefix !== undefined) throw new Failure('usage', 'pass a name or --prefix, not both');
+    const ops = await cli.operations();
+    await cli.list({
+      read: () => (name === undefined ? ops.locks.list({ prefixes: prefix, ...cli.request }) : readLock(name, cli)),
+      watch: () => ops.locks.watch({ name, prefixes: prefix }),
+      view: (list) => [name === undefined ? overview(list.locks) : queue(name, list.locks[0]), deadlocks(list)],
+    });
+  },
+};
+
+/** Returns the list with exactly this lock. */
+async function readLock(name: string, cli: Context): Promise<LockList> {
+  const ops = await cli.operations();
+  const list = await ops.locks.list({ name, ...cli.request });
+  if (list.locks.length > 0) return list;
+  if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
+  throw notFound('lock', name, await completeName([], cli), 'A lock exists only while it is held or waited for.');
+}
+
+async function completeName(typed: readonly string[], cli: Context): Promise<string[]> {
+  return typed.length > 0 ? [] : (await (await cli.operations()).locks.list(cli.request)).locks.map(({ name }) => name);
+}
+
+function overview(all: readonly LockInfo[]): View {
+  const rows = all.map(({ name, holder, waiters, blockedBy }) => [
+    name,
+    holder === null ? tinted('bad', `blocked by the key ${blockedBy}`) : processName(holder.process),
+    age(holder?.askedAt),
+    waiters.length,
+    holder?.token ?? null,
+  ]);
+  return table(['LOCK', 'HOLDER', 'ASKED', 'WAITING', 'TOKEN'], rows, 'No lock is held.');
+}
+
+function queue(name: string, lock: LockInfo | undefined): View {
+  if (lock === undefined) return `The lock "${name}" is free.`;
+  const row = (place: Text, { process, askedAt, token, lease }: Contender): Text[] => [
+    place,
+    processName(process),
+    age(askedAt),
+    token,
+    lease,
+  ];
+  const waiting = lock.waiters.map((waiter, at) => row(`waiter ${at + 1}`, waiter));
+  return [
+    lock.blockedBy !== null && tinted('bad', `Nobody gets this lock while the key "${lock.blockedBy}" exists.`),
+    table(
+      ['PLACE', 'PROCESS', 'ASKED', 'TOKEN', 'LEASE'],
+      lock.holder ? [row(tinted('good', 'holder'), lock.holder), ...waiting] : waiting,
+    ),
+  ];
+}
+
+function deadlocks(list: LockList): View {
+  return list.deadlocks.map((steps) => [
+    '',
+    tinted('bad', 'Possible deadlock:'),
+    steps.map(({ lock, waiter, holder }) =>
+      line('  ', processName(waiter.process), ` waits for "${lock}", held by `, processName(holder.process)),
+    ),
+  ]);
+}

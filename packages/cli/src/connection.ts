@@ -1,0 +1,121 @@
+import type { ConnectOptions } from '@conclave/sdk';
+import type { CommonInput } from './command.ts';
+import { Failure } from './failure.ts';
+import { parseDuration } from './values.ts';
+
+/** Way to the store. Options win over the URL, and the URL over the variables of `etcdctl`. */
+export interface Connection {
+  /** Hosts for messages, without a password. */
+  readonly address: string;
+  /** First argument of `connect`. Undefined if the members are found through DNS. */
+  readonly where: string | undefined;
+  readonly options: ConnectOptions;
+  readonly user: string | undefined;
+  /** Undefined if it must come from `--password-file` or a prompt. */
+  readonly password: string | undefined;
+}
+
+export function connectionOf(input: CommonInput, env: NodeJS.ProcessEnv): Connection {
+  const variable = (name: string): string | undefined => env[`ETCDCTL_${name}`] || undefined;
+  if (input.url !== undefined && input.endpoints !== undefined)
+    throw new Failure('usage', '--url and --endpoints mean the same: pass one of them');
+  const named = input.url ?? input.endpoints ?? (env['CONCLAVE_URL'] || variable('ENDPOINTS'));
+  if (named?.trim() === '') throw new Failure('usage', 'the address of the store is empty: is a variable unset?');
+  const srv = named === undefined ? variable('DISCOVERY_SRV') : undefined;
+  const given = named?.trim() ?? '127.0.0.1:2379';
+  const url = partsOf(given);
+
+  const isPlain = /^(http:|unix:)/i.test(given) || url?.parameters.get('tls') === 'false';
+  const file = (option: string | undefined, parameter: string, name: string): string | undefined =>
+    option ?? url?.take(parameter) ?? (isPlain ? undefined : variable(name));
+  const tls = {
+    ca: file(input.cacert, 'ca', 'CACERT'),
+    cert: file(input.cert, 'cert', 'CERT'),
+    key: file(input.key, 'key', 'KEY'),
+    servername: url?.take('servername'),
+  };
+  const isSecure = Object.values(tls).some((value) => value !== undefined) || (!isPlain && variable('INSECURE_TRANSPORT') === 'false');
+
+  const [user, inline] = input.user === undefined ? (url?.login ?? splitLogin(variable('USER'))) : splitLogin(input.user);
+  const token = user === undefined ? variable('AUTH_JWT_TOKEN') : undefined;
+  const namespace = input.namespace?.replace(/[\p{L}\p{N}]$/u, '$&/') ?? url?.namespace;
+  const options: ConnectOptions = {
+    deadlineMs: timeoutOf(input.timeout, url?.take('deadlineMs'), env),
+    ...(isSecure && { tls }),
+    ...(namespace && { namespace }),
+    ...(token !== undefined && { credentials: { token } }),
+    ...(srv !== undefined && { discovery: { srv, name: variable('DISCOVERY_SRV_NAME') } }),
+  };
+  // The SDK checks the parameters that are left.
+  const rest = [...(url?.parameters ?? [])].filter(([name]) => !/^(ca|cert|key|servername|deadlineMs)$/.test(name));
+  const where = url === undefined ? given : `etcd://${url.hosts}?${rest.map((pair) => pair.join('=')).join('&')}`;
+  return {
+    address: srv ?? url?.hosts ?? given.slice(given.lastIndexOf('@') + 1),
+    where: srv === undefined ? where : undefined,
+    options,
+    user,
+    password: input.passwordFile === undefined ? (inline ?? (env['CONCLAVE_PASSWORD'] || variable('PASSWORD'))) : undefined,
+  };
+}
+
+type Login = readonly [user?: string | undefined, password?: string | undefined];
+
+interface UrlParts {
+  readonly login: Login | undefined;
+  readonly hosts: string;
+  readonly namespace: string | undefined;
+  readonly parameters: ReadonlyMap<string, string>;
+  /** Returns a parameter, decoded. */
+  take(name: string): string | undefined;
+}
+
+/** Takes a connection URL apart, so that options can replace its parts and the password can come from elsewhere. */
+function partsOf(url: string): UrlParts | undefined {
+  if (!/^etcd:\/\//i.test(url)) return undefined;
+  const malformed = new Failure(
+    'usage',
+    'the URL is malformed: in its user, password and namespace, write / ? # @ % as %2F %3F %23 %40 %25',
+  );
+  const [, login, hosts, path = '', query = ''] = /^etcd:\/\/(?:([^/?#@]*)@)?([^/?#@]*)(?:\/([^?#@]*))?(?:\?([^#@]*))?$/i.exec(url) ?? [];
+  if (hosts === undefined) throw malformed;
+  const decoded = (text: string | undefined): string | undefined => {
+    try {
+      return text && decodeURIComponent(text);
+    } catch {
+      throw malformed;
+    }
+  };
+  const parameters = new Map(
+    query.split('&').flatMap((pair) => (pair === '' ? [] : [[pair.split('=', 1)[0] ?? '', pair.replace(/^[^=]*=?/, '')] as const])),
+  );
+  const [user, password] = splitLogin(login);
+  return {
+    login: login === undefined ? undefined : [decoded(user), decoded(password)],
+    hosts,
+    namespace: path === '' ? undefined : decoded(path)?.replace(/\/?$/, '/'),
+    parameters,
+    take: (name) => decoded(parameters.get(name)),
+  };
+}
+
+function splitLogin(text: string | undefined): Login {
+  const colon = text?.indexOf(':') ?? -1;
+  return colon < 0 ? [text] : [text?.slice(0, colon), text?.slice(colon + 1)];
+}
+
+/** The client has one deadline for connecting and for requests, so the longer of etcdctl's two timeouts counts. */
+function timeoutOf(option: string | undefined, ofUrl: string | undefined, env: NodeJS.ProcessEnv): number {
+  const read = (source: string, text: string): number => {
+    try {
+      const ms = parseDuration(text);
+      if (ms < 1 || ms > 86_400_000) throw new Error('it must be between 1ms and 1d');
+      return ms;
+    } catch (error) {
+      throw new Failure('usage', `${source}: ${(error as Error).message}`);
+    }
+  };
+  if (option !== undefined) return read('--timeout', option);
+  if (ofUrl !== undefined) return read('the parameter deadlineMs of the URL', `${ofUrl}ms`);
+  const given = ['ETCDCTL_COMMAND_TIMEOUT', 'ETCDCTL_DIAL_TIMEOUT'].flatMap((name) => (env[name] ? [read(name, env[name])] : []));
+  return given.length === 0 ? 5_000 : Math.max(...given);
+}

@@ -1,0 +1,140 @@
+import { userInfo } from 'node:os';
+import type { Listing, Operations } from '@conclave/recipes/operations';
+import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
+import type { CommonInput } from './command.ts';
+import { connectionOf } from './connection.ts';
+import { Failure } from './failure.ts';
+import { decodeText, readBytes } from './files.ts';
+import { follow, noticesOf } from './output/follow.ts';
+import type { View } from './output/layout.ts';
+import type { Terminal } from './output/terminal.ts';
+
+/** List that can be read once or followed. */
+export interface List<T> {
+  read(): Promise<T>;
+  watch(): Feed<T>;
+  view(result: T): View;
+}
+
+/** Store, terminal and common options of one run of a command. */
+export class Context {
+  readonly options: CommonInput;
+  readonly terminal: Terminal;
+  /** Aborts on Ctrl-C, SIGTERM and SIGHUP, and when the reader of the output has gone. */
+  readonly signal: AbortSignal;
+  /** Exit code of a command that ends without an error. */
+  exitCode = 0;
+  /** Hosts of the store, once `connect` was called. */
+  address: string | undefined;
+  #client: Promise<Client> | undefined;
+
+  constructor(options: CommonInput, terminal: Terminal, signal: AbortSignal) {
+    this.options = options;
+    this.terminal = terminal;
+    this.signal = signal;
+  }
+
+  /** Options for every request. */
+  get request(): { readonly signal: AbortSignal } {
+    return { signal: this.signal };
+  }
+
+  /** Options for every recorded change. */
+  get change(): { readonly signal: AbortSignal; readonly reason: string | undefined } {
+    return { signal: this.signal, reason: this.options.reason };
+  }
+
+  /** Author of changes. */
+  get by(): string | undefined {
+    const { env } = this.terminal.host;
+    try {
+      return this.options.by ?? (env['CONCLAVE_BY'] || env['SUDO_USER'] || userInfo().username);
+    } catch {
+      // A container may run under an id that has no name.
+      return env['USER'];
+    }
+  }
+
+  /** Returns the client, which is within the namespace and is closed after the command. Only the first call connects and uses `more`. */
+  connect(more: ConnectOptions = {}): Promise<Client> {
+    this.#client ??= this.#connect(more);
+    return this.#client;
+  }
+
+  async operations(): Promise<Operations> {
+    const [client, { operations }] = await Promise.all([this.connect(), import('@conclave/recipes/operations')]);
+    return operations(client, { by: this.by });
+  }
+
+  /** Prints a result: the data with `--json`, else the view. Reports the `problems` of the data. */
+  show(data: unknown, view: View): void {
+    if (this.options.json === true) this.terminal.printJson(data);
+    else this.terminal.print(view);
+    for (const notice of noticesOf(Object(data))) this.terminal.warn(notice);
+  }
+
+  /** Shows a list once, or with `--watch` until Ctrl-C. Returns the last result. */
+  async list<T extends Partial<Listing>>(list: List<T>): Promise<T | undefined> {
+    if (this.options.watch === true) return await follow(list, this);
+    const result = await list.read();
+    this.show(result, this.options.json !== true && list.view(result));
+    return result;
+  }
+
+  /**
+   * Shows what the command is about to do, and asks. Returns false for `--dry-run`, after which the command must return.
+   *
+   * @param plan - data for `--dry-run --json`
+   * @throws Failure if the answer is no, or nobody can be asked
+   */
+  async confirm(question: string, view: View, plan: object = {}): Promise<boolean> {
+    if (this.options.dryRun === true) {
+      this.show({ ...plan, isDryRun: true }, view);
+      this.terminal.say('Dry run: nothing was changed.');
+      return false;
+    }
+    if (this.options.yes === true) return true;
+    this.terminal.say(view);
+    if (!this.terminal.canAsk)
+      throw new Failure('unconfirmed', 'nothing was changed, because there is no terminal to ask: pass --yes to go ahead');
+    if (/^y(es)?$/i.test((await this.terminal.ask(`${question} [y/N] `, { signal: this.signal })).trim())) return true;
+    throw new Failure('unconfirmed', 'nothing was changed');
+  }
+
+  /** Returns the content of a file, or of the standard input for `-`. */
+  readBytes(path: string): Promise<Buffer> {
+    return readBytes(path, this.terminal.host.stdin, this.signal);
+  }
+
+  /** Returns the same as text, from any encoding that editors save. */
+  async readText(path: string): Promise<string> {
+    return decodeText(await this.readBytes(path), path);
+  }
+
+  async close(): Promise<void> {
+    // The command has reported a failure to connect.
+    await (await this.#client?.catch(() => undefined))?.close();
+  }
+
+  async #connect(more: ConnectOptions): Promise<Client> {
+    const { env } = this.terminal.host;
+    const { address, where, options, user, password } = connectionOf(this.options, env);
+    this.address = address;
+    if (env['ETCDCTL_INSECURE_SKIP_TLS_VERIFY'] === 'true')
+      this.terminal.warn(
+        'ETCDCTL_INSECURE_SKIP_TLS_VERIFY is ignored, because certificates are always checked. Pass a self-signed one as --cacert',
+      );
+    if (user === undefined && this.options.passwordFile !== undefined) throw new Failure('usage', '--password-file needs --user');
+    const login = user === undefined ? {} : { credentials: { username: user, password: password ?? (await this.#passwordOf(user)) } };
+    const all = { identity: { application: 'conclave' }, signal: this.signal, ...options, ...login, ...more };
+    const { connect } = await import('@conclave/sdk');
+    return await (where === undefined ? connect(all) : connect(where, all));
+  }
+
+  async #passwordOf(user: string): Promise<string> {
+    const { passwordFile } = this.options;
+    if (passwordFile !== undefined) return (await this.readText(passwordFile)).split('\n', 1)[0] ?? '';
+    if (this.terminal.canAsk) return await this.terminal.ask(`Password of ${user}: `, { signal: this.signal, isHidden: true });
+    throw new Failure('usage', `the user ${user} needs a password: set CONCLAVE_PASSWORD, or pass --password-file`);
+  }
+}

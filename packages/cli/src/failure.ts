@@ -1,0 +1,143 @@
+import type { ConclaveError } from '@conclave/sdk';
+
+/** Exit codes, which scripts rely on. The reference is generated from this table. */
+export const exitCodes = {
+  failed: { code: 1, meaning: 'The command failed for another reason than those below' },
+  usage: { code: 2, meaning: 'The command line, a value or a file is invalid' },
+  'not-found': { code: 3, meaning: 'The name or key does not exist' },
+  unavailable: { code: 4, meaning: 'The store cannot be reached, or does not answer in time' },
+  denied: { code: 5, meaning: 'The login failed, or a permission is missing' },
+  conflict: { code: 6, meaning: 'Someone else was faster, or the name exists already' },
+  unconfirmed: { code: 7, meaning: 'The question was answered with no, or there is no terminal to ask it and no `--yes`' },
+  'unknown-outcome': { code: 8, meaning: 'A change was sent but not answered: look before you repeat it' },
+  interrupted: { code: 130, meaning: 'Ctrl-C ended the work before it was done. Other signals give 128 plus their number' },
+} as const;
+
+export type FailureKind = keyof typeof exitCodes;
+
+/** Error in the words of the command. Each hint is a further line. */
+export class Failure extends Error {
+  readonly kind: FailureKind;
+  readonly hints: readonly string[];
+
+  constructor(kind: FailureKind, message: string, ...hints: readonly string[]) {
+    super(message);
+    this.kind = kind;
+    this.hints = hints;
+  }
+}
+
+/** Returns the error for a name that does not exist, such as `there is no job "nihgtly": did you mean "nightly"?`. */
+export function notFound(noun: string, name: string, known: readonly string[], ...hints: readonly string[]): Failure {
+  const meant = nearest(name, known);
+  return new Failure('not-found', `there is no ${noun} "${name}"${meant === undefined ? '' : `: did you mean "${meant}"?`}`, ...hints);
+}
+
+/** Returns the known name that needs the fewest edits, if these are few enough for a typing mistake. */
+export function nearest(name: string, known: readonly string[]): string | undefined {
+  let best: string | undefined;
+  let limit = Math.min(3, Math.max(1, Math.floor(name.length / 3)));
+  for (const candidate of name.length > 200 ? [] : known) {
+    if (Math.abs(candidate.length - name.length) > limit) continue;
+    const edits = editsBetween(name.toLowerCase(), candidate.toLowerCase());
+    if (edits <= limit) [best, limit] = [candidate, edits - 1];
+  }
+  return best ?? (name.length < 3 ? undefined : known.find((candidate) => candidate.startsWith(name)));
+}
+
+/** Counts insertions, deletions, replacements and swaps of neighbours. */
+function editsBetween(one: string, other: string): number {
+  let [older, last]: [number[], number[]] = [[], Array.from({ length: other.length + 1 }, (_, at) => at)];
+  for (let row = 1; row <= one.length; row++) {
+    const next = [row];
+    for (let at = 1; at <= other.length; at++) {
+      const isSwapped = row > 1 && at > 1 && one[row - 1] === other[at - 2] && one[row - 2] === other[at - 1];
+      const replaced = (last[at - 1] as number) + (one[row - 1] === other[at - 1] ? 0 : 1);
+      next[at] = Math.min(
+        replaced,
+        (last[at] as number) + 1,
+        (next[at - 1] as number) + 1,
+        isSwapped ? (older[at - 2] as number) + 1 : replaced,
+      );
+    }
+    [older, last] = [last, next];
+  }
+  return last[other.length] as number;
+}
+
+/** Masks the passwords that a message may quote from the command line. */
+export function withoutPasswords(message: string): string {
+  return message.replace(/(:\/\/[^\s:/@]*:)\S*@/g, '$1***@').replace(/^(unknown option '[^=']*)=.*'/s, "$1'");
+}
+
+const fileProblems: Readonly<Record<string, string>> = {
+  ENOENT: 'there is no such file or folder',
+  EACCES: 'permission denied',
+  EISDIR: 'it is a folder',
+  ENOTDIR: 'a part of the path is not a folder',
+  ENOSPC: 'the disk is full',
+  EROFS: 'the file system is read-only',
+};
+
+/** Returns the reason of an error of the file system in plain words. */
+export function fileProblemOf(error: unknown): string {
+  const { code = '', message } = error as NodeJS.ErrnoException;
+  return fileProblems[code] ?? message;
+}
+
+/** Words of the SDK and the recipes, and the words of the command for the same thing. */
+const wording: readonly (readonly [RegExp, string])[] = [
+  [/^etcdserver: /, ''],
+  [/\btls\.ca\b/g, '--cacert'],
+  [/\btls\.(cert|key)\b/g, '--$1'],
+  [/\btls\.servername\b/g, 'the parameter servername of the URL'],
+  [/the option tls\b|^tls(?= is set)/g, '--cacert or --cert'],
+  [/the option credentials/g, '--user'],
+  [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
+  [/\bdeadlineMs\b(?!")/g, '--timeout'],
+  [/"etcdctl role grant-permission"/, '"conclave roles grant"'],
+  [/\buse (locks|leaders)\.(\w+)/, 'use "conclave $1 $2"'],
+];
+
+/** Translates whatever was thrown. @param address - the store, without a password */
+export function failureOf(error: unknown, address = 'its address'): Failure {
+  if (error instanceof Failure) return error;
+  const { code, outcome, name, message: original = String(error) } = Object(error) as Partial<ConclaveError>;
+  const message = wording.reduce((text, [pattern, words]) => text.replace(pattern, words), original);
+  if (outcome === 'unknown')
+    return new Failure(
+      'unknown-outcome',
+      `the store did not confirm the change: ${message}`,
+      'It may have been made. Look before you repeat it.',
+    );
+  if (code === 'cancelled' || name === 'AbortError') return new Failure('interrupted', 'interrupted');
+  if (outcome === undefined || code === undefined) return new Failure('failed', message);
+  if (code === 'unavailable') {
+    const reason = /^no endpoint could be reached(?: in time)? \((.*)\)$/s.exec(message)?.[1] ?? message;
+    return new Failure(
+      'unavailable',
+      `cannot reach the store at ${address}: ${reason}`,
+      'Name the store with --url or CONCLAVE_URL. "conclave dev" starts a local one.',
+    );
+  }
+  if (/^(deadline-exceeded|request-timeout.*|no-leader|leader-changed|server-stopped)$/.test(code))
+    return new Failure(
+      'unavailable',
+      `the store at ${address} did not answer: ${message}`,
+      '"conclave status" shows its members. --timeout waits longer.',
+    );
+  if (code === 'authentication-failed')
+    return new Failure('denied', `the store at ${address} refused the login: wrong user, password or token`);
+  if (code === 'user-empty' || code === 'unauthenticated')
+    return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
+  if (code === 'permission-denied') return new Failure('denied', message);
+  if (code === 'no-space') return new Failure('failed', `the store is full: ${message}`, '"conclave doctor" shows the cure.');
+  if (code === 'conflict' || code.endsWith('-exists')) return new Failure('conflict', message);
+  // The recipes report unknown names as invalid arguments.
+  if (
+    code.endsWith('-not-found') ||
+    (code === 'invalid-argument' && /^there is no |^the store knows no | has no (flags?|setting|instance)\b/.test(message))
+  )
+    return new Failure('not-found', message);
+  return new Failure(code === 'invalid-argument' || code === 'invalid-value' || code === 'key-empty' ? 'usage' : 'failed', message);
+}

@@ -1,0 +1,55 @@
+import { randomUUID } from 'node:crypto';
+import { open, readFile, realpath, rename, rm, stat, writeFile } from 'node:fs/promises';
+import { Failure, fileProblemOf } from './failure.ts';
+
+/** Returns the content of a file, or of the standard input for `-`. */
+export async function readBytes(path: string, stdin: NodeJS.ReadableStream, signal: AbortSignal): Promise<Buffer> {
+  try {
+    if (path !== '-') return await readFile(path, { signal });
+    const [{ addAbortSignal }, { buffer }] = await Promise.all([import('node:stream'), import('node:stream/consumers')]);
+    return await buffer(addAbortSignal(signal, stdin as never));
+  } catch (error) {
+    throw signal.aborted ? error : new Failure('usage', `cannot read ${path}: ${fileProblemOf(error)}`);
+  }
+}
+
+/** Detects the encodings that editors save: by the byte-order mark, or by a first character that is ASCII. */
+export function encodingOf([first, second]: Uint8Array): string {
+  if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) return 'utf-16le';
+  return (first === 0xfe && second === 0xff) || (first === 0 && second !== 0) ? 'utf-16be' : 'utf-8';
+}
+
+/** Decodes a text file, without its byte-order mark and with `\n` as the line end. */
+export function decodeText(bytes: Uint8Array, path: string): string {
+  try {
+    return new TextDecoder(encodingOf(bytes), { fatal: true }).decode(bytes).replaceAll(/\r\n?/g, '\n');
+  } catch {
+    throw new Failure('usage', `${path} is not valid text: save it as UTF-8`);
+  }
+}
+
+/**
+ * Writes a file whole or not at all, readable only by its owner. If `content` throws, as it should after Ctrl-C, an earlier file
+ * stays as it was. A device or a pipe is written directly.
+ */
+export async function writeWhole(path: string, content: AsyncIterable<string | Uint8Array> | Iterable<string | Uint8Array>): Promise<void> {
+  const existing = await stat(path).catch(() => undefined);
+  let partial: string | undefined;
+  try {
+    if (existing?.isFile() === false) return await writeFile(path, content);
+    const target = existing === undefined ? path : await realpath(path);
+    const name = `${target}.${randomUUID().slice(0, 8)}.part`;
+    const file = await open(name, 'wx', 0o600);
+    partial = name;
+    try {
+      await writeFile(file, content);
+      await file.sync();
+    } finally {
+      await file.close();
+    }
+    await rename(partial, target);
+  } catch (error) {
+    if (partial !== undefined) await rm(partial, { force: true });
+    throw 'syscall' in Object(error) ? new Failure('failed', `cannot write ${path}: ${fileProblemOf(error)}`) : error;
+  }
+}

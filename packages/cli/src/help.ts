@@ -1,0 +1,62 @@
+import { type Command, commonOptions, type Parameters, parametersOf } from './command.ts';
+import { conclave, groups } from './command-tree.ts';
+import { details, paragraph, type View } from './output/layout.ts';
+import { tinted } from './output/text.ts';
+
+/** Returns the help of a command, which begins with its examples. */
+export function helpOf(command: Command, path: readonly string[]): View {
+  const isRoot = command === conclave;
+  const verbs = Object.entries(isRoot ? groups : { Commands: command.verbs ?? [] });
+  return [
+    paragraph(`${command.summary}.`),
+    section(
+      'Examples',
+      command.examples.flatMap(([purpose, line]) => [tinted('dim', `  # ${purpose}`), `  ${line}`]),
+    ),
+    section('Usage', [command.run && `  ${usageOf(command, path)}`, command.verbs && `  ${path.join(' ')} <command> …`]),
+    command.details?.map((text) => ['', paragraph(text)]),
+    verbs.map(([title, commands]) =>
+      rows(
+        title,
+        commands.map(({ name, summary }) => [name, summary]),
+      ),
+    ),
+    rows('Arguments', describe(command.arguments)),
+    rows('Options', describe(command.options)),
+    isRoot &&
+      rows(
+        'Options of all commands',
+        describe({ ...commonOptions, '-h, --help': 'Show the help of a command', '-V, --version': 'Print the version' }),
+      ),
+    !isRoot && ['', paragraph('"conclave --help" has the options of all commands, such as --url and --json.')],
+  ];
+}
+
+export function usageOf(command: Command, path: readonly string[]): string {
+  return [...path, ...Object.keys(command.arguments ?? {})].join(' ');
+}
+
+/** Returns the syntax of each parameter, and its help with choices and default. */
+export function describe(parameters: Parameters | undefined): (readonly [string, string])[] {
+  return parametersOf(parameters).map(([syntax, { help, choices, default: fallback, isRepeatable }]) => [
+    syntax,
+    `${help}${choices ? `: ${choices.join(', ')}` : ''}${isRepeatable ? '. Can be repeated' : ''}${fallback ? `. Default: ${fallback}` : ''}`,
+  ]);
+}
+
+function section(title: string, body: View): View {
+  return ['', tinted('strong', title), body];
+}
+
+function rows(title: string, pairs: readonly (readonly [string, string])[]): View {
+  return (
+    pairs.length > 0 &&
+    section(
+      title,
+      details(
+        pairs.map(([name, help]) => [`  ${name}`, help]),
+        'plain',
+      ),
+    )
+  );
+}

@@ -1,0 +1,65 @@
+import type { Listing } from '@conclave/recipes/operations';
+import type { Context, List } from '../context.ts';
+import { type Line, line, linesOf } from './layout.ts';
+import type { Terminal } from './terminal.ts';
+import { tinted } from './text.ts';
+
+const noticesMax = 10;
+
+/** Returns the warnings that belong to a result. */
+export function noticesOf({ isSynced, problems = [] }: Partial<Listing>): string[] {
+  const notices = problems.slice(0, noticesMax).map(({ key, message }) => (message.includes(key) ? message : `${key}: ${message}`));
+  if (problems.length > noticesMax) notices.push(`${problems.length - noticesMax} more problems are listed by --json`);
+  return isSynced === false ? ['the store does not answer, so this may be old', ...notices] : notices;
+}
+
+/** Shows each result of a feed until the command is interrupted, and returns the last one. */
+export async function follow<T extends Partial<Listing>>(list: List<T>, { terminal, signal, options }: Context): Promise<T | undefined> {
+  const isRedrawn = options.json !== true && terminal.canRedraw();
+  const printChanges = changePrinter(terminal);
+  let last: T | undefined;
+  const redraw = (): void => {
+    if (last !== undefined) terminal.redraw([noticesOf(last).map((notice) => line(tinted('warn', 'warning: '), notice)), list.view(last)]);
+  };
+  signal.throwIfAborted();
+  const feed = list.watch();
+  const close = (): void => feed.close();
+  signal.addEventListener('abort', close);
+  // Keeps the ages current.
+  const clock = isRedrawn ? setInterval(redraw, 1_000) : undefined;
+  try {
+    for await (const result of feed) {
+      const earlier = last;
+      last = result;
+      if (isRedrawn) {
+        redraw();
+        continue;
+      }
+      if (options.json === true) terminal.printJson(result, 'line');
+      else await printChanges(linesOf(list.view(result), { columns: Number.POSITIVE_INFINITY, hasColour: false }));
+      const known = noticesOf(earlier ?? {});
+      for (const notice of noticesOf(result)) if (!known.includes(notice)) terminal.warn(notice);
+      if (earlier?.isSynced === false && result.isSynced === true) terminal.say('The store answers again.');
+    }
+  } finally {
+    clearInterval(clock);
+    signal.removeEventListener('abort', close);
+  }
+  return last;
+}
+
+/** Returns a function that prints all lines at first, and later those that have gone (`-`) or come (`+`), with the time. */
+function changePrinter(terminal: Terminal): (lines: readonly Line[]) => Promise<void> {
+  let earlier: readonly Line[] | undefined;
+  return async (lines) => {
+    const time = new Date().toISOString().replace(/\.\d+/, '');
+    const missing = (from: readonly Line[], among: readonly Line[], sign: string): string[] => {
+      const known = new Set(among.map(({ identity }) => identity));
+      return from.filter(({ identity }) => identity !== '' && !known.has(identity)).map(({ text }) => `${time} ${sign} ${text}`);
+    };
+    const texts =
+      earlier === undefined ? lines.map(({ text }) => text) : [...missing(earlier, lines, '-'), ...missing(lines, earlier, '+')];
+    earlier = lines;
+    await terminal.write(texts.map((text) => `${text}\n`).join(''));
+  };
+}

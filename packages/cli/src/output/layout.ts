@@ -1,0 +1,136 @@
+import { createRequire } from 'node:module';
+import { type Span, spansOf, type Text, type Tone, tinted, tones } from './text.ts';
+
+/** Rows whose columns are aligned. */
+interface Grid {
+  readonly header?: readonly string[];
+  readonly rows: readonly (readonly Text[])[];
+}
+
+/** Lines and tables from top to bottom. Use `line` to join texts into one line. False and undefined are left out. */
+export type View = string | Span | Grid | { readonly line: Text } | false | undefined | readonly View[];
+
+/** Line as it is printed, and the content by which a piped `--watch` recognises it. */
+export interface Line {
+  readonly text: string;
+  readonly identity: string;
+}
+
+export interface Screen {
+  /** Infinite for a pipe. */
+  readonly columns: number;
+  readonly hasColour: boolean;
+}
+
+export function line(...texts: readonly Text[]): View {
+  return { line: texts };
+}
+
+/** Returns a text that breaks between words at the edge of the terminal. */
+export function paragraph(text: Text): View {
+  return { rows: [[text]] };
+}
+
+/** Returns a table, or `empty` if it has no rows. */
+export function table(header: readonly string[], rows: readonly (readonly Text[])[], empty?: View): View {
+  return rows.length === 0 ? empty : { header, rows };
+}
+
+/** Returns labels with their values. False and undefined stand for a pair that does not apply. */
+export function details(pairs: readonly (readonly [string, Text] | false | undefined)[], tone: Tone = 'dim'): View {
+  return { rows: pairs.flatMap((pair) => (pair ? [[tinted(tone, pair[0]), pair[1]]] : [])) };
+}
+
+/** Lays a view out. All of its text is escaped. */
+export function linesOf(view: View, screen: Screen): Line[] {
+  if (view === false || view === undefined) return [];
+  if (typeof view === 'string' || 'tone' in view) return linesOf({ line: view }, screen);
+  if ('line' in view) {
+    const spans = spansOf(view.line);
+    return [{ text: paint(spans, screen), identity: identityOf(spans) }];
+  }
+  return 'rows' in view ? gridLines(view, screen) : view.flatMap((part) => linesOf(part, screen));
+}
+
+let measure: ((text: string) => number) | undefined;
+
+/** Returns the number of columns that a text takes. Loads the tables of Unicode only when a text needs them. */
+export function widthOf(text: string): number {
+  if (/^[ -~…]*$/.test(text)) return text.length;
+  measure ??= createRequire(import.meta.url)('string-width').default as (text: string) => number;
+  return measure(text);
+}
+
+const gap = 2;
+/** Width below which a column is not narrowed. */
+const columnMin = 14;
+/** Width above which a cell does not widen its column in a pipe, so that one long cell does not pad all rows. */
+const paddingMax = 120;
+
+function gridLines({ header, rows }: Grid, screen: Screen): Line[] {
+  const cells = [...(header ? [header.map((title) => tinted('dim', title))] : []), ...rows].map((row) => row.map(spansOf));
+  const widths: number[] = [];
+  for (const row of cells)
+    for (const [at, cell] of row.entries()) widths[at] = Math.max(widths[at] ?? 0, Math.min(paddingMax, spansWidth(cell)));
+  if (!narrow(widths, screen.columns) && header !== undefined)
+    return linesOf(
+      rows.map((row, at) => [at > 0 && '', details(header.map((title, column) => [title, row[column] ?? null]))]),
+      screen,
+    );
+  return cells.flatMap((row) => {
+    const pieces = row.map((cell, at) => (Number.isFinite(screen.columns) ? wrap(cell, widths[at] as number) : [cell]));
+    return Array.from({ length: Math.max(...pieces.map(({ length }) => length)) }, (_, depth) => ({
+      text: pieces
+        .map(
+          ({ [depth]: piece = [] }, at) => paint(piece, screen) + ' '.repeat(Math.max(0, (widths[at] as number) - spansWidth(piece)) + gap),
+        )
+        .join('')
+        .trimEnd(),
+      identity: row.map(identityOf).join('\t'),
+    }));
+  });
+}
+
+/** Narrows the widest columns until the row fits, and returns whether it does. The first comes last, because people copy names. */
+function narrow(widths: number[], columns: number): boolean {
+  for (let excess = widths.reduce((sum, width) => sum + width + gap, -gap) - columns; excess > 0; excess--) {
+    const widest = Math.max(...widths.slice(1));
+    const at = widest > columnMin ? widths.lastIndexOf(widest) : 0;
+    if ((widths[at] as number) <= columnMin) return false;
+    (widths[at] as number)--;
+  }
+  return true;
+}
+
+/** Breaks a cell into lines, between words where it can. */
+function wrap(cell: readonly Span[], width: number): (readonly Span[])[] {
+  if (spansWidth(cell) <= width) return [cell];
+  const lines: Span[][] = [[]];
+  let used = 0;
+  for (const { text, tone } of cell) {
+    for (const word of text.match(/ |[^ ]+/g) ?? []) {
+      for (const piece of widthOf(word) > width ? word : [word]) {
+        if (used + widthOf(piece) > width) {
+          lines.push([]);
+          used = 0;
+          if (piece === ' ') continue;
+        }
+        lines.at(-1)?.push({ text: piece, tone });
+        used += widthOf(piece);
+      }
+    }
+  }
+  return lines;
+}
+
+function spansWidth(spans: readonly Span[]): number {
+  return spans.reduce((sum, { text }) => sum + widthOf(text), 0);
+}
+
+function identityOf(spans: readonly Span[]): string {
+  return spans.map(({ text, identity }) => identity ?? text).join('');
+}
+
+function paint(spans: readonly Span[], { hasColour }: Screen): string {
+  return spans.map(({ text, tone }) => (hasColour && tone !== 'plain' ? `\x1b[${tones[tone]}m${text}\x1b[0m` : text)).join('');
+}

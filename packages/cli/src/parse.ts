@@ -1,0 +1,106 @@
+import { readFileSync } from 'node:fs';
+import { Argument, CommanderError, Option, Command as Parser } from 'commander';
+import { type Command, type CommonInput, commonOptions, type Parameter, parametersOf } from './command.ts';
+import { conclave } from './command-tree.ts';
+import { exitCodes, Failure, nearest } from './failure.ts';
+import { helpOf } from './help.ts';
+import type { Terminal } from './output/terminal.ts';
+
+export interface Request {
+  readonly command: Command;
+  /** Arguments and own options of the command. */
+  readonly input: Readonly<Record<string, unknown>>;
+  readonly common: CommonInput;
+}
+
+/** Returns the command to run, or an exit code if the line asked for the help or the version, which are then printed. */
+export function parse(given: readonly string[], terminal: Terminal): Request | number {
+  const words = given[0] === 'help' ? [...given.slice(1), '--help'] : given;
+  let result: Request | number = 0;
+
+  function build(command: Command, path: readonly string[]): Parser {
+    const parser = new Parser(command.name).enablePositionalOptions().allowExcessArguments().helpCommand(false);
+    const misuse = (message: string): Failure => new Failure('usage', message, `See "${path.join(' ')} --help".`);
+    const printHelp = (): void => terminal.print(helpOf(command, path));
+    parser.configureOutput({ writeOut: printHelp, outputError() {} }).configureHelp({ formatHelp: () => '' });
+    parser.exitOverride((error) => {
+      throw error.exitCode === 0 ? error : misuse(error.message.replace(/^error: /, '').replace(/\n\(Did (.*)\)$/, ': did $1'));
+    });
+    for (const [syntax] of parametersOf(command.arguments)) parser.addArgument(new Argument(syntax));
+    for (const [syntax, { isRepeatable }] of parametersOf({ ...commonOptions, ...command.options })) {
+      const option = new Option(syntax);
+      parser.addOption(isRepeatable === true ? option.argParser((text, earlier: string[] = []) => [...earlier, text]) : option);
+    }
+    // Only the named verbs are built, which keeps the start short.
+    for (const verb of command.verbs ?? []) if (words.includes(verb.name)) parser.addCommand(build(verb, [...path, verb.name]));
+    // Lets a mistyped verb be reported before the options that belong to it.
+    if (command.run === undefined) parser.allowUnknownOption(words.some((word) => !word.startsWith('-')));
+    return parser.action(() => {
+      assertNoExcess(command, parser, misuse);
+      if (command.run !== undefined) result = requestOf(command, parser, misuse);
+      else {
+        printHelp();
+        result = path.length === 1 ? 0 : exitCodes.usage.code;
+      }
+    });
+  }
+
+  const root = build(conclave, ['conclave']);
+  root.option('-V, --version').on('option:version', () => {
+    terminal.print([JSON.parse(readFileSync(new URL('../package.json', import.meta.url), 'utf8')).version]);
+    throw new CommanderError(0, 'version', '');
+  });
+  try {
+    root.parse(words, { from: 'user' });
+  } catch (error) {
+    if (!(error instanceof CommanderError)) throw error;
+  }
+  return result;
+}
+
+type Misuse = (message: string) => Failure;
+
+function assertNoExcess({ verbs = [], run }: Command, { args, registeredArguments }: Parser, misuse: Misuse): void {
+  if (args.length <= registeredArguments.length || registeredArguments.at(-1)?.variadic === true) return;
+  const [first = ''] = args;
+  if (run === undefined && first.startsWith('-')) throw misuse(`unknown option '${first}': options of a command follow its name`);
+  const names = verbs.map(({ name }) => name);
+  const meant = nearest(first, names);
+  if (meant !== undefined && meant !== first) throw misuse(`unknown command "${first}": did you mean "${meant}"?`);
+  if (registeredArguments.length === 0 && verbs.length > 0) throw misuse(`unknown command "${first}"`);
+  // Does not quote the arguments, which may be secrets.
+  throw misuse(`too many arguments: expected ${registeredArguments.length}, but got ${args.length}. Quote a value that has spaces`);
+}
+
+function requestOf(command: Command, parser: Parser, misuse: Misuse): Request {
+  const commonNames = Object.keys(commonOptions).map((syntax) => new Option(syntax).attributeName());
+  const common: Record<string, unknown> = {};
+  // An option after the verb wins over the same one before it.
+  for (let at: Parser | null = parser; at !== null; at = at.parent) {
+    for (const [name, value] of Object.entries(at.opts())) {
+      if (!parser.options.some((option) => option.attributeName() === name)) throw misuse(`${command.name} has no option --${name}`);
+      common[name] ??= value;
+    }
+  }
+  const input = Object.fromEntries(Object.entries(common).filter(([name]) => !commonNames.includes(name)));
+  const convert = (label: string, parameter: Parameter, given: unknown): unknown => {
+    const text = given ?? parameter.default;
+    if (Array.isArray(text)) return text.map((one) => convert(label, parameter, one));
+    if (typeof text !== 'string') return text;
+    if (parameter.choices?.includes(text) === false) throw misuse(`${label} must be one of ${parameter.choices.join(', ')}, not "${text}"`);
+    try {
+      return parameter.parse === undefined ? text : parameter.parse(text);
+    } catch (error) {
+      throw misuse(`${label}: ${(error as Error).message}`);
+    }
+  };
+  for (const [syntax, parameter] of parametersOf(command.options)) {
+    const option = new Option(syntax);
+    input[option.attributeName()] = convert(option.long ?? syntax, parameter, common[option.attributeName()]);
+  }
+  for (const [at, [syntax, parameter]] of parametersOf(command.arguments).entries()) {
+    const name = new Argument(syntax).name();
+    input[name.replace(/-(.)/g, (_, letter: string) => letter.toUpperCase())] = convert(name, parameter, parser.processedArgs[at]);
+  }
+  return { command, input, common };
+}

@@ -1,0 +1,57 @@
+import { constants } from 'node:os';
+import { Context } from './context.ts';
+import { exitCodes, failureOf, withoutPasswords } from './failure.ts';
+import { line } from './output/layout.ts';
+import { type Host, Terminal } from './output/terminal.ts';
+import { tinted } from './output/text.ts';
+import { parse } from './parse.ts';
+
+const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
+
+/** Runs a command line, and returns its exit code. */
+export async function run(words: readonly string[], host: Host): Promise<number> {
+  const interruption = new AbortController();
+  const terminal = new Terminal(host, () => interruption.abort('output'));
+  const report = (error: unknown): number => {
+    const { message, hints, kind } = failureOf(error, cli?.address);
+    terminal.say(line(tinted('bad', 'error: '), withoutPasswords(message)), ...hints.map(withoutPasswords));
+    return exitCodes[kind].code;
+  };
+  let cli: Context | undefined;
+  let code: number;
+  try {
+    const request = parse(words, terminal);
+    if (typeof request === 'number') return request;
+    cli = new Context(request.common, terminal, interruption.signal);
+    showWarnings(host, terminal);
+    if (request.command.ownsSignals !== true) abortOnSignals(host, interruption);
+    await request.command.run?.(request.input as never, cli);
+    code = cli.exitCode;
+  } catch (error) {
+    terminal.endLive();
+    const { aborted, reason } = interruption.signal;
+    code = reason === 'output' ? 0 : report(error);
+    if (aborted && reason !== 'output') code = 128 + constants.signals[reason as NodeJS.Signals];
+  }
+  terminal.endLive();
+  await cli?.close();
+  return terminal.outputError === undefined ? code : report(terminal.outputError);
+}
+
+/** Prints the warnings of the SDK and the recipes as plain lines, in place of Node's form. */
+function showWarnings(host: Host, terminal: Terminal): void {
+  host.removeAllListeners('warning');
+  host.on('warning', ({ message, code }: Error & { code?: string }) =>
+    terminal.warn(code === undefined ? message : `${message} [${code}]`),
+  );
+}
+
+/** Lets the first signal end the work in good order, and a second Ctrl-C end the process. */
+function abortOnSignals(host: Host, interruption: AbortController): void {
+  for (const name of signals) {
+    host.on(name, () => {
+      if (interruption.signal.aborted && name === 'SIGINT') host.exit(exitCodes.interrupted.code);
+      interruption.abort(name);
+    });
+  }
+}
