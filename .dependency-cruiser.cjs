@@ -85,6 +85,8 @@ module.exports = {
     recipe('config'),
     recipe('flags'),
     recipe('keys'),
+    recipe('cluster'),
+    recipe('doctor', 'cluster', 'waitlist', 'lock', 'election', 'jobs', 'services', 'config', 'flags'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

@@ -1,11 +1,14 @@
 /** Lists, follows and changes what the recipes store, without the code of the application. */
 
-import { KnownOptions, type Namespace } from '@conclave/sdk';
+import { type Client, KnownOptions, type Namespace } from '@conclave/sdk';
+import { ClusterOperations } from './cluster/operations.ts';
 import { settingChanges } from './config/editing.ts';
 import { ConfigOperations } from './config/operations.ts';
 import { assertClient, rejectUnknownOptions } from './core/arguments.ts';
 import { ChangeOperations } from './core/change-operations.ts';
+import { invalidArgument } from './core/errors.ts';
 import { authorshipIn } from './core/journal.ts';
+import { DoctorOperations } from './doctor/operations.ts';
 import { LeaderOperations } from './election/operations.ts';
 import { FlagOperations, flagChanges } from './flags/operations.ts';
 import { jobChanges } from './jobs/control.ts';
@@ -14,6 +17,9 @@ import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
 
+export type { LeaseList, LeaseSummary } from './cluster/leases.ts';
+export type { ClusterOperations, LeaseListOptions } from './cluster/operations.ts';
+export type { ClusterStatus, MemberInfo } from './cluster/status.ts';
 export type { CheckedService, SettingsCheck } from './config/check.ts';
 export type { JsonSchema } from './config/json-schema.ts';
 export type {
@@ -38,6 +44,8 @@ export type { ProcessInfo } from './core/identity.ts';
 export type { Authorship, Edit } from './core/journal.ts';
 export type { Listing, Problem } from './core/listing.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
+export type { Area, Check, Diagnosis, Finding } from './doctor/finding.ts';
+export type { DoctorOperations } from './doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './election/operations.ts';
 export type { FlagEvaluation, FlagExport, FlagInfo } from './flags/flag-info.ts';
 export type { EvaluatorInfo, FlagChangeOptions, FlagFilter, FlagHistoryOptions, FlagList, FlagOperations } from './flags/operations.ts';
@@ -77,6 +85,8 @@ export type { Contender, QueueFilter, RemoveOptions } from './waitlist/queues.ts
 export interface OperationsOptions {
   /** Author of the changes that name none. Default: none. */
   readonly by?: string | undefined;
+  /** Client behind a namespace, which `cluster` and `doctor` need to ask the members. Default: the first argument, if it is one. */
+  readonly client?: Client | undefined;
 }
 
 /** Questions and changes for each recipe. All results are plain data for `JSON.stringify`. Created by {@link operations}. */
@@ -89,9 +99,11 @@ export interface Operations {
   readonly services: ServiceOperations;
   readonly changes: ChangeOperations;
   readonly keys: KeyOperations;
+  readonly cluster: ClusterOperations;
+  readonly doctor: DoctorOperations;
 }
 
-const operationsOptions = new KnownOptions<OperationsOptions>('operations', { by: true });
+const operationsOptions = new KnownOptions<OperationsOptions>('operations', { by: true, client: true });
 
 /**
  * Returns the operations on everything that the recipes store in the namespace of a client. Sends nothing by itself.
@@ -108,7 +120,10 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   assertClient(client);
   rejectUnknownOptions(operationsOptions, options);
   const operator = { client, by: authorshipIn(options).by };
-  return {
+  const whole = options?.client ?? client;
+  if (options?.client !== undefined && !isClient(whole)) throw invalidArgument('client must be the client returned by connect');
+  const parts = {
+    cluster: new ClusterOperations(client, isClient(whole) ? whole : undefined),
     locks: new LockOperations(operator),
     leaders: new LeaderOperations(operator),
     jobs: new JobOperations(operator),
@@ -118,4 +133,9 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     keys: new KeyOperations(client, (keys, request) => new ConfigOperations(operator).findSecrets(keys, request)),
     changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, jobChanges, lockChanges]),
   };
+  return { ...parts, doctor: new DoctorOperations(client, parts) };
+}
+
+function isClient(given: Namespace): given is Client {
+  return (given as Partial<Client>).maintenance !== undefined;
 }

@@ -215,7 +215,7 @@ export interface ListingSource {
 export function liveListing<T>(
   client: Namespace,
   refreshMs: number | undefined,
-  start: (source: ListingSource) => Promise<() => Promise<T & Omit<Listing, 'isSynced'>>>,
+  start: (source: ListingSource) => Promise<() => Promise<T & Omit<Listing, 'isSynced'> & Partial<Listing>>>,
 ): Feed<T & Listing> {
   const { runtime } = client;
   return client.feed<T & Listing>((sink) => {
@@ -257,7 +257,8 @@ export function liveListing<T>(
       while (!own.signal.aborted) {
         if (isDirty && !isPaused && (isSynced || last === undefined)) {
           isDirty = false;
-          emit({ ...(await current()), isSynced });
+          const answer = await current();
+          emit({ ...answer, isSynced: isSynced && answer.isSynced !== false });
           await sleep(runtime, paceMs);
           continue;
         }

@@ -84,7 +84,7 @@ export class LeaderOperations {
   }
 }
 
-function electionsIn(queues: readonly Queue[]): Pick<ElectionList, 'elections'> {
+export function electionsIn(queues: readonly Queue[]): Pick<ElectionList, 'elections'> {
   const elections = queues
     .filter(({ contenders }) => contenders.every(({ process }) => process === null))
     .map(({ name, contenders, blockedBy }): ElectionInfo => {

@@ -82,13 +82,13 @@ export class LockOperations {
    */
   async list(options: QueueFilter & RequestOptions = {}): Promise<LockList> {
     rejectUnknownOptions(listOptions, options);
-    return await readQueues(this.#operator.client, options, (queues) => this.#answer(queues));
+    return await readQueues(this.#operator.client, options, (queues) => locksIn(queues, this.#operator.client.runtime.wall()));
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefixes`, it receives every write of the store. */
   watch(options: QueueFilter = {}): Feed<LockList> {
     rejectUnknownOptions(watchOptions, options);
-    return followQueues(this.#operator.client, options, (queues) => this.#answer(queues));
+    return followQueues(this.#operator.client, options, (queues) => locksIn(queues, this.#operator.client.runtime.wall()));
   }
 
   /**
@@ -101,20 +101,20 @@ export class LockOperations {
     rejectUnknownOptions(releaseOptions, options);
     return await removeHolder(this.#operator, name, 'release', options);
   }
+}
 
-  #answer(all: readonly Queue[]): Pick<LockList, 'locks' | 'deadlocks'> {
-    // Locks never have a value of their own.
-    const queues = all.filter(({ contenders }) => contenders.some(({ value }) => value === ''));
-    const locks = queues.map(({ name, contenders, blockedBy }): LockInfo => {
-      const kind = contenders.some(({ process }) => process !== null) ? 'lock' : 'unknown';
-      return {
-        name,
-        kind,
-        holder: blockedBy === null ? contenders[0] : null,
-        waiters: contenders.slice(blockedBy === null ? 1 : 0),
-        blockedBy,
-      };
-    });
-    return { locks, deadlocks: deadlocksIn(queues, this.#operator.client.runtime.wall()) };
-  }
+export function locksIn(all: readonly Queue[], now: number): Pick<LockList, 'locks' | 'deadlocks'> {
+  // Locks never have a value of their own.
+  const queues = all.filter(({ contenders }) => contenders.some(({ value }) => value === ''));
+  const locks = queues.map(({ name, contenders, blockedBy }): LockInfo => {
+    const kind = contenders.some(({ process }) => process !== null) ? 'lock' : 'unknown';
+    return {
+      name,
+      kind,
+      holder: blockedBy === null ? contenders[0] : null,
+      waiters: contenders.slice(blockedBy === null ? 1 : 0),
+      blockedBy,
+    };
+  });
+  return { locks, deadlocks: deadlocksIn(queues, now) };
 }

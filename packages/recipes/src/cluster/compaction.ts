@@ -1,0 +1,64 @@
+import { type Client, isConclaveError, type RequestOptions, waitUntil } from '@conclave/sdk';
+
+/** Finds the revision at which the history begins. Its read needs a majority, and so also shows whether the cluster serves. */
+export class Compaction {
+  readonly #client: Client;
+  /** Any key that the user may read. */
+  #key: Uint8Array = Uint8Array.of(0);
+  #revision = 0n;
+
+  constructor(client: Client) {
+    this.#client = client;
+  }
+
+  /** Never rejects. `revision` is null after a failure, and for a user who may read no key. */
+  async read(options: RequestOptions): Promise<{ readonly revision: string | null; readonly failure: string | null }> {
+    try {
+      return { revision: `${await this.#withPermission(options)}`, failure: null };
+    } catch (error) {
+      return { revision: null, failure: isConclaveError(error, 'permission-denied') ? null : `a read failed: ${(error as Error).message}` };
+    }
+  }
+
+  async #withPermission(options: RequestOptions): Promise<bigint> {
+    try {
+      return await this.#find(options);
+    } catch (error) {
+      const start = isConclaveError(error, 'permission-denied') ? (await this.#client.context.readable(options))?.[0]?.start : undefined;
+      if (start === undefined || start.length === 0) throw error;
+      this.#key = start;
+      return await this.#find(options);
+    }
+  }
+
+  /** Only a watch is told the revision. It is opened after a read has failed, because it would otherwise search the whole history. */
+  async #find(options: RequestOptions): Promise<bigint> {
+    const client = this.#client;
+    const isKept = (revision: bigint): Promise<boolean> =>
+      client.get(this.#key, { ...options, revision }).then(
+        () => true,
+        (error: unknown) =>
+          isConclaveError(error, 'compacted') || isConclaveError(error, 'future-revision') ? false : Promise.reject(error),
+      );
+    // A restored store may have more history than the one before it.
+    if (this.#revision > 1n && (await isKept(this.#revision)) && !(await isKept(this.#revision - 1n))) return this.#revision;
+    if (await isKept(1n)) return 0n;
+    this.#revision = await waitUntil<bigint>(
+      client,
+      options,
+      (resolve, reject) => {
+        const error = (cause: unknown): void => {
+          const revision = isConclaveError(cause, 'compacted') ? cause.details?.compactRevision : undefined;
+          if (revision === undefined) reject(cause);
+          else resolve(revision);
+        };
+        const subscription = client.watch(this.#key, { startRevision: 1n }).subscribe({ error });
+        return () => subscription.unsubscribe();
+      },
+      () => {
+        throw new Error('the store did not say in time where its history begins');
+      },
+    );
+    return this.#revision;
+  }
+}

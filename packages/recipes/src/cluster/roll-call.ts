@@ -1,0 +1,110 @@
+import type { Client, Member, MemberStatus, RequestOptions } from '@conclave/sdk';
+
+/** Status of a member, with the address at which it was asked. */
+export interface Answer {
+  readonly address: string;
+  readonly status: MemberStatus;
+  readonly latencyMs: number;
+}
+
+/**
+ * Asks for a status at the endpoints of the client, and at the URLs that the members advertise. The id in an answer says whose it is:
+ * behind Docker or a proxy, a URL may lead nowhere, or to another member.
+ */
+export class RollCall {
+  readonly #client: Client;
+  readonly #options: RequestOptions;
+  /** Questions by address. None rejects. */
+  readonly #questions = new Map<string, Promise<void>>();
+  readonly #answers = new Map<string, Answer>();
+  readonly #failures = new Map<string, string>();
+
+  /** Starts with the endpoints, so that a frozen one is not waited for twice. */
+  constructor(client: Client, options: RequestOptions) {
+    this.#client = client;
+    this.#options = options;
+    for (const { address } of client.state.endpoints) this.#ask(address);
+  }
+
+  /** Resolves as soon as all members have answered, or no question is open. */
+  async answersOf(members: readonly Member[]): Promise<Answer[]> {
+    for (const { clientUrls } of members) for (const url of clientUrls) this.#ask(url);
+    const questions = [...this.#questions.values()];
+    await new Promise<void>((resolve) => {
+      const check = (): void => {
+        if (members.every((member) => this.#answerOf(member) !== undefined)) resolve();
+      };
+      for (const question of questions) void question.then(check);
+      void Promise.all(questions).then(() => resolve());
+    });
+    return members.flatMap((member) => this.#answerOf(member) ?? []);
+  }
+
+  /** Returns the members behind the endpoints, for a cluster that does not list them. A learner is one that refuses the list. */
+  async strangers(): Promise<Member[]> {
+    await Promise.all(this.#questions.values());
+    const byId = new Map([...this.#answers.values()].map((answer) => [answer.status.memberId, answer]));
+    return [...byId].map(([id, { address, status }]) => ({
+      id,
+      name: '',
+      peerUrls: [],
+      clientUrls: [address],
+      isLearner: status.isLearner,
+    }));
+  }
+
+  async askAgain(answer: Answer): Promise<Answer> {
+    // The first answer stays true if there is no second one.
+    const again = await this.#status(answer.address).catch(() => answer);
+    return again.status.memberId === answer.status.memberId ? again : answer;
+  }
+
+  /** Explains why a member has not answered at its URLs. */
+  failureOf({ clientUrls }: Member): string {
+    const reasonAt = (url: string): string => {
+      const other = this.#answers.get(addressOf(url))?.status.memberId;
+      return other === undefined ? (this.#failures.get(addressOf(url)) ?? 'no answer') : `another member answers (${other.toString(16)})`;
+    };
+    return clientUrls.map((url) => `${url}: ${reasonAt(url)}`).join('; ');
+  }
+
+  isBehindProxy(members: readonly Member[]): boolean {
+    const misleads = (url: string, id: bigint): boolean =>
+      this.#failures.has(addressOf(url)) || (this.#answers.get(addressOf(url))?.status.memberId ?? id) !== id;
+    return members.some(
+      (member) =>
+        this.#answerOf(member) !== undefined && member.clientUrls.length > 0 && member.clientUrls.every((url) => misleads(url, member.id)),
+    );
+  }
+
+  /** Prefers an endpoint, since those are asked first. */
+  #answerOf({ id }: Member): Answer | undefined {
+    return [...this.#questions.keys()].map((address) => this.#answers.get(address)).find((answer) => answer?.status.memberId === id);
+  }
+
+  #ask(url: string): void {
+    const address = addressOf(url);
+    if (this.#questions.has(address)) return;
+    const question = this.#status(url).then(
+      (answer) => void this.#answers.set(address, answer),
+      (error: Error) => void this.#failures.set(address, this.#reasonOf(error, address)),
+    );
+    this.#questions.set(address, question);
+  }
+
+  async #status(address: string): Promise<Answer> {
+    const { runtime, maintenance } = this.#client;
+    const askedAt = runtime.monotonic();
+    const status = await maintenance.at(address).status(this.#options);
+    return { address, status, latencyMs: Math.round((runtime.monotonic() - askedAt) * 10) / 10 };
+  }
+
+  #reasonOf({ message }: Error, _address: string): string {
+    return message;
+  }
+}
+
+/** Returns a URL in the form of the client's endpoints. */
+function addressOf(url: string): string {
+  return url.replace(/^https?:\/\//, '').replace(/^unix:\/\//, 'unix:');
+}

@@ -1,0 +1,203 @@
+import type { ClusterStatus, MemberInfo } from '../cluster/status.ts';
+import { commandLine, counted, type Examination, type Fault } from './finding.ts';
+
+const lagMax = 1_000;
+/** Shares of the quota from which its use is a warning, and critical. */
+const [quotaWarning, quotaCritical] = [0.8, 0.95];
+/** Default quota of etcd, which is assumed for a member that does not tell its own. */
+const assumedQuotaBytes = 2 * 1_024 ** 3;
+/** Number of revisions from which a history that was never compacted is reported. */
+const historyMax = 10_000;
+
+export function examineCluster(status: ClusterStatus): Examination {
+  const { members, leader, isSynced } = status;
+  if (!isSynced) return { faults: [unreachableFault(status)], summary: 'no member answers' };
+  const leading = members.find(({ id }) => id === leader);
+  const facts = [counted(members.length, 'member'), leader === null ? 'no leader' : `led by ${leading ? nameOf(leading) : leader}`];
+  if (members.some((member) => member.quotaBytes === null && quotaOf(member) !== null)) facts.push('quota unknown, 2 GiB assumed');
+  return {
+    faults: [
+      ...servingFaults(status),
+      ...alarmFaults(status),
+      ...members.flatMap((member) => memberFaults(member, status)),
+      ...quotaFaults(status),
+      ...historyFaults(status),
+    ],
+    summary: facts.join(', '),
+    gap:
+      status.compactRevision === null && status.error === null
+        ? 'the history was not examined, because the user may read no key'
+        : undefined,
+  };
+}
+
+function unreachableFault({ members, error }: ClusterStatus): Fault {
+  return {
+    code: 'cluster-unreachable',
+    severity: 'critical',
+    subject: null,
+    title: 'No member answers',
+    evidence: members.length === 0 ? [error ?? 'no endpoint is reachable'] : members.map(stateOf),
+    cure: 'Start the members, or check the endpoints and the network.',
+    command: 'conclave status',
+  };
+}
+
+function servingFaults({ leader, error, members, alarms }: ClusterStatus): Fault[] {
+  const voters = members.filter(({ role }) => role !== 'learner');
+  const [answering, majority] = [voters.filter(({ isReachable }) => isReachable).length, majorityOf(members)];
+  const evidence = [
+    `${answering} of ${counted(voters.length, 'voting member')} answer, and ${majority} are needed`,
+    ...members.map(stateOf),
+  ];
+  const fault = { severity: 'critical', subject: null, command: 'conclave status' } as const;
+  // A leader takes a second or two to notice that it has lost its majority.
+  if (leader === null || (error !== null && answering < majority && voters.length > 0)) {
+    const cure =
+      answering < majority
+        ? 'Start the members that are down. If their data is lost, restore a backup, or start a survivor with --force-new-cluster.'
+        : 'An election takes a few seconds. If it lasts, check the network between the peer URLs, and the logs of the members.';
+    return [{ ...fault, code: 'no-leader', title: 'The cluster has no leader, so it serves nothing', evidence, cure }];
+  }
+  if (error === null || alarms.some(({ type }) => type === 'corrupt')) return [];
+  const cure = 'Connect to the voting members. If you do, check their load, their disks, and the network between them.';
+  return [{ ...fault, code: 'not-serving', title: 'The cluster has a leader, but does not serve this client', evidence: [error], cure }];
+}
+
+function alarmFaults({ alarms, members, compactRevision, revision }: ClusterStatus): Fault[] {
+  return [...new Set(alarms.map(({ type }) => type))].map((type): Fault => {
+    const ids = alarms.filter((alarm) => alarm.type === type).map(({ memberId }) => memberId);
+    const raisers = members.filter(({ id }) => ids.includes(id));
+    const subject = raisers[0] === undefined ? null : nameOf(raisers[0]);
+    const evidence = [`the alarm ${type.toUpperCase()} is raised${subject === null ? '' : ` for ${raisers.map(nameOf).join(', ')}`}`];
+    const fault = { code: `alarm-${type}`, severity: 'critical', subject, evidence } as const;
+    if (type === 'nospace') {
+      const isCompacted = compactRevision === revision;
+      return {
+        ...fault,
+        title: 'The store is out of space, and refuses writes',
+        evidence: [...evidence, ...members.filter(({ isReachable }) => isReachable).map(sizeOf)],
+        cure: 'Compact, defragment, and disarm the alarm. If the keys themselves fill the quota, delete some or raise --quota-backend-bytes. If the disk is full, make room on it.',
+        command: `${isCompacted ? '' : 'conclave compact && '}conclave defrag && conclave alarms disarm`,
+      };
+    }
+    if (type === 'unknown')
+      return { ...fault, title: 'A member has raised an alarm', cure: 'Read the log of the member.', command: 'conclave alarms' };
+    return {
+      ...fault,
+      title: 'The members have different data, and refuse requests',
+      cure: 'Stop the member that differs, remove it, and add it again with an empty data directory. Then disarm the alarm.',
+      command: raisers.length === 1 && members.length > 1 ? commandLine('members remove', [raisers[0]?.id ?? '']) : 'conclave alarms',
+    };
+  });
+}
+
+function memberFaults(member: MemberInfo, { members, leader, error, isBehindProxy }: ClusterStatus): Fault[] {
+  const [name, isLearner] = [nameOf(member), member.role === 'learner'];
+  const working = members.filter((one) => one.role !== 'learner' && one.error === null).length;
+  const spare = working - majorityOf(members);
+  const margin = spare > 0 ? `the cluster survives ${counted(spare, 'more failure')}` : 'one more failure stops the cluster';
+  const evidence = [member.error ?? '', ...(isLearner || spare < 0 ? [] : [margin])];
+  const fault = { severity: isLearner || spare > 0 ? 'warning' : 'critical', subject: name, evidence, command: 'conclave status' } as const;
+  if (!member.isStarted) {
+    const title = `The ${isLearner ? 'learner' : 'member'} at ${member.peerUrls.join(', ')} was added, and has not started`;
+    const cure = 'Start it with --initial-cluster-state existing. If it was added by mistake, remove it.';
+    return [{ ...fault, code: 'member-not-started', title, cure, command: commandLine('members remove', [member.id]) }];
+  }
+  // A cluster that serves has a majority, even if this machine does not see one.
+  if (!member.isReachable && (isBehindProxy || (spare < 0 && leader !== null && error === null))) {
+    const title = `The member ${name} cannot be reached from this machine, and may be down`;
+    const cure = 'Give an endpoint for each member, or set its --advertise-client-urls to an address that clients can reach.';
+    const reason = isBehindProxy ? 'a member that is up does not answer at its own URLs either' : 'the cluster serves, so a majority is up';
+    return [{ ...fault, code: 'member-unreachable', severity: 'warning', title, evidence: [member.error ?? '', reason], cure }];
+  }
+  if (!member.isReachable) {
+    const cure = `Start it, or check its host and the network. If its data is lost, replace it: begin with conclave members remove ${member.id}.`;
+    return [{ ...fault, code: 'member-down', title: `The member ${name} is down`, cure }];
+  }
+  if (leader !== null && member.leader === null) {
+    const cure = `Check the network between ${member.peerUrls.join(', ')} and the other members, and their certificates for peers.`;
+    return [{ ...fault, code: 'member-cut-off', title: `The member ${name} is cut off from the leader, and falls behind`, cure }];
+  }
+  if (member.lag === null || member.lag < lagMax) return [];
+  const cure = 'A member that has just started catches up by itself. If the lag stays, check its disk, its load and its network.';
+  const behind = [`${counted(member.lag, 'entry', 'entries')} of the leader are not applied yet`];
+  return [{ ...fault, code: 'member-behind', severity: 'warning', title: `The member ${name} is behind`, evidence: behind, cure }];
+}
+
+function quotaFaults({ members, alarms, compactRevision, revision }: ClusterStatus): Fault[] {
+  const full = members.filter((member) => shareOf(member) >= quotaWarning).sort((one, other) => shareOf(other) - shareOf(one));
+  const [fullest] = full;
+  if (fullest === undefined || alarms.some(({ type }) => type === 'nospace')) return [];
+  const isAssumed = fullest.quotaBytes === null;
+  // A member that is above the assumed quota without an alarm has a larger one.
+  if (isAssumed && shareOf(fullest) > 1.05) return [];
+  const isFragmented = (fullest.sizeInUseBytes ?? 0) < (fullest.sizeBytes ?? 0) / 2;
+  const history = compactRevision === null ? [] : [`the history has ${counted(Number(revision) - Number(compactRevision), 'revision')}`];
+  return [
+    {
+      code: 'quota-near',
+      severity: shareOf(fullest) >= quotaCritical && !isAssumed ? 'critical' : 'warning',
+      subject: nameOf(fullest),
+      title: `The store has used ${Math.floor(100 * shareOf(fullest))}% of its ${isAssumed ? 'assumed ' : ''}quota, and refuses writes at 100%`,
+      evidence: [...full.map(sizeOf), ...history],
+      cure: isFragmented
+        ? 'Most of the file is free: defragment.'
+        : 'Compact and defragment. If the keys themselves fill the quota, delete some or raise --quota-backend-bytes.',
+      command: isFragmented ? 'conclave defrag' : 'conclave compact && conclave defrag',
+    },
+  ];
+}
+
+function historyFaults({ compactRevision, revision, members }: ClusterStatus): Fault[] {
+  if (compactRevision !== '0' || Number(revision) < historyMax) return [];
+  return [
+    {
+      code: 'never-compacted',
+      severity: 'warning',
+      subject: null,
+      title: 'The history was never compacted, and grows with each write',
+      evidence: [
+        `all ${counted(Number(revision), 'revision')} are kept`,
+        ...members
+          .filter(({ role }) => role === 'leader')
+          .filter(({ isReachable }) => isReachable)
+          .map(sizeOf),
+      ],
+      cure: 'Start the members with --auto-compaction-retention 1h. If they have that flag, wait for its time to pass. Or compact by hand.',
+      command: 'conclave compact --keep 1000',
+    },
+  ];
+}
+
+function majorityOf(members: readonly MemberInfo[]): number {
+  return Math.floor(members.filter(({ role }) => role !== 'learner').length / 2) + 1;
+}
+
+/** From version 3.6 on, a member that tells no quota has none. */
+function quotaOf({ quotaBytes, version }: MemberInfo): number | null {
+  return quotaBytes ?? (/^3\.[0-5]\./.test(version ?? '') ? assumedQuotaBytes : null);
+}
+
+function shareOf(member: MemberInfo): number {
+  return (member.sizeBytes ?? 0) / (quotaOf(member) ?? Number.POSITIVE_INFINITY);
+}
+
+function nameOf({ name, id }: MemberInfo): string {
+  return name || id;
+}
+
+function stateOf(member: MemberInfo): string {
+  return `${nameOf(member)}: ${member.error ?? `it answers as ${member.role}`}`;
+}
+
+function sizeOf(member: MemberInfo): string {
+  const quota = quotaOf(member);
+  const limit = quota === null ? '' : ` of ${member.quotaBytes === null ? 'an assumed ' : ''}${bytes(quota)}`;
+  return `${nameOf(member)} has ${bytes(member.sizeBytes ?? 0)}${limit}, with ${bytes(member.sizeInUseBytes ?? 0)} in use`;
+}
+
+function bytes(count: number): string {
+  const power = Math.min(3, Math.max(1, Math.floor(Math.log2(count || 1) / 10)));
+  return `${Number((count / 1_024 ** power).toFixed(1))} ${['KiB', 'MiB', 'GiB'][power - 1]}`;
+}

@@ -1,0 +1,127 @@
+import type { Listing, Problem } from '../core/listing.ts';
+
+export type Area = 'cluster' | 'locks' | 'leaders' | 'jobs' | 'services' | 'settings' | 'flags';
+
+/** Fault with its evidence and cure. */
+export interface Finding {
+  /** Stable, such as `member-down`. */
+  readonly code: string;
+  /** `critical` if work is not being done, or is about to stop. */
+  readonly severity: 'critical' | 'warning';
+  readonly area: Area;
+  /** Name of the lock, election, job, service, project or member. Null for the whole cluster, and for a group. */
+  readonly subject: string | null;
+  readonly title: string;
+  readonly evidence: readonly string[];
+  readonly cure: string;
+  /** Command that cures it or shows more, quoted for a shell. It has no options for the connection. */
+  readonly command: string | null;
+  /** Number of faults that it stands for. After the first 5 with one code, the rest form one group. */
+  readonly count: number;
+}
+
+/** Result for one area. It is `skipped` if it has no finding, but could not be examined in full. */
+export interface Check {
+  readonly area: Area;
+  readonly state: 'passed' | 'failed' | 'skipped';
+  /** Content of the area, such as `12 held, 3 waiting`, or the reason why it was skipped. */
+  readonly summary: string;
+}
+
+export interface Diagnosis extends Listing {
+  /** Worst first. */
+  readonly findings: readonly Finding[];
+  readonly checks: readonly Check[];
+}
+
+export type Fault = Omit<Finding, 'area' | 'count'>;
+
+/** Outcome of examining one area. */
+export interface Examination {
+  readonly faults: readonly Fault[];
+  readonly summary: string;
+  /** Reason why the area, or a part of it, could not be examined. */
+  readonly gap?: string | undefined;
+}
+
+const singleMax = 5;
+const evidenceMax = 10;
+const lineCharactersMax = 500;
+
+const listCommands: Readonly<Record<Area, string>> = {
+  cluster: 'conclave status',
+  locks: 'conclave locks',
+  leaders: 'conclave leaders',
+  jobs: 'conclave jobs',
+  services: 'conclave services',
+  settings: 'conclave config',
+  flags: 'conclave flags list',
+};
+
+export function checkOf(area: Area, { faults, summary, gap }: Examination): Check {
+  if (faults.length > 0) return { area, state: 'failed', summary: gap === undefined ? summary : `${summary}; ${gap}` };
+  return gap === undefined ? { area, state: 'passed', summary } : { area, state: 'skipped', summary: gap };
+}
+
+/** Bounds the number and size of the findings of an area. */
+export function findingsOf(area: Area, faults: readonly Fault[]): Finding[] {
+  const kinds = new Map<string, Fault[]>();
+  for (const fault of faults) {
+    const kind = `${fault.severity} ${fault.code}`;
+    if (kinds.get(kind)?.push(fault) === undefined) kinds.set(kind, [fault]);
+  }
+  return [...kinds.values()].flatMap((all) => {
+    const rest = all.length > singleMax + 1 ? all.slice(singleMax) : [];
+    const findings = all.slice(0, all.length - rest.length).map((fault): Finding => ({ ...fault, area, count: 1 }));
+    if (rest[0] !== undefined) {
+      const group = { title: `${rest.length} more of this kind`, evidence: rest.map(({ title }) => title), command: listCommands[area] };
+      findings.push({ ...rest[0], ...group, area, subject: null, cure: 'Treat each like the ones before.', count: rest.length });
+    }
+    return findings.map((one) => ({ ...one, title: shortened(one.title), evidence: firstLines(one.evidence) }));
+  });
+}
+
+function firstLines(lines: readonly string[]): string[] {
+  const shown = lines.slice(0, lines.length > evidenceMax ? evidenceMax - 1 : evidenceMax).map(shortened);
+  return shown.length === lines.length ? shown : [...shown, `and ${lines.length - shown.length} more`];
+}
+
+function shortened(text: string): string {
+  return text.length > lineCharactersMax ? `${text.slice(0, lineCharactersMax).replace(/\p{Surrogate}$/u, '')}…` : text;
+}
+
+/** Adds the keys that a list has left out, and the prefixes that the user may not read. */
+export function withProblems({ faults, summary }: Examination, problems: readonly Problem[]): Examination {
+  const invalid = problems
+    .filter(({ code }) => code !== 'permission-denied')
+    .map(
+      ({ key, message }): Fault => ({
+        code: 'invalid-key',
+        severity: 'warning',
+        subject: null,
+        title: `The key ${key} is not valid`,
+        evidence: [message],
+        cure: 'Correct the key, or delete it.',
+        command: commandLine('history', [key]),
+      }),
+    );
+  return { faults: [...faults, ...invalid], summary, gap: problems.find(({ code }) => code === 'permission-denied')?.message };
+}
+
+/** Returns a line for a shell, or null if an argument cannot be typed. */
+export function commandLine(verb: string, names: readonly string[], options: readonly string[] = []): string | null {
+  const words = names.some((name) => name.startsWith('-')) ? [...options, '--', ...names] : [...names, ...options];
+  return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(quoted)].join(' ');
+}
+
+function quoted(word: string): string {
+  if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
+  if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
+  const escaped = (text: string): string => Buffer.from(text).toString('hex').replace(/../g, '\\x$&');
+  return `$'${word.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}'\\]/gu, escaped)}'`;
+}
+
+/** Returns a number with its noun, such as `1 job` or `2 jobs`. */
+export function counted(count: number, noun: string, plural = `${noun}s`): string {
+  return `${count.toLocaleString('en-US')} ${count === 1 ? noun : plural}`;
+}

@@ -1,0 +1,217 @@
+import { type Feed, isConclaveError, KnownOptions, type Namespace, type RequestOptions, waitUntil } from '@conclave/sdk';
+import type { ClusterOperations } from '../cluster/operations.ts';
+import type { ClusterStatus } from '../cluster/status.ts';
+import { refusalSurvey } from '../config/refusals.ts';
+import { rejectUnknownOptions } from '../core/arguments.ts';
+import { recipeError } from '../core/errors.ts';
+import { followSurvey, type Listing, type ListingSource, liveListing, readSurvey } from '../core/listing.ts';
+import { requestOptions } from '../core/operator.ts';
+import { pause } from '../core/time.ts';
+import { electionsIn } from '../election/operations.ts';
+import type { FlagOperations } from '../flags/operations.ts';
+import type { JobOperations } from '../jobs/operations.ts';
+import { locksIn } from '../lock/operations.ts';
+import type { ServiceOperations } from '../services/operations.ts';
+import { followQueues, type Queue, readQueues } from '../waitlist/queues.ts';
+import { examineCluster } from './cluster-faults.ts';
+import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, withProblems } from './finding.ts';
+import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings } from './recipe-faults.ts';
+
+interface Examined {
+  readonly cluster: ClusterOperations;
+  readonly jobs: JobOperations;
+  readonly services: ServiceOperations;
+  readonly flags: FlagOperations;
+}
+
+/** List from which one or two areas are examined. */
+interface Source<T extends Listing = Listing> {
+  readonly areas: readonly Area[];
+  read(options: RequestOptions): Promise<T>;
+  watch(options: Pick<RequestOptions, 'deadlineMs'>): Feed<T>;
+  /** Returns an examination for each area. */
+  examine(listing: T): readonly Examination[];
+}
+
+/** Latest answer of a source, or the reason why it has none. A source that is still being read has no entry. */
+type Results = Map<Source, { readonly listing: Listing; readonly examinations: readonly Examination[] } | { readonly failure: string }>;
+
+/** Time after which a feed gives its first answer without the areas that are still being read. */
+const firstAnswerMs = 1_800;
+const retryMs = 3_000;
+
+const watchOptions = new KnownOptions<Pick<RequestOptions, 'deadlineMs'>>('doctor.watch', { deadlineMs: true });
+
+/**
+ * Examines the cluster and all recipes.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const { doctor } = operations(client);
+ * const { findings, checks } = await doctor.check();
+ * for (const { severity, title, cure, command } of findings) console.log(severity, title, cure, command);
+ * console.log(checks.every(({ state }) => state === 'passed') ? 'all is well' : checks);
+ * doctor.watch().subscribe((now) => console.log(now.findings.length)).unsubscribe();
+ * ```
+ */
+export class DoctorOperations {
+  readonly #client: Namespace;
+  readonly #cluster: Source<ClusterStatus>;
+  readonly #sources: readonly Source[];
+
+  /** @internal */
+  constructor(client: Namespace, { cluster, jobs, services, flags }: Examined) {
+    const queuesIn = (queues: readonly Queue[]) => ({ ...locksIn(queues, client.runtime.wall()), ...electionsIn(queues) });
+    const source = <T extends Listing>(one: Source<T>): Source<T> => one;
+    this.#client = client;
+    this.#cluster = {
+      areas: ['cluster'],
+      read: (options) => cluster.status(options),
+      watch: (options) => cluster.watch(options),
+      examine: (status) => [examineCluster(status)],
+    };
+    this.#sources = [
+      this.#cluster,
+      source({
+        areas: ['locks', 'leaders'],
+        read: (options) => readQueues(client, options, queuesIn),
+        watch: () => followQueues(client, {}, queuesIn),
+        examine: (all) => [withProblems(examineLocks(all), all.problems), withProblems(examineLeaders(all), all.problems)],
+      }),
+      source({
+        areas: ['jobs'],
+        read: (options) => jobs.list(options),
+        watch: () => jobs.watch(),
+        examine: (all) => [withProblems(examineJobs(all.jobs), all.problems)],
+      }),
+      source({
+        areas: ['services'],
+        read: (options) => services.list(options),
+        watch: () => services.watch(),
+        examine: (all) => [withProblems(examineServices(all.services), all.problems)],
+      }),
+      source({
+        areas: ['settings'],
+        read: (options) => readSurvey(client, refusalSurvey, options),
+        watch: () => followSurvey(client, refusalSurvey),
+        examine: (all) => [withProblems(examineSettings(all), all.problems)],
+      }),
+      source({
+        areas: ['flags'],
+        read: (options) => flags.list(options),
+        watch: () => flags.watch(),
+        examine: (all) => [examineFlags(all)],
+      }),
+    ];
+  }
+
+  /**
+   * Returns the findings. An area that cannot be read is `skipped`, so a store is healthy only if every check has `passed`.
+   *
+   * @throws ConclaveError `invalid-argument`, `cancelled`, `client-closed`
+   */
+  async check(options: RequestOptions = {}): Promise<Diagnosis> {
+    rejectUnknownOptions(requestOptions, options);
+    const { deadlineMs, signal } = options ?? {};
+    const results: Results = new Map();
+    const done = new AbortController();
+    const within = { deadlineMs, signal: signal === undefined ? done.signal : AbortSignal.any([signal, done.signal]) };
+    const read = async (source: Source): Promise<void> => {
+      try {
+        const listing = await source.read(within);
+        results.set(source, { listing, examinations: source.examine(listing) });
+      } catch (error) {
+        if (!isConclaveError(error) || error.code === 'client-closed') throw error;
+        results.set(source, { failure: error.message });
+      }
+      // The other lists would wait for their whole deadline.
+      if (this.#outageIn(results) !== undefined) done.abort();
+    };
+    await Promise.all(this.#sources.map(read));
+    if (signal?.aborted === true) throw recipeError('cancelled', 'the check was cancelled', signal.reason);
+    return this.#diagnosisOf(results);
+  }
+
+  /**
+   * Emits the result of `check` within 2 s, and again after each change. It follows the lists instead of reading them again, and
+   * receives every write of the store. An outage or a missing permission does not end it.
+   *
+   * @param options - time that a member has to answer
+   */
+  watch(options: Pick<RequestOptions, 'deadlineMs'> = {}): Feed<Diagnosis> {
+    rejectUnknownOptions(watchOptions, options);
+    const client = this.#client;
+    return liveListing<Diagnosis>(client, undefined, async (feed) => {
+      const results: Results = new Map();
+      await waitUntil<void>(
+        client,
+        { deadlineMs: firstAnswerMs, signal: feed.signal },
+        (resolve) => {
+          const changed = (): void => {
+            feed.changed();
+            if (results.size === this.#sources.length) resolve();
+          };
+          for (const source of this.#sources) void this.#follow(source, results, { ...feed, changed }, options ?? {});
+        },
+        () => undefined,
+      );
+      return async () => this.#diagnosisOf(results);
+    });
+  }
+
+  /** Keeps the result of a source current. Starts its list again after an error. */
+  async #follow(source: Source, results: Results, feed: ListingSource, options: Pick<RequestOptions, 'deadlineMs'>): Promise<void> {
+    const { signal, changed } = feed;
+    for (; !signal.aborted; await pause(this.#client, retryMs, signal)) {
+      const stop = (): void => listings?.close();
+      let listings: Feed<Listing> | undefined;
+      signal.addEventListener('abort', stop);
+      try {
+        listings = source.watch(options);
+        for await (const listing of listings) {
+          results.set(source, { listing, examinations: source.examine(listing) });
+          changed();
+        }
+        // A list completes by itself only when the client closes.
+        if (!signal.aborted) feed.end();
+      } catch (error) {
+        results.set(source, { failure: (error as Error).message });
+        changed();
+      } finally {
+        signal.removeEventListener('abort', stop);
+      }
+    }
+  }
+
+  /** Returns why no list can be read, if the cluster is known not to serve. */
+  #outageIn(results: Results): string | undefined {
+    const result = results.get(this.#cluster);
+    const codes = result !== undefined && 'listing' in result ? result.examinations[0]?.faults.map(({ code }) => code) : undefined;
+    if (codes?.includes('cluster-unreachable')) return 'no member answers';
+    return codes?.includes('no-leader') ? 'the cluster has no leader' : undefined;
+  }
+
+  #diagnosisOf(results: Results): Diagnosis {
+    const outage = this.#outageIn(results);
+    const examined = this.#sources.flatMap((source) => {
+      const result = results.get(source) ?? { failure: 'it is still being read' };
+      const isCurrent = 'listing' in result && (source === this.#cluster || (result.listing.isSynced && outage === undefined));
+      const gap = outage ?? ('failure' in result ? result.failure : 'the store does not answer');
+      return source.areas.map((area, at) => ({
+        area,
+        examination: (isCurrent && result.examinations[at]) || { faults: [], summary: '', gap },
+      }));
+    });
+    const listings = [...results.values()].flatMap((result) => ('listing' in result ? [result.listing] : []));
+    const findings = examined.flatMap(({ area, examination }) => findingsOf(area, examination.faults));
+    return {
+      findings: findings.sort((one, other) => Number(other.severity === 'critical') - Number(one.severity === 'critical')),
+      checks: examined.map(({ area, examination }) => checkOf(area, examination)),
+      revision: `${listings.reduce((most, { revision }) => (BigInt(revision) > most ? BigInt(revision) : most), 0n)}`,
+      isSynced: listings.length > 0 && listings.every(({ isSynced }) => isSynced),
+      problems: listings.flatMap(({ problems }) => problems.filter(({ code }) => code === 'permission-denied')),
+    };
+  }
+}

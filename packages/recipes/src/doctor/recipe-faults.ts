@@ -1,0 +1,227 @@
+import type { Refusals, RefusingService } from '../config/refusals.ts';
+import type { ProcessInfo } from '../core/identity.ts';
+import type { ElectionInfo } from '../election/operations.ts';
+import type { FlagList } from '../flags/operations.ts';
+import type { JobInfo } from '../jobs/job-list.ts';
+import type { DeadlockStep } from '../lock/deadlocks.ts';
+import type { LockList } from '../lock/operations.ts';
+import type { ServiceInfo } from '../services/service-list.ts';
+import type { Contender } from '../waitlist/queues.ts';
+import { commandLine, counted, type Examination, type Fault, withProblems } from './finding.ts';
+
+/** Locks and elections from one reading of the queues. */
+export interface Queues extends Pick<LockList, 'locks' | 'deadlocks'> {
+  readonly elections: readonly ElectionInfo[];
+}
+
+export function examineLocks(queues: Queues): Examination {
+  const { locks, deadlocks } = queues;
+  const holders = holdersOf(queues);
+  const blocked = locks.flatMap(({ name, waiters, blockedBy }) =>
+    blockedBy === null ? [] : [blockedFault({ noun: 'lock', name, waiters, blockedBy }, holders)],
+  );
+  const waiting = locks.reduce((sum, { waiters }) => sum + waiters.length, 0);
+  const held = locks.length - blocked.length;
+  return {
+    faults: [...deadlocks.map(deadlockFault), ...blocked],
+    summary: locks.length === 0 ? 'none' : `${held} held, ${waiting} waiting`,
+  };
+}
+
+export function examineLeaders(queues: Queues): Examination {
+  // Queues of an unknown kind are examined as locks.
+  const elections = queues.elections.filter(({ kind }) => kind === 'election');
+  const holders = holdersOf(queues);
+  const faults = elections.flatMap(({ name, candidates: waiters, blockedBy }) =>
+    blockedBy === null ? [] : [blockedFault({ noun: 'election', name, waiters, blockedBy }, holders)],
+  );
+  return { faults, summary: elections.length === 0 ? 'none' : counted(elections.length, 'election') };
+}
+
+/** Returns the names of the queues by the keys of their contenders. */
+function holdersOf({ locks, elections }: Queues): ReadonlyMap<string, string> {
+  if (![...locks, ...elections].some(({ blockedBy }) => blockedBy !== null)) return new Map();
+  const places = (name: string, all: readonly (Contender | null)[]) => all.flatMap((one) => (one ? [[one.key, name] as const] : []));
+  return new Map([
+    ...locks.flatMap(({ name, holder, waiters }) => places(name, [holder, ...waiters])),
+    ...elections.flatMap(({ name, leader, candidates }) => places(name, [leader, ...candidates])),
+  ]);
+}
+
+interface Blocked {
+  readonly noun: 'lock' | 'election';
+  readonly name: string;
+  readonly waiters: readonly Contender[];
+  readonly blockedBy: string;
+}
+
+function blockedFault({ noun, name, waiters, blockedBy }: Blocked, holders: ReadonlyMap<string, string>): Fault {
+  const nested = holders.get(blockedBy);
+  const evidence = [
+    `the key ${blockedBy} lies below ${name}/, and is older than the queue`,
+    ...waiters.map((one) => `${whoIs(one)} waits${sinceOf(one)}`),
+  ];
+  const fault = { code: `${noun}-blocked`, subject: name, evidence };
+  if (nested !== undefined) {
+    const cure = `It goes on when ${nested} is free. Rename one of the two, so that neither name lies below the other.`;
+    return {
+      ...fault,
+      severity: 'warning',
+      title: `The ${noun} ${name} waits for ${nested}, whose name lies below it`,
+      cure,
+      command: commandLine('tree', [`${name}/`]),
+    };
+  }
+  const title = `A key keeps everyone from ${noun === 'lock' ? 'getting the lock' : 'leading'} ${name}`;
+  const cure = `Delete the key if nothing needs it. Otherwise give the ${noun} a name below which no data lies.`;
+  return { ...fault, severity: 'critical', title, cure, command: commandLine('del', [blockedBy]) };
+}
+
+function deadlockFault(steps: readonly DeadlockStep[]): Fault {
+  // The holder that has asked last loses the least work.
+  const { lock, holder } = steps.reduce((one, other) => (BigInt(one.holder.token) > BigInt(other.holder.token) ? one : other));
+  const held = holder.key.slice(0, holder.key.lastIndexOf('/'));
+  return {
+    code: 'possible-deadlock',
+    severity: steps.length === 1 ? 'warning' : 'critical',
+    subject: lock,
+    title: `Possible deadlock: ${steps.length === 1 ? `a process waits for ${lock}, which it holds` : steps.map((step) => step.lock).join(', ')}`,
+    evidence: steps.map((step) => `${whoIs(step.waiter)} waits for ${step.lock}${sinceOf(step.waiter)}, held by ${whoIs(step.holder)}`),
+    cure: 'If it lasts, release one of the locks. Then have the programs take their locks in one order, and each only once.',
+    command: commandLine('locks release', [held], ['--token', holder.token]),
+  };
+}
+
+export function examineJobs(jobs: readonly JobInfo[]): Examination {
+  const paused = jobs.filter(({ pause }) => pause !== null).length;
+  const summary = jobs.length === 0 ? 'none' : `${jobs.length} scheduled${paused === 0 ? '' : `, ${paused} paused`}`;
+  return { faults: jobs.flatMap((job) => [...overdueFault(job), ...failingFault(job)]), summary };
+}
+
+function overdueFault({ name, overdueSince, running, runs: [last] }: JobInfo): Fault[] {
+  if (overdueSince === null) return [];
+  const before = last === undefined ? 'it has never run' : `its last run began at ${last.startedAt}, on ${processOf(last.process)}`;
+  return [
+    {
+      code: 'job-overdue',
+      severity: 'warning',
+      subject: name,
+      title: `The job ${name} is overdue`,
+      evidence: [`a run should have begun at ${overdueSince}`, running === null ? before : `${before}, and has not ended`],
+      cure:
+        running === null
+          ? 'Start a process that has this schedule. If the job is retired, remove it.'
+          : 'Find out why the run takes so long, and give the schedule a timeLimitMs.',
+      command: commandLine('jobs', [name]),
+    },
+  ];
+}
+
+function failingFault({ name, isFailing, runs }: JobInfo): Fault[] {
+  if (!isFailing) return [];
+  const lastGood = runs.findIndex(({ result }) => result === 'succeeded');
+  const failed = runs.slice(0, lastGood < 0 ? undefined : lastGood).filter(({ result }) => result !== 'running');
+  return [
+    {
+      code: 'job-failing',
+      severity: 'warning',
+      subject: name,
+      title: `The job ${name} is failing`,
+      evidence: [
+        ...failed
+          .slice(0, 3)
+          .map((run) => `${run.startedAt} on ${processOf(run.process)}: ${run.result}${run.error === null ? '' : `: ${run.error}`}`),
+        lastGood < 0 ? 'none of its stored runs has succeeded' : `it last succeeded at ${runs[lastGood]?.startedAt}`,
+      ],
+      cure: 'Remove the cause of the error, then run it again.',
+      command: commandLine('jobs run', [name]),
+    },
+  ];
+}
+
+export function examineServices(services: readonly ServiceInfo[]): Examination {
+  const total = services.reduce((sum, { instances }) => sum + instances.length, 0);
+  const available = services.reduce((sum, service) => sum + service.available, 0);
+  return {
+    faults: services.filter((service) => service.available === 0).map(serviceFault),
+    summary:
+      services.length === 0 ? 'none' : `${counted(services.length, 'service')}, ${available} of ${counted(total, 'instance')} in use`,
+  };
+}
+
+function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault {
+  const fault = { code: 'service-down', subject: name, command: commandLine('services', [name]) };
+  if (instances.length === 0) {
+    const evidence = ['no instance is registered', ...unusedOverrides.map(({ id }) => `an override for ${id} is left`)];
+    const cure = 'Start an instance. If the service is retired, remove its overrides.';
+    return { ...fault, severity: 'warning', title: `The service ${name} has no instance`, evidence, cure };
+  }
+  const overridden = instances.find(({ whyNoCalls, own }) => whyNoCalls?.cause === 'operator' && own.state === 'up' && own.weight > 0);
+  return {
+    ...fault,
+    severity: instances.every(({ health }) => health?.state === 'pending') ? 'warning' : 'critical',
+    title: `The service ${name} has no healthy instance, so its calls fail`,
+    evidence: instances.map(({ id, whyNoCalls }) => `${id} ${whyNoCalls?.message}`),
+    cure:
+      overridden === undefined
+        ? 'Remove the cause that the instances give, or start another one.'
+        : 'Bring back an instance that an operator has taken out.',
+    command: overridden === undefined ? fault.command : commandLine('services restore', [name, overridden.id]),
+  };
+}
+
+export function examineSettings({ services, processes, refusing }: Refusals): Examination {
+  const summary =
+    services === 0 ? 'no service' : `${counted(services, 'service')}, ${counted(processes, 'process', 'processes')} reporting`;
+  return { faults: refusing.map(refusalFault), summary };
+}
+
+function refusalFault({ environment, service, total, processes }: RefusingService): Fault {
+  const issues = processes.flatMap((one) => one.issues);
+  const reasons = new Set(issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)));
+  const path = issues.find((issue) => issue.path !== '')?.path;
+  const where = environment === 'default' ? [] : [`--env=${environment}`];
+  return {
+    code: 'setting-refused',
+    severity: 'warning',
+    subject: service,
+    title: `${processes.length} of ${counted(total, 'process', 'processes')} of ${service}${where.length === 0 ? '' : ` in ${environment}`} refused a setting`,
+    evidence: [...reasons, ...processes.map(({ process, revision }) => `${processOf(process)} refused the change at revision ${revision}`)],
+    cure: 'Correct the setting, or undo the change. The processes keep their last good values, but a new one may not start.',
+    command: path === undefined ? commandLine('config history', [service], where) : commandLine('config why', [service, path], where),
+  };
+}
+
+export function examineFlags({ flags, problems }: FlagList): Examination {
+  const faulty = flags.filter(({ state, issue }) => state === 'invalid' || issue !== null);
+  const faults = faulty.map(
+    ({ project, name, state, issue }): Fault => ({
+      code: 'flag-invalid',
+      severity: 'warning',
+      subject: project,
+      title: `The flag ${name} of ${project} ${state === 'invalid' ? 'is invalid' : 'has a fault'}`,
+      evidence: [issue ?? 'it cannot be evaluated'],
+      cure: 'Correct the flag, or undo its last change.',
+      command: commandLine('flags history', [project, name]),
+    }),
+  );
+  const killed = flags.filter(({ state }) => state === 'killed').length;
+  const summary = flags.length === 0 ? 'none' : `${counted(flags.length, 'flag')}${killed === 0 ? '' : `, ${killed} killed`}`;
+  const issues = new Set(faulty.map(({ issue }) => issue));
+  return withProblems(
+    { faults, summary },
+    problems.filter(({ message }) => !issues.has(message)),
+  );
+}
+
+function whoIs({ process, lease }: Contender): string {
+  return process === null ? `the owner of lease ${lease}` : processOf(process);
+}
+
+function sinceOf({ askedAt }: Contender): string {
+  return askedAt === null ? '' : ` since ${askedAt}`;
+}
+
+function processOf(process: ProcessInfo | null): string {
+  return process === null ? 'an unknown process' : `${process.application} (${process.host}, pid ${process.pid})`;
+}
