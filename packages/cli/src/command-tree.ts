@@ -1,4 +1,5 @@
 import type { Command } from './command.ts';
+import { lead, lock, once } from './commands/lock.ts';
 import { locks } from './commands/locks.ts';
 
 /** Commands under the headings of the help. Empty groups are left out. */
@@ -9,7 +10,7 @@ export const groups: Readonly<Record<string, readonly Command[]>> = {
 
   Recipes: [locks],
 
-  'Run a program': [],
+  'Run a program': [lock, lead, once],
 
   Keys: [],
 

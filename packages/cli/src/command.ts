@@ -14,8 +14,8 @@ export interface Command<Input = never> {
   /** Options by `--switch` or `--name <value>`. */
   readonly options?: Parameters;
   readonly verbs?: readonly Command[];
-  /** Leaves SIGINT, SIGTERM and SIGHUP to the command, which passes them on to a program. */
-  readonly ownsSignals?: boolean;
+  /** Set if the last argument is a program, which must follow `--`. The command then handles the signals itself. */
+  readonly runsProgram?: boolean;
   /** Receives arguments and options under their names in camelCase. A command that has only verbs prints its help. */
   run?(input: Input, cli: Context): Promise<void>;
   /** Returns the names that the shell may offer after the arguments that are typed so far. */

@@ -10,6 +10,10 @@ export const exitCodes = {
   conflict: { code: 6, meaning: 'Someone else was faster, or the name exists already' },
   unconfirmed: { code: 7, meaning: 'The question was answered with no, or there is no terminal to ask it and no `--yes`' },
   'unknown-outcome': { code: 8, meaning: 'A change was sent but not answered: look before you repeat it' },
+  taken: { code: 75, meaning: '`lock`, `lead`, `once`: another process kept the turn, so the program was not started' },
+  lost: { code: 76, meaning: '`lock`, `lead`, `once`: the turn was lost, so the program was ended or not started' },
+  'not-executable': { code: 126, meaning: '`lock`, `lead`, `once`: the program cannot be run' },
+  'no-program': { code: 127, meaning: '`lock`, `lead`, `once`: there is no such program' },
   interrupted: { code: 130, meaning: 'Ctrl-C ended the work before it was done. Other signals give 128 plus their number' },
 } as const;
 

@@ -37,6 +37,9 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
     if (command.run === undefined) parser.allowUnknownOption(words.some((word) => !word.startsWith('-')));
     return parser.action(() => {
       assertNoExcess(command, parser, misuse);
+      // Without the dashes, options of the program would be taken for ours.
+      if (command.runsProgram === true && (!words.includes('--') || words.length - words.indexOf('--') !== parser.args.length))
+        throw misuse(`the program must follow the name and two dashes: ${path.join(' ')} NAME -- PROGRAM`);
       if (command.run !== undefined) result = requestOf(command, parser, misuse);
       else {
         printHelp();
@@ -96,7 +99,7 @@ function requestOf(command: Command, parser: Parser, misuse: Misuse): Request {
   };
   for (const [syntax, parameter] of parametersOf(command.options)) {
     const option = new Option(syntax);
-    input[option.attributeName()] = convert(option.long ?? syntax, parameter, common[option.attributeName()]);
+    if (!option.negate) input[option.attributeName()] = convert(option.long ?? syntax, parameter, common[option.attributeName()]);
   }
   for (const [at, [syntax, parameter]] of parametersOf(command.arguments).entries()) {
     const name = new Argument(syntax).name();

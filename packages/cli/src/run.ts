@@ -24,7 +24,7 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     if (typeof request === 'number') return request;
     cli = new Context(request.common, terminal, interruption.signal);
     showWarnings(host, terminal);
-    if (request.command.ownsSignals !== true) abortOnSignals(host, interruption);
+    if (request.command.runsProgram !== true) abortOnSignals(host, interruption);
     await request.command.run?.(request.input as never, cli);
     code = cli.exitCode;
   } catch (error) {

@@ -1,13 +1,11 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
-import { createRequire } from 'node:module';
-import { join } from 'node:path';
 import { type Client, connect } from '@conclave/sdk';
+import { programPath } from '../program-path.ts';
 import { fleet, type Report } from './fleet.ts';
 import { runNightlyJob, seed } from './seed.ts';
 
 const restartSeconds = 20;
-const program = join(createRequire(import.meta.url).resolve('@conclave/cli/package.json'), '..', 'dist', 'demo', 'main.js');
 
 /** Parent of the shop's processes. Starts a process again after it has ended. */
 export class Shop {
@@ -61,7 +59,10 @@ export class Shop {
   #start(name: string, port: number): Promise<number> {
     return new Promise((resolve, reject) => {
       if (this.#state === 'closed') return reject(new Error('the demo was stopped'));
-      const child = fork(program, [this.#endpoints, name, `${port}`], { execArgv: [], stdio: ['ignore', 'ignore', 'inherit', 'ipc'] });
+      const child = fork(programPath('demo'), [this.#endpoints, name, `${port}`], {
+        execArgv: [],
+        stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
+      });
       if (child.pid !== undefined) this.#children.set(name, child);
       child.on('error', reject);
       child.on('message', (report: Report) => {

@@ -15,11 +15,12 @@ export async function offlineClient(): Promise<Namespace> {
 /** Returns a lease that is not in a store and is always held. */
 export function fixedLease(): Lease {
   const controller = new AbortController();
-  const lease: Pick<Lease, 'id' | 'state' | 'signal' | 'guards' | 'revoke'> = {
+  const lease: Pick<Lease, 'id' | 'state' | 'signal' | 'guards' | 'remaining' | 'revoke'> = {
     id: 0n,
     state: 'held',
     signal: controller.signal,
     guards: [],
+    remaining: () => Number.POSITIVE_INFINITY,
     async revoke() {},
   };
   return lease as Lease;

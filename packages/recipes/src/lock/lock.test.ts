@@ -132,6 +132,18 @@ onEveryTarget('locks', (target) => {
     await nothingLeft(0);
   });
 
+  it('tells how long a lock can be relied on, and 0 once it is lost', async () => {
+    await using held = await lock(client, mine, { ttlSeconds: 600 });
+    expect(held.remaining()).toBeGreaterThan(300_000);
+    expect(held.remaining()).toBeLessThan(600_000);
+    const { signal } = held;
+    signal.addEventListener('abort', () => undefined);
+    await client.delete(held.key);
+    await eventually('the loss', () => signal.aborted);
+    expect(held.remaining()).toBe(0);
+    expect((await lock(undefined, mine, { fixed: true })).remaining()).toBe(Number.POSITIVE_INFINITY);
+  });
+
   it('does not wait for a lock with a longer name', async () => {
     await using longer = await lock(client, `${mine}x`);
     await using held = await lock(client, mine, { timeoutMs: 20_000 });

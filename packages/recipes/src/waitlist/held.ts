@@ -113,6 +113,19 @@ export class Held implements AsyncDisposable {
     return guardOf(this.place);
   }
 
+  /**
+   * Returns how long the place can be relied on if no renewal of its lease succeeds, in milliseconds; 0 if it is no longer held. Work
+   * that needs time to stop can so begin before `signal` aborts.
+   *
+   * @example
+   * ```ts
+   * if (held.remaining() < 2_000) console.log('renewals do not get through');
+   * ```
+   */
+  remaining(): number {
+    return this.isHeld ? this.place.lease.remaining() : 0;
+  }
+
   /** Throws the reason of `signal` if the place is no longer held. */
   assertHeld(): void {
     this.#check();

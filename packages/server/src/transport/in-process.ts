@@ -1,5 +1,5 @@
 import type { MemberId } from '@conclave/raft';
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, systemRuntime } from '@conclave/wire';
 import type { PeerIdentity, PeerNetwork } from './network.ts';
 import type { PeerEvent, PeerPacket, Peers } from './packet.ts';
 import { decodePacket, encodePacket } from './peer-codec.ts';
@@ -8,7 +8,7 @@ import { decodePacket, encodePacket } from './peer-codec.ts';
  * Connects the members of one process without sockets. Packets are encoded as on a real network, so members share no objects. A
  * packet is delivered at the end of the turn in which it was sent, or lost when its receiver is gone.
  */
-export function inProcessPeers(runtime: Runtime): PeerNetwork {
+export function inProcessPeers(runtime: Runtime = systemRuntime()): PeerNetwork {
   const present = new Map<MemberId, InProcessPeers>();
   return {
     open(self) {

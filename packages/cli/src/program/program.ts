@@ -1,0 +1,134 @@
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { constants } from 'node:os';
+import { isatty } from 'node:tty';
+import type { Held } from '@conclave/recipes';
+import type { Client } from '@conclave/sdk';
+import type { Context } from '../context.ts';
+import { Failure, fileProblemOf } from '../failure.ts';
+import { count, shellWord } from '../output/text.ts';
+import { isInForeground, markVariable, send } from './family.ts';
+import { Watchdog } from './watchdog.ts';
+
+const endingSignals: readonly NodeJS.Signals[] = ['SIGINT', 'SIGQUIT', 'SIGTERM', 'SIGHUP'];
+const otherSignals: readonly NodeJS.Signals[] = process.platform === 'win32' ? [] : ['SIGUSR1', 'SIGUSR2'];
+/** Time that the children of a finished program get to end by themselves, as a `tee` of its output does. */
+const lingerMs = 1_000;
+
+export interface ProgramOptions {
+  readonly words: readonly string[];
+  /** Name for messages, such as `the lock "backup"`. */
+  readonly subject: string;
+  readonly ttlMs: number;
+}
+
+/** Program of the user, which runs only while a lock or a leadership is held. Takes over the signals of this process. */
+export class Program {
+  readonly #cli: Context;
+  readonly #runtime: Client['runtime'];
+  readonly #options: ProgramOptions;
+  readonly #waiting = new AbortController();
+  /** Only a program in our process group can use the terminal. Any other gets a session, by which its descendants are found. */
+  readonly #sharesGroup = process.platform === 'win32' || [0, 1, 2].some(isatty);
+  #child: ChildProcess | undefined;
+
+  constructor(cli: Context, { runtime }: Client, options: ProgramOptions) {
+    this.#cli = cli;
+    this.#runtime = runtime;
+    this.#options = options;
+    for (const name of [...endingSignals, ...otherSignals]) cli.terminal.host.on(name, () => this.#pass(name));
+  }
+
+  /** Aborts, with the name of the signal, if this process is told to end before the program has started. */
+  get signal(): AbortSignal {
+    return this.#waiting.signal;
+  }
+
+  /** Resolves with the exit code once the program and all its descendants have ended. */
+  async run(held: Held): Promise<number> {
+    const { subject, ttlMs } = this.#options;
+    const watchdog = new Watchdog(Math.min(10_000, ttlMs / 5));
+    let isLost = false;
+    held.signal.addEventListener('abort', () => {
+      isLost = true;
+      watchdog.end();
+    });
+    let ticker: { cancel(): void } | undefined;
+    const tick = (): void => {
+      watchdog.allow(() => held.remaining());
+      ticker = this.#runtime.timer(Math.min(1_000, ttlMs / 20), tick);
+    };
+    try {
+      await watchdog.ready();
+      this.signal.throwIfAborted();
+      if (held.remaining() <= ttlMs / 5) throw new Failure('lost', `${subject} was lost before the program could start`);
+      tick();
+      const code = await this.#start(held, watchdog);
+      const wasLost = isLost;
+      await this.#endRest(watchdog, code < 128 && !isLost);
+      const outcome = await watchdog.outcome;
+      if (outcome === undefined) throw new Failure('failed', 'the program was ended, because the process that watched it was killed');
+      // If this process was stopped, the program may have finished in time.
+      if (outcome.isOverdue ? outcome.ended > 0 : wasLost) throw this.#lost(held, outcome.isOverdue);
+      if (outcome.ended > 0 && code < 128)
+        this.#cli.terminal.warn(`ended ${count(outcome.ended, 'process', 'processes')} that the program had left running`);
+      return code;
+    } finally {
+      ticker?.cancel();
+      watchdog.end();
+      await watchdog.outcome;
+    }
+  }
+
+  async #start(held: Held, watchdog: Watchdog): Promise<number> {
+    const [file = '', ...words] = this.#options.words;
+    const { env: own } = this.#cli.terminal.host;
+    // An outer `conclave lock` must still find its mark.
+    const marks = `${own[markVariable] ?? ''} ${watchdog.mark}`.trim();
+    const env = { ...own, CONCLAVE_TOKEN: `${held.token}`, CONCLAVE_KEY: held.key, [markVariable]: marks };
+    try {
+      this.#child = spawn(file, words, { env, stdio: 'inherit', detached: !this.#sharesGroup });
+      watchdog.family.root = this.#child.pid;
+      watchdog.allow(() => held.remaining());
+      const [code, signal] = await once(this.#child, 'exit');
+      return code ?? 128 + constants.signals[signal as NodeJS.Signals];
+    } catch (error) {
+      if (file !== '' && (error as NodeJS.ErrnoException).code !== 'ENOENT')
+        throw new Failure('not-executable', `cannot run "${file}": ${fileProblemOf(error)}`);
+      const hints = /[\s|;&<>]/.test(file) ? [`A line for a shell needs one: -- sh -c ${shellWord(file)}`] : [];
+      throw new Failure('no-program', `there is no program "${file}", or its #! line names a missing one`, ...hints);
+    }
+  }
+
+  /** Ends the processes that the program has left, and says so if that takes long. */
+  async #endRest(watchdog: Watchdog, mayLinger: boolean): Promise<void> {
+    const { family } = watchdog;
+    const until = this.#runtime.monotonic() + lingerMs;
+    while (mayLinger && this.#runtime.monotonic() < until && family.members().length > 0)
+      await new Promise<void>((resolve) => this.#runtime.timer(25, resolve));
+    watchdog.end();
+    const complain = (): void => this.#cli.terminal.warn(`waiting for processes that SIGKILL did not end: ${family.members().join(', ')}`);
+    const patience = this.#runtime.timer(12_000, complain);
+    await watchdog.outcome;
+    patience.cancel();
+  }
+
+  #pass(name: NodeJS.Signals): void {
+    const child = this.#child;
+    if (child?.pid === undefined) {
+      if (endingSignals.includes(name)) this.#waiting.abort(name);
+    } else if (name !== 'SIGINT' && name !== 'SIGQUIT') child.kill(name);
+    // A terminal sends these two to a whole group, and a shell script relies on that.
+    else if (!this.#sharesGroup) send(-child.pid, name);
+    // In the foreground, the program has had its own Ctrl-C, and would take ours for a second one.
+    else if (!isInForeground()) child.kill(name);
+  }
+
+  #lost(held: Held, isOverdue: boolean): Failure {
+    const { subject } = this.#options;
+    if (!isOverdue && held.signal.reason?.cause?.code !== 'lease-lost')
+      return new Failure('lost', `${subject} was taken away, so the program was ended`, '"conclave changes" may show by whom.');
+    const hint = 'The store did not answer, its lease was revoked, or conclave was stopped. A longer --ttl outlasts longer outages.';
+    return new Failure('lost', `${subject} could not be renewed, so the program was ended`, hint);
+  }
+}
