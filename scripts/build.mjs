@@ -8,6 +8,8 @@ import { fileURLToPath } from 'node:url';
 
 process.chdir(fileURLToPath(new URL('..', import.meta.url)));
 const tsc = join('node_modules', '@typescript', 'native', 'bin', 'tsc');
+// In a clone, npx runs `prepare` before anything is installed. The command then installs and builds, with first-run.mjs.
+if (process.env.npm_command === 'exec' && !existsSync(tsc)) process.exit();
 const { status } = spawnSync(process.execPath, [tsc, '-b', 'tsconfig.build.json'], { stdio: 'inherit' });
 if (status !== 0) process.exit(status ?? 1);
 

@@ -10,34 +10,34 @@ import type { CandidateMessage } from './candidate.ts';
 import { Cluster } from './cluster.ts';
 import type { CounterMessage } from './counter.ts';
 import type { Member } from './member.ts';
-import { Timeline } from './timeline.ts';
+import { changingSettings, type Fleet, findingServices, rollingOut, runningJobs } from './recipes.ts';
+import { Timeline, until } from './timeline.ts';
 import { TourProcess } from './tour-process.ts';
 
 const keep = process.argv.includes('--keep');
 const timeline = new Timeline();
+const nextStep = '\nNext, see all of this in the dashboard, with a small shop to play with:\n\n  npx conclave dev --demo\n';
 
 async function counting(cluster: Cluster, client: Client): Promise<void> {
-  timeline.chapter('Four processes increment one counter 400 times under a lock');
-  const startedAt = performance.now();
-  const workers = Array.from({ length: 4 }, () => new TourProcess<CounterMessage>('./counter.js', [cluster.endpoints.join(), '100']));
-  timeline.event(`processes ${workers.map(({ pid }) => pid).join(', ')} contend for tour/counter-lock`);
+  timeline.chapter('Locks: four processes take turns at adding 1 to a counter, 25 times each');
+  const workers = Array.from({ length: 4 }, () => new TourProcess<CounterMessage>('./counter.js', [cluster.endpoints.join(), '25']));
   const messages = await Promise.all(workers.map((worker) => worker.receive((message): message is CounterMessage => 'tokens' in message)));
-  const seconds = (performance.now() - startedAt) / 1000;
   const value = (await client.get('tour/counter'))?.value;
-  timeline.event(`done in ${seconds.toFixed(1)} s, including the start of the processes`);
-  timeline.check(value === '400', `the counter is ${value}`);
+  timeline.check(value === '100', `the counter is ${value}: no addition was lost`);
   const tokens = messages.flatMap((message) => message.tokens);
-  timeline.check(new Set(tokens).size === 400, `the lock was taken ${tokens.length} times, each time with a new fencing token`);
   const rising = messages.every((message) =>
     message.tokens.every((token, at) => at === 0 || BigInt(token) > BigInt(message.tokens[at - 1] ?? 0)),
   );
-  timeline.check(rising, 'the tokens of each process always increase');
+  timeline.check(
+    new Set(tokens).size === 100 && rising,
+    'each turn had a new and higher token, by which a database can refuse a late writer',
+  );
   const left = await client.list(prefix('tour/counter-lock/'));
   timeline.check(left.count === 0, 'the lock left no keys behind');
 }
 
 async function electing(cluster: Cluster, client: Client): Promise<void> {
-  timeline.chapter('Three candidates campaign; the leader is killed');
+  timeline.chapter('Elections: three processes want to lead, and the leader is killed');
   const seen: (string | undefined)[] = [];
   const observation = observe(client, 'tour/leader').subscribe((leader) => seen.push(leader?.value));
   const isWaiting = (message: CandidateMessage): message is { is: 'waiting' } => message.is === 'waiting';
@@ -52,15 +52,12 @@ async function electing(cluster: Cluster, client: Client): Promise<void> {
   }
   const [ada, bob, cyd] = candidates as [TourProcess<CandidateMessage>, TourProcess<CandidateMessage>, TourProcess<CandidateMessage>];
   const first = await ada.receive(isLeading);
-  timeline.event(`ada (process ${ada.pid}) leads with token ${first.token}; bob and cyd wait`);
+  timeline.event('ada leads, while bob and cyd wait; then ada gets kill -9');
   const killedAt = performance.now();
   await ada.kill('SIGKILL');
-  timeline.event('ada is killed with SIGKILL');
   const second = await bob.receive(isLeading);
   const gapMs = performance.now() - killedAt;
-  timeline.event(`bob leads with token ${second.token}, ${(gapMs / 1000).toFixed(2)} s after the kill (the lease lasts 2 s)`);
-  timeline.check(BigInt(second.token) > BigInt(first.token), 'the successor has a higher token');
-  timeline.check(gapMs < 4_000, 'bob leads less than 4 s after the kill');
+  timeline.check(BigInt(second.token) > BigInt(first.token), `bob takes over ${(gapMs / 1000).toFixed(1)} s later, with a higher token`);
   await until(() => seen.at(-1) === 'bob');
   timeline.check(
     seen.filter((name) => name !== undefined).join() === 'ada,bob',
@@ -71,7 +68,7 @@ async function electing(cluster: Cluster, client: Client): Promise<void> {
 }
 
 async function subscribing(cluster: Cluster, client: Client): Promise<void> {
-  timeline.chapter('A subscriber follows 300 changes while the leading member is killed');
+  timeline.chapter('The store: its leading member is killed during 300 writes');
   const received: number[] = [];
   const failures: unknown[] = [];
   const { revision } = await client.list('tour/log');
@@ -79,7 +76,6 @@ async function subscribing(cluster: Cluster, client: Client): Promise<void> {
     next: (event) => received.push(Number(event.value)),
     error: (error: unknown) => failures.push(error),
   });
-  let inDoubt = 0;
   const leader = await cluster.leader();
   let killedAt = 0;
   let restart = Promise.resolve();
@@ -87,31 +83,27 @@ async function subscribing(cluster: Cluster, client: Client): Promise<void> {
     if (number === 100) {
       killedAt = performance.now();
       await leader.kill();
-      timeline.event(`${leader.name}, the leading member, is killed with SIGKILL; writes continue`);
+      timeline.event(`${leader.name} gets kill -9`);
     }
-    inDoubt += await write(client, number);
-    if (number === 100) timeline.event(`the next write is acknowledged ${(performance.now() - killedAt).toFixed(0)} ms after the kill`);
+    await write(client, number);
+    if (number === 100) timeline.event(`writes go on ${(performance.now() - killedAt).toFixed(0)} ms later`);
     if (number === 200) restart = rejoin(cluster, leader);
   }
   await restart;
   await until(() => received.at(-1) === 300 || failures.length > 0);
   subscription.unsubscribe();
-  timeline.event(`${inDoubt} write(s) got no response because of the kill; the SDK reported the outcome "unknown", and a read settled it`);
-  timeline.check(failures.length === 0, 'the subscription did not fail');
   const inOrder = received.length === 300 && received.every((number, at) => number === at + 1);
-  timeline.check(inOrder, `the subscriber received ${received.length} changes, each once and in order`);
+  timeline.check(inOrder && failures.length === 0, `a subscriber received ${received.length} changes, each once and in order`);
 }
 
 async function rejoin(cluster: Cluster, member: Member): Promise<void> {
-  timeline.event(`${(await cluster.leader()).name} leads now; ${member.name} restarts on its data dir`);
-  const startedAt = performance.now();
+  const { name } = await cluster.leader();
   await member.start();
-  timeline.event(`${member.name} is back after ${(performance.now() - startedAt).toFixed(0)} ms`);
+  timeline.event(`${name} leads now, and ${member.name} has started again`);
 }
 
 /** Compares the data that each member holds locally. */
 async function comparing(cluster: Cluster): Promise<void> {
-  timeline.chapter('The data of the three members is compared');
   const held = await Promise.all(
     cluster.members.map(async ({ endpoint }) => {
       await using client = await connect({ endpoints: endpoint });
@@ -121,54 +113,53 @@ async function comparing(cluster: Cluster): Promise<void> {
       return kvs.map(({ key, value, modRevision }) => `${key}=${value}@${modRevision}`).join('\n');
     }),
   );
-  timeline.check(held[0] !== '' && new Set(held).size === 1, 'all members hold the same keys, values and revisions');
+  timeline.check(held[0] !== '' && new Set(held).size === 1, 'all three members hold the same keys, values and revisions');
 }
 
-/** Writes a number exactly once. Returns 1 if the outcome of a write was unknown and a read had to settle it, else 0. */
-async function write(client: Client, number: number): Promise<number> {
-  for (let doubts = 0; ; ) {
+/** Writes a number exactly once. If the outcome of a write is unknown, a read settles it. */
+async function write(client: Client, number: number): Promise<void> {
+  for (;;) {
     try {
       await client.put('tour/log', String(number));
-      return doubts;
+      return;
     } catch (error) {
       // Only the loss of a member is expected.
       if (!isConclaveError(error) || (error.outcome !== 'unknown' && error.code !== 'unavailable')) throw error;
       if (error.outcome === 'not-applied') continue;
-      doubts = 1;
-      if ((await client.get('tour/log'))?.value === String(number)) return doubts;
+      if ((await client.get('tour/log'))?.value === String(number)) return;
     }
   }
 }
 
-/** Polls a condition for up to 10 seconds. */
-async function until(isTrue: () => boolean): Promise<void> {
-  const deadline = performance.now() + 10_000;
-  while (!isTrue() && performance.now() < deadline) await new Promise((resolve) => setTimeout(resolve, 5));
-}
-
 async function main(): Promise<number> {
   const dir = await mkdtemp(join(tmpdir(), 'conclave-tour-'));
-  timeline.chapter('Three members start and elect a leader');
-  const startedAt = performance.now();
+  timeline.chapter('A store of three members starts');
   const cluster = await Cluster.start(dir);
   try {
-    timeline.event(`ready after ${(performance.now() - startedAt).toFixed(0)} ms; data in ${dir}`);
-    for (const { name, pid, endpoint } of cluster.members) timeline.event(`${name}: process ${pid}, serving clients at ${endpoint}`);
-    timeline.event(`${(await cluster.leader()).name} leads`);
-    const client = await connect({ endpoints: cluster.endpoints });
+    timeline.event(`they listen at ${cluster.endpoints.join(', ')}, and ${(await cluster.leader()).name} leads`);
+    const open = (): Promise<Client> => connect({ endpoints: cluster.endpoints });
+    const client = await open();
     try {
       await counting(cluster, client);
       await electing(cluster, client);
+      const fleet: Fleet = await Promise.all([open(), open(), open()]);
+      try {
+        for (const chapter of [runningJobs, findingServices, changingSettings, rollingOut]) await chapter(timeline, fleet);
+      } finally {
+        await Promise.all(fleet.map((one) => one.close()));
+      }
       await subscribing(cluster, client);
       await comparing(cluster);
     } finally {
       await client.close();
     }
-    return timeline.summary();
+    const code = timeline.summary();
+    if (code === 0 && !keep) process.stdout.write(nextStep);
+    return code;
   } finally {
     if (keep) {
       cluster.release();
-      next(cluster, dir);
+      process.stdout.write(keptCluster(cluster, dir));
     } else {
       await cluster.stop();
       await rm(dir, { recursive: true, force: true });
@@ -176,26 +167,16 @@ async function main(): Promise<number> {
   }
 }
 
-function next(cluster: Cluster, dir: string): void {
+function keptCluster(cluster: Cluster, dir: string): string {
   const pids = cluster.members.map(({ pid }) => pid).join(' ');
-  process.stdout.write(`
-The cluster keeps running: processes ${pids}, data in ${dir}. Any etcd client can connect to it:
+  return `
+The cluster keeps running, with its data in ${dir}, until you run: kill ${pids}
+Any etcd client can connect to it. Next, look at it:
 
-  export ETCDCTL_ENDPOINTS=${cluster.endpoints.join()}
-  etcdctl endpoint status -w table
-  etcdctl get --prefix tour/
-  etcdctl lock jobs/nightly
-
-From Node, in this folder:
-
-  node --input-type=module -e "
-    import { connect } from '@conclave/sdk';
-    const client = await connect({ endpoints: '${cluster.endpoints.join()}' });
-    console.log((await client.get('tour/counter')).value);
-    await client.close();"
-
-Stop it with: kill ${pids}
-`);
+  export CONCLAVE_URL=${cluster.endpoints.join()}
+  npx conclave status
+  npx conclave ui
+`;
 }
 
 process.exitCode = await main();

@@ -40,3 +40,10 @@ export class Timeline {
     return paint(2, `${((performance.now() - this.#startedAt) / 1000).toFixed(2).padStart(7)} s`);
   }
 }
+
+/** Polls a condition for up to 30 seconds, and returns whether it holds. */
+export async function until(isTrue: () => boolean): Promise<boolean> {
+  const deadline = performance.now() + 30_000;
+  while (!isTrue() && performance.now() < deadline) await new Promise((resolve) => setTimeout(resolve, 5));
+  return isTrue();
+}

@@ -1,3 +1,6 @@
 #!/usr/bin/env node
 // Committed, and not built: npm links the command when it installs, which in a checkout is before there is a dist.
-import '../dist/main.js';
+import { existsSync } from 'node:fs';
+
+if (!existsSync(new URL('../dist/main.js', import.meta.url))) await import('../../../scripts/first-run.mjs');
+await import('../dist/main.js');

@@ -33,7 +33,8 @@ export class Watchdog {
       detached: true,
       windowsHide: true,
       stdio: ['pipe', 'pipe', 'ignore'],
-      env: { ...process.env, NODE_OPTIONS: '' },
+      // Debuggers and agents of the program stay out. Under yarn's Plug'n'Play, Node needs the variable to find our files.
+      env: process.versions['pnp'] === undefined ? { ...process.env, NODE_OPTIONS: '' } : process.env,
     });
     let output = '';
     this.#process.stdout.setEncoding('utf8').on('data', (text: string) => {
