@@ -99,7 +99,6 @@ const wording: readonly (readonly [RegExp, string])[] = [
   [/the option credentials/g, '--user'],
   [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
   [/\bdeadlineMs\b(?!")/g, '--timeout'],
-  [/"etcdctl role grant-permission"/, '"conclave roles grant"'],
   [/\buse (locks|leaders)\.(\w+)/, 'use "conclave $1 $2"'],
 ];
 

@@ -1,6 +1,7 @@
 /** Client for etcd v3 and compatible servers. */
 
 export { type ConnectionState, KnownOptions, type Logger } from '@conclave/wire';
+export type { CertificateInfo, MemberInspection } from '@conclave/wire/certificates';
 export type { Pem, TlsOptions } from '@conclave/wire/grpc-client';
 export type { AuthClient, AuthStatus } from './admin/auth-client.ts';
 export type { ClusterClient, MemberAdded, MembersOptions } from './admin/cluster-client.ts';

@@ -66,6 +66,7 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
     credentials,
     ordered,
     isSecure: tls !== undefined,
+    sockets: options.transport === undefined ? { tls } : undefined,
     middleware,
     meter,
   });

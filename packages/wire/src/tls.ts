@@ -84,6 +84,11 @@ export class ClientTls {
     this.#warnings = new CertificateWarnings(runtime);
   }
 
+  /** Certificates of this client, as they were loaded last. */
+  get chain(): readonly X509Certificate[] {
+    return this.#parsed?.chain ?? [];
+  }
+
   /** Reads the certificates and the key as they are now, and warns of those that expire. */
   async load(): Promise<SecureContext> {
     const inputs = await readAll(this.#options);
@@ -107,13 +112,13 @@ export class ClientTls {
     });
   }
 
-  /** Starts TLS for HTTP/2 on a connected socket, and verifies the server by the host in `address`. */
-  secure(socket: Socket, address: string, secureContext: SecureContext): Promise<TLSSocket> {
+  /** Starts TLS on a connected socket, by default for HTTP/2, and verifies the server by the host in `address`. */
+  secure(socket: Socket, address: string, secureContext: SecureContext, protocols: string[] = ['h2']): Promise<TLSSocket> {
     const host = this.#options.servername ?? hostOf(address);
     // RFC 6066 forbids an IP address as a server name.
     const name = isIP(host) === 0 ? { servername: host } : {};
     return new Promise((resolve, reject) => {
-      const secured = connect({ socket, secureContext, host, ...name, ALPNProtocols: ['h2'] }, () => resolve(secured));
+      const secured = connect({ socket, secureContext, host, ...name, ALPNProtocols: protocols }, () => resolve(secured));
       secured.on('error', reject);
     });
   }

@@ -5,7 +5,8 @@ import { liveListing } from '../core/listing.ts';
 import { requestNames, requestOptions } from '../core/operator.ts';
 import { pause } from '../core/time.ts';
 import { type LeaseList, readLeases } from './leases.ts';
-import { type ClusterStatus, StatusReader } from './status.ts';
+import type { ClusterStatus } from './status.ts';
+import { StatusReader } from './status-reader.ts';
 
 export interface LeaseListOptions extends RequestOptions {
   /** Number of leases that are read. Default: 200. */
@@ -71,6 +72,7 @@ export class ClusterOperations {
         }
       };
       poll().catch(fail);
+      if (signal.aborted) return async () => status;
       const closing = client.status().subscribe({ complete: end });
       onAbort(signal, () => closing.unsubscribe());
       return async () => status;

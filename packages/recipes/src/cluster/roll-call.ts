@@ -1,4 +1,4 @@
-import type { Client, Member, MemberStatus, RequestOptions } from '@conclave/sdk';
+import { type Client, isConclaveError, type Member, type MemberStatus, type RequestOptions } from '@conclave/sdk';
 
 /** Status of a member, with the address at which it was asked. */
 export interface Answer {
@@ -18,6 +18,8 @@ export class RollCall {
   readonly #questions = new Map<string, Promise<void>>();
   readonly #answers = new Map<string, Answer>();
   readonly #failures = new Map<string, string>();
+  /** Addresses at which the user may not ask for a status. */
+  readonly #refusals = new Set<string>();
 
   /** Starts with the endpoints, so that a frozen one is not waited for twice. */
   constructor(client: Client, options: RequestOptions) {
@@ -59,13 +61,18 @@ export class RollCall {
     return again.status.memberId === answer.status.memberId ? again : answer;
   }
 
+  /** Returns whether the member, or with no argument any, has answered that the user may not ask. */
+  wasRefused(member?: Member): boolean {
+    return member === undefined ? this.#refusals.size > 0 : member.clientUrls.some((url) => this.#refusals.has(addressOf(url)));
+  }
+
   /** Explains why a member has not answered at its URLs. */
   failureOf({ clientUrls }: Member): string {
     const reasonAt = (url: string): string => {
       const other = this.#answers.get(addressOf(url))?.status.memberId;
-      return other === undefined ? (this.#failures.get(addressOf(url)) ?? 'no answer') : `another member answers (${other.toString(16)})`;
+      return other === undefined ? (this.#failures.get(addressOf(url)) ?? 'no answer') : `the member ${other.toString(16)} answers instead`;
     };
-    return clientUrls.map((url) => `${url}: ${reasonAt(url)}`).join('; ');
+    return clientUrls.map((url) => `${reasonAt(url)} at ${url}`).join('; ');
   }
 
   isBehindProxy(members: readonly Member[]): boolean {
@@ -85,9 +92,12 @@ export class RollCall {
   #ask(url: string): void {
     const address = addressOf(url);
     if (this.#questions.has(address)) return;
-    const question = this.#status(url).then(
+    const question = this.#status(address).then(
       (answer) => void this.#answers.set(address, answer),
-      (error: Error) => void this.#failures.set(address, this.#reasonOf(error, address)),
+      (error: Error) => {
+        if (isConclaveError(error, 'permission-denied')) this.#refusals.add(address);
+        else this.#failures.set(address, reasonOf(error));
+      },
     );
     this.#questions.set(address, question);
   }
@@ -98,13 +108,19 @@ export class RollCall {
     const status = await maintenance.at(address).status(this.#options);
     return { address, status, latencyMs: Math.round((runtime.monotonic() - askedAt) * 10) / 10 };
   }
+}
 
-  #reasonOf({ message }: Error, _address: string): string {
-    return message;
-  }
+/** Shortens the error of a call to one address. */
+export function reasonOf(error: Error): string {
+  if (isConclaveError(error, 'deadline-exceeded') && !error.message.includes('authenticated')) return 'no answer in time';
+  const unreached = /^no endpoint could be reached in time \([^ ,]+ \w+(?:: (.*?))?\)(?:; last failure: .*)?$/s.exec(error.message);
+  return (unreached === null ? error.message : (unreached[1] ?? 'no answer in time')).replace(
+    /^connect ECONNREFUSED \S+$/,
+    'connection refused',
+  );
 }
 
 /** Returns a URL in the form of the client's endpoints. */
 function addressOf(url: string): string {
-  return url.replace(/^https?:\/\//, '').replace(/^unix:\/\//, 'unix:');
+  return url.replace(/^https?:\/\//, '').replace(/^unixs?:\/\//, 'unix:');
 }

@@ -1,7 +1,9 @@
-import type { ClusterStatus, MemberInfo } from '../cluster/status.ts';
+import { type ClusterStatus, isAtFault, type MemberInfo, majorityOf } from '../cluster/status.ts';
 import { commandLine, counted, type Examination, type Fault } from './finding.ts';
 
-const lagMax = 1_000;
+const dayMs = 86_400_000;
+/** Days before its end from which a certificate is a warning, and critical. */
+const [certificateWarning, certificateCritical] = [30, 7];
 /** Shares of the quota from which its use is a warning, and critical. */
 const [quotaWarning, quotaCritical] = [0.8, 0.95];
 /** Default quota of etcd, which is assumed for a member that does not tell its own. */
@@ -10,58 +12,57 @@ const assumedQuotaBytes = 2 * 1_024 ** 3;
 const historyMax = 10_000;
 
 export function examineCluster(status: ClusterStatus): Examination {
-  const { members, leader, isSynced } = status;
-  if (!isSynced) return { faults: [unreachableFault(status)], summary: 'no member answers' };
+  const { members, leader, outage, isSynced } = status;
+  if (!isSynced) return { faults: outageFaults(status), summary: outage === 'no-leader' ? 'no leader' : 'no member answers' };
   const leading = members.find(({ id }) => id === leader);
-  const facts = [counted(members.length, 'member'), leader === null ? 'no leader' : `led by ${leading ? nameOf(leading) : leader}`];
+  const facts = [counted(members.length, 'member')];
+  if (outage === 'no-leader') facts.push('no leader');
+  else if (leader !== null) facts.push(`led by ${leading === undefined ? leader : nameOf(leading)}`);
   if (members.some((member) => member.quotaBytes === null && quotaOf(member) !== null)) facts.push('quota unknown, 2 GiB assumed');
   return {
     faults: [
-      ...servingFaults(status),
+      ...outageFaults(status),
       ...alarmFaults(status),
-      ...members.flatMap((member) => memberFaults(member, status)),
+      ...members.filter(isAtFault).flatMap((member) => memberFaults(member, status)),
       ...quotaFaults(status),
       ...historyFaults(status),
+      ...certificateFaults(status),
     ],
     summary: facts.join(', '),
-    gap:
-      status.compactRevision === null && status.error === null
-        ? 'the history was not examined, because the user may read no key'
-        : undefined,
+    gap: gapIn(status),
   };
 }
 
-function unreachableFault({ members, error }: ClusterStatus): Fault {
-  return {
-    code: 'cluster-unreachable',
-    severity: 'critical',
-    subject: null,
-    title: 'No member answers',
-    evidence: members.length === 0 ? [error ?? 'no endpoint is reachable'] : members.map(stateOf),
-    cure: 'Start the members, or check the endpoints and the network.',
-    command: 'conclave status',
-  };
+function gapIn({ members, problems, compactRevision, error }: ClusterStatus): string | undefined {
+  const hidden = members.filter(({ isConnected }) => isConnected === true).map(nameOf);
+  const gaps = problems.map(({ message }) => message);
+  if (hidden.length > 0)
+    gaps.push(`the cluster is connected to ${hidden.join(' and ')}, but this machine is not: give an endpoint for each member`);
+  if (compactRevision === null && error === null) gaps.push('the history was not examined, because the user may read no key');
+  return gaps.length === 0 ? undefined : gaps.join('; ');
 }
 
-function servingFaults({ leader, error, members, alarms }: ClusterStatus): Fault[] {
-  const voters = members.filter(({ role }) => role !== 'learner');
-  const [answering, majority] = [voters.filter(({ isReachable }) => isReachable).length, majorityOf(members)];
-  const evidence = [
-    `${answering} of ${counted(voters.length, 'voting member')} answer, and ${majority} are needed`,
-    ...members.map(stateOf),
-  ];
+function outageFaults({ outage, error, members, alarms, isSynced }: ClusterStatus): Fault[] {
   const fault = { severity: 'critical', subject: null, command: 'conclave status' } as const;
-  // A leader takes a second or two to notice that it has lost its majority.
-  if (leader === null || (error !== null && answering < majority && voters.length > 0)) {
+  const evidence = isSynced && outage === 'no-leader' ? members.map(stateOf) : [error ?? ''];
+  if (outage === 'unreachable') {
+    const cure = 'Start the members, or check the endpoints and the network.';
+    return [{ ...fault, code: 'cluster-unreachable', title: 'No member answers', evidence, cure }];
+  }
+  if (outage === 'no-leader') {
+    const voters = members.filter(({ role }) => role !== 'learner');
+    const [answering, majority] = [voters.filter(({ isReachable }) => isReachable).length, majorityOf(members)];
+    if (isSynced)
+      evidence.unshift(`answers came from ${answering} of ${counted(voters.length, 'voting member')}, and a leader needs ${majority}`);
     const cure =
       answering < majority
-        ? 'Start the members that are down. If their data is lost, restore a backup, or start a survivor with --force-new-cluster.'
+        ? 'Start the members that are down. If their data is lost, restore a new cluster from a survivor or a backup, with conclave-server restore.'
         : 'An election takes a few seconds. If it lasts, check the network between the peer URLs, and the logs of the members.';
-    return [{ ...fault, code: 'no-leader', title: 'The cluster has no leader, so it serves nothing', evidence, cure }];
+    return [{ ...fault, code: 'no-leader', title: 'The cluster has no leader, so it takes no writes', evidence, cure }];
   }
-  if (error === null || alarms.some(({ type }) => type === 'corrupt')) return [];
+  if (outage === null || alarms.some(({ type }) => type === 'corrupt')) return [];
   const cure = 'Connect to the voting members. If you do, check their load, their disks, and the network between them.';
-  return [{ ...fault, code: 'not-serving', title: 'The cluster has a leader, but does not serve this client', evidence: [error], cure }];
+  return [{ ...fault, code: 'not-serving', title: 'The cluster does not serve this client', evidence, cure }];
 }
 
 function alarmFaults({ alarms, members, compactRevision, revision }: ClusterStatus): Fault[] {
@@ -92,9 +93,9 @@ function alarmFaults({ alarms, members, compactRevision, revision }: ClusterStat
   });
 }
 
-function memberFaults(member: MemberInfo, { members, leader, error, isBehindProxy }: ClusterStatus): Fault[] {
+function memberFaults(member: MemberInfo, { members, leader, outage, isBehindProxy }: ClusterStatus): Fault[] {
   const [name, isLearner] = [nameOf(member), member.role === 'learner'];
-  const working = members.filter((one) => one.role !== 'learner' && one.error === null).length;
+  const working = members.filter((one) => one.role !== 'learner' && (one.error === null || !isAtFault(one))).length;
   const spare = working - majorityOf(members);
   const margin = spare > 0 ? `the cluster survives ${counted(spare, 'more failure')}` : 'one more failure stops the cluster';
   const evidence = [member.error ?? '', ...(isLearner || spare < 0 ? [] : [margin])];
@@ -105,7 +106,7 @@ function memberFaults(member: MemberInfo, { members, leader, error, isBehindProx
     return [{ ...fault, code: 'member-not-started', title, cure, command: commandLine('members remove', [member.id]) }];
   }
   // A cluster that serves has a majority, even if this machine does not see one.
-  if (!member.isReachable && (isBehindProxy || (spare < 0 && leader !== null && error === null))) {
+  if (!member.isReachable && member.isConnected === null && (isBehindProxy || (spare < 0 && outage === null))) {
     const title = `The member ${name} cannot be reached from this machine, and may be down`;
     const cure = 'Give an endpoint for each member, or set its --advertise-client-urls to an address that clients can reach.';
     const reason = isBehindProxy ? 'a member that is up does not answer at its own URLs either' : 'the cluster serves, so a majority is up';
@@ -113,15 +114,16 @@ function memberFaults(member: MemberInfo, { members, leader, error, isBehindProx
   }
   if (!member.isReachable) {
     const cure = `Start it, or check its host and the network. If its data is lost, replace it: begin with conclave members remove ${member.id}.`;
+    if (member.isConnected === false) evidence.splice(1, 0, 'the members that answer have no connection to it');
     return [{ ...fault, code: 'member-down', title: `The member ${name} is down`, cure }];
   }
-  if (leader !== null && member.leader === null) {
+  if (leader === null) return [];
+  if (member.leader === null) {
     const cure = `Check the network between ${member.peerUrls.join(', ')} and the other members, and their certificates for peers.`;
     return [{ ...fault, code: 'member-cut-off', title: `The member ${name} is cut off from the leader, and falls behind`, cure }];
   }
-  if (member.lag === null || member.lag < lagMax) return [];
   const cure = 'A member that has just started catches up by itself. If the lag stays, check its disk, its load and its network.';
-  const behind = [`${counted(member.lag, 'entry', 'entries')} of the leader are not applied yet`];
+  const behind = [`${counted(member.lag ?? 0, 'entry', 'entries')} of the leader are not applied yet`];
   return [{ ...fault, code: 'member-behind', severity: 'warning', title: `The member ${name} is behind`, evidence: behind, cure }];
 }
 
@@ -170,8 +172,32 @@ function historyFaults({ compactRevision, revision, members }: ClusterStatus): F
   ];
 }
 
-function majorityOf(members: readonly MemberInfo[]): number {
-  return Math.floor(members.filter(({ role }) => role !== 'learner').length / 2) + 1;
+function certificateFaults({ members, certificates, checkedAt }: ClusterStatus): Fault[] {
+  const ofMembers = members.map((member) => ({
+    subject: nameOf(member),
+    title: `The certificate of the member ${nameOf(member)}`,
+    expiresAt: member.certificateExpiresAt,
+    cure: 'Issue a new one, and overwrite its files. The member uses them for the next connection. Its certificate for peers may end as soon.',
+  }));
+  const others = certificates.map(({ owner, subject, expiresAt }) => ({
+    subject: null,
+    title: owner === 'client' ? `The certificate of this client (${subject})` : `The authority ${subject}`,
+    expiresAt,
+    cure:
+      owner === 'client'
+        ? 'Issue a new one, and overwrite its files.'
+        : 'Make a new authority, append it to every trusted file, and replace the certificates of the old one.',
+  }));
+  return [...ofMembers, ...others].flatMap(({ subject, title, expiresAt, cure }): Fault[] => {
+    const days = (Date.parse(expiresAt ?? '') - Date.parse(checkedAt)) / dayMs;
+    if (!(days <= certificateWarning)) return [];
+    const when = days < 0 ? 'has expired' : days < 1 ? 'expires within a day' : `expires in ${counted(Math.round(days), 'day')}`;
+    const severity = days <= certificateCritical ? 'critical' : 'warning';
+    const evidence = [`new connections fail from ${expiresAt} on`];
+    return [
+      { code: 'certificate-expiring', severity, subject, title: `${title} ${when}`, evidence, cure, command: 'conclave certs --help' },
+    ];
+  });
 }
 
 /** From version 3.6 on, a member that tells no quota has none. */

@@ -188,9 +188,8 @@ export class DoctorOperations {
   /** Returns why no list can be read, if the cluster is known not to serve. */
   #outageIn(results: Results): string | undefined {
     const result = results.get(this.#cluster);
-    const codes = result !== undefined && 'listing' in result ? result.examinations[0]?.faults.map(({ code }) => code) : undefined;
-    if (codes?.includes('cluster-unreachable')) return 'no member answers';
-    return codes?.includes('no-leader') ? 'the cluster has no leader' : undefined;
+    const outage = result !== undefined && 'listing' in result ? (result.listing as ClusterStatus).outage : null;
+    return outage === 'unreachable' ? 'no member answers' : outage === 'no-leader' ? 'the cluster has no leader' : undefined;
   }
 
   #diagnosisOf(results: Results): Diagnosis {

@@ -60,7 +60,7 @@ export class MaintenanceClient {
         isSecure ? `${address} uses TLS, but this client does not` : `${address} does not use TLS, but this client does`,
       );
     }
-    return new MemberMaintenance(() => this.#engine.at(only));
+    return new MemberMaintenance(this.#engine, only);
   }
 
   /**

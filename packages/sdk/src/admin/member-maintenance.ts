@@ -1,6 +1,9 @@
 import { Maintenance } from '@conclave/protocol';
+import type { MemberInspection } from '@conclave/wire/certificates';
 import type { Engine } from '../connection/engine.ts';
 import type { RequestOptions } from '../connection/procedure.ts';
+import { waitUntil } from '../connection/wait-until.ts';
+import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { type Integer, toCounter } from '../kv/text.ts';
 import { change, nothing, read, request } from './call.ts';
@@ -50,11 +53,13 @@ export interface KvHash {
 
 /** Maintains a single member. Created by {@link MaintenanceClient.at}. All calls go to that member. */
 export class MemberMaintenance {
-  readonly #engine: () => Engine;
+  readonly #client: Engine;
+  readonly #address: string;
 
   /** @internal */
-  constructor(engine: () => Engine) {
-    this.#engine = engine;
+  constructor(client: Engine, address: string) {
+    this.#client = client;
+    this.#address = address;
   }
 
   /**
@@ -68,6 +73,43 @@ export class MemberMaintenance {
    */
   status(options?: RequestOptions): Promise<MemberStatus> {
     return request(this.#engine(), statusProcedure, {}, options);
+  }
+
+  /**
+   * Returns the certificates on which a connection to the member depends, and its metrics. Needs no login and no leader. Opens a
+   * connection of its own, which passes no middleware. With a custom transport, it finds nothing.
+   *
+   * @throws ConclaveError `unavailable`, `cancelled`, `client-closed`
+   * @example
+   * ```ts
+   * const { certificates, metrics } = await client.maintenance.at('127.0.0.1:2379').inspect();
+   * for (const { owner, subject, expiresAt } of certificates) console.log(owner, subject, expiresAt);
+   * console.log(metrics?.includes('etcd_server_has_leader 1'));
+   * ```
+   */
+  async inspect(options: RequestOptions = {}): Promise<MemberInspection> {
+    const [engine, address] = [this.#client, this.#address];
+    const { runtime, sockets } = engine;
+    if (engine.isClosed) throw engine.closedError();
+    if (sockets === undefined) return { certificates: [], metrics: undefined };
+    const deadline = engine.deadlineOf(options.deadlineMs);
+    const { inspect } = await import('@conclave/wire/certificates');
+    const failure = (reason: string, cause?: unknown): ConclaveError =>
+      new ConclaveError({ code: 'unavailable', message: `${address} cannot be inspected: ${reason}`, outcome: 'not-applied', cause });
+    return await waitUntil<MemberInspection>(
+      engine,
+      { deadlineMs: Math.max(0, deadline - runtime.monotonic()), signal: options.signal },
+      (resolve, reject) => {
+        const end = new AbortController();
+        inspect(address, { runtime, tls: sockets.tls, signal: end.signal }).then(resolve, (error: Error) =>
+          reject(failure(error.message, error)),
+        );
+        return () => end.abort();
+      },
+      (aborted) => {
+        throw aborted === undefined ? failure('no answer in time') : cancelled('the inspection', aborted);
+      },
+    );
   }
 
   /**
@@ -116,7 +158,7 @@ export class MemberMaintenance {
   }
 
   /**
-   * Streams all data of the member as one file, for use with `etcdctl snapshot status` and `etcdutl snapshot restore`. The
+   * Streams all data of the member as one file, which `conclave-server restore` and etcd can restore. The
    * checksum at the end of the file is verified before it is returned, so the file is valid if the loop ends without an error.
    *
    * After an error, the file is incomplete. Write it under a temporary name, and rename it when it is complete.
@@ -135,6 +177,10 @@ export class MemberMaintenance {
    */
   snapshot(options: SnapshotOptions = {}): AsyncIterable<Uint8Array> {
     return { [Symbol.asyncIterator]: () => snapshotOf(this.#engine(), options) };
+  }
+
+  #engine(): Engine {
+    return this.#client.at(this.#address);
   }
 }
 

@@ -1,4 +1,5 @@
 import type { Runtime, Timer, Transport } from '@conclave/wire';
+import type { TlsOptions } from '@conclave/wire/grpc-client';
 import { ConclaveError, invalidArgument, type Outcome } from '../errors/conclave-error.ts';
 import type { Meter } from '../metrics/meter.ts';
 import { ObservableState } from '../rx/observable-state.ts';
@@ -27,6 +28,8 @@ export interface EngineOptions {
   readonly ordered: boolean;
   /** Whether the transport uses TLS. */
   readonly isSecure: boolean;
+  /** Options of the built-in transports. Undefined for a custom one. */
+  readonly sockets?: { readonly tls: TlsOptions | undefined } | undefined;
   readonly credentials?: Credentials | undefined;
   readonly middleware?: readonly Middleware[] | undefined;
   readonly meter?: Meter | undefined;
@@ -76,6 +79,10 @@ export class Engine implements CallHost {
       onProbe: (endpoint, done) => probe(endpoint, this.runtime, (this.authenticator?.token ?? anonymous).call, done),
     });
     this.state = new ObservableState<ClientStatus>(this.#status(), ['closed']);
+  }
+
+  get sockets(): EngineOptions['sockets'] {
+    return this.#options.sockets;
   }
 
   get isClosed(): boolean {

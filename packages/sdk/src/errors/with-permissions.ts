@@ -61,7 +61,7 @@ function withNeeds(error: ConclaveError, needs: readonly Need[]): ConclaveError 
   if (named.length === 0) return error;
   const more = named.length > namedMax ? `, and ${named.length - namedMax} more` : '';
   const needed = `this needs the permission ${named.slice(0, namedMax).join(', ')}${more}`;
-  return extended(error, `${needed}. Grant it to a role of this user, as with "etcdctl role grant-permission"`);
+  return extended(error, `${needed}. Grant it to a role of this user, as with "conclave roles grant"`);
 }
 
 function extended({ code, message, outcome, grpcCode }: ConclaveError, more: string): ConclaveError {

@@ -161,8 +161,9 @@ function unrecognized(path: string, start: Buffer): BackupError {
   const order = byteOrderOf(start);
   if (order === 'little') return damaged(path, 'it has no valid meta page');
   const foreign = (reason: string): BackupError => new BackupError('backup-foreign', `${path} ${reason}`);
-  if (order === 'big') return foreign('was written on a big-endian machine: copy the keys with "etcdctl make-mirror" instead');
+  if (order === 'big')
+    return foreign('was written on a big-endian machine: copy the keys with "conclave export" and "conclave import" instead');
   const [compression] = Object.entries(compressions).find(([, signature]) => start.toString('hex').startsWith(signature)) ?? [];
   if (compression !== undefined) return foreign(`is compressed with ${compression}: unpack it first`);
-  return foreign('is not a backup: expected a file from "etcdctl snapshot save", or member/snap/db of etcd');
+  return foreign('is not a backup: expected a file from "conclave backup", or a snapshot or member/snap/db of etcd');
 }

@@ -249,7 +249,7 @@ async function checkFormat(path: string): Promise<void> {
 async function writeFormat(path: string, file: string): Promise<void> {
   const unfinished = `${file}.tmp`;
   if (fs.existsSync(join(path, 'member', 'snap', 'db'))) {
-    const remedy = 'Save a backup with "etcdctl snapshot save", and restore it into another folder with "conclave-server restore"';
+    const remedy = 'Save a backup with "conclave backup", and restore it into another folder with "conclave-server restore"';
     throw new StorageError('format-unknown', `${path} is a data dir of etcd. ${remedy}`);
   }
   const names = await fs.promises.readdir(path);

@@ -1,0 +1,226 @@
+import { type CertificateInfo, type Client, isConclaveError, type Member, type MemberInspection, type RequestOptions } from '@conclave/sdk';
+import { recipeError } from '../core/errors.ts';
+import { Compaction } from './compaction.ts';
+import { type Answer, RollCall, reasonOf } from './roll-call.ts';
+import { type ClusterStatus, isAtFault, type MemberInfo, majorityOf } from './status.ts';
+
+/** Time that a member has to answer. */
+const answerMs = 1_500;
+/** Lag from which a member is asked again, because its answer may be older than that of the leader. */
+const doubtfulLag = 100;
+/** Time for which the certificates and the quota of a member are not read again. */
+const inspectionMs = 60_000;
+/** Errors that say nothing about the cluster. */
+const ownErrors =
+  /^(client-closed|cancelled|invalid-argument|unauthenticated|authentication-failed|no-password-user|user-empty|invalid-auth-token)$/;
+const refusal = 'the user may not ask the members for their state: this version of etcd needs the role root';
+
+interface InspectedAnswer extends Answer {
+  readonly inspection: MemberInspection | undefined;
+}
+
+/** Asks the members for their state. Remembers the last list of members, for the time in which none answers. */
+export class StatusReader {
+  readonly #client: Client;
+  readonly #compaction: Compaction;
+  readonly #inspections = new Map<bigint, { readonly at: number; readonly inspection: MemberInspection }>();
+  #members: readonly Member[] = [];
+
+  constructor(client: Client) {
+    this.#client = client;
+    this.#compaction = new Compaction(client);
+  }
+
+  /** Rejects only if the client is closed, the call is cancelled, or the store refuses the login. */
+  async read({ deadlineMs = answerMs, signal }: RequestOptions): Promise<ClusterStatus> {
+    const done = new AbortController();
+    const within = { deadlineMs, signal: signal === undefined ? done.signal : AbortSignal.any([signal, done.signal]) };
+    try {
+      const status = await this.#read(within);
+      if (signal?.aborted === true) throw recipeError('cancelled', 'asking the members was cancelled', signal.reason);
+      return status;
+    } finally {
+      done.abort();
+    }
+  }
+
+  async #read(within: RequestOptions): Promise<ClusterStatus> {
+    const call = new RollCall(this.#client, within);
+    const compacting = this.#compaction.read(within);
+    const listFailure = await this.#listMembers(call, within);
+    const plain = await this.#answersOf(call);
+    const isBehindProxy = call.isBehindProxy(this.#members);
+    const asksForPeers = isBehindProxy && plain.length < this.#members.length;
+    const answers = await Promise.all(plain.map((answer) => this.#inspected(answer, asksForPeers ? 0 : inspectionMs, within)));
+    const leader = leaderOf(answers);
+    const members = this.#members.map((member) => infoOf(member, { answers, leader, call, asksForPeers })).sort(byName);
+    const [newest] = answers.toSorted((one, other) => Number(other.status.raftAppliedIndex - one.status.raftAppliedIndex));
+    const compacted = await compacting;
+    const isSynced = newest !== undefined || call.wasRefused();
+    const { outage, error } = isSynced
+      ? outageOf(members, leader, listFailure ?? compacted.failure)
+      : await this.#silence(listFailure, within);
+    const alarms = alarmsIn(newest?.status.errors ?? []);
+    const quotas = members.flatMap(({ quotaBytes }) => quotaBytes ?? []);
+    const isComplete = members.length > 0 && members.every(({ version }) => version !== null);
+    return {
+      health: outage !== null || alarms.length > 0 ? 'failing' : members.some(isAtFault) ? 'degraded' : isComplete ? 'healthy' : 'unknown',
+      outage,
+      error,
+      checkedAt: new Date(this.#client.runtime.wall()).toISOString(),
+      clusterId: newest?.status.clusterId.toString(16) ?? null,
+      leader: outage === 'no-leader' ? null : (leader?.toString(16) ?? null),
+      quotaBytes: quotas.length === 0 ? null : Math.min(...quotas),
+      compactRevision: compacted.revision,
+      alarms,
+      members,
+      certificates: sharedCertificates(answers),
+      isBehindProxy,
+      revision: `${newest?.status.revision ?? 0n}`,
+      isSynced,
+      problems: call.wasRefused() ? [{ code: 'permission-denied', key: '', message: refusal }] : [],
+    };
+  }
+
+  /** Returns the reason of a failure, or null. */
+  async #listMembers(call: RollCall, within: RequestOptions): Promise<string | null> {
+    try {
+      this.#members = await this.#client.cluster.members({ ...within, serializable: true });
+      return null;
+    } catch (error) {
+      if (!isConclaveError(error) || ownErrors.test(error.code)) throw error;
+      if (this.#members.length === 0) this.#members = await call.strangers();
+      return `the members could not be listed: ${reasonOf(error)}`;
+    }
+  }
+
+  async #answersOf(call: RollCall): Promise<Answer[]> {
+    const answers = await call.answersOf(this.#members);
+    const committed = answers.find(({ status }) => status.isLeader)?.status.raftIndex ?? 0n;
+    const isDoubtful = ({ status }: Answer): boolean => committed - status.raftAppliedIndex >= doubtfulLag;
+    return await Promise.all(answers.map((answer) => (isDoubtful(answer) ? call.askAgain(answer) : answer)));
+  }
+
+  async #inspected(answer: Answer, ageMaxMs: number, within: RequestOptions): Promise<InspectedAnswer> {
+    const { runtime, maintenance } = this.#client;
+    const known = this.#inspections.get(answer.status.memberId);
+    if (known !== undefined && runtime.monotonic() - known.at < ageMaxMs) return { ...answer, inspection: known.inspection };
+    // The values stay unknown, and the next question tries again.
+    const inspection = await maintenance
+      .at(answer.address)
+      .inspect(within)
+      .catch(() => undefined);
+    if (inspection !== undefined) this.#inspections.set(answer.status.memberId, { at: runtime.monotonic(), inspection });
+    return { ...answer, inspection };
+  }
+
+  /** Tells a cluster that is gone from one that cannot log the user in, because it has no leader. */
+  async #silence(listFailure: string | null, within: RequestOptions): Promise<Pick<ClusterStatus, 'outage' | 'error'>> {
+    const { state, maintenance } = this.#client;
+    const connected = listFailure?.includes('authenticated') === true ? state.endpoints.filter((one) => one.state === 'ready') : [];
+    const inspections = await Promise.allSettled(connected.map(({ address }) => maintenance.at(address).inspect(within)));
+    const leaderless = connected.filter((_, at) => {
+      const result = inspections[at];
+      return result?.status === 'fulfilled' && metricOf(result.value, 'etcd_server_has_leader') === 0;
+    });
+    if (leaderless.length === 0) return { outage: 'unreachable', error: listFailure ?? 'no member answers at its URLs' };
+    const addresses = leaderless.map(({ address }) => address).join(', ');
+    return { outage: 'no-leader', error: `the metrics at ${addresses} show no leader, and a login with a password needs one` };
+  }
+}
+
+/** Returns the leader of the latest term in which a member knows one. */
+function leaderOf(answers: readonly Answer[]): bigint | undefined {
+  const [latest] = answers
+    .filter(({ status }) => status.leader !== undefined)
+    .sort((one, other) => Number(other.status.raftTerm - one.status.raftTerm));
+  const leader = latest?.status.leader;
+  // A member that has stepped down knows better than its followers.
+  return answers.some(({ status }) => status.memberId === leader && !status.isLeader) ? undefined : leader;
+}
+
+function outageOf(
+  members: readonly MemberInfo[],
+  leader: bigint | undefined,
+  error: string | null,
+): Pick<ClusterStatus, 'outage' | 'error'> {
+  const voters = members.filter(({ role }) => role !== 'learner');
+  const isLeaderless = leader === undefined && members.some(({ version }) => version !== null);
+  // A leader takes a second or two to notice that it has lost its majority.
+  const isOutvoted = error !== null && voters.length > 0 && voters.filter((one) => !isAtFault(one)).length < majorityOf(members);
+  return { outage: isLeaderless || isOutvoted ? 'no-leader' : error === null ? null : 'not-serving', error };
+}
+
+interface Round {
+  readonly answers: readonly InspectedAnswer[];
+  readonly leader: bigint | undefined;
+  readonly call: RollCall;
+  readonly asksForPeers: boolean;
+}
+
+function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round): MemberInfo {
+  const { id, name, isLearner, clientUrls, peerUrls } = member;
+  const answer = answers.find((one) => one.status.memberId === id);
+  const { status, inspection } = answer ?? {};
+  const committed = answers.find((one) => one.status.memberId === leader)?.status.raftIndex;
+  const [isStarted, isRefused] = [answer !== undefined || clientUrls.length > 0, call.wasRefused(member)];
+  const silence = isRefused ? 'the user may not ask it' : isStarted ? call.failureOf(member) : 'it was added, and has not started';
+  const quota = status?.dbSizeQuotaBytes ?? metricOf(inspection, 'etcd_server_quota_backend_bytes') ?? 0;
+  const ends = inspection?.certificates.filter(({ owner }) => owner === 'member').map(({ expiresAt }) => expiresAt);
+  return {
+    id: id.toString(16),
+    name,
+    role: isLearner ? 'learner' : status?.leader === undefined ? 'unknown' : id === leader ? 'leader' : 'follower',
+    isStarted,
+    isReachable: answer !== undefined || isRefused,
+    isConnected: asksForPeers && answer === undefined && isStarted ? isConnected(id, answers) : null,
+    error: status === undefined ? silence : status.leader === undefined ? 'it knows no leader' : null,
+    address: answer?.address ?? null,
+    clientUrls,
+    peerUrls,
+    version: status?.version ?? null,
+    revision: status?.revision.toString() ?? null,
+    term: status?.raftTerm.toString() ?? null,
+    leader: status?.leader?.toString(16) ?? null,
+    lag: status === undefined || committed === undefined ? null : Math.max(0, Number(committed - status.raftAppliedIndex)),
+    sizeBytes: status?.dbSizeBytes ?? null,
+    sizeInUseBytes: status?.dbSizeInUseBytes ?? null,
+    quotaBytes: quota > 0 ? quota : null,
+    latencyMs: answer?.latencyMs ?? null,
+    certificateExpiresAt: ends?.sort()[0] ?? null,
+  };
+}
+
+/** etcd has no line for a peer that it has not reached since its start. */
+function isConnected(id: bigint, answers: readonly InspectedAnswer[]): boolean | null {
+  const witnesses = answers.filter(({ inspection }) => metricOf(inspection, 'etcd_server_has_leader') !== undefined);
+  const name = `etcd_network_active_peers\\{[^}]*Remote="${id.toString(16)}"[^}]*\\}`;
+  return witnesses.length === 0 ? null : witnesses.some(({ inspection }) => metricOf(inspection, name) === 1);
+}
+
+/** @param name - pattern of the name and its labels */
+function metricOf(inspection: MemberInspection | undefined, name: string): number | undefined {
+  const value = Number(new RegExp(`^${name} (\\S+)`, 'm').exec(inspection?.metrics ?? '')?.[1]);
+  return Number.isFinite(value) ? value : undefined;
+}
+
+function sharedCertificates(answers: readonly InspectedAnswer[]): CertificateInfo[] {
+  const all = answers.flatMap(({ inspection }) => inspection?.certificates ?? []).filter(({ owner }) => owner !== 'member');
+  return [...new Map(all.map((one) => [JSON.stringify(one), one])).values()].sort((one, other) =>
+    one.expiresAt < other.expiresAt ? -1 : 1,
+  );
+}
+
+/** Reads the alarms from a status, because the call for them needs a leader, and etcd writes it to its log. */
+function alarmsIn(errors: readonly string[]): ClusterStatus['alarms'] {
+  return errors.flatMap((text) => {
+    const [, id = '0', type] = /^(?:memberID:\s*(\d+)\s+)?alarm:\s*(\w+)/.exec(text) ?? [];
+    if (type === undefined) return [];
+    return [{ memberId: BigInt(id).toString(16), type: type === 'NOSPACE' ? 'nospace' : type === 'CORRUPT' ? 'corrupt' : 'unknown' }];
+  });
+}
+
+function byName(one: MemberInfo, other: MemberInfo): number {
+  if (one.isStarted !== other.isStarted) return one.isStarted ? -1 : 1;
+  return `${one.name} ${one.id}` < `${other.name} ${other.id}` ? -1 : 1;
+}

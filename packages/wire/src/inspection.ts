@@ -1,0 +1,85 @@
+import { X509Certificate } from 'node:crypto';
+import type { Socket } from 'node:net';
+import type { DetailedPeerCertificate } from 'node:tls';
+import { withoutRoot } from './certificate-checks.ts';
+import { dial } from './dial.ts';
+import { loggingRuntime } from './logging-runtime.ts';
+import type { Runtime } from './runtime.ts';
+import { ClientTls, type TlsOptions } from './tls.ts';
+
+/** Certificate on which a connection depends. */
+export interface CertificateInfo {
+  /** `authority` is the trusted end of the member's chain. An intermediate belongs to the side that sends it. */
+  readonly owner: 'member' | 'client' | 'authority';
+  /** Such as `CN=m1`. */
+  readonly subject: string;
+  /** Time in ISO form. */
+  readonly expiresAt: string;
+}
+
+/** Facts about a member that the protocol does not tell. */
+export interface MemberInspection {
+  /** Empty without TLS. */
+  readonly certificates: readonly CertificateInfo[];
+  /** Its page `/metrics`. Undefined if that is not served at this address, or is larger than 4 MiB. */
+  readonly metrics: string | undefined;
+}
+
+const metricsCharactersMax = 4 * 1_024 * 1_024;
+
+/** Opens one connection as a client would, and asks for `/metrics` over HTTP/1.1. */
+export async function inspect(
+  address: string,
+  { runtime, tls, signal }: { readonly runtime: Runtime; readonly tls: TlsOptions | undefined; readonly signal: AbortSignal },
+): Promise<MemberInspection> {
+  // The client's own connections warn of its certificates.
+  const own = tls && new ClientTls(loggingRuntime(runtime, false), tls);
+  const context = await own?.load();
+  const socket = await dial(runtime, address, signal);
+  const stop = (): void => void socket.destroy(signal.reason);
+  signal.addEventListener('abort', stop);
+  try {
+    if (own === undefined || context === undefined) return { certificates: [], metrics: await metricsOver(socket, address) };
+    const secured = await own.secure(socket, address, context, []);
+    const chain = chainOf(secured.getPeerCertificate(true));
+    const certificates = [
+      ...chain.map((one, at) => infoOf(one, at > 0 && at === chain.length - 1 ? 'authority' : 'member')),
+      ...withoutRoot(own.chain).map((one) => infoOf(one, 'client')),
+    ];
+    return { certificates, metrics: await metricsOver(secured, address) };
+  } finally {
+    signal.removeEventListener('abort', stop);
+    socket.destroy();
+  }
+}
+
+function chainOf(leaf: DetailedPeerCertificate): X509Certificate[] {
+  const chain = new Set<DetailedPeerCertificate>();
+  // A root names itself as its issuer.
+  for (let next = leaf; next?.raw !== undefined && !chain.has(next); next = next.issuerCertificate) chain.add(next);
+  return [...chain].map(({ raw }) => new X509Certificate(raw));
+}
+
+function infoOf({ subject, validTo }: X509Certificate, owner: CertificateInfo['owner']): CertificateInfo {
+  return { owner, subject: (subject ?? '').replaceAll('\n', ', '), expiresAt: new Date(validTo).toISOString() };
+}
+
+async function metricsOver(socket: Socket, address: string): Promise<string | undefined> {
+  // Every client with TLS loads this file, and few need HTTP.
+  const { get } = await import('node:http');
+  if (socket.destroyed) return undefined;
+  return await new Promise((resolve) => {
+    const headers = { host: address.startsWith('unix:') ? 'localhost' : address };
+    const request = get({ path: '/metrics', headers, createConnection: () => socket }, (response) => {
+      let page = '';
+      if (response.statusCode !== 200) resolve(undefined);
+      response.setEncoding('utf8').on('data', (text: string) => {
+        page += text;
+        if (page.length > metricsCharactersMax) request.destroy();
+      });
+      response.on('end', () => resolve(page)).on('close', () => resolve(undefined));
+    });
+    // A proxy, or a member with a port of its own for HTTP, speaks only gRPC here.
+    request.on('error', () => resolve(undefined));
+  });
+}
