@@ -1,12 +1,21 @@
 import type { Command } from './command.ts';
+import { backup } from './commands/backup.ts';
+import { certs } from './commands/certs.ts';
+import { doctor } from './commands/doctor.ts';
+import { leases } from './commands/leases.ts';
 import { lead, lock, once } from './commands/lock.ts';
 import { locks } from './commands/locks.ts';
+import { members } from './commands/members.ts';
+import { roles } from './commands/roles.ts';
+import { status } from './commands/status.ts';
+import { alarms, compact, defrag } from './commands/upkeep.ts';
+import { auth, users } from './commands/users.ts';
 
 /** Commands under the headings of the help. Empty groups are left out. */
 export const groups: Readonly<Record<string, readonly Command[]>> = {
   'Get started': [],
 
-  'On call': [],
+  'On call': [doctor, status],
 
   Recipes: [locks],
 
@@ -14,7 +23,7 @@ export const groups: Readonly<Record<string, readonly Command[]>> = {
 
   Keys: [],
 
-  Cluster: [],
+  Cluster: [members, leases, alarms, compact, defrag, backup, users, roles, auth, certs],
 
   Shell: [],
 };

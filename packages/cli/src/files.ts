@@ -31,8 +31,14 @@ export function decodeText(bytes: Uint8Array, path: string): string {
 /**
  * Writes a file whole or not at all, readable only by its owner. If `content` throws, as it should after Ctrl-C, an earlier file
  * stays as it was. A device or a pipe is written directly.
+ *
+ * @param check - examines the written file before it gets its name, and throws to discard it
  */
-export async function writeWhole(path: string, content: AsyncIterable<string | Uint8Array> | Iterable<string | Uint8Array>): Promise<void> {
+export async function writeWhole(
+  path: string,
+  content: AsyncIterable<string | Uint8Array> | Iterable<string | Uint8Array>,
+  check?: (written: string) => Promise<void>,
+): Promise<void> {
   const existing = await stat(path).catch(() => undefined);
   let partial: string | undefined;
   try {
@@ -47,6 +53,7 @@ export async function writeWhole(path: string, content: AsyncIterable<string | U
     } finally {
       await file.close();
     }
+    await check?.(partial);
     await rename(partial, target);
   } catch (error) {
     if (partial !== undefined) await rm(partial, { force: true });

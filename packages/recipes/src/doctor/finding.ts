@@ -28,6 +28,7 @@ export interface Check {
   readonly summary: string;
 }
 
+/** Result of all checks. `problems` is empty: an invalid key is a finding, and a missing permission skips a check. */
 export interface Diagnosis extends Listing {
   /** Worst first. */
   readonly findings: readonly Finding[];

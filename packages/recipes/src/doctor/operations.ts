@@ -210,7 +210,7 @@ export class DoctorOperations {
       checks: examined.map(({ area, examination }) => checkOf(area, examination)),
       revision: `${listings.reduce((most, { revision }) => (BigInt(revision) > most ? BigInt(revision) : most), 0n)}`,
       isSynced: listings.length > 0 && listings.every(({ isSynced }) => isSynced),
-      problems: listings.flatMap(({ problems }) => problems.filter(({ code }) => code === 'permission-denied')),
+      problems: [],
     };
   }
 }

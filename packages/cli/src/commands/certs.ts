@@ -1,0 +1,152 @@
+import { createPrivateKey, X509Certificate } from 'node:crypto';
+import { chmod, stat } from 'node:fs/promises';
+import { isIP } from 'node:net';
+import { basename } from 'node:path';
+import type { Authority } from '../cluster/certificate.ts';
+import { type Command, confirmOptions } from '../command.ts';
+import type { Context } from '../context.ts';
+import { Failure } from '../failure.ts';
+import { writeWhole } from '../files.ts';
+import { parseCount } from '../values.ts';
+
+const dayMs = 86_400_000;
+/** Allows for the clock of another machine. */
+const backdatedMs = 3_600_000;
+
+const nameArgument = {
+  '<name>': { help: 'Common name, and the name of the files NAME.pem and NAME.key. It may begin with a folder', parse: parseName },
+};
+
+const authority: Command<{ name: string; days: number }> = {
+  name: 'authority',
+  summary: 'Make an authority that signs certificates',
+  details: ['Keep its key on your own machine: whoever has it can act as any user or member. An authority is never overwritten.'],
+  examples: [['Make the authority for clients', 'conclave certs authority client-ca']],
+  arguments: nameArgument,
+  options: { '--days <days>': { help: 'Days for which it is valid', default: '3650', parse: parseDays } },
+  async run({ name, days }, cli) {
+    const [existing] = await existingFiles(name);
+    if (existing !== undefined) throw new Failure('conflict', `${existing} exists already: choose another name, or delete it`);
+    await write({ name, days, hosts: [], signer: undefined }, cli);
+  },
+};
+
+const issue: Command<{ name: string; authority?: string; host?: string[]; days: number }> = {
+  name: 'issue',
+  summary: 'Make or renew the certificate of a member or a user',
+  details: ['A member needs --host for each address and name by which it is reached. The common name of a client is its user name.'],
+  examples: [
+    ['For a member', 'conclave certs issue m1 --authority client-ca --host 10.0.0.1'],
+    ['For a user', 'conclave certs issue root --authority client-ca'],
+  ],
+  arguments: nameArgument,
+  options: {
+    '--authority <name>': 'Authority that signs, from the files NAME.pem and NAME.key. Required',
+    '--host <host>': { help: 'IP address or host name of a member', isRepeatable: true, parse: parseHost },
+    '--days <days>': { help: 'Days for which it is valid, at most those of the authority', default: '365', parse: parseDays },
+    ...confirmOptions,
+  },
+  async run({ name, authority: signerName, host: hosts = [], days }, cli) {
+    if (signerName === undefined) throw new Failure('usage', 'pass --authority', '"conclave certs authority NAME" makes one.');
+    const signer = await readAuthority(signerName.replace(/\.(pem|key)$/, ''), cli);
+    const existing = await existingFiles(name);
+    const earlier = existing.includes(`${name}.pem`) ? await readCertificate(`${name}.pem`, cli).catch(() => undefined) : undefined;
+    if (earlier?.ca === true) throw new Failure('conflict', `${name}.pem is an authority, which is never overwritten: choose another name`);
+    const plan = [
+      `This ${existing.length === 0 ? 'writes' : 'replaces'} ${name}.pem and ${name}.key, for ${hosts.join(', ') || 'a client'}.`,
+      earlier?.subjectAltName !== undefined && `The present certificate is for ${earlier.subjectAltName}.`,
+    ];
+    if ((existing.length > 0 || cli.options.dryRun === true) && !(await cli.confirm('Replace them?', plan, { name, hosts }))) return;
+    await write({ name, days, hosts, signer }, cli);
+  },
+};
+
+export const certs: Command = {
+  name: 'certs',
+  summary: 'Make authorities and certificates for TLS',
+  details: ['It works on files, and needs no store. Keys are P-256, have no passphrase, and can be read only by their owner.'],
+  examples: [
+    ['Make an authority', 'conclave certs authority client-ca'],
+    ['Make or renew a certificate', 'conclave certs issue m1 --authority client-ca --host 10.0.0.1'],
+  ],
+  verbs: [authority, issue],
+};
+
+interface Order {
+  readonly name: string;
+  readonly days: number;
+  readonly hosts: readonly string[];
+  readonly signer: Authority | undefined;
+}
+
+async function write({ name, days, hosts, signer }: Order, cli: Context): Promise<void> {
+  const { issueCertificate } = await import('../cluster/certificate.ts');
+  // RFC 5280 forbids fractions of a second.
+  const now = Math.floor(Date.now() / 1_000) * 1_000;
+  const notAfter = new Date(
+    Math.min(now + days * dayMs, signer === undefined ? Number.POSITIVE_INFINITY : Date.parse(signer.certificate.validTo)),
+  );
+  if (notAfter.getTime() <= now) throw new Failure('usage', 'the authority has expired: make a new one');
+  const { cert, key } = issueCertificate({
+    commonName: basename(name),
+    hosts,
+    notBefore: new Date(now - backdatedMs),
+    notAfter,
+    authority: signer,
+  });
+  const [certFile, keyFile, expiresAt] = [`${name}.pem`, `${name}.key`, notAfter.toISOString()];
+  await writeWhole(keyFile, [key]);
+  await writeWhole(certFile, [cert]);
+  await chmod(certFile, 0o644);
+  cli.show({ certFile, keyFile, hosts, expiresAt }, `Wrote ${certFile} and ${keyFile}, valid until ${expiresAt.slice(0, 10)}.`);
+}
+
+async function readAuthority(name: string, cli: Context): Promise<Authority> {
+  const [certificate, text] = [await readCertificate(`${name}.pem`, cli), await cli.readText(`${name}.key`)];
+  if (!certificate.ca) throw new Failure('usage', `${name}.pem is not the certificate of an authority`);
+  try {
+    // The empty passphrase keeps OpenSSL from asking for one.
+    const key = createPrivateKey({ key: text, passphrase: '' });
+    if (certificate.checkPrivateKey(key)) return { certificate, key };
+  } catch {
+    throw new Failure('usage', `${name}.key is not a private key in PEM without a passphrase`);
+  }
+  throw new Failure('usage', `${name}.key does not belong to ${name}.pem`);
+}
+
+async function readCertificate(path: string, cli: Context): Promise<X509Certificate> {
+  const text = await cli.readText(path);
+  try {
+    return new X509Certificate(text);
+  } catch {
+    throw new Failure('usage', `${path} is not a certificate in PEM`);
+  }
+}
+
+async function existingFiles(name: string): Promise<string[]> {
+  const found = await Promise.all(
+    [`${name}.pem`, `${name}.key`].map((path) =>
+      stat(path).then(
+        () => [path],
+        () => [],
+      ),
+    ),
+  );
+  return found.flat();
+}
+
+function parseName(text: string): string {
+  if (/^$|\/$|\.(pem|key)$/.test(text) || basename(text).length > 64)
+    throw new Error('it must have 1 to 64 characters, without .pem or .key');
+  return text;
+}
+
+function parseHost(text: string): string {
+  if ((isIP(text) !== 0 && !text.includes('%')) || /^(?![\d.]+$)(\*\.)?[\w-]+(\.[\w-]+)*$/.test(text)) return text;
+  throw new Error(`"${text}" is not one IP address or host name, without a scheme or port`);
+}
+
+function parseDays(text: string): number {
+  if (parseCount(text) > 36_500) throw new Error('it must be at most 36500');
+  return Number(text);
+}

@@ -1,0 +1,66 @@
+import type { Check, Diagnosis, Finding } from '@conclave/recipes/operations';
+import { patienceOf, reachCluster } from '../cluster/status.ts';
+import { whileShowing } from '../cluster/waiting.ts';
+import { type Command, watchOption } from '../command.ts';
+import { exitCodes } from '../failure.ts';
+import { details, line, paragraph, table, type View } from '../output/layout.ts';
+import { count, tinted } from '../output/text.ts';
+
+const stateTones = { passed: 'good', failed: 'bad', skipped: 'warn' } as const;
+
+export const doctor: Command = {
+  name: 'doctor',
+  summary: 'Find what is wrong with the cluster and the recipes, and how to cure it',
+  details: [
+    'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, possible deadlocks, blocked locks and elections, overdue and failing jobs, services without a healthy instance, refused settings and invalid flags. It changes nothing.',
+    `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. A service whose instances have all gone leaves no keys, and so is not noticed.`,
+  ],
+  examples: [
+    ['Is all well, and what should I do?', 'conclave doctor'],
+    ['Feed a monitor', 'conclave doctor --json'],
+  ],
+  options: watchOption,
+  async run(_, cli) {
+    await reachCluster(cli);
+    const ops = await cli.operations();
+    const last = await cli.list({
+      read: () => whileShowing(cli, 'Examining', ops.doctor.check({ ...patienceOf(cli), ...cli.request })),
+      watch: () => ops.doctor.watch(patienceOf(cli)),
+      view,
+    });
+    if (last !== undefined && cli.options.watch !== true) cli.exitCode = exitCodeOf(last);
+  },
+};
+
+function exitCodeOf({ findings, checks }: Diagnosis): number {
+  if (findings[0] !== undefined) return exitCodes[findings[0].severity].code;
+  return checks.some(({ state }) => state === 'skipped') ? exitCodes.incomplete.code : 0;
+}
+
+function view({ findings, checks }: Diagnosis): View {
+  const rows = checks.map(({ area, state, summary }) => [area, tinted(stateTones[state], state), summary]);
+  return [findings.map(findingView), table(['CHECK', 'RESULT', 'DETAILS'], rows), '', verdictOf(findings, checks)];
+}
+
+function findingView({ severity, title, evidence, cure, command }: Finding): View {
+  return [
+    paragraph([tinted(severity === 'critical' ? 'bad' : 'warn', `${severity}: `), tinted('strong', title)]),
+    details([...evidence.map((text, at) => [at === 0 ? '  Evidence' : '', text] as const), ['  Cure', cure]]),
+    // A table would break the line, which is there to be copied.
+    command !== null && line(tinted('dim', '  Run       '), command),
+    '',
+  ];
+}
+
+function verdictOf(findings: readonly Finding[], checks: readonly Check[]): View {
+  const sumOf = (severity: Finding['severity']): number =>
+    findings.reduce((sum, one) => sum + (one.severity === severity ? one.count : 0), 0);
+  const [critical, warnings, skipped] = [sumOf('critical'), sumOf('warning'), checks.filter(({ state }) => state === 'skipped').length];
+  const parts = [
+    critical > 0 && count(critical, 'critical finding'),
+    warnings > 0 && count(warnings, 'warning'),
+    skipped > 0 && `${count(skipped, 'check')} skipped`,
+  ].filter(Boolean);
+  if (parts.length === 0) return tinted('good', 'All is well.');
+  return tinted(critical > 0 ? 'bad' : 'warn', `${findings.length === 0 ? 'Nothing found, but ' : ''}${parts.join(', ')}.`);
+}
