@@ -1,13 +1,23 @@
 import type { Command } from './command.ts';
 import { backup } from './commands/backup.ts';
 import { certs } from './commands/certs.ts';
+import { changes } from './commands/changes.ts';
+import { completion } from './commands/completion.ts';
+import { config } from './commands/config.ts';
 import { doctor } from './commands/doctor.ts';
+import { flags } from './commands/flags.ts';
+import { jobs } from './commands/jobs.ts';
+import { history, tree, undelete } from './commands/key-history.ts';
+import { del, get, put, watch } from './commands/keys.ts';
+import { leaders } from './commands/leaders.ts';
 import { leases } from './commands/leases.ts';
 import { lead, lock, once } from './commands/lock.ts';
 import { locks } from './commands/locks.ts';
 import { members } from './commands/members.ts';
 import { roles } from './commands/roles.ts';
+import { services } from './commands/services.ts';
 import { status } from './commands/status.ts';
+import { exportKeys, importKeys } from './commands/transfer.ts';
 import { alarms, compact, defrag } from './commands/upkeep.ts';
 import { auth, users } from './commands/users.ts';
 
@@ -15,22 +25,33 @@ import { auth, users } from './commands/users.ts';
 export const groups: Readonly<Record<string, readonly Command[]>> = {
   'Get started': [],
 
-  'On call': [doctor, status],
+  'On call': [doctor, status, changes],
 
-  Recipes: [locks],
+  Recipes: [locks, leaders, jobs, services, config, flags],
 
   'Run a program': [lock, lead, once],
 
-  Keys: [],
+  Keys: [get, put, del, watch, tree, history, undelete, exportKeys, importKeys],
 
   Cluster: [members, leases, alarms, compact, defrag, backup, users, roles, auth, certs],
 
-  Shell: [],
+  Shell: [completion(() => conclave)],
 };
 
 export const conclave: Command = {
   name: 'conclave',
   summary: "See and operate locks, jobs, services, settings, flags and keys, on Conclave's server or any etcd",
-  examples: [['Who holds this lock, since when, and who waits?', 'conclave locks accounts/42']],
+  examples: [
+    ['Is the cluster well, and what should I do?', 'conclave doctor'],
+    ['What changed in the last ten minutes?', 'conclave changes --since 10m'],
+    ['Who holds this lock, since when, and who waits?', 'conclave locks accounts/42'],
+    ['Who leads, and has it been changing?', 'conclave leaders --watch'],
+    ['Did the nightly job run? Run it again', 'conclave jobs nightly; conclave jobs run nightly'],
+    ['Why does this instance get no traffic?', 'conclave services cart'],
+    ['Why is this setting 500?', 'conclave config why cart http.timeoutMs'],
+    ['Has the fleet taken my change? Undo it', 'conclave config progress cart; conclave config undo cart'],
+    ['Switch this flag off', 'conclave flags kill shop new-checkout'],
+    ['Who gets it now?', 'conclave flags eval shop new-checkout --for ada'],
+  ],
   verbs: Object.values(groups).flat(),
 };

@@ -46,8 +46,11 @@ export const watchOption: Parameters = { '-w, --watch': 'Keep showing changes un
 /** Option of recorded changes, which `cli.change` carries. */
 export const reasonOption: Parameters = { '--reason <text>': 'Reason to record with the change' };
 
+/** Option of changes that need no question, which `cli.isDryRun` obeys. */
+export const dryRunOption: Parameters = { '--dry-run': 'Show what would be done, and change nothing' };
+
 /** Options of commands that destroy, which `cli.confirm` obeys. */
-export const confirmOptions: Parameters = { '-y, --yes': 'Do not ask', '--dry-run': 'Show what would be done, and change nothing' };
+export const confirmOptions: Parameters = { '-y, --yes': 'Do not ask', ...dryRunOption };
 
 /** Options that every command takes, before or after its name. */
 export const commonOptions: Parameters = {

@@ -1,3 +1,4 @@
+import { stat } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import type { Listing, Operations } from '@conclave/recipes/operations';
 import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
@@ -81,6 +82,18 @@ export class Context {
     return result;
   }
 
+  /** Yields the results of a feed, and ends without an error when the command is interrupted. */
+  async *results<T>(feed: Feed<T>): AsyncGenerator<T> {
+    if (this.signal.aborted) return;
+    const close = (): void => feed.close();
+    this.signal.addEventListener('abort', close);
+    try {
+      yield* feed;
+    } finally {
+      this.signal.removeEventListener('abort', close);
+    }
+  }
+
   /**
    * Shows what the command is about to do, and asks. Returns false for `--dry-run`, after which the command must return.
    *
@@ -88,17 +101,21 @@ export class Context {
    * @throws Failure if the answer is no, or nobody can be asked
    */
   async confirm(question: string, view: View, plan: object = {}): Promise<boolean> {
-    if (this.options.dryRun === true) {
-      this.show({ ...plan, isDryRun: true }, view);
-      this.terminal.say('Dry run: nothing was changed.');
-      return false;
-    }
+    if (this.isDryRun(view, plan)) return false;
     if (this.options.yes === true) return true;
     this.terminal.say(view);
     if (!this.terminal.canAsk)
       throw new Failure('unconfirmed', 'nothing was changed, because there is no terminal to ask: pass --yes to go ahead');
     if (/^y(es)?$/i.test((await this.terminal.ask(`${question} [y/N] `, { signal: this.signal })).trim())) return true;
     throw new Failure('unconfirmed', 'nothing was changed');
+  }
+
+  /** Returns whether `--dry-run` is given, and then shows what the command would do. For changes that need no question. */
+  isDryRun(view: View, plan: object = {}): boolean {
+    if (this.options.dryRun !== true) return false;
+    this.show({ ...plan, isDryRun: true }, view);
+    this.terminal.say('Dry run: nothing was changed.');
+    return true;
   }
 
   /** Returns the content of a file, or of the standard input for `-`. */
@@ -109,6 +126,30 @@ export class Context {
   /** Returns the same as text, from any encoding that editors save. */
   async readText(path: string): Promise<string> {
     return decodeText(await this.readBytes(path), path);
+  }
+
+  /** Returns a value from its argument, from `--file`, from a pipe or from a hidden prompt. */
+  async readValue(argument: string | undefined, file: string | undefined): Promise<string | Buffer> {
+    if (argument !== undefined && file !== undefined) throw new Failure('usage', 'pass a value or --file, not both');
+    if (argument !== undefined || file !== undefined) return argument ?? (await this.readBytes(file ?? '-'));
+    const value = this.terminal.canAsk
+      ? await this.terminal.ask('Value (not shown): ', { signal: this.signal, isHidden: true })
+      : await this.readBytes('-');
+    // An unset variable in a script must not empty a value.
+    if (value.length === 0)
+      throw new Failure('usage', "the value is missing: pass it as an argument, with --file or through a pipe. '' is an empty value");
+    return value;
+  }
+
+  /** Obeys `--dry-run`, and asks before a file is replaced. */
+  async mayWrite(file: string): Promise<boolean> {
+    const isThere = await stat(file).then(
+      (found) => found.isFile(),
+      () => false,
+    );
+    return isThere
+      ? await this.confirm('Replace it?', `This replaces the file ${file}.`, { file })
+      : !this.isDryRun(`This writes the file ${file}.`, { file });
   }
 
   async close(): Promise<void> {

@@ -8,11 +8,12 @@ export const exitCodes = {
   unavailable: { code: 4, meaning: 'The store cannot be reached, or does not answer in time' },
   denied: { code: 5, meaning: 'The login failed, or a permission is missing' },
   conflict: { code: 6, meaning: 'Someone else was faster, or the name exists already' },
-  unconfirmed: { code: 7, meaning: 'The question was answered with no, or there is no terminal to ask it and no `--yes`' },
+  unconfirmed: { code: 7, meaning: 'The question was answered with no, or `--yes` or `--reveal` is needed' },
   'unknown-outcome': { code: 8, meaning: 'A change was sent but not answered: look before you repeat it' },
   incomplete: { code: 9, meaning: '`doctor`, `status`: nothing is wrong as far as is known, but not everything could be checked' },
   warning: { code: 10, meaning: '`doctor`: the worst finding is a warning. `status`: a member is down or behind' },
   critical: { code: 11, meaning: '`doctor`: a finding is critical. `status`: there is no leader, or an alarm' },
+  unfinished: { code: 12, meaning: '`--wait`: the change was refused, the run has failed, or either is not done' },
   taken: { code: 75, meaning: '`lock`, `lead`, `once`: another process kept the turn, so the program was not started' },
   lost: { code: 76, meaning: '`lock`, `lead`, `once`: the turn was lost, so the program was ended or not started' },
   'not-executable': { code: 126, meaning: '`lock`, `lead`, `once`: the program cannot be run' },
@@ -102,8 +103,19 @@ const wording: readonly (readonly [RegExp, string])[] = [
   [/the option credentials/g, '--user'],
   [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
   [/\bdeadlineMs\b(?!")/g, '--timeout'],
+  [/\(set and unset write it nevertheless with the option force\)/, '(--force writes it nevertheless)'],
+  [/the option force/g, '--force'],
+  [/the option layout/, '--go'],
+  [/name the environment/, 'name it with --env'],
+  [/the target \{"subject":(".*?")\}/, '$1'],
+  [/the target \{"layer":"environment","environment":"(.*?)"\}/, '"environment/$1"'],
+  [/the target \{"environment":(".*?"),"service":(".*?"),"instance":(".*?")\}/, '$2 --env $1 --instance $3'],
+  [/the target \{"environment":(".*?"),"service":(".*?")\}/, '$2 --env $1'],
+  [/set it with rollout\(\)/, 'replace it with "conclave flags set"'],
   [/\buse (locks|leaders)\.(\w+)/, 'use "conclave $1 $2"'],
 ];
+
+const unknownName = /^there is no |^the store knows no | ha(s|ve) no (flags?|setting|instance|name|deletion|change)\b|^neither the journal/;
 
 /** Translates whatever was thrown. @param address - the store, without a password */
 export function failureOf(error: unknown, address = 'its address'): Failure {
@@ -140,10 +152,6 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   if (code === 'no-space') return new Failure('failed', `the store is full: ${message}`, '"conclave doctor" shows the cure.');
   if (code === 'conflict' || code.endsWith('-exists')) return new Failure('conflict', message);
   // The recipes report unknown names as invalid arguments.
-  if (
-    code.endsWith('-not-found') ||
-    (code === 'invalid-argument' && /^there is no |^the store knows no | has no (flags?|setting|instance)\b/.test(message))
-  )
-    return new Failure('not-found', message);
+  if (code.endsWith('-not-found') || (code === 'invalid-argument' && unknownName.test(message))) return new Failure('not-found', message);
   return new Failure(code === 'invalid-argument' || code === 'invalid-value' || code === 'key-empty' ? 'usage' : 'failed', message);
 }

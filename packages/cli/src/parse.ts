@@ -16,6 +16,8 @@ export interface Request {
 /** Returns the command to run, or an exit code if the line asked for the help or the version, which are then printed. */
 export function parse(given: readonly string[], terminal: Terminal): Request | number {
   const words = given[0] === 'help' ? [...given.slice(1), '--help'] : given;
+  // After `--`, the name of a verb is an ordinary argument.
+  const beforeDashes = words.includes('--') ? words.slice(0, words.indexOf('--')) : words;
   let result: Request | number = 0;
 
   function build(command: Command, path: readonly string[]): Parser {
@@ -32,7 +34,7 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
       parser.addOption(isRepeatable === true ? option.argParser((text, earlier: string[] = []) => [...earlier, text]) : option);
     }
     // Only the named verbs are built, which keeps the start short.
-    for (const verb of command.verbs ?? []) if (words.includes(verb.name)) parser.addCommand(build(verb, [...path, verb.name]));
+    for (const verb of command.verbs ?? []) if (beforeDashes.includes(verb.name)) parser.addCommand(build(verb, [...path, verb.name]));
     // Lets a mistyped verb be reported before the options that belong to it.
     if (command.run === undefined) parser.allowUnknownOption(words.some((word) => !word.startsWith('-')));
     return parser.action(() => {

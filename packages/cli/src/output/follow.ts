@@ -14,21 +14,18 @@ export function noticesOf({ isSynced, problems = [] }: Partial<Listing>): string
 }
 
 /** Shows each result of a feed until the command is interrupted, and returns the last one. */
-export async function follow<T extends Partial<Listing>>(list: List<T>, { terminal, signal, options }: Context): Promise<T | undefined> {
+export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Context): Promise<T | undefined> {
+  const { terminal, options } = cli;
   const isRedrawn = options.json !== true && terminal.canRedraw();
   const printChanges = changePrinter(terminal);
   let last: T | undefined;
   const redraw = (): void => {
     if (last !== undefined) terminal.redraw([noticesOf(last).map((notice) => line(tinted('warn', 'warning: '), notice)), list.view(last)]);
   };
-  signal.throwIfAborted();
-  const feed = list.watch();
-  const close = (): void => feed.close();
-  signal.addEventListener('abort', close);
   // Keeps the ages current.
   const clock = isRedrawn ? setInterval(redraw, 1_000) : undefined;
   try {
-    for await (const result of feed) {
+    for await (const result of cli.results(list.watch())) {
       const earlier = last;
       last = result;
       if (isRedrawn) {
@@ -43,7 +40,6 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, { termin
     }
   } finally {
     clearInterval(clock);
-    signal.removeEventListener('abort', close);
   }
   return last;
 }

@@ -1,0 +1,108 @@
+import type { Change, ChangeKind, HistoryOptions } from '@conclave/recipes/operations';
+import { type Command, confirmOptions, type Parameters, reasonOption, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
+import { Failure } from '../failure.ts';
+import { changeDetails, changeTable, editLines } from '../output/change.ts';
+import { line } from '../output/layout.ts';
+import { age } from '../output/text.ts';
+import { parseLimit, parseRevision, parseTime } from '../values.ts';
+
+/** Options of every list of changes. Their values are the `HistoryOptions` of the operations. */
+export const historyOptions: Parameters = {
+  '--since <time>': { help: 'Earliest time, such as 10m or 2030-01-31T03:00:00Z', parse: parseTime },
+  '--before <revision>': { help: 'Continue a list before this revision', parse: parseRevision },
+  '--limit <count>': { help: 'Maximum number of changes, up to 10000', parse: parseLimit, default: '100' },
+  ...watchOption,
+};
+
+export function historyOf({ since, before, limit }: HistoryOptions): HistoryOptions {
+  return { since, before, limit };
+}
+
+const revisionArgument: Parameters = { '<revision>': { help: 'Revision of the change, from the list', parse: parseRevision } };
+
+const undo: Command<{ revision: string }> = {
+  name: 'undo',
+  summary: 'Restore the values from before a change',
+  details: ['An undo is a new change. It writes nothing if a value was changed again. A forced release cannot be undone.'],
+  examples: [['Undo a change of the list', "conclave changes undo 1042 --reason 'broke the checkout'"]],
+  arguments: revisionArgument,
+  options: { ...reasonOption, ...confirmOptions },
+  async run({ revision }, cli) {
+    await undoChange(await readChange(revision, cli), cli);
+  },
+};
+
+const redact: Command<{ revision: string }> = {
+  name: 'redact',
+  summary: 'Remove the values of a change from the journal, if a secret got in',
+  details: ['The history of the store has the values until it is compacted. After that, the change cannot be undone.'],
+  examples: [['Hide a password that was not known as one', 'conclave changes redact 1042']],
+  arguments: revisionArgument,
+  options: confirmOptions,
+  async run({ revision }, cli) {
+    const { action, subject, edits } = await readChange(revision, cli);
+    const names = edits.map(({ name }) => name);
+    const plan = `This removes the values of ${names.join(', ')} from the record of change ${revision} (${action} in ${subject}).`;
+    if (!(await cli.confirm('Remove them?', plan, { revision, names }))) return;
+    await (await cli.operations()).changes.redact(revision, cli.request);
+    cli.show({ revision }, `The journal no longer has the values of change ${revision}.`);
+  },
+};
+
+export const changes: Command<HistoryOptions & { revision?: string; kind?: ChangeKind; subject?: string }> = {
+  name: 'changes',
+  summary: 'Show who has changed settings, flags, instances, jobs and locks, and undo it',
+  details: ['Changes made with other clients, or with "conclave put", have no time and no author. They are listed until a compaction.'],
+  examples: [
+    ['What changed in the last ten minutes?', 'conclave changes --since 10m'],
+    ['Show the old and new values of one change', 'conclave changes 1042'],
+    ['Undo it', 'conclave changes undo 1042'],
+  ],
+  arguments: { '[revision]': { help: 'Show this change in full', parse: parseRevision } },
+  options: {
+    '--kind <kind>': { help: 'List only one kind', choices: ['setting', 'flag', 'override', 'job', 'lock'] },
+    '--subject <subject>': 'List only one subject, as the list names it',
+    ...historyOptions,
+  },
+  verbs: [undo, redact],
+  async run(input, cli) {
+    if (input.revision !== undefined) {
+      const change = await readChange(input.revision, cli);
+      return cli.show(change, changeDetails(change));
+    }
+    const ops = await cli.operations();
+    const filter = { ...historyOf(input), kind: input.kind, subject: input.subject };
+    await cli.list({
+      read: () => ops.changes.list({ ...filter, ...cli.request }),
+      watch: () => ops.changes.watch(filter),
+      view: changeTable,
+    });
+  },
+};
+
+export async function readChange(revision: string, cli: Context): Promise<Change> {
+  const { changes, problems } = await (await cli.operations()).changes.list({ before: BigInt(revision) + 1n, limit: 1, ...cli.request });
+  if (changes[0]?.revision === revision) return changes[0];
+  const denial = problems.find(({ code }) => code === 'permission-denied');
+  throw new Failure('not-found', `there is no change at revision ${revision}`, denial?.message ?? '"conclave changes" lists them.');
+}
+
+/** Shows what an undo restores, asks, and makes it. */
+export async function undoChange(change: Change, cli: Context): Promise<void> {
+  const { revision, kind, action, subject, by, at, edits } = change;
+  if (kind === 'lock') throw new Failure('usage', `the ${action} of "${subject}" cannot be undone`);
+  const reversed = edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old }));
+  const plan = [
+    line(
+      `This undoes change ${revision}: ${action} in ${subject}`,
+      by === null ? '' : ` by ${by}`,
+      at === null ? '' : [', ', age(at)],
+      '.',
+    ),
+    editLines(kind, reversed),
+  ];
+  if (!(await cli.confirm('Undo it?', plan, { change }))) return;
+  const changed = await (await cli.operations()).changes.undo(revision, cli.change);
+  cli.show(changed, `Undid change ${revision} of ${subject} (revision ${changed.revision}).`);
+}

@@ -1,0 +1,294 @@
+import type { HistoryOptions, SettingChanged, SettingsProgress } from '@conclave/recipes/operations';
+import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
+import { exitCodes, Failure, notFound } from '../failure.ts';
+import { decodeText } from '../files.ts';
+import { changeTable, outcome } from '../output/change.ts';
+import { line } from '../output/layout.ts';
+import { directoryTable, explanation, issuesText, progressTable, settingsTable, settingValue } from '../output/settings.ts';
+import { shellWord } from '../output/text.ts';
+import { parseRevision } from '../values.ts';
+import { historyOf, historyOptions, readChange, undoChange } from './changes.ts';
+
+interface Layer {
+  readonly service: string;
+  readonly env?: string;
+  readonly instance?: string;
+}
+
+interface Edit extends Layer {
+  readonly path: string;
+  readonly force?: boolean;
+  readonly wait?: boolean;
+  readonly ifRevision?: string;
+}
+
+const serviceArgument: Parameters = { '<service>': 'Name of a service, or a layer such as shared, environment/prod or service/prod/cart' };
+const pathArguments: Parameters = { ...serviceArgument, '<path>': 'Path of the setting, such as http.timeoutMs' };
+const layerOptions: Parameters = {
+  '-e, --env <name>': 'Environment. Default: the only one that has the service, else "default"',
+  '--instance <name>': 'Use the layer of one instance',
+};
+const readOptions: Parameters = { ...layerOptions, '--reveal': 'Show secret values', ...watchOption };
+const waitOption: Parameters = { '--wait': 'Wait up to 30 s for the processes, and fail unless all accept' };
+const editOptions: Parameters = {
+  ...layerOptions,
+  ...waitOption,
+  '--force': 'Write although the check fails or a name looks mistyped',
+  '--if-revision <revision>': { help: 'Write only if the setting was not changed after this revision', parse: parseRevision },
+  ...reasonOption,
+  ...dryRunOption,
+};
+
+const show: Command<Layer & { reveal?: boolean }> = {
+  name: 'show',
+  summary: 'Show the settings of a service, each with the layer that wins',
+  examples: [['Which settings does cart have in production?', 'conclave config show cart --env prod']],
+  arguments: serviceArgument,
+  options: readOptions,
+  complete: completeNames,
+  async run(input, cli) {
+    const [{ config }, target, { reveal }] = [await cli.operations(), await targetOf(input, cli), input];
+    await cli.list({
+      async read() {
+        const found = await config.get(target, { reveal, ...cli.request });
+        if (found.settings.length + found.problems.length > 0 || !target.subject.startsWith('service/')) return found;
+        throw notFound('service with settings named', input.service, [], '"conclave config" lists the services.');
+      },
+      watch: () => config.watchSettings(target, { reveal }),
+      view: (settings) => [`Settings of ${target.subject}:`, settingsTable(settings)],
+    });
+  },
+};
+
+const why: Command<Layer & { path: string; reveal?: boolean }> = {
+  name: 'why',
+  summary: 'Explain a value: the layers that set it, with who, when and why',
+  examples: [['Why is this setting 500?', 'conclave config why cart http.timeoutMs']],
+  arguments: pathArguments,
+  options: readOptions,
+  complete: completeNames,
+  async run(input, cli) {
+    const [{ config }, target, { path, reveal }] = [await cli.operations(), await targetOf(input, cli), input];
+    const last = await cli.list({
+      read: () => config.why(target, path, { reveal, ...cli.request }),
+      watch: () => config.watchWhy(target, path, { reveal }),
+      view: explanation,
+    });
+    if (cli.options.watch !== true && last?.origins.length === 0) cli.exitCode = exitCodes['not-found'].code;
+  },
+};
+
+const set: Command<Edit & { value?: string; file?: string; secret?: boolean }> = {
+  name: 'set',
+  summary: 'Change a setting, after checking it against the schema of the service',
+  details: [
+    'The schema decides whether 500 is a number or a text. Lists and objects are JSON. A service reports its schema with the option report; without one, the change is written with a warning.',
+    'Without a value, it is read from the standard input, or from a hidden prompt.',
+  ],
+  examples: [
+    ['Change a setting, and see whether the fleet takes it', "conclave config set cart http.timeoutMs 800 --wait --reason 'slow backend'"],
+    ['Only check it', 'conclave config set cart http.timeoutMs 800 --dry-run'],
+    ['Set a secret, which is then never shown', 'conclave config set cart db.login --secret --file login.txt'],
+  ],
+  arguments: { ...pathArguments, '[value]': 'New value' },
+  options: {
+    '--file <file>': 'Read the value from a file',
+    '--secret': 'Hide this value and later ones of the path, for good',
+    ...editOptions,
+  },
+  complete: completeNames,
+  async run(input, cli) {
+    const given = await cli.readValue(input.value, input.file);
+    await edit(input, typeof given === 'string' ? given : decodeText(given, input.file ?? 'the input').replace(/\n$/, ''), cli);
+  },
+};
+
+const unset: Command<Edit> = {
+  name: 'unset',
+  summary: 'Remove a setting from a layer, so that a lower one wins',
+  examples: [['Go back to the default', 'conclave config unset cart http.timeoutMs']],
+  arguments: pathArguments,
+  options: editOptions,
+  complete: completeNames,
+  run: (input, cli) => edit(input, undefined, cli),
+};
+
+const progress: Command<Layer & { revision?: string; wait?: boolean }> = {
+  name: 'progress',
+  summary: 'Show how many processes have taken a change, and why others refuse it',
+  details: ['Only processes with the option report are counted.'],
+  examples: [['Has the fleet taken my change?', 'conclave config progress cart']],
+  arguments: { ...serviceArgument, '[revision]': { help: 'Revision of a change. Default: the current settings', parse: parseRevision } },
+  options: { ...layerOptions, ...waitOption, ...watchOption },
+  complete: completeServices,
+  async run(input, cli) {
+    const [{ config }, target, { revision }] = [await cli.operations(), await targetOf(input, cli), input];
+    await cli.list({
+      read: () => (input.wait === true ? waitFor(target, revision, cli) : config.progress(target, { revision, ...cli.request })),
+      watch: () => config.watchProgress(target, { revision }),
+      view: progressTable,
+    });
+  },
+};
+
+const history: Command<Layer & HistoryOptions> = {
+  name: 'history',
+  summary: 'List the changes of the settings of a service',
+  examples: [['Who has changed the settings of cart?', 'conclave config history cart --since 1d']],
+  arguments: serviceArgument,
+  options: { ...layerOptions, ...historyOptions },
+  complete: completeServices,
+  async run(input, cli) {
+    const [{ config }, target, bounds] = [await cli.operations(), await targetOf(input, cli), historyOf(input)];
+    await cli.list({
+      read: () => config.history(target, { ...bounds, ...cli.request }),
+      watch: () => config.watchHistory(target, bounds),
+      view: changeTable,
+    });
+  },
+};
+
+const undo: Command<Layer & { revision?: string }> = {
+  name: 'undo',
+  summary: 'Undo the latest change of the settings of a service, or an earlier one',
+  details: ['An undo is a change too, so a second undo without a revision brings the value back.'],
+  examples: [['Undo my change', 'conclave config undo cart']],
+  arguments: {
+    ...serviceArgument,
+    '[revision]': { help: 'Revision from the history. Default: the latest change of the layer', parse: parseRevision },
+  },
+  options: { ...layerOptions, ...reasonOption, ...confirmOptions },
+  complete: completeServices,
+  async run(input, cli) {
+    const [ops, target, { revision }] = [await cli.operations(), await targetOf(input, cli), input];
+    const { subject } = target;
+    // Suggests a name for a mistyped one.
+    await ops.config.history(target, { limit: 1, ...cli.request });
+    const change =
+      revision === undefined
+        ? (await ops.changes.list({ kind: 'setting', subject, limit: 1, ...cli.request })).changes[0]
+        : await readChange(revision, cli);
+    if (change === undefined) throw new Failure('not-found', `${subject} has no change to undo`);
+    if (change.kind !== 'setting' || change.subject !== subject)
+      throw new Failure(
+        'usage',
+        `revision ${revision} has changed ${change.subject}, not ${subject}`,
+        `"conclave changes undo ${revision}" undoes it.`,
+      );
+    await undoChange(change, cli);
+  },
+};
+
+export const config: Command<Partial<Layer> & { reveal?: boolean }> = {
+  name: 'config',
+  summary: 'Show settings and why they have their value; change them, and follow the change through the fleet',
+  details: ['Later layers win: defaults, file, shared, environment, service, instance, secret-file, env.'],
+  examples: [
+    ['Which services have settings?', 'conclave config'],
+    ['Why is this setting 500?', 'conclave config why cart http.timeoutMs'],
+    ['Change it', 'conclave config set cart http.timeoutMs 800'],
+    ['Has the fleet taken my change?', 'conclave config progress cart'],
+    ['Undo it', 'conclave config undo cart'],
+  ],
+  arguments: { '[service]': 'Show the settings of this service, as "show" does' },
+  options: readOptions,
+  verbs: [show, why, set, unset, progress, history, undo],
+  async run(input, cli) {
+    if (input.service !== undefined) return await show.run?.({ ...input, service: input.service }, cli);
+    if (input.env !== undefined || input.instance !== undefined)
+      throw new Failure('usage', '--env and --instance need the name of a service');
+    const ops = await cli.operations();
+    await cli.list({ read: () => ops.config.list(cli.request), watch: () => ops.config.watch(), view: directoryTable });
+  },
+};
+
+/** Layer under the name that the list of changes gives it. */
+interface Target {
+  readonly subject: string;
+}
+
+async function targetOf({ service, env, instance }: Layer, cli: Context): Promise<Target> {
+  const isLayer = /^(shared$|(environment|service|instance)\/)/.test(service);
+  if (isLayer && env === undefined && instance === undefined) return { subject: service };
+  const known = env === undefined ? (await (await cli.operations()).config.list(cli.request)).services : [];
+  const found = known.filter((one) => one.service === service || `${one.environment}/${one.service}` === service);
+  if (found.length > 1 && !found.some(({ environment }) => environment === 'default'))
+    throw new Failure('usage', `"${service}" exists in ${found.map(({ environment }) => environment).join(', ')}: name one with --env`);
+  const names = found.length === 1 ? [found[0]?.environment, found[0]?.service, instance] : [env ?? 'default', service, instance];
+  if (names.includes('')) throw new Failure('usage', 'the name of a service, an environment or an instance is empty');
+  const parts = names.flatMap((name) => name?.replaceAll('%', '%25').replaceAll('/', '%2F') ?? []);
+  return { subject: [instance === undefined ? 'service' : 'instance', ...parts].join('/') };
+}
+
+/** Sets a value, or removes the setting for undefined. */
+async function edit(input: Edit & { secret?: boolean }, value: string | undefined, cli: Context): Promise<void> {
+  const [{ config }, target, { path, force, ifRevision, secret }] = [await cli.operations(), await targetOf(input, cli), input];
+  const { subject } = target;
+  if (cli.options.dryRun === true) {
+    const check = await config.check(target, path, value, { isText: value !== undefined, ...cli.request });
+    if (!check.isValid && force !== true) throw new Failure('usage', `the change would be refused: ${issuesText(check.issues)}`);
+    const verdict = !check.isValid
+      ? `The check fails: ${issuesText(check.issues)}.`
+      : check.isChecked
+        ? 'The schema accepts it.'
+        : `It cannot be checked: ${check.whyUnchecked}.`;
+    return void cli.isDryRun(
+      [value === undefined ? `This removes ${path} from ${subject}.` : `This sets ${path} in ${subject}.`, verdict],
+      check,
+    );
+  }
+  const options = { force, ifRevision, ...cli.change };
+  const changed = await (value === undefined
+    ? config.unset(target, path, options)
+    : config.set(target, path, value, { ...options, secret, isText: true }));
+  const done =
+    value === undefined
+      ? outcome(changed, `Removed ${path} from ${subject}`, `${subject} does not set ${path}`)
+      : outcome(changed, `Set ${path} in ${subject}`, `${path} has this value already`);
+  if (cli.options.json !== true) cli.terminal.print(done);
+  await tellEffect(changed, { target, path, isSet: value !== undefined }, cli);
+  const fleet = input.wait === true ? await waitFor(target, changed.revision, cli) : undefined;
+  cli.show({ ...changed, subject, progress: fleet }, fleet && progressTable(fleet));
+  if (fleet?.isComplete === false && changed.revision !== '0')
+    cli.terminal.say(`The change stays. To take it back: conclave changes undo ${changed.revision}`);
+}
+
+/** Says which value now applies, and warns if the change was not checked or a higher layer hides it. */
+async function tellEffect(
+  changed: SettingChanged,
+  { target, path, isSet }: { target: Target; path: string; isSet: boolean },
+  cli: Context,
+): Promise<void> {
+  if (changed.revision === '0') return;
+  const { terminal } = cli;
+  if (changed.whyUnchecked !== null)
+    terminal.warn(`the change was not checked: ${changed.whyUnchecked.replace('the option force', '--force')}`);
+  // The change is made, so a failure to look again must not fail the command.
+  const now = await (await cli.operations()).config.why(target, path, cli.request).catch(() => undefined);
+  const [winner] = now?.origins ?? [];
+  if (now === undefined || winner === undefined) return;
+  if (cli.options.json !== true) terminal.print(line(`It is now `, settingValue(now), `, from the layer ${winner.layer}.`));
+  const isHidden = isSet && (winner.revision !== changed.revision || now.exceptions.length > 0);
+  if (isHidden)
+    terminal.warn(`a higher layer wins in some or all processes: see conclave config why ${shellWord(target.subject)} ${shellWord(path)}`);
+}
+
+async function waitFor(target: Target, revision: string | undefined, cli: Context): Promise<SettingsProgress> {
+  const { config } = await cli.operations();
+  const first = await config.progress(target, { revision, ...cli.request });
+  if (first.lagging > 0) cli.terminal.say('Waiting for the processes.');
+  const last = first.lagging > 0 ? await config.wait(target, { revision, ...cli.request }) : first;
+  if (!last.isComplete) cli.exitCode = exitCodes.unfinished.code;
+  return last;
+}
+
+async function completeServices(typed: readonly string[], cli: Context): Promise<string[]> {
+  return typed.length > 0 ? [] : (await (await cli.operations()).config.list(cli.request)).services.map(({ service }) => service);
+}
+
+async function completeNames(typed: readonly string[], cli: Context): Promise<string[]> {
+  const [service, path] = typed;
+  if (service === undefined || path !== undefined) return await completeServices(typed, cli);
+  return (await (await cli.operations()).config.get(await targetOf({ service }, cli), cli.request)).settings.map((setting) => setting.path);
+}

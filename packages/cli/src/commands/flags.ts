@@ -1,0 +1,331 @@
+import type { FlagContext } from '@conclave/recipes';
+import type { FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
+import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
+import { Failure, notFound } from '../failure.ts';
+import { writeWhole } from '../files.ts';
+import { changeTable, outcome } from '../output/change.ts';
+import { differenceLines, evaluations, flagDetails, overview } from '../output/flags.ts';
+import { details } from '../output/layout.ts';
+import { count, jsonText } from '../output/text.ts';
+import { parseJson, parseRevision } from '../values.ts';
+import { historyOf, historyOptions, readChange, undoChange } from './changes.ts';
+import { type Attribute, contextOf, type Definition, definitionOf, definitionOptions, parseAttribute, parsePercent } from './flag-input.ts';
+
+interface Named {
+  readonly project: string;
+  readonly flag: string;
+}
+
+const projectArgument: Parameters = { '<project>': 'Name of the project' };
+const named = { arguments: { ...projectArgument, '<flag>': 'Name of the flag' }, complete: completeNames };
+
+const list: Command<{ project?: string }> = {
+  name: 'list',
+  summary: 'List the flags of one project or of all',
+  examples: [['Which flags does the shop have?', 'conclave flags list shop']],
+  arguments: { '[project]': 'List only this project' },
+  options: watchOption,
+  complete: completeProjects,
+  async run({ project }, cli) {
+    const ops = await cli.operations();
+    await cli.list({ read: () => readFlags({ project }, cli), watch: () => ops.flags.watch({ project }), view: overview });
+  },
+};
+
+const show: Command<Named> = {
+  name: 'show',
+  summary: 'Show the state and the rule of a flag',
+  examples: [['Show a flag', 'conclave flags show shop new-checkout']],
+  ...named,
+  async run(input, cli) {
+    const { flags, problems } = await readFlags(input, cli);
+    cli.show({ ...flags[0], problems }, flags.map(flagDetails));
+  },
+};
+
+const evaluate: Command<{ project: string; flag?: string; for?: string; with?: readonly Attribute[]; context?: unknown }> = {
+  name: 'eval',
+  summary: 'Show what a user gets',
+  details: ['A value of --with is a number or a boolean if it looks like one. Put double quotes around it to make it a text.'],
+  examples: [
+    ['Who gets this flag now?', 'conclave flags eval shop new-checkout --for ada --with country=de'],
+    ['What does this user get, of all flags?', 'conclave flags eval shop --for ada'],
+  ],
+  arguments: { ...projectArgument, '[flag]': 'Evaluate only this flag' },
+  options: {
+    '--for <id>': 'Targeting key, such as the id of a user',
+    '--with <attribute=value>': { help: 'Further attribute', parse: parseAttribute, isRepeatable: true },
+    '--context <json>': { help: 'Attributes as a JSON object', parse: parseJson },
+    ...watchOption,
+  },
+  complete: completeNames,
+  async run({ project, flag, for: targetingKey, with: attributes = [], context: given = {} }, cli) {
+    const context = contextOf(given, targetingKey, attributes);
+    const ops = await cli.operations();
+    await cli.list({
+      read: () => readFlags({ project, flag, context }, cli),
+      watch: () => ops.flags.watch({ project, context }),
+      view: ({ flags }) => evaluations(flags.filter(({ name }) => name === (flag ?? name))),
+    });
+  },
+};
+
+const create: Command<Named & Definition> = {
+  name: 'create',
+  summary: 'Create a flag, which is off for everyone unless options say otherwise',
+  examples: [
+    [
+      'Create a flag for two people and a tenth of Germany',
+      'conclave flags create shop dark-mode --users ada,bob --when country=de --percent 10',
+    ],
+  ],
+  arguments: named.arguments,
+  options: definitionOptions,
+  complete: completeProjects,
+  async run(input, cli) {
+    const { project, flag } = input;
+    const [definition, ops] = [await definitionOf(input, cli), await cli.operations()];
+    const { flags, revision } = await ops.flags.list({ project, ...cli.request });
+    if (flags.some(({ name }) => name === flag))
+      throw new Failure('conflict', `${project} has the flag "${flag}" already`, '"conclave flags set" replaces it.');
+    const changed = await ops.flags.set(project, flag, definition, { ifRevision: revision, ...cli.change });
+    cli.show(changed, `Created ${flag} in ${flags.length === 0 ? 'the new project ' : ''}${project} (revision ${changed.revision}).`);
+  },
+};
+
+const set: Command<Named & Definition> = {
+  name: 'set',
+  summary: 'Replace the whole rule of a flag',
+  examples: [['Give a flag to all of two countries', 'conclave flags set shop new-checkout --when country=de,at']],
+  ...named,
+  options: { ...definitionOptions, ...confirmOptions },
+  async run(input, cli) {
+    const { project, flag } = input;
+    const [definition, old] = [await definitionOf(input, cli), await readFlag(input, cli)];
+    const plan = [
+      `This replaces ${flag} in ${project}.`,
+      details([
+        ['  Before', JSON.stringify(old.definition)],
+        ['  After', JSON.stringify(definition)],
+      ]),
+    ];
+    if (!(await cli.confirm('Replace it?', plan, { flag: old, definition }))) return;
+    const changed = await (await cli.operations()).flags.set(project, flag, definition, { ifRevision: old.revision, ...cli.change });
+    cli.show(changed, `Replaced ${flag} in ${project} (revision ${changed.revision}).`);
+    warnIfOff(old, cli);
+  },
+};
+
+const rollout: Command<Named & { percent: number }> = {
+  name: 'rollout',
+  summary: 'Change the percentage of a flag',
+  details: ['Raising it keeps those who had the flag. The users and conditions of the flag stay.'],
+  examples: [['Give a flag to a quarter', 'conclave flags rollout shop new-checkout 25']],
+  arguments: { ...named.arguments, '<percent>': { help: 'From 0 to 100, with up to two decimals', parse: parsePercent } },
+  options: { ...reasonOption, ...dryRunOption },
+  complete: completeNames,
+  async run(input, cli) {
+    const { project, flag, percent } = input;
+    const old = await readFlag(input, cli);
+    const step = `${flag} in ${project}${old.percent === null ? '' : ` from ${old.percent}%`} to ${percent}%`;
+    if (cli.isDryRun(`This changes ${step}.`, { flag: old, percent })) return;
+    const changed = await (await cli.operations()).flags.setPercent(project, flag, percent, { ifRevision: old.revision, ...cli.change });
+    cli.show(changed, `Changed ${step} (revision ${changed.revision}).`);
+    warnIfOff(old, cli);
+  },
+};
+
+const kill: Command<Named> = {
+  name: 'kill',
+  summary: 'Switch a flag off at once: all callers get their default values',
+  details: ['The rule stays, and "conclave flags revive" brings it back.'],
+  examples: [['Switch this flag off', "conclave flags kill shop new-checkout --reason 'payments fail'"]],
+  ...named,
+  options: reasonOption,
+  async run(input, cli) {
+    const { project, flag } = input;
+    const isKilled = (await readFlag(input, cli)).state === 'killed';
+    const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
+    cli.show(changed, outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`));
+  },
+};
+
+const revive: Command<Named> = {
+  name: 'revive',
+  summary: 'Switch a killed flag on again, with the rule that it has',
+  examples: [['Switch it on again', 'conclave flags revive shop new-checkout']],
+  ...named,
+  options: reasonOption,
+  async run(input, cli) {
+    const { project, flag } = input;
+    const isKilled = (await readFlag(input, cli)).state === 'killed';
+    const changed = isKilled ? await (await cli.operations()).flags.revive(project, flag, cli.change) : { revision: '0' };
+    cli.show(changed, outcome(changed, `Revived ${flag} in ${project}`, `${flag} is not killed`));
+  },
+};
+
+const remove: Command<Named> = {
+  name: 'remove',
+  summary: 'Delete a flag',
+  examples: [['Delete a flag that no code reads any more', 'conclave flags remove shop old-banner']],
+  ...named,
+  options: { ...reasonOption, ...confirmOptions },
+  async run(input, cli) {
+    const { project, flag } = input;
+    const old = await readFlag(input, cli);
+    if (!(await cli.confirm('Delete it?', `This deletes ${flag} from ${project}. Its callers get their default values.`, { flag: old })))
+      return;
+    const changed = await (await cli.operations()).flags.remove(project, flag, { ifRevision: old.revision, ...cli.change });
+    cli.show(changed, `Removed ${flag} from ${project} (revision ${changed.revision}).`);
+  },
+};
+
+const history: Command<{ project: string; flag?: string } & HistoryOptions> = {
+  name: 'history',
+  summary: 'List the changes of a project or a flag',
+  examples: [['Who has changed this flag?', 'conclave flags history shop new-checkout']],
+  arguments: { ...projectArgument, '[flag]': 'List only this flag' },
+  options: historyOptions,
+  complete: completeNames,
+  async run(input, cli) {
+    const [{ flags }, filter] = [await cli.operations(), { ...historyOf(input), name: input.flag }];
+    await cli.list({
+      async read() {
+        const found = await flags.history(input.project, { ...filter, ...cli.request });
+        // A removed flag has a history, so only a name without one can be a mistake.
+        if (found.changes.length === 0) await readFlags(input, cli);
+        return found;
+      },
+      watch: () => flags.watchHistory(input.project, filter),
+      view: changeTable,
+    });
+  },
+};
+
+const undo: Command<{ project: string; flag?: string; revision?: string }> = {
+  name: 'undo',
+  summary: 'Undo the latest change of a project or a flag, or an earlier one',
+  details: ['An undo is a change too, so a second undo without a revision brings the change back.'],
+  examples: [['Undo the latest change of a flag', 'conclave flags undo shop new-checkout']],
+  arguments: { ...projectArgument, '[flag]': 'Take the latest change of this flag' },
+  options: { '--revision <revision>': { help: 'Revision from the history', parse: parseRevision }, ...reasonOption, ...confirmOptions },
+  complete: completeNames,
+  async run(input, cli) {
+    const { project, flag, revision } = input;
+    const { flags } = await cli.operations();
+    const change =
+      revision === undefined
+        ? (await flags.history(project, { name: flag, limit: 1, ...cli.request })).changes[0]
+        : await readChange(revision, cli);
+    if (change === undefined) {
+      if (/^\d+$/.test(flag ?? '')) throw new Failure('usage', `${project} has no flag "${flag}": did you mean --revision ${flag}?`);
+      await readFlags(input, cli);
+      throw new Failure('not-found', `${flag ?? project} has no change to undo`);
+    }
+    if (change.kind !== 'flag' || change.subject !== project || !change.edits.some(({ name }) => name === (flag ?? name)))
+      throw new Failure('usage', `revision ${revision} has not changed ${flag ?? project}`, `"conclave changes ${revision}" shows it.`);
+    await undoChange(change, cli);
+  },
+};
+
+const importFile: Command<{ project: string; file: string; prune?: boolean }> = {
+  name: 'import',
+  summary: 'Write the flags of a file of flagd, in one transaction',
+  details: [
+    'It asks if a flag is changed, killed or removed. If one flag is invalid, nothing is written. "conclave flags undo" takes the whole import back.',
+  ],
+  examples: [['See what an import would change', 'conclave flags import staging flags.json --dry-run']],
+  arguments: { ...projectArgument, '<file>': 'JSON or YAML, or - for the standard input' },
+  options: { '--prune': 'Also remove the flags that the file lacks', ...reasonOption, ...confirmOptions },
+  complete: completeProjects,
+  async run({ project, file, prune }, cli) {
+    const [content, { flags }] = [await cli.readBytes(file), await cli.operations()];
+    const preview = await flags.import(project, content, { prune, preview: true, ...cli.request });
+    if (preview.differences.length === 0)
+      return cli.show({ ...preview, revision: '0' }, `${project} matches the file, so nothing was changed.`);
+    const plan = [`This makes ${count(preview.differences.length, 'change')} in ${project}:`, differenceLines(preview.differences)];
+    const isHarmless = preview.differences.every(({ action }) => action === 'add');
+    if (isHarmless ? cli.isDryRun(plan, preview) : !(await cli.confirm('Import it?', plan, preview))) return;
+    const done = await flags.import(project, content, { prune, ifRevision: preview.revision, ...cli.change });
+    cli.show(done, [
+      `Made ${count(done.differences.length, 'change')} in ${project} (revision ${done.revision}):`,
+      differenceLines(done.differences),
+    ]);
+  },
+};
+
+const exportFile: Command<{ project: string; output?: string }> = {
+  name: 'export',
+  summary: 'Print the flags of a project as a file of flagd',
+  examples: [['Save the flags', 'conclave flags export shop --output flags.json']],
+  arguments: projectArgument,
+  options: { '-o, --output <file>': 'Write this file, whole or not at all', ...confirmOptions },
+  complete: completeProjects,
+  async run({ project, output }, cli) {
+    const { file, problems, revision } = await (await cli.operations()).flags.export(project, cli.request);
+    const flags = Object.keys(file.flags).length;
+    if (output === undefined || output === '-') {
+      cli.terminal.printJson(file);
+      for (const { key, message } of problems) cli.terminal.warn(`${key}: ${message}`);
+    } else if (await cli.mayWrite(output)) {
+      await writeWhole(output, [`${jsonText(file, 2)}\n`]);
+      cli.show({ file: output, flags, revision, problems }, `Wrote ${count(flags, 'flag')} to ${output}.`);
+    }
+  },
+};
+
+export const flags: Command<{ project?: string }> = {
+  ...list,
+  name: 'flags',
+  summary: 'Show feature flags and who gets them; switch them off and roll them out',
+  examples: [
+    ['Which flags are there?', 'conclave flags'],
+    ['Switch this flag off', 'conclave flags kill shop new-checkout'],
+    ['Who gets it now?', 'conclave flags eval shop new-checkout --for ada'],
+    ['Give it to a quarter', 'conclave flags rollout shop new-checkout 25'],
+  ],
+  verbs: [list, show, evaluate, kill, revive, rollout, create, set, remove, history, undo, importFile, exportFile],
+};
+
+/** Returns the flags of all projects, of one, or exactly one flag. Rejects a name that does not exist. */
+async function readFlags(
+  { project, flag, context }: { readonly project?: string | undefined; readonly flag?: string | undefined; readonly context?: FlagContext },
+  cli: Context,
+): Promise<FlagList> {
+  const all = await (await cli.operations()).flags.list({ project, context, ...cli.request });
+  const flags = all.flags.filter(({ name }) => name === (flag ?? name));
+  if (flags.length > 0 || project === undefined) return { ...all, flags };
+  const denial = all.problems.find(({ code }) => code === 'permission-denied');
+  if (denial !== undefined) throw new Failure('denied', denial.message);
+  if (flag !== undefined && all.flags.length > 0)
+    throw notFound(
+      `flag in ${project} named`,
+      flag,
+      all.flags.map(({ name }) => name),
+    );
+  throw notFound(
+    'project',
+    project,
+    await completeProjects([], cli),
+    ...all.problems.slice(0, 3).map(({ key, message }) => `${key}: ${message}`),
+  );
+}
+
+async function readFlag({ project, flag }: Named, cli: Context): Promise<FlagInfo> {
+  return (await readFlags({ project, flag }, cli)).flags[0] as FlagInfo;
+}
+
+async function completeProjects(typed: readonly string[], cli: Context): Promise<string[]> {
+  return typed.length > 0 ? [] : [...new Set((await (await cli.operations()).flags.list(cli.request)).flags.map(({ project }) => project))];
+}
+
+async function completeNames(typed: readonly string[], cli: Context): Promise<string[]> {
+  return typed.length === 1
+    ? (await readFlags({ project: typed[0] }, cli)).flags.map(({ name }) => name)
+    : await completeProjects(typed, cli);
+}
+
+function warnIfOff({ name, state }: FlagInfo, cli: Context): void {
+  if (state === 'killed') cli.terminal.warn(`${name} is killed, so nobody gets it until "conclave flags revive"`);
+}

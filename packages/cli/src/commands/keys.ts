@@ -1,0 +1,277 @@
+import { isUtf8 } from 'node:buffer';
+import type { KeyName } from '@conclave/recipes/operations';
+import type { ClientStatus, Feed, KeyValue, WatchEvent } from '@conclave/sdk';
+import { type Command, confirmOptions, dryRunOption } from '../command.ts';
+import type { Context } from '../context.ts';
+import { Failure } from '../failure.ts';
+import { line, table } from '../output/layout.ts';
+import { count, printable, size, tinted } from '../output/text.ts';
+import { parseDuration, parseLimit, parseRevision } from '../values.ts';
+import { bytesOf, completeKey, escapedOption, keyOf, missingKey, nameOf, type StoredValue, textOf, valueCell } from './key-input.ts';
+
+interface Input {
+  readonly key: string;
+  readonly prefix?: boolean;
+  readonly escaped?: boolean;
+  readonly reveal?: boolean;
+}
+
+/** Key as `--json` prints it. */
+interface Entry extends KeyName, StoredValue {
+  readonly revision: string;
+  readonly createRevision: string;
+  readonly version: number;
+  readonly lease: string | null;
+}
+
+const prefixOption = { '--prefix': 'Take every key that begins with the argument' };
+const revealOption = { '--reveal': 'Show secret values' };
+/** Number of keys that a deletion names before it asks. */
+const namedMax = 10;
+/** Number of events whose secrets are looked up in one go. */
+const batchMax = 500;
+
+export const get: Command<Input & { raw?: boolean; revision?: string; limit: number }> = {
+  name: 'get',
+  summary: 'Print the value of a key, or list the keys with a prefix',
+  details: [
+    'Control characters are escaped, a line end is added, and a value that looks secret needs --reveal. Scripts should pass --raw, which gives the exact bytes of any value.',
+  ],
+  examples: [
+    ['Print a value', 'conclave get app/greeting'],
+    ['Save a value exactly as it is', 'conclave get app/logo --raw > logo.png'],
+    ['List keys with their values', 'conclave get app/ --prefix'],
+  ],
+  arguments: { '<key>': 'Key, or with --prefix the beginning of keys' },
+  options: {
+    ...prefixOption,
+    '--raw': 'Write the exact bytes, also of a secret',
+    ...revealOption,
+    '--revision <revision>': { help: 'Read at an earlier revision', parse: parseRevision },
+    '--limit <count>': { help: 'Maximum number of keys with --prefix, up to 10000', parse: parseLimit, default: '200' },
+    ...escapedOption,
+  },
+  complete: completeKey,
+  async run(input, cli) {
+    const { raw, limit } = input;
+    if (raw === true && (input.prefix === true || cli.options.json === true))
+      throw new Failure('usage', '--raw prints one value, without --prefix and --json');
+    const key = input.prefix === true ? bytesOf(input.key, input) : keyOf(input.key, input);
+    const [client, { prefix }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
+    const at = input.revision === undefined ? undefined : BigInt(input.revision);
+    const {
+      kvs,
+      more,
+      count: total,
+      revision,
+    } = await client.list(input.prefix === true ? prefix(key) : key, { revision: at, limit, ...cli.request });
+    const entries = await entriesOf(kvs, input.reveal === true || raw === true, cli);
+    if (input.prefix === true) {
+      const rows = entries.map((entry, index) => [
+        textOf(kvs[index]?.keyBytes ?? key),
+        valueCell(entry),
+        size(entry.sizeBytes),
+        entry.revision,
+        entry.lease,
+      ]);
+      cli.show(
+        { keys: entries, count: total, hasMore: more, revision: at ?? revision },
+        table(['KEY', 'VALUE', 'SIZE', 'REVISION', 'LEASE'], rows, 'No key has this prefix.'),
+      );
+      if (more) cli.terminal.warn(`this shows ${kvs.length} of ${count(total, 'key')}: raise --limit, or use "conclave export" for all`);
+    } else if (kvs[0] === undefined) throw await missingKey(key, cli);
+    else if (cli.options.json === true) cli.terminal.printJson(entries[0]);
+    else if (entries[0]?.hidden) throw new Failure('unconfirmed', `the value of "${textOf(key)}" looks secret: pass --reveal to see it`);
+    else await printValue(kvs[0].valueBytes, raw === true, cli);
+  },
+};
+
+export const put: Command<Input & { value?: string; file?: string; ttl?: number; ifRevision?: string }> = {
+  name: 'put',
+  summary: 'Write a key',
+  details: [
+    'Without a value, the exact bytes of the standard input are taken, or a hidden prompt asks. A key keeps its lease. The write is neither checked nor recorded: change settings and flags with their own commands.',
+  ],
+  examples: [
+    ['Write a key', 'conclave put app/greeting hello'],
+    ['Store a file', 'conclave put app/logo --file logo.png'],
+    ['Write a key that ends by itself', 'conclave put app/maintenance on --ttl 10m'],
+  ],
+  arguments: { '<key>': 'Key', '[value]': 'Value. Put -- before one that begins with a dash' },
+  options: {
+    '--file <file>': 'Take the bytes of a file',
+    '--ttl <duration>': { help: 'Delete the key after this time, in whole seconds', parse: parseDuration },
+    '--if-revision <revision>': {
+      help: 'Write only if this is the revision of the key, or with 0 if it is new',
+      parse: (text) => (text === '0' ? text : parseRevision(text)),
+    },
+    ...escapedOption,
+    ...dryRunOption,
+  },
+  complete: completeKey,
+  async run(input, cli) {
+    const { ttl, ifRevision } = input;
+    const [key, given] = [keyOf(input.key, input), await cli.readValue(input.value, input.file)];
+    const value = typeof given === 'string' ? bytesOf(given, input) : given;
+    if (ttl === 0) throw new Failure('usage', '--ttl must be at least 1s');
+    const [client, sdk] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
+    if (cli.isDryRun(`This writes ${size(value.length)} to "${textOf(key)}".`, { ...nameOf(key), sizeBytes: value.length })) return;
+    const lease = ttl === undefined ? undefined : await client.lease.grant({ ttlSeconds: Math.ceil(ttl / 1_000), ...cli.request });
+    // A user who may only write cannot look for a lease.
+    const old = await client
+      .get(key, cli.request)
+      .catch((error: unknown) => (sdk.isConclaveError(error, 'permission-denied') ? undefined : Promise.reject(error)));
+    const { succeeded, revision } = await client
+      .txn()
+      .if(...(ifRevision === undefined ? [] : [sdk.key(key).modRevision.equals(BigInt(ifRevision))]))
+      .then(sdk.put(key, value, { lease: lease?.id ?? (old?.lease || undefined) }))
+      .commit(cli.request);
+    if (!succeeded)
+      throw new Failure(
+        'conflict',
+        `"${textOf(key)}" has the revision ${old?.modRevision ?? 0}, not ${ifRevision}, so nothing was written`,
+      );
+    const note = lease !== undefined ? ` It ends in ${lease.ttlSeconds}s.` : old?.lease ? ' It keeps its lease.' : '';
+    cli.show({ revision }, `${old === undefined ? 'Wrote' : 'Replaced'} "${textOf(key)}" (revision ${revision}).${note}`);
+  },
+};
+
+export const del: Command<Partial<Input> & { all?: boolean }> = {
+  name: 'del',
+  summary: 'Delete a key, or all keys with a prefix',
+  details: ['"conclave undelete" brings keys back until the history is compacted.'],
+  examples: [
+    ['Delete a key', 'conclave del app/greeting'],
+    ['See what a prefix would delete', 'conclave del app/cache/ --prefix --dry-run'],
+  ],
+  arguments: { '[key]': 'Key, or with --prefix the beginning of keys' },
+  options: { ...prefixOption, '--all': 'Delete every key of the store or the namespace', ...escapedOption, ...confirmOptions },
+  complete: completeKey,
+  async run(input, cli) {
+    if ((input.all === true) === (input.key !== undefined)) throw new Failure('usage', 'pass either a key or --all');
+    const key = input.key === undefined ? Buffer.alloc(0) : keyOf(input.key, input);
+    const isRange = input.all === true || input.prefix === true;
+    const [client, sdk] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
+    const target = isRange ? sdk.prefix(key) : key;
+    const seen = await client.list(target, { keysOnly: true, limit: namedMax, ...cli.request });
+    if (seen.count === 0) throw isRange ? new Failure('not-found', `no key begins with "${textOf(key)}"`) : await missingKey(key, cli);
+    const plan = [
+      `This deletes ${count(seen.count, 'key')}:`,
+      seen.kvs.map(({ keyBytes }) => `  ${textOf(keyBytes)}`),
+      seen.more && `  and ${seen.count - seen.kvs.length} more`,
+    ];
+    if (!(await cli.confirm('Delete?', plan, { count: seen.count, keys: seen.kvs.map(({ keyBytes }) => nameOf(keyBytes)) }))) return;
+    // A person has agreed to the keys that were shown, and not to those written since.
+    const guards = cli.options.yes === true ? [] : [sdk.key(target).modRevision.lessThan(seen.revision + 1n)];
+    const result = await client
+      .txn()
+      .if(...guards)
+      .then(sdk.del(target))
+      .commit(cli.request);
+    if (!result.succeeded)
+      throw new Failure('conflict', 'a key was written in the meantime, so nothing was deleted: look again, or pass --yes');
+    const [{ deleted }, { revision }] = [result[0], result];
+    cli.show({ deleted, revision }, `Deleted ${count(deleted, 'key')} (revision ${revision}).`);
+  },
+};
+
+export const watch: Command<Partial<Input> & { from?: string }> = {
+  name: 'watch',
+  summary: 'Print each change of a key or a prefix, until Ctrl-C',
+  details: ['After an outage it continues where it was. With --json, each change is one line.'],
+  examples: [['Follow the keys of an application', 'conclave watch app/ --prefix']],
+  arguments: { '[key]': 'Key, or with --prefix the beginning of keys. Default: all keys' },
+  options: {
+    ...prefixOption,
+    '--from <revision>': { help: 'Begin at an earlier revision', parse: parseRevision },
+    ...revealOption,
+    ...escapedOption,
+  },
+  complete: completeKey,
+  async run(input, cli) {
+    const isRange = input.prefix === true || input.key === undefined;
+    const key = isRange ? bytesOf(input.key ?? '', input) : keyOf(input.key, input);
+    const [client, { prefix }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
+    const target = isRange ? prefix(key) : key;
+    // Fails within the timeout if the store does not answer, where a watch would wait.
+    const { revision } = await client.list(target, { countOnly: true, ...cli.request });
+    const start = input.from === undefined ? revision + 1n : BigInt(input.from);
+    const feed = client.watch(target, { startRevision: start });
+    cli.terminal.say(`Watching from revision ${start}.`);
+    tellOutages(client.status(), cli);
+    // Events that arrive while a batch is printed form the next batch.
+    const waiting: WatchEvent[] = [];
+    let printing: Promise<void> | undefined;
+    let failure: { readonly error: unknown } | undefined;
+    const print = async (): Promise<void> => {
+      try {
+        while (waiting.length > 0) await printEvents(waiting.splice(0), input.reveal === true, cli);
+        printing = undefined;
+      } catch (error) {
+        failure = { error };
+        feed.close();
+      }
+    };
+    for await (const event of cli.results(feed)) {
+      waiting.push(event);
+      printing ??= print();
+      if (waiting.length >= batchMax) await printing;
+    }
+    await printing;
+    if (failure !== undefined && !cli.signal.aborted) throw failure.error;
+  },
+};
+
+async function entriesOf(kvs: readonly KeyValue[], isRevealed: boolean, cli: Context): Promise<Entry[]> {
+  const secrets = new Set(isRevealed || kvs.length === 0 ? [] : (await (await cli.operations()).config.findSecrets(kvs, cli.request)).keys);
+  return kvs.map(({ key, keyBytes, valueBytes, modRevision, createRevision, version, lease }) => {
+    const [isText, isHidden] = [isUtf8(valueBytes), secrets.has(key)];
+    return {
+      ...nameOf(keyBytes),
+      value: isHidden ? null : Buffer.from(valueBytes).toString(isText ? 'utf8' : 'base64'),
+      encoding: isText ? 'text' : 'base64',
+      hidden: isHidden ? 'secret' : null,
+      sizeBytes: valueBytes.length,
+      revision: `${modRevision}`,
+      createRevision: `${createRevision}`,
+      version: Number(version),
+      lease: lease === 0n ? null : BigInt.asUintN(64, lease).toString(16),
+    };
+  });
+}
+
+async function printValue(bytes: Uint8Array, isRaw: boolean, { terminal }: Context): Promise<void> {
+  if (isRaw && terminal.host.stdout.isTTY !== true) return await terminal.write(bytes);
+  const text = textOf(bytes);
+  const safe = text.replace(/[^\n\t]+/g, printable);
+  await terminal.write(safe.endsWith('\n') ? safe : `${safe}\n`);
+  if (safe !== text || !isUtf8(bytes)) terminal.warn('the value is shown with escapes: --raw writes its exact bytes to a file or a pipe');
+}
+
+async function printEvents(events: readonly WatchEvent[], isRevealed: boolean, cli: Context): Promise<void> {
+  const entries = await entriesOf(
+    events.map(({ kv }) => kv),
+    isRevealed,
+    cli,
+  );
+  for (const [at, entry] of entries.entries()) {
+    const { type, kv } = events[at] as WatchEvent;
+    const { revision } = entry;
+    if (cli.options.json === true)
+      cli.terminal.printJson(type === 'put' ? { type, ...entry } : { type, ...nameOf(kv.keyBytes), revision }, 'line');
+    else if (type === 'put')
+      cli.terminal.print(line(revision, '  ', tinted('good', 'put'), `  ${textOf(kv.keyBytes)}  `, valueCell(entry, 200)));
+    else cli.terminal.print(line(revision, '  ', tinted('bad', 'del'), `  ${textOf(kv.keyBytes)}`));
+  }
+  // Holds the watch back while the reader is slow.
+  await cli.terminal.write('');
+}
+
+function tellOutages(status: Feed<ClientStatus>, { terminal }: Context): void {
+  let isDown = false;
+  status.subscribe(({ state, reason }) => {
+    if (state === 'failed' && !isDown) terminal.warn(`the store does not answer, so changes will come late (${reason})`);
+    if (isDown && (state === 'ready' || state === 'degraded')) terminal.say('The store answers again.');
+    if (state !== 'connecting') isDown = state === 'failed';
+  });
+}

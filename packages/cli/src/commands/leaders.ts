@@ -1,0 +1,119 @@
+import type { Contender, ElectionInfo, ElectionList } from '@conclave/recipes/operations';
+import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
+import { Failure, notFound } from '../failure.ts';
+import { line, table, type View } from '../output/layout.ts';
+import { brief, moment, type Text, tinted } from '../output/text.ts';
+import { parseRevision } from '../values.ts';
+
+/** Number of changes of a leader that `--watch` keeps on the screen. */
+const timelineMax = 10;
+
+const depose: Command<{ name: string; token?: string }> = {
+  name: 'depose',
+  summary: 'End the term of a leader, so that the next candidate leads',
+  details: ['The leader is told, but its work may go on. A leader in Go is not told. This cannot be undone.'],
+  examples: [['Move the leadership away from a host', "conclave leaders depose mailer --reason 'web-3 is slow'"]],
+  arguments: { '<name>': 'Name of the election' },
+  options: {
+    '--token <token>': { help: 'Depose only the leader with this token', parse: parseRevision },
+    ...reasonOption,
+    ...confirmOptions,
+  },
+  complete: completeName,
+  async run({ name, token }, cli) {
+    const [election] = (await readElection(name, cli)).elections as [ElectionInfo];
+    const { leader, candidates } = election;
+    if (leader === null) throw new Failure('conflict', `the election "${name}" has no leader: the key "${election.blockedBy}" blocks it`);
+    if (token !== undefined && token !== leader.token)
+      throw new Failure('conflict', `the leader of "${name}" has the token ${leader.token}, not ${token}, so nothing was changed`);
+    const plan = [
+      line('This ends the term of ', labelOf(leader), ` in "${name}".`),
+      candidates[0] ? line('The next leader is ', labelOf(candidates[0]), '.') : 'There is no other candidate.',
+    ];
+    if (!(await cli.confirm('Depose it?', plan, { election }))) return;
+    const changed = await (await cli.operations()).leaders.depose(name, { token: leader.token, ...cli.change });
+    cli.show(changed, line('Deposed ', labelOf(leader), ` in "${name}".`));
+  },
+};
+
+export const leaders: Command<{ name?: string; prefix?: string[] }> = {
+  name: 'leaders',
+  summary: 'Show who leads each election, and the candidates',
+  details: [
+    'A leader is known by its value. The store records no times, so --watch lists the changes that it sees. Each new leader has a higher token. An election without values may be a lock of Go.',
+  ],
+  examples: [
+    ['Who leads?', 'conclave leaders'],
+    ['Who leads, and has it been changing?', 'conclave leaders mailer --watch'],
+  ],
+  arguments: { '[name]': 'Show the candidates of this election' },
+  options: { '--prefix <prefix>': { help: 'List only names that begin with this', isRepeatable: true }, ...watchOption },
+  verbs: [depose],
+  complete: completeName,
+  async run({ name, prefix }, cli) {
+    if (name !== undefined && prefix !== undefined) throw new Failure('usage', 'pass a name or --prefix, not both');
+    const ops = await cli.operations();
+    const timeline = timelineOf((await cli.connect()).runtime);
+    await cli.list({
+      read: () => (name === undefined ? ops.leaders.list({ prefixes: prefix, ...cli.request }) : readElection(name, cli)),
+      watch: () => ops.leaders.watch({ name, prefixes: prefix }),
+      view: ({ elections }) => [
+        name === undefined ? overview(elections) : queue(name, elections[0]),
+        cli.terminal.canRedraw() && timeline(elections),
+      ],
+    });
+  },
+};
+
+/** Returns the list with exactly this election. */
+async function readElection(name: string, cli: Context): Promise<ElectionList> {
+  const list = await (await cli.operations()).leaders.list({ name, ...cli.request });
+  if (list.elections.length > 0) return list;
+  if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
+  throw notFound('election', name, await completeName([], cli), 'An election exists only while it has a candidate.');
+}
+
+async function completeName(typed: readonly string[], cli: Context): Promise<string[]> {
+  return typed.length > 0 ? [] : (await (await cli.operations()).leaders.list(cli.request)).elections.map(({ name }) => name);
+}
+
+function labelOf({ value }: Contender): Text {
+  return value === '' ? tinted('dim', '(no value)') : brief(value);
+}
+
+function overview(elections: readonly ElectionInfo[]): View {
+  const rows = elections.map(({ name, leader, candidates, blockedBy }) => [
+    name,
+    leader === null ? tinted('bad', `blocked by the key ${blockedBy}`) : labelOf(leader),
+    candidates.length,
+    leader?.token ?? null,
+  ]);
+  return table(['ELECTION', 'LEADER', 'WAITING', 'TOKEN'], rows, 'No election has a candidate.');
+}
+
+function queue(name: string, election: ElectionInfo | undefined): View {
+  if (election === undefined) return `The election "${name}" has no candidate.`;
+  const row = (place: Text, one: Contender): Text[] => [place, one.value || labelOf(one), one.token, one.lease];
+  const waiting = election.candidates.map((candidate, at) => row(`candidate ${at + 1}`, candidate));
+  return [
+    election.blockedBy !== null && tinted('bad', `Nobody leads while the key "${election.blockedBy}" exists.`),
+    table(['PLACE', 'VALUE', 'TOKEN', 'LEASE'], election.leader ? [row(tinted('good', 'leader'), election.leader), ...waiting] : waiting),
+  ];
+}
+
+/** Returns a function that notes each change of a leader since its first call, and shows the latest ones. */
+function timelineOf(clock: { wall(): number }): (elections: readonly ElectionInfo[]) => View {
+  let known: Map<string, Contender | null> | undefined;
+  const seen: { readonly at: string; readonly name: string; readonly leader: Contender | null }[] = [];
+  return (elections) => {
+    const now = new Map(elections.map(({ name, leader }) => [name, leader]));
+    for (const name of known === undefined ? [] : new Set([...known.keys(), ...now.keys()]))
+      if (known?.get(name)?.token !== now.get(name)?.token)
+        seen.unshift({ at: new Date(clock.wall()).toISOString(), name, leader: now.get(name) ?? null });
+    known = now;
+    seen.splice(timelineMax);
+    const rows = seen.map(({ at, name, leader }) => [moment(at), name, leader === null ? tinted('warn', 'nobody') : labelOf(leader)]);
+    return rows.length > 0 && ['', table(['CHANGED', 'ELECTION', 'NEW LEADER'], rows)];
+  };
+}

@@ -1,0 +1,100 @@
+import type { Change, Changed, ChangeEdit, ChangeKind, ChangeList } from '@conclave/recipes/operations';
+import { details, line, table, type View } from './layout.ts';
+import { age, brief, moment, processName, type Text, tinted } from './text.ts';
+
+/** Returns the answer to a change. The operations give the revision 0 if there was nothing to write. */
+export function outcome({ revision }: Changed, done: string, unchanged: string): View {
+  return revision === '0' ? `${unchanged}, so nothing was changed.` : `${done} (revision ${revision}).`;
+}
+
+export function changeTable({ changes, hasMore }: ChangeList): View {
+  const rows = changes.map((change) => [
+    change.revision,
+    age(change.at),
+    change.isRecorded ? change.by : tinted('dim', 'not recorded'),
+    change.undoes === null ? change.action : `undo ${change.undoes}`,
+    `${change.kind} ${change.subject}`,
+    summaryOf(change),
+    change.reason && brief(change.reason),
+  ]);
+  return [
+    table(['REVISION', 'WHEN', 'BY', 'ACTION', 'SUBJECT', 'CHANGE', 'REASON'], rows, 'No changes.'),
+    hasMore && tinted('dim', `Older changes follow with --before ${changes.at(-1)?.revision}.`),
+  ];
+}
+
+export function changeDetails(change: Change): View {
+  const shown = (text: string | null): Text => text ?? tinted('dim', '(none)');
+  return [
+    details([
+      ['Revision', change.revision],
+      ['Action', change.undoes === null ? change.action : `undo of ${change.undoes}`],
+      ['Subject', `${change.kind} ${change.subject}`],
+      ['When', moment(change.at)],
+      ['By', change.isRecorded ? change.by : 'another client, which records nothing'],
+      ['Reason', change.reason],
+      ['Process', processName(change.process)],
+    ]),
+    change.edits.map(({ name, old, value, hidden }) => [
+      '',
+      tinted('strong', name),
+      hidden === null
+        ? details([
+            ['  Before', shown(old)],
+            ['  After', shown(value)],
+          ])
+        : `  The values are hidden (${hidden}).`,
+    ]),
+  ];
+}
+
+/** Returns one indented line for each edit. */
+export function editLines(kind: ChangeKind, edits: readonly Pick<ChangeEdit, 'name' | 'old' | 'value' | 'hidden'>[]): View {
+  return edits.map((edit) => kind !== 'job' && line(`  ${edit.name}: ${differenceOf(kind, edit)}`));
+}
+
+function summaryOf({ kind, edits: [first, ...more] }: Change): Text {
+  if (first === undefined || kind === 'job' || kind === 'lock') return null;
+  return `${first.name}: ${differenceOf(kind, first)}${more.length === 0 ? '' : `, and ${more.length} more`}`;
+}
+
+function differenceOf(kind: ChangeKind, { old, value, hidden }: Pick<ChangeEdit, 'old' | 'value' | 'hidden'>): string {
+  if (hidden !== null) return `(${hidden})`;
+  const arrow = (from: string | null, to: string | null): string => `${brief(from ?? '(none)', 40)} → ${brief(to ?? '(none)', 40)}`;
+  if (kind === 'setting') return arrow(old, value);
+  const [before, after] = [objectIn(old), objectIn(value)];
+  // A kill switch is the only part of a flag that is no object.
+  if (kind === 'flag' && before === undefined && after === undefined) return value === null ? 'revived' : 'killed';
+  if (kind === 'flag' && (before === undefined || after === undefined))
+    return value === null ? 'removed' : ['created', ...sharesIn(after)].join(', ');
+  const [from, to] = [sharesIn(before).join(' '), sharesIn(after).join(' ')];
+  const text = (fields: object | undefined, name: string): string | null =>
+    fields !== undefined && Object.hasOwn(fields, name) ? JSON.stringify(Reflect.get(fields, name)) : null;
+  const fields = Object.keys({ ...before, ...after }).filter((name) => name !== 'notes' && text(before, name) !== text(after, name));
+  const describe = (name: string): string => {
+    if (name === 'targeting') return from === to ? 'rule changed' : arrow(from || null, to || null);
+    return `${name} ${arrow(text(before, name), text(after, name))}`;
+  };
+  return fields.map(describe).join(', ') || 'same values';
+}
+
+/** Returns the first share of each percentage in a rule of flagd, such as `on 10%`. */
+function sharesIn(rule: unknown): string[] {
+  if (typeof rule !== 'object' || rule === null) return [];
+  const buckets = 'fractional' in rule && Array.isArray(rule.fractional) ? rule.fractional.filter(Array.isArray) : [];
+  const [variant, weight = 1] = buckets.find(([name]) => name === 'on') ?? buckets[0] ?? [];
+  if (variant === undefined) return Object.values(rule).flatMap(sharesIn);
+  return [`${variant} ${Math.round((10_000 * weight) / buckets.reduce((sum, [, one = 1]) => sum + one, 0)) / 100}%`];
+}
+
+function objectIn(text: string | null): object | undefined {
+  try {
+    const value: unknown = JSON.parse(text ?? '');
+    // Throws for nesting that is too deep to walk.
+    JSON.stringify(value);
+    return typeof value === 'object' && value !== null ? value : undefined;
+  } catch {
+    // Other clients may write any text.
+    return undefined;
+  }
+}

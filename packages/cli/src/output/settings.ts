@@ -1,0 +1,95 @@
+import type {
+  ConfiguredServices,
+  EffectiveSettings,
+  SettingExplanation,
+  SettingIssue,
+  SettingsProgress,
+  ShownValue,
+} from '@conclave/recipes/operations';
+import { line, table, type View } from './layout.ts';
+import { age, brief, count, processName, type Text, tinted } from './text.ts';
+
+export function settingValue({ value, hidden }: ShownValue, charactersMax = 80): Text {
+  return hidden === null ? brief(JSON.stringify(value), charactersMax) : tinted('dim', `(${hidden.replace('-', ' ')})`);
+}
+
+export function issuesText(issues: readonly SettingIssue[]): string {
+  return issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)).join('; ');
+}
+
+export function directoryTable({ services, environments, sharedSettings }: ConfiguredServices): View {
+  const rows = services.map(({ service, environment, settings, processes, refusing, hasSchema }) => [
+    service,
+    environment,
+    settings,
+    [processes, refusing > 0 ? tinted('bad', ` (${refusing} refusing)`) : ''],
+    hasSchema ? 'yes' : 'no',
+  ]);
+  const layers = [
+    ['shared', sharedSettings] as const,
+    ...environments.map(({ environment, settings }) => [`environment/${environment}`, settings] as const),
+  ];
+  return [
+    table(['SERVICE', 'ENVIRONMENT', 'SETTINGS', 'PROCESSES', 'SCHEMA'], rows, 'No service has settings or reports.'),
+    layers.map(([name, settings]) => settings > 0 && `The layer ${name} has ${count(settings, 'setting')}.`),
+  ];
+}
+
+export function settingsTable({ settings, issues }: EffectiveSettings): View {
+  const rows = settings.map((setting) => {
+    const [origin] = setting.origins;
+    return [setting.path, [settingValue(setting), refusal(origin?.refusedBy)], origin?.layer ?? null, origin?.by ?? null, age(origin?.at)];
+  });
+  return [
+    table(['SETTING', 'VALUE', 'LAYER', 'BY', 'WHEN'], rows, 'No settings.'),
+    issues.length > 0 && ['', tinted('bad', `The schema objects: ${issuesText(issues)}`)],
+  ];
+}
+
+export function explanation(setting: SettingExplanation): View {
+  const { path, origins, exceptions } = setting;
+  const [winner] = origins;
+  const rows = origins.map((origin) => [
+    origin === winner ? tinted('good', origin.layer) : origin.layer,
+    [settingValue(origin), refusal(origin.refusedBy)],
+    origin.by,
+    age(origin.at),
+    origin.reason,
+    origin.revision === null ? origin.key : `revision ${origin.revision}`,
+  ]);
+  const others = exceptions.map(({ process, instance, origin }) => [
+    processName(process),
+    instance,
+    origin?.layer ?? null,
+    origin && settingValue(origin),
+  ]);
+  return [
+    winner === undefined
+      ? `No layer sets ${path}.`
+      : [line(`${path} is `, settingValue(setting, Number.POSITIVE_INFINITY), `, from the layer ${winner.layer}.`), ''],
+    table(['LAYER', 'VALUE', 'BY', 'WHEN', 'REASON', 'SOURCE'], rows),
+    others.length > 0 && ['', 'Another value wins in these processes:', table(['PROCESS', 'INSTANCE', 'LAYER', 'VALUE'], others)],
+  ];
+}
+
+/** Lists only the processes that have not accepted, or have something to say. */
+export function progressTable({ total, accepted, refused, lagging, isComplete, processes }: SettingsProgress): View {
+  if (total === 0) return 'No process reports. A service does so with the option report of config.';
+  const rest = [refused > 0 ? `, ${refused} refused` : '', lagging > 0 ? `, ${lagging} not seen yet` : ''];
+  const rows = processes
+    .filter(({ state, issues }) => state !== 'accepted' || issues.length > 0)
+    .map(({ process, service, instance, state, issues }) => [
+      processName(process),
+      instance === null ? service : `${service}/${instance}`,
+      tinted(state === 'refused' ? 'bad' : state === 'lagging' ? 'warn' : 'good', state),
+      issuesText(issues) || null,
+    ]);
+  return [
+    line(tinted(isComplete ? 'good' : 'warn', `Accepted by ${accepted} of ${count(total, 'process', 'processes')}`), rest, '.'),
+    table(['PROCESS', 'SERVICE', 'STATE', 'WHY'], rows),
+  ];
+}
+
+function refusal(processes = 0): Text {
+  return processes === 0 ? '' : tinted('bad', ` (refused by ${count(processes, 'process', 'processes')})`);
+}
