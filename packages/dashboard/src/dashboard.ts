@@ -1,0 +1,105 @@
+import { operations } from '@conclave/recipes/operations';
+import { type Client, KnownOptions } from '@conclave/sdk';
+import { Access, type AccessOptions, invalidOption } from './access.ts';
+import { Hub } from './hub.ts';
+import { type NodeListener, nodeListener } from './node-listener.ts';
+import { Observations } from './observations.ts';
+import { type Failure, Refusal, refusalOf } from './refusal.ts';
+import { routes } from './routes.ts';
+
+export interface DashboardOptions<Context = unknown> extends AccessOptions<Context> {
+  /** Prefix of the keys that the applications use, as in `client.namespace`. Default: the whole store. */
+  readonly namespace?: string | undefined;
+}
+
+/** Handler of the page and its requests. All of them go to one path, which may be any. Created by {@link dashboard}. */
+export interface Dashboard<Context = unknown> {
+  /** Answers a request, as Hono and other servers with the web's types expect. Passes `context` on to `authorize`. */
+  readonly fetch: (request: Request, context?: Context) => Promise<Response>;
+  /** Answers a request of Express, Fastify or `node:http`. */
+  readonly listener: NodeListener;
+  /** Ends the streams to open pages, for which a closing server would wait, and refuses further requests. Leaves the client open. */
+  readonly close: () => void;
+}
+
+const dashboardOptions = new KnownOptions<DashboardOptions>('dashboard', {
+  authorize: true,
+  token: true,
+  by: true,
+  readOnly: true,
+  hosts: true,
+  namespace: true,
+});
+
+const securityHeaders = {
+  'content-security-policy':
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
+  'cross-origin-opener-policy': 'same-origin',
+  'cross-origin-resource-policy': 'same-origin',
+  'referrer-policy': 'same-origin',
+  'x-content-type-options': 'nosniff',
+};
+
+/**
+ * Returns the handler of a dashboard. It reads from the store only while a page is open, and can do no more than its client may.
+ *
+ * @throws ConclaveError `invalid-argument` without `authorize` or `token`
+ * @example
+ * ```ts
+ * import { dashboard } from '@conclave/dashboard';
+ *
+ * const token = crypto.randomUUID();
+ * const board = dashboard(client, { token, readOnly: true });
+ * const response = await board.fetch(new Request(`http://localhost/ops?token=${token}`));
+ * console.log(response.status); // 200
+ * board.close();
+ * ```
+ */
+export function dashboard<Context = unknown>(client: Client, options: DashboardOptions<Context>): Dashboard<Context> {
+  if (typeof client?.cluster !== 'object')
+    throw invalidOption('the first argument must be the client returned by connect. For a namespace, use the option namespace');
+  const objection = dashboardOptions.objection(options ?? {});
+  if (objection !== undefined) throw invalidOption(objection);
+  const access = new Access(options ?? {});
+  const namespace = options.namespace ? client.namespace(options.namespace) : client;
+  const ops = operations(namespace, { client });
+  const { runtime } = client;
+
+  const explain = (error: unknown): Refusal => {
+    const refusal = refusalOf(error);
+    if (refusal !== undefined) return refusal;
+    runtime.log.warn({ code: 'CONCLAVE_DASHBOARD_FAILED', err: error }, `the dashboard could not answer a request: ${Object(error).message}`);
+    return new Refusal(500, 'internal', 'the dashboard could not answer: the log of its process has the cause');
+  };
+  const hub = new Hub({ client, ops, observations: new Observations(runtime) }, explain);
+
+  const answer = async (request: Request, context: Context): Promise<Response> => {
+    const name = new URL(request.url).searchParams.get('route') ?? 'page';
+    const route = routes.get(name);
+    const session = await access.admit(request, context, route?.need ?? 'read');
+    if (hub.isClosed) throw new Refusal(503, 'closed', 'the dashboard was closed');
+    if (route === undefined) throw new Refusal(404, 'unknown-route', 'the dashboard has no such route: load the page again');
+    if (route.method !== (request.method === 'HEAD' ? 'GET' : request.method))
+      throw new Refusal(405, 'wrong-method', `this route takes ${route.method}`);
+    const response = await route.answer({ request, session, ops, hub, namespace: options.namespace ?? '' });
+    const cookie = route.need === 'page' ? access.cookieFor(request) : undefined;
+    if (cookie !== undefined) response.headers.set('set-cookie', cookie);
+    return response;
+  };
+
+  const fetch = async (request: Request, context?: Context): Promise<Response> => {
+    if (typeof request?.headers?.get !== 'function')
+      throw invalidOption('fetch takes a Request, such as c.req.raw in Hono. For Express and Fastify, use listener');
+    const response = await answer(request, context as Context).catch((error: unknown) => responseOf(request, explain(error)));
+    for (const [name, value] of Object.entries(securityHeaders)) response.headers.set(name, value);
+    // `no-transform` keeps compressing middleware from holding back the stream.
+    if (!response.headers.has('cache-control')) response.headers.set('cache-control', 'no-store, no-transform');
+    return response;
+  };
+  return { fetch, listener: nodeListener((request, context) => fetch(request, context as Context)), close: () => hub.close() };
+}
+
+function responseOf({ method }: Request, { status, code, message }: Refusal): Response {
+  if (method === 'POST') return Response.json({ error: { code, message } satisfies Failure }, { status });
+  return new Response(`Conclave: ${message}.\n`, { status, headers: { 'content-type': 'text/plain; charset=utf-8' } });
+}

@@ -1,0 +1,77 @@
+import type { ClusterStatus, ElectionList } from '@conclave/recipes/operations';
+import type { Client } from '@conclave/sdk';
+
+/** Time in which a leader was seen to lead, in milliseconds since 1970. */
+export interface Term {
+  readonly token: string;
+  readonly value: string;
+  readonly from: number;
+  /** Null while it leads. */
+  to: number | null;
+  /** False if it led already when the observation began. */
+  readonly isStartKnown: boolean;
+}
+
+/** Figures of the cluster at one time. Null stands for a figure that no member gave. */
+export interface Sample {
+  readonly at: number;
+  readonly revision: number | null;
+  readonly sizeBytes: number | null;
+  readonly latencyMs: number | null;
+  readonly lag: number | null;
+}
+
+const termsMax = 50;
+const termsKeptMs = 3_600_000;
+const samplesKeptMs = 600_000;
+
+/** Remembers who has led and how the cluster has done while a page was open. The store keeps no record of either. */
+export class Observations {
+  readonly #runtime: Client['runtime'];
+  readonly #terms = new Map<string, Term[]>();
+  #samples: readonly Sample[] = [];
+  #isWatchingLeaders = false;
+
+  constructor(runtime: Client['runtime']) {
+    this.#runtime = runtime;
+  }
+
+  /** Returns the terms by election, oldest first. @param list - undefined when the observation ends */
+  noteLeaders(list: ElectionList | undefined): ReadonlyMap<string, readonly Term[]> {
+    const now = this.#runtime.wall();
+    const leaders = new Map((list?.isSynced ? list.elections : []).map(({ name, kind, leader }) => [name, { kind, leader }]));
+    for (const [name, terms] of this.#terms) {
+      const last = terms.at(-1) as Term;
+      if (last.to === null && leaders.get(name)?.leader?.token !== last.token) last.to = now;
+      if (last.to !== null && last.to < now - termsKeptMs) this.#terms.delete(name);
+    }
+    for (const [name, { kind, leader }] of leaders) {
+      const terms = this.#terms.get(name) ?? [];
+      if (leader === null || terms.at(-1)?.to === null) continue;
+      const term = { token: leader.token, value: leader.value.slice(0, 200), from: now, to: null, isStartKnown: this.#isWatchingLeaders };
+      this.#terms.set(name, [...terms, term].slice(-termsMax));
+      // Locks of Go look like elections, and can have any number of names.
+      if (kind === 'unknown' && this.#terms.size > 1_000) this.#terms.delete(name);
+    }
+    this.#isWatchingLeaders = list?.isSynced === true;
+    return this.#terms;
+  }
+
+  /** Returns the samples of the last ten minutes, oldest first. */
+  noteCluster({ members }: ClusterStatus): readonly Sample[] {
+    const at = this.#runtime.wall();
+    const highest = (figures: readonly (number | string | null)[]): number | null => {
+      const known = figures.flatMap((figure) => (figure === null ? [] : [Number(figure)]));
+      return known.length === 0 ? null : Math.max(...known);
+    };
+    const sample = {
+      at,
+      revision: highest(members.map(({ revision }) => revision)),
+      sizeBytes: highest(members.map(({ sizeBytes }) => sizeBytes)),
+      latencyMs: highest(members.map(({ latencyMs }) => latencyMs)),
+      lag: highest(members.map(({ lag }) => lag)),
+    };
+    this.#samples = [...this.#samples.filter((one) => one.at > at - samplesKeptMs), sample];
+    return this.#samples;
+  }
+}

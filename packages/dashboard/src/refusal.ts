@@ -1,0 +1,41 @@
+import { type ConclaveError, isConclaveError } from '@conclave/sdk';
+
+/** Error as the page receives it. */
+export interface Failure {
+  readonly code: string;
+  readonly message: string;
+}
+
+/** Request that the handler does not carry out. The message is for the person at the page. */
+export class Refusal extends Error {
+  readonly status: number;
+  readonly code: string;
+
+  constructor(status: number, code: string, message: string) {
+    super(message);
+    this.status = status;
+    this.code = code;
+  }
+}
+
+const statuses: Readonly<Record<string, number>> = {
+  'invalid-argument': 400,
+  'invalid-value': 400,
+  'permission-denied': 403,
+  conflict: 409,
+  compacted: 410,
+};
+
+/** Returns undefined for an error that is neither the caller's nor the store's. */
+export function refusalOf(error: unknown): Refusal | undefined {
+  if (isConclaveError(error)) return new Refusal(statuses[error.code] ?? 503, error.code, messageOf(error));
+  return Refusal.prototype.isPrototypeOf(Object(error)) ? (error as Refusal) : undefined;
+}
+
+export function badRequest(message: string): Refusal {
+  return new Refusal(400, 'invalid-argument', message);
+}
+
+function messageOf({ message, outcome }: ConclaveError): string {
+  return outcome === 'unknown' ? `${message}. The change may still have been made: check before you repeat it` : message;
+}

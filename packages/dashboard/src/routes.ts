@@ -1,0 +1,123 @@
+import { createHash } from 'node:crypto';
+import { promisify } from 'node:util';
+import { gzip } from 'node:zlib';
+import type { Operations } from '@conclave/recipes/operations';
+import type { Need, Session } from './access.ts';
+import { calls } from './calls.ts';
+import type { Hub } from './hub.ts';
+import { badRequest, Refusal } from './refusal.ts';
+
+interface Exchange {
+  readonly request: Request;
+  readonly session: Session;
+  readonly ops: Operations;
+  readonly hub: Hub;
+  readonly namespace: string;
+}
+
+interface Route {
+  readonly method: 'GET' | 'POST';
+  readonly need: Need;
+  answer(exchange: Exchange): Promise<Response>;
+}
+
+interface PageFile {
+  readonly text: string;
+  readonly compressed: Uint8Array;
+  readonly digest: string;
+}
+
+/** Largest body of a request. A value of the store has at most 1.5 MiB by default, and JSON adds to that. */
+const bodyBytesMax = 8 * 1_024 * 1_024;
+const icon =
+  "data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 24 24' fill='%234f5bd5'%3E%3Ccircle cx='12' cy='6' r='4'/%3E%3Ccircle cx='5' cy='18' r='4'/%3E%3Ccircle cx='19' cy='18' r='4'/%3E%3C/svg%3E";
+
+/** All routes, by the parameter `route` of the query. The path plays no part, so the handler works wherever it is mounted. */
+export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
+  ['page', { method: 'GET', need: 'page', answer: page }],
+  ['script', { method: 'GET', need: 'file', answer: ({ request }) => file(request, 'script', 'text/javascript') }],
+  ['style', { method: 'GET', need: 'file', answer: ({ request }) => file(request, 'style', 'text/css') }],
+  ['watch', { method: 'POST', need: 'read', answer: watch }],
+  ...Object.entries(calls).map(([name, { need, run }]): [string, Route] => [
+    name,
+    {
+      method: 'POST',
+      need,
+      answer: async ({ request, session, ops }) => {
+        const body = await bodyOf(request);
+        const options = { by: session.name, reason: (body['reason'] as string | undefined) || undefined };
+        return Response.json({ result: await run(ops, body as never, options) });
+      },
+    },
+  ]),
+]);
+
+let files: Promise<Record<'script' | 'style', PageFile>> | undefined;
+
+function pageFiles(): NonNullable<typeof files> {
+  const fileOf = async (text: string): Promise<PageFile> => ({
+    text,
+    compressed: await promisify(gzip)(text, { level: 9 }),
+    digest: createHash('sha256').update(text).digest('hex').slice(0, 12),
+  });
+  files ??= import('#page').then(async ({ script, style }) => ({ script: await fileOf(script), style: await fileOf(style) }));
+  return files;
+}
+
+async function page(): Promise<Response> {
+  const { script, style } = await pageFiles();
+  const html = `<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>Conclave</title>
+<link rel="icon" href="${icon}">
+<link rel="stylesheet" href="?route=style&amp;v=${style.digest}">
+<script type="module" src="?route=script&amp;v=${script.digest}"></script>
+<body><noscript>The dashboard needs JavaScript. The command conclave shows the same in a terminal.</noscript></body>
+</html>
+`;
+  return new Response(html, { headers: { 'content-type': 'text/html; charset=utf-8' } });
+}
+
+async function file({ headers, url }: Request, name: 'script' | 'style', type: string): Promise<Response> {
+  const { text, compressed, digest } = (await pageFiles())[name];
+  const isCompressed = /\bgzip\b(?!;\s*q=0(\.0*)?(,|$))/.test(headers.get('accept-encoding') ?? '');
+  return new Response(isCompressed ? compressed : text, {
+    headers: {
+      'content-type': `${type}; charset=utf-8`,
+      // During a deploy, another release may answer for the page.
+      'cache-control': new URL(url).searchParams.get('v') === digest ? 'private, max-age=31536000, immutable' : 'no-store',
+      vary: 'accept-encoding',
+      ...(isCompressed && { 'content-encoding': 'gzip' }),
+    },
+  });
+}
+
+async function watch({ request, session, hub, namespace }: Exchange): Promise<Response> {
+  const stream = hub.stream((await bodyOf(request))['feeds'], { ...session, namespace });
+  return new Response(stream, { headers: { 'content-type': 'application/x-ndjson', 'x-accel-buffering': 'no' } });
+}
+
+async function bodyOf({ headers, body, bodyUsed }: Request): Promise<Record<string, unknown>> {
+  // A form of another site cannot send this type, also in a browser that names no origin.
+  if (!/^application\/json\b/i.test(headers.get('content-type') ?? '')) throw new Refusal(415, 'wrong-type', 'the body must be application/json');
+  if (bodyUsed) throw new TypeError('other middleware has read the body of the request: mount the dashboard before it');
+  const chunks: Uint8Array[] = [];
+  let bytes = 0;
+  let json: unknown;
+  try {
+    for await (const chunk of (body ?? []) as AsyncIterable<Uint8Array>) {
+      bytes += chunk.length;
+      // The rest is read and dropped, because a browser shows no answer to a request that it could not send.
+      if (bytes <= bodyBytesMax) chunks.push(chunk);
+      else if (bytes > 8 * bodyBytesMax) break;
+    }
+    json = JSON.parse(Buffer.concat(chunks).toString());
+  } catch {
+    // The body was cut short, or is not JSON. Both are refused below.
+  }
+  if (bytes > bodyBytesMax) throw new Refusal(413, 'too-large', 'a request to the dashboard has at most 8 MiB: use the command conclave');
+  if (typeof json !== 'object' || json === null || Array.isArray(json)) throw badRequest('the body must be an object in JSON');
+  return json as Record<string, unknown>;
+}
