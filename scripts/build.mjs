@@ -2,7 +2,7 @@
 // `emitDeclarationOnly` in tsconfig.json, rolldown bundles the JavaScript into a few files: applications load them at startup,
 // and Node needs about a millisecond per file.
 import { spawnSync } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
@@ -18,6 +18,7 @@ for (const name of readdirSync('packages')) {
   const dir = join('packages', name);
   if (read(join(dir, 'tsconfig.json')).compilerOptions.emitDeclarationOnly && isOutdated(dir)) await bundle(dir);
 }
+await bundlePage(join('packages', 'dashboard'));
 
 /** Compares the bundle's age with tsc's build info, which changes with every source file. */
 function isOutdated(dir) {
@@ -43,5 +44,27 @@ async function bundle(dir) {
   const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js' });
   const written = new Set(output.map(({ fileName }) => join(fileName)));
   for (const file of readdirSync(join(dir, 'dist'), { recursive: true }))
-    if (/\.js(\.map)?$/.test(file) && !written.has(file)) rmSync(join(dir, 'dist', file));
+    if (/\.js(\.map)?$/.test(file) && !written.has(file) && file !== 'page.js') rmSync(join(dir, 'dist', file));
+}
+
+/** Writes the page of the dashboard, with its libraries and their licences, as a module that exports its script and its style. */
+async function bundlePage(dir) {
+  const built = join(dir, 'dist', 'page.js');
+  const sources = readdirSync(join(dir, 'page'), { recursive: true }).map((file) => join(dir, 'page', file));
+  const inputs = [...sources, 'package.json', join('scripts', 'build.mjs')];
+  if (existsSync(built) && inputs.every((input) => statSync(input).mtimeMs <= statSync(built).mtimeMs)) return;
+  const { rolldown } = await import('rolldown');
+  const bundled = await rolldown({
+    input: join(dir, 'page', 'main.tsx'),
+    platform: 'browser',
+    tsconfig: join(dir, 'page', 'tsconfig.json'),
+  });
+  const [{ code, moduleIds }] = (await bundled.generate({ minify: true })).output;
+  const libraries = new Set(moduleIds.flatMap((id) => /^.*node_modules[\\/](?:@[^\\/]+[\\/])?[^\\/]+/.exec(id) ?? []));
+  const licences = [...libraries].map(
+    (folder) => `${read(join(folder, 'package.json')).name}\n\n${readFileSync(join(folder, 'LICENSE'), 'utf8')}`,
+  );
+  const script = `${code}/*! ${licences.join('\n')} */\n`;
+  const style = readFileSync(join(dir, 'page', 'style.css'), 'utf8');
+  writeFileSync(built, `export const script = ${JSON.stringify(script)};\nexport const style = ${JSON.stringify(style)};\n`);
 }

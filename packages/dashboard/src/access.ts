@@ -16,7 +16,10 @@ export interface AccessOptions<Context> {
    * Called for each request. Returns the user, or nothing to refuse. `context` is the second argument of `fetch`, or the request
    * that Express, Fastify or Node has passed to `listener`.
    */
-  authorize?(request: Request, context: Context): DashboardUser | undefined | null | false | Promise<DashboardUser | undefined | null | false>;
+  authorize?(
+    request: Request,
+    context: Context,
+  ): DashboardUser | undefined | null | false | Promise<DashboardUser | undefined | null | false>;
   /** Secret of at least 16 characters, which the link to the page carries as `?token=`. */
   readonly token?: string | undefined;
   /** Author that the journal records for those who have the token. Default: `dashboard`. */
@@ -85,7 +88,11 @@ export class Access<Context> {
     const host = hostOf(request);
     // Another site can point its own name at this address, and would then count as the same origin.
     if (!this.#hosts.has(hostNameOf(host) ?? ''))
-      throw new Refusal(403, 'unknown-host', `the host ${JSON.stringify(host)} is not among the allowed hosts of this dashboard: add it to them`);
+      throw new Refusal(
+        403,
+        'unknown-host',
+        `the host ${JSON.stringify(host)} is not among the allowed hosts of this dashboard: add it to them`,
+      );
     const [origin, site] = [headers.get('origin'), headers.get('sec-fetch-site')];
     const isLink = need === 'page' && headers.get('sec-fetch-dest') === 'document';
     const isOwnSite = site === null || site === 'same-origin' || site === 'none' || isLink;
@@ -93,12 +100,17 @@ export class Access<Context> {
     // A proxy may have replaced the host. Another port of an allowed name is then told apart by the browser's own header.
     const isOwnOrigin = origin === null || originHost === host || (site === 'same-origin' && this.#hosts.has(hostNameOf(originHost) ?? ''));
     if (!isOwnSite || !isOwnOrigin)
-      throw new Refusal(403, 'cross-site', 'the request comes from another site. Behind a proxy, pass on the Host header or allow the public host');
+      throw new Refusal(
+        403,
+        'cross-site',
+        'the request comes from another site. Behind a proxy, pass on the Host header or allow the public host',
+      );
   }
 
   async #authorize(request: Request, context: Context): Promise<DashboardUser> {
     const user = await this.#options.authorize?.(request, context);
-    if (!user) throw new Refusal(401, 'unauthorized', 'you may not use this dashboard: sign in to the application, then load the page again');
+    if (!user)
+      throw new Refusal(401, 'unauthorized', 'you may not use this dashboard: sign in to the application, then load the page again');
     if (typeof user.name !== 'string' || user.name === '')
       throw new TypeError("authorize must return a user with a name, such as { name: 'ada' }, or undefined to refuse");
     return user;
@@ -115,7 +127,11 @@ export class Access<Context> {
       (need === 'page' && matches(new URL(url).searchParams.get('token'), token)) ||
       (isStatic && cookies.some(([name, value]) => name === this.#cookieName(request) && matches(value, digestOf(token).toString('hex'))));
     if (!isAdmitted)
-      throw new Refusal(401, 'unauthorized', 'the token is missing or out of date: open the link that was printed when the dashboard started');
+      throw new Refusal(
+        401,
+        'unauthorized',
+        'the token is missing or out of date: open the link that was printed when the dashboard started',
+      );
     return { name: by };
   }
 }

@@ -81,7 +81,9 @@ export const calls: Calls = {
   'jobs.resume': write((ops, { name }, by) => ops.jobs.resume(name, by)),
   'services.drain': write((ops, { service, id, ifRevision }, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }, by) => ops.services.restore(service, id, { ifRevision, ...by })),
-  'services.weight': write((ops, { service, id, weight, ifRevision }, by) => ops.services.weight(service, id, weight, { ifRevision, ...by })),
+  'services.weight': write((ops, { service, id, weight, ifRevision }, by) =>
+    ops.services.weight(service, id, weight, { ifRevision, ...by }),
+  ),
   'settings.check': read((ops, { target, path, text }) => ops.config.check(target, path, text, { isText: text !== undefined })),
   'settings.reveal': write((ops, { target, path }) => ops.config.why(target, path, { reveal: true })),
   'settings.set': write((ops, { target, path, text, secret, ifRevision }, by) =>
@@ -92,7 +94,9 @@ export const calls: Calls = {
     const { rollout } = await import('@conclave/recipes');
     return await ops.flags.set(project, name, rollout({ percent, users }), { ifRevision: 0, ...by });
   }),
-  'flags.set': write((ops, { project, name, definition, ifRevision }, by) => ops.flags.set(project, name, definition, { ifRevision, ...by })),
+  'flags.set': write((ops, { project, name, definition, ifRevision }, by) =>
+    ops.flags.set(project, name, definition, { ifRevision, ...by }),
+  ),
   'flags.setPercent': write((ops, { project, name, percent, ifRevision }, by) =>
     ops.flags.setPercent(project, name, percent, { ifRevision, ...by }),
   ),

@@ -68,7 +68,10 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
   const explain = (error: unknown): Refusal => {
     const refusal = refusalOf(error);
     if (refusal !== undefined) return refusal;
-    runtime.log.warn({ code: 'CONCLAVE_DASHBOARD_FAILED', err: error }, `the dashboard could not answer a request: ${Object(error).message}`);
+    runtime.log.warn(
+      { code: 'CONCLAVE_DASHBOARD_FAILED', err: error },
+      `the dashboard could not answer a request: ${Object(error).message}`,
+    );
     return new Refusal(500, 'internal', 'the dashboard could not answer: the log of its process has the cause');
   };
   const hub = new Hub({ client, ops, observations: new Observations(runtime) }, explain);

@@ -99,22 +99,46 @@ export interface Feeds {
   readonly cluster: Live<object, ClusterStatus>;
   readonly samples: Live<object, { readonly samples: readonly Sample[] }>;
   readonly leases: Live<object, LeaseList & { readonly at: number }>;
-  readonly locks: Live<object, Rows<LockRow> & { readonly contended: readonly LockRow[]; readonly contendedCount: number; readonly deadlocks: readonly (readonly DeadlockStep[])[] }>;
+  readonly locks: Live<
+    object,
+    Rows<LockRow> & {
+      readonly contended: readonly LockRow[];
+      readonly contendedCount: number;
+      readonly deadlocks: readonly (readonly DeadlockStep[])[];
+    }
+  >;
   readonly leaders: Live<object, Rows<ElectionRow>>;
   readonly jobs: Live<object, Rows<JobInfo>>;
   readonly once: Live<object, Rows<OnceInfo>>;
   readonly services: Live<object, Rows<ServiceRow>>;
-  readonly service: Live<{ readonly name: string }, Rows<InstanceInfo> & { readonly summary: ServiceRow; readonly unusedOverrides: readonly OverrideInfo[] }>;
+  readonly service: Live<
+    { readonly name: string },
+    Rows<InstanceInfo> & { readonly summary: ServiceRow; readonly unusedOverrides: readonly OverrideInfo[] }
+  >;
   readonly configured: Live<object, Omit<ConfiguredServices, 'services'> & Rows<ConfiguredServices['services'][number]>>;
   readonly settings: Live<SettingsNames, Omit<EffectiveSettings, 'settings' | 'schema'> & Rows<EffectiveSettings['settings'][number]>>;
   readonly why: Live<{ readonly target: SettingsNames; readonly path: string }, SettingExplanation>;
   readonly progress: Live<SettingsNames, Omit<SettingsProgress, 'processes'> & Rows<ProcessProgress>>;
   readonly settingHistory: Live<SettingsNames, ChangeList>;
-  readonly flags: Live<{ readonly project?: string; readonly context?: FlagContext | undefined }, Rows<FlagInfo> & { readonly evaluators: readonly EvaluatorInfo[] }>;
+  readonly flags: Live<
+    { readonly project?: string; readonly context?: FlagContext | undefined },
+    Rows<FlagInfo> & { readonly evaluators: readonly EvaluatorInfo[] }
+  >;
   readonly flagHistory: Live<{ readonly project: string; readonly name: string }, ChangeList>;
-  readonly changes: Live<{ readonly kind?: ChangeKind | undefined; readonly since?: string | undefined; readonly before?: string | undefined; readonly limit: number }, ChangeList>;
+  readonly changes: Live<
+    {
+      readonly kind?: ChangeKind | undefined;
+      readonly since?: string | undefined;
+      readonly before?: string | undefined;
+      readonly limit: number;
+    },
+    ChangeList
+  >;
   readonly tree: Live<{ readonly folder: KeyName; readonly after?: KeyName | undefined }, KeyTree>;
-  readonly search: Live<{ readonly text: string; readonly values: boolean; readonly after?: KeyName | undefined }, KeySearch & { readonly isDone: boolean }>;
+  readonly search: Live<
+    { readonly text: string; readonly values: boolean; readonly after?: KeyName | undefined },
+    KeySearch & { readonly isDone: boolean }
+  >;
   readonly key: Live<KeyName & { readonly isWhole: boolean }, KeyHistory>;
 }
 
@@ -130,7 +154,8 @@ export const feeds: Feeds = {
   doctor: live(({ ops }) => ops.doctor.watch(), whole),
   cluster: live(({ ops }) => ops.cluster.watch(), whole),
   samples: live(
-    ({ client, ops, observations }) => mapped(client, ops.cluster.watch(), (status) => ({ ...status, samples: observations.noteCluster(status) })),
+    ({ client, ops, observations }) =>
+      mapped(client, ops.cluster.watch(), (status) => ({ ...status, samples: observations.noteCluster(status) })),
     ({ samples }) => ({ samples }),
     600_000,
   ),
@@ -151,7 +176,10 @@ export const feeds: Feeds = {
       const rank = ({ name, waiters }: LockInfo): number => (deadlocked.has(name) ? 1e9 : waiters.length);
       return {
         ...rowsOf(locks, selected(locks, window, wordsOf, isContended), window, rowOf),
-        contended: contended.toSorted((one, other) => rank(other) - rank(one)).slice(0, contendedMax).map(rowOf),
+        contended: contended
+          .toSorted((one, other) => rank(other) - rank(one))
+          .slice(0, contendedMax)
+          .map(rowOf),
         contendedCount: contended.length,
         deadlocks: deadlocks.slice(0, 5),
       };
@@ -176,7 +204,12 @@ export const feeds: Feeds = {
         all,
         selected(all, window, ({ name, leader }) => [name, leader?.value]),
         window,
-        (one) => ({ ...one, candidates: one.candidates.slice(0, contendersMax), waiting: one.candidates.length, terms: terms.get(one.name) ?? [] }),
+        (one) => ({
+          ...one,
+          candidates: one.candidates.slice(0, contendersMax),
+          waiting: one.candidates.length,
+          terms: terms.get(one.name) ?? [],
+        }),
       );
     },
     600_000,
@@ -186,21 +219,38 @@ export const feeds: Feeds = {
     ({ jobs }, window) =>
       rowsOf(
         jobs,
-        selected(jobs, window, ({ name }) => [name], (job) => job.isFailing || job.isOverdue || job.pause !== null),
+        selected(
+          jobs,
+          window,
+          ({ name }) => [name],
+          (job) => job.isFailing || job.isOverdue || job.pause !== null,
+        ),
         window,
-        (job) => (window.name === undefined ? { ...job, runs: job.runs.slice(0, 20).map((run) => ({ ...run, earlierAttempts: [] })) } : job),
+        (job) =>
+          window.name === undefined ? { ...job, runs: job.runs.slice(0, 20).map((run) => ({ ...run, earlierAttempts: [] })) } : job,
       ),
   ),
   once: live(
     ({ ops }) => ops.jobs.watchOnce(),
-    ({ runs }, window) => rowsOf(runs, selected(runs, window, ({ name }) => [name]), window, whole),
+    ({ runs }, window) =>
+      rowsOf(
+        runs,
+        selected(runs, window, ({ name }) => [name]),
+        window,
+        whole,
+      ),
   ),
   services: live(
     ({ ops }) => ops.services.watch(),
     ({ services }, window) =>
       rowsOf(
         services,
-        selected(services, window, ({ name }) => [name], ({ available, instances }) => available === 0 || available < instances.length),
+        selected(
+          services,
+          window,
+          ({ name }) => [name],
+          ({ available, instances }) => available === 0 || available < instances.length,
+        ),
         window,
         summaryOf,
       ),
@@ -220,7 +270,12 @@ export const feeds: Feeds = {
   configured: live(
     ({ ops }) => ops.config.watch(),
     ({ services, environments, sharedSettings }, window) => ({
-      ...rowsOf(services, selected(services, window, ({ service, environment }) => [service, environment]), window, whole),
+      ...rowsOf(
+        services,
+        selected(services, window, ({ service, environment }) => [service, environment]),
+        window,
+        whole,
+      ),
       environments,
       sharedSettings,
     }),
@@ -228,7 +283,12 @@ export const feeds: Feeds = {
   settings: live(
     ({ ops }, target) => ops.config.watchSettings(target),
     ({ settings, issues, reportedBy }, window) => ({
-      ...rowsOf(settings, selected(settings, window, ({ path }) => [path]), window, whole),
+      ...rowsOf(
+        settings,
+        selected(settings, window, ({ path }) => [path]),
+        window,
+        whole,
+      ),
       issues,
       reportedBy,
     }),
@@ -249,13 +309,29 @@ export const feeds: Feeds = {
   flags: live(
     ({ ops }, { project, context }) => ops.flags.watch({ project, context }),
     ({ flags, evaluators }, window) => ({
-      ...rowsOf(flags, selected(flags, window, ({ name, project }) => [name, project], ({ state }) => state !== 'enabled'), window, whole),
+      ...rowsOf(
+        flags,
+        selected(
+          flags,
+          window,
+          ({ name, project }) => [name, project],
+          ({ state }) => state !== 'enabled',
+        ),
+        window,
+        whole,
+      ),
       evaluators: window.name === undefined ? [] : evaluators,
     }),
   ),
   flagHistory: live(({ ops }, { project, name }) => ops.flags.watchHistory(project, { name, limit: 20 }), withShortEdits),
-  changes: live(({ ops }, { kind, since, before, limit }) => ops.changes.watch({ kind, since, before, limit: Math.min(limit, pageRows) }), withShortEdits),
-  tree: live(({ ops }, { folder, after }) => ops.keys.watchTree(keyOf(folder), { after: after && keyOf(after), limit: 2 * pageRows }), whole),
+  changes: live(
+    ({ ops }, { kind, since, before, limit }) => ops.changes.watch({ kind, since, before, limit: Math.min(limit, pageRows) }),
+    withShortEdits,
+  ),
+  tree: live(
+    ({ ops }, { folder, after }) => ops.keys.watchTree(keyOf(folder), { after: after && keyOf(after), limit: 2 * pageRows }),
+    whole,
+  ),
   search: live(
     ({ client, ops }, { text, values, after }) =>
       client.feed<KeySearch & { readonly isDone: boolean }>((sink) => {
@@ -281,7 +357,12 @@ function live<Subject, Value extends Listing, View>(
   const listed = (value: Value, window: Window): View & Listing => {
     const { revision, isSynced, problems } = value;
     const more = { code: 'invalid-value', key: '', message: `${problems.length - problemsMax} more problems are not shown` } as const;
-    return { ...view(value, window), revision, isSynced, problems: problems.length > problemsMax ? [...problems.slice(0, problemsMax), more] : problems };
+    return {
+      ...view(value, window),
+      revision,
+      isSynced,
+      problems: problems.length > problemsMax ? [...problems.slice(0, problemsMax), more] : problems,
+    };
   };
   return { open, view: listed, lingerMs };
 }
@@ -309,7 +390,12 @@ function selected<Item>(
 function rowsOf<Item, Row>(all: readonly Item[], matching: readonly Item[], window: Window, rowOf: (item: Item) => Row): Rows<Row> {
   const lastPage = Math.floor((matching.length - 1) / pageRows) * pageRows;
   const offset = Math.max(0, Math.min(Math.floor(Number(window.offset)) || 0, lastPage));
-  return { rows: matching.slice(offset, offset + pageRows).map((item) => rowOf(item)), offset, matching: matching.length, total: all.length };
+  return {
+    rows: matching.slice(offset, offset + pageRows).map((item) => rowOf(item)),
+    offset,
+    matching: matching.length,
+    total: all.length,
+  };
 }
 
 function processText(process: ProcessInfo | null | undefined): string {
@@ -336,7 +422,9 @@ function withShortEdits(list: ChangeList): ChangeList {
   const shorten = (change: Change): Change => ({
     ...change,
     edits: change.edits.map((edit) =>
-      Math.max(edit.old?.length ?? 0, edit.value?.length ?? 0) > editCharactersMax ? { ...edit, old: null, value: null, hidden: 'too-large' } : edit,
+      Math.max(edit.old?.length ?? 0, edit.value?.length ?? 0) > editCharactersMax
+        ? { ...edit, old: null, value: null, hidden: 'too-large' }
+        : edit,
     ),
   });
   return { ...list, changes: list.changes.map(shorten) };

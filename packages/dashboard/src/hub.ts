@@ -212,7 +212,8 @@ function lineOf(message: Message): string {
 
 function requestsIn(given: unknown): readonly FeedRequest[] {
   const isObject = (one: unknown): boolean => one === undefined || (typeof one === 'object' && one !== null);
-  const isRequest = (one: FeedRequest | null): boolean => Object.hasOwn(feeds, one?.name ?? '') && isObject(one?.subject) && isObject(one?.window);
+  const isRequest = (one: FeedRequest | null): boolean =>
+    Object.hasOwn(feeds, one?.name ?? '') && isObject(one?.subject) && isObject(one?.window);
   if (Array.isArray(given) && given.length <= feedsPerStreamMax && given.every(isRequest)) return given;
   throw badRequest(`feeds must be a list of up to ${feedsPerStreamMax} known feeds: load the page again`);
 }

@@ -33,7 +33,8 @@ function requestOf(incoming: IncomingMessage, parsed: unknown): Request {
   const { method = 'GET', url = '/', originalUrl = url } = incoming as IncomingMessage & { readonly originalUrl?: string };
   const headers = new Headers();
   for (const [name, value = []] of Object.entries(incoming.headers))
-    for (const one of [value].flat()) if (name === ':authority' || !name.startsWith(':')) headers.set(name === ':authority' ? 'host' : name, one);
+    for (const one of [value].flat())
+      if (name === ':authority' || !name.startsWith(':')) headers.set(name === ':authority' ? 'host' : name, one);
   // Without this, a request that names no host would count as one for loopback.
   if (!headers.has('host')) headers.set('host', '');
   const origin = `http://${headers.get('host')}`;

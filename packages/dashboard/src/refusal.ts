@@ -29,7 +29,7 @@ const statuses: Readonly<Record<string, number>> = {
 /** Returns undefined for an error that is neither the caller's nor the store's. */
 export function refusalOf(error: unknown): Refusal | undefined {
   if (isConclaveError(error)) return new Refusal(statuses[error.code] ?? 503, error.code, messageOf(error));
-  return Refusal.prototype.isPrototypeOf(Object(error)) ? (error as Refusal) : undefined;
+  return error instanceof Refusal ? error : undefined;
 }
 
 export function badRequest(message: string): Refusal {

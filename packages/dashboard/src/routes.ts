@@ -101,7 +101,8 @@ async function watch({ request, session, hub, namespace }: Exchange): Promise<Re
 
 async function bodyOf({ headers, body, bodyUsed }: Request): Promise<Record<string, unknown>> {
   // A form of another site cannot send this type, also in a browser that names no origin.
-  if (!/^application\/json\b/i.test(headers.get('content-type') ?? '')) throw new Refusal(415, 'wrong-type', 'the body must be application/json');
+  if (!/^application\/json\b/i.test(headers.get('content-type') ?? ''))
+    throw new Refusal(415, 'wrong-type', 'the body must be application/json');
   if (bodyUsed) throw new TypeError('other middleware has read the body of the request: mount the dashboard before it');
   const chunks: Uint8Array[] = [];
   let bytes = 0;

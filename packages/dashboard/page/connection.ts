@@ -1,0 +1,170 @@
+/** Talks to the handler: one stream for everything that the page shows, and one request for each action. */
+
+import { useLayoutEffect, useMemo, useRef } from 'preact/hooks';
+import type { Calls } from '../src/calls.ts';
+import type { FeedRequest, Feeds, Window } from '../src/feeds.ts';
+import type { Message, PageSession } from '../src/hub.ts';
+import type { Failure } from '../src/refusal.ts';
+import { remembered, State, useValue } from './state.ts';
+
+export type View<Name extends keyof Feeds> = ReturnType<Feeds[Name]['view']>;
+
+/** Latest answer of a feed. With an error, `value` is the last one before it. */
+export interface Answer<Value> {
+  readonly value?: Value | undefined;
+  readonly error?: Failure | undefined;
+}
+
+interface Subscription {
+  readonly request: FeedRequest;
+  readonly answer: State<Answer<{ readonly isSynced: boolean }>>;
+}
+
+/** Reason why the page has no stream, and the time at which it last had one. */
+export const outage = new State<{ readonly message: string; readonly since: number } | undefined>(undefined);
+/** Whether the store has stopped answering for something that the page shows. */
+export const isStale = new State(false);
+export const session = new State<PageSession | undefined>(undefined);
+/** Time of the handler, once a second. Ages then do not depend on the clock of the browser's machine. */
+export const clock = new State(Date.now());
+
+/** Time without a line after which the stream counts as broken. The handler sends one every 5 s. */
+const silenceMs = 12_000;
+/** A browser allows six connections to an origin for all tabs together, so a hidden tab gives up its stream. */
+const hiddenMs = 1_000;
+
+const subscriptions = new Set<Subscription>();
+const token = takeToken();
+let stream: AbortController | undefined;
+let [restart, failures, clockOffset, heardAt] = [0, 0, 0, Date.now()];
+
+setInterval(() => document.hidden || clock.set(now()), 1_000);
+document.addEventListener('visibilitychange', () => connectIn(document.hidden ? hiddenMs : 0));
+addEventListener('online', () => connectIn(0));
+
+export function now(): number {
+  return Date.now() + clockOffset;
+}
+
+/** Follows a feed while the component is shown. Keeps the last value while only the window changes. */
+export function useFeed<Name extends keyof Feeds>(
+  name: Name,
+  subject: Parameters<Feeds[Name]['open']>[1],
+  window?: Window,
+): Answer<View<Name>> {
+  const [id, windowId] = [JSON.stringify([name, subject]), JSON.stringify(window)];
+  const answer = useMemo(() => new State<Answer<View<Name>>>({}), [id]);
+  const request = useRef<FeedRequest>({ name });
+  request.current = { name, subject, window };
+  useLayoutEffect(() => {
+    const subscription: Subscription = { request: request.current, answer: answer as Subscription['answer'] };
+    subscriptions.add(subscription);
+    connectIn(0);
+    return () => {
+      subscriptions.delete(subscription);
+      connectIn(0);
+    };
+  }, [answer, windowId]);
+  return useValue(answer);
+}
+
+/** @throws Error with the `code` and `message` of the handler */
+export async function call<Name extends keyof Calls>(
+  name: Name,
+  body: Parameters<Calls[Name]['run']>[1] & { readonly reason?: string },
+): Promise<Awaited<ReturnType<Calls[Name]['run']>>> {
+  const response = await post(name, body, AbortSignal.timeout(60_000)).catch((cause: unknown) => {
+    throw new Error('the dashboard did not answer, so it is not known whether this was done: check before you repeat it', { cause });
+  });
+  if (!response.ok) throw await errorOf(response);
+  return (await response.json()).result;
+}
+
+/** Moves the token from the address to the storage of this origin, so that it is in no screenshot and no copied link. */
+function takeToken(): string | undefined {
+  const address = new URL(location.href);
+  const given = address.searchParams.get('token') ?? undefined;
+  address.searchParams.delete('token');
+  history.replaceState(null, '', address);
+  return remembered(`token:${address.pathname}`, given);
+}
+
+function post(route: string, body: object, signal: AbortSignal): Promise<Response> {
+  // Another tab may have been opened with a newer link.
+  const latest = remembered(`token:${location.pathname}`) ?? token;
+  const headers = { 'content-type': 'application/json', ...(latest && { authorization: `Bearer ${latest}` }) };
+  return fetch(`?route=${route}`, { method: 'POST', headers, body: JSON.stringify(body), signal, redirect: 'manual' });
+}
+
+async function errorOf(response: Response): Promise<Error> {
+  const failure: Failure | undefined = await response.json().then(
+    (json) => json?.error,
+    () => undefined,
+  );
+  const otherwise =
+    response.type === 'opaqueredirect'
+      ? 'the application asks you to sign in: load the page again'
+      : `the server answered with status ${response.status}`;
+  return Object.assign(new Error(failure?.message ?? otherwise), { code: failure?.code });
+}
+
+function connectIn(delayMs: number): void {
+  clearTimeout(restart);
+  restart = window.setTimeout(() => {
+    stream?.abort();
+    stream = document.hidden ? undefined : new AbortController();
+    if (stream !== undefined) void follow(stream);
+  }, delayMs);
+}
+
+async function follow(own: AbortController): Promise<void> {
+  const followed = [...subscriptions];
+  const lost = (message: string): void => {
+    if (own !== stream) return;
+    stream = undefined;
+    own.abort();
+    outage.set({ message, since: heardAt });
+    connectIn(Math.min(5_000, 250 * 2 ** failures++));
+  };
+  const watchSilence = (): number => window.setTimeout(lost, silenceMs, 'the dashboard does not answer');
+  let silence = watchSilence();
+  try {
+    const response = await post('watch', { feeds: followed.map(({ request }) => request) }, own.signal);
+    if (!response.ok || response.body === null) return lost((await errorOf(response)).message);
+    for await (const message of messagesOf(response.body)) {
+      clearTimeout(silence);
+      silence = watchSilence();
+      receive(message, followed);
+      if ('isLast' in message) return connectIn(0);
+    }
+    lost('the dashboard has ended the connection');
+  } catch {
+    lost('the dashboard cannot be reached');
+  } finally {
+    clearTimeout(silence);
+  }
+}
+
+function receive(message: Message, followed: readonly Subscription[]): void {
+  if ('now' in message) {
+    clockOffset = message.now - Date.now();
+    if (message.session !== undefined && JSON.stringify(message.session) !== JSON.stringify(session.value)) session.set(message.session);
+  } else {
+    const answer = followed[message.feed]?.answer;
+    answer?.set('error' in message ? { value: answer.value.value, error: message.error } : { value: message.value as never });
+  }
+  [failures, heardAt] = [0, now()];
+  outage.set(undefined);
+  isStale.set(followed.some(({ answer }) => answer.value.value?.isSynced === false));
+}
+
+async function* messagesOf(body: ReadableStream<BufferSource>): AsyncGenerator<Message> {
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = '';
+  for (let read = await reader.read(); !read.done; read = await reader.read()) {
+    const lines = read.value.split('\n');
+    lines[0] = rest + lines[0];
+    rest = lines.pop() ?? '';
+    for (const line of lines) yield JSON.parse(line);
+  }
+}

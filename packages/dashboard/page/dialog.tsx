@@ -1,0 +1,196 @@
+/** Dialogs that confirm a change, and the message that follows it. */
+
+import type { Changed } from '@conclave/recipes/operations';
+import type { ComponentChildren, VNode } from 'preact';
+import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { call, session } from './connection.ts';
+import { sentence } from './format.ts';
+import { Notice } from './parts.tsx';
+import { State, useValue } from './state.ts';
+
+interface Toast {
+  readonly text: string;
+  readonly isError?: boolean;
+  /** Revision of a change that can be undone. */
+  readonly undo?: string | undefined;
+}
+
+const shownDialog = new State<VNode | undefined>(undefined);
+const toast = new State<Toast | undefined>(undefined);
+addEventListener('hashchange', () => shownDialog.set(undefined));
+
+/**
+ * Button that opens a dialog. The dialog keeps the values of the moment of the click, so a change is made against what the person
+ * has seen. Not shown to those who may only read; the handler refuses them in any case.
+ */
+export function Action(props: { label: string; about?: string; kind?: 'primary' | 'danger'; dialog(): VNode }) {
+  const { label, about, kind, dialog } = props;
+  if (!useCanWrite()) return null;
+  return (
+    <button type="button" class={kind} aria-label={about && `${label} ${about}`} onClick={() => shownDialog.set(dialog())}>
+      {label}
+    </button>
+  );
+}
+
+export function useCanWrite(): boolean {
+  return useValue(session)?.readOnly === false;
+}
+
+interface DialogProps {
+  readonly title: string;
+  /** Label of the button that makes the change. */
+  readonly verb: string;
+  /** Message after the change. */
+  readonly done: string;
+  readonly isDangerous?: boolean;
+  readonly isBlocked?: boolean;
+  /** `undoable` and `recorded` changes go into the journal, and ask for a reason. Default: `undoable`. */
+  readonly journal?: 'undoable' | 'recorded' | 'none';
+  run(reason: string): Promise<Changed>;
+  readonly children?: ComponentChildren;
+}
+
+export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'undoable', run, children }: DialogProps) {
+  const element = useRef<HTMLDialogElement>(null);
+  const [reason, setReason] = useState('');
+  const [isBusy, setBusy] = useState(false);
+  const [error, setError] = useState<Error & { code?: string }>();
+  useLayoutEffect(() => element.current?.showModal(), []);
+  const submit = async (): Promise<void> => {
+    if (isBusy || isBlocked) return;
+    setBusy(true);
+    setError(undefined);
+    try {
+      const { revision } = await run(reason);
+      element.current?.close();
+      say(
+        revision === '0'
+          ? { text: 'That was already so. Nothing was changed.' }
+          : { text: done, undo: journal === 'undoable' ? revision : undefined },
+      );
+    } catch (caught) {
+      if (element.current?.open) setError(caught as Error);
+      else tellError(caught);
+    }
+    setBusy(false);
+  };
+  return (
+    <dialog ref={element} aria-labelledby="dialog-title" onClose={() => shownDialog.set(undefined)}>
+      <form
+        onSubmit={(event) => {
+          event.preventDefault();
+          void submit();
+        }}
+      >
+        <h2 id="dialog-title">{title}</h2>
+        {children}
+        {journal !== 'none' && <Field label="Reason" hint="optional, kept in the list of changes" value={reason} onChange={setReason} />}
+        {error && (
+          <Notice tone="critical">
+            <p role="alert">
+              {error.code === 'conflict' && <strong>Conflict: someone else was faster. </strong>}
+              {sentence(error.message)}
+              {error.code === 'conflict' && ' Close this dialog to see the current state.'}
+            </p>
+          </Notice>
+        )}
+        <div class="buttons">
+          <button type="button" onClick={() => element.current?.close()}>
+            Cancel
+          </button>
+          <button type="submit" class={isDangerous ? 'primary danger' : 'primary'} disabled={isBlocked} aria-busy={isBusy}>
+            {verb}
+          </button>
+        </div>
+      </form>
+    </dialog>
+  );
+}
+
+interface FieldProps {
+  readonly label: string;
+  readonly hint?: string;
+  readonly value: string;
+  onChange(value: string): void;
+  /** Number of lines, for a text that may have several. */
+  readonly lines?: number;
+  readonly isRequired?: boolean;
+}
+
+export function Field({ label, hint, value, onChange, lines, isRequired = false }: FieldProps) {
+  const shared = { value, required: isRequired, spellcheck: false, autocomplete: 'off' };
+  return (
+    // biome-ignore lint/a11y/noLabelWithoutControl: the control is one of the two below
+    <label class="field">
+      <span>
+        {label} {hint && <span class="muted">{hint}</span>}
+      </span>
+      {lines === undefined ? (
+        <input type="text" {...shared} onInput={(event) => onChange(event.currentTarget.value)} />
+      ) : (
+        <textarea rows={lines} {...shared} onInput={(event) => onChange(event.currentTarget.value)} />
+      )}
+    </label>
+  );
+}
+
+export function Choice(props: {
+  label: string;
+  value: string;
+  options: readonly (readonly [value: string, label: string])[];
+  onChange(value: string): void;
+  isInline?: boolean;
+}) {
+  const { label, value, options, onChange, isInline } = props;
+  return (
+    <label class={isInline ? undefined : 'field'}>
+      <span class={isInline ? 'unseen' : undefined}>{label}</span>
+      <select value={value} onChange={(event) => onChange(event.currentTarget.value)}>
+        {options.map(([one, text]) => (
+          <option key={one} value={one}>
+            {text}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
+}
+
+export function tellError(error: unknown): void {
+  say({ text: sentence((error as Error).message), isError: true });
+}
+
+/** An error stays until it is dismissed. */
+function say(message: Toast): void {
+  toast.set(message);
+  if (!message.isError) setTimeout(() => toast.value === message && toast.set(undefined), 10_000);
+}
+
+export function Overlays() {
+  const [dialog, message] = [useValue(shownDialog), useValue(toast)];
+  const undo = (revision: string): void => {
+    toast.set(undefined);
+    call('changes.undo', { revision }).then(() => say({ text: 'The change was undone.' }), tellError);
+  };
+  return (
+    <>
+      {dialog}
+      <div role="status" class="toasts">
+        {message && (
+          <div class={message.isError ? 'toast critical' : 'toast'}>
+            <span>{message.text}</span>
+            {message.undo && (
+              <button type="button" class="quiet" onClick={() => undo(message.undo as string)}>
+                Undo
+              </button>
+            )}
+            <button type="button" class="quiet" onClick={() => toast.set(undefined)}>
+              Dismiss
+            </button>
+          </div>
+        )}
+      </div>
+    </>
+  );
+}

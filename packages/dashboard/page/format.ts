@@ -1,0 +1,90 @@
+import type { ProcessInfo } from '@conclave/recipes/operations';
+
+const numbers = new Intl.NumberFormat('en', { maximumFractionDigits: 1 });
+const times = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'long' });
+const clockTimes = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium', hourCycle: 'h23' });
+const dayTimes = new Intl.DateTimeFormat(undefined, {
+  month: 'short',
+  day: 'numeric',
+  hour: '2-digit',
+  minute: '2-digit',
+  hourCycle: 'h23',
+});
+
+export function number(value: number): string {
+  return numbers.format(value);
+}
+
+export function count(value: number, noun: string, plural = `${noun}s`): string {
+  return `${number(value)} ${value === 1 ? noun : plural}`;
+}
+
+export function size(bytes: number): string {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${number(bytes / 1_024 ** power)}\u00a0${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+}
+
+/** Returns the two largest units of a duration. */
+export function duration(ms: number): string {
+  const seconds = Math.floor(Math.max(0, ms) / 1_000);
+  const both = (large: number, unit: string, small: number, smallUnit: string): string =>
+    `${large}\u00a0${unit}${small > 0 && large < 10 ? `\u00a0${small}\u00a0${smallUnit}` : ''}`;
+  if (seconds < 60) return `${seconds}\u00a0s`;
+  if (seconds < 3_600) return both(Math.floor(seconds / 60), 'min', seconds % 60, 's');
+  if (seconds < 86_400) return both(Math.floor(seconds / 3_600), 'h', Math.floor(seconds / 60) % 60, 'min');
+  return both(Math.floor(seconds / 86_400), 'd', Math.floor(seconds / 3_600) % 24, 'h');
+}
+
+/** Like {@link duration}, with milliseconds for short ones. */
+export function elapsed(ms: number): string {
+  return ms < 1_000 ? `${number(Math.max(0, ms))}\u00a0ms` : ms < 10_000 ? `${number(ms / 1_000)}\u00a0s` : duration(ms);
+}
+
+export function fullTime(at: number): string {
+  return times.format(at);
+}
+
+export function clockTime(at: number, hasDay = false): string {
+  return (hasDay ? dayTimes : clockTimes).format(at);
+}
+
+export function processName(process: ProcessInfo | null | undefined): string {
+  return process ? `${process.application} on ${process.host}, pid ${process.pid}` : 'an unknown process';
+}
+
+/** Turns a message into a sentence, unless it begins with a name, whose letter case matters. */
+export function sentence(text: string): string {
+  const start = /^(the|a|an|no|this|you|it|another|nothing|there|neither) /.test(text) ? text[0]?.toUpperCase() + text.slice(1) : text;
+  return /[.!?]$/.test(start) ? start : `${start}.`;
+}
+
+export function cut(text: string, charactersMax: number): string {
+  return text.length > charactersMax ? `${text.slice(0, charactersMax - 1).replace(/[\ud800-\udbff]$/, '')}…` : text;
+}
+
+/** Indents a text that is JSON. Works on its tokens, because parsing would round large numbers and drop repeated names. */
+export function indented(text: string): string {
+  try {
+    if (!/^\s*[[{]/.test(text) || text.length > 200_000) return text;
+    JSON.parse(text);
+  } catch {
+    return text;
+  }
+  let depth = 0;
+  const line = (change: number): string => {
+    depth += change;
+    return `\n${'  '.repeat(Math.min(depth, 20))}`;
+  };
+  return text.replace(/"(?:[^"\\]|\\.)*"|\[\s*\]|\{\s*\}|[[\]{},:]|\s+/g, (token) => {
+    if (token === '{' || token === '[') return token + line(1);
+    if (token === '}' || token === ']') return line(-1) + token;
+    return token === ',' ? token + line(0) : token === ':' ? ': ' : token.trim();
+  });
+}
+
+/** Spells out the characters that would hide or reorder the text around them. */
+export function visible(text: string): string {
+  return text.replace(/[^\P{Cc}\n\t]|[\u202a-\u202e\u2066-\u2069]/gu, (one) =>
+    one === '\r' ? '␍' : `\\u${one.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  );
+}

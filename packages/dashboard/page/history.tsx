@@ -1,0 +1,134 @@
+import type { Change, ChangeEdit, ChangeList } from '@conclave/recipes/operations';
+import { useState } from 'preact/hooks';
+import { call } from './connection.ts';
+import { Action, Dialog } from './dialog.tsx';
+import { Diff } from './diff.tsx';
+import { count, cut, processName } from './format.ts';
+import { Badge, Detail, Muted, Time } from './parts.tsx';
+import { linkTo } from './place.ts';
+import { Table } from './table.tsx';
+
+const editsMax = 10;
+
+/** List of changes by people, each with its difference and a way to undo it. */
+export function History({ list: { changes } }: { list: Pick<ChangeList, 'changes'> }) {
+  const undone = new Set(changes.map(({ undoes }) => undoes));
+  return (
+    <Table
+      label="Changes"
+      rows={changes}
+      idOf={({ revision, subject }) => `${revision} ${subject}`}
+      empty="No changes in this time."
+      columns={[
+        {
+          title: 'Change',
+          kind: 'name',
+          cell: (change) => (
+            <>
+              <Badge tone={change.action === 'kill' ? 'critical' : 'plain'}>{change.action}</Badge>{' '}
+              <a href={linkOf(change)}>{namesOf(change)}</a> {undone.has(change.revision) && <Badge>undone</Badge>}
+              <Detail>{change.subject === namesOf(change) ? change.kind : `${change.kind} in ${change.subject}`}</Detail>
+            </>
+          ),
+        },
+        { title: 'Difference', kind: 'wide', cell: (change) => <Summary change={change} /> },
+        {
+          title: 'Who',
+          cell: ({ isRecorded, by, reason, process }) =>
+            isRecorded ? (
+              <span title={processName(process)}>
+                {by ?? process?.application ?? 'unknown'}
+                {reason && <Detail>{reason}</Detail>}
+              </span>
+            ) : (
+              <Muted>another client</Muted>
+            ),
+        },
+        { title: 'When', cell: ({ at, revision }) => (at === null ? <Muted>revision {revision}</Muted> : <Time at={at} />) },
+        {
+          title: 'Actions',
+          kind: 'actions',
+          cell: (change) =>
+            canUndo(change) &&
+            !undone.has(change.revision) && (
+              <Action label="Undo" about={`${change.action} of ${namesOf(change)}`} dialog={() => <Undo change={change} />} />
+            ),
+        },
+      ]}
+    />
+  );
+}
+
+function Summary({ change: { kind, action, edits } }: { change: Change }) {
+  const [isOpen, setOpen] = useState(false);
+  const [first] = edits;
+  if (first === undefined || kind === 'lock' || kind === 'job' || action === 'kill' || action === 'revive') return null;
+  const isShort = ({ old, value }: ChangeEdit): boolean => [old, value].every((text) => (text?.length ?? 0) <= 40);
+  if (edits.length === 1 && first.hidden !== null) return <Muted>{hiddenText(first)}</Muted>;
+  if (edits.length === 1 && isShort(first))
+    return (
+      <>
+        {first.old === null ? <Muted>not set</Muted> : <code>{first.old}</code>} <Muted>→</Muted>{' '}
+        {first.value === null ? <Muted>not set</Muted> : <code>{first.value}</code>}
+      </>
+    );
+  return (
+    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
+      <summary>Show the difference</summary>
+      {isOpen && <Edits edits={edits} />}
+    </details>
+  );
+}
+
+function Edits({ edits }: { edits: readonly ChangeEdit[] }) {
+  return (
+    <div class="edits">
+      {edits.slice(0, editsMax).map((edit) => (
+        <div key={edit.key}>
+          {edits.length > 1 && <code>{edit.name}</code>}{' '}
+          {edit.hidden === null ? <Diff old={edit.old} value={edit.value} /> : <Muted>{hiddenText(edit)}</Muted>}
+        </div>
+      ))}
+      {edits.length > editsMax && <Muted>and {count(edits.length - editsMax, 'more key')}</Muted>}
+    </div>
+  );
+}
+
+function Undo({ change }: { change: Change }) {
+  const { revision, action, edits, by } = change;
+  return (
+    <Dialog
+      title={`Undo this change of ${namesOf(change)}?`}
+      verb="Undo"
+      done="The change was undone."
+      run={(reason) => call('changes.undo', { revision, reason })}
+    >
+      <p>
+        This restores the state from before the {action} by {by ?? 'another client'}, as a new change.
+      </p>
+      <Edits edits={edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old }))} />
+    </Dialog>
+  );
+}
+
+function hiddenText({ hidden }: ChangeEdit): string {
+  return hidden === 'secret' ? 'secret, not shown' : 'too large to show';
+}
+
+function canUndo({ kind, action }: Change): boolean {
+  return kind !== 'lock' && !(kind === 'job' && action !== 'pause' && action !== 'resume' && action !== 'undo');
+}
+
+function namesOf({ edits, subject }: Change): string {
+  const names = [...new Set(edits.map(({ name }) => name))];
+  return cut(names.slice(0, 2).join(', '), 200) + (names.length > 2 ? ` and ${names.length - 2} more` : '') || subject;
+}
+
+function linkOf({ kind, subject, action, edits: [first] }: Change): string {
+  if (kind === 'flag') return linkTo('flags', { project: subject, name: first?.name });
+  if (kind === 'override') return linkTo('services', { name: subject });
+  if (kind === 'job') return linkTo('jobs', { name: subject });
+  if (kind === 'lock') return linkTo(action === 'depose' ? 'leaders' : 'locks', { name: subject });
+  const [layer, environment, service, instance] = subject.split('/').map((part) => part.replaceAll('%2F', '/').replaceAll('%25', '%'));
+  return linkTo('settings', { layer: service === undefined ? layer : undefined, environment, service, instance, path: first?.name });
+}

@@ -1,0 +1,223 @@
+/** Small parts that all screens are made of. */
+
+import type { Listing, ProcessInfo } from '@conclave/recipes/operations';
+import type { ComponentChildren } from 'preact';
+import { useEffect, useState } from 'preact/hooks';
+import { type Answer, clock, now } from './connection.ts';
+import { duration, fullTime, sentence } from './format.ts';
+import { useValue } from './state.ts';
+
+export type Tone = 'good' | 'warning' | 'critical' | 'info' | 'plain';
+
+interface Parent {
+  readonly children?: ComponentChildren;
+}
+
+/** Heading of a screen. `path` has the links to the screens above it. */
+export function Heading(props: Parent & { title: string; path?: readonly (readonly [string, string])[]; badge?: ComponentChildren }) {
+  const { title, path = [], badge, children } = props;
+  useEffect(() => {
+    document.title = `${title} · Conclave`;
+  }, [title]);
+  return (
+    <div class="heading">
+      <div class="title">
+        {path.map(([name, href]) => (
+          <span key={href} class="above">
+            <a href={href}>{name}</a>
+          </span>
+        ))}
+        <h1 tabIndex={-1}>{title}</h1>
+        {badge}
+      </div>
+      {children && <div class="tools">{children}</div>}
+    </div>
+  );
+}
+
+export function Card({ title, note, tools, children }: Parent & { title?: string; note?: ComponentChildren; tools?: ComponentChildren }) {
+  return (
+    <section class="card" aria-label={title}>
+      {title && (
+        <header>
+          <h2>{title}</h2>
+          {note && <span class="muted">{note}</span>}
+          {tools && <div class="tools">{tools}</div>}
+        </header>
+      )}
+      {children}
+    </section>
+  );
+}
+
+export function Badge({ tone = 'plain', children }: Parent & { tone?: Tone }) {
+  return <span class={`badge ${tone}`}>{children}</span>;
+}
+
+export function Notice({ tone, children }: Parent & { tone: Tone }) {
+  return <div class={`notice ${tone}`}>{children}</div>;
+}
+
+export function Muted({ children }: Parent) {
+  return <span class="muted">{children}</span>;
+}
+
+/** Second line of a cell. */
+export function Detail({ children }: Parent) {
+  return <span class="detail">{children}</span>;
+}
+
+export function Facts({ facts }: { facts: Readonly<Record<string, ComponentChildren>> }) {
+  return (
+    <dl class="facts">
+      {Object.entries(facts).map(([name, value]) => (
+        <div key={name}>
+          <dt>{name}</dt>
+          <dd>{value}</dd>
+        </div>
+      ))}
+    </dl>
+  );
+}
+
+/** Bar of shares. Decorates figures that stand beside it. */
+export function Meter({ parts, total }: { parts: readonly (readonly [Tone, number])[]; total: number }) {
+  return (
+    <span class="meter" aria-hidden="true">
+      {parts.map(
+        ([tone, value]) => value > 0 && <span key={tone} class={tone} style={{ width: `${(100 * value) / Math.max(total, value)}%` }} />,
+      )}
+    </span>
+  );
+}
+
+/** Distance to a time, which counts on. With `isAge`, it has no "ago". */
+export function Time({ at, isAge = false }: { at: string | number | null | undefined; isAge?: boolean }) {
+  useValue(clock);
+  const time = new Date(at ?? Number.NaN);
+  if (Number.isNaN(time.getTime())) return <Muted>unknown</Muted>;
+  const ms = now() - time.getTime();
+  return (
+    <time dateTime={time.toISOString()} title={fullTime(time.getTime())}>
+      {isAge ? duration(ms) : ms < -1_000 ? `in\u00a0${duration(-ms)}` : ms < 1_000 ? 'just\u00a0now' : `${duration(ms)}\u00a0ago`}
+    </time>
+  );
+}
+
+export function Process({ process }: { process: ProcessInfo | null | undefined }) {
+  if (!process)
+    return (
+      <span class="muted" title="A program in another language, of an earlier release, or without an identity">
+        unknown
+      </span>
+    );
+  return (
+    <span>
+      {process.application}{' '}
+      <Muted>
+        {process.host} · pid&nbsp;{process.pid}
+      </Muted>
+    </span>
+  );
+}
+
+/** Author, time and reason of a change. */
+export function Author({ by, at, reason }: { by: string | null; at: string | null; reason: string | null }) {
+  if (by === null && at === null) return <Muted>author not recorded</Muted>;
+  return (
+    <span>
+      {by ?? 'unknown'}{' '}
+      <Muted>
+        {at && <Time at={at} />}
+        {reason && ` · ${reason}`}
+      </Muted>
+    </span>
+  );
+}
+
+/** Text that can be scrolled by keyboard, and copied. */
+export function Code({ text, label }: { text: string; label: string }) {
+  const [isCopied, setCopied] = useState(false);
+  const copy = async (): Promise<void> => {
+    await navigator.clipboard.writeText(text);
+    setCopied(true);
+    setTimeout(setCopied, 1_500, false);
+  };
+  return (
+    <div class="code">
+      <Scrolling label={label}>
+        <pre>{text}</pre>
+      </Scrolling>
+      {navigator.clipboard && (
+        <button type="button" class="quiet" aria-label={`Copy ${label}`} onClick={() => void copy()}>
+          {isCopied ? 'Copied' : 'Copy'}
+        </button>
+      )}
+    </div>
+  );
+}
+
+export function Scrolling({ label, children }: Parent & { label: string }) {
+  return (
+    // biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls must be reachable by keyboard
+    <figure class="scrolling" aria-label={label} tabIndex={0}>
+      {children}
+    </figure>
+  );
+}
+
+/** Shown instead of an empty list, with the code that would fill it. */
+export function Empty({ title, code, children }: Parent & { title: string; code: string }) {
+  return (
+    <section class="card empty">
+      <h2>{title}</h2>
+      <p class="muted">{children}</p>
+      <Code text={code} label="example" />
+    </section>
+  );
+}
+
+/** Shows the value of a feed with its error and its problems, or that it is loading. */
+export function Loaded<Value extends Listing>({ answer, children }: { answer: Answer<Value>; children(value: Value): ComponentChildren }) {
+  const { value, error } = answer;
+  return (
+    <>
+      {error && (
+        <Notice tone="critical">
+          <p role="alert">
+            {sentence(error.message)} {value && 'The rest may be old.'}
+          </p>
+        </Notice>
+      )}
+      {value && <Problems problems={value.problems} />}
+      {value ? children(value) : !error && <Loading />}
+    </>
+  );
+}
+
+export function Loading() {
+  return (
+    <p class="loading" role="status">
+      Loading…
+    </p>
+  );
+}
+
+function Problems({ problems }: Pick<Listing, 'problems'>) {
+  if (problems.length === 0) return null;
+  const isDenied = problems.some(({ code }) => code === 'permission-denied');
+  return (
+    <Notice tone="warning">
+      <details open={problems.length < 3}>
+        <summary>{isDenied ? 'A permission is missing, so this may be incomplete' : 'Some keys could not be read'}</summary>
+        <ul>
+          {problems.map(({ code, key, message }) => (
+            <li key={key + message}>
+              {code !== 'permission-denied' && key && <code>{key}</code>} {sentence(message)}
+            </li>
+          ))}
+        </ul>
+      </details>
+    </Notice>
+  );
+}

@@ -1,0 +1,73 @@
+import type { ChangeKind } from '@conclave/recipes/operations';
+import { useMemo } from 'preact/hooks';
+import { now, useFeed } from '../connection.ts';
+import { Choice } from '../dialog.tsx';
+import { History } from '../history.tsx';
+import { Card, Empty, Heading, Loaded } from '../parts.tsx';
+import { linkWith, replaceParameters, usePlace } from '../place.ts';
+
+const example = `import { operations } from '@conclave/recipes/operations';
+const ops = operations(client, { by: 'ada' });
+await ops.config.set('cart', 'limit', 20, { reason: 'sale' });`;
+
+const kinds = [
+  ['', 'All kinds'],
+  ['setting', 'Settings'],
+  ['flag', 'Flags'],
+  ['override', 'Services'],
+  ['job', 'Jobs'],
+  ['lock', 'Locks and leaders'],
+] as const;
+const ranges = [
+  ['', 'Any time'],
+  ['10', 'Last 10 minutes'],
+  ['60', 'Last hour'],
+  ['1440', 'Last day'],
+  ['10080', 'Last week'],
+] as const;
+
+export function Changes() {
+  const { kind, minutes, before } = usePlace().parameters;
+  const rangeMs = ranges.some(([one]) => one === minutes) ? Number(minutes) * 60_000 : 0;
+  const since = useMemo(() => (rangeMs > 0 ? new Date(now() - rangeMs).toISOString() : undefined), [rangeMs]);
+  const answer = useFeed('changes', { kind: kind as ChangeKind | undefined, since, before, limit: 50 });
+  return (
+    <>
+      <Heading title="Changes">
+        <Choice
+          label="Kind"
+          isInline
+          value={kind ?? ''}
+          options={kinds}
+          onChange={(value) => replaceParameters({ kind: value, before: undefined })}
+        />
+        <Choice
+          label="Time"
+          isInline
+          value={minutes ?? ''}
+          options={ranges}
+          onChange={(value) => replaceParameters({ minutes: value, before: undefined })}
+        />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.changes.length === 0 && !kind && !since && !before ? (
+            <Empty title="Nobody has changed anything" code={example}>
+              Changes of settings, flags, instances, jobs and locks appear here, with their author and reason.
+            </Empty>
+          ) : (
+            <Card>
+              <History list={list} />
+              {(list.hasMore || before) && (
+                <footer>
+                  {before && <a href={linkWith({ before: undefined })}>Newest</a>}
+                  {list.hasMore && <a href={linkWith({ before: list.changes.at(-1)?.revision })}>Older</a>}
+                </footer>
+              )}
+            </Card>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}

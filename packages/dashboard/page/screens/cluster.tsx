@@ -1,0 +1,203 @@
+import type { Sample } from '../../src/observations.ts';
+import { clock, now, useFeed, type View } from '../connection.ts';
+import { count, duration, elapsed, number, size } from '../format.ts';
+import { Badge, Card, Detail, Facts, Heading, Loaded, Meter, Muted, Time } from '../parts.tsx';
+import { linkTo } from '../place.ts';
+import { useValue } from '../state.ts';
+import { Table } from '../table.tsx';
+import { Findings } from './overview.tsx';
+
+type Point = readonly [at: number, value: number | null];
+
+/** Longest time between two samples that a line connects. */
+const gapMs = 15_000;
+
+export function Cluster() {
+  const [answer, leases] = [useFeed('cluster', {}), useFeed('leases', {})];
+  const samples = useFeed('samples', {}).value?.samples ?? [];
+  const findings = useFeed('doctor', {}).value?.findings.filter(({ area }) => area === 'cluster') ?? [];
+  return (
+    <>
+      <Heading title="Cluster" badge={answer.value?.clusterId && <Muted>id {answer.value.clusterId}</Muted>} />
+      {findings.length > 0 && <Findings findings={findings} />}
+      <Loaded answer={answer}>
+        {(cluster) => (
+          <>
+            <Summary cluster={cluster} />
+            <Members cluster={cluster} />
+          </>
+        )}
+      </Loaded>
+      <div class="charts">
+        <Chart title="Writes a second" points={samples.map((sample, at) => [sample.at, rateOf(samples[at - 1], sample)])} format={number} />
+        <Chart title="Slowest answer" points={samples.map(({ at, latencyMs }) => [at, latencyMs])} format={elapsed} />
+        <Chart title="Largest lag" points={samples.map(({ at, lag }) => [at, lag])} format={(lag) => count(lag, 'entry', 'entries')} />
+        <Chart title="Size on disk" points={samples.map(({ at, sizeBytes }) => [at, sizeBytes])} format={size} />
+      </div>
+      <Card
+        title="Leases"
+        note={
+          leases.value &&
+          (leases.value.count > leases.value.leases.length
+            ? `${leases.value.leases.length} of ${number(leases.value.count)}`
+            : number(leases.value.count))
+        }
+      >
+        <Loaded answer={leases}>{(list) => <Leases list={list} />}</Loaded>
+      </Card>
+    </>
+  );
+}
+
+function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevision } }: { cluster: View<'cluster'> }) {
+  const used = Math.max(0, ...members.map(({ sizeBytes }) => sizeBytes ?? 0));
+  const share = used / (quotaBytes ?? Number.POSITIVE_INFINITY);
+  return (
+    <Card>
+      <Facts
+        facts={{
+          Members: `${members.filter(({ isReachable }) => isReachable).length} of ${members.length} answer`,
+          Quota:
+            quotaBytes === null ? (
+              <Muted>not reported</Muted>
+            ) : (
+              <span class="gauge">
+                <Meter total={quotaBytes} parts={[[share > 0.9 ? 'critical' : share > 0.7 ? 'warning' : 'info', used]]} />
+                {size(used)} of {size(quotaBytes)}
+              </span>
+            ),
+          Revision: number(Number(revision)),
+          'Compacted up to':
+            compactRevision === null ? (
+              <Muted>unknown</Muted>
+            ) : Number(compactRevision) > 0 ? (
+              number(Number(compactRevision))
+            ) : (
+              'never compacted'
+            ),
+          Alarms: alarms.length === 0 ? 'none' : <Badge tone="critical">{[...new Set(alarms.map(({ type }) => type))].join(', ')}</Badge>,
+        }}
+      />
+    </Card>
+  );
+}
+
+function Members({ cluster: { members } }: { cluster: View<'cluster'> }) {
+  const known = (value: number | null, format: (value: number) => string) => (value === null ? <Muted>unknown</Muted> : format(value));
+  return (
+    <Card title="Members">
+      <Table
+        label="Members"
+        rows={members}
+        idOf={({ id, clientUrls }) => `${id} ${clientUrls}`}
+        empty="No member answers."
+        columns={[
+          {
+            title: 'Member',
+            kind: 'name',
+            cell: ({ id, name, clientUrls }) => (
+              <>
+                {name || 'not started'} <Muted>{id}</Muted>
+                <Detail>{clientUrls.join(', ')}</Detail>
+              </>
+            ),
+          },
+          {
+            title: 'Role',
+            cell: ({ role, isReachable, error }) => (
+              <>
+                {isReachable ? <Badge tone={role === 'leader' ? 'good' : 'plain'}>{role}</Badge> : <Badge tone="critical">no answer</Badge>}
+                {error && <Detail>{error}</Detail>}
+              </>
+            ),
+          },
+          { title: 'Lag', kind: 'number', cell: ({ lag }) => known(lag, (entries) => count(entries, 'entry', 'entries')) },
+          { title: 'Size', kind: 'number', cell: ({ sizeBytes }) => known(sizeBytes, size) },
+          { title: 'In use', kind: 'number', cell: ({ sizeInUseBytes }) => known(sizeInUseBytes, size) },
+          { title: 'Answers in', kind: 'number', cell: ({ latencyMs }) => known(latencyMs, elapsed) },
+          { title: 'Version', cell: ({ version }) => version },
+          members.some(({ certificateExpiresAt }) => certificateExpiresAt) && {
+            title: 'Certificate ends',
+            cell: ({ certificateExpiresAt }) => <Time at={certificateExpiresAt} />,
+          },
+        ]}
+      />
+    </Card>
+  );
+}
+
+function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
+  useValue(clock);
+  return (
+    <Table
+      label="Leases"
+      rows={leases}
+      idOf={({ id }) => id}
+      empty="No lease is granted. Locks, elections and registrations take one."
+      columns={[
+        { title: 'Lease', kind: 'name', cell: ({ id }) => <code>{id}</code> },
+        {
+          title: 'Ends without renewal in',
+          cell: ({ ttlSeconds, grantedTtlSeconds }) => {
+            const leftMs = Math.max(0, ttlSeconds * 1_000 - Math.max(0, now() - at) + 999);
+            return (
+              <span class="gauge">
+                <Meter total={grantedTtlSeconds} parts={[['info', Math.floor(leftMs / 1_000)]]} />
+                {duration(leftMs)} <Muted>of {duration(grantedTtlSeconds * 1_000)}</Muted>
+              </span>
+            );
+          },
+        },
+        {
+          title: 'Keys',
+          kind: 'wide',
+          cell: ({ keys: [first], keyCount }) =>
+            first === undefined ? (
+              <Muted>none</Muted>
+            ) : (
+              <>
+                <a href={linkTo('keys', { key: first })}>{first}</a> {keyCount > 1 && <Muted>and {number(keyCount - 1)} more</Muted>}
+              </>
+            ),
+        },
+      ]}
+    />
+  );
+}
+
+function rateOf(before: Sample | undefined, { at, revision }: Sample): number | null {
+  if (before === undefined || before.revision === null || revision === null || at - before.at > gapMs) return null;
+  return Math.max(0, (1_000 * (revision - before.revision)) / Math.max(1, at - before.at));
+}
+
+/** Line of the last minutes, which breaks where there are no figures. */
+function Chart({ title, points, format }: { title: string; points: readonly Point[]; format(value: number): string }) {
+  const end = points.at(-1)?.[0] ?? 0;
+  const rangeMs = Math.max(60_000, end - (points[0]?.[0] ?? 0));
+  const highest = Math.max(0, ...points.map(([, value]) => value ?? 0));
+  const latest = points.at(-1)?.[1] ?? null;
+  const lines: (readonly [number, number])[][] = [];
+  for (const [index, [at, value]] of points.entries()) {
+    const before = points[index - 1];
+    if (value === null) continue;
+    if (before === undefined || before[1] === null || at - before[0] > gapMs) lines.push([]);
+    lines.at(-1)?.push([100 - (100 * (end - at)) / rangeMs, 39 - (36 * value) / (highest || 1)]);
+  }
+  return (
+    <section class="card chart" aria-label={title}>
+      <h2>{title}</h2>
+      <strong>{latest === null ? '–' : format(latest)}</strong>
+      <svg viewBox="0 0 100 40" preserveAspectRatio="none" aria-hidden="true">
+        {lines.map((line, at) => (
+          <g key={at}>
+            <path class="area" d={`M${line[0]?.[0]} 40L${line.join('L')}V40z`} />
+            <path class="line" d={`M${line.join('L')}h0`} />
+          </g>
+        ))}
+      </svg>
+      <p class="muted">
+        <span>last {duration(rangeMs)}</span> <span>peak {format(highest)}</span>
+      </p>
+    </section>
+  );
+}

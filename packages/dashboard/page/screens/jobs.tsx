@@ -1,0 +1,340 @@
+import type { JobInfo, JobRun, RunResult } from '@conclave/recipes/operations';
+import { call, now, useFeed, type View } from '../connection.ts';
+import { Action, Choice, Dialog } from '../dialog.tsx';
+import { clockTime, count, duration, elapsed, fullTime } from '../format.ts';
+import { Author, Badge, Card, Detail, Empty, Facts, Heading, Loaded, Muted, Notice, Process, Time, type Tone } from '../parts.tsx';
+import { linkTo, replaceParameters, useParameter } from '../place.ts';
+import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+import { Timeline } from '../timeline.tsx';
+
+const example = `import { schedule } from '@conclave/recipes';
+await schedule(client, 'report', '0 3 * * *', () => sendReport());
+// One process of the fleet runs it each night.`;
+
+const tones: Readonly<Record<RunResult, Tone>> = {
+  succeeded: 'good',
+  running: 'info',
+  retrying: 'warning',
+  interrupted: 'warning',
+  failed: 'critical',
+  'timed-out': 'critical',
+  'given-up': 'critical',
+};
+const rangesInMinutes = [2, 10, 60, 360, 1_440, 10_080, 43_200];
+
+export function Jobs() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const [answer, once] = [useFeed('jobs', {}, useWindow()), useFeed('once', {}, useWindow('once'))];
+  return (
+    <>
+      <Heading title="Jobs" badge={answer.value && <Muted>{count(answer.value.total, 'schedule')}</Muted>}>
+        <Toggle label="Only failing, overdue or paused" />
+        <Search label="Filter by name" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total === 0 ? (
+            <Empty title="No job is scheduled" code={example}>
+              A job appears here once a process has scheduled it.
+            </Empty>
+          ) : (
+            <>
+              <Card>
+                <Table
+                  label="Jobs"
+                  rows={list.rows}
+                  idOf={({ name }) => name}
+                  columns={[
+                    {
+                      title: 'Job',
+                      kind: 'name',
+                      cell: (job) => (
+                        <>
+                          <a href={linkTo('jobs', { name: job.name })}>{job.name}</a> <State job={job} />
+                        </>
+                      ),
+                    },
+                    { title: 'Schedule', cell: (job) => <Pattern job={job} /> },
+                    {
+                      title: 'Last run',
+                      cell: ({ runs: [run] }) =>
+                        run === undefined ? (
+                          <Muted>never</Muted>
+                        ) : (
+                          <>
+                            <Badge tone={tones[run.result]}>{run.result}</Badge> <Time at={run.startedAt} />
+                          </>
+                        ),
+                    },
+                    { title: 'Next', cell: (job) => <Next job={job} /> },
+                    { title: 'Actions', kind: 'actions', cell: (job) => <Controls job={job} /> },
+                  ]}
+                />
+                <Pager list={list} />
+              </Card>
+              <Runs jobs={list.rows} />
+            </>
+          )
+        }
+      </Loaded>
+      {(once.error || (once.value?.total ?? 0) > 0) && (
+        <Card title="Run once">
+          <Loaded answer={once}>{(list) => <Once list={list} />}</Loaded>
+        </Card>
+      )}
+    </>
+  );
+}
+
+function Once({ list }: { list: View<'once'> }) {
+  return (
+    <>
+      <Table
+        label="Work that runs once"
+        rows={list.rows}
+        idOf={({ name }) => name}
+        columns={[
+          { title: 'Name', kind: 'name', cell: ({ name }) => name },
+          {
+            title: 'State',
+            cell: ({ state, waiting }) => (
+              <Badge tone={state === 'done' ? 'good' : 'info'}>{waiting > 0 ? `${state}, ${waiting} waiting` : state}</Badge>
+            ),
+          },
+          { title: 'Process', cell: ({ process }) => <Process process={process} /> },
+          { title: 'When', cell: ({ startedAt, endedAt }) => <Time at={endedAt ?? startedAt} /> },
+        ]}
+      />
+      <Pager list={list} pager="once" />
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('jobs', {}, { name });
+  const job = answer.value?.rows[0];
+  return (
+    <>
+      <Heading title={name} path={[['Jobs', linkTo('jobs')]]} badge={job && <State job={job} />}>
+        {job && <Controls job={job} />}
+      </Heading>
+      <Loaded answer={answer}>
+        {() => (job === undefined ? <Notice tone="warning">There is no job with this name.</Notice> : <Job job={job} />)}
+      </Loaded>
+    </>
+  );
+}
+
+function Job({ job }: { job: JobInfo }) {
+  const { name, definition, pause, requests, overdueSince, runs } = job;
+  return (
+    <>
+      {overdueSince && (
+        <Notice tone="critical">
+          A run was due <Time at={overdueSince} /> and has not started. Check that a process with this job is running.
+        </Notice>
+      )}
+      {pause && (
+        <Notice tone="warning">
+          Paused by <Author {...pause} />
+        </Notice>
+      )}
+      {requests.map((request) => (
+        <Notice key={request.revision} tone="info">
+          A run waits for a process. Requested by <Author {...request} />
+        </Notice>
+      ))}
+      <Card>
+        <Facts
+          facts={{
+            Schedule: <Pattern job={job} />,
+            Next: <Next job={job} />,
+            ...(definition && {
+              Retries: definition.retries,
+              'Time limit': definition.timeLimitMs === null ? 'none' : elapsed(definition.timeLimitMs),
+              'Missed times': { skip: 'skipped', last: 'the last one runs', all: 'all run' }[definition.missed],
+            }),
+          }}
+        />
+      </Card>
+      <Runs jobs={[job]} />
+      <Card title="Runs">
+        <Table
+          label="Runs"
+          rows={runs}
+          idOf={({ dueAt, request }) => `${dueAt} ${request?.revision}`}
+          empty="This job has not run yet."
+          columns={[
+            {
+              title: 'Due',
+              kind: 'name',
+              cell: ({ dueAt, request }) => (
+                <span title={fullTime(Date.parse(dueAt))}>
+                  {clockTime(Date.parse(dueAt), Math.abs(now() - Date.parse(dueAt)) > 43_200_000)}
+                  {request && <Detail>requested by {request.by ?? 'unknown'}</Detail>}
+                </span>
+              ),
+            },
+            { title: 'Result', kind: 'wide', cell: (run) => <Result run={run} /> },
+            { title: 'Started', cell: ({ startedAt }) => <Time at={startedAt} /> },
+            {
+              title: 'Took',
+              kind: 'number',
+              cell: ({ startedAt, endedAt, result }) =>
+                endedAt ? elapsed(Date.parse(endedAt) - Date.parse(startedAt)) : result === 'running' && <Time at={startedAt} isAge />,
+            },
+            { title: 'Process', cell: ({ process }) => <Process process={process} /> },
+            {
+              title: 'Actions',
+              kind: 'actions',
+              cell: ({ dueAt, endedAt }) =>
+                endedAt && (
+                  <Action label="Run again" about={`for ${fullTime(Date.parse(dueAt))}`} dialog={() => <Run name={name} dueAt={dueAt} />} />
+                ),
+            },
+          ]}
+        />
+      </Card>
+    </>
+  );
+}
+
+function Result({ run: { result, attempt, error, retryAt, earlierAttempts } }: { run: JobRun }) {
+  return (
+    <>
+      <Badge tone={tones[result]}>{result}</Badge> {attempt > 1 && <Muted>in attempt {attempt} </Muted>}
+      {retryAt && (
+        <Muted>
+          next attempt <Time at={retryAt} />
+        </Muted>
+      )}
+      {error && <Detail>{error}</Detail>}
+      {earlierAttempts.map(
+        (one) =>
+          one.attempt < attempt && (
+            <Detail key={one.attempt}>
+              Attempt {one.attempt} on {one.process?.host ?? 'an unknown host'}: {one.error ?? one.result}
+            </Detail>
+          ),
+      )}
+    </>
+  );
+}
+
+function State({ job: { isOverdue, isFailing, pause, requests } }: { job: JobInfo }) {
+  return (
+    <>
+      {isOverdue && <Badge tone="critical">overdue</Badge>} {isFailing && <Badge tone="critical">failing</Badge>}{' '}
+      {pause && <Badge tone="warning">paused</Badge>} {requests.length > 0 && <Badge tone="info">run requested</Badge>}
+    </>
+  );
+}
+
+function Pattern({ job: { definition } }: { job: JobInfo }) {
+  if (definition === null) return <Muted>unknown</Muted>;
+  return (
+    <>
+      <code class="pattern">{definition.pattern}</code> <Muted>{definition.timezone}</Muted>
+    </>
+  );
+}
+
+function Next({ job: { pause, nextAt, definition } }: { job: JobInfo }) {
+  if (pause !== null) return <Muted>paused</Muted>;
+  return nextAt === null && definition !== null ? <Muted>never</Muted> : <Time at={nextAt} />;
+}
+
+function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
+  const chosen = rangesInMinutes.find((minutes) => `${minutes}` === useParameter('minutes'));
+  if (jobs.length === 0) return null;
+  const starts = jobs.flatMap(({ runs }) => runs.slice(0, jobs.length === 1 ? 20 : 1).map(({ startedAt }) => Date.parse(startedAt)));
+  // Long enough to show the last run of every job.
+  const minutes = chosen ?? rangesInMinutes.find((one) => one * 60_000 > now() - Math.min(now(), ...starts)) ?? 43_200;
+  const lanes = jobs.map(({ name, runs }) => ({
+    name,
+    href: linkTo('jobs', { name }),
+    spans: runs.toReversed().flatMap(({ earlierAttempts, ...run }) =>
+      [...earlierAttempts.filter(({ attempt }) => attempt < run.attempt), run].map(({ startedAt, endedAt, result }) => ({
+        from: Date.parse(startedAt),
+        to: result === 'running' ? null : Date.parse(endedAt ?? startedAt),
+        tone: tones[result],
+        title: `${result} at ${clockTime(Date.parse(startedAt))}`,
+      })),
+    ),
+  }));
+  const options = rangesInMinutes.map((one) => [`${one}`, `Last ${duration(one * 60_000)}`] as const);
+  return (
+    <Card
+      title="Timeline"
+      note="the store keeps the last 20 runs of a job"
+      tools={
+        <Choice
+          label="Time shown"
+          isInline
+          value={`${minutes}`}
+          options={options}
+          onChange={(value) => replaceParameters({ minutes: value })}
+        />
+      }
+    >
+      <Timeline lanes={lanes} rangeMs={minutes * 60_000} />
+    </Card>
+  );
+}
+
+function Controls({ job: { name, pause, definition } }: { job: JobInfo }) {
+  const ignored = definition === null && (
+    <Notice tone="warning">Only processes of an earlier release have run this job, and they ignore this.</Notice>
+  );
+  const pausing = () => (
+    <Dialog title={`Pause ${name}?`} verb="Pause" done={`${name} is paused.`} run={(reason) => call('jobs.pause', { name, reason })}>
+      <p>No scheduled run starts until the job is resumed. A run in progress goes on.</p>
+      {ignored}
+    </Dialog>
+  );
+  const resuming = () => (
+    <Dialog
+      title={`Resume ${name}?`}
+      verb="Resume"
+      done={`${name} runs on its schedule again.`}
+      run={(reason) => call('jobs.resume', { name, reason })}
+    >
+      <p>
+        {
+          {
+            skip: 'The times of the pause are skipped.',
+            last: 'The last time of the pause runs now.',
+            all: 'All times of the pause run now.',
+          }[definition?.missed ?? 'skip']
+        }
+      </p>
+    </Dialog>
+  );
+  return (
+    <>
+      <Action label="Run now" about={name} dialog={() => <Run name={name} />} />
+      {pause === null ? <Action label="Pause" about={name} dialog={pausing} /> : <Action label="Resume" about={name} dialog={resuming} />}
+    </>
+  );
+}
+
+function Run({ name, dueAt }: { name: string; dueAt?: string }) {
+  return (
+    <Dialog
+      title={`Run ${name} now?`}
+      verb="Run"
+      done={`A run of ${name} was requested.`}
+      journal="recorded"
+      run={(reason) => call('jobs.run', { name, dueAt, reason })}
+    >
+      <p>
+        One process starts it as soon as no other run is in progress.
+        {dueAt && ` It receives ${fullTime(Date.parse(dueAt))} as its time.`}
+      </p>
+    </Dialog>
+  );
+}

@@ -1,0 +1,195 @@
+import type { Contender } from '@conclave/recipes/operations';
+import type { ElectionRow } from '../../src/feeds.ts';
+import type { Term } from '../../src/observations.ts';
+import { call, now, useFeed } from '../connection.ts';
+import { Action, Dialog } from '../dialog.tsx';
+import { clockTime, count, cut, duration } from '../format.ts';
+import { Badge, Card, Empty, Heading, Loaded, Muted, Time } from '../parts.tsx';
+import { linkTo, useParameter } from '../place.ts';
+import { Pager, Search, Table, useWindow } from '../table.tsx';
+import { Timeline } from '../timeline.tsx';
+import { Blocked } from './locks.tsx';
+
+const example = `import { campaign } from '@conclave/recipes';
+const leadership = await campaign(client, 'scheduler', { value: 'web-1' });
+// This process leads until: await leadership.resign();`;
+
+export function Leaders() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const answer = useFeed('leaders', {}, useWindow());
+  return (
+    <>
+      <Heading title="Leaders" badge={answer.value && <Muted>{count(answer.value.total, 'election')}</Muted>}>
+        <Search label="Filter by name or leader" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total === 0 ? (
+            <Empty title="No election has a candidate" code={example}>
+              An election appears here while a process leads or campaigns.
+            </Empty>
+          ) : (
+            <>
+              <Card>
+                <Table
+                  label="Elections"
+                  rows={list.rows}
+                  idOf={({ name }) => name}
+                  columns={[
+                    {
+                      title: 'Election',
+                      kind: 'name',
+                      cell: ({ name, kind, blockedBy }) => (
+                        <>
+                          <a href={linkTo('leaders', { name })}>{name}</a> {blockedBy && <Badge tone="critical">blocked</Badge>}{' '}
+                          {kind === 'unknown' && <Badge>lock or election</Badge>}
+                        </>
+                      ),
+                    },
+                    { title: 'Leader', cell: ({ leader }) => (leader ? nameOf(leader) : <Badge tone="warning">nobody</Badge>) },
+                    { title: 'Leads for', cell: ({ terms }) => terms.at(-1)?.to === null && <Length term={terms.at(-1) as Term} /> },
+                    {
+                      title: 'Changes seen',
+                      kind: 'number',
+                      cell: ({ terms }) => terms.filter(({ token }, at) => at > 0 && token !== terms[at - 1]?.token).length,
+                    },
+                    {
+                      title: 'Next candidates',
+                      cell: ({ candidates, waiting }) =>
+                        waiting === 0 ? (
+                          <Muted>none</Muted>
+                        ) : (
+                          candidates.slice(0, 3).map(nameOf).join(', ') + (waiting > 3 ? ` and ${waiting - 3} more` : '')
+                        ),
+                    },
+                    { title: 'Actions', kind: 'actions', cell: (election) => <Depose election={election} /> },
+                  ]}
+                />
+                <Pager list={list} />
+              </Card>
+              <Terms elections={list.rows} />
+            </>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('leaders', {}, { name });
+  const election = answer.value?.rows[0];
+  return (
+    <>
+      <Heading title={name} path={[['Leaders', linkTo('leaders')]]}>
+        {election && <Depose election={election} />}
+      </Heading>
+      <Loaded answer={answer}>
+        {({ rows }) => (
+          <>
+            {election?.blockedBy && <Blocked by={election.blockedBy} />}
+            <Card title="Leader and candidates">
+              <Table<Contender>
+                label="Leader and candidates"
+                rows={election === undefined ? [] : [...(election.leader ? [election.leader] : []), ...election.candidates]}
+                idOf={({ token }) => token}
+                empty="This election has no candidate now."
+                columns={[
+                  {
+                    title: 'Place',
+                    kind: 'name',
+                    cell: (one) => (one === election?.leader ? <Badge tone="good">leads</Badge> : <Badge>waits</Badge>),
+                  },
+                  { title: 'Value', cell: ({ value }) => value || <Muted>none</Muted> },
+                  { title: 'Token', kind: 'number', cell: ({ token }) => token },
+                  { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
+                ]}
+              />
+              {election && election.waiting > election.candidates.length && (
+                <footer class="muted">and {count(election.waiting - election.candidates.length, 'more candidate')}</footer>
+              )}
+            </Card>
+            <Terms elections={rows} />
+            {election && (
+              <Card title="Leaders seen">
+                <Table
+                  label="Leaders seen"
+                  rows={election.terms.toReversed()}
+                  idOf={({ from, token }) => `${from} ${token}`}
+                  empty="No leader was seen."
+                  columns={[
+                    { title: 'Leader', kind: 'name', cell: ({ value, token }) => value || `token ${token}` },
+                    { title: 'From', cell: ({ from, isStartKnown }) => `${isStartKnown ? '' : 'before '}${clockTime(from)}` },
+                    { title: 'For', cell: (term) => <Length term={term} /> },
+                  ]}
+                />
+              </Card>
+            )}
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function Length({ term: { from, to, isStartKnown } }: { term: Term }) {
+  return (
+    <>
+      {!isStartKnown && <Muted>at least </Muted>}
+      {to === null ? <Time at={from} isAge /> : duration(to - from)}
+    </>
+  );
+}
+
+function Terms({ elections }: { elections: readonly ElectionRow[] }) {
+  if (elections.length === 0) return null;
+  const first = Math.min(now(), ...elections.map(({ terms }) => terms[0]?.from ?? now()));
+  const lanes = elections.map(({ name, terms }) => {
+    const values = [...new Set(terms.map(({ value, token }) => value || token))];
+    return {
+      name,
+      href: linkTo('leaders', { name }),
+      spans: terms.map(({ from, to, value, token }) => ({
+        from,
+        to,
+        tone: `hue-${values.indexOf(value || token) % 4}`,
+        label: value,
+        title: `${value || `token ${token}`} from ${clockTime(from)}${to === null ? '' : ` to ${clockTime(to)}`}`,
+      })),
+    };
+  });
+  return (
+    <Card title="Timeline" note="as far as this dashboard has watched; the store keeps no record of it">
+      <Timeline lanes={lanes} rangeMs={[60_000, 120_000, 300_000, 900_000].find((ms) => ms > now() - first) ?? 3_600_000} />
+    </Card>
+  );
+}
+
+function Depose({ election: { name, leader, candidates } }: { election: ElectionRow }) {
+  if (leader === null) return null;
+  const dialog = () => (
+    <Dialog
+      title={`Depose the leader of ${name}?`}
+      verb="Depose the leader"
+      done={`${nameOf(leader)} was deposed.`}
+      isDangerous
+      journal="recorded"
+      run={(reason) => call('leaders.depose', { name, token: leader.token, reason })}
+    >
+      <p>
+        This ends the leadership of {nameOf(leader)}.{' '}
+        {candidates[0] ? `${nameOf(candidates[0])} leads next.` : 'There is no other candidate.'} The work of the old leader may go on for a
+        moment. This cannot be undone.
+      </p>
+    </Dialog>
+  );
+  return <Action label="Depose" about={`the leader of ${name}`} kind="danger" dialog={dialog} />;
+}
+
+function nameOf({ value, lease }: Contender): string {
+  return cut(value, 80) || `lease ${lease}`;
+}

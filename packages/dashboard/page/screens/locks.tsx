@@ -1,0 +1,197 @@
+import type { Contender } from '@conclave/recipes/operations';
+import type { LockRow } from '../../src/feeds.ts';
+import { call, useFeed, type View } from '../connection.ts';
+import { Action, Dialog } from '../dialog.tsx';
+import { count, processName } from '../format.ts';
+import { Badge, Card, Detail, Empty, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
+import { linkTo, useParameter } from '../place.ts';
+import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+import { WaitGraph } from '../wait-graph.tsx';
+
+const example = `import { lock } from '@conclave/recipes';
+const held = await lock(client, 'accounts/42');
+// Work, then: await held.release();`;
+
+export function Locks() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const answer = useFeed('locks', {}, useWindow());
+  return (
+    <>
+      <Heading title="Locks" badge={answer.value && <Muted>{count(answer.value.total, 'lock')}</Muted>}>
+        <Toggle label="Only with waiters" />
+        <Search label="Filter by name or process" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total === 0 ? (
+            <Empty title="No lock is held" code={example}>
+              A lock appears here while a process holds it or waits for it.
+            </Empty>
+          ) : (
+            <>
+              <Deadlocks deadlocks={list.deadlocks} />
+              <Card>
+                <Table
+                  label="Locks"
+                  rows={list.rows}
+                  idOf={({ name }) => name}
+                  columns={[
+                    {
+                      title: 'Lock',
+                      kind: 'name',
+                      cell: (lock) => (
+                        <>
+                          <a href={linkTo('locks', { name: lock.name })}>{lock.name}</a> <Trouble lock={lock} />
+                        </>
+                      ),
+                    },
+                    { title: 'Holder', cell: ({ holder }) => (holder ? <Process process={holder.process} /> : <Muted>nobody</Muted>) },
+                    { title: 'Asked', cell: ({ holder }) => holder && <Time at={holder.askedAt} /> },
+                    {
+                      title: 'Queue',
+                      cell: ({ waiters: [next], waiting }) =>
+                        next === undefined ? (
+                          <Muted>empty</Muted>
+                        ) : (
+                          <>
+                            {waiting} waiting{' '}
+                            <Muted>
+                              {next.askedAt && (
+                                <>
+                                  for up to <Time at={next.askedAt} isAge />
+                                </>
+                              )}
+                            </Muted>
+                          </>
+                        ),
+                    },
+                    { title: 'Actions', kind: 'actions', cell: (lock) => <Release lock={lock} /> },
+                  ]}
+                />
+                <Pager list={list} />
+              </Card>
+              <Graph list={list} />
+            </>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('locks', {}, { name });
+  const lock = answer.value?.rows[0];
+  return (
+    <>
+      <Heading title={name} path={[['Locks', linkTo('locks')]]} badge={lock && <Trouble lock={lock} />}>
+        {lock && <Release lock={lock} />}
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) => (
+          <>
+            <Deadlocks deadlocks={list.deadlocks.filter((steps) => steps.some((step) => step.lock === name))} />
+            {lock?.blockedBy && <Blocked by={lock.blockedBy} />}
+            <Card title="Holder and queue">
+              <Table<Contender>
+                label="Holder and queue"
+                rows={lock === undefined ? [] : [...(lock.holder ? [lock.holder] : []), ...lock.waiters]}
+                idOf={({ token }) => token}
+                empty="Nobody holds this lock or waits for it now."
+                columns={[
+                  {
+                    title: 'Place',
+                    kind: 'name',
+                    cell: (one, at) =>
+                      one === lock?.holder ? <Badge tone="good">holds</Badge> : <Badge>waits, {lock?.holder ? at : at + 1}.</Badge>,
+                  },
+                  { title: 'Process', cell: ({ process }) => <Process process={process} /> },
+                  { title: 'Asked', cell: ({ askedAt }) => <Time at={askedAt} /> },
+                  { title: 'Token', kind: 'number', cell: ({ token }) => token },
+                  { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
+                ]}
+              />
+              {lock && lock.waiting > lock.waiters.length && (
+                <footer class="muted">and {count(lock.waiting - lock.waiters.length, 'more waiter')}</footer>
+              )}
+            </Card>
+            <Graph list={list} />
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function Trouble({ lock }: { lock: LockRow }) {
+  if (lock.isDeadlocked) return <Badge tone="critical">possible deadlock</Badge>;
+  if (lock.blockedBy !== null) return <Badge tone="critical">blocked</Badge>;
+  return lock.kind === 'unknown' ? <Badge>lock or election</Badge> : null;
+}
+
+export function Blocked({ by }: { by: string }) {
+  return (
+    <Notice tone="critical">
+      Everyone waits for the key <a href={linkTo('keys', { key: by })}>{by}</a>, which lies below this name and is not in its queue. Move or
+      delete that key, or use another name.
+    </Notice>
+  );
+}
+
+function Deadlocks({ deadlocks }: Pick<View<'locks'>, 'deadlocks'>) {
+  return (
+    <>
+      {deadlocks.map((steps) => (
+        <Notice key={steps.map(({ waiter }) => waiter.token).join()} tone="critical">
+          <strong>Possible deadlock.</strong> Unless these requests are independent, releasing one of the locks ends it.
+          <ul>
+            {steps.map(({ lock, waiter, holder }) => (
+              <li key={lock}>
+                {processName(waiter.process)} waits for <a href={linkTo('locks', { name: lock })}>{lock}</a>, held by{' '}
+                {processName(holder.process)}
+              </li>
+            ))}
+          </ul>
+        </Notice>
+      ))}
+    </>
+  );
+}
+
+function Graph({ list: { contended, contendedCount } }: { list: View<'locks'> }) {
+  if (contended.length === 0) return null;
+  return (
+    <Card
+      title="Who waits for whom"
+      note={contendedCount > contended.length && `the ${contended.length} longest of ${contendedCount} queues`}
+    >
+      <WaitGraph locks={contended} />
+    </Card>
+  );
+}
+
+function Release({ lock: { name, holder, waiters } }: { lock: LockRow }) {
+  if (holder === null) return null;
+  const dialog = () => (
+    <Dialog
+      title={`Release ${name}?`}
+      verb="Release the lock"
+      done={`${name} was released.`}
+      isDangerous
+      journal="recorded"
+      run={(reason) => call('locks.release', { name, token: holder.token, reason })}
+    >
+      <p>
+        This takes the lock from {processName(holder.process)}
+        {waiters[0] ? `, and gives it to ${processName(waiters[0].process)}.` : '.'}
+        <Detail>If it has another holder by now, nothing happens.</Detail>
+      </p>
+      <Notice tone="warning">The work of the holder may go on, so two processes could work at once. This cannot be undone.</Notice>
+    </Dialog>
+  );
+  return <Action label="Release" about={name} kind="danger" dialog={dialog} />;
+}

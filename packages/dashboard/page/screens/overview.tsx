@@ -1,0 +1,93 @@
+import type { Diagnosis, Finding } from '@conclave/recipes/operations';
+import { useFeed } from '../connection.ts';
+import { count, sentence } from '../format.ts';
+import { History } from '../history.tsx';
+import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
+import { linkTo } from '../place.ts';
+
+export function Overview() {
+  const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('changes', { limit: 5 })];
+  return (
+    <>
+      <Heading title="Overview" />
+      <Loaded answer={diagnosis}>
+        {(value) => (
+          <>
+            <Verdict diagnosis={value} />
+            <Areas diagnosis={value} />
+            {value.findings.length > 0 && <Findings findings={value.findings} />}
+          </>
+        )}
+      </Loaded>
+      <Card title="Latest changes" tools={<a href={linkTo('changes')}>All changes</a>}>
+        <Loaded answer={changes}>{(list) => <History list={list} />}</Loaded>
+      </Card>
+    </>
+  );
+}
+
+function Verdict({ diagnosis: { findings, checks, isSynced } }: { diagnosis: Diagnosis }) {
+  const critical = findings.filter(({ severity }) => severity === 'critical').length;
+  const skipped = checks.filter(({ state }) => state === 'skipped').length;
+  const isWell = findings.length === 0 && skipped === 0 && isSynced;
+  const parts = [
+    critical > 0 && count(critical, 'critical finding'),
+    findings.length > critical && count(findings.length - critical, 'warning'),
+  ];
+  return (
+    <div class={`verdict ${findings[0]?.severity ?? (isWell ? 'good' : 'plain')}`}>
+      <span class="dot" />
+      <h2>{isWell ? 'All is well' : parts.filter(Boolean).join(' and ') || 'No findings so far'}</h2>
+      <span class="muted">
+        {skipped > 0 ? `${skipped} of ${checks.length} areas could not be checked.` : `${checks.length} areas checked.`}
+      </span>
+    </div>
+  );
+}
+
+function Areas({ diagnosis: { checks, findings } }: { diagnosis: Diagnosis }) {
+  return (
+    <div class="areas">
+      {checks.map(({ area, state, summary }) => {
+        const tone = findings.find((finding) => finding.area === area)?.severity ?? (state === 'passed' ? 'good' : 'plain');
+        return (
+          <a key={area} class="card" href={linkTo(area)}>
+            <strong>
+              {area}
+              <span class={`dot ${tone}`} role="img" aria-label={state} />
+            </strong>
+            <span class="muted">{summary}</span>
+          </a>
+        );
+      })}
+    </div>
+  );
+}
+
+export function Findings({ findings }: { findings: readonly Finding[] }) {
+  return (
+    <Card title="What to do">
+      <ul class="findings">
+        {findings.map((finding) => (
+          <li key={`${finding.code} ${finding.subject} ${finding.title}`}>
+            <h3>
+              <Badge tone={finding.severity}>{finding.severity}</Badge> <a href={linkOf(finding)}>{sentence(finding.title).slice(0, -1)}</a>
+            </h3>
+            {finding.evidence.map((line, at) => (
+              <p key={at} class="muted">
+                {sentence(line)}
+              </p>
+            ))}
+            <p>{sentence(finding.cure)}</p>
+            {finding.command && <Code text={finding.command} label="command" />}
+          </li>
+        ))}
+      </ul>
+    </Card>
+  );
+}
+
+function linkOf({ area, subject }: Finding): string {
+  if (subject === null || area === 'cluster') return linkTo(area);
+  return linkTo(area, area === 'settings' || area === 'flags' ? { q: subject } : { name: subject });
+}

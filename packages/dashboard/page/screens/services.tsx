@@ -1,0 +1,279 @@
+import type { InstanceInfo } from '@conclave/recipes/operations';
+import { useState } from 'preact/hooks';
+import type { ServiceRow, Tally } from '../../src/feeds.ts';
+import { call, useFeed } from '../connection.ts';
+import { Action, Dialog, Field } from '../dialog.tsx';
+import { count, number, processName } from '../format.ts';
+import { Author, Badge, Card, Detail, Empty, Facts, Heading, Loaded, Meter, Muted, Notice, Time, type Tone } from '../parts.tsx';
+import { linkTo, useParameter } from '../place.ts';
+import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+
+const example = `import { discover, register } from '@conclave/recipes';
+await register(client, 'cart', { address: '10.0.0.7:8080' });
+const { address } = (await discover(client, 'cart')).pick();`;
+
+const causes: Readonly<Record<string, string>> = {
+  health: 'failing a health check',
+  operator: 'taken out by an operator',
+  state: 'not up by its own word',
+  weight: 'with weight 0',
+};
+
+export function Services() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const answer = useFeed('services', {}, useWindow());
+  return (
+    <>
+      <Heading title="Services" badge={answer.value && <Muted>{count(answer.value.total, 'service')}</Muted>}>
+        <Toggle label="Only with trouble" />
+        <Search label="Filter by name" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total === 0 ? (
+            <Empty title="No service is registered" code={example}>
+              A service appears here while one of its instances runs.
+            </Empty>
+          ) : (
+            <Card>
+              <Table
+                label="Services"
+                rows={list.rows}
+                idOf={({ name }) => name}
+                columns={[
+                  { title: 'Service', kind: 'name', cell: ({ name }) => <a href={linkTo('services', { name })}>{name}</a> },
+                  { title: 'Get calls', cell: (service) => <Available service={service} /> },
+                  {
+                    title: 'Get none',
+                    cell: (service) => service.causes.map(([cause, many]) => `${number(many)} ${causes[cause] ?? cause}`).join(', '),
+                  },
+                  { title: 'Zones', cell: ({ name, zones }) => <Chips service={name} tally={zones} /> },
+                  { title: 'Versions', cell: ({ name, versions }) => <Chips service={name} tally={versions} /> },
+                ]}
+              />
+              <Pager list={list} />
+            </Card>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('service', { name }, useWindow());
+  return (
+    <>
+      <Heading title={name} path={[['Services', linkTo('services')]]}>
+        <Toggle label="Only without calls" />
+        <Search label="Filter by id, zone, version or tag" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) => (
+          <>
+            {list.summary.available === 0 && <Notice tone="critical">No instance of this service gets calls, so its callers fail.</Notice>}
+            <Card>
+              <Facts
+                facts={{
+                  'Get calls': <Available service={list.summary} />,
+                  Zones: <Chips service={name} tally={list.summary.zones} />,
+                  Versions: <Chips service={name} tally={list.summary.versions} />,
+                }}
+              />
+            </Card>
+            <Card title="Instances">
+              <Table
+                label="Instances"
+                rows={list.rows}
+                idOf={({ id }) => id}
+                empty={list.total === 0 ? 'No instance is registered.' : 'Nothing matches the filter.'}
+                columns={[
+                  {
+                    title: 'Instance',
+                    kind: 'name',
+                    cell: ({ id, address, process }) => (
+                      <>
+                        {id}
+                        <Detail>
+                          {[address !== id && address, process && `${process.host} · pid\u00a0${process.pid}`].filter(Boolean).join(' · ')}
+                        </Detail>
+                      </>
+                    ),
+                  },
+                  { title: 'State', kind: 'wide', cell: (instance) => <State instance={instance} /> },
+                  {
+                    title: 'Zone',
+                    cell: ({ zone }) => zone ?? <Muted>none</Muted>,
+                  },
+                  {
+                    title: 'Version',
+                    cell: ({ version, tags }) => (
+                      <>
+                        {version ?? <Muted>none</Muted>}
+                        {tags.length > 0 && <Detail>{tags.join(', ')}</Detail>}
+                      </>
+                    ),
+                  },
+                  {
+                    title: 'Weight',
+                    kind: 'number',
+                    cell: ({ weight, own, override }) => (
+                      <>
+                        {weight}
+                        {override?.values.weight !== undefined && <Detail>own: {own.weight}</Detail>}
+                      </>
+                    ),
+                  },
+                  {
+                    title: 'Up for',
+                    kind: 'number',
+                    cell: ({ since, process }) => (
+                      <span title={processName(process)}>
+                        <Time at={since} isAge />
+                      </span>
+                    ),
+                  },
+                  { title: 'Actions', kind: 'actions', cell: (instance) => <Controls service={list.summary} instance={instance} /> },
+                ]}
+              />
+              <Pager list={list} />
+            </Card>
+            {list.unusedOverrides.length > 0 && (
+              <Card title="Overrides without an instance" note="they apply when an instance with that id registers">
+                <Table
+                  label="Overrides without an instance"
+                  rows={list.unusedOverrides}
+                  idOf={({ id }) => id}
+                  columns={[
+                    { title: 'Instance', kind: 'name', cell: ({ id }) => id },
+                    { title: 'Values', cell: ({ values }) => <code>{JSON.stringify(values)}</code> },
+                    {
+                      title: 'Actions',
+                      kind: 'actions',
+                      cell: ({ id, revision }) => <Restore service={name} id={id} ifRevision={revision} />,
+                    },
+                  ]}
+                />
+              </Card>
+            )}
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function Available({ service: { available, instances } }: { service: ServiceRow }) {
+  return (
+    <span class="gauge">
+      <Meter
+        total={instances}
+        parts={[
+          ['good', available],
+          [available === 0 ? 'critical' : 'warning', instances - available],
+        ]}
+      />
+      {available === 0 ? <Badge tone="critical">none of {number(instances)}</Badge> : `${number(available)} of ${number(instances)}`}
+    </span>
+  );
+}
+
+function Chips({ service, tally }: { service: string; tally: Tally }) {
+  if (tally.length === 0) return <Muted>none</Muted>;
+  return (
+    <span class="chips">
+      {tally.map(([name, many]) => (
+        <a key={name} class="chip" href={linkTo('services', { name: service, q: name })}>
+          {name} <Muted>×{number(many)}</Muted>
+        </a>
+      ))}
+    </span>
+  );
+}
+
+function State({ instance: { state, whyNoCalls, health, override, hasLease } }: { instance: InstanceInfo }) {
+  const tone: Tone = whyNoCalls === null ? 'good' : whyNoCalls.cause === 'health' && health?.state === 'failing' ? 'critical' : 'warning';
+  const note = override?.notes.state ?? override?.notes.weight;
+  return (
+    <>
+      <Badge tone={tone}>{state}</Badge> <Muted>{health === null ? 'no health check' : `check ${health.state}`}</Muted>
+      {whyNoCalls && <span class="why">Gets no calls: it {whyNoCalls.message}</span>}
+      {health?.reason && whyNoCalls?.cause !== 'health' && <Detail>{health.reason}</Detail>}
+      {note && (
+        <Detail>
+          Overridden by <Author {...note} />
+        </Detail>
+      )}
+      {!hasLease && <Detail>Written by hand: it stays until its key is deleted.</Detail>}
+    </>
+  );
+}
+
+function Controls({ service: { name: service, available }, instance }: { service: ServiceRow; instance: InstanceInfo }) {
+  const { id, override, whyNoCalls } = instance;
+  const seen = { service, id, ifRevision: override?.revision ?? '0' };
+  const draining = () => (
+    <Dialog
+      title={`Drain ${id}?`}
+      verb="Drain"
+      done={`${id} gets no new calls.`}
+      isDangerous={available === 1 && whyNoCalls === null}
+      run={(reason) => call('services.drain', { ...seen, reason })}
+    >
+      <p>Callers start no new calls to this instance until it is restored, also after a restart.</p>
+      {available === 1 && whyNoCalls === null && (
+        <Notice tone="warning">This is the last instance of {service} that gets calls. Its callers will fail.</Notice>
+      )}
+    </Dialog>
+  );
+  return (
+    <>
+      {override !== null && <Restore {...seen} />}
+      {override?.values.state === undefined && <Action label="Drain" about={id} dialog={draining} />}
+      <Action label="Weight" about={`of ${id}`} dialog={() => <Weight seen={seen} instance={instance} />} />
+    </>
+  );
+}
+
+interface Seen {
+  readonly service: string;
+  readonly id: string;
+  readonly ifRevision: string;
+}
+
+function Restore(seen: Seen) {
+  const dialog = () => (
+    <Dialog
+      title={`Restore ${seen.id}?`}
+      verb="Restore"
+      done={`${seen.id} was restored.`}
+      run={(reason) => call('services.restore', { ...seen, reason })}
+    >
+      <p>This removes the override, so that the instance’s own state and weight apply again.</p>
+    </Dialog>
+  );
+  return <Action label="Restore" about={seen.id} dialog={dialog} />;
+}
+
+function Weight({ seen, instance: { id, weight, own } }: { seen: Seen; instance: InstanceInfo }) {
+  const [text, setText] = useState(`${weight}`);
+  const given = text.trim() === '' ? null : Number(text);
+  const isValid = given === null || (Number.isFinite(given) && given >= 0);
+  return (
+    <Dialog
+      title={`Weight of ${id}`}
+      verb="Set the weight"
+      done={`${id} has the weight ${given ?? own.weight}.`}
+      isBlocked={!isValid}
+      run={(reason) => call('services.weight', { ...seen, weight: given, reason })}
+    >
+      <p>An instance with twice the weight gets twice the calls. With 0 it gets none.</p>
+      <Field label="Weight" hint={`leave it empty for its own weight, ${own.weight}`} value={text} onChange={setText} />
+      {!isValid && <Notice tone="critical">The weight must be a number of 0 or more, such as 2 or 0.5.</Notice>}
+    </Dialog>
+  );
+}

@@ -1,0 +1,501 @@
+import type { EffectiveSetting, SettingOrigin, SettingsCheck, SettingsNames, ShownValue, StoredLayer } from '@conclave/recipes/operations';
+import { useEffect, useState } from 'preact/hooks';
+import { call, useFeed, type View } from '../connection.ts';
+import { Action, Choice, Dialog, Field, tellError, useCanWrite } from '../dialog.tsx';
+import { Diff } from '../diff.tsx';
+import { count, cut, number, sentence } from '../format.ts';
+import { History } from '../history.tsx';
+import { Author, Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process } from '../parts.tsx';
+import { linkTo, linkWith, type Parameters, usePlace } from '../place.ts';
+import { Pager, Search, Table, useWindow } from '../table.tsx';
+
+/** Layer whose settings a screen shows, with those below it. */
+type Target = SettingsNames & { readonly layer: StoredLayer };
+
+const example = `import { config } from '@conclave/recipes';
+const schema = z.object({ limit: z.number().default(10) });
+const settings = await config(client, 'cart', { schema, report: true });`;
+
+const layers: readonly StoredLayer[] = ['shared', 'environment', 'service', 'instance'];
+const layerNames: Readonly<Record<SettingOrigin['layer'], string>> = {
+  schema: 'default of the schema',
+  defaults: 'default in the code',
+  file: 'file',
+  shared: 'shared',
+  environment: 'environment',
+  service: 'service',
+  instance: 'instance',
+  'secret-file': 'secret file',
+  env: 'variable',
+};
+
+export function Settings() {
+  const { parameters } = usePlace();
+  const target = targetIn(parameters);
+  if (target === undefined) return <All />;
+  return parameters['path'] === undefined ? <Layer target={target} /> : <Why target={target} path={parameters['path']} />;
+}
+
+function targetIn({ layer, environment = 'default', service, instance }: Parameters): Target | undefined {
+  if (service !== undefined) return { layer: instance === undefined ? 'service' : 'instance', environment, service, instance };
+  return layer === 'shared' ? { layer } : layer === 'environment' ? { layer, environment } : undefined;
+}
+
+function titleOf({ layer, environment, service, instance }: Target): string {
+  if (layer === 'shared') return 'All services';
+  return layer === 'environment'
+    ? `All services in ${environment}`
+    : `${service}${layer === 'instance' ? `, instance ${instance},` : ''} in ${environment}`;
+}
+
+function All() {
+  const answer = useFeed('configured', {}, useWindow());
+  return (
+    <>
+      <Heading title="Settings" badge={answer.value && <Muted>{count(answer.value.total, 'service')}</Muted>}>
+        <Search label="Filter by service" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total + list.sharedSettings + list.environments.length === 0 ? (
+            <Empty title="No service has settings" code={example}>
+              A service appears here once it reports its schema, or has a setting in the store.
+            </Empty>
+          ) : (
+            <>
+              <Card>
+                <Table
+                  label="Services with settings"
+                  rows={list.rows}
+                  idOf={({ environment, service }) => JSON.stringify([environment, service])}
+                  empty={list.total === 0 ? 'No service has settings of its own.' : 'Nothing matches the filter.'}
+                  columns={[
+                    {
+                      title: 'Service',
+                      kind: 'name',
+                      cell: ({ service, environment }) => <a href={linkTo('settings', { environment, service })}>{service}</a>,
+                    },
+                    { title: 'Environment', cell: ({ environment }) => environment },
+                    { title: 'Own settings', kind: 'number', cell: ({ settings }) => number(settings) },
+                    {
+                      title: 'Processes',
+                      cell: ({ processes, refusing }) =>
+                        refusing > 0 ? (
+                          <Badge tone="critical">
+                            {refusing} of {processes} refuse a setting
+                          </Badge>
+                        ) : processes > 0 ? (
+                          `${number(processes)} reporting`
+                        ) : (
+                          <Muted>none reporting</Muted>
+                        ),
+                    },
+                    { title: 'Changes', cell: ({ hasSchema }) => (hasSchema ? 'checked by its schema' : <Muted>not checked</Muted>) },
+                  ]}
+                />
+                <Pager list={list} />
+              </Card>
+              <Card title="Layers below the services" note="a service overrides its environment, which overrides the shared layer">
+                <Table
+                  label="Layers below the services"
+                  rows={[{ environment: undefined, settings: list.sharedSettings }, ...list.environments]}
+                  idOf={({ environment }) => environment ?? ''}
+                  columns={[
+                    {
+                      title: 'Layer',
+                      kind: 'name',
+                      cell: ({ environment }) => {
+                        const layer = environment === undefined ? 'shared' : 'environment';
+                        return <a href={linkTo('settings', { layer, environment })}>{titleOf({ layer, environment })}</a>;
+                      },
+                    },
+                    { title: 'Settings', kind: 'number', cell: ({ settings }) => number(settings) },
+                  ]}
+                />
+              </Card>
+            </>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function Layer({ target }: { target: Target }) {
+  const [answer, history] = [useFeed('settings', target, useWindow()), useFeed('settingHistory', target)];
+  const revision = answer.value?.revision;
+  return (
+    <>
+      <Heading title={titleOf(target)} path={[['Settings', linkTo('settings')]]}>
+        {target.service !== undefined && <Instances target={target} />}
+        <Search label="Filter by name" />
+        {revision && <Action label="Add a setting" kind="primary" dialog={() => <Edit target={target} ifRevision={revision} />} />}
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) => (
+          <>
+            {list.issues.map(({ path, reason }) => (
+              <Notice key={path + reason} tone="critical">
+                <code>{path}</code> {sentence(reason)}
+              </Notice>
+            ))}
+            <Card>
+              <Table
+                label="Settings"
+                rows={list.rows}
+                idOf={({ path }) => path}
+                empty={list.total === 0 ? 'No layer sets anything.' : 'Nothing matches the filter.'}
+                columns={[
+                  {
+                    title: 'Setting',
+                    kind: 'name',
+                    cell: ({ path }) => <a href={linkWith({ path, q: undefined, from: undefined })}>{path}</a>,
+                  },
+                  { title: 'Value', cell: (setting) => <Value shown={setting} /> },
+                  {
+                    title: 'From',
+                    cell: ({ origins: [winner, ...others] }) =>
+                      winner && (
+                        <>
+                          <Origin origin={winner} />{' '}
+                          {others.length > 0 && <Muted>over {others.map(({ layer }) => layerNames[layer]).join(', ')}</Muted>}
+                        </>
+                      ),
+                  },
+                  { title: 'Set by', cell: ({ origins: [winner] }) => winner?.revision && <Author {...winner} /> },
+                  {
+                    title: 'Actions',
+                    kind: 'actions',
+                    cell: (setting) => (
+                      <Action
+                        label="Edit"
+                        about={setting.path}
+                        dialog={() => <Edit target={target} setting={setting} ifRevision={list.revision} />}
+                      />
+                    ),
+                  },
+                ]}
+              />
+              <Pager list={list} />
+            </Card>
+          </>
+        )}
+      </Loaded>
+      <Progress target={target} />
+      <Card title="History">
+        <Loaded answer={history}>{(list) => <History list={list} />}</Loaded>
+      </Card>
+    </>
+  );
+}
+
+function Instances({ target: { service, environment, instance = '' } }: { target: Target }) {
+  const known = useFeed('configured', {}, { name: service }).value?.rows.find((one) => one.environment === environment)?.instances ?? [];
+  if (known.length === 0) return null;
+  const options = [['', 'All instances'] as const, ...known.slice(0, 500).map((one) => [one, one] as const)];
+  return (
+    <Choice
+      label="Instance"
+      isInline
+      value={instance}
+      options={options}
+      onChange={(value) => location.assign(linkWith({ instance: value }))}
+    />
+  );
+}
+
+function Why({ target, path }: { target: Target; path: string }) {
+  const answer = useFeed('why', { target, path });
+  const why = answer.value;
+  return (
+    <>
+      <Heading
+        title={path}
+        path={[
+          ['Settings', linkTo('settings')],
+          [titleOf(target), linkWith({ path: undefined })],
+        ]}
+      >
+        {why && (
+          <Action
+            label="Edit"
+            about={path}
+            kind="primary"
+            dialog={() => <Edit target={target} setting={why} ifRevision={why.revision} />}
+          />
+        )}
+      </Heading>
+      <Loaded answer={answer}>
+        {({ origins, exceptions, revision, hidden }) => (
+          <>
+            <Card title="Why it has this value" note="the highest layer that sets it wins">
+              <Table
+                label="Layers"
+                rows={origins}
+                idOf={({ layer, key }) => `${layer} ${key}`}
+                empty="No layer sets this path."
+                columns={[
+                  {
+                    title: 'Layer',
+                    kind: 'name',
+                    cell: (origin, at) => (
+                      <>
+                        <Origin origin={origin} /> {at === 0 ? <Badge tone="good">wins</Badge> : <Muted>overridden</Muted>}
+                        {origin.revision === null && origin.key && <Detail>{origin.key}</Detail>}
+                      </>
+                    ),
+                  },
+                  { title: 'Value', cell: (origin) => <Value shown={origin} charactersMax={2_000} /> },
+                  { title: 'Set by', cell: (origin) => (origin.revision ? <Author {...origin} /> : <Muted>the process</Muted>) },
+                  {
+                    title: 'Actions',
+                    kind: 'actions',
+                    cell: (origin, at) => {
+                      const layer = layers.find((one) => one === origin.layer);
+                      const dialog = () => (
+                        <Unset
+                          target={{ ...target, layer: layer as StoredLayer }}
+                          path={path}
+                          ifRevision={revision}
+                          origin={origin}
+                          next={origins[at + 1]}
+                        />
+                      );
+                      return layer && <Action label="Remove" about={`from the layer ${layer}`} kind="danger" dialog={dialog} />;
+                    },
+                  },
+                ]}
+              />
+            </Card>
+            {hidden === 'secret' && <Reveal key={origins[0]?.revision} target={target} path={path} />}
+            {exceptions.length > 0 && (
+              <Card title="Processes with another value">
+                <Table
+                  label="Processes with another value"
+                  rows={exceptions}
+                  idOf={({ process, instance }) => JSON.stringify([process, instance])}
+                  columns={[
+                    { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
+                    { title: 'Instance', cell: ({ instance }) => instance },
+                    { title: 'Value', cell: ({ origin }) => (origin ? <Value shown={origin} /> : <Muted>not set</Muted>) },
+                    {
+                      title: 'From',
+                      cell: ({ origin }) =>
+                        origin && (
+                          <>
+                            <Origin origin={origin} /> <Muted>{origin.revision === null && origin.key}</Muted>
+                          </>
+                        ),
+                    },
+                  ]}
+                />
+              </Card>
+            )}
+          </>
+        )}
+      </Loaded>
+      <Progress target={target} />
+    </>
+  );
+}
+
+function Reveal({ target, path }: { target: Target; path: string }) {
+  const [secret, setSecret] = useState<ShownValue>();
+  if (!useCanWrite()) return null;
+  const toggle = () => (secret ? setSecret(undefined) : call('settings.reveal', { target, path }).then(setSecret, tellError));
+  return (
+    <Card
+      title="Secret"
+      tools={
+        <button type="button" onClick={() => void toggle()}>
+          {secret ? 'Hide the value' : 'Show the value'}
+        </button>
+      }
+    >
+      {secret && (
+        <div class="body">
+          {secret.hidden === null ? <Code text={textOf(secret.value)} label="secret" /> : 'Only the process knows this value.'}
+        </div>
+      )}
+    </Card>
+  );
+}
+
+function Origin({ origin: { layer, revision, refusedBy } }: { origin: SettingOrigin }) {
+  return (
+    <>
+      <Badge tone={revision === null ? 'plain' : 'info'}>{layerNames[layer]}</Badge>{' '}
+      {refusedBy > 0 && <Badge tone="critical">refused by {refusedBy}</Badge>}
+    </>
+  );
+}
+
+function Value({ shown: { value, hidden }, charactersMax = 120 }: { shown: ShownValue; charactersMax?: number }) {
+  if (hidden !== null) return <Muted>{hidden === 'secret' ? '•••••• secret' : 'not reported'}</Muted>;
+  return <code>{cut(JSON.stringify(value), charactersMax)}</code>;
+}
+
+function Progress({ target }: { target: Target }) {
+  const answer = useFeed('progress', target, { offset: useWindow('process').offset });
+  const gauge = ({ total, accepted, refused, lagging }: View<'progress'>) => (
+    <span class="gauge">
+      <Meter
+        total={total}
+        parts={[
+          ['good', accepted],
+          ['critical', refused],
+          ['warning', lagging],
+        ]}
+      />
+      {number(accepted)} of {count(total, 'process', 'processes')} accepted{refused > 0 && `, ${refused} refused`}
+      {lagging > 0 && `, ${lagging} behind`}
+    </span>
+  );
+  return (
+    <Card title="Progress through the fleet" tools={answer.value?.total ? gauge(answer.value) : undefined}>
+      <Loaded answer={answer}>
+        {(list) => (
+          <>
+            <Table
+              label="Processes"
+              rows={list.rows}
+              idOf={({ environment, service, id }) => JSON.stringify([environment, service, id])}
+              empty="No process reports. With report: true in its call of config, a process says here whether it has accepted a change."
+              columns={[
+                { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
+                {
+                  title: 'Reads',
+                  cell: ({ service, environment, instance }) =>
+                    `${service}${instance === null ? '' : `, instance ${instance},`} in ${environment}`,
+                },
+                {
+                  title: 'State',
+                  kind: 'wide',
+                  cell: ({ state, issues }) => (
+                    <>
+                      <Badge tone={state === 'accepted' ? 'good' : state === 'refused' ? 'critical' : 'warning'}>
+                        {state === 'lagging' ? 'behind' : state}
+                      </Badge>
+                      {issues.map(({ path, reason }) => (
+                        <Detail key={path + reason}>{path ? `${path}: ${reason}` : reason}</Detail>
+                      ))}
+                    </>
+                  ),
+                },
+              ]}
+            />
+            <Pager list={list} pager="process" />
+          </>
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+function textOf(value: unknown): string {
+  return typeof value === 'string' ? value : JSON.stringify(value);
+}
+
+function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?: EffectiveSetting; ifRevision: string }) {
+  const [winner] = setting?.origins ?? [];
+  const old = setting === undefined || setting.hidden !== null || winner === undefined ? null : textOf(setting.value);
+  const [path, setPath] = useState(setting?.path ?? '');
+  const [text, setText] = useState(old ?? '');
+  const [layer, setLayer] = useState(shown.layer);
+  const [secret, setSecret] = useState(false);
+  const target = { ...shown, layer };
+  const isChanged = path !== '' && (old === null ? text !== '' : text !== old || layer !== winner?.layer);
+  const check = useCheck(isChanged ? { target, path, text } : undefined);
+  const order = Object.keys(layerNames);
+  const choices = layers.slice(0, layers.indexOf(shown.layer) + 1).map((one) => [one, titleOf({ ...shown, layer: one })] as const);
+  return (
+    <Dialog
+      title={setting ? `Edit ${setting.path}` : 'Add a setting'}
+      verb="Save"
+      done={`${path} was saved.`}
+      isBlocked={path === '' || (old !== null && !isChanged) || check?.isValid === false}
+      run={(reason) => call('settings.set', { target, path, text, secret, ifRevision, reason })}
+    >
+      {!setting && <Field label="Name" hint="with dots, such as db.poolSize" value={path} onChange={setPath} isRequired />}
+      <Field label="Value" {...(text.length > 60 || /\n/.test(old ?? '') ? { lines: 5 } : {})} value={text} onChange={setText} />
+      {choices.length > 1 && (
+        <Choice label="Applies to" value={layer} options={choices.toReversed()} onChange={(one) => setLayer(one as StoredLayer)} />
+      )}
+      {!setting && (
+        <label class="toggle">
+          <input type="checkbox" checked={secret} onChange={() => setSecret(!secret)} />
+          Secret: hide the value here and keep it out of the journal
+        </label>
+      )}
+      {isChanged && old !== text && !secret && !setting?.hidden && <Diff old={old} value={text} />}
+      {winner && order.indexOf(winner.layer) > order.indexOf(layer) && (
+        <Notice tone="warning">
+          The layer “{layerNames[winner.layer]}” still wins here, so this value applies only where that layer is not set.
+        </Notice>
+      )}
+      <div role="status">{check && <Check check={check} />}</div>
+    </Dialog>
+  );
+}
+
+type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'issues'>;
+
+/** Checks a change after a pause in typing. Returns undefined until there is an answer for the current text. */
+function useCheck(change: { target: Target; path: string; text?: string } | undefined): Verdict | undefined {
+  const id = JSON.stringify(change);
+  const [answer, setAnswer] = useState<{ id: string; verdict: Verdict }>();
+  useEffect(() => {
+    if (change === undefined) return;
+    let isCurrent = true;
+    const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [] });
+    const timer = setTimeout(async () => {
+      const verdict = await call('settings.check', change).catch(failed);
+      if (isCurrent) setAnswer({ id, verdict });
+    }, 200);
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [id]);
+  return answer?.id === id ? answer?.verdict : undefined;
+}
+
+function Check({ check: { isValid, isChecked, whyUnchecked, issues } }: { check: Verdict }) {
+  if (isValid)
+    return isChecked ? (
+      <Notice tone="good">The schemas of the services accept this.</Notice>
+    ) : (
+      <Notice tone="warning">Not checked: {sentence(whyUnchecked ?? '')}</Notice>
+    );
+  return (
+    <Notice tone="critical">
+      <strong>This would be refused.</strong>
+      {[...new Set(issues.map(({ path, reason }) => (path ? `${path}: ${reason}` : reason)))].map((line) => (
+        <p key={line}>{line}</p>
+      ))}
+    </Notice>
+  );
+}
+
+function Unset(props: { target: Target; path: string; ifRevision: string; origin: SettingOrigin; next: SettingOrigin | undefined }) {
+  const { target, path, ifRevision, origin, next } = props;
+  const check = useCheck({ target, path });
+  const shown = (one: SettingOrigin | undefined): string | null =>
+    one === undefined ? null : one.hidden === null ? textOf(one.value) : `(${one.hidden}, from ${layerNames[one.layer]})`;
+  return (
+    <Dialog
+      title={`Remove ${path}?`}
+      verb="Remove"
+      done={`${path} was removed.`}
+      isDangerous
+      isBlocked={check?.isValid === false}
+      run={(reason) => call('settings.unset', { target, path, ifRevision, reason })}
+    >
+      <p>
+        This removes it from “{titleOf(target)}”. {next ? `The next layer is “${layerNames[next.layer]}”.` : 'No lower layer sets it.'}
+      </p>
+      <Diff old={shown(origin)} value={shown(next)} />
+      <div role="status">{check && <Check check={check} />}</div>
+    </Dialog>
+  );
+}

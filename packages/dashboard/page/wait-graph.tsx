@@ -1,0 +1,121 @@
+import type { Contender } from '@conclave/recipes/operations';
+import { graphlib, layout } from '@dagrejs/dagre';
+import { useMemo } from 'preact/hooks';
+import type { LockRow } from '../src/feeds.ts';
+import { cut } from './format.ts';
+import { Scrolling } from './parts.tsx';
+import { linkTo } from './place.ts';
+
+interface Box {
+  readonly id: string;
+  readonly title: string;
+  readonly detail?: string;
+  /** Set for a lock. */
+  readonly href?: string;
+  readonly isDeadlocked?: boolean;
+}
+
+interface Arrow {
+  readonly from: string;
+  readonly to: string;
+  readonly label: 'waits for' | 'held by';
+  readonly isDeadlocked: boolean;
+}
+
+interface Point {
+  readonly x: number;
+  readonly y: number;
+}
+
+const waitersMax = 4;
+const [boxWidth, boxHeight] = [184, 42];
+
+/** Draws an arrow from each waiting process to its lock, and from the lock to its holder. A circle is a possible deadlock. */
+export function WaitGraph({ locks }: { locks: readonly LockRow[] }) {
+  const graph = graphOf(locks);
+  const { boxes, arrows, width, height } = useMemo(() => arranged(graph), [JSON.stringify(graph)]);
+  return (
+    <Scrolling label="Graph of processes and the locks that they wait for">
+      <svg class="graph" width={width} height={height}>
+        <title>Who waits for whom</title>
+        <marker id="head" viewBox="0 0 8 8" refX="8" refY="4" markerWidth="6" markerHeight="6" orient="auto">
+          <path d="M0 0l8 4-8 4z" />
+        </marker>
+        {arrows.map(({ from, to, label, isDeadlocked, points, x, y }) => (
+          <g key={`${from} ${to}`} class={isDeadlocked ? 'arrow deadlocked' : 'arrow'}>
+            <path d={pathOf(points)} marker-end="url(#head)" />
+            <text x={x} y={y + 4}>
+              {label}
+            </text>
+          </g>
+        ))}
+        {boxes.map(({ id, title, detail, href, isDeadlocked, x, y }) => {
+          const shape = (
+            <g key={id} class={`box ${href ? 'lock' : ''} ${isDeadlocked ? 'deadlocked' : ''}`} transform={`translate(${x} ${y})`}>
+              <title>{`${title} ${detail ?? ''}`}</title>
+              <rect x={-boxWidth / 2} y={-boxHeight / 2} width={boxWidth} height={boxHeight} rx={href ? boxHeight / 2 : 6} />
+              <text y={detail ? -3 : 4}>{cut(title, 24)}</text>
+              <text y={12} class="muted">
+                {detail}
+              </text>
+            </g>
+          );
+          return href ? (
+            <a key={id} href={href}>
+              {shape}
+            </a>
+          ) : (
+            shape
+          );
+        })}
+      </svg>
+    </Scrolling>
+  );
+}
+
+function graphOf(locks: readonly LockRow[]): { boxes: Box[]; arrows: Arrow[] } {
+  const [boxes, arrows] = [new Map<string, Box>(), new Map<string, Arrow>()];
+  const add = (box: Box): string => {
+    boxes.set(box.id, box);
+    return box.id;
+  };
+  const processOf = ({ process, lease }: Contender): string =>
+    add(
+      process === null
+        ? { id: `lease ${lease}`, title: 'unknown process', detail: `lease ${lease}` }
+        : { id: JSON.stringify(process), title: process.application, detail: `${cut(process.host, 16)} · pid ${process.pid}` },
+    );
+  for (const { name, holder, waiters, waiting, blockedBy, isDeadlocked } of locks.toSorted((one, other) =>
+    one.name < other.name ? -1 : 1,
+  )) {
+    const lock = add({ id: `lock ${name}`, title: name, href: linkTo('locks', { name }), isDeadlocked });
+    const join = (from: string, to: string, label: Arrow['label']) => arrows.set(`${from} ${to}`, { from, to, label, isDeadlocked });
+    for (const waiter of waiters.slice(0, waitersMax)) join(processOf(waiter), lock, 'waits for');
+    if (waiting > waitersMax) join(add({ id: `more ${name}`, title: `${waiting - waitersMax} more` }), lock, 'waits for');
+    if (holder !== null) join(lock, processOf(holder), 'held by');
+    else join(lock, add({ id: `key ${blockedBy}`, title: `${blockedBy}`, detail: 'key that blocks' }), 'waits for');
+  }
+  return { boxes: [...boxes.values()], arrows: [...arrows.values()] };
+}
+
+function arranged({ boxes, arrows }: ReturnType<typeof graphOf>) {
+  const graph = new graphlib.Graph();
+  graph.setGraph({ rankdir: 'LR', nodesep: 14, ranksep: 48, marginx: 16, marginy: 16 });
+  // The ids are numbers here, because the library keeps them as names of properties.
+  const numbers = new Map(boxes.map(({ id }, at) => [id, `${at}`]));
+  const numberOf = (id: string): string => numbers.get(id) as string;
+  for (const { id } of boxes) graph.setNode(numberOf(id), { width: boxWidth, height: boxHeight });
+  for (const { from, to } of arrows) graph.setEdge(numberOf(from), numberOf(to), { width: 52, height: 12, labelpos: 'c' });
+  layout(graph);
+  const { width, height } = graph.graph() as { width: number; height: number };
+  return {
+    width,
+    height,
+    boxes: boxes.map((box) => ({ ...(graph.node(numberOf(box.id)) as Point), ...box })),
+    arrows: arrows.map((arrow) => ({ ...(graph.edge(numberOf(arrow.from), numberOf(arrow.to)) as Point & { points: Point[] }), ...arrow })),
+  };
+}
+
+function pathOf(points: readonly Point[]): string {
+  return points.map(({ x, y }, at) => `${at === 0 ? 'M' : 'L'}${x} ${y}`).join('');
+}
