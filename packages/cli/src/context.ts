@@ -14,6 +14,8 @@ import type { Terminal } from './output/terminal.ts';
 export interface List<T> {
   read(): Promise<T>;
   watch(): Feed<T>;
+  /** Narrows each result to the entries that the user has named. */
+  select?(result: T): T;
   view(result: T): View;
 }
 
@@ -77,7 +79,8 @@ export class Context {
   /** Shows a list once, or with `--watch` until Ctrl-C. Returns the last result. */
   async list<T extends Partial<Listing>>(list: List<T>): Promise<T | undefined> {
     if (this.options.watch === true) return await follow(list, this);
-    const result = await list.read();
+    const whole = await list.read();
+    const result = list.select?.(whole) ?? whole;
     this.show(result, this.options.json !== true && list.view(result));
     return result;
   }

@@ -107,6 +107,7 @@ const wording: readonly (readonly [RegExp, string])[] = [
   [/the option force/g, '--force'],
   [/the option layout/, '--go'],
   [/name the environment/, 'name it with --env'],
+  [/^there is no schedule (".*?"); /, 'there is no job $1: '],
   [/the target \{"subject":(".*?")\}/, '$1'],
   [/the target \{"layer":"environment","environment":"(.*?)"\}/, '"environment/$1"'],
   [/the target \{"environment":(".*?"),"service":(".*?"),"instance":(".*?")\}/, '$2 --env $1 --instance $3'],
@@ -149,6 +150,10 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   if (code === 'user-empty' || code === 'unauthenticated')
     return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
   if (code === 'permission-denied') return new Failure('denied', message);
+  if (code === 'future-revision') return new Failure('not-found', 'the store has not reached this revision yet');
+  if (code === 'compacted' && /mvcc: /.test(message)) return new Failure('not-found', 'the history of this revision is compacted');
+  if (code === 'request-too-large' || /message larger than max/.test(message))
+    return new Failure('usage', 'the request is too large: a store takes 1.5 MiB, unless its --max-request-bytes is raised');
   if (code === 'no-space') return new Failure('failed', `the store is full: ${message}`, '"conclave doctor" shows the cure.');
   if (code === 'conflict' || code.endsWith('-exists')) return new Failure('conflict', message);
   // The recipes report unknown names as invalid arguments.

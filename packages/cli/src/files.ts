@@ -1,5 +1,5 @@
-import { randomUUID } from 'node:crypto';
-import { open, readFile, realpath, rename, rm, stat, writeFile } from 'node:fs/promises';
+import { rmSync } from 'node:fs';
+import { open, readFile, realpath, rename, stat, writeFile } from 'node:fs/promises';
 import { Failure, fileProblemOf } from './failure.ts';
 
 /** Returns the content of a file, or of the standard input for `-`. */
@@ -41,10 +41,13 @@ export async function writeWhole(
 ): Promise<void> {
   const existing = await stat(path).catch(() => undefined);
   let partial: string | undefined;
+  // A second Ctrl-C ends the process at once.
+  const removePartial = (): void => void (partial !== undefined && rmSync(partial, { force: true }));
+  process.once('exit', removePartial);
   try {
     if (existing?.isFile() === false) return await writeFile(path, content);
     const target = existing === undefined ? path : await realpath(path);
-    const name = `${target}.${randomUUID().slice(0, 8)}.part`;
+    const name = `${target}.${crypto.randomUUID().slice(0, 8)}.part`;
     const file = await open(name, 'wx', 0o600);
     partial = name;
     try {
@@ -56,7 +59,9 @@ export async function writeWhole(
     await check?.(partial);
     await rename(partial, target);
   } catch (error) {
-    if (partial !== undefined) await rm(partial, { force: true });
+    removePartial();
     throw 'syscall' in Object(error) ? new Failure('failed', `cannot write ${path}: ${fileProblemOf(error)}`) : error;
+  } finally {
+    process.off('exit', removePartial);
   }
 }

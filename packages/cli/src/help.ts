@@ -32,6 +32,13 @@ export function helpOf(command: Command, path: readonly string[]): View {
   ];
 }
 
+/** Returns the help for a line that has only verbs and `--help`. Loading the parser for that would take a third of the time. */
+export function plainHelp(words: readonly string[]): View {
+  const path = words.slice(0, -1);
+  const command = path.reduce<Command | undefined>((parent, word) => parent?.verbs?.find(({ name }) => name === word), conclave);
+  return command !== undefined && /^(--help|-h)$/.test(words.at(-1) ?? '') ? helpOf(command, ['conclave', ...path]) : undefined;
+}
+
 export function usageOf(command: Command, path: readonly string[]): string {
   return [...path, ...Object.keys(command.arguments ?? {})].join(' ');
 }

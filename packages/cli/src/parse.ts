@@ -3,7 +3,7 @@ import { Argument, CommanderError, Option, Command as Parser } from 'commander';
 import { type Command, type CommonInput, commonOptions, type Parameter, parametersOf } from './command.ts';
 import { conclave } from './command-tree.ts';
 import { exitCodes, Failure, nearest } from './failure.ts';
-import { helpOf } from './help.ts';
+import { helpOf, usageOf } from './help.ts';
 import type { Terminal } from './output/terminal.ts';
 
 export interface Request {
@@ -11,6 +11,8 @@ export interface Request {
   /** Arguments and own options of the command. */
   readonly input: Readonly<Record<string, unknown>>;
   readonly common: CommonInput;
+  /** Message for the case that the first argument names nothing, and was probably meant as a verb. */
+  readonly doubt: string | undefined;
 }
 
 /** Returns the command to run, or an exit code if the line asked for the help or the version, which are then printed. */
@@ -22,7 +24,8 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
 
   function build(command: Command, path: readonly string[]): Parser {
     const parser = new Parser(command.name).enablePositionalOptions().allowExcessArguments().helpCommand(false);
-    const misuse = (message: string): Failure => new Failure('usage', message, `See "${path.join(' ')} --help".`);
+    const misuse = (message: string): Failure =>
+      new Failure('usage', message, `${command.arguments ? `Usage: ${usageOf(command, path)}. ` : ''}See "${path.join(' ')} --help".`);
     const printHelp = (): void => terminal.print(helpOf(command, path));
     parser.configureOutput({ writeOut: printHelp, outputError() {} }).configureHelp({ formatHelp: () => '' });
     parser.exitOverride((error) => {
@@ -33,16 +36,19 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
       const option = new Option(syntax);
       parser.addOption(isRepeatable === true ? option.argParser((text, earlier: string[] = []) => [...earlier, text]) : option);
     }
+    // A script may pass --yes to every change, also to those that never ask.
+    if (command.options?.['--dry-run'] !== undefined && command.options['-y, --yes'] === undefined) parser.option('-y, --yes');
     // Only the named verbs are built, which keeps the start short.
     for (const verb of command.verbs ?? []) if (beforeDashes.includes(verb.name)) parser.addCommand(build(verb, [...path, verb.name]));
     // Lets a mistyped verb be reported before the options that belong to it.
     if (command.run === undefined) parser.allowUnknownOption(words.some((word) => !word.startsWith('-')));
     return parser.action(() => {
-      assertNoExcess(command, parser, misuse);
+      const doubt = doubtOf(command, parser.args[0], path);
+      assertNoExcess(command, parser, (message) => misuse(doubt ?? message));
       // Without the dashes, options of the program would be taken for ours.
       if (command.runsProgram === true && (!words.includes('--') || words.length - words.indexOf('--') !== parser.args.length))
         throw misuse(`the program must follow the name and two dashes: ${path.join(' ')} NAME -- PROGRAM`);
-      if (command.run !== undefined) result = requestOf(command, parser, misuse);
+      if (command.run !== undefined) result = { ...requestOf(command, parser, (message) => misuse(doubt ?? message)), doubt };
       else {
         printHelp();
         result = path.length === 1 ? 0 : exitCodes.usage.code;
@@ -65,19 +71,26 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
 
 type Misuse = (message: string) => Failure;
 
+/** Returns a message if the first argument resembles a verb of the command, or one that other programs have. */
+function doubtOf({ verbs = [], run }: Command, first: string | undefined, path: readonly string[]): string | undefined {
+  if (first === undefined || verbs.length === 0) return undefined;
+  const names = verbs.map(({ name }) => name);
+  const meant = nearest(first, names) ?? (/^(rm|del|delete)$/.test(first) ? names.find((name) => name === 'remove') : undefined);
+  if (meant !== undefined) return meant === first ? undefined : `unknown command "${first}": did you mean "${meant}"?`;
+  const isListing = run !== undefined && /^(ls|list|show|get|status)$/.test(first);
+  return isListing ? `unknown command "${first}": "${path.join(' ')}" shows them without it` : undefined;
+}
+
 function assertNoExcess({ verbs = [], run }: Command, { args, registeredArguments }: Parser, misuse: Misuse): void {
   if (args.length <= registeredArguments.length || registeredArguments.at(-1)?.variadic === true) return;
   const [first = ''] = args;
   if (run === undefined && first.startsWith('-')) throw misuse(`unknown option '${first}': options of a command follow its name`);
-  const names = verbs.map(({ name }) => name);
-  const meant = nearest(first, names);
-  if (meant !== undefined && meant !== first) throw misuse(`unknown command "${first}": did you mean "${meant}"?`);
-  if (registeredArguments.length === 0 && verbs.length > 0) throw misuse(`unknown command "${first}"`);
+  if (verbs.length > 0) throw misuse(`unknown command "${first}"${registeredArguments.length === 0 ? '' : ', or too many arguments'}`);
   // Does not quote the arguments, which may be secrets.
   throw misuse(`too many arguments: expected ${registeredArguments.length}, but got ${args.length}. Quote a value that has spaces`);
 }
 
-function requestOf(command: Command, parser: Parser, misuse: Misuse): Request {
+function requestOf(command: Command, parser: Parser, misuse: Misuse): Omit<Request, 'doubt'> {
   const commonNames = Object.keys(commonOptions).map((syntax) => new Option(syntax).attributeName());
   const common: Record<string, unknown> = {};
   // An option after the verb wins over the same one before it.

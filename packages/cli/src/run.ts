@@ -1,10 +1,10 @@
 import { constants } from 'node:os';
 import { Context } from './context.ts';
-import { exitCodes, failureOf, withoutPasswords } from './failure.ts';
+import { exitCodes, Failure, failureOf, withoutPasswords } from './failure.ts';
+import { plainHelp } from './help.ts';
 import { line } from './output/layout.ts';
 import { type Host, Terminal } from './output/terminal.ts';
 import { tinted } from './output/text.ts';
-import { parse } from './parse.ts';
 
 const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
@@ -13,16 +13,24 @@ export async function run(words: readonly string[], host: Host): Promise<number>
   const interruption = new AbortController();
   const terminal = new Terminal(host, () => interruption.abort('output'));
   const report = (error: unknown): number => {
-    const { message, hints, kind } = failureOf(error, cli?.address);
+    const failure = failureOf(error, cli?.address);
+    const { message, hints, kind } =
+      failure.kind === 'not-found' && doubt !== undefined && !failure.message.includes('did you mean')
+        ? new Failure('not-found', doubt)
+        : failure;
     terminal.say(line(tinted('bad', 'error: '), withoutPasswords(message)), ...hints.map(withoutPasswords));
     return exitCodes[kind].code;
   };
   let cli: Context | undefined;
+  let doubt: string | undefined;
   let code: number;
   try {
-    const request = parse(words, terminal);
+    const help = plainHelp(words);
+    if (help !== undefined) terminal.print(help);
+    const request = help === undefined ? (await import('./parse.ts')).parse(words, terminal) : 0;
     if (typeof request === 'number') return request;
     cli = new Context(request.common, terminal, interruption.signal);
+    doubt = request.doubt;
     showWarnings(host, terminal);
     if (request.command.runsProgram !== true) abortOnSignals(host, interruption);
     await request.command.run?.(request.input as never, cli);

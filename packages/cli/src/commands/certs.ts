@@ -1,4 +1,4 @@
-import { createPrivateKey, X509Certificate } from 'node:crypto';
+import type { X509Certificate } from 'node:crypto';
 import { chmod, stat } from 'node:fs/promises';
 import { isIP } from 'node:net';
 import { basename } from 'node:path';
@@ -106,7 +106,7 @@ async function readAuthority(name: string, cli: Context): Promise<Authority> {
   if (!certificate.ca) throw new Failure('usage', `${name}.pem is not the certificate of an authority`);
   try {
     // The empty passphrase keeps OpenSSL from asking for one.
-    const key = createPrivateKey({ key: text, passphrase: '' });
+    const key = (await import('node:crypto')).createPrivateKey({ key: text, passphrase: '' });
     if (certificate.checkPrivateKey(key)) return { certificate, key };
   } catch {
     throw new Failure('usage', `${name}.key is not a private key in PEM without a passphrase`);
@@ -117,7 +117,7 @@ async function readAuthority(name: string, cli: Context): Promise<Authority> {
 async function readCertificate(path: string, cli: Context): Promise<X509Certificate> {
   const text = await cli.readText(path);
   try {
-    return new X509Certificate(text);
+    return new (await import('node:crypto')).X509Certificate(text);
   } catch {
     throw new Failure('usage', `${path} is not a certificate in PEM`);
   }

@@ -1,7 +1,7 @@
 import type { HistoryOptions, SettingChanged, SettingsProgress } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, notFound } from '../failure.ts';
+import { exitCodes, Failure } from '../failure.ts';
 import { decodeText } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import { line } from '../output/layout.ts';
@@ -50,11 +50,7 @@ const show: Command<Layer & { reveal?: boolean }> = {
   async run(input, cli) {
     const [{ config }, target, { reveal }] = [await cli.operations(), await targetOf(input, cli), input];
     await cli.list({
-      async read() {
-        const found = await config.get(target, { reveal, ...cli.request });
-        if (found.settings.length + found.problems.length > 0 || !target.subject.startsWith('service/')) return found;
-        throw notFound('service with settings named', input.service, [], '"conclave config" lists the services.');
-      },
+      read: () => config.get(target, { reveal, ...cli.request }),
       watch: () => config.watchSettings(target, { reveal }),
       view: (settings) => [`Settings of ${target.subject}:`, settingsTable(settings)],
     });
@@ -163,8 +159,7 @@ const undo: Command<Layer & { revision?: string }> = {
   async run(input, cli) {
     const [ops, target, { revision }] = [await cli.operations(), await targetOf(input, cli), input];
     const { subject } = target;
-    // Suggests a name for a mistyped one.
-    await ops.config.history(target, { limit: 1, ...cli.request });
+
     const change =
       revision === undefined
         ? (await ops.changes.list({ kind: 'setting', subject, limit: 1, ...cli.request })).changes[0]
@@ -208,22 +203,33 @@ interface Target {
   readonly subject: string;
 }
 
-async function targetOf({ service, env, instance }: Layer, cli: Context): Promise<Target> {
-  const isLayer = /^(shared$|(environment|service|instance)\/)/.test(service);
-  if (isLayer && env === undefined && instance === undefined) return { subject: service };
-  const known = env === undefined ? (await (await cli.operations()).config.list(cli.request)).services : [];
-  const found = known.filter((one) => one.service === service || `${one.environment}/${one.service}` === service);
-  if (found.length > 1 && !found.some(({ environment }) => environment === 'default'))
-    throw new Failure('usage', `"${service}" exists in ${found.map(({ environment }) => environment).join(', ')}: name one with --env`);
-  const names = found.length === 1 ? [found[0]?.environment, found[0]?.service, instance] : [env ?? 'default', service, instance];
-  if (names.includes('')) throw new Failure('usage', 'the name of a service, an environment or an instance is empty');
-  const parts = names.flatMap((name) => name?.replaceAll('%', '%25').replaceAll('/', '%2F') ?? []);
-  return { subject: [instance === undefined ? 'service' : 'instance', ...parts].join('/') };
+/** Finds the layer. Only a change may name a service that the store does not know. */
+async function targetOf({ service, env, instance }: Layer, cli: Context, isChange = false): Promise<Target> {
+  if (/^(shared$|(environment|service|instance)\/)/.test(service) && env === undefined && instance === undefined)
+    return { subject: service };
+  if ([service, env, instance].includes('')) throw new Failure('usage', 'the name of a service, an environment or an instance is empty');
+  const { config } = await cli.operations();
+  const { services, problems } = await config.list(cli.request);
+  const named = services.filter((one) => one.service === service || `${one.environment}/${one.service}` === service);
+  const found = env === undefined && named.length === 1 ? named[0] : named.find((one) => one.environment === (env ?? 'default'));
+  if (found === undefined && env === undefined && named.length > 1)
+    throw new Failure('usage', `"${service}" exists in ${named.map(({ environment }) => environment).join(', ')}: name one with --env`);
+  const names = [found?.environment ?? env ?? 'default', found?.service ?? service, ...(instance === undefined ? [] : [instance])];
+  const parts = names.map((name) => name.replaceAll('%', '%25').replaceAll('/', '%2F'));
+  const target = { subject: [instance === undefined ? 'service' : 'instance', ...parts].join('/') };
+  if (found !== undefined || isChange || problems.some(({ code }) => code === 'permission-denied')) return target;
+  // Rejects with a suggestion if the name resembles another.
+  await config.get(target, cli.request);
+  throw new Failure(
+    'not-found',
+    `the store has neither settings nor a report of "${service}" in the environment ${names[0]}`,
+    `"conclave config" lists the services. "conclave config show ${shellWord(`environment/${parts[0]}`)}" shows the layers that all of them get.`,
+  );
 }
 
 /** Sets a value, or removes the setting for undefined. */
 async function edit(input: Edit & { secret?: boolean }, value: string | undefined, cli: Context): Promise<void> {
-  const [{ config }, target, { path, force, ifRevision, secret }] = [await cli.operations(), await targetOf(input, cli), input];
+  const [{ config }, target, { path, force, ifRevision, secret }] = [await cli.operations(), await targetOf(input, cli, true), input];
   const { subject } = target;
   if (cli.options.dryRun === true) {
     const check = await config.check(target, path, value, { isText: value !== undefined, ...cli.request });
@@ -250,6 +256,8 @@ async function edit(input: Edit & { secret?: boolean }, value: string | undefine
   await tellEffect(changed, { target, path, isSet: value !== undefined }, cli);
   const fleet = input.wait === true ? await waitFor(target, changed.revision, cli) : undefined;
   cli.show({ ...changed, subject, progress: fleet }, fleet && progressTable(fleet));
+  if (fleet === undefined && changed.isChecked && cli.options.json !== true)
+    cli.terminal.say(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`);
   if (fleet?.isComplete === false && changed.revision !== '0')
     cli.terminal.say(`The change stays. To take it back: conclave changes undo ${changed.revision}`);
 }
@@ -268,7 +276,7 @@ async function tellEffect(
   const now = await (await cli.operations()).config.why(target, path, cli.request).catch(() => undefined);
   const [winner] = now?.origins ?? [];
   if (now === undefined || winner === undefined) return;
-  if (cli.options.json !== true) terminal.print(line(`It is now `, settingValue(now), `, from the layer ${winner.layer}.`));
+  if (cli.options.json !== true) terminal.print(line('The layers now give ', settingValue(now), `, from ${winner.layer}.`));
   const isHidden = isSet && (winner.revision !== changed.revision || now.exceptions.length > 0);
   if (isHidden)
     terminal.warn(`a higher layer wins in some or all processes: see conclave config why ${shellWord(target.subject)} ${shellWord(path)}`);

@@ -38,9 +38,15 @@ const show: Command<Named> = {
   summary: 'Show the state and the rule of a flag',
   examples: [['Show a flag', 'conclave flags show shop new-checkout']],
   ...named,
-  async run(input, cli) {
-    const { flags, problems } = await readFlags(input, cli);
-    cli.show({ ...flags[0], problems }, flags.map(flagDetails));
+  options: watchOption,
+  async run({ project, flag }, cli) {
+    const ops = await cli.operations();
+    await cli.list({
+      read: () => readFlags({ project, flag }, cli),
+      watch: () => ops.flags.watch({ project }),
+      select: only(flag),
+      view: ({ flags: [found] }) => (found === undefined ? 'There is no such flag.' : flagDetails(found)),
+    });
   },
 };
 
@@ -61,12 +67,15 @@ const evaluate: Command<{ project: string; flag?: string; for?: string; with?: r
   },
   complete: completeNames,
   async run({ project, flag, for: targetingKey, with: attributes = [], context: given = {} }, cli) {
+    if (cli.options.user !== undefined && targetingKey === undefined)
+      cli.terminal.warn('--user is the login for the store: --for names the user of the flag');
     const context = contextOf(given, targetingKey, attributes);
     const ops = await cli.operations();
     await cli.list({
       read: () => readFlags({ project, flag, context }, cli),
       watch: () => ops.flags.watch({ project, context }),
-      view: ({ flags }) => evaluations(flags.filter(({ name }) => name === (flag ?? name))),
+      select: only(flag),
+      view: ({ flags }) => evaluations(flags),
     });
   },
 };
@@ -81,7 +90,7 @@ const create: Command<Named & Definition> = {
     ],
   ],
   arguments: named.arguments,
-  options: definitionOptions,
+  options: { ...definitionOptions, ...dryRunOption },
   complete: completeProjects,
   async run(input, cli) {
     const { project, flag } = input;
@@ -89,6 +98,7 @@ const create: Command<Named & Definition> = {
     const { flags, revision } = await ops.flags.list({ project, ...cli.request });
     if (flags.some(({ name }) => name === flag))
       throw new Failure('conflict', `${project} has the flag "${flag}" already`, '"conclave flags set" replaces it.');
+    if (cli.isDryRun(`This creates ${flag} in ${project}: ${JSON.stringify(definition)}`, { definition })) return;
     const changed = await ops.flags.set(project, flag, definition, { ifRevision: revision, ...cli.change });
     cli.show(changed, `Created ${flag} in ${flags.length === 0 ? 'the new project ' : ''}${project} (revision ${changed.revision}).`);
   },
@@ -142,10 +152,11 @@ const kill: Command<Named> = {
   details: ['The rule stays, and "conclave flags revive" brings it back.'],
   examples: [['Switch this flag off', "conclave flags kill shop new-checkout --reason 'payments fail'"]],
   ...named,
-  options: reasonOption,
+  options: { ...reasonOption, ...dryRunOption },
   async run(input, cli) {
     const { project, flag } = input;
     const isKilled = (await readFlag(input, cli)).state === 'killed';
+    if (cli.isDryRun(isKilled ? `${flag} is killed already.` : `This kills ${flag} in ${project}.`)) return;
     const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
     cli.show(changed, outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`));
   },
@@ -156,10 +167,11 @@ const revive: Command<Named> = {
   summary: 'Switch a killed flag on again, with the rule that it has',
   examples: [['Switch it on again', 'conclave flags revive shop new-checkout']],
   ...named,
-  options: reasonOption,
+  options: { ...reasonOption, ...dryRunOption },
   async run(input, cli) {
     const { project, flag } = input;
     const isKilled = (await readFlag(input, cli)).state === 'killed';
+    if (cli.isDryRun(isKilled ? `This revives ${flag} in ${project}.` : `${flag} is not killed.`)) return;
     const changed = isKilled ? await (await cli.operations()).flags.revive(project, flag, cli.change) : { revision: '0' };
     cli.show(changed, outcome(changed, `Revived ${flag} in ${project}`, `${flag} is not killed`));
   },
@@ -294,8 +306,8 @@ async function readFlags(
   cli: Context,
 ): Promise<FlagList> {
   const all = await (await cli.operations()).flags.list({ project, context, ...cli.request });
-  const flags = all.flags.filter(({ name }) => name === (flag ?? name));
-  if (flags.length > 0 || project === undefined) return { ...all, flags };
+  const found = only(flag)(all);
+  if (found.flags.length > 0 || project === undefined) return found;
   const denial = all.problems.find(({ code }) => code === 'permission-denied');
   if (denial !== undefined) throw new Failure('denied', denial.message);
   if (flag !== undefined && all.flags.length > 0)
@@ -310,6 +322,10 @@ async function readFlags(
     await completeProjects([], cli),
     ...all.problems.slice(0, 3).map(({ key, message }) => `${key}: ${message}`),
   );
+}
+
+function only(flag: string | undefined): (list: FlagList) => FlagList {
+  return (all) => ({ ...all, flags: all.flags.filter(({ name }) => name === (flag ?? name)) });
 }
 
 async function readFlag({ project, flag }: Named, cli: Context): Promise<FlagInfo> {

@@ -1,5 +1,5 @@
 import type { JobInfo, JobOrder, JobRun, OnceList } from '@conclave/recipes/operations';
-import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
+import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { exitCodes, Failure, notFound } from '../failure.ts';
 import { outcome } from '../output/change.ts';
@@ -22,8 +22,10 @@ const run: Command<{ name: string; at?: Date; wait?: boolean }> = {
     '--at <time>': { help: 'Time that the job receives. Default: now', parse: parseTime },
     '--wait': 'Wait for the end of the run, and fail unless it succeeds',
     ...reasonOption,
+    ...dryRunOption,
   },
   async run({ name, at, wait }, cli) {
+    if (await isDryRun(name, 'requests a run of', cli)) return;
     const changed = await (await cli.operations()).jobs.run(name, { dueAt: at, ...cli.change });
     const requested = `Requested a run of "${name}" (revision ${changed.revision}).`;
     if (wait !== true) return cli.show(changed, requested);
@@ -40,8 +42,9 @@ const pause: Command<{ name: string }> = {
   details: ['An attempt in progress goes on. Processes of an earlier release ignore a pause.'],
   examples: [['Pause a job', "conclave jobs pause nightly --reason 'the database is moving'"]],
   ...named,
-  options: reasonOption,
+  options: { ...reasonOption, ...dryRunOption },
   async run({ name }, cli) {
+    if (await isDryRun(name, 'pauses', cli)) return;
     const changed = await (await cli.operations()).jobs.pause(name, cli.change);
     cli.show(changed, outcome(changed, `Paused "${name}"`, `"${name}" is paused already`));
   },
@@ -52,8 +55,9 @@ const resume: Command<{ name: string }> = {
   summary: 'End the pause of a job',
   examples: [['Let a job run again', 'conclave jobs resume nightly']],
   ...named,
-  options: reasonOption,
+  options: { ...reasonOption, ...dryRunOption },
   async run({ name }, cli) {
+    if (await isDryRun(name, 'resumes', cli)) return;
     const changed = await (await cli.operations()).jobs.resume(name, cli.change);
     cli.show(changed, outcome(changed, `Resumed "${name}"`, `"${name}" is not paused`));
   },
@@ -144,6 +148,13 @@ async function completeName(typed: readonly string[], cli: Context): Promise<str
   return typed.length > 0 ? [] : (await (await cli.operations()).jobs.list(cli.request)).jobs.map(({ name }) => name);
 }
 
+/** Obeys `--dry-run`, which must reject a mistyped name too. */
+async function isDryRun(name: string, action: string, cli: Context): Promise<boolean> {
+  if (cli.options.dryRun !== true) return false;
+  const { job } = await (await cli.operations()).jobs.get(name, cli.request);
+  return cli.isDryRun(`This ${action} "${name}".`, { job });
+}
+
 /** Waits until the run that a revision has requested has no further attempt. */
 async function endOfRun(name: string, revision: string, cli: Context): Promise<JobRun> {
   let told: string | undefined;
@@ -152,15 +163,10 @@ async function endOfRun(name: string, revision: string, cli: Context): Promise<J
     if (own?.endedAt) return own;
     const isWaiting = job?.requests.some((request) => request.revision === revision) === true;
     if (own === undefined && !isWaiting) throw new Failure('unfinished', `the request for "${name}" was withdrawn`);
-    if (
-      own === undefined &&
-      job?.isOverdue === true &&
-      job.running === null &&
-      Date.parse(job.requests[0]?.at ?? '') + 30_000 < (await cli.connect()).runtime.wall()
-    )
+    if (own === undefined && job?.isOverdue === true && job.running === null)
       throw new Failure(
         'unfinished',
-        `no process has started "${name}" within 30 s`,
+        `"${name}" is overdue, so it seems to have no process`,
         `The request still waits. "conclave changes undo ${revision}" withdraws it.`,
       );
     const state = own === undefined ? 'Waiting for a process to start it.' : `Attempt ${own.attempt}: ${own.result}.`;

@@ -68,9 +68,12 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
 
 /** Returns the list with exactly this election. */
 async function readElection(name: string, cli: Context): Promise<ElectionList> {
-  const list = await (await cli.operations()).leaders.list({ name, ...cli.request });
+  const ops = await cli.operations();
+  const list = await ops.leaders.list({ name, ...cli.request });
   if (list.elections.length > 0) return list;
   if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
+  if ((await ops.locks.list({ name, ...cli.request })).locks.length > 0)
+    throw new Failure('not-found', `"${name}" is a lock: see "conclave locks"`);
   throw notFound('election', name, await completeName([], cli), 'An election exists only while it has a candidate.');
 }
 

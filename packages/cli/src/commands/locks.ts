@@ -65,6 +65,8 @@ async function readLock(name: string, cli: Context): Promise<LockList> {
   const list = await ops.locks.list({ name, ...cli.request });
   if (list.locks.length > 0) return list;
   if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
+  if ((await ops.leaders.list({ name, ...cli.request })).elections.length > 0)
+    throw new Failure('not-found', `"${name}" is an election: see "conclave leaders"`);
   throw notFound('lock', name, await completeName([], cli), 'A lock exists only while it is held or waited for.');
 }
 

@@ -1,5 +1,5 @@
 import type { InstanceInfo, ServiceDetails, ServiceInfo, ServiceOptions } from '@conclave/recipes/operations';
-import { type Command, confirmOptions, type Parameters, reasonOption, watchOption } from '../command.ts';
+import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
 import { outcome } from '../output/change.ts';
@@ -37,10 +37,11 @@ const restore: Command<Input> = {
   summary: 'Bring an instance back: its own state and weight apply again',
   examples: [['Bring a drained instance back', 'conclave services restore cart cart-1']],
   arguments: instanceArguments,
-  options: { ...layoutOption, ...reasonOption },
+  options: { ...layoutOption, ...reasonOption, ...dryRunOption },
   complete: completeNames,
   async run(input, cli) {
     const { name, id } = input;
+    if (cli.options.dryRun === true && !(await mayChange(input, `This removes the override of ${id} of ${name}.`, false, cli))) return;
     const [{ services }, layout] = await Promise.all([cli.operations(), layoutOf(input)]);
     const changed = await services.restore(name, id, { ...layout, ...cli.change });
     cli.show(changed, outcome(changed, `Restored ${id} of ${name}`, `${id} has no override`));
@@ -100,7 +101,8 @@ export const services: Command<Partial<Input>> = {
     const first = await ops.services.get(name, { ...layout, ...cli.request });
     if (id !== undefined) assertKnown(first, id);
     await cli.list({
-      read: async () => (id === undefined ? first : { ...first, instances: first.instances.filter((one) => one.id === id) }),
+      read: async () => first,
+      select: (service) => ({ ...service, instances: service.instances.filter((one) => one.id === (id ?? one.id)) }),
       watch: () => ops.services.watch(name, layout),
       view: (service) => (id === undefined ? instanceTable(service) : instanceDetails(service, id)),
     });

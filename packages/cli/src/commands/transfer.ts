@@ -84,7 +84,8 @@ export const exportKeys: Command<{
     }
     const summary = `Exported ${count(result.keys, 'key')} at revision ${result.revision}`;
     if (file !== undefined) cli.show(result, `${summary} to ${file}.`);
-    else if (!cli.signal.aborted) terminal.say(`${summary}.`);
+    else if (cli.signal.reason === 'output') return;
+    else terminal.say(`${summary}.`);
     if (result.leasedLeftOut > 0) terminal.say(`Left out ${count(result.leasedLeftOut, 'key')} with a lease. --with-leased includes them.`);
   },
 };

@@ -25,7 +25,8 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Con
   // Keeps the ages current.
   const clock = isRedrawn ? setInterval(redraw, 1_000) : undefined;
   try {
-    for await (const result of cli.results(list.watch())) {
+    for await (const whole of cli.results(list.watch())) {
+      const result = list.select?.(whole) ?? whole;
       const earlier = last;
       last = result;
       if (isRedrawn) {

@@ -56,7 +56,7 @@ let measure: ((text: string) => number) | undefined;
 
 /** Returns the number of columns that a text takes. Loads the tables of Unicode only when a text needs them. */
 export function widthOf(text: string): number {
-  if (/^[ -~…]*$/.test(text)) return text.length;
+  if (/^[ -~…→]*$/.test(text)) return text.length;
   measure ??= createRequire(import.meta.url)('string-width').default as (text: string) => number;
   return measure(text);
 }
