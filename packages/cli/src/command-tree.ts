@@ -4,6 +4,7 @@ import { certs } from './commands/certs.ts';
 import { changes } from './commands/changes.ts';
 import { completion } from './commands/completion.ts';
 import { config } from './commands/config.ts';
+import { dev, ui } from './commands/dev.ts';
 import { doctor } from './commands/doctor.ts';
 import { flags } from './commands/flags.ts';
 import { jobs } from './commands/jobs.ts';
@@ -23,7 +24,7 @@ import { auth, users } from './commands/users.ts';
 
 /** Commands under the headings of the help. Empty groups are left out. */
 export const groups: Readonly<Record<string, readonly Command[]>> = {
-  'Get started': [],
+  'Get started': [dev, ui],
 
   'On call': [doctor, status, changes],
 

@@ -40,7 +40,8 @@ export function plainHelp(words: readonly string[]): View {
 }
 
 export function usageOf(command: Command, path: readonly string[]): string {
-  return [...path, ...Object.keys(command.arguments ?? {})].join(' ');
+  const words = [...path, ...Object.keys(command.arguments ?? {})];
+  return (command.runsProgram === true ? words.toSpliced(-1, 0, '--') : words).join(' ');
 }
 
 /** Returns the syntax of each parameter, and its help with choices and default. */

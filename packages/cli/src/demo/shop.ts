@@ -5,7 +5,7 @@ import { programPath } from '../program-path.ts';
 import { fleet, type Report } from './fleet.ts';
 import { runNightlyJob, seed } from './seed.ts';
 
-const restartSeconds = 20;
+const restartSeconds = 15;
 
 /** Parent of the shop's processes. Starts a process again after it has ended. */
 export class Shop {

@@ -1,0 +1,156 @@
+import { once } from 'node:events';
+import { resolve } from 'node:path';
+import type { Command, Parameters } from '../command.ts';
+import type { Context } from '../context.ts';
+import type { Shop } from '../demo/shop.ts';
+import { Failure } from '../failure.ts';
+import type { PageOptions } from '../local/page.ts';
+import type { StoreOptions } from '../local/store.ts';
+import { line, type View } from '../output/layout.ts';
+import { count, tinted } from '../output/text.ts';
+
+const portOption: Parameters = {
+  '--port <port>': { help: 'Port of the dashboard, or 0 for any. Default: 2390, or a free one if that is in use', parse: parsePort },
+};
+
+export const dev: Command<StoreOptions & { readonly demo?: boolean; readonly port?: number }> = {
+  name: 'dev',
+  summary: 'Start a local store with the dashboard',
+  details: ['The store listens only on this machine, and has neither users nor TLS. Ctrl-C stops everything.'],
+  examples: [
+    ['Try everything with a small shop', 'conclave dev --demo'],
+    ['Develop against a store that keeps its data', 'conclave dev --data-dir ./data'],
+  ],
+  options: {
+    '--demo': 'Run a shop of five processes that uses every recipe',
+    '--members <count>': { help: 'Members of the store, from 1 to 7, all in this process. Default: 1', parse: parseMembers },
+    '--data-dir <folder>': 'Folder to keep the data in. Default: none, so the data is gone at the end',
+    '--store-port <port>': { help: 'Port of the store, or 0 for any. Default: 2379, or a free one if that is in use', parse: parsePort },
+    ...portOption,
+  },
+  async run(input, cli) {
+    const { url, endpoints: named, namespace, user, cacert, cert } = cli.options;
+    if ([url, named, namespace, user, cacert, cert].some((option) => option !== undefined))
+      throw new Failure('usage', 'dev starts its own store, so it takes no options to connect: "conclave ui" shows another store');
+    const [{ LocalStore, defaultPort }, { servePage }, { connect }] = await Promise.all([
+      import('../local/store.ts'),
+      import('../local/page.ts'),
+      import('@conclave/sdk'),
+    ]);
+    const store = new LocalStore(input);
+    const started: { close(): unknown }[] = [store];
+    try {
+      await Promise.race([store.start(), interruption(cli)]);
+      if (cli.signal.aborted) return;
+      const endpoints = store.members.flatMap((member) => member.endpoints).join();
+      const client = await connect(endpoints, { identity: { application: 'conclave' } });
+      started.push(client);
+      const page = await servePage(client, { port: input.port }, cli);
+      started.push(page);
+      const shop = input.demo === true ? await startDemo(endpoints, cli) : undefined;
+      if (shop !== undefined) started.push(shop);
+
+      const dataDir = input.dataDir === undefined ? null : resolve(input.dataDir);
+      const demo = shop === undefined ? null : { url: shop.url, processes: shop.processes() };
+      cli.show({ dashboard: page.link, url: `etcd://${endpoints}`, dataDir, demo }, [
+        entry('Dashboard', page.link),
+        entry('Store', `etcd://${endpoints}`),
+        entry('Data', `${count(store.members.length, 'member')}, ${dataDir ? `kept in ${dataDir}` : 'in memory: --data-dir keeps it'}`),
+        shop && entry('Shop', shop.url),
+      ]);
+      const isDefault = endpoints.split(',')[0] === `127.0.0.1:${defaultPort}`;
+      if (!isDefault && input.storePort === undefined)
+        cli.terminal.warn(`another program has the port ${defaultPort}, so this store took a free one`);
+      if (cli.options.json !== true) cli.terminal.say(nextSteps(cli, { endpoints, isDefault, shop }));
+      await Promise.race([interruption(cli), ...store.members.map((member) => member.failed)]);
+    } finally {
+      for (const part of started.reverse()) await part.close();
+    }
+  },
+};
+
+export const ui: Command<PageOptions> = {
+  name: 'ui',
+  summary: 'Serve the dashboard for any store',
+  details: [
+    'The link has a random token, without which the dashboard answers nothing. For a lasting one, set CONCLAVE_DASHBOARD_TOKEN.',
+    'Everyone with the token can do what this command may, and is recorded under its --by.',
+  ],
+  examples: [
+    ['Look at a store, without being able to change it', 'conclave ui --read-only'],
+    ['Serve it behind a proxy on this machine', 'conclave ui --port 8080 --allow-host ops.example.com'],
+  ],
+  options: {
+    ...portOption,
+    '--host <address>': { help: 'Address to listen at. Default: 127.0.0.1, which only this machine reaches', parse: parseHost },
+    '--allow-host <name>': { help: 'Further name under which browsers reach the page', parse: parseHost, isRepeatable: true },
+    '--read-only': 'Change nothing, and show no secrets',
+  },
+  async run(input, cli) {
+    const [client, { servePage }] = await Promise.all([cli.connect(), import('../local/page.ts')]);
+    const page = await servePage(client, input, cli);
+    const store = `${cli.address}${input.readOnly === true ? ', read-only' : ''}`;
+    cli.show({ dashboard: page.link }, [entry('Dashboard', page.link), entry('Store', store)]);
+    if (cli.options.json !== true) cli.terminal.say('', 'Ctrl-C stops the dashboard.');
+    await interruption(cli);
+    page.close();
+  },
+};
+
+async function interruption({ signal }: Context): Promise<void> {
+  if (!signal.aborted) await once(signal, 'abort');
+}
+
+async function startDemo(endpoints: string, cli: Context): Promise<Shop> {
+  const { startShop } = await import('../demo/shop.ts');
+  return await startShop(endpoints, (sentence) => cli.signal.aborted || cli.terminal.say(sentence));
+}
+
+/** Returns a line that the terminal does not break, so that its link can be clicked. */
+function entry(label: string, text: string): View {
+  return line(tinted('dim', label.padEnd(11)), text);
+}
+
+function nextSteps(
+  cli: Context,
+  started: { readonly endpoints: string; readonly isDefault: boolean; readonly shop: Shop | undefined },
+): View {
+  const { endpoints, isDefault, shop } = started;
+  const { env } = cli.terminal.host;
+  // Without the address, the steps would act on another store.
+  const isImplied = isDefault && !env['CONCLAVE_URL'] && !Object.keys(env).some((name) => name.startsWith('ETCDCTL_'));
+  const conclave = `${env['npm_command'] === undefined ? '' : 'npx '}conclave${isImplied ? '' : ` --url http://${endpoints.split(',')[0]}`}`;
+  const step = (purpose: string, command: string): View => [tinted('dim', `  # ${purpose}`), `  ${command}`];
+  const steps =
+    shop === undefined
+      ? step('Take a lock, and find it on the screen Locks', `${conclave} lock my-first-lock -- sleep 60`)
+      : [
+          step('Find the deadlock that the shop has on purpose', `${conclave} doctor`),
+          step(
+            'Kill the instance cart-1, which comes back by itself',
+            `kill -9 ${shop.processes().find(({ name }) => name === 'cart-1')?.pid}`,
+          ),
+          step('Give everyone the new checkout', `${conclave} flags rollout shop new-checkout 100`),
+          step('Ship more carts for free', `${conclave} config set cart shipping.freeFrom 30`),
+        ];
+  const end = shop === undefined ? 'Ctrl-C stops the store.' : 'The shop tells the effects below. Ctrl-C stops everything.';
+  return ['', 'Open the dashboard. Then, in another terminal in this folder:', steps, '', end];
+}
+
+function parsePort(text: string): number {
+  if (!/^\d{1,5}$/.test(text) || Number(text) > 65_535) throw new Error(`"${text}" is not a port from 0 to 65535`);
+  return Number(text);
+}
+
+function parseMembers(text: string): number {
+  if (!/^[1-7]$/.test(text)) throw new Error(`"${text}" is not a number from 1 to 7`);
+  return Number(text);
+}
+
+/** Refuses an empty text, with which a server would listen everywhere. */
+function parseHost(text: string): string {
+  const host = text.replace(/^\[(.*)\]$/, '$1');
+  if (!/^[\w.-]+$|^[\da-f]*:[\da-f]*:[\da-f:.]*$/i.test(host))
+    throw new Error(`"${text}" is not a host name or an address, without a port`);
+  return host;
+}
