@@ -1,10 +1,13 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
-// there; and from the release tarballs with pnpm and yarn, as the guide says. `-- --nodes 20,22,24` repeats it with each of these
+// there; and from the release tarballs with pnpm and yarn, as the guide says. Also follows it in a fresh clone.
+// `-- --nodes 20,22,24` repeats it with each of these
 // Node versions, and adds older versions of pnpm and yarn.
+import { deepEqual, match } from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
+import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { run } from './program.ts';
 import { checkRelease, checkReleaseAtUrl } from './releases.ts';
@@ -13,7 +16,7 @@ const { values } = parseArgs({ options: { nodes: { type: 'string' } } });
 const checkout = resolve('.');
 const home = mkdtempSync(join(tmpdir(), 'conclave-package-'));
 const readme = readFileSync('README.md', 'utf8');
-const [fromGit = '', fromFile = ''] = [...readme.matchAll(/^npm install (\S*\/path\/to\/conclave\S*)$/gm)].map((match) => match[1] ?? '');
+const [fromGit = '', fromFile = ''] = [...readme.matchAll(/^npm install (\S*\/path\/to\/conclave\S*)/gm)].map((match) => match[1] ?? '');
 
 const failed: string[] = [];
 const say = (line: string): void => void process.stdout.write(`${line}\n`);
@@ -50,10 +53,30 @@ async function checkCommand(dir: string): Promise<void> {
   if (!output.includes('Conclave Version: ')) throw new Error(`unexpected output of conclave-server --version: ${output}`);
 }
 
+/** Follows the README with npx, which must ask no registry for the name. */
+async function checkByNpx(dir: string): Promise<void> {
+  const output = await checkFirstMinutes(dir, ['npx', '--yes=false', '--loglevel=http']);
+  if (/^npm http .*\/conclave\b/m.test(output)) throw new Error(`npx has looked the name up:\n${output}`);
+}
+
+async function checkClone(): Promise<void> {
+  const dir = join(home, 'clone');
+  await check('git clone', () => run('git', ['clone', '--quiet', checkout, dir]));
+  await check('in a fresh clone: conclave dev, its page and a lock', () => checkByNpx(dir));
+  await check('in the clone: npm start', async () =>
+    match(await run('npm', ['start'], { cwd: dir }), /checks passed[\s\S]*npx conclave dev --demo\n$/),
+  );
+}
+
 async function checkGit(): Promise<void> {
-  const dir = project('from-git');
+  const dir = join(home, 'from-git');
+  mkdirSync(dir);
+  await check('the README needs three commands', async () =>
+    deepEqual([firstCommands.length, firstCommands[0]], [3, `npm install ${fromGit}`]),
+  );
   await check(`npm install ${fromGit}`, () => npm(dir, 'install', fromGit.replace('/path/to/conclave', checkout)));
   await check('from git: conclave-server --version', () => checkCommand(dir));
+  await check('from git: conclave dev, its page and a lock', () => checkByNpx(dir));
   await check('from git: the first program', () => checkFirstProgram({ dir, node: [process.execPath] }));
 }
 
@@ -66,6 +89,7 @@ async function checkFile(): Promise<void> {
   checkContents(await run('tar', ['tzf', file]));
   await check(`npm install ${fromFile}`, () => npm(dir, 'install', file, 'jest@30'));
   await check('from the file: conclave-server --version', () => checkCommand(dir));
+  await check('from the file: conclave dev, its page and a lock', () => checkByNpx(dir));
   for (const kind of ['nodenext', 'bundler', 'commonjs'] as const) await check(`strict TypeScript, ${kind}`, () => checkTypes(dir, kind));
   // Replaces the installation of Vitest in the project.
   symlinkSync(join(checkout, 'node_modules', 'vitest'), join(dir, 'node_modules', 'vitest'), 'junction');
@@ -168,7 +192,7 @@ async function nodes(): Promise<readonly string[]> {
 }
 
 try {
-  const parts = [checkGit(), checkFile(), checkReleases()];
+  const parts = [checkGit(), checkClone(), checkFile(), checkReleases()];
   await Promise.allSettled(parts);
 } finally {
   rmSync(home, { recursive: true, force: true });

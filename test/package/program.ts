@@ -22,10 +22,18 @@ export class Program {
   /** Exit code; undefined if a signal ended the process. */
   readonly exited: Promise<number | undefined>;
   readonly #child: ChildProcess;
+  readonly #isGroup: boolean;
 
-  constructor([command = '', ...args]: readonly string[], cwd?: string) {
+  /** @param isGroup - gives the process a group, which `end` signals as a terminal would. npx passes no signal on */
+  constructor([command = '', ...args]: readonly string[], cwd?: string, isGroup = false) {
+    this.#isGroup = isGroup;
     const isShell = process.platform === 'win32' && !command.includes('\\');
-    this.#child = spawn(command, args, { stdio: ['ignore', 'pipe', 'pipe'], shell: isShell, ...(cwd === undefined ? {} : { cwd }) });
+    this.#child = spawn(command, args, {
+      stdio: ['ignore', 'pipe', 'pipe'],
+      shell: isShell,
+      detached: isGroup,
+      ...(cwd === undefined ? {} : { cwd }),
+    });
     for (const stream of [this.#child.stdout, this.#child.stderr]) {
       stream?.setEncoding('utf8').on('data', (text: string) => {
         this.output += text;
@@ -38,20 +46,22 @@ export class Program {
   }
 
   /** Waits until the output after the first `from` characters matches. */
-  async says(what: RegExp, from = 0): Promise<void> {
+  async says(what: RegExp, from = 0, withinMs = 60_000): Promise<void> {
     let isOver = false;
     void this.exited.then(() => {
       isOver = true;
     });
     const isSaid = (): boolean => what.test(this.output.slice(from));
-    await eventually(String(what), () => isSaid() || isOver, 60_000).catch((cause: unknown) => {
+    await eventually(String(what), () => isSaid() || isOver, withinMs).catch((cause: unknown) => {
       throw new Error(`the output does not match ${what}:\n${this.output}`, { cause });
     });
     if (!isSaid()) throw new Error(`the process ended, and its output does not match ${what}:\n${this.output}`);
   }
 
   async end(): Promise<void> {
-    this.#child.kill('SIGTERM');
+    const { pid, exitCode, signalCode } = this.#child;
+    if (this.#isGroup && pid !== undefined && exitCode === null && signalCode === null) process.kill(-pid, 'SIGINT');
+    else this.#child.kill('SIGTERM');
     await this.exited;
   }
 }

@@ -2,6 +2,7 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { basename, join } from 'node:path';
+import { checkFirstMinutes } from './first-minutes.ts';
 import { run } from './program.ts';
 
 const guide = readFileSync('docs/guides/installing.md', 'utf8');
@@ -39,6 +40,7 @@ export async function checkRelease(home: string, manager: 'pnpm' | 'yarn', tool:
   rmSync(join(dir, 'node_modules'), { recursive: true, force: true });
   await shell(`${manager} install`);
   await checkUnit(shell, manager === 'yarn' ? 'yarn node' : 'node');
+  await checkFirstMinutes(dir, [join(`${dir}-tool`, 'node_modules', '.bin', manager)]);
 }
 
 /** Creates tarballs that depend on each other by URL, serves them from a local web server, and installs them with pnpm 10. */
