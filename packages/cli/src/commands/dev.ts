@@ -1,5 +1,6 @@
 import { once } from 'node:events';
 import { resolve } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command, Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import type { Shop } from '../demo/shop.ts';
@@ -40,7 +41,12 @@ export const dev: Command<StoreOptions & { readonly demo?: boolean; readonly por
     const store = new LocalStore(input);
     const started: { close(): unknown }[] = [store];
     try {
-      await Promise.race([store.start(), interruption(cli)]);
+      // A member of a larger cluster would wait for the others without a word.
+      const patience = sleep(10_000, 'late', { ref: false });
+      const start = Promise.race([store.start(), interruption(cli)]);
+      if ((await Promise.race([start, patience])) === 'late' && input.dataDir !== undefined)
+        cli.terminal.warn(`the store has not started yet. It never will if ${input.dataDir} belongs to one member of a cluster`);
+      await start;
       if (cli.signal.aborted) return;
       const endpoints = store.members.flatMap((member) => member.endpoints).join();
       const client = await connect(endpoints, { identity: { application: 'conclave' } });
@@ -63,6 +69,9 @@ export const dev: Command<StoreOptions & { readonly demo?: boolean; readonly por
         cli.terminal.warn(`another program has the port ${defaultPort}, so this store took a free one`);
       if (cli.options.json !== true) cli.terminal.say(nextSteps(cli, { endpoints, isDefault, shop }));
       await Promise.race([interruption(cli), ...store.members.map((member) => member.failed)]);
+    } catch (error) {
+      // Ctrl-C also ends the processes of a demo that is still starting.
+      if (!cli.signal.aborted) throw error;
     } finally {
       for (const part of started.reverse()) await part.close();
     }
