@@ -48,6 +48,14 @@ export function clockTime(at: number, hasDay = false): string {
   return (hasDay ? dayTimes : clockTimes).format(at);
 }
 
+/** Replaces the times in a message, which are in UTC, with those of the browser. */
+export function withLocalTimes(text: string): string {
+  return text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (iso) => {
+    const at = Date.parse(iso);
+    return Number.isNaN(at) ? iso : Math.abs(Date.now() - at) < 43_200_000 ? clockTime(at) : fullTime(at);
+  });
+}
+
 export function processName(process: ProcessInfo | null | undefined): string {
   return process ? `${process.application} on ${process.host}, pid ${process.pid}` : 'an unknown process';
 }

@@ -6,6 +6,7 @@ import { Diff } from './diff.tsx';
 import { count, cut, processName } from './format.ts';
 import { Badge, Detail, Muted, Time } from './parts.tsx';
 import { linkTo } from './place.ts';
+import { describeFlag } from './rules.ts';
 import { Table } from './table.tsx';
 
 const editsMax = 10;
@@ -72,9 +73,10 @@ function Summary({ change: { kind, action, edits } }: { change: Change }) {
         {first.value === null ? <Muted>not set</Muted> : <code>{first.value}</code>}
       </>
     );
+  const served = kind === 'flag' && edits.length === 1 ? [first.old, first.value].map(describeFlag) : [];
   return (
     <details onToggle={(event) => setOpen(event.currentTarget.open)}>
-      <summary>Show the difference</summary>
+      <summary>{served[0] !== served[1] && !served.includes(undefined) ? served.join(' → ') : 'Show the difference'}</summary>
       {isOpen && <Edits edits={edits} />}
     </details>
   );

@@ -112,8 +112,6 @@ function Menu({ screen, diagnosis }: { screen: string; diagnosis: Diagnosis | un
 
 function Status() {
   const cluster = useFeed('cluster', {}).value;
-  // Collects the figures for the charts while any screen is open.
-  useFeed('samples', {});
   const user = useValue(session);
   const [tone, text] = stateOf(cluster, useValue(outage) !== undefined, useValue(isStale));
   const [theme, setTheme] = useState(remembered('theme') ?? 'system');

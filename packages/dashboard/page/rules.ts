@@ -2,7 +2,7 @@
 
 import type { FlagDefinition } from '@conclave/recipes';
 import type { JsonValue } from '@conclave/sdk';
-import { cut } from './format.ts';
+import { count, cut } from './format.ts';
 
 export interface Rule {
   readonly condition: JsonValue;
@@ -92,6 +92,20 @@ export function describeResult(result: JsonValue, defaultVariant: FlagDefinition
     return termOf(result);
   const total = buckets.reduce((sum, [, weight]) => sum + weight, 0);
   return buckets.map(([variant, weight]) => `${variant} for ${Math.round((10_000 * weight) / total) / 100} %`).join(', ');
+}
+
+/** Sums up the stored text of a flag in a few words. Returns undefined for a text that is no flag. */
+export function describeFlag(text: string | null): string | undefined {
+  if (text === null) return 'none';
+  try {
+    const flag: FlagDefinition = JSON.parse(text);
+    const { rules, otherwise } = rulesOf(flag);
+    const served = cut(describeResult(otherwise, flag.defaultVariant).replace(/^(on for [\d.]+ %), off for [\d.]+ %$/, '$1'), 40);
+    if (flag.variants === undefined) return undefined;
+    return flag.state === 'DISABLED' ? 'disabled' : rules.length === 0 ? served : `${count(rules.length, 'rule')}, else ${served}`;
+  } catch {
+    return undefined;
+  }
 }
 
 function comparisonOf(operator: string): string | undefined {

@@ -1,6 +1,6 @@
 import type { Contender } from '@conclave/recipes/operations';
 import { graphlib, layout } from '@dagrejs/dagre';
-import { useMemo } from 'preact/hooks';
+import { useId, useMemo } from 'preact/hooks';
 import type { LockRow } from '../src/feeds.ts';
 import { cut } from './format.ts';
 import { Scrolling } from './parts.tsx';
@@ -22,58 +22,73 @@ interface Arrow {
   readonly isDeadlocked: boolean;
 }
 
+interface Graph {
+  readonly boxes: readonly Box[];
+  readonly arrows: readonly Arrow[];
+}
+
 interface Point {
   readonly x: number;
   readonly y: number;
 }
 
 const waitersMax = 4;
-const [boxWidth, boxHeight] = [184, 42];
+const [boxWidth, boxHeight] = [168, 42];
 
 /** Draws an arrow from each waiting process to its lock, and from the lock to its holder. A circle is a possible deadlock. */
 export function WaitGraph({ locks }: { locks: readonly LockRow[] }) {
-  const graph = graphOf(locks);
-  const { boxes, arrows, width, height } = useMemo(() => arranged(graph), [JSON.stringify(graph)]);
   return (
     <Scrolling label="Graph of processes and the locks that they wait for">
-      <svg class="graph" width={width} height={height}>
-        <title>Who waits for whom</title>
-        <marker id="head" viewBox="0 0 8 8" refX="8" refY="4" markerWidth="6" markerHeight="6" orient="auto">
-          <path d="M0 0l8 4-8 4z" />
-        </marker>
-        {arrows.map(({ from, to, label, isDeadlocked, points, x, y }) => (
-          <g key={`${from} ${to}`} class={isDeadlocked ? 'arrow deadlocked' : 'arrow'}>
-            <path d={pathOf(points)} marker-end="url(#head)" />
-            <text x={x} y={y + 4}>
-              {label}
-            </text>
-          </g>
+      <div class="graphs">
+        {connectedParts(graphOf(locks)).map((graph) => (
+          <Part key={graph.boxes[0]?.id} graph={graph} />
         ))}
-        {boxes.map(({ id, title, detail, href, isDeadlocked, x, y }) => {
-          const shape = (
-            <g key={id} class={`box ${href ? 'lock' : ''} ${isDeadlocked ? 'deadlocked' : ''}`} transform={`translate(${x} ${y})`}>
-              <title>{`${title} ${detail ?? ''}`}</title>
-              <rect x={-boxWidth / 2} y={-boxHeight / 2} width={boxWidth} height={boxHeight} rx={href ? boxHeight / 2 : 6} />
-              <text y={detail ? -3 : 4}>{cut(title, 24)}</text>
-              <text y={12} class="muted">
-                {detail}
-              </text>
-            </g>
-          );
-          return href ? (
-            <a key={id} href={href}>
-              {shape}
-            </a>
-          ) : (
-            shape
-          );
-        })}
-      </svg>
+      </div>
     </Scrolling>
   );
 }
 
-function graphOf(locks: readonly LockRow[]): { boxes: Box[]; arrows: Arrow[] } {
+function Part({ graph }: { graph: Graph }) {
+  const { boxes, arrows, width, height } = useMemo(() => arranged(graph), [JSON.stringify(graph)]);
+  const head = useId();
+  return (
+    <svg class="graph" width={width} height={height}>
+      <title>Who waits for whom</title>
+      <marker id={head} viewBox="0 0 8 8" refX="8" refY="4" markerWidth="6" markerHeight="6" orient="auto">
+        <path d="M0 0l8 4-8 4z" />
+      </marker>
+      {arrows.map(({ from, to, label, isDeadlocked, points, x, y }) => (
+        <g key={`${from} ${to}`} class={isDeadlocked ? 'arrow deadlocked' : 'arrow'}>
+          <path d={pathOf(points)} marker-end={`url(#${head})`} />
+          <text x={x} y={y + 4}>
+            {label}
+          </text>
+        </g>
+      ))}
+      {boxes.map(({ id, title, detail, href, isDeadlocked, x, y }) => {
+        const shape = (
+          <g key={id} class={`box ${href ? 'lock' : ''} ${isDeadlocked ? 'deadlocked' : ''}`} transform={`translate(${x} ${y})`}>
+            <title>{`${title} ${detail ?? ''}`}</title>
+            <rect x={-boxWidth / 2} y={-boxHeight / 2} width={boxWidth} height={boxHeight} rx={href ? boxHeight / 2 : 6} />
+            <text y={detail ? -3 : 4}>{cut(title, 22)}</text>
+            <text y={12} class="muted">
+              {detail}
+            </text>
+          </g>
+        );
+        return href ? (
+          <a key={id} href={href}>
+            {shape}
+          </a>
+        ) : (
+          shape
+        );
+      })}
+    </svg>
+  );
+}
+
+function graphOf(locks: readonly LockRow[]): Graph {
   const [boxes, arrows] = [new Map<string, Box>(), new Map<string, Arrow>()];
   const add = (box: Box): string => {
     boxes.set(box.id, box);
@@ -83,7 +98,7 @@ function graphOf(locks: readonly LockRow[]): { boxes: Box[]; arrows: Arrow[] } {
     add(
       process === null
         ? { id: `lease ${lease}`, title: 'unknown process', detail: `lease ${lease}` }
-        : { id: JSON.stringify(process), title: process.application, detail: `${cut(process.host, 16)} · pid ${process.pid}` },
+        : { id: JSON.stringify(process), title: process.application, detail: `${cut(process.host, 14)} · pid ${process.pid}` },
     );
   for (const { name, holder, waiters, waiting, blockedBy, isDeadlocked } of locks.toSorted((one, other) =>
     one.name < other.name ? -1 : 1,
@@ -98,9 +113,25 @@ function graphOf(locks: readonly LockRow[]): { boxes: Box[]; arrows: Arrow[] } {
   return { boxes: [...boxes.values()], arrows: [...arrows.values()] };
 }
 
-function arranged({ boxes, arrows }: ReturnType<typeof graphOf>) {
+/** Splits a graph into the parts that no arrow connects, with deadlocks first. Drawn together, their arrows would cross. */
+function connectedParts({ boxes, arrows }: Graph): Graph[] {
+  const parts = new Map(boxes.map(({ id }) => [id, id]));
+  for (const { from, to } of arrows) {
+    const [kept, joined] = [parts.get(from) as string, parts.get(to)];
+    for (const [id, part] of parts) if (part === joined) parts.set(id, kept);
+  }
+  const isDeadlocked = (graph: Graph): number => Number(graph.boxes.some((box) => box.isDeadlocked));
+  return [...new Set(parts.values())]
+    .map((part) => ({
+      boxes: boxes.filter(({ id }) => parts.get(id) === part),
+      arrows: arrows.filter(({ from }) => parts.get(from) === part),
+    }))
+    .sort((one, other) => isDeadlocked(other) - isDeadlocked(one));
+}
+
+function arranged({ boxes, arrows }: Graph) {
   const graph = new graphlib.Graph();
-  graph.setGraph({ rankdir: 'LR', nodesep: 14, ranksep: 48, marginx: 16, marginy: 16 });
+  graph.setGraph({ rankdir: 'LR', nodesep: 14, ranksep: 40, marginx: 16, marginy: 16 });
   // The ids are numbers here, because the library keeps them as names of properties.
   const numbers = new Map(boxes.map(({ id }, at) => [id, `${at}`]));
   const numberOf = (id: string): string => numbers.get(id) as string;

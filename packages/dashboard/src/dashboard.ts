@@ -41,7 +41,8 @@ const securityHeaders = {
 };
 
 /**
- * Returns the handler of a dashboard. It reads from the store only while a page is open, and can do no more than its client may.
+ * Returns the handler of a dashboard. It reads from the store while a page is open and for up to ten minutes after that.
+ * It can do no more than its client may.
  *
  * @throws ConclaveError `invalid-argument` without `authorize` or `token`
  * @example

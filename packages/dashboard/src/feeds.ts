@@ -50,6 +50,8 @@ export interface Window {
   readonly isTroubled?: boolean | undefined;
   /** Number of rows to skip. */
   readonly offset?: number | undefined;
+  /** Adds the figures for the charts to the status of the cluster. */
+  readonly hasSamples?: boolean | undefined;
 }
 
 export interface Rows<Row> {
@@ -96,8 +98,7 @@ type Live<Subject, View> = FeedDefinition<Subject, View & Listing>;
 
 export interface Feeds {
   readonly doctor: Live<object, Diagnosis>;
-  readonly cluster: Live<object, ClusterStatus>;
-  readonly samples: Live<object, { readonly samples: readonly Sample[] }>;
+  readonly cluster: Live<object, ClusterStatus & { readonly samples: readonly Sample[] }>;
   readonly leases: Live<object, LeaseList & { readonly at: number }>;
   readonly locks: Live<
     object,
@@ -148,16 +149,17 @@ const contendersMax = 50;
 const contendedMax = 12;
 /** Number of characters of a value in a list of changes. */
 const editCharactersMax = 20_000;
+/** Time for which timelines and charts go on after the last page has left them. */
+const observingMs = 600_000;
 const leasesEveryMs = 3_000;
 
 export const feeds: Feeds = {
   doctor: live(({ ops }) => ops.doctor.watch(), whole),
-  cluster: live(({ ops }) => ops.cluster.watch(), whole),
-  samples: live(
+  cluster: live(
     ({ client, ops, observations }) =>
       mapped(client, ops.cluster.watch(), (status) => ({ ...status, samples: observations.noteCluster(status) })),
-    ({ samples }) => ({ samples }),
-    600_000,
+    (status, { hasSamples }) => (hasSamples ? status : { ...status, samples: [] }),
+    observingMs,
   ),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),
   locks: live(
@@ -212,7 +214,7 @@ export const feeds: Feeds = {
         }),
       );
     },
-    600_000,
+    observingMs,
   ),
   jobs: live(
     ({ ops }) => ops.jobs.watch(),

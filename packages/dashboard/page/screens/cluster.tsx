@@ -13,8 +13,8 @@ type Point = readonly [at: number, value: number | null];
 const gapMs = 15_000;
 
 export function Cluster() {
-  const [answer, leases] = [useFeed('cluster', {}), useFeed('leases', {})];
-  const samples = useFeed('samples', {}).value?.samples ?? [];
+  const [answer, leases] = [useFeed('cluster', {}, { hasSamples: true }), useFeed('leases', {})];
+  const samples = answer.value?.samples ?? [];
   const findings = useFeed('doctor', {}).value?.findings.filter(({ area }) => area === 'cluster') ?? [];
   return (
     <>
@@ -137,7 +137,7 @@ function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
       columns={[
         { title: 'Lease', kind: 'name', cell: ({ id }) => <code>{id}</code> },
         {
-          title: 'Ends without renewal in',
+          title: 'Time left',
           cell: ({ ttlSeconds, grantedTtlSeconds }) => {
             const leftMs = Math.max(0, ttlSeconds * 1_000 - Math.max(0, now() - at) + 999);
             return (
@@ -150,7 +150,6 @@ function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
         },
         {
           title: 'Keys',
-          kind: 'wide',
           cell: ({ keys: [first], keyCount }) =>
             first === undefined ? (
               <Muted>none</Muted>

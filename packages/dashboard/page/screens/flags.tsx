@@ -52,9 +52,12 @@ function useContext(): { readonly context?: FlagContext; readonly fault?: string
     // Rules read a dot as a step into an object.
     const names = path.split('.');
     if (names.includes('__proto__')) return { fault };
-    const inner = (object: Record<string, unknown>, name: string) =>
-      (object[name] = { ...(object[name] as object) }) as Record<string, unknown>;
-    names.slice(0, -1).reduce(inner, given as Record<string, unknown>)[names.at(-1) as string] = parsed(value);
+    let inner = given as Record<string, unknown>;
+    for (const name of names.slice(0, -1)) {
+      inner[name] = { ...(inner[name] as object) };
+      inner = inner[name] as Record<string, unknown>;
+    }
+    inner[names.at(-1) as string] = parsed(value);
   }
   return { context: { ...given, ...(user !== undefined && { targetingKey: user }) } };
 }
@@ -200,7 +203,7 @@ function Serves({ flag: { state, definition, percent } }: { flag: FlagInfo }) {
   return (
     <span class="gauge">
       <Meter total={100} parts={[['info', percent]]} />
-      {percent}&nbsp;% {more}
+      {percent}&nbsp;% {JSON.stringify(otherwise).includes('"fractional"') ? more : <Muted>of those who match a rule</Muted>}
     </span>
   );
 }

@@ -1,12 +1,14 @@
 import type { Diagnosis, Finding } from '@conclave/recipes/operations';
 import { useFeed } from '../connection.ts';
-import { count, sentence } from '../format.ts';
+import { count, sentence, withLocalTimes } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
 import { linkTo } from '../place.ts';
 
 export function Overview() {
   const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('changes', { limit: 5 })];
+  // Starts the timeline of the leaders, so that it has a past when someone opens it.
+  useFeed('leaders', {}, { name: '' });
   return (
     <>
       <Heading title="Overview" />
@@ -75,7 +77,7 @@ export function Findings({ findings }: { findings: readonly Finding[] }) {
             </h3>
             {finding.evidence.map((line, at) => (
               <p key={at} class="muted">
-                {sentence(line)}
+                {sentence(withLocalTimes(line))}
               </p>
             ))}
             <p>{sentence(finding.cure)}</p>

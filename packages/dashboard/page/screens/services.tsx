@@ -98,9 +98,12 @@ function One({ name }: { name: string }) {
                     cell: ({ id, address, process }) => (
                       <>
                         {id}
-                        <Detail>
-                          {[address !== id && address, process && `${process.host} · pid\u00a0${process.pid}`].filter(Boolean).join(' · ')}
-                        </Detail>
+                        {address !== id && <Detail>{address}</Detail>}
+                        {process && (
+                          <Detail>
+                            {process.host} · pid&nbsp;{process.pid}
+                          </Detail>
+                        )}
                       </>
                     ),
                   },

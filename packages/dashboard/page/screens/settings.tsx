@@ -43,9 +43,8 @@ function targetIn({ layer, environment = 'default', service, instance }: Paramet
 
 function titleOf({ layer, environment, service, instance }: Target): string {
   if (layer === 'shared') return 'All services';
-  return layer === 'environment'
-    ? `All services in ${environment}`
-    : `${service}${layer === 'instance' ? `, instance ${instance},` : ''} in ${environment}`;
+  if (layer === 'environment') return `All services in the environment ${environment}`;
+  return `${service}${environment === 'default' ? '' : ` in ${environment}`}${layer === 'instance' ? `, instance ${instance}` : ''}`;
 }
 
 function All() {
@@ -366,7 +365,7 @@ function Progress({ target }: { target: Target }) {
                 {
                   title: 'Reads',
                   cell: ({ service, environment, instance }) =>
-                    `${service}${instance === null ? '' : `, instance ${instance},`} in ${environment}`,
+                    titleOf({ layer: instance === null ? 'service' : 'instance', service, environment, instance: instance ?? undefined }),
                 },
                 {
                   title: 'State',
