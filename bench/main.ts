@@ -13,6 +13,7 @@
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //   npm run bench -- picks [--rounds 5] [--ms 1000]                    Conclave only: picks and changes among 10 and 5,000 instances
+//   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store
 //
 // Further options: [--heartbeat 100] [--election 1000] for the clusters, [--out bench/results/<benchmark>.json]. Each round gives
 // a ratio, Conclave divided by the other side; the output has the median and the range. Higher is better for rates, lower for CPU
@@ -22,6 +23,7 @@ import { dirname } from 'node:path';
 import { parseArgs } from 'node:util';
 import { etcdBinary, etcdVersion } from '@conclave/testkit';
 import { benchCluster } from './cluster.ts';
+import { benchDashboard } from './dashboard.ts';
 import { benchFailover } from './failover.ts';
 import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
@@ -74,6 +76,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
   'lock-list': () => benchLockList(compared.rounds),
+  dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
   picks: () => benchPicks(compared),
   views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
@@ -83,7 +86,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list', 'picks'].includes(what)) {
+if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list', 'picks', 'dashboard'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

@@ -103,6 +103,10 @@ const tasks = {
     ensureBuilt();
     script('bench/compare/main.ts', args);
   },
+  screenshots: () => {
+    ensureBuilt();
+    script('scripts/screenshots.ts', args);
+  },
   sim: () => script('test/sim/main.ts', args),
   mutants: () => {
     // Some of the tests that must find the mutants start the built server.

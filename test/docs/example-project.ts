@@ -25,7 +25,7 @@ export interface ProjectOptions {
 }
 
 /** Entry points that supply names which an example does not import. The first one with the name is used. */
-const entryPoints = ['sdk', 'recipes', 'testing', 'server'].flatMap(entryPointsOf);
+const entryPoints = ['sdk', 'recipes', 'testing', 'server', 'dashboard'].flatMap(entryPointsOf);
 
 /** Writes all examples, and a tsconfig.json to compile them. */
 export function writeProject(

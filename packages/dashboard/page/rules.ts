@@ -46,7 +46,7 @@ export function withRules(flag: FlagDefinition, rules: readonly Rule[]): FlagDef
   const branches = rules.flatMap(({ condition, result }) => [condition, result]);
   return {
     ...flag,
-    targeting: rules.length === 0 ? (otherwise ?? undefined) : { if: [...branches, otherwise ?? flag.defaultVariant ?? null] },
+    targeting: rules.length === 0 ? (otherwise ?? undefined) : { if: [...branches, otherwise] },
   };
 }
 

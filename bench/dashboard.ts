@@ -1,0 +1,129 @@
+import { spawnSync } from 'node:child_process';
+import { readFileSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { lock, register, rollout } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, connect, prefix, put } from '@conclave/sdk';
+import { launchServer } from '@conclave/testkit';
+import type { Browser } from 'playwright-core';
+import { launchBrowser, openTab, screens, show, startCommand } from '../test/dashboard/browser.ts';
+import { median, quantile } from './figures.ts';
+import { fill } from './fill.ts';
+
+interface Figure {
+  readonly name: string;
+  readonly value: number;
+  readonly limit: number;
+}
+
+const [locks, instances, changesPerSecond] = [1_000, 5_000, 2_000];
+
+/** Measures the command's start, and the dashboard on a large and busy store. Exits with 1 if a figure is above its limit. */
+export async function benchDashboard({ keys, ms }: { readonly keys: number; readonly ms: number }): Promise<readonly Figure[]> {
+  const figures: Figure[] = [];
+  const note = (name: string, value: number, limit: number): void => {
+    console.log(`${name}: ${value.toFixed(value < 10 ? 2 : 0)} (limit ${limit})${value > limit ? ' MISSED' : ''}`);
+    figures.push({ name, value, limit });
+    if (value > limit) process.exitCode = 1;
+  };
+  note('conclave --help, in starts of bare Node', helpRatio(), 2.5);
+
+  await using server = await launchServer();
+  await using client = await connect({ endpoints: server.address, deadlineMs: 60_000, log: false });
+  await populate(client, keys);
+  await using browser = await launchBrowser();
+  const serve = () => startCommand('ui', '--url', `http://${server.address}`);
+  for (const view of [...screens, 'services?name=service-0', 'keys?folder=users/']) {
+    // A new dashboard and a new profile for each, so that nothing is cached.
+    await using ui = await serve();
+    await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
+    await show(tab.page, view);
+    note(`${view}, ms from opening the link`, await tab.page.evaluate<number>('performance.now()'), 2_000);
+    if ((await tab.page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await tab.page.locator('main').textContent()}`);
+    const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
+    if (view === 'overview') note('first load, KiB', (await tab.page.evaluate<number>(transferred)) / 1_024, 100);
+  }
+  await using ui = await serve();
+  await underLoad({ browser, client, ui, ms }, note);
+  return figures;
+}
+
+function helpRatio(): number {
+  const timeOf = (...args: string[]): number => {
+    const startedAt = performance.now();
+    // Extra authorities would slow down both starts, and flatter the ratio.
+    if (spawnSync(process.execPath, args, { env: {} }).status !== 0) throw new Error(`node ${args.join(' ')} has failed`);
+    return performance.now() - startedAt;
+  };
+  return median(Array.from({ length: 31 }, () => timeOf('packages/cli/bin/conclave.js', '--help') / timeOf('-e', '0')));
+}
+
+/** Gives every lock and instance its own lease, as in a real fleet. */
+async function populate(client: Client, keys: number): Promise<void> {
+  await fill(client, 'users/', keys / 2);
+  for (let folder = 0; folder < 100; folder++) await fill(client, `orders/${folder}/`, keys / 200);
+  const ttlSeconds = 900;
+  await Promise.all(Array.from({ length: locks }, (_, at) => lock(client, `accounts/${at}`, { ttlSeconds })));
+  await Promise.all(
+    Array.from({ length: instances }, async (_, at) => {
+      const session = await client.session({ ttlSeconds });
+      await register(client, `service-${at % 5}`, { address: `10.0.${at >> 8}.${at & 255}:8080`, zone: `zone-${at % 3}`, session });
+    }),
+  );
+  const ops = operations(client, { by: 'bench' });
+  for (let at = 0; at < 50; at++) {
+    await ops.flags.set('shop', `flag-${at}`, rollout({ percent: at }));
+    await ops.config.set(`service-${at % 5}`, `limit${at}`, at, { force: true });
+  }
+}
+
+/** Changes the weights of the instances that the page shows, and measures how long it takes to draw a frame after an event. */
+async function underLoad(
+  { browser, client, ui, ms }: { browser: Browser; client: Client; ui: { dashboard: string; pid: number }; ms: number },
+  note: (name: string, value: number, limit: number) => void,
+): Promise<void> {
+  const view = 'services?name=service-0';
+  await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
+  const { page } = tab;
+  await show(page, view);
+  const entries = (await client.list(prefix('conclave/services/1/service-0/instances/'))).kvs;
+  const tools = await page.context().newCDPSession(page);
+  const heapMiB = async (): Promise<number> => {
+    await tools.send('HeapProfiler.collectGarbage');
+    return (await tools.send('Runtime.getHeapUsage')).usedSize / 2 ** 20;
+  };
+  const residentMiB = (): number => Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${ui.pid}/status`, 'utf8'))?.[1]) / 1_024;
+  await page.evaluate(`globalThis.updates = 0;
+    new MutationObserver(() => updates++).observe(document.querySelector('tbody td.number'), { subtree: true, characterData: true, childList: true })`);
+
+  const startedAt = performance.now();
+  const elapsed = (): number => performance.now() - startedAt;
+  let changes = 0;
+  const writing = (async () => {
+    while (elapsed() < ms) {
+      if (changes > (elapsed() * changesPerSecond) / 1_000) await sleep(5);
+      else {
+        const puts = Array.from({ length: 100 }, () => {
+          const { key, value, lease } = entries[changes % entries.length] as (typeof entries)[number];
+          return put(key, JSON.stringify({ ...JSON.parse(value), weight: ++changes }), { lease });
+        });
+        await Promise.all(Array.from({ length: 10 }, (_, at) => client.txn().then(...puts.slice(10 * at, 10 * at + 10)).commit()));
+      }
+    }
+  })();
+  const delays: number[] = [];
+  let early: { heap: number; resident: number } | undefined;
+  while (elapsed() < ms) {
+    const askedAt = performance.now();
+    await page.evaluate('new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)))');
+    delays.push(performance.now() - askedAt);
+    if (early === undefined && elapsed() > ms / 4) early = { heap: await heapMiB(), resident: residentMiB() };
+    await sleep(100);
+  }
+  await writing;
+  const updates = await page.evaluate<number>('updates');
+  console.log(`${Math.round((1_000 * changes) / ms)} changes a second; the first row changed ${updates} times; the dashboard's process went from ${early?.resident.toFixed(0)} to ${residentMiB().toFixed(0)} MiB`);
+  note('under load: ms between two updates of a row', ms / updates, 1_000);
+  note('under load: p99 of the ms until the next frame', quantile(delays, 0.99), 200);
+  note('under load: growth of the heap of the page after the first quarter, MiB', (await heapMiB()) - (early?.heap ?? 0), 2);
+}

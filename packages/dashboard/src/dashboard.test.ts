@@ -1,0 +1,181 @@
+import { type Dashboard, type DashboardOptions, dashboard } from '@conclave/dashboard';
+import { lock } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, connect } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { captureWarnings, eventually } from '@conclave/testkit';
+import { afterAll, describe, expect, onTestFinished, test } from 'vitest';
+import type { FeedRequest } from './feeds.ts';
+import { routes } from './routes.ts';
+
+const server = await startServer();
+const client = await connect({ endpoints: 'memory', transport: server.transport });
+afterAll(async () => {
+  await client.close();
+  await server.close();
+});
+
+const token = 'a-token-of-some-length';
+const bearer = { authorization: `Bearer ${token}` };
+
+function open(options: DashboardOptions = { token }, through: Client = client): Dashboard {
+  const board = dashboard(through, options);
+  onTestFinished(board.close);
+  return board;
+}
+
+function requestOf(route: string, headers: Record<string, string>, body: unknown = { feeds: [] }): Request {
+  const method = routes.get(route)?.method ?? 'POST';
+  const init = { method, headers: { 'content-type': 'application/json', ...headers }, ...(method === 'POST' && { body: JSON.stringify(body) }) };
+  return new Request(`http://127.0.0.1:2390/a/deep/path?route=${route}`, init);
+}
+
+async function statusOf(board: Dashboard, route: string, headers: Record<string, string>, body?: unknown): Promise<number> {
+  const response = await board.fetch(requestOf(route, headers, body));
+  await response.body?.cancel();
+  return response.status;
+}
+
+/** Returns the lines of a stream so far. */
+async function linesOf(board: Dashboard, feeds: readonly FeedRequest[]) {
+  const { body } = await board.fetch(requestOf('watch', bearer, { feeds }));
+  const lines: { feed?: number; value?: Record<string, unknown>; error?: { code: string } }[] = [];
+  const ended = (async () => {
+    for await (const chunk of body ?? [])
+      for (const line of Buffer.from(chunk).toString().trimEnd().split('\n')) lines.push(JSON.parse(line));
+  })();
+  return { lines, ended };
+}
+
+describe.each([...routes].map(([name, { need }]) => ({ name, need })))('the route $name', ({ name, need }) => {
+  test('is refused without the token, and for a user whom the application does not know', async () => {
+    const board = open();
+    expect([401, 403, 404, 405, 500]).not.toContain(await statusOf(board, name, bearer));
+    expect(await statusOf(board, name, {})).toBe(401);
+    expect(await statusOf(board, name, { authorization: `Bearer ${token}x` })).toBe(401);
+    expect(await statusOf(open({ authorize: () => undefined }), name, bearer)).toBe(401);
+  });
+
+  test('is refused for a foreign host, origin or site', async () => {
+    const board = open({ token, hosts: ['Ops.Example.com'] });
+    expect(await statusOf(board, name, { ...bearer, host: 'ops.example.com:8443', origin: 'https://ops.example.com:8443' })).not.toBe(403);
+    for (const foreign of [
+      { host: 'other.example' },
+      { host: 'localhost.other.example' },
+      { host: 'other.example@localhost' },
+      { host: '' },
+      { origin: 'https://other.example' },
+      { origin: 'https://other.example', 'sec-fetch-site': 'same-origin' },
+      { origin: 'http://127.0.0.1:8080' },
+      { origin: 'null' },
+      { 'sec-fetch-site': 'cross-site' },
+      { 'sec-fetch-site': 'same-site', 'sec-fetch-dest': 'iframe' },
+    ])
+      expect([foreign, await statusOf(board, name, { ...bearer, ...foreign })]).toEqual([foreign, 403]);
+  });
+
+  test(need === 'write' ? 'is refused when read-only' : 'is served when read-only', async () => {
+    const boards = [open({ token, readOnly: true }), open({ authorize: () => ({ name: 'ada', readOnly: true }) })];
+    for (const board of [...boards, open({ authorize: () => ({ name: 'ada', readOnly: false }), readOnly: true })])
+      expect((await statusOf(board, name, bearer)) === 403).toBe(need === 'write');
+  });
+
+  test('takes the cookie only if it holds no data', async () => {
+    const board = open();
+    const page = await board.fetch(new Request(`http://127.0.0.1:2390/?token=${token}`));
+    const [cookie = ''] = page.headers.get('set-cookie')?.split(';') ?? [];
+    expect(cookie).not.toContain(token);
+    expect(await statusOf(board, name, { cookie })).toBe(need === 'page' || need === 'file' ? 200 : 401);
+  });
+});
+
+test('only these routes are open to those who may only read', () => {
+  const names = [...routes].flatMap(([name, { need }]) => (need === 'write' ? [] : [name]));
+  expect(names).toEqual(['page', 'script', 'style', 'watch', 'settings.check', 'keys.deleted']);
+});
+
+test('opens the page from a link on another site', async () => {
+  expect(await statusOf(open(), 'page', { ...bearer, 'sec-fetch-site': 'cross-site', 'sec-fetch-dest': 'document' })).toBe(200);
+});
+
+test.each([
+  [{}, 'either authorize'],
+  [{ token: undefined }, 'either authorize'],
+  [{ token, authorize: () => undefined }, 'either authorize'],
+  [{ token: 'short' }, 'at least 16'],
+  [{ token, readonly: true }, 'readOnly'],
+  [{ token, readOnly: 'true' }, 'true or false'],
+  [{ token, hosts: 'ops.example.com' }, 'a list of host names'],
+  [{ token, hosts: ['*.example.com'] }, 'without wildcards'],
+])('rejects the options %j', (options, message) => {
+  expect(() => dashboard(client, options as DashboardOptions)).toThrow(message);
+});
+
+test('refuses the request, and warns, if authorize throws or names nobody', async () => {
+  const warnings = captureWarnings();
+  const failing = open({ authorize: () => Promise.reject(new Error('the session store is down')) });
+  const response = await failing.fetch(requestOf('page', {}));
+  expect([response.status, await response.text()]).toEqual([500, expect.not.stringContaining('session store')]);
+  expect(await statusOf(open({ authorize: () => true as never }), 'page', {})).toBe(500);
+  await eventually('a warning', () => warnings.withCode('CONCLAVE_DASHBOARD_FAILED').length === 2);
+});
+
+test('records a change under the name of the user, whatever the request says', async () => {
+  const board = open({ authorize: (_, context) => ({ name: `${context}` }), namespace: 'named/' });
+  const body = { project: 'shop', name: 'search', percent: 5, by: 'someone else', reason: 'first users' };
+  expect((await board.fetch(requestOf('flags.create', {}, body), 'grace')).status).toBe(200);
+  expect((await board.fetch(requestOf('flags.create', {}, { ...body, percent: 6 }), 'ada')).status).toBe(409);
+  expect((await operations(client.namespace('named/')).changes.list()).changes).toMatchObject([{ by: 'grace', reason: 'first users' }]);
+});
+
+test('refuses a body that is not an object in JSON, or is too large', async () => {
+  const board = open();
+  expect(await statusOf(board, 'keys.put', bearer, null)).toBe(400);
+  expect(await statusOf(board, 'keys.put', { ...bearer, 'content-type': 'text/plain' }, { key: 'a', value: 'b' })).toBe(415);
+  expect(await statusOf(board, 'keys.put', bearer, { key: 'a', value: 'b'.repeat(9 << 20) })).toBe(413);
+  expect(await statusOf(board, 'watch', bearer, { feeds: [{ name: 'constructor' }] })).toBe(400);
+  expect(await statusOf(board, 'constructor', bearer)).toBe(404);
+  expect(await client.get('a')).toBeUndefined();
+});
+
+test('sends only the window of a list, follows it, and ends the stream when it closes', async () => {
+  await using holder = await connect({ endpoints: 'memory', transport: server.transport });
+  const held = await Promise.all(Array.from({ length: 120 }, (_, at) => lock(holder.namespace('many/'), `accounts/${1_000 + at}`)));
+  const board = open({ token, namespace: 'many/' });
+  const { lines, ended } = await linesOf(board, [
+    { name: 'locks', window: { offset: 100 } },
+    { name: 'locks', window: { search: 'ACCOUNTS 1119' } },
+    { name: 'tree', subject: {} },
+  ]);
+  const latest = (feed: number) => lines.findLast((line) => line.feed === feed);
+  await eventually('all feeds have answered', () => [0, 1, 2].every(latest));
+  expect(latest(0)?.value).toMatchObject({ total: 120, matching: 120, offset: 100, rows: { length: 20 } });
+  expect(latest(1)?.value).toMatchObject({ total: 120, rows: [{ name: 'accounts/1119' }] });
+  expect(latest(2)?.error?.code).toBe('invalid-argument');
+  await held.at(-1)?.release();
+  await eventually('the lock is gone', () => latest(1)?.value?.['matching'] === 0);
+  board.close();
+  await ended;
+  expect(await statusOf(board, 'page', bearer)).toBe(503);
+});
+
+test('sends no secret in any feed, whatever its subject asks for', async () => {
+  const ops = operations(client.namespace('secret/'));
+  await ops.config.set('cart', 'signing', 'hunter2', { secret: true });
+  await ops.keys.put('db/password', 'hunter2');
+  const { keys } = await ops.keys.search('hunter2', { values: true });
+  const stored = (await ops.keys.search('signing')).keys.filter(({ key }) => key.endsWith('/signing'));
+  const target = { service: 'cart' };
+  const feeds: FeedRequest[] = [
+    { name: 'settings', subject: target },
+    { name: 'why', subject: { target, path: 'signing', reveal: true } },
+    { name: 'settingHistory', subject: target },
+    { name: 'changes', subject: { limit: 5, reveal: true } },
+    ...[...stored, { key: 'db/password' }].map((name): FeedRequest => ({ name: 'key', subject: { ...name, reveal: true } })),
+  ];
+  const { lines } = await linesOf(open({ token, namespace: 'secret/' }), feeds);
+  await eventually('all feeds have answered', () => feeds.every((_, at) => lines.some(({ feed, value }) => feed === at && value)));
+  expect(keys).toEqual([]);
+  expect(stored).not.toEqual([]);
+  expect(JSON.stringify(lines)).not.toContain('hunter2');
+});
