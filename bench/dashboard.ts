@@ -107,7 +107,14 @@ async function underLoad(
           const { key, value, lease } = entries[changes % entries.length] as (typeof entries)[number];
           return put(key, JSON.stringify({ ...JSON.parse(value), weight: ++changes }), { lease });
         });
-        await Promise.all(Array.from({ length: 10 }, (_, at) => client.txn().then(...puts.slice(10 * at, 10 * at + 10)).commit()));
+        await Promise.all(
+          Array.from({ length: 10 }, (_, at) =>
+            client
+              .txn()
+              .then(...puts.slice(10 * at, 10 * at + 10))
+              .commit(),
+          ),
+        );
       }
     }
   })();
@@ -122,7 +129,9 @@ async function underLoad(
   }
   await writing;
   const updates = await page.evaluate<number>('updates');
-  console.log(`${Math.round((1_000 * changes) / ms)} changes a second; the first row changed ${updates} times; the dashboard's process went from ${early?.resident.toFixed(0)} to ${residentMiB().toFixed(0)} MiB`);
+  console.log(
+    `${Math.round((1_000 * changes) / ms)} changes a second; the first row changed ${updates} times; the dashboard's process went from ${early?.resident.toFixed(0)} to ${residentMiB().toFixed(0)} MiB`,
+  );
   note('under load: ms between two updates of a row', ms / updates, 1_000);
   note('under load: p99 of the ms until the next frame', quantile(delays, 0.99), 200);
   note('under load: growth of the heap of the page after the first quarter, MiB', (await heapMiB()) - (early?.heap ?? 0), 2);

@@ -11,7 +11,11 @@ const { page } = await openTab(browser, dev.dashboard);
 console.log('The demo runs for a minute, so that timelines and charts have something to show.');
 await sleep(60_000);
 
-for (const [colorScheme, width] of [['light', 1_280], ['dark', 1_280], ['light', 360]] as const) {
+for (const [colorScheme, width] of [
+  ['light', 1_280],
+  ['dark', 1_280],
+  ['light', 360],
+] as const) {
   await page.emulateMedia({ colorScheme });
   await page.setViewportSize({ width, height: 800 });
   for (const screen of screens) {

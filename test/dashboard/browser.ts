@@ -13,7 +13,8 @@ export const screens = ['overview', 'locks', 'leaders', 'jobs', 'services', 'set
 
 export function launchBrowser(): Promise<Browser> {
   const executablePath = process.env['CHROMIUM'] ?? '/usr/bin/chromium';
-  if (!existsSync(executablePath)) throw new Error('this needs Chromium: apt-get install chromium fonts-inter, or set CHROMIUM to its path');
+  if (!existsSync(executablePath))
+    throw new Error('this needs Chromium: apt-get install chromium fonts-inter, or set CHROMIUM to its path');
   // The sandbox does not start as root. Without names, the browser reaches nothing but loopback.
   return chromium.launch({ executablePath, args: ['--no-sandbox', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1'] });
 }
@@ -52,7 +53,9 @@ export async function serveDashboard(client: Client, options: DashboardOptions =
 }
 
 /** Runs `conclave dev` or `conclave ui` on free ports until it is disposed. */
-export async function startCommand(...words: readonly string[]): Promise<{ dashboard: string; url: string; pid: number } & AsyncDisposable> {
+export async function startCommand(
+  ...words: readonly string[]
+): Promise<{ dashboard: string; url: string; pid: number } & AsyncDisposable> {
   const child = spawn(process.execPath, ['packages/cli/bin/conclave.js', ...words, '--port', '0', '--json']);
   const exited = once(child, 'exit');
   let [output, errors] = ['', ''];

@@ -35,7 +35,17 @@ test('the guide serves the page, its stream and its changes with Express, Fastif
     const script = await fetch(new URL(/src="(.*?)"/.exec(html)?.[1]?.replace('&amp;', '&') ?? '', page), { headers: { authorization } });
     expect(await script.text()).toContain('Who waits for whom');
 
-    const stream = await post(page, 'watch', { feeds: [{ name: 'search', subject: { text: 'nothing' } }, { name: 'tree', subject: { folder: { key: '' } } }] }, authorization);
+    const stream = await post(
+      page,
+      'watch',
+      {
+        feeds: [
+          { name: 'search', subject: { text: 'nothing' } },
+          { name: 'tree', subject: { folder: { key: '' } } },
+        ],
+      },
+      authorization,
+    );
     expect((await post(page, 'keys.put', { key: `from-${page.port}`, value: 'é', ifRevision: '0' }, authorization)).status).toBe(200);
     expect((await client.get(`from-${page.port}`))?.value).toBe('é');
     let lines = '';

@@ -19,8 +19,10 @@ afterAll(async () => {
 const see = (within: Page | Locator, text: string | RegExp): Promise<void> => within.getByText(text).first().waitFor();
 const follow = (name: string): Promise<void> => page.getByRole('main').getByRole('link', { name, exact: true }).first().click();
 const go = (screen: string): Promise<void> => page.getByRole('navigation', { name: 'Screens' }).getByRole('link', { name: screen }).click();
-const press = (name: string, on: Page = page): Promise<void> => on.getByRole('main').getByRole('button', { name, exact: true }).first().click();
-const row = (table: string, text: string | RegExp): Locator => page.getByRole('table', { name: table, exact: true }).getByRole('row').filter({ hasText: text }).first();
+const press = (name: string, on: Page = page): Promise<void> =>
+  on.getByRole('main').getByRole('button', { name, exact: true }).first().click();
+const row = (table: string, text: string | RegExp): Locator =>
+  page.getByRole('table', { name: table, exact: true }).getByRole('row').filter({ hasText: text }).first();
 const dialog = page.getByRole('dialog');
 
 async function confirm(name: string): Promise<void> {
@@ -56,7 +58,10 @@ test('every view is accessible in light and dark, wide and narrow', async () => 
     'keys?folder=shop/products/&key=shop/products/mug',
   ];
   const found: string[] = [];
-  for (const [colorScheme, width] of [['dark', 360], ['light', 1_280]] as const) {
+  for (const [colorScheme, width] of [
+    ['dark', 360],
+    ['light', 1_280],
+  ] as const) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height: 800 });
     for (const view of [...screens, ...details]) {
@@ -203,7 +208,9 @@ test('what changed in the last ten minutes?', async () => {
   await go('Changes');
   await page.getByRole('combobox', { name: 'Time' }).selectOption('Last 10 minutes');
   for (const change of [/pause nightly-report/, /drain payments-1/, /release accounts\/17/]) await row('Changes', change).waitFor();
-  await row('Changes', /kill new-checkout.*on-callpayments fail/).getByRole('button').click();
+  await row('Changes', /kill new-checkout.*on-callpayments fail/)
+    .getByRole('button')
+    .click();
   await confirm('Undo');
   await row('Changes', /kill new-checkout\s*undone/).waitFor();
   expect((await ops.flags.list()).flags.map(({ state }) => state)).not.toContain('killed');
@@ -214,9 +221,16 @@ test('two people who edit the same setting, flag or key get a conflict', async (
   for (const [view, button, first, second] of [
     ['settings?service=cart&path=shipping.fee', 'Edit shipping.fee', '6', '7'],
     ['keys?key=shop/stock/teapot', 'Edit shop/stock/teapot', '6', '7'],
-    ['flags?project=shop&name=gift-cards', 'Edit as JSON', ...[6, 7].map((on) => JSON.stringify({ state: 'ENABLED', variants: { on }, defaultVariant: 'on' }))],
+    [
+      'flags?project=shop&name=gift-cards',
+      'Edit as JSON',
+      ...[6, 7].map((on) => JSON.stringify({ state: 'ENABLED', variants: { on }, defaultVariant: 'on' })),
+    ],
   ] as [string, string, string, string][]) {
-    for (const [one, value] of [[page, first], [other.page, second]] as const) {
+    for (const [one, value] of [
+      [page, first],
+      [other.page, second],
+    ] as const) {
       await show(one, view);
       await press(button, one);
       await one.getByRole('dialog').getByRole('textbox').first().fill(value);

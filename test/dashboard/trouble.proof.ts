@@ -32,7 +32,10 @@ test.each(['conclave', 'etcd'] as const)('stays live when the leader of %s is ki
   await write('after-the-kill');
   await see(page, 'Live · 2 of 3 members');
   await show(page, 'cluster');
-  await page.getByRole('row').filter({ hasText: new RegExp(`^${leader.name} .*no answer`) }).waitFor();
+  await page
+    .getByRole('row')
+    .filter({ hasText: new RegExp(`^${leader.name} .*no answer`) })
+    .waitFor();
   await page.getByRole('region', { name: 'What to do' }).getByText(leader.name).first().waitFor();
 
   await show(page, 'keys');
@@ -125,12 +128,12 @@ test.each(targets)('shows code on empty screens, no buttons when read-only, and 
   await root.users.add('root', { password: 'secret' });
   await root.users.grantRole('root', 'root');
   await root.roles.add('mine');
-  await root.roles.grantPermission('mine', 'readwrite', prefix('mine/'));
+  await root.roles.grantPermission('mine', { type: 'readwrite', target: prefix('mine/') });
   await root.users.add('ada', { password: 'secret' });
   await root.users.grantRole('ada', 'mine');
   expect(tab.faults).toEqual([]);
   await root.auth.enable();
-  await using limited = await connect(server.address, { auth: { username: 'ada', password: 'secret' } });
+  await using limited = await connect(server.address, { credentials: { username: 'ada', password: 'secret' } });
   await using servedLimited = await serveDashboard(limited);
   await using limitedTab = await openTab(browser, servedLimited.link);
   await see(limitedTab.page, 'could not be checked');

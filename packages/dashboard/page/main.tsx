@@ -1,5 +1,5 @@
 import type { Diagnosis } from '@conclave/recipes/operations';
-import { type ComponentType, options, render } from 'preact';
+import { type ComponentType, Fragment, options, render } from 'preact';
 import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
 import { isStale, outage, session, useFeed, type View } from './connection.ts';
 import { Overlays } from './dialog.tsx';
@@ -37,7 +37,7 @@ const themes = ['system', 'light', 'dark'];
 // Every text of the page passes through here, so no screen can forget it.
 options.vnode = ({ type, props }) => {
   const { children } = props;
-  if (typeof type !== 'string' || children === undefined) return;
+  if ((typeof type !== 'string' && type !== Fragment) || children === undefined) return;
   const shown = (child: unknown): unknown => (typeof child === 'string' ? visible(child) : Array.isArray(child) ? child.map(shown) : child);
   props.children = shown(children) as typeof children;
 };

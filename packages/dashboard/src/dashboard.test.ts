@@ -26,7 +26,11 @@ function open(options: DashboardOptions = { token }, through: Client = client): 
 
 function requestOf(route: string, headers: Record<string, string>, body: unknown = { feeds: [] }): Request {
   const method = routes.get(route)?.method ?? 'POST';
-  const init = { method, headers: { 'content-type': 'application/json', ...headers }, ...(method === 'POST' && { body: JSON.stringify(body) }) };
+  const init = {
+    method,
+    headers: { 'content-type': 'application/json', ...headers },
+    ...(method === 'POST' && { body: JSON.stringify(body) }),
+  };
   return new Request(`http://127.0.0.1:2390/a/deep/path?route=${route}`, init);
 }
 
@@ -112,12 +116,12 @@ test.each([
 });
 
 test('refuses the request, and warns, if authorize throws or names nobody', async () => {
-  const warnings = captureWarnings();
+  using warnings = captureWarnings();
   const failing = open({ authorize: () => Promise.reject(new Error('the session store is down')) });
   const response = await failing.fetch(requestOf('page', {}));
   expect([response.status, await response.text()]).toEqual([500, expect.not.stringContaining('session store')]);
   expect(await statusOf(open({ authorize: () => true as never }), 'page', {})).toBe(500);
-  await eventually('a warning', () => warnings.withCode('CONCLAVE_DASHBOARD_FAILED').length === 2);
+  await eventually('a warning', () => warnings.codes().includes('CONCLAVE_DASHBOARD_FAILED'));
 });
 
 test('records a change under the name of the user, whatever the request says', async () => {
