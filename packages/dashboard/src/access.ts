@@ -16,10 +16,9 @@ export interface AccessOptions<Context> {
    * Called for each request. Returns the user, or nothing to refuse. `context` is the second argument of `fetch`, or the request
    * that Express, Fastify or Node has passed to `listener`.
    */
-  authorize?(
-    request: Request,
-    context: Context,
-  ): DashboardUser | undefined | null | false | Promise<DashboardUser | undefined | null | false>;
+  readonly authorize?:
+    | ((request: Request, context: Context) => DashboardUser | undefined | null | false | Promise<DashboardUser | undefined | null | false>)
+    | undefined;
   /** Secret of at least 16 characters, which the link to the page carries as `?token=`. */
   readonly token?: string | undefined;
   /** Author that the journal records for those who have the token. Default: `dashboard`. */

@@ -60,7 +60,11 @@ function pageFiles(): NonNullable<typeof files> {
     compressed: await promisify(gzip)(text, { level: 9 }),
     digest: createHash('sha256').update(text).digest('hex').slice(0, 12),
   });
-  files ??= import('#page').then(async ({ script, style }) => ({ script: await fileOf(script), style: await fileOf(style) }));
+  // scripts/build.mjs writes this module after the types are checked. Unlike a folder of files, applications can bundle it.
+  files ??= import('#page' as string).then(async ({ script, style }: Record<'script' | 'style', string>) => ({
+    script: await fileOf(script),
+    style: await fileOf(style),
+  }));
   return files;
 }
 
