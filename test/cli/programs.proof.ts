@@ -5,9 +5,9 @@ import { leader, lock, tryLock } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, ScratchDir, TcpProxy, testTargets } from '@conclave/testkit';
+import { CertificateAuthority, eventually, ScratchDir, TcpProxy, testTargets } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { conclave, hasTerminal, inProcess, inTerminal, type Running, start } from './conclave.ts';
+import { conclave, type Ended, hasTerminal, inProcess, inTerminal, type Running, start } from './conclave.ts';
 import { childrenOf, isAlive } from './processes.ts';
 
 let url: string;
@@ -192,6 +192,29 @@ test('once remembers a success, but neither a failure nor a run that lost its tu
   expect(racing.map(({ code, stdout }) => `${code} ${stdout}`).sort()).toEqual(['0 ', '0 ran\n']);
   const late = await conclave(['once', 'work', ...sh('echo ran')], { url });
   expect(late).toMatchObject({ code: 0, stdout: '', stderr: expect.stringContaining('has run already') });
+});
+
+test('with TLS, a user runs a program under the locks of its role, and under no other', async () => {
+  const authority = new CertificateAuthority('programs');
+  const { cert, key } = authority.issue('store', ['127.0.0.1']);
+  const [ca = '', certFile = '', keyFile = ''] = Object.entries({ ca: authority.pem, cert, key }).map(([name, pem]) => {
+    writeFileSync(join(scratch.path, name), pem, { mode: 0o600 });
+    return join(scratch.path, name);
+  });
+  await using server = await startServer({ listen: 'https://127.0.0.1:0', certFile, keyFile, bcryptCost: 4 });
+  const [secure = ''] = server.clientUrls;
+  await using root = await connect({ endpoints: 'memory', transport: server.transport });
+  await root.roles.add('shop');
+  await root.roles.grantPermission('shop', { type: 'readwrite', target: prefix('shop/') });
+  for (const name of ['shop', 'root']) {
+    await root.users.add(name, { password: 'secret' });
+    await root.users.grantRole(name, name);
+  }
+  await root.auth.enable();
+  const asShop = (name: string): Promise<Ended> =>
+    conclave(['lock', name, '--user', 'shop', '--cacert', ca, ...sh('echo ran')], { url: secure, env: { CONCLAVE_PASSWORD: 'secret' } });
+  expect(await asShop('shop/deploy')).toMatchObject({ code: 0, stdout: 'ran\n' });
+  expect(await asShop('bank/deploy')).toMatchObject({ code: 5, stdout: '', stderr: expect.stringContaining('bank/deploy') });
 });
 
 describe.skipIf(!hasTerminal)('in a terminal', () => {

@@ -26,7 +26,8 @@ export async function checkFirstMinutes(dir: string, runner: readonly string[]):
     const [file = '', ...words] = runner;
     const locks = (): Promise<string> => run(file, [...words, 'conclave', 'locks', '--url', url], { cwd: dir });
     await eventually('the lock is listed', async () => /^my-first-lock +sleep on /m.test(await locks()), 60_000);
-    if (holder.output.includes('error')) throw new Error(holder.output);
+    // The lock is listed before its program starts, which needs a further file of the package.
+    await run(file, [...words, 'conclave', 'lock', 'second', '--url', url, '--', 'true'], { cwd: dir });
     return store.output;
   } finally {
     await holder?.end();
