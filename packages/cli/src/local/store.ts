@@ -30,7 +30,8 @@ export class LocalStore {
     const peerNetwork = inProcessPeers();
     const startMember = async (name: string, at: number): Promise<void> => {
       // A single member has the folder to itself, so that `conclave-server` can take it over.
-      const own: ServerOptions = names.length === 1 ? {} : { name, peerUrls: initialCluster[name] ?? [], initialCluster, peerNetwork };
+      const own: ServerOptions =
+        names.length === 1 ? { name } : { name, peerUrls: initialCluster[name] ?? [], initialCluster, peerNetwork };
       const storage = dataDir === undefined ? {} : { dataDir: names.length === 1 ? dataDir : join(dataDir, name) };
       const choice = { option: '--store-port', given: at === 0 ? storePort : 0, defaultPort, host: '127.0.0.1' };
       this.members[at] = await listenAt(choice, (port) => startServer({ ...own, ...storage, listen: `127.0.0.1:${port}` }));
