@@ -137,7 +137,7 @@ interface Trouble {
 }
 
 const guide = readFileSync(new URL('../../docs/guides/operations.md', import.meta.url), 'utf8');
-const guideRole = [...guide.matchAll(/^etcdctl role grant-permission cart readwrite (\S+) --prefix$/gm)].map(([, keys]) => keys as string);
+const guideRole = [...guide.matchAll(/^conclave roles grant cart readwrite (\S+) --prefix$/gm)].map(([, keys]) => keys as string);
 const quotaBackendBytes = 400_000;
 const addInstance = (operator: Client): Promise<unknown> =>
   operator.put('conclave/services/1/cart/instances/two', '{"address":"10.0.0.2:80"}');

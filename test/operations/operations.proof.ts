@@ -6,7 +6,7 @@ import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { connect } from '@conclave/sdk';
-import { etcdBinary, freePort, ScratchDir } from '@conclave/testkit';
+import { freePort, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 
 const guide = readFileSync('docs/guides/operations.md', 'utf8');
@@ -18,10 +18,13 @@ const ports = new Map([
   ['2380', await freePort()],
   ['2381', await freePort()],
 ]);
-const etcdctl = etcdBinary('3.5', 'etcdctl') ?? etcdBinary('3.4', 'etcdctl') ?? '';
 const patiently = { timeout: 60_000, interval: 500 };
 
 const standIns = `
+conclave() {
+  # Answers the command's question with yes. Exit code 7 means that it has asked.
+  "${home.path}/operator/node_modules/.bin/conclave" "$@" --timeout 60s || { code=$?; [ $code = 7 ] || return $code; conclave "$@" --yes; }
+}
 useradd() { :; }
 chown() { test -e "\${!#}"; }
 systemctl() {
@@ -67,7 +70,7 @@ function localized(machine: string, text: string): string {
 
 /** Runs commands and returns their output. All machines have one working directory, which replaces the copying of files. */
 async function shell(machine: string, commands: string): Promise<string> {
-  const PATH = [dirname(etcdctl), dirname(process.execPath), process.env['PATH']].join(':');
+  const PATH = [dirname(process.execPath), process.env['PATH']].join(':');
   const env = { ...process.env, PATH, ETCD_BIN_DIR: '', npm_config_prefer_offline: 'true', npm_config_audit: 'false' };
   const script = localized(machine, `${standIns}\n${commands}`);
   const { stdout } = await promisify(execFile)('bash', ['-ec', script], { cwd: home.path, env, timeout: 300_000 });
@@ -77,7 +80,8 @@ async function shell(machine: string, commands: string): Promise<string> {
 const onMember = (name: string, commands: string) =>
   shell(name, `${block('Configure').replace('NAME=m1 IP=10.0.0.1', `NAME=${name} IP=10.0.0.${name.slice(1)}`)}\n${commands}`);
 const asOperator = (commands: string) => shell('operator', `${block('Check')}\n${commands}`);
-const check = () => asOperator(block('Check', 1));
+// The doctor also reports a member that is just catching up.
+const check = () => vi.waitFor(() => asOperator(block('Check', 1)), patiently);
 
 async function onEachMember(commands: string): Promise<void> {
   for (const name of members) await onMember(name, commands);
@@ -86,7 +90,7 @@ async function onEachMember(commands: string): Promise<void> {
 async function expectOnEachMember(key: string, value: string): Promise<void> {
   await check();
   for (const n of [1, 2, 3]) {
-    expect(await asOperator(`ETCDCTL_ENDPOINTS=https://10.0.0.${n}:2379 etcdctl get ${key} --print-value-only`)).toBe(value);
+    expect(await asOperator(`conclave get ${key} --url "etcd://10.0.0.${n}:2379?\${CONCLAVE_URL#*\\?}"`)).toBe(value);
   }
 }
 
@@ -105,10 +109,10 @@ afterAll(async () => {
 test('installs and starts three members with TLS', async () => {
   await shell('m1', block('Size'));
   await onEachMember(block('Install'));
-  await shell('operator', `${linkedBlock('tls', 'openssl req')}\nissue client-ca cart extendedKeyUsage=clientAuth`);
+  await shell('operator', `npm install --prefix operator --ignore-scripts ./conclave-*.tgz\n${linkedBlock('tls', 'certs authority')}`);
   await onEachMember(block('Configure', 1));
   await check();
-  await asOperator('etcdctl put cart/items 3');
+  await asOperator('conclave put cart/items 3');
   await expectOnEachMember('cart/items', '3');
   expect(await (await fetch(localized('m1', 'http://10.0.0.1:2381/metrics'))).text()).toContain('etcd_server_has_leader 1');
   expect(await shell('m1', 'cat /etc/systemd/journal')).not.toContain('no effect');
@@ -119,20 +123,21 @@ test.runIf(spawnSync('systemd-analyze', ['--version']).status === 0)('has a unit
   expect(output).not.toContain('conclave.service');
 });
 
-const asCart = (command: string) => asOperator(`ETCDCTL_CERT=cart.pem ETCDCTL_KEY=cart.key etcdctl ${command}`);
+const asCart = (command: string) => asOperator(`conclave ${command} --cert cart.pem --key cart.key`);
 
 test('confines a service to its keys', async () => {
-  await asCart('get other');
+  expect(await asOperator('conclave put other 1 >&2; conclave get other --cert app.pem --key app.key')).toBe('1');
   await asOperator(block('Secure'));
-  expect(await asCart('get cart/items --print-value-only')).toBe('3');
+  expect(await asCart('get cart/items')).toBe('3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
 });
 
 test('replaces a member that lost its disk', async () => {
   await onMember('m3', 'systemctl stop; rm -r /var/lib/conclave');
-  for (const step of [0, 1]) await vi.waitFor(() => asOperator(block('Replace a member', step)), patiently);
+  await expect(asOperator('conclave doctor')).rejects.toMatchObject({ code: 11, stdout: expect.stringContaining('m3 is down') });
+  await asOperator(block('Replace a member'));
   await onMember('m3', `STATE=existing\n${block('Configure', 1)}`);
-  await asOperator(block('Replace a member', 2));
+  await asOperator(block('Replace a member', 1));
   await expectOnEachMember('cart/items', '3');
 });
 
@@ -146,8 +151,8 @@ test('upgrades one member at a time', async () => {
 });
 
 test('restores keys and users from a backup, with a new cluster id and higher revisions', async () => {
-  const header = async () => (JSON.parse(await asOperator('etcdctl get k -w json')) as { header: Record<string, number> }).header;
-  await asOperator(`${block('Back up')}\netcdctl put cart/items 4`);
+  const header = async () => JSON.parse(await asOperator('conclave status --json')) as { clusterId: string; revision: string };
+  await asOperator(`${block('Back up')}\nconclave put cart/items 4`);
   const before = await header();
   await onEachMember(block('Restore'));
   const restore = linkedBlock('backups', 'restore backup.db')
@@ -158,8 +163,8 @@ test('restores keys and users from a backup, with a new cluster id and higher re
   await expectOnEachMember('cart/items', '3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
   const after = await header();
-  expect(after['cluster_id']).not.toBe(before['cluster_id']);
-  expect(after['revision']).toBeGreaterThan(1_000_000_000);
+  expect(after.clusterId).not.toBe(before.clusterId);
+  expect(Number(after.revision)).toBeGreaterThan(1_000_000_000);
 });
 
 test('serves clients after the steps of the container file', async () => {

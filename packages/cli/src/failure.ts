@@ -149,6 +149,9 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
     return new Failure('denied', `the store at ${address} refused the login: wrong user, password or token`);
   if (code === 'user-empty' || code === 'unauthenticated')
     return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
+  // The SDK names the keys that a call needs, and adds nothing for the others.
+  if (message === 'permission denied')
+    return new Failure('denied', 'permission denied: administration needs the role root, and a lease needs permission for all its keys');
   if (code === 'permission-denied') return new Failure('denied', message);
   if (code === 'future-revision') return new Failure('not-found', 'the store has not reached this revision yet');
   if (code === 'compacted' && /mvcc: /.test(message)) return new Failure('not-found', 'the history of this revision is compacted');

@@ -11,7 +11,8 @@ export function patienceOf({ options }: Context): { readonly deadlineMs: number 
 
 /** Connects also to a cluster that has no leader, and so cannot log a user in. Fails if no endpoint can be reached. */
 export async function reachCluster(cli: Context): Promise<Client> {
-  const [client, { isConclaveError }] = await Promise.all([cli.connect({ lazy: true }), import('@conclave/sdk')]);
+  // The log would repeat the errors and findings of the command.
+  const [client, { isConclaveError }] = await Promise.all([cli.connect({ lazy: true, log: false }), import('@conclave/sdk')]);
   try {
     await client.cluster.members({ serializable: true, ...cli.request });
   } catch (error) {
@@ -23,7 +24,7 @@ export async function reachCluster(cli: Context): Promise<Client> {
   return client;
 }
 
-export async function readStatus(cli: Context): Promise<ClusterStatus> {
+async function readStatus(cli: Context): Promise<ClusterStatus> {
   await reachCluster(cli);
   return await (await cli.operations()).cluster.status({ ...patienceOf(cli), ...cli.request });
 }
@@ -52,7 +53,8 @@ export function findMember(members: readonly MemberInfo[], given: string): Membe
   const hints = members
     .filter(({ isStarted }) => !isStarted)
     .map((one) => `A member has no name until it starts: pass the id ${one.id} for ${one.peerUrls.join(', ')}.`);
-  throw notFound('member', given, members.map(nameOf), `The members are ${members.map(nameOf).join(', ')}.`, ...hints);
+  // Names differ in one character, and a wrong guess could have the wrong member removed.
+  throw notFound('member', given, [], `The members are ${members.map(nameOf).join(', ')}.`, ...hints);
 }
 
 /** Returns the address at which a member answers this machine. */

@@ -56,7 +56,12 @@ export const backup: Command<{ file: string; member?: string }> = {
         : existing === undefined && file !== '-'
           ? 'no file was written'
           : 'the output is incomplete';
-      throw new Failure(kind, message, `No backup was made, after ${size(transfer.sizeBytes)}: ${left}.`, ...hints);
+      throw new Failure(
+        kind,
+        message,
+        `No backup was made${transfer.sizeBytes === 0 ? '' : `, after ${size(transfer.sizeBytes)}`}: ${left}.`,
+        ...hints,
+      );
     }
     const { sizeBytes, verified } = transfer;
     const summary = `Saved ${size(sizeBytes)} from ${nameOf(member)}${verified === undefined ? ', with a correct checksum' : ` as ${file}, verified up to revision ${verified.revision}`}.`;

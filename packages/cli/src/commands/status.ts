@@ -63,8 +63,13 @@ function reasonOf({ outage, error, members, alarms, health }: ClusterStatus): st
   if (outage === 'no-leader') return `no leader, with ${presence}`;
   if (alarms.length > 0) return `the alarm ${[...new Set(alarms.map(({ type }) => type.toUpperCase()))].join(' and ')} is raised`;
   const leader = members.find(({ role }) => role === 'leader');
-  const isBehind = health === 'degraded' && answering === members.length;
-  return `${presence}${leader === undefined ? '' : `, led by ${nameOf(leader)}`}${isBehind ? ', but not all keep up' : ''}`;
+  const remark =
+    health === 'unknown'
+      ? ', but not all could be asked'
+      : health === 'degraded' && answering === members.length
+        ? ', but not all keep up'
+        : '';
+  return `${presence}${leader === undefined ? '' : `, led by ${nameOf(leader)}`}${remark}`;
 }
 
 export function roleOf({ role, isStarted, isReachable, isConnected }: MemberInfo): Text {

@@ -14,13 +14,13 @@ export class Compaction {
   /** Never rejects. `revision` is null after a failure, and for a user who may read no key. */
   async read(options: RequestOptions): Promise<{ readonly revision: string | null; readonly failure: string | null }> {
     try {
-      return { revision: `${await this.#withPermission(options)}`, failure: null };
+      return { revision: (await this.#withPermission(options))?.toString() ?? null, failure: null };
     } catch (error) {
       return { revision: null, failure: isConclaveError(error, 'permission-denied') ? null : `a read failed: ${(error as Error).message}` };
     }
   }
 
-  async #withPermission(options: RequestOptions): Promise<bigint> {
+  async #withPermission(options: RequestOptions): Promise<bigint | undefined> {
     try {
       return await this.#find(options);
     } catch (error) {
@@ -32,7 +32,7 @@ export class Compaction {
   }
 
   /** Only a watch is told the revision. It is opened after a read has failed, because it would otherwise search the whole history. */
-  async #find(options: RequestOptions): Promise<bigint> {
+  async #find(options: RequestOptions): Promise<bigint | undefined> {
     const client = this.#client;
     const isKept = (revision: bigint): Promise<boolean> =>
       client.get(this.#key, { ...options, revision }).then(
@@ -43,7 +43,7 @@ export class Compaction {
     // A restored store may have more history than the one before it.
     if (this.#revision > 1n && (await isKept(this.#revision)) && !(await isKept(this.#revision - 1n))) return this.#revision;
     if (await isKept(1n)) return 0n;
-    this.#revision = await waitUntil<bigint>(
+    const found = await waitUntil<bigint | undefined>(
       client,
       options,
       (resolve, reject) => {
@@ -55,10 +55,10 @@ export class Compaction {
         const subscription = client.watch(this.#key, { startRevision: 1n }).subscribe({ error });
         return () => subscription.unsubscribe();
       },
-      () => {
-        throw new Error('the store did not say in time where its history begins');
-      },
+      // The watch may have gone to a frozen member, while the reads show that the cluster serves.
+      () => undefined,
     );
-    return this.#revision;
+    this.#revision = found ?? 0n;
+    return found;
   }
 }

@@ -50,6 +50,7 @@ export class ClusterOperations {
    */
   async status(options: RequestOptions = {}): Promise<ClusterStatus> {
     rejectUnknownOptions(requestOptions, options);
+    assertDeadline(options);
     try {
       return await new StatusReader(this.#assertClient()).read(options ?? {});
     } catch (error) {
@@ -60,6 +61,7 @@ export class ClusterOperations {
   /** Emits the result of `status` about every 2 s. An outage does not end it: the last known members are then listed as silent. */
   watch(options: Pick<RequestOptions, 'deadlineMs'> = {}): Feed<ClusterStatus> {
     rejectUnknownOptions(watchOptions, options);
+    assertDeadline(options);
     const client = this.#assertClient();
     return liveListing<ClusterStatus>(client, undefined, async ({ signal, changed, fail, end }) => {
       const reader = new StatusReader(client);
@@ -100,4 +102,11 @@ export class ClusterOperations {
     if (this.#client !== undefined) return this.#client;
     throw invalidArgument('a namespace does not know the members: pass its client too, as in operations(namespace, { client })');
   }
+}
+
+/** Checks the option before any call does, whose error would pass for a fault of the cluster. */
+export function assertDeadline(options: RequestOptions | undefined): void {
+  const deadlineMs = options?.deadlineMs;
+  if (deadlineMs !== undefined && !(typeof deadlineMs === 'number' && deadlineMs > 0))
+    throw invalidArgument(`deadlineMs must be a number above 0, not ${String(deadlineMs)}`);
 }

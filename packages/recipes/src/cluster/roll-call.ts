@@ -7,13 +7,20 @@ export interface Answer {
   readonly latencyMs: number;
 }
 
+export interface Limits extends RequestOptions {
+  readonly deadlineMs: number;
+}
+
+/** Time after which a refused connection counts as the answer. */
+const refusalMs = 500;
+
 /**
  * Asks for a status at the endpoints of the client, and at the URLs that the members advertise. The id in an answer says whose it is:
  * behind Docker or a proxy, a URL may lead nowhere, or to another member.
  */
 export class RollCall {
   readonly #client: Client;
-  readonly #options: RequestOptions;
+  readonly #options: Limits;
   /** Questions by address. None rejects. */
   readonly #questions = new Map<string, Promise<void>>();
   readonly #answers = new Map<string, Answer>();
@@ -22,7 +29,7 @@ export class RollCall {
   readonly #refusals = new Set<string>();
 
   /** Starts with the endpoints, so that a frozen one is not waited for twice. */
-  constructor(client: Client, options: RequestOptions) {
+  constructor(client: Client, options: Limits) {
     this.#client = client;
     this.#options = options;
     for (const { address } of client.state.endpoints) this.#ask(address);
@@ -72,16 +79,16 @@ export class RollCall {
       const other = this.#answers.get(addressOf(url))?.status.memberId;
       return other === undefined ? (this.#failures.get(addressOf(url)) ?? 'no answer') : `the member ${other.toString(16)} answers instead`;
     };
-    return clientUrls.map((url) => `${reasonAt(url)} at ${url}`).join('; ');
+    return clientUrls.map((url) => `${reasonAt(url)} at ${url}`).join('; ') || 'no endpoint leads to it, and it advertises no URL';
   }
 
   isBehindProxy(members: readonly Member[]): boolean {
     const misleads = (url: string, id: bigint): boolean =>
       this.#failures.has(addressOf(url)) || (this.#answers.get(addressOf(url))?.status.memberId ?? id) !== id;
-    return members.some(
-      (member) =>
-        this.#answerOf(member) !== undefined && member.clientUrls.length > 0 && member.clientUrls.every((url) => misleads(url, member.id)),
-    );
+    // Members in this process advertise no URL. An endpoint that fails is then the only sign of one that is down.
+    const isHidden = ({ id, clientUrls }: Member): boolean =>
+      clientUrls.length === 0 ? this.#failures.size === 0 : clientUrls.every((url) => misleads(url, id));
+    return members.some((member) => this.#answerOf(member) !== undefined && isHidden(member));
   }
 
   /** Prefers an endpoint, since those are asked first. */
@@ -92,7 +99,7 @@ export class RollCall {
   #ask(url: string): void {
     const address = addressOf(url);
     if (this.#questions.has(address)) return;
-    const question = this.#status(address).then(
+    const question = this.#firstStatus(address).then(
       (answer) => void this.#answers.set(address, answer),
       (error: Error) => {
         if (isConclaveError(error, 'permission-denied')) this.#refusals.add(address);
@@ -102,10 +109,23 @@ export class RollCall {
     this.#questions.set(address, question);
   }
 
-  async #status(address: string): Promise<Answer> {
+  /** Does not wait out the deadline for an address that refuses connections. */
+  async #firstStatus(address: string): Promise<Answer> {
+    const { deadlineMs } = this.#options;
+    try {
+      return await this.#status(address, Math.min(deadlineMs, refusalMs));
+    } catch (error) {
+      const isLate =
+        isConclaveError(error, 'deadline-exceeded') || (isConclaveError(error, 'unavailable') && !/ECONNREFUSED/.test(error.message));
+      if (!isLate || deadlineMs <= refusalMs) throw error;
+      return await this.#status(address, deadlineMs - refusalMs);
+    }
+  }
+
+  async #status(address: string, deadlineMs = this.#options.deadlineMs): Promise<Answer> {
     const { runtime, maintenance } = this.#client;
     const askedAt = runtime.monotonic();
-    const status = await maintenance.at(address).status(this.#options);
+    const status = await maintenance.at(address).status({ ...this.#options, deadlineMs });
     return { address, status, latencyMs: Math.round((runtime.monotonic() - askedAt) * 10) / 10 };
   }
 }

@@ -1,7 +1,7 @@
 import { type CertificateInfo, type Client, isConclaveError, type Member, type MemberInspection, type RequestOptions } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { Compaction } from './compaction.ts';
-import { type Answer, RollCall, reasonOf } from './roll-call.ts';
+import { type Answer, type Limits, RollCall, reasonOf } from './roll-call.ts';
 import { type ClusterStatus, isAtFault, type MemberInfo, majorityOf } from './status.ts';
 
 /** Time that a member has to answer. */
@@ -44,7 +44,7 @@ export class StatusReader {
     }
   }
 
-  async #read(within: RequestOptions): Promise<ClusterStatus> {
+  async #read(within: Limits): Promise<ClusterStatus> {
     const call = new RollCall(this.#client, within);
     const compacting = this.#compaction.read(within);
     const listFailure = await this.#listMembers(call, within);
@@ -55,7 +55,8 @@ export class StatusReader {
     const leader = leaderOf(answers);
     const members = this.#members.map((member) => infoOf(member, { answers, leader, call, asksForPeers })).sort(byName);
     const [newest] = answers.toSorted((one, other) => Number(other.status.raftAppliedIndex - one.status.raftAppliedIndex));
-    const compacted = await compacting;
+    const isLeaderless = leader === undefined && answers.length > 0;
+    const compacted = isLeaderless ? { revision: null, failure: 'no member knows a leader' } : await compacting;
     const isSynced = newest !== undefined || call.wasRefused();
     const { outage, error } = isSynced
       ? outageOf(members, leader, listFailure ?? compacted.failure)
@@ -97,7 +98,9 @@ export class StatusReader {
   async #answersOf(call: RollCall): Promise<Answer[]> {
     const answers = await call.answersOf(this.#members);
     const committed = answers.find(({ status }) => status.isLeader)?.status.raftIndex ?? 0n;
-    const isDoubtful = ({ status }: Answer): boolean => committed - status.raftAppliedIndex >= doubtfulLag;
+    // The latency of a first answer includes the connection and the login.
+    const isDoubtful = ({ status }: Answer): boolean =>
+      !this.#inspections.has(status.memberId) || committed - status.raftAppliedIndex >= doubtfulLag;
     return await Promise.all(answers.map((answer) => (isDoubtful(answer) ? call.askAgain(answer) : answer)));
   }
 
@@ -163,9 +166,10 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
   const answer = answers.find((one) => one.status.memberId === id);
   const { status, inspection } = answer ?? {};
   const committed = answers.find((one) => one.status.memberId === leader)?.status.raftIndex;
-  const [isStarted, isRefused] = [answer !== undefined || clientUrls.length > 0, call.wasRefused(member)];
+  const [isStarted, isRefused] = [answer !== undefined || name !== '' || clientUrls.length > 0, call.wasRefused(member)];
   const silence = isRefused ? 'the user may not ask it' : isStarted ? call.failureOf(member) : 'it was added, and has not started';
   const quota = status?.dbSizeQuotaBytes ?? metricOf(inspection, 'etcd_server_quota_backend_bytes') ?? 0;
+  const isConclave = /^conclave_/m.test(inspection?.metrics ?? '');
   const ends = inspection?.certificates.filter(({ owner }) => owner === 'member').map(({ expiresAt }) => expiresAt);
   return {
     id: id.toString(16),
@@ -185,6 +189,7 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
     lag: status === undefined || committed === undefined ? null : Math.max(0, Number(committed - status.raftAppliedIndex)),
     sizeBytes: status?.dbSizeBytes ?? null,
     sizeInUseBytes: status?.dbSizeInUseBytes ?? null,
+    quotaUsedBytes: (isConclave ? status?.dbSizeInUseBytes : status?.dbSizeBytes) ?? null,
     quotaBytes: quota > 0 ? quota : null,
     latencyMs: answer?.latencyMs ?? null,
     certificateExpiresAt: ends?.sort()[0] ?? null,

@@ -29,6 +29,8 @@ export interface MemberInfo {
   readonly sizeInUseBytes: number | null;
   /** Null if it has no quota, or does not tell. Before 3.6, it is read from the metrics. */
   readonly quotaBytes: number | null;
+  /** Size that counts towards the quota: that of the file for etcd, and the part in use for conclave-server. */
+  readonly quotaUsedBytes: number | null;
   readonly latencyMs: number | null;
   /** End of the certificate that it shows to clients, or of an intermediate that ends sooner. */
   readonly certificateExpiresAt: string | null;

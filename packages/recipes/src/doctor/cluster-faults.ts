@@ -38,7 +38,7 @@ function gapIn({ members, problems, compactRevision, error }: ClusterStatus): st
   const gaps = problems.map(({ message }) => message);
   if (hidden.length > 0)
     gaps.push(`the cluster is connected to ${hidden.join(' and ')}, but this machine is not: give an endpoint for each member`);
-  if (compactRevision === null && error === null) gaps.push('the history was not examined, because the user may read no key');
+  if (compactRevision === null && error === null) gaps.push('the history was not examined: that needs read permission for any one key');
   return gaps.length === 0 ? undefined : gaps.join('; ');
 }
 
@@ -134,7 +134,7 @@ function quotaFaults({ members, alarms, compactRevision, revision }: ClusterStat
   const isAssumed = fullest.quotaBytes === null;
   // A member that is above the assumed quota without an alarm has a larger one.
   if (isAssumed && shareOf(fullest) > 1.05) return [];
-  const isFragmented = (fullest.sizeInUseBytes ?? 0) < (fullest.sizeBytes ?? 0) / 2;
+  const isFragmented = (fullest.sizeInUseBytes ?? 0) < (fullest.quotaUsedBytes ?? 0) / 2;
   const history = compactRevision === null ? [] : [`the history has ${counted(Number(revision) - Number(compactRevision), 'revision')}`];
   return [
     {
@@ -206,7 +206,7 @@ function quotaOf({ quotaBytes, version }: MemberInfo): number | null {
 }
 
 function shareOf(member: MemberInfo): number {
-  return (member.sizeBytes ?? 0) / (quotaOf(member) ?? Number.POSITIVE_INFINITY);
+  return (member.quotaUsedBytes ?? 0) / (quotaOf(member) ?? Number.POSITIVE_INFINITY);
 }
 
 function nameOf({ name, id }: MemberInfo): string {
@@ -219,8 +219,8 @@ function stateOf(member: MemberInfo): string {
 
 function sizeOf(member: MemberInfo): string {
   const quota = quotaOf(member);
-  const limit = quota === null ? '' : ` of ${member.quotaBytes === null ? 'an assumed ' : ''}${bytes(quota)}`;
-  return `${nameOf(member)} has ${bytes(member.sizeBytes ?? 0)}${limit}, with ${bytes(member.sizeInUseBytes ?? 0)} in use`;
+  const limit = quota === null ? '' : `, and ${member.quotaBytes === null ? 'an assumed' : 'a'} quota of ${bytes(quota)}`;
+  return `${nameOf(member)} has a file of ${bytes(member.sizeBytes ?? 0)}, with ${bytes(member.sizeInUseBytes ?? 0)} in use${limit}`;
 }
 
 function bytes(count: number): string {

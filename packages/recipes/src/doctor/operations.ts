@@ -1,5 +1,5 @@
 import { type Feed, isConclaveError, KnownOptions, type Namespace, type RequestOptions, waitUntil } from '@conclave/sdk';
-import type { ClusterOperations } from '../cluster/operations.ts';
+import { assertDeadline, type ClusterOperations } from '../cluster/operations.ts';
 import type { ClusterStatus } from '../cluster/status.ts';
 import { refusalSurvey } from '../config/refusals.ts';
 import { rejectUnknownOptions } from '../core/arguments.ts';
@@ -115,6 +115,7 @@ export class DoctorOperations {
   async check(options: RequestOptions = {}): Promise<Diagnosis> {
     rejectUnknownOptions(requestOptions, options);
     const { deadlineMs, signal } = options ?? {};
+    assertDeadline(options);
     const results: Results = new Map();
     const done = new AbortController();
     const within = { deadlineMs, signal: signal === undefined ? done.signal : AbortSignal.any([signal, done.signal]) };
@@ -131,7 +132,7 @@ export class DoctorOperations {
     };
     await Promise.all(this.#sources.map(read));
     if (signal?.aborted === true) throw recipeError('cancelled', 'the check was cancelled', signal.reason);
-    return this.#diagnosisOf(results);
+    return { ...this.#diagnosisOf(results), isSynced: true };
   }
 
   /**
@@ -142,6 +143,7 @@ export class DoctorOperations {
    */
   watch(options: Pick<RequestOptions, 'deadlineMs'> = {}): Feed<Diagnosis> {
     rejectUnknownOptions(watchOptions, options);
+    assertDeadline(options);
     const client = this.#client;
     return liveListing<Diagnosis>(client, undefined, async (feed) => {
       const results: Results = new Map();

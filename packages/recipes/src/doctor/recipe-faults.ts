@@ -110,7 +110,7 @@ function overdueFault({ name, overdueSince, running, runs: [last] }: JobInfo): F
       evidence: [`a run should have begun at ${overdueSince}`, running === null ? before : `${before}, and has not ended`],
       cure:
         running === null
-          ? 'Start a process that has this schedule. If the job is retired, remove it.'
+          ? 'Start a process that has this schedule. If the job is retired, remove it with conclave jobs remove.'
           : 'Find out why the run takes so long, and give the schedule a timeLimitMs.',
       command: commandLine('jobs', [name]),
     },
@@ -153,7 +153,7 @@ function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault 
   const fault = { code: 'service-down', subject: name, command: commandLine('services', [name]) };
   if (instances.length === 0) {
     const evidence = ['no instance is registered', ...unusedOverrides.map(({ id }) => `an override for ${id} is left`)];
-    const cure = 'Start an instance. If the service is retired, remove its overrides.';
+    const cure = 'Start an instance. If the service is retired, remove its overrides with conclave services restore.';
     return { ...fault, severity: 'warning', title: `The service ${name} has no instance`, evidence, cure };
   }
   const overridden = instances.find(({ whyNoCalls, own }) => whyNoCalls?.cause === 'operator' && own.state === 'up' && own.weight > 0);
@@ -179,7 +179,7 @@ export function examineSettings({ services, processes, refusing }: Refusals): Ex
 function refusalFault({ environment, service, total, processes }: RefusingService): Fault {
   const issues = processes.flatMap((one) => one.issues);
   const reasons = new Set(issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)));
-  const path = issues.find((issue) => issue.path !== '')?.path;
+  const [revision, ...others] = new Set(processes.map((one) => one.revision));
   const where = environment === 'default' ? [] : [`--env=${environment}`];
   return {
     code: 'setting-refused',
@@ -187,8 +187,8 @@ function refusalFault({ environment, service, total, processes }: RefusingServic
     subject: service,
     title: `${processes.length} of ${counted(total, 'process', 'processes')} of ${service}${where.length === 0 ? '' : ` in ${environment}`} refused a setting`,
     evidence: [...reasons, ...processes.map(({ process, revision }) => `${processOf(process)} refused the change at revision ${revision}`)],
-    cure: 'Correct the setting, or undo the change. The processes keep their last good values, but a new one may not start.',
-    command: path === undefined ? commandLine('config history', [service], where) : commandLine('config why', [service, path], where),
+    cure: 'Undo the change, or correct the setting with conclave config set. The processes keep their last good values, but a new one may not start.',
+    command: others.length === 0 ? `conclave changes undo ${revision}` : commandLine('config history', [service], where),
   };
 }
 
@@ -201,8 +201,8 @@ export function examineFlags({ flags, problems }: FlagList): Examination {
       subject: project,
       title: `The flag ${name} of ${project} ${state === 'invalid' ? 'is invalid' : 'has a fault'}`,
       evidence: [issue ?? 'it cannot be evaluated'],
-      cure: 'Correct the flag, or undo its last change.',
-      command: commandLine('flags history', [project, name]),
+      cure: 'Undo its last change, or correct it with conclave flags set.',
+      command: commandLine('flags undo', [project, name]),
     }),
   );
   const killed = flags.filter(({ state }) => state === 'killed').length;

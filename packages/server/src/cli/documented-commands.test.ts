@@ -21,8 +21,7 @@ test('finds the commands in the documentation', () => {
 });
 
 test.for(commands)('accepts the documented command: conclave-server %s', (command) => {
-  // The page explains the omitted part.
-  const args = command.replace('--initial-cluster ...', '--initial-cluster m4=http://10.0.0.4:2380').split(/\s+/).filter(Boolean);
+  const args = command.split(/\s+/).filter(Boolean);
   if (isBackupCommand(args[0])) expect(parseBackupCommand(args[0], args.slice(1)).kind).toBe(args[0]);
   else expect(parseConfig(args, {})).toMatchObject({ kind: 'serve', warnings: [] });
 });

@@ -1,0 +1,224 @@
+// Tests of the status and the doctor in virtual time. test/cli has those with processes, etcd and TLS.
+import { campaign, config, lock, register, schedule } from '@conclave/recipes';
+import { type ClusterStatus, type Diagnosis, operations } from '@conclave/recipes/operations';
+import { connect, prefix } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { cluster } from '@conclave/testing';
+import { describe, expect, test } from 'vitest';
+import { z } from 'zod';
+import { examineCluster } from './cluster-faults.ts';
+import { commandLine } from './finding.ts';
+
+const codesOf = (diagnosis: Diagnosis | undefined) => diagnosis?.findings.map(({ severity, code }) => `${severity} ${code}`);
+const statesOf = (diagnosis: Diagnosis | undefined) => diagnosis?.checks.map(({ state }) => state);
+const allPassed = Array(7).fill('passed');
+const others = (state: string) => Array(6).fill(state);
+
+async function store(size = 1) {
+  const c = await cluster({ size });
+  const client = await c.client({ log: false });
+  const ops = operations(client);
+  return { c, client, ops, check: () => c.run(ops.doctor.check()), [Symbol.asyncDispose]: () => c.close() };
+}
+
+describe('the cluster', () => {
+  test('a healthy store with every recipe in use has no finding, and its answers are plain data', async () => {
+    await using s = await store(3);
+    const { c, client, ops } = s;
+    await c.run(lock(client, 'accounts/42'));
+    await c.run(campaign(client, 'boss', { value: 'web-1' }));
+    await c.run(schedule(client, 'nightly', '0 3 * * *', () => {}));
+    await c.run(register(client, 'cart', { address: '10.0.0.7:80', drainMs: 0 }));
+    await c.run(ops.config.set('cart', 'limit', 5));
+    await c.run(ops.flags.set('shop', 'new', { state: 'ENABLED', variants: { on: true }, defaultVariant: 'on' }));
+    const revision = await c.compact();
+    const [diagnosis, status, leases] = [await s.check(), await c.run(ops.cluster.status()), await c.run(ops.cluster.leases({ limit: 1 }))];
+    expect(diagnosis.findings).toEqual([]);
+    expect(statesOf(diagnosis)).toEqual(allPassed);
+    expect(diagnosis.checks[1]?.summary).toBe('1 held, 0 waiting');
+    expect(status).toMatchObject({ health: 'healthy', outage: null, compactRevision: `${revision}`, alarms: [] });
+    expect(status.members.map(({ role }) => role).sort()).toEqual(['follower', 'follower', 'leader']);
+    expect([leases.leases.length, leases.count > 1]).toEqual([1, true]);
+    for (const answer of [diagnosis, status, leases]) expect(JSON.parse(JSON.stringify(answer))).toStrictEqual(answer);
+  });
+
+  test.for(['crash', 'pause'] as const)('a member after a %s is down, which is known within 2 s', async (fault) => {
+    await using s = await store(3);
+    await s.check();
+    const follower = ((await s.c.leader()) % 3) + 1;
+    s.c[fault](follower);
+    const before = s.c.runtime.monotonic();
+    const diagnosis = await s.check();
+    expect(s.c.runtime.monotonic() - before).toBeLessThan(2_000);
+    expect(codesOf(diagnosis)).toEqual(['critical member-down']);
+    expect(statesOf(diagnosis)).toEqual(['failed', ...others('passed')]);
+    expect((await s.c.run(s.ops.cluster.status())).health).toBe('degraded');
+  });
+
+  test('a member that is cut off from the others, but answers clients, is reported', async () => {
+    await using s = await store(3);
+    const leader = await s.c.leader();
+    const [alone, other] = [(leader % 3) + 1, ((leader + 1) % 3) + 1];
+    s.c.partition([alone], [leader, other]);
+    await s.c.advance(10_000);
+    expect(codesOf(await s.check())).toEqual(['critical member-cut-off']);
+  });
+
+  test('a feed reports the loss of the majority and of all members, skips the other checks, and recovers', async () => {
+    await using s = await store(3);
+    const { c, ops } = s;
+    const [diagnoses, statuses]: [Diagnosis[], ClusterStatus[]] = [[], []];
+    let ended = 0;
+    ops.doctor.watch().subscribe({ next: (one) => diagnoses.push(one), complete: () => ended++ });
+    ops.cluster.watch().subscribe({ next: (one) => statuses.push(one), complete: () => ended++ });
+    await c.advance(9_000);
+    expect(diagnoses.map(statesOf)).toEqual([allPassed]);
+    c.crash(1);
+    c.crash(2);
+    await c.advance(8_000);
+    for (const diagnosis of [diagnoses.at(-1), await s.check()]) {
+      expect(codesOf(diagnosis)).toEqual(['critical no-leader', 'critical member-down', 'critical member-down']);
+      expect(statesOf(diagnosis)).toEqual(['failed', ...others('skipped')]);
+    }
+    c.crash(3);
+    await c.advance(8_000);
+    expect(codesOf(diagnoses.at(-1))).toEqual(['critical cluster-unreachable']);
+    expect(statuses.at(-1)).toMatchObject({ health: 'failing', isSynced: false, members: Array(3).fill({ isReachable: false }) });
+    await c.restart();
+    await c.until(() => statesOf(diagnoses.at(-1))?.every((state) => state === 'passed') === true);
+    await c.run(s.client.close());
+    await c.until(() => ended === 2);
+  });
+
+  test('a learner that was added and not started is a warning', async () => {
+    await using s = await store();
+    const { member } = await s.c.run(s.client.cluster.addLearner(['http://127.0.0.1:1']));
+    expect((await s.check()).findings).toMatchObject([
+      { code: 'member-not-started', severity: 'warning', command: `conclave members remove ${member.id.toString(16)}` },
+    ]);
+  });
+
+  test('works over the in-memory transport, and needs the client behind a namespace', async () => {
+    await using server = await startServer();
+    await using client = await connect({ endpoints: server.name, transport: server.transport });
+    const patient = { deadlineMs: 60_000 };
+    expect(statesOf(await operations(client.namespace('a/'), { client }).doctor.check(patient))).toEqual(allPassed);
+    expect((await operations(client.namespace('a/')).doctor.check(patient)).checks[0]).toMatchObject({
+      state: 'skipped',
+      summary: expect.stringContaining('pass its client'),
+    });
+    await expect(operations(client).doctor.check({ signal: AbortSignal.abort() })).rejects.toMatchObject({ code: 'cancelled' });
+    await expect(operations(client).doctor.check({ deadlineMs: -1 })).rejects.toMatchObject({ code: 'invalid-argument' });
+    await expect(operations(client).cluster.leases({ limit: -1 })).rejects.toMatchObject({ code: 'invalid-argument' });
+  });
+
+  test('judges lag, quota, history and certificates at their limits', async () => {
+    await using s = await store();
+    const base = await s.c.run(s.ops.cluster.status());
+    const judged = (member: object, whole: object = {}) =>
+      examineCluster({ ...base, members: base.members.map((one) => ({ ...one, ...member })), ...whole });
+    const codes = (member: object, whole?: object) => judged(member, whole).faults.map(({ severity, code }) => `${severity} ${code}`);
+    const inDays = (days: number): string => new Date(Date.parse(base.checkedAt) + days * 86_400_000).toISOString();
+    expect([999, 1_000].map((lag) => codes({ lag }))).toEqual([[], ['warning member-behind']]);
+    expect([79, 80, 95].map((quotaUsedBytes) => codes({ quotaBytes: 100, quotaUsedBytes }))).toEqual([
+      [],
+      ['warning quota-near'],
+      ['critical quota-near'],
+    ]);
+    expect(judged({ version: '3.4.23', quotaBytes: null, quotaUsedBytes: 2 ** 31 })).toMatchObject({
+      faults: [{ severity: 'warning', title: expect.stringContaining('assumed quota') }],
+      summary: expect.stringContaining('quota unknown'),
+    });
+    expect(['9999', '10000'].map((revision) => codes({}, { revision }))).toEqual([[], ['warning never-compacted']]);
+    expect(codes({}, { revision: '10000', compactRevision: '2' })).toEqual([]);
+    expect([31, 30, 7].map((days) => codes({ certificateExpiresAt: inDays(days) }))).toEqual([
+      [],
+      ['warning certificate-expiring'],
+      ['critical certificate-expiring'],
+    ]);
+    expect(codes({}, { alarms: [{ memberId: '0', type: 'corrupt' }] })).toEqual(['critical alarm-corrupt']);
+  });
+});
+
+describe('the recipes', () => {
+  test('finds a fault of every recipe, worst first, and a feed finds the same', async () => {
+    await using s = await store();
+    const { c, client, ops } = s;
+    let latest: Diagnosis | undefined;
+    ops.doctor.watch().subscribe((one) => {
+      latest = one;
+    });
+    const named = (application: string) => c.client({ log: false, identity: { application, host: 'web-1', pid: 7 } });
+    const [cart, billing] = [await named('cart'), await named('billing')];
+    await c.run(lock(cart, 'a'));
+    const { token } = await c.run(lock(billing, 'b'));
+    await c.run(Promise.all([client.put('stock/total', '3'), client.put('boss/name', 'ada')]));
+    for (const waiting of [lock(cart, 'b'), lock(billing, 'a'), lock(cart, 'stock'), campaign(cart, 'boss', { value: 'web-1' })])
+      waiting.catch(() => {});
+    await c.run(schedule(cart, 'failing', '*/20 * * * * *', () => Promise.reject(new Error('no database'))));
+    await c.run((await c.run(schedule(cart, 'retired', '* * * * * *', () => {}))).close());
+    await c.run(register(cart, 'cart', { id: 'one', address: '10.0.0.7:80', drainMs: 0 }));
+    await c.run(ops.services.drain('cart', 'one'));
+    await c.run(config(cart, 'cart', { schema: z.object({ limit: z.number().default(1) }), report: true }));
+    const { revision } = await c.run(ops.config.set('cart', 'limit', 'many', { force: true }));
+    await c.run(client.put('conclave/flags/1/shop/flag/broken', '{'));
+    await c.advance(45_000);
+
+    const { findings } = await s.check();
+    expect(findings.map(({ severity, code, subject, command }) => [severity, code, subject, command])).toEqual([
+      ['critical', 'possible-deadlock', 'b', `conclave locks release b --token ${token}`],
+      ['critical', 'lock-blocked', 'stock', 'conclave del stock/total'],
+      ['critical', 'election-blocked', 'boss', 'conclave del boss/name'],
+      ['critical', 'service-down', 'cart', 'conclave services restore cart one'],
+      ['warning', 'job-failing', 'failing', 'conclave jobs run failing'],
+      ['warning', 'job-overdue', 'retired', 'conclave jobs retired'],
+      ['warning', 'setting-refused', 'cart', `conclave changes undo ${revision}`],
+      ['warning', 'flag-invalid', 'shop', 'conclave flags undo shop broken'],
+    ]);
+    expect(findings[0]?.evidence).toContainEqual(expect.stringMatching(/^cart \(web-1, pid 7\) waits for b since .*, held by billing/));
+    expect(findings[4]?.evidence[0]).toContain('no database');
+    expect(findings[6]?.evidence[0]).toMatch(/^limit: /);
+    expect(latest?.findings).toEqual(findings);
+  });
+
+  test('groups many equal findings', async () => {
+    await using s = await store();
+    await s.c.run(Promise.all(Array.from({ length: 300 }, (_, at) => s.client.put(`conclave/services/1/cart/instances/${at}`, 'no JSON'))));
+    const invalid = (await s.check()).findings.filter(({ code }) => code === 'invalid-key');
+    expect(invalid.map(({ count }) => count)).toEqual([1, 1, 1, 1, 1, 295]);
+    expect(invalid[5]?.evidence).toHaveLength(10);
+    expect(invalid[5]?.evidence.at(-1)).toBe('and 286 more');
+  });
+
+  test('skips what the user may not read, and still reports what it may', async () => {
+    await using s = await store();
+    const { c, client } = s;
+    await c.run(async () => {
+      await client.put('conclave/flags/1/shop/flag/broken', '{');
+      await client.roles.add('shop');
+      await client.roles.grantPermission('shop', { type: 'read', target: prefix('conclave/flags/1/shop/') });
+      for (const [name, role] of [
+        ['root', 'root'],
+        ['ada', 'shop'],
+      ] as const) {
+        await client.users.add(name, { password: 'secret' });
+        await client.users.grantRole(name, role);
+      }
+      await client.auth.enable();
+    });
+    const { doctor } = operations(await c.client({ credentials: { username: 'ada', password: 'secret' } }));
+    const fed = c.record<Diagnosis>(doctor.watch());
+    await c.advance(5_000);
+    for (const diagnosis of [await c.run(doctor.check()), fed.values.at(-1)]) {
+      expect(statesOf(diagnosis)).toEqual(['passed', ...Array(5).fill('skipped'), 'failed']);
+      expect(diagnosis?.checks[3]?.summary).toContain('grant read permission');
+    }
+  });
+});
+
+test('quotes any name for a shell', () => {
+  expect(commandLine('del', ["it's a $key"])).toBe(`conclave del 'it'\\''s a $key'`);
+  expect(commandLine('locks release', ['-x'], ['--token', '5'])).toBe('conclave locks release --token 5 -- -x');
+  expect(commandLine('del', ['a\x1b\u202e'])).toBe("conclave del $'a\\x1b\\xe2\\x80\\xae'");
+  expect(commandLine('del', ['a\0'])).toBeNull();
+});
