@@ -39,6 +39,7 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
     await show(tab.page, view);
     note(`${view}, ms from opening the link`, await tab.page.evaluate<number>('performance.now()'), 2_000);
+    if ((await tab.page.getByText('still being read').count()) > 0) throw new Error('the overview has left out an area');
     if ((await tab.page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await tab.page.locator('main').textContent()}`);
     const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
     if (view === 'overview') note('first load, KiB', (await tab.page.evaluate<number>(transferred)) / 1_024, 100);

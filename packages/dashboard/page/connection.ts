@@ -24,6 +24,8 @@ interface Subscription {
 export const outage = new State<{ readonly message: string; readonly since: number } | undefined>(undefined);
 /** Whether the store has stopped answering for something that the page shows. */
 export const isStale = new State(false);
+/** Set once the first screen has all its answers. Feeds that it can do without wait for this, so that they do not slow it down. */
+export const hasLoaded = new State(false);
 export const session = new State<PageSession | undefined>(undefined);
 /** Time of the handler, once a second. Ages then do not depend on the clock of the browser's machine. */
 export const clock = new State(Date.now());
@@ -46,10 +48,10 @@ export function now(): number {
   return Date.now() + clockOffset;
 }
 
-/** Follows a feed while the component is shown. Keeps the last value while only the window changes. */
+/** Follows a feed while the component is shown. Keeps the last value while only the window changes. Waits without a subject. */
 export function useFeed<Name extends keyof Feeds>(
   name: Name,
-  subject: Parameters<Feeds[Name]['open']>[1],
+  subject: Parameters<Feeds[Name]['open']>[1] | undefined,
   window?: Window,
 ): Answer<View<Name>> {
   const [id, windowId] = [JSON.stringify([name, subject]), JSON.stringify(window)];
@@ -57,6 +59,7 @@ export function useFeed<Name extends keyof Feeds>(
   const request = useRef<FeedRequest>({ name });
   request.current = { name, subject, window };
   useLayoutEffect(() => {
+    if (subject === undefined) return;
     const subscription: Subscription = { request: request.current, answer: answer as Subscription['answer'] };
     subscriptions.add(subscription);
     connectIn(0);
@@ -155,6 +158,7 @@ function receive(message: Message, followed: readonly Subscription[]): void {
   }
   [failures, heardAt] = [0, now()];
   outage.set(undefined);
+  if (followed.every(({ request, answer: { value } }) => request.name === 'cluster' || value.value || value.error)) hasLoaded.set(true);
   isStale.set(followed.some(({ answer }) => answer.value.value?.isSynced === false));
 }
 

@@ -1,6 +1,6 @@
 import type { Change, ChangeEdit, ChangeList } from '@conclave/recipes/operations';
 import { useState } from 'preact/hooks';
-import { call } from './connection.ts';
+import { call, type View } from './connection.ts';
 import { Action, Dialog } from './dialog.tsx';
 import { Diff } from './diff.tsx';
 import { count, cut, processName } from './format.ts';
@@ -12,14 +12,23 @@ import { Table } from './table.tsx';
 const editsMax = 10;
 
 /** List of changes by people, each with its difference and a way to undo it. */
-export function History({ list: { changes } }: { list: Pick<ChangeList, 'changes'> }) {
+export function History({ list: { changes, isPartial } }: { list: View<'changes'> }) {
+  return (
+    <>
+      {(changes.length > 0 || !isPartial) && <Rows changes={changes} />}
+      {isPartial && <footer class="muted later">Looking for changes by other clients…</footer>}
+    </>
+  );
+}
+
+function Rows({ changes }: Pick<ChangeList, 'changes'>) {
   const undone = new Set(changes.map(({ undoes }) => undoes));
   return (
     <Table
       label="Changes"
       rows={changes}
       idOf={({ revision, subject }) => `${revision} ${subject}`}
-      empty="No changes in this time."
+      empty="No changes."
       columns={[
         {
           title: 'Change',

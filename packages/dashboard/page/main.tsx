@@ -1,7 +1,7 @@
 import type { Diagnosis } from '@conclave/recipes/operations';
 import { type ComponentType, Fragment, options, render } from 'preact';
 import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
-import { isStale, outage, session, useFeed, type View } from './connection.ts';
+import { hasLoaded, isStale, outage, session, useFeed, type View } from './connection.ts';
 import { Overlays } from './dialog.tsx';
 import { count, sentence, visible } from './format.ts';
 import { Badge, Heading, Notice, Time, type Tone } from './parts.tsx';
@@ -44,7 +44,7 @@ options.vnode = ({ type, props }) => {
 
 function Page() {
   const { screen, parameters } = usePlace();
-  const diagnosis = useFeed('doctor', {}).value;
+  const diagnosis = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value;
   const Screen = screens.find(([name]) => name.toLowerCase() === screen)?.[1] ?? Unknown;
   const isOld = [useValue(outage), useValue(isStale)].some(Boolean);
   // These parameters name another page of a screen. The others filter the same page.

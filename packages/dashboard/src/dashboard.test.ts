@@ -174,7 +174,8 @@ test('sends no secret in any feed, whatever its subject asks for', async () => {
     { name: 'settings', subject: target },
     { name: 'why', subject: { target, path: 'signing', reveal: true } },
     { name: 'settingHistory', subject: target },
-    { name: 'changes', subject: { limit: 5, reveal: true } },
+    { name: 'changes', subject: { reveal: true } },
+    { name: 'latestChanges' },
     ...[...stored, { key: 'db/password' }].map((name): FeedRequest => ({ name: 'key', subject: { ...name, reveal: true } })),
   ];
   const { lines } = await linesOf(open({ token, namespace: 'secret/' }), feeds);

@@ -94,6 +94,9 @@ export interface ServiceRow {
   readonly causes: Tally;
 }
 
+/** With `isPartial`, the changes of other clients are still being looked for. */
+export type History = ChangeList & { readonly isPartial?: boolean };
+
 type Live<Subject, View> = FeedDefinition<Subject, View & Listing>;
 
 export interface Feeds {
@@ -120,21 +123,17 @@ export interface Feeds {
   readonly settings: Live<SettingsNames, Omit<EffectiveSettings, 'settings' | 'schema'> & Rows<EffectiveSettings['settings'][number]>>;
   readonly why: Live<{ readonly target: SettingsNames; readonly path: string }, SettingExplanation>;
   readonly progress: Live<SettingsNames, Omit<SettingsProgress, 'processes'> & Rows<ProcessProgress>>;
-  readonly settingHistory: Live<SettingsNames, ChangeList>;
+  readonly settingHistory: Live<SettingsNames, History>;
   readonly flags: Live<
     { readonly project?: string; readonly context?: FlagContext | undefined },
     Rows<FlagInfo> & { readonly evaluators: readonly EvaluatorInfo[] }
   >;
-  readonly flagHistory: Live<{ readonly project: string; readonly name: string }, ChangeList>;
+  readonly flagHistory: Live<{ readonly project: string; readonly name: string }, History>;
   readonly changes: Live<
-    {
-      readonly kind?: ChangeKind | undefined;
-      readonly since?: string | undefined;
-      readonly before?: string | undefined;
-      readonly limit: number;
-    },
-    ChangeList
+    { readonly kind?: ChangeKind | undefined; readonly since?: string | undefined; readonly before?: string | undefined },
+    History
   >;
+  readonly latestChanges: Live<object, History>;
   readonly tree: Live<{ readonly folder: KeyName; readonly after?: KeyName | undefined }, KeyTree>;
   readonly search: Live<
     { readonly text: string; readonly values: boolean; readonly after?: KeyName | undefined },
@@ -307,7 +306,10 @@ export const feeds: Feeds = {
       return { ...counts, ...rowsOf(processes, sorted, window, whole) };
     },
   ),
-  settingHistory: live(({ ops }, target) => ops.config.watchHistory(target, { limit: 20 }), withShortEdits),
+  settingHistory: live(
+    ({ client, ops }, target) => historyOf(client, (recordedOnly) => ops.config.watchHistory(target, { limit: 20, recordedOnly })),
+    withShortEdits,
+  ),
   flags: live(
     ({ ops }, { project, context }) => ops.flags.watch({ project, context }),
     ({ flags, evaluators }, window) => ({
@@ -325,11 +327,17 @@ export const feeds: Feeds = {
       evaluators: window.name === undefined ? [] : evaluators,
     }),
   ),
-  flagHistory: live(({ ops }, { project, name }) => ops.flags.watchHistory(project, { name, limit: 20 }), withShortEdits),
-  changes: live(
-    ({ ops }, { kind, since, before, limit }) => ops.changes.watch({ kind, since, before, limit: Math.min(limit, pageRows) }),
+  flagHistory: live(
+    ({ client, ops }, { project, name }) =>
+      historyOf(client, (recordedOnly) => ops.flags.watchHistory(project, { name, limit: 20, recordedOnly })),
     withShortEdits,
   ),
+  changes: live(
+    ({ client, ops }, { kind, since, before }) =>
+      historyOf(client, (recordedOnly) => ops.changes.watch({ kind, since, before, limit: pageRows, recordedOnly })),
+    withShortEdits,
+  ),
+  latestChanges: live(({ ops }) => ops.changes.watch({ limit: 5, recordedOnly: true }), withShortEdits),
   tree: live(
     ({ ops }, { folder, after }) => ops.keys.watchTree(keyOf(folder), { after: after && keyOf(after), limit: 2 * pageRows }),
     whole,
@@ -420,7 +428,33 @@ function summaryOf({ name, available, instances }: ServiceInfo): ServiceRow {
   };
 }
 
-function withShortEdits(list: ChangeList): ChangeList {
+/** Answers from the journal at once, and again with the changes of other clients, which can take seconds to find. */
+function historyOf(client: Client, open: (recordedOnly: boolean) => Feed<ChangeList>): Feed<History> {
+  return client.feed<History>((sink) => {
+    const ends = { error: (error: unknown) => sink.error(error), complete: () => sink.complete() };
+    let whole: typeof recorded | undefined;
+    const recorded = open(true).subscribe({
+      ...ends,
+      next: (list): void => {
+        sink.next({ ...list, isPartial: true });
+        whole ??= open(false).subscribe({
+          ...ends,
+          next: (all) => {
+            recorded.unsubscribe();
+            sink.next(all);
+          },
+        });
+      },
+    });
+    const cancel = (): void => {
+      recorded.unsubscribe();
+      whole?.unsubscribe();
+    };
+    return { cancel, pause: () => undefined, resume: () => undefined };
+  });
+}
+
+function withShortEdits(list: History): History {
   const shorten = (change: Change): Change => ({
     ...change,
     edits: change.edits.map((edit) =>

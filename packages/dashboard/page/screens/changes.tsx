@@ -30,7 +30,7 @@ export function Changes() {
   const { kind, minutes, before } = usePlace().parameters;
   const rangeMs = ranges.some(([one]) => one === minutes) ? Number(minutes) * 60_000 : 0;
   const since = useMemo(() => (rangeMs > 0 ? new Date(now() - rangeMs).toISOString() : undefined), [rangeMs]);
-  const answer = useFeed('changes', { kind: kind as ChangeKind | undefined, since, before, limit: 50 });
+  const answer = useFeed('changes', { kind: kind as ChangeKind | undefined, since, before });
   return (
     <>
       <Heading title="Changes">
@@ -51,7 +51,7 @@ export function Changes() {
       </Heading>
       <Loaded answer={answer}>
         {(list) =>
-          list.changes.length === 0 && !kind && !since && !before ? (
+          list.changes.length === 0 && !list.isPartial && !kind && !since && !before ? (
             <Empty title="Nobody has changed anything" code={example}>
               Changes of settings, flags, instances, jobs and locks appear here, with their author and reason.
             </Empty>

@@ -1,5 +1,5 @@
 import type { Sample } from '../../src/observations.ts';
-import { clock, now, useFeed, type View } from '../connection.ts';
+import { clock, hasLoaded, now, useFeed, type View } from '../connection.ts';
 import { count, duration, elapsed, number, size } from '../format.ts';
 import { Badge, Card, Detail, Facts, Heading, Loaded, Meter, Muted, Time } from '../parts.tsx';
 import { linkTo } from '../place.ts';
@@ -15,7 +15,7 @@ const gapMs = 15_000;
 export function Cluster() {
   const [answer, leases] = [useFeed('cluster', {}, { hasSamples: true }), useFeed('leases', {})];
   const samples = answer.value?.samples ?? [];
-  const findings = useFeed('doctor', {}).value?.findings.filter(({ area }) => area === 'cluster') ?? [];
+  const findings = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value?.findings.filter(({ area }) => area === 'cluster') ?? [];
   return (
     <>
       <Heading title="Cluster" badge={answer.value?.clusterId && <Muted>id {answer.value.clusterId}</Muted>} />

@@ -1,14 +1,15 @@
 import type { Diagnosis, Finding } from '@conclave/recipes/operations';
-import { useFeed } from '../connection.ts';
+import { hasLoaded, useFeed } from '../connection.ts';
 import { count, sentence, withLocalTimes } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
 import { linkTo } from '../place.ts';
+import { useValue } from '../state.ts';
 
 export function Overview() {
-  const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('changes', { limit: 5 })];
+  const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('latestChanges', {})];
   // Starts the timeline of the leaders, so that it has a past when someone opens it.
-  useFeed('leaders', {}, { name: '' });
+  useFeed('leaders', useValue(hasLoaded) ? {} : undefined, { name: '' });
   return (
     <>
       <Heading title="Overview" />
@@ -21,7 +22,7 @@ export function Overview() {
           </>
         )}
       </Loaded>
-      <Card title="Latest changes" tools={<a href={linkTo('changes')}>All changes</a>}>
+      <Card title="Latest recorded changes" tools={<a href={linkTo('changes')}>All changes</a>}>
         <Loaded answer={changes}>{(list) => <History list={list} />}</Loaded>
       </Card>
     </>

@@ -351,12 +351,13 @@ function assertOptions(method: string, options: Options, names: Partial<Record<k
       throw invalidArgument(`${name} must be true or false, not ${String(options[name])}`);
 }
 
-function historyQuery(target: SettingsTarget, { since, before, limit }: HistoryOptions): HistoryQuery {
+function historyQuery(target: SettingsTarget, { since, before, limit, recordedOnly }: HistoryOptions): HistoryQuery {
   const place = toPlace(target);
   return {
     sources: [settingChanges(place.layer === 'service' ? prefixesAround(place) : new Layout(place.names).prefixes)],
     since,
     before,
     limit,
+    recordedOnly,
   };
 }

@@ -101,10 +101,10 @@ export class ChangeOperations {
     await redactChange(this.#operator.client, toRevision(revision, 'revision'), options);
   }
 
-  #queryOf({ kind, subject, since, before, limit }: ChangeFilter): HistoryQuery {
+  #queryOf({ kind, subject, since, before, limit, recordedOnly }: ChangeFilter): HistoryQuery {
     const sources = this.#sources.filter((source) => (kind ?? source.kind) === source.kind);
     if (sources.length === 0)
       throw invalidArgument(`kind must be one of ${this.#sources.map((one) => one.kind).join(', ')}, not ${String(kind)}`);
-    return { sources, since, before, limit, keep: (change) => (subject ?? change.subject) === change.subject };
+    return { sources, since, before, limit, recordedOnly, keep: (change) => (subject ?? change.subject) === change.subject };
   }
 }

@@ -67,9 +67,11 @@ export interface HistoryOptions {
   readonly before?: bigint | number | string | undefined;
   /** Maximum number of changes, from 1 to 10,000. Default: 100. */
   readonly limit?: number | undefined;
+  /** Leaves out the changes of other clients, for which the store goes through its history. Default: false. */
+  readonly recordedOnly?: boolean | undefined;
 }
 
-export const historyNames = { since: true, before: true, limit: true } as const;
+export const historyNames = { since: true, before: true, limit: true, recordedOnly: true } as const;
 
 /** Describes the keys of a recipe that people change. */
 export interface ChangeSource {
@@ -139,7 +141,8 @@ export async function readHistory(
       recorded,
       floor,
     } = await recordedChanges(client, { ...query, sinceMs, limit }, { targets: journal.targets, after, upTo, problems }, within);
-    const others = await otherChanges(client, sources, { targets: keys.targets, after: floor, upTo }, within);
+    const others =
+      query.recordedOnly === true ? [] : await otherChanges(client, sources, { targets: keys.targets, after: floor, upTo }, within);
     const all = [...dated, ...others.filter((change) => !recorded.has(change.revision) && keep(change))];
     all.sort((one, other) => Number(BigInt(other.revision) - BigInt(one.revision)));
     const changes = await masked(client, sources, all.slice(0, limit), within);

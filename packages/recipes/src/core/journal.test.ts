@@ -56,6 +56,7 @@ onEveryTarget('the journal', (target) => {
     await target.client.put('noise', '');
     const list = await ops.changes.list();
     expect(lines(list)).toEqual(['write b null', 'write b null', 'write a null', 'set a ada']);
+    expect(lines(await ops.changes.list({ recordedOnly: true }))).toEqual(['set a ada']);
     expect(list.changes[2]).toMatchObject({ isRecorded: false, at: null, edits: [{ value: byHand }] });
     await ops.changes.undo(revision);
     expect((await ops.flags.list()).flags).toMatchObject([{ percent: 10 }]);

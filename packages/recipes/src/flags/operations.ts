@@ -260,7 +260,7 @@ async function projectOf(client: Namespace, name: string): Promise<Project> {
   return new Project({ client, name, layout, evaluator: await evaluatorOf(client, layout), store: etcdStore(client), isFixed: false });
 }
 
-function queryOf(project: string, { name, since, before, limit }: FlagHistoryOptions): HistoryQuery {
+function queryOf(project: string, { name, since, before, limit, recordedOnly }: FlagHistoryOptions): HistoryQuery {
   const keep = ({ edits }: Change): boolean => name === undefined || edits.some((edit) => edit.name === name);
-  return { sources: [flagSource(new FlagLayout(project))], since, before, limit, keep };
+  return { sources: [flagSource(new FlagLayout(project))], since, before, limit, recordedOnly, keep };
 }
