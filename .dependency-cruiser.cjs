@@ -45,6 +45,13 @@ module.exports = {
     packageRule('sdk', 'protocol', 'wire'),
     packageRule('recipes', 'sdk'),
     packageRule('dashboard', 'recipes', 'sdk'),
+    {
+      name: 'page-imports-only-types',
+      comment: 'Code of the handler and of the recipes must stay out of the browser.',
+      severity: 'error',
+      from: { path: '^packages/dashboard/page/' },
+      to: { path: '^packages/', pathNot: '^packages/dashboard/page/', dependencyTypesNot: ['type-only'] },
+    },
     packageRule('cli', 'dashboard', 'recipes', 'sdk', 'server'),
     packageRule('testing', 'sdk', 'recipes', 'server', 'wire', 'protocol', 'raft'),
     room('storage'),
