@@ -195,7 +195,7 @@ export function Loaded<Value extends Listing>({ answer, children }: { answer: An
   );
 }
 
-export function Loading() {
+function Loading() {
   return (
     <p class="loading" role="status">
       Loading…

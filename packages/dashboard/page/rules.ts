@@ -73,11 +73,12 @@ export function describeCondition(rule: JsonValue): string {
     ['and', 'or'].includes(operationOf(part)[0]) ? `(${describeCondition(part)})` : describeCondition(part);
   if (operator === 'and' || operator === 'or') return parts.map(nested).join(` ${operator} `);
   if (operator === '!') return `not (${describeCondition(first)})`;
-  if (operator === '$ref') return `the shared rule ${first} holds`;
+  if (operator === '$ref') return `the shared rule ${termOf(first)} holds`;
   if (operator === 'in' && Array.isArray(second))
     return `${termOf(first)} is ${second.length === 1 ? '' : 'one of '}${cut(second.map(termOf).join(', '), 400)}`;
   if (operator === 'in') return `${termOf(second)} contains ${termOf(first)}`;
-  if (operator === 'sem_ver') return `${termOf(first)} ${comparisonOf(`${second}`) ?? `matches ${second}`} version ${third}`;
+  if (operator === 'sem_ver')
+    return `${termOf(first)} ${comparisonOf(second as string) ?? `matches ${termOf(second)}`} version ${termOf(third)}`;
   if (parts.length === 2 && comparisonOf(operator)) return `${termOf(first)} ${comparisonOf(operator)} ${termOf(second)}`;
   return termOf(rule);
 }

@@ -1,4 +1,4 @@
-import { useLayoutEffect, useReducer } from 'preact/hooks';
+import { useLayoutEffect, useState } from 'preact/hooks';
 
 /** Value outside of the components. A component that uses it is drawn again when it changes. */
 export class State<Value> {
@@ -26,11 +26,11 @@ export class State<Value> {
 }
 
 export function useValue<Value>(state: State<Value>): Value {
-  const [, redraw] = useReducer((count: number, _: undefined) => count + 1, 0);
+  const [, redraw] = useState({});
   const { value } = state;
   useLayoutEffect(() => {
-    if (state.value !== value) redraw(undefined);
-    return state.subscribe(() => redraw(undefined));
+    if (state.value !== value) redraw({});
+    return state.subscribe(() => redraw({}));
   }, [state]);
   return value;
 }

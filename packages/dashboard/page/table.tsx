@@ -6,7 +6,7 @@ import type { Rows, Window } from '../src/feeds.ts';
 import { number } from './format.ts';
 import { linkWith, replaceParameters, useParameter, usePlace } from './place.ts';
 
-export interface Column<Row> {
+interface Column<Row> {
   readonly title: string;
   /** `name` and `actions` have no label on narrow screens. */
   readonly kind?: 'name' | 'number' | 'actions' | 'wide';

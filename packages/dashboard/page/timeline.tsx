@@ -2,7 +2,7 @@ import { clock, now } from './connection.ts';
 import { clockTime } from './format.ts';
 import { useValue } from './state.ts';
 
-export interface Span {
+interface Span {
   readonly from: number;
   /** Null while it lasts. */
   readonly to: number | null;

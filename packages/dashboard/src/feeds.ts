@@ -95,7 +95,7 @@ export interface ServiceRow {
 }
 
 /** With `isPartial`, the changes of other clients are still being looked for. */
-export type History = ChangeList & { readonly isPartial?: boolean };
+type History = ChangeList & { readonly isPartial?: boolean };
 
 type Live<Subject, View> = FeedDefinition<Subject, View & Listing>;
 
@@ -142,7 +142,7 @@ export interface Feeds {
   readonly key: Live<KeyName & { readonly isWhole: boolean }, KeyHistory>;
 }
 
-export const pageRows = 50;
+const pageRows = 50;
 const problemsMax = 20;
 const contendersMax = 50;
 const contendedMax = 12;
