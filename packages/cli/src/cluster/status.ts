@@ -51,8 +51,8 @@ export function findMember(members: readonly MemberInfo[], given: string): Membe
     throw new Failure('usage', `several members are called "${given}": pass one of the ids ${found.map((one) => one.id).join(', ')}`);
   if (found[0] !== undefined) return found[0];
   const hints = members
-    .filter(({ isStarted }) => !isStarted)
-    .map((one) => `A member has no name until it starts: pass the id ${one.id} for ${one.peerUrls.join(', ')}.`);
+    .filter(({ name }) => name === '')
+    .map((one) => `A member has no name until it has joined: pass the id ${one.id} for ${one.peerUrls.join(', ')}.`);
   // Names differ in one character, and a wrong guess could have the wrong member removed.
   throw notFound('member', given, [], `The members are ${members.map(nameOf).join(', ')}.`, ...hints);
 }

@@ -4,7 +4,7 @@ import type { Context, List } from '../context.ts';
 const pollMs = 1_000;
 
 /** Waits for a time. Rejects after Ctrl-C. */
-export async function sleep(cli: Context, delayMs: number): Promise<void> {
+async function sleep(cli: Context, delayMs: number): Promise<void> {
   const [client, { waitUntil }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
   await waitUntil(
     client,

@@ -72,7 +72,7 @@ const promote: Command<{ member: string; wait: number }> = {
       { waitMs: wait, activity: `Waiting for ${given} to start and catch up`, isTooEarly },
       async () => {
         const { members } = await readMembers(cli);
-        isNameless = members.some(({ isStarted, role }) => !isStarted && role === 'learner');
+        isNameless = members.some(({ name, role }) => name === '' && role === 'learner');
         const member = findMember(members, given);
         if (member.role === 'learner') await cluster.promote(idOf(member), cli.request);
         return member;

@@ -65,7 +65,7 @@ export interface ClusterStatus extends Listing {
 }
 
 /** Lag from which a member counts as behind. */
-export const lagMax = 1_000;
+const lagMax = 1_000;
 
 export function majorityOf(members: readonly MemberInfo[]): number {
   return Math.floor(members.filter(({ role }) => role !== 'learner').length / 2) + 1;
