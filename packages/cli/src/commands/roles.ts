@@ -1,4 +1,4 @@
-import type { KeyRange, Permission, PermissionType, RequestOptions, Target } from '@conclave/sdk';
+import type { ConclaveError, KeyRange, Permission, PermissionType, RequestOptions, Target } from '@conclave/sdk';
 import { showPolled } from '../cluster/waiting.ts';
 import { type Command, confirmOptions, watchOption } from '../command.ts';
 import { connectionOf } from '../connection.ts';
@@ -41,7 +41,7 @@ const add: Command<{ name: string }> = {
   examples: [['Add a role for a service', 'conclave roles add shop']],
   arguments: roleArgument,
   async run({ name }, cli) {
-    await (await cli.connect()).roles.add(name, cli.request).catch((error: { code?: string }) => {
+    await (await cli.connect()).roles.add(name, cli.request).catch((error: ConclaveError) => {
       throw error.code === 'role-exists' ? new Failure('conflict', `the role "${name}" exists already`) : error;
     });
     cli.show({ name }, `Added the role "${name}".`);
@@ -198,8 +198,7 @@ async function targetOf({ key, prefix: isPrefix = false, to }: KeysInput, cli: C
 }
 
 function shown({ type, target }: Permission): ShownPermission {
-  if (typeof target === 'string' || target instanceof Uint8Array)
-    return { type, scope: 'key', key: textOf(Buffer.from(target)), end: null };
+  if (typeof target === 'string' || ArrayBuffer.isView(target)) return { type, scope: 'key', key: textOf(Buffer.from(target)), end: null };
   const { start, end } = target as KeyRange;
   const last = start.findLastIndex((byte) => byte < 0xff);
   const afterPrefix = last < 0 ? undefined : Buffer.from([...start.subarray(0, last), (start[last] as number) + 1]);

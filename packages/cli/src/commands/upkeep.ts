@@ -111,7 +111,7 @@ export const defrag: Command<{ members: string[] }> = {
   arguments: { '[members...]': 'Names or ids. Default: all voting members' },
   options: confirmOptions,
   complete: (_, cli) => completeMember([], cli),
-  async run({ members: given = [] }, cli) {
+  async run({ members: given }, cli) {
     const { members } = await readMembers(cli);
     const chosen =
       given.length === 0 ? members.filter(({ role }) => role !== 'learner') : [...new Set(given.map((one) => findMember(members, one)))];

@@ -1,4 +1,4 @@
-import type { User } from '@conclave/sdk';
+import type { ConclaveError, User } from '@conclave/sdk';
 import { showPolled } from '../cluster/waiting.ts';
 import { type Command, confirmOptions, watchOption } from '../command.ts';
 import { connectionOf } from '../connection.ts';
@@ -242,7 +242,7 @@ async function newPassword(name: string, file: string | undefined, cli: Context)
   return text;
 }
 
-function explainRoot(error: { code?: string }): never {
+function explainRoot(error: ConclaveError): never {
   throw error.code === 'invalid-auth-management'
     ? new Failure('usage', 'the user root must stay, with its role, while authentication is on')
     : error;

@@ -101,7 +101,7 @@ export class StatusReader {
     // The latency of a first answer includes the connection and the login.
     const isDoubtful = ({ status }: Answer): boolean =>
       !this.#inspections.has(status.memberId) || committed - status.raftAppliedIndex >= doubtfulLag;
-    return await Promise.all(answers.map((answer) => (isDoubtful(answer) ? call.askAgain(answer) : answer)));
+    return await Promise.all(answers.map(async (answer) => (isDoubtful(answer) ? await call.askAgain(answer) : answer)));
   }
 
   async #inspected(answer: Answer, ageMaxMs: number, within: RequestOptions): Promise<InspectedAnswer> {

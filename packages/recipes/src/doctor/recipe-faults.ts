@@ -145,7 +145,9 @@ export function examineServices(services: readonly ServiceInfo[]): Examination {
   return {
     faults: services.filter((service) => service.available === 0).map(serviceFault),
     summary:
-      services.length === 0 ? 'none' : `${counted(services.length, 'service')}, ${available} of ${counted(total, 'instance')} in use`,
+      services.length === 0
+        ? 'none'
+        : `${counted(services.length, 'service')}, ${available.toLocaleString('en-US')} of ${counted(total, 'instance')} in use`,
   };
 }
 
