@@ -5,7 +5,7 @@ import type { Client, ConclaveError } from '@conclave/sdk';
 import type { Command, Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, failureOf } from '../failure.ts';
-import { duration, processName } from '../output/text.ts';
+import { duration } from '../output/text.ts';
 import type { Program } from '../program/program.ts';
 import { parseDuration } from '../values.ts';
 
@@ -152,7 +152,7 @@ async function takeTurn(subject: string, input: Input, cli: Context, contend: (t
 }
 
 function taken(subject: string, { wait }: Input, { process: owner, value }: Holder): Failure {
-  const holder = owner ? processName(owner) : value || 'another process';
+  const holder = owner ? `${owner.application} on ${owner.host}, pid ${owner.pid}` : value || 'another process';
   const state = wait ? `after ${duration(wait)}, ${subject} is still held` : `${subject} is held`;
   return new Failure('taken', `${state} by ${holder}, so the program was not started`);
 }
