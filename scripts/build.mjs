@@ -29,10 +29,12 @@ function isOutdated(dir) {
 
 /** Returns the sources of the exports of a package, and of its programs, which are called main.ts. */
 function entriesOf(dir) {
-  const exported = Object.values(read(join(dir, 'package.json')).exports).flatMap((entry) => entry['@conclave/source'] ?? []);
+  const exported = Object.values(read(join(dir, 'package.json')).exports).filter((entry) => typeof entry === 'object');
   const programs = readdirSync(join(dir, 'src'), { recursive: true }).filter((file) => basename(file) === 'main.ts');
-  const files = [...exported.map((file) => file.slice('./src/'.length)), ...programs];
-  return Object.fromEntries(files.map((file) => [file.replaceAll('\\', '/').slice(0, -'.ts'.length), join(dir, 'src', file)]));
+  return Object.fromEntries([
+    ...exported.map((entry) => [entry.default.slice('./dist/'.length, -'.js'.length), join(dir, entry['@conclave/source'])]),
+    ...programs.map((file) => [file.replaceAll('\\', '/').slice(0, -'.ts'.length), join(dir, 'src', file)]),
+  ]);
 }
 
 /** Writes one file per export and program of the package, plus files for shared code and for modules loaded on demand. */

@@ -50,7 +50,7 @@ export function Cluster() {
 }
 
 function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevision } }: { cluster: View<'cluster'> }) {
-  const used = Math.max(0, ...members.map(({ sizeBytes }) => sizeBytes ?? 0));
+  const used = Math.max(0, ...members.map(({ quotaUsedBytes }) => quotaUsedBytes ?? 0));
   const share = used / (quotaBytes ?? Number.POSITIVE_INFINITY);
   return (
     <Card>
