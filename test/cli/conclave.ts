@@ -62,16 +62,34 @@ export function start(words: readonly string[], options: RunOptions = {}): Runni
   return launch(process.execPath, [conclaveScript, ...words], options);
 }
 
+type TerminalOptions = RunOptions & { readonly columns?: number };
+
 /** Starts the built command in a pseudo terminal, where all output arrives as stdout. Type `\r` for Enter and `\x03` for Ctrl-C. */
-export function inTerminal(words: readonly string[], options: RunOptions & { readonly columns?: number } = {}): Running {
-  const command = `stty cols ${options.columns ?? 120} rows 40; exec ${[process.execPath, conclaveScript, ...words].map(shellWord).join(' ')}`;
+export function inTerminal(words: readonly string[], options: TerminalOptions = {}): Running {
+  return launchInTerminal([process.execPath, conclaveScript, ...words], options);
+}
+
+// Bash reads ~/.bashrc if its input is a socket, as that of a child of Node is.
+const bashOptions = ['--norc', '-e', '-o', 'pipefail', '-c'];
+
+/** Runs lines in bash with `conclave` on the path, and stops at the first that fails. `blocksOf(page, ['sh'])` reads them from a guide. */
+export function shell(lines: string, options: RunOptions = {}): Promise<Ended> {
+  return launch('bash', [...bashOptions, lines], { stdin: '', ...withPath(options) }).ended;
+}
+
+/** Starts the same in a pseudo terminal. */
+export function shellInTerminal(lines: string, options: TerminalOptions = {}): Running {
+  return launchInTerminal(['bash', ...bashOptions, lines], withPath(options));
+}
+
+function launchInTerminal(words: readonly string[], options: TerminalOptions): Running {
+  const command = `stty cols ${options.columns ?? 120} rows 40; exec ${words.map(shellWord).join(' ')}`;
   return launch('script', ['-qefc', command, '/dev/null'], { ...options, env: { TERM: 'xterm', SHELL: '/bin/sh', ...options.env } });
 }
 
 let bin: string | undefined;
 
-/** Runs lines in bash with `conclave` on the path, and stops at the first that fails. `blocksOf(page, ['sh'])` reads them from a guide. */
-export function shell(lines: string, options: RunOptions = {}): Promise<Ended> {
+function withPath<Options extends RunOptions>(options: Options): Options {
   if (bin === undefined) {
     bin = join(new ScratchDir('bin').path, 'bin');
     mkdirSync(bin);
@@ -79,8 +97,7 @@ export function shell(lines: string, options: RunOptions = {}): Promise<Ended> {
       mode: 0o755,
     });
   }
-  const env = { PATH: `${bin}${delimiter}${process.env['PATH']}`, ...options.env };
-  return launch('bash', ['-e', '-o', 'pipefail', '-c', lines], { stdin: '', ...options, env }).ended;
+  return { ...options, env: { PATH: `${bin}${delimiter}${process.env['PATH']}`, ...options.env } };
 }
 
 /** Without an address of the test, the command gets an invalid one, so that it never tries the default port of this machine. */

@@ -20,6 +20,11 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
   const words = given[0] === 'help' ? [...given.slice(1), '--help'] : given;
   // After `--`, the name of a verb is an ordinary argument.
   const beforeDashes = words.includes('--') ? words.slice(0, words.indexOf('--')) : words;
+  if (beforeDashes.some((word) => /^--password(=|$)/.test(word)))
+    throw new Failure(
+      'usage',
+      'there is no --password, because other users can see arguments: set CONCLAVE_PASSWORD, pass --password-file, or answer the prompt',
+    );
   let result: Request | number = 0;
 
   function build(command: Command, path: readonly string[]): Parser {
@@ -27,7 +32,12 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
     const misuse = (message: string): Failure =>
       new Failure('usage', message, `${command.arguments ? `Usage: ${usageOf(command, path)}. ` : ''}See "${path.join(' ')} --help".`);
     const printHelp = (): void => terminal.print(helpOf(command, path));
-    parser.configureOutput({ writeOut: printHelp, outputError() {} }).configureHelp({ formatHelp: () => '' });
+    const answerHelp = (): void => {
+      const [first = '-'] = parser.args;
+      if (command.run === undefined && !first.startsWith('-')) throw misuse(doubtOf(command, first, path) ?? `unknown command "${first}"`);
+      printHelp();
+    };
+    parser.configureOutput({ writeOut: answerHelp, outputError() {} }).configureHelp({ formatHelp: () => '' });
     parser.exitOverride((error) => {
       throw error.exitCode === 0 ? error : misuse(error.message.replace(/^error: /, '').replace(/\n\(Did (.*)\)$/, ': did $1'));
     });

@@ -1,0 +1,54 @@
+import { expect, test } from 'vitest';
+import { connectionOf } from './connection.ts';
+
+test('takes everything from the variables of etcdctl', () => {
+  const env = {
+    ETCDCTL_ENDPOINTS: 'https://a:1,https://b:2',
+    ETCDCTL_USER: 'ada:pass:word',
+    ETCDCTL_CACERT: 'ca.pem',
+    ETCDCTL_CERT: 'ada.pem',
+    ETCDCTL_KEY: 'ada.key',
+    ETCDCTL_DIAL_TIMEOUT: '2s',
+    ETCDCTL_COMMAND_TIMEOUT: '1m30s',
+  };
+  expect(connectionOf({}, env)).toEqual({
+    address: 'https://a:1,https://b:2',
+    where: 'https://a:1,https://b:2',
+    options: { deadlineMs: 90_000, tls: { ca: 'ca.pem', cert: 'ada.pem', key: 'ada.key' } },
+    user: 'ada',
+    password: 'pass:word',
+  });
+  expect(connectionOf({ url: 'http://a:1' }, env).options.tls).toBeUndefined();
+  expect(connectionOf({}, { ETCDCTL_DISCOVERY_SRV: 'example.com' })).toMatchObject({
+    where: undefined,
+    options: { discovery: { srv: 'example.com' } },
+  });
+  expect(connectionOf({}, {}).where).toBe('127.0.0.1:2379');
+});
+
+test('lets options win over the URL, and the URL over the variables of etcdctl', () => {
+  const env = {
+    CONCLAVE_URL: 'etcd://ada:p%40ss@a:1/shop?ca=url.pem&deadlineMs=900',
+    ETCDCTL_ENDPOINTS: 'b:2',
+    ETCDCTL_USER: 'bob:x',
+    ETCDCTL_CACERT: 'env.pem',
+  };
+  expect(connectionOf({}, env)).toMatchObject({
+    address: 'a:1',
+    user: 'ada',
+    password: 'p@ss',
+    options: { namespace: 'shop/', deadlineMs: 900, tls: { ca: 'url.pem' } },
+  });
+  expect(connectionOf({ user: 'eve', cacert: 'own.pem', namespace: 'app:', timeout: '2s' }, env)).toMatchObject({
+    user: 'eve',
+    password: undefined,
+    options: { namespace: 'app:', deadlineMs: 2_000, tls: { ca: 'own.pem' } },
+  });
+  expect(connectionOf({ namespace: 'app' }, env).options.namespace).toBe('app/');
+});
+
+test('refuses an empty address, a malformed URL and a timeout without a unit', () => {
+  expect(() => connectionOf({ url: '' }, {})).toThrow('is a variable unset?');
+  expect(() => connectionOf({ url: 'etcd://ada:a/b@host' }, {})).toThrow('the URL is malformed');
+  expect(() => connectionOf({}, { ETCDCTL_COMMAND_TIMEOUT: '5' })).toThrow('ETCDCTL_COMMAND_TIMEOUT: "5" is not a duration');
+});

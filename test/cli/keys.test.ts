@@ -1,0 +1,127 @@
+// Runs the commands for keys within this process. command.proof.ts runs them as processes.
+import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { allKeys, type Namespace } from '@conclave/sdk';
+import { ScratchDir } from '@conclave/testkit';
+import { onEveryTarget } from '@conclave/testkit/vitest';
+import { expect, test } from 'vitest';
+import { inProcess } from './conclave.ts';
+import { storeOf } from './small-shop.ts';
+
+const everyByte = Buffer.from(Array.from({ length: 256 }, (_, byte) => byte));
+
+async function contentOf(namespace: Namespace): Promise<string[]> {
+  const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString('hex');
+  return (await namespace.list(allKeys())).kvs.map(({ keyBytes, valueBytes, lease }) => `${hex(keyBytes)} ${hex(valueBytes)} ${lease}`);
+}
+
+onEveryTarget('conclave', (target) => {
+  const run = (line: string, stdin?: string | Uint8Array) =>
+    inProcess(line.split(' '), { ...storeOf(target), ...(stdin !== undefined && { stdin }) }).ended;
+  const fails = (code: number, message: string) => ({ code, stderr: expect.stringContaining(message) });
+
+  test('writes and reads any bytes, and escapes them unless asked for the raw ones', async () => {
+    await run('put a/\\xff\\x00 --escaped', everyByte);
+    expect((await run('get a/\\xff\\x00 --escaped --raw')).bytes).toEqual(everyByte);
+    expect(await run('get a/\\xff\\x00 --escaped')).toMatchObject({
+      stdout: expect.stringMatching(/^[ -~]+\n$/),
+      stderr: expect.stringContaining('--raw'),
+    });
+    expect((await run('tree a')).stdout).toContain('a/\\xff\\x00');
+    await run('put a/empty ');
+    expect(await run('get a/empty --raw')).toMatchObject({ code: 0, stdout: '' });
+    expect(await run('put a/empty')).toMatchObject(fails(2, 'the value is missing'));
+    expect(await run('put a/empty x --if-revision 0')).toMatchObject(fails(6, 'nothing was written'));
+    expect(await run('get a/emtpy')).toMatchObject(fails(3, 'did you mean "a/empty"?'));
+    await run('put a/short on --ttl 10m');
+    await run('put a/short off');
+    expect((await target.namespace.get('a/short'))?.lease).toBeTruthy();
+  });
+
+  test('masks a secret in every command until it is asked for', async () => {
+    const watching = inProcess(['watch', 'db/', '--prefix'], storeOf(target));
+    await watching.until('Watching');
+    await run('put db/password hunter2');
+    await run('put db/host a');
+    for (const line of [
+      'get db/password',
+      'get db/password --json',
+      'get db/ --prefix',
+      'history db/password',
+      'tree --search hunter --values',
+    ]) {
+      const { stdout, stderr } = await run(line);
+      expect(stdout + stderr, line).not.toContain('hunter2');
+    }
+    expect((await run('get db/password --reveal')).stdout).toBe('hunter2\n');
+    await run('del db/host --yes');
+    await watching.until(/put {2}db\/password {2}\(secret\)\n.*put {2}db\/host {2}a\n.*del {2}db\/host\n/);
+  });
+
+  test('deletes only when told to, and brings keys and earlier values back', async () => {
+    const { revision } = await target.namespace.put('a/1', 'old');
+    await Promise.all(Array.from({ length: 120 }, (_, at) => target.namespace.put(`a/${at}`, `${at}`)));
+    const before = await contentOf(target.namespace);
+    expect(await run('del a/ --prefix')).toMatchObject(fails(7, 'This deletes 120 keys'));
+    expect(await run('del  --prefix --yes')).toMatchObject(fails(2, 'the key is empty'));
+    expect(JSON.parse((await run('del --all --dry-run --json')).stdout)).toMatchObject({ count: 120, isDryRun: true });
+    expect(await contentOf(target.namespace)).toEqual(before);
+
+    await run('del a/ --prefix --yes');
+    expect((await run('history a/1')).stdout).toMatch(/deleted.*changed +1 .*created +old/s);
+    expect((await run('tree a/ --deleted')).stdout).toContain('a/119');
+    await run('undelete a/1');
+    expect((await run('undelete a/ --prefix')).stdout).toContain('Brought back 119 keys');
+    expect(await contentOf(target.namespace)).toEqual(before);
+    expect(await run(`undelete a/1 --revision ${revision}`)).toMatchObject(fails(7, 'This replaces'));
+    await run(`undelete a/1 --revision ${revision} --yes`);
+    expect((await run('get a/1')).stdout).toBe('old\n');
+  });
+
+  test('exports and imports exactly, without the keys that have a lease', async () => {
+    using dir = new ScratchDir('export');
+    const [{ namespace, client, space }, file] = [target, join(dir.path, 'keys.jsonl')];
+    const values = [everyByte, '', '\ufeffa\r\n\u2028', '{"end":true}', Buffer.alloc(700_000, 0xff), 'é'.repeat(400_000)];
+    for (const [at, value] of values.entries()) await namespace.put(`k${at}`, value);
+    await namespace.put(everyByte, '__proto__');
+    const expected = await contentOf(namespace);
+    await namespace.put('leased', '', { lease: await client.lease.grant({ ttlSeconds: 600 }) });
+
+    expect(await run(`export -o ${file}`)).toMatchObject(fails(0, 'Left out 1 key with a lease'));
+    expect([readdirSync(dir.path), statSync(file).mode & 0o777]).toEqual([['keys.jsonl'], 0o600]);
+    expect(await run(`export -o ${file}`)).toMatchObject(fails(7, 'This replaces the file'));
+    const copy = client.namespace(`copy${space}`);
+    await run(`import ${file} --namespace copy${space}`);
+    expect(await contentOf(copy)).toEqual(expected);
+
+    await copy.put('k1', 'mine');
+    expect(await run(`import ${file} --namespace copy${space}`)).toMatchObject(fails(7, 'replaces 1:\n  k1'));
+    await run(`import ${file} --namespace copy${space} --keep-existing`);
+    expect((await copy.get('k1'))?.value).toBe('mine');
+    // PowerShell saves redirected output in this way.
+    writeFileSync(file, Buffer.from(`\ufeff${readFileSync(file, 'utf8').replaceAll('\n', '\r\n')}`, 'utf16le'));
+    await run(`import ${file} --namespace copy${space} --yes`);
+    expect(await contentOf(copy)).toEqual(expected);
+  });
+
+  test('writes nothing of a file that has a fault', async () => {
+    const good = '{"key":"a","value":"1"}\n';
+    for (const [text, message] of [
+      ['', 'is empty'],
+      [`{"format":"conclave-keys/1"}\n${good}`, 'is cut off'],
+      [`${good}{"key":"b","val`, 'line 2: expected one JSON object'],
+      [`${good}{"key":"b","value":1}`, 'line 2: expected either "value"'],
+      [`${good}{"key":"b","valueBase64":"%"}`, 'is not valid base64'],
+      [`${good}{"key":"b","value":"\\ud800"}`, 'is not valid Unicode'],
+      [`${good}${good}`, 'the key "a" on line 1 and on line 2'],
+    ] as const)
+      expect(await run('import - --yes', text)).toMatchObject(fails(2, message));
+    expect(await contentOf(target.namespace)).toEqual([]);
+  });
+
+  test('says what an import has written when the store refuses a part', async () => {
+    const lines = ['1', 'x'.repeat(3_000_000), '3'].map((value, at) => JSON.stringify({ key: `k${at}`, value }));
+    expect(await run('import -', lines.join('\n'))).toMatchObject(fails(2, '1 key was written. The first 1 of 3 are done, up to "k0".'));
+    expect(await contentOf(target.namespace)).toHaveLength(1);
+  });
+});
