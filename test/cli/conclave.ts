@@ -9,7 +9,7 @@ import { onTestFinished } from 'vitest';
 import { shellWord } from '../../packages/cli/src/output/text.ts';
 import { run } from '../../packages/cli/src/run.ts';
 
-export const conclaveScript = resolve('packages/cli/bin/conclave.js');
+const conclaveScript = resolve('packages/cli/bin/conclave.js');
 
 /** Pseudo terminals come from `script` of util-linux. */
 export const hasTerminal = process.platform === 'linux' && existsSync('/usr/bin/script');

@@ -66,22 +66,3 @@ export const commonOptions: Parameters = {
   '--by <name>': 'Author to record with changes. Default: CONCLAVE_BY or your login name',
   '--json': 'Print JSON for scripts',
 };
-
-/** Values of the options above. */
-export interface CommonInput {
-  readonly url?: string;
-  readonly endpoints?: string;
-  readonly namespace?: string;
-  readonly user?: string;
-  readonly passwordFile?: string;
-  readonly cacert?: string;
-  readonly cert?: string;
-  readonly key?: string;
-  readonly timeout?: string;
-  readonly by?: string;
-  readonly json?: boolean;
-  readonly watch?: boolean;
-  readonly reason?: string;
-  readonly yes?: boolean;
-  readonly dryRun?: boolean;
-}

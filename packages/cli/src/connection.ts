@@ -1,5 +1,5 @@
 import type { ConnectOptions } from '@conclave/sdk';
-import type { CommonInput } from './command.ts';
+import type { CommonInput } from './common-input.ts';
 import { Failure } from './failure.ts';
 import { parseDuration } from './values.ts';
 

@@ -2,22 +2,13 @@ import { stat } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import type { Listing, Operations } from '@conclave/recipes/operations';
 import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
-import type { CommonInput } from './command.ts';
+import type { CommonInput } from './common-input.ts';
 import { connectionOf } from './connection.ts';
 import { Failure } from './failure.ts';
 import { decodeText, readBytes } from './files.ts';
-import { follow, noticesOf } from './output/follow.ts';
+import { follow, type List, noticesOf } from './output/follow.ts';
 import type { View } from './output/layout.ts';
 import type { Terminal } from './output/terminal.ts';
-
-/** List that can be read once or followed. */
-export interface List<T> {
-  read(): Promise<T>;
-  watch(): Feed<T>;
-  /** Narrows each result to the entries that the user has named. */
-  select?(result: T): T;
-  view(result: T): View;
-}
 
 /** Store, terminal and common options of one run of a command. */
 export class Context {

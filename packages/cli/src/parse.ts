@@ -1,7 +1,8 @@
 import { readFileSync } from 'node:fs';
 import { Argument, CommanderError, Option, Command as Parser } from 'commander';
-import { type Command, type CommonInput, commonOptions, type Parameter, parametersOf } from './command.ts';
+import { type Command, commonOptions, type Parameter, parametersOf } from './command.ts';
 import { conclave } from './command-tree.ts';
+import type { CommonInput } from './common-input.ts';
 import { exitCodes, Failure, nearest } from './failure.ts';
 import { helpOf, usageOf } from './help.ts';
 import type { Terminal } from './output/terminal.ts';
@@ -44,7 +45,9 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
     for (const [syntax] of parametersOf(command.arguments)) parser.addArgument(new Argument(syntax));
     for (const [syntax, { isRepeatable }] of parametersOf({ ...commonOptions, ...command.options })) {
       const option = new Option(syntax);
-      parser.addOption(isRepeatable === true ? option.argParser((text, earlier: string[] = []) => [...earlier, text]) : option);
+      parser.addOption(
+        isRepeatable === true ? option.argParser((text, earlier: string[] | undefined) => [...(earlier ?? []), text]) : option,
+      );
     }
     // A script may pass --yes to every change, also to those that never ask.
     if (command.options?.['--dry-run'] !== undefined && command.options['-y, --yes'] === undefined) parser.option('-y, --yes');

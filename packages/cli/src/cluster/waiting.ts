@@ -1,5 +1,6 @@
 import type { Client, Feed } from '@conclave/sdk';
-import type { Context, List } from '../context.ts';
+import type { Context } from '../context.ts';
+import type { List } from '../output/follow.ts';
 
 const pollMs = 1_000;
 

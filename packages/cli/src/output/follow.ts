@@ -1,8 +1,25 @@
 import type { Listing } from '@conclave/recipes/operations';
-import type { Context, List } from '../context.ts';
-import { type Line, line, linesOf } from './layout.ts';
+import type { Feed } from '@conclave/sdk';
+import type { CommonInput } from '../common-input.ts';
+import { type Line, line, linesOf, type View } from './layout.ts';
 import type { Terminal } from './terminal.ts';
 import { tinted } from './text.ts';
+
+/** List that can be read once or followed. */
+export interface List<T> {
+  read(): Promise<T>;
+  watch(): Feed<T>;
+  /** Narrows each result to the entries that the user has named. */
+  select?(result: T): T;
+  view(result: T): View;
+}
+
+/** Parts of `Context` that a watch uses. */
+interface Watcher {
+  readonly terminal: Terminal;
+  readonly options: CommonInput;
+  results<T>(feed: Feed<T>): AsyncIterable<T>;
+}
 
 const noticesMax = 10;
 
@@ -14,7 +31,7 @@ export function noticesOf({ isSynced, problems = [] }: Partial<Listing>): string
 }
 
 /** Shows each result of a feed until the command is interrupted, and returns the last one. */
-export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Context): Promise<T | undefined> {
+export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Watcher): Promise<T | undefined> {
   const { terminal, options } = cli;
   const isRedrawn = options.json !== true && terminal.canRedraw();
   const printChanges = changePrinter(terminal);

@@ -24,7 +24,12 @@ test.each([20, 30, 45, 60, 80])('fits a table into %i columns without losing tex
   const cells = ['accounts/42', 'the health check fails because 日本語 of the gateway', 'x'.repeat(70)];
   const lines = render(table(['A', 'B', 'C'], [cells]), columns);
   expect(Math.max(...lines.map(widthOf))).toBeLessThanOrEqual(columns);
-  const letters = (text: string): string => [...text.replace(/[ ABC]/g, '')].sort().join('');
+  const letters = (text: string): string =>
+    text
+      .replace(/[ ABC]/g, '')
+      .split('')
+      .sort()
+      .join('');
   expect(letters(lines.join(''))).toBe(letters(cells.join('')));
 });
 
