@@ -5,7 +5,7 @@ import { lock, register, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
-import type { Browser } from 'playwright-core';
+import type { Browser, Page } from 'playwright-core';
 import { launchBrowser, openTab, screens, show, startCommand } from '../test/dashboard/browser.ts';
 import { median, quantile } from './figures.ts';
 import { fill } from './fill.ts';
@@ -32,14 +32,16 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
   await using client = await connect({ endpoints: server.address, deadlineMs: 60_000, log: false });
   await populate(client, keys);
   await using browser = await launchBrowser();
+  // Lets the server finish writing, and the browser finish starting.
+  await (await browser.newPage()).setContent('Starting');
+  await sleep(5_000);
   const serve = () => startCommand('ui', '--url', `http://${server.address}`);
   for (const view of [...screens, 'services?name=service-0', 'keys?folder=users/']) {
     // A new dashboard and a new profile for each, so that nothing is cached.
     await using ui = await serve();
     await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
-    await show(tab.page, view);
-    note(`${view}, ms from opening the link`, await tab.page.evaluate<number>('performance.now()'), 2_000);
-    if ((await tab.page.getByText('still being read').count()) > 0) throw new Error('the overview has left out an area');
+    note(`${view}, ms from opening the link`, await timeOf(tab.page, 'main:has(h1):not(:has(.loading))'), 2_000);
+    if (view === 'overview') console.log(`overview, ms until all areas are checked: ${await timeOf(tab.page, '.verdict:not(.plain)')}`);
     if ((await tab.page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await tab.page.locator('main').textContent()}`);
     const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
     if (view === 'overview') note('first load, KiB', (await tab.page.evaluate<number>(transferred)) / 1_024, 100);
@@ -49,14 +51,21 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
   return figures;
 }
 
+/** Returns the time since the page was opened at which it draws an element. The browser's driver would look too seldom. */
+function timeOf(page: Page, selector: string): Promise<number> {
+  return page.evaluate(`new Promise(function look(resolve) {
+    requestAnimationFrame(() => (document.querySelector('${selector}') ? resolve(Math.round(performance.now())) : look(resolve)));
+  })`);
+}
+
 function helpRatio(): number {
-  const timeOf = (...args: string[]): number => {
+  const durationOf = (...args: string[]): number => {
     const startedAt = performance.now();
     // Extra authorities would slow down both starts, and flatter the ratio.
     if (spawnSync(process.execPath, args, { env: {} }).status !== 0) throw new Error(`node ${args.join(' ')} has failed`);
     return performance.now() - startedAt;
   };
-  return median(Array.from({ length: 31 }, () => timeOf('packages/cli/bin/conclave.js', '--help') / timeOf('-e', '0')));
+  return median(Array.from({ length: 31 }, () => durationOf('packages/cli/bin/conclave.js', '--help') / durationOf('-e', '0')));
 }
 
 /** Gives every lock and instance its own lease, as in a real fleet. */
@@ -119,21 +128,19 @@ async function underLoad(
       }
     }
   })();
-  const delays: number[] = [];
-  let early: { heap: number; resident: number } | undefined;
-  while (elapsed() < ms) {
-    const askedAt = performance.now();
-    await page.evaluate('new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)))');
-    delays.push(performance.now() - askedAt);
-    if (early === undefined && elapsed() > ms / 4) early = { heap: await heapMiB(), resident: residentMiB() };
-    await sleep(100);
-  }
+  await page.evaluate(`globalThis.delays = [];
+    (function probe() {
+      const dueAt = performance.now() + 100;
+      setTimeout(() => requestAnimationFrame(() => probe(delays.push(performance.now() - dueAt))), 100);
+    })()`);
+  await sleep(ms / 4);
+  const early = { heap: await heapMiB(), resident: residentMiB() };
   await writing;
   const updates = await page.evaluate<number>('updates');
   console.log(
-    `${Math.round((1_000 * changes) / ms)} changes a second; the first row changed ${updates} times; the dashboard's process went from ${early?.resident.toFixed(0)} to ${residentMiB().toFixed(0)} MiB`,
+    `${Math.round((1_000 * changes) / ms)} changes a second; the first row changed ${updates} times; the dashboard's process went from ${early.resident.toFixed(0)} to ${residentMiB().toFixed(0)} MiB`,
   );
   note('under load: ms between two updates of a row', ms / updates, 1_000);
-  note('under load: p99 of the ms until the next frame', quantile(delays, 0.99), 200);
-  note('under load: growth of the heap of the page after the first quarter, MiB', (await heapMiB()) - (early?.heap ?? 0), 2);
+  note('under load: p99 of the ms until the next frame', quantile(await page.evaluate<number[]>('delays'), 0.99), 200);
+  note('under load: growth of the heap of the page after the first quarter, MiB', (await heapMiB()) - early.heap, 2);
 }

@@ -129,7 +129,7 @@ describe.each(testTargets())('$title', ({ skip, start: startStore }) => {
     const write = (link: string): Promise<Response> =>
       fetch(link.replace(/\?.*/, '?route=keys.put'), {
         method: 'POST',
-        headers: { authorization: `Bearer ${token}`, 'content-type': 'application/json' },
+        headers: { 'x-conclave-token': token, 'content-type': 'application/json' },
         body: JSON.stringify({ key: 'from-the-page', value: 'yes', ifRevision: '0' }),
       });
     const reading = start(['ui', '--port', '0', '--read-only', '--allow-host', 'ops.example'], options);

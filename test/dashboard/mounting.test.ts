@@ -11,8 +11,8 @@ import express from 'express';
 import { expect, onTestFinished, test } from 'vitest';
 import { programOf } from '../docs/pages.ts';
 
-function post(page: URL, route: string, body: object, authorization: string): Promise<Response> {
-  const headers = { authorization, 'content-type': 'application/json' };
+function post(page: URL, route: string, body: object, access: object): Promise<Response> {
+  const headers = { ...access, 'content-type': 'application/json' };
   return fetch(new URL(`?route=${route}`, page), { method: 'POST', headers, body: JSON.stringify(body) });
 }
 
@@ -29,10 +29,11 @@ test('the guide serves the page, its stream and its changes with Express, Fastif
   const token = /token=(.+)/.exec(output)?.[1];
 
   for (const page of links.map((link) => new URL(link))) {
-    const authorization = page.search === '' ? `Basic ${btoa(`ada:${token}`)}` : `Bearer ${token}`;
+    const access: Record<string, string> =
+      page.search === '' ? { authorization: `Basic ${btoa(`ada:${token}`)}` } : { 'x-conclave-token': `${token}` };
     expect((await fetch(new URL(page.pathname, page))).status).toBe(401);
-    const html = await (await fetch(page, { headers: page.search === '' ? { authorization } : {} })).text();
-    const script = await fetch(new URL(/src="(.*?)"/.exec(html)?.[1]?.replace('&amp;', '&') ?? '', page), { headers: { authorization } });
+    const html = await (await fetch(page, { headers: page.search === '' ? access : {} })).text();
+    const script = await fetch(new URL(/src="(.*?)"/.exec(html)?.[1]?.replace('&amp;', '&') ?? '', page), { headers: access });
     expect(await script.text()).toContain('Who waits for whom');
 
     const stream = await post(
@@ -44,9 +45,9 @@ test('the guide serves the page, its stream and its changes with Express, Fastif
           { name: 'tree', subject: { folder: { key: '' } } },
         ],
       },
-      authorization,
+      access,
     );
-    expect((await post(page, 'keys.put', { key: `from-${page.port}`, value: 'é', ifRevision: '0' }, authorization)).status).toBe(200);
+    expect((await post(page, 'keys.put', { key: `from-${page.port}`, value: 'é', ifRevision: '0' }, access)).status).toBe(200);
     expect((await client.get(`from-${page.port}`))?.value).toBe('é');
     let lines = '';
     for await (const chunk of stream.body ?? []) {
@@ -69,9 +70,9 @@ test('takes the user and a parsed body from Express, and lets its server close',
   const server = app.use('/a', express.Router().use('/b', board.listener)).listen(0, '127.0.0.1');
   await once(server, 'listening');
   const page = new URL(`http://127.0.0.1:${(server.address() as AddressInfo).port}/a/b/`);
-  const written = await post(page, 'keys.put', { key: 'a', value: 'b' }, 'ada');
+  const written = await post(page, 'keys.put', { key: 'a', value: 'b' }, { authorization: 'ada' });
   expect([written.status, written.headers.get('set-cookie')]).toEqual([200, 'session=renewed; Path=/']);
-  const stream = await post(page, 'watch', { feeds: [] }, 'ada');
+  const stream = await post(page, 'watch', { feeds: [] }, { authorization: 'ada' });
   board.close();
   expect(await stream.text()).toContain('"name":"ada"');
   server.close().closeIdleConnections();

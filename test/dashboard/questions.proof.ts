@@ -156,6 +156,11 @@ test('why is this setting 500? has the fleet taken my change? undo it', async ()
   await row('Changes', '500 → 700').getByRole('button').click();
   await confirm('Undo');
   await row('Settings', /http.timeoutMs500/).waitFor();
+  await press('Add a setting');
+  await dialog.getByRole('textbox', { name: 'Name' }).fill('http');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('{"retries":1}');
+  await see(dialog, 'This replaces 1 setting of the layer: http.timeoutMs');
+  await page.keyboard.press('Escape');
 
   const { revision } = await ops.config.set('cart', 'http.retries', 'many', { force: true });
   await see(page, '0 of 2 processes accepted, 2 refused');

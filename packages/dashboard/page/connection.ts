@@ -26,6 +26,8 @@ export const outage = new State<{ readonly message: string; readonly since: numb
 export const isStale = new State(false);
 /** Set once the first screen has all its answers. Feeds that it can do without wait for this, so that they do not slow it down. */
 export const hasLoaded = new State(false);
+/** Set from when a hidden tab gives up its stream until all feeds have answered again. */
+export const isCatchingUp = new State(false);
 export const session = new State<PageSession | undefined>(undefined);
 /** Time of the handler, once a second. Ages then do not depend on the clock of the browser's machine. */
 export const clock = new State(Date.now());
@@ -46,6 +48,11 @@ addEventListener('online', () => connectIn(0));
 
 export function now(): number {
   return Date.now() + clockOffset;
+}
+
+/** Returns whether anything that the page shows may be old. */
+export function useIsOld(): boolean {
+  return [useValue(outage), useValue(isStale), useValue(isCatchingUp)].some(Boolean);
 }
 
 /** Follows a feed while the component is shown. Keeps the last value while only the window changes. Waits without a subject. */
@@ -86,16 +93,17 @@ export async function call<Name extends keyof Calls>(
 /** Moves the token from the address to the storage of this origin, so that it is in no screenshot and no copied link. */
 function takeToken(): string | undefined {
   const address = new URL(location.href);
-  const given = address.searchParams.get('token') ?? undefined;
+  const name = `token:${address.pathname}`;
+  const given = 'hasToken' in document.documentElement.dataset ? address.searchParams.get('token') : null;
   address.searchParams.delete('token');
   history.replaceState(null, '', address);
-  return remembered(`token:${address.pathname}`, given);
+  return remembered(name, given ?? undefined);
 }
 
 function post(route: string, body: object, signal: AbortSignal): Promise<Response> {
   // Another tab may have been opened with a newer link.
   const latest = remembered(`token:${location.pathname}`) ?? token;
-  const headers = { 'content-type': 'application/json', ...(latest && { authorization: `Bearer ${latest}` }) };
+  const headers = { 'content-type': 'application/json', ...(latest && { 'x-conclave-token': latest }) };
   return fetch(`?route=${route}`, { method: 'POST', headers, body: JSON.stringify(body), signal, redirect: 'manual' });
 }
 
@@ -116,7 +124,8 @@ function connectIn(delayMs: number): void {
   restart = window.setTimeout(() => {
     stream?.abort();
     stream = document.hidden ? undefined : new AbortController();
-    if (stream !== undefined) void follow(stream);
+    if (stream === undefined) isCatchingUp.set(true);
+    else void follow(stream);
   }, delayMs);
 }
 
@@ -131,6 +140,7 @@ async function follow(own: AbortController): Promise<void> {
   };
   const watchSilence = (): number => window.setTimeout(lost, silenceMs, 'the dashboard does not answer');
   let silence = watchSilence();
+  const answered = new Set<number>();
   try {
     const response = await post('watch', { feeds: followed.map(({ request }) => request) }, own.signal);
     if (!response.ok || response.body === null) return lost((await errorOf(response)).message);
@@ -138,6 +148,7 @@ async function follow(own: AbortController): Promise<void> {
       clearTimeout(silence);
       silence = watchSilence();
       receive(message, followed);
+      if ('feed' in message && answered.add(message.feed).size === followed.length) isCatchingUp.set(false);
       if ('isLast' in message) return connectIn(0);
     }
     lost('the dashboard has ended the connection');
@@ -159,7 +170,15 @@ function receive(message: Message, followed: readonly Subscription[]): void {
   [failures, heardAt] = [0, now()];
   outage.set(undefined);
   if (followed.every(({ request, answer: { value } }) => request.name === 'cluster' || value.value || value.error)) hasLoaded.set(true);
-  isStale.set(followed.some(({ answer }) => answer.value.value?.isSynced === false));
+  isStale.set(
+    followed.some(
+      ({
+        answer: {
+          value: { value, error },
+        },
+      }) => value?.isSynced === false || (value && error),
+    ),
+  );
 }
 
 async function* messagesOf(body: ReadableStream<BufferSource>): AsyncGenerator<Message> {

@@ -129,10 +129,18 @@ export function Field({ label, hint, value, onChange, lines, isRequired = false 
       {lines === undefined ? (
         <input type="text" {...shared} onInput={(event) => onChange(event.currentTarget.value)} />
       ) : (
-        <textarea rows={lines} {...shared} onInput={(event) => onChange(event.currentTarget.value)} />
+        <textarea rows={lines} {...shared} onKeyDown={submitOnEnter} onInput={(event) => onChange(event.currentTarget.value)} />
       )}
     </label>
   );
+}
+
+/** Lets Enter submit from a field of one line, and Ctrl-Enter from any. Shift-Enter starts a second line. */
+function submitOnEnter(event: KeyboardEvent & { readonly currentTarget: HTMLTextAreaElement }): void {
+  const { key, shiftKey, ctrlKey, metaKey, isComposing, currentTarget } = event;
+  if (key !== 'Enter' || shiftKey || isComposing || !(ctrlKey || metaKey || currentTarget.rows === 1)) return;
+  event.preventDefault();
+  currentTarget.form?.requestSubmit();
 }
 
 export function Choice(props: {
@@ -161,10 +169,15 @@ export function tellError(error: unknown): void {
   say({ text: sentence((error as Error).message), isError: true });
 }
 
-/** An error stays until it is dismissed. */
+/** Shows a message for a while. It stays while the pointer or the focus is on it, and an error until it is dismissed. */
 function say(message: Toast): void {
   toast.set(message);
-  if (!message.isError) setTimeout(() => toast.value === message && toast.set(undefined), 10_000);
+  const dismiss = (): void => {
+    if (toast.value !== message) return;
+    if (document.querySelector('.toast:is(:hover, :focus-within)') === null) toast.set(undefined);
+    else setTimeout(dismiss, 2_000);
+  };
+  if (!message.isError) setTimeout(dismiss, 10_000);
 }
 
 export function Overlays() {

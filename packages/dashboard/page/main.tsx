@@ -1,7 +1,7 @@
 import type { Diagnosis } from '@conclave/recipes/operations';
 import { type ComponentType, Fragment, options, render } from 'preact';
 import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
-import { hasLoaded, isStale, outage, session, useFeed, type View } from './connection.ts';
+import { hasLoaded, isCatchingUp, isStale, outage, session, useFeed, useIsOld, type View } from './connection.ts';
 import { Overlays } from './dialog.tsx';
 import { count, sentence, visible } from './format.ts';
 import { Badge, Heading, Notice, Time, type Tone } from './parts.tsx';
@@ -46,7 +46,8 @@ function Page() {
   const { screen, parameters } = usePlace();
   const diagnosis = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value;
   const Screen = screens.find(([name]) => name.toLowerCase() === screen)?.[1] ?? Unknown;
-  const isOld = [useValue(outage), useValue(isStale)].some(Boolean);
+  const isOld = useIsOld();
+  const cluster = useFeed('cluster', {}).value;
   // These parameters name another page of a screen. The others filter the same page.
   const view = JSON.stringify([screen, ...['name', 'layer', 'environment', 'service', 'instance', 'path'].map((name) => parameters[name])]);
   const isFirst = useRef(true);
@@ -72,10 +73,10 @@ function Page() {
           Conclave
         </a>
         <Menu screen={screen} diagnosis={diagnosis} />
-        <Status />
+        <Status cluster={cluster} />
       </header>
       <main class={isOld ? 'old' : undefined}>
-        <Warning />
+        <Warning cluster={cluster} />
         <Guarded key={view} Screen={Screen} />
         <Overlays />
       </main>
@@ -110,10 +111,9 @@ function Menu({ screen, diagnosis }: { screen: string; diagnosis: Diagnosis | un
   );
 }
 
-function Status() {
-  const cluster = useFeed('cluster', {}).value;
+function Status({ cluster }: { cluster: View<'cluster'> | undefined }) {
   const user = useValue(session);
-  const [tone, text] = stateOf(cluster, useValue(outage) !== undefined, useValue(isStale));
+  const [tone, text] = useConnectionState(cluster);
   const [theme, setTheme] = useState(remembered('theme') ?? 'system');
   document.documentElement.dataset['theme'] = theme;
   const next = themes[(themes.indexOf(theme) + 1) % themes.length] as string;
@@ -137,17 +137,18 @@ function Status() {
   );
 }
 
-function stateOf(cluster: View<'cluster'> | undefined, isDisconnected: boolean, isOld: boolean): readonly [Tone, string] {
-  if (isDisconnected) return ['critical', 'Disconnected'];
-  if (cluster === undefined) return ['plain', 'Connecting'];
+function useConnectionState(cluster: View<'cluster'> | undefined): readonly [Tone, string] {
+  const [lost, isOld, isBehind] = [useValue(outage), useValue(isStale), useValue(isCatchingUp)];
+  if (lost !== undefined) return ['critical', 'Disconnected'];
+  if (cluster?.outage || isOld) return ['critical', cluster?.outage === 'no-leader' ? 'No leader' : 'No answer'];
+  if (cluster === undefined || isBehind) return ['plain', 'Connecting'];
   const up = cluster.members.filter(({ isReachable }) => isReachable).length;
-  if (isOld) return ['critical', up > 0 && cluster.leader === null ? 'No leader' : 'No answer'];
-  if (up < cluster.members.length && up > 0) return ['warning', `Live · ${up} of ${cluster.members.length} members`];
+  if (cluster.health === 'degraded' && up < cluster.members.length) return ['warning', `Live · ${up} of ${cluster.members.length} members`];
   return ['good', 'Live'];
 }
 
-function Warning() {
-  const [lost, isOld] = [useValue(outage), useValue(isStale)];
+function Warning({ cluster }: { cluster: View<'cluster'> | undefined }) {
+  const [lost, isOld] = [useValue(outage), useValue(isStale) || Boolean(cluster?.outage)];
   return (
     <div role="alert" class="warning-bar">
       {lost ? (

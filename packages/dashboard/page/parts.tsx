@@ -136,7 +136,7 @@ export function Author({ by, at, reason }: { by: string | null; at: string | nul
 }
 
 /** Text that can be scrolled by keyboard, and copied. */
-export function Code({ text, label }: { text: string; label: string }) {
+export function Code({ text, shown = text, label }: { text: string; shown?: string; label: string }) {
   const [isCopied, setCopied] = useState(false);
   const copy = async (): Promise<void> => {
     await navigator.clipboard.writeText(text);
@@ -146,7 +146,7 @@ export function Code({ text, label }: { text: string; label: string }) {
   return (
     <div class="code">
       <Scrolling label={label}>
-        <pre>{text}</pre>
+        <pre>{shown}</pre>
       </Scrolling>
       {navigator.clipboard && (
         <button type="button" class="quiet" aria-label={`Copy ${label}`} onClick={() => void copy()}>

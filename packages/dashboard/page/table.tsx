@@ -22,8 +22,6 @@ interface TableProps<Row> {
   readonly empty?: string;
 }
 
-const pageRows = 50;
-
 export function Table<Row>({ label, columns: given, rows, idOf, empty = 'Nothing matches the filter.' }: TableProps<Row>) {
   if (rows.length === 0) return <p class="none">{empty}</p>;
   const columns = given.filter((column) => column !== false);
@@ -59,7 +57,7 @@ export function useWindow(pager = 'from'): Window {
   return { search: parameters['q'], isTroubled: parameters['only'] !== undefined, offset: Number(parameters[pager] ?? 0) };
 }
 
-export function Pager({ list: { rows, offset, matching }, pager = 'from' }: { list: Rows<unknown>; pager?: string }) {
+export function Pager({ list: { rows, offset, size, matching }, pager = 'from' }: { list: Rows<unknown>; pager?: string }) {
   if (matching <= rows.length) return null;
   const end = offset + rows.length;
   return (
@@ -67,7 +65,7 @@ export function Pager({ list: { rows, offset, matching }, pager = 'from' }: { li
       <span class="muted">
         {number(offset + 1)}–{number(end)} of {number(matching)}
       </span>
-      {offset > 0 && <a href={linkWith({ [pager]: offset > pageRows ? `${offset - pageRows}` : undefined })}>Previous</a>}
+      {offset > 0 && <a href={linkWith({ [pager]: offset > size ? `${offset - size}` : undefined })}>Previous</a>}
       {end < matching && <a href={linkWith({ [pager]: `${end}` })}>Next</a>}
     </footer>
   );

@@ -78,8 +78,14 @@ export class Access<Context> {
     return token && `${this.#cookieName(request)}=${digestOf(token).toString('hex')}; HttpOnly; SameSite=Lax`;
   }
 
+  /** Returns whether the address has the right token. The page keeps no other, so that an old link cannot lock out the open tabs. */
+  hasTokenInLink({ url }: Request): boolean {
+    const { token } = this.#options;
+    return token !== undefined && matches(new URL(url).searchParams.get('token'), token);
+  }
+
   #cookieName(request: Request): string {
-    return `conclave-${/:(\d+)$/.exec(hostOf(request))?.[1] ?? 'page'}`;
+    return `conclave-${digestOf(hostOf(request) + new URL(request.url).pathname).toString('hex', 0, 4)}`;
   }
 
   #assertOwnSite(request: Request, need: Need): void {
@@ -102,7 +108,7 @@ export class Access<Context> {
       throw new Refusal(
         403,
         'cross-site',
-        'the request comes from another site. Behind a proxy, pass on the Host header or allow the public host',
+        'the request comes from another site. Behind a proxy, pass on the Host header, and allow that host',
       );
   }
 
@@ -117,13 +123,12 @@ export class Access<Context> {
 
   #byToken(request: Request, need: Need): DashboardUser {
     const { token = '', by = 'dashboard' } = this.#options;
-    const { headers, url } = request;
-    const matches = (given: string | null | undefined, wanted: string): boolean => timingSafeEqual(digestOf(given ?? ''), digestOf(wanted));
+    const { headers } = request;
     const isStatic = need === 'page' || need === 'file';
     const cookies = (headers.get('cookie') ?? '').split(/; */).map((cookie) => cookie.split('='));
     const isAdmitted =
-      matches(headers.get('authorization'), `Bearer ${token}`) ||
-      (need === 'page' && matches(new URL(url).searchParams.get('token'), token)) ||
+      matches(headers.get('x-conclave-token'), token) ||
+      (need === 'page' && this.hasTokenInLink(request)) ||
       (isStatic && cookies.some(([name, value]) => name === this.#cookieName(request) && matches(value, digestOf(token).toString('hex'))));
     if (!isAdmitted)
       throw new Refusal(
@@ -144,6 +149,10 @@ function hostNameOf(host: string): string | undefined {
   const bare = host.replace(/^https?:\/\/|\/$/g, '');
   const url = `http://${/^[\da-f]*:[\da-f]*:[\da-f:.]*$/i.test(bare) ? `[${bare}]` : bare}`;
   return /[*/@?#\\]/.test(bare) || !URL.canParse(url) ? undefined : new URL(url).hostname;
+}
+
+function matches(given: string | null | undefined, wanted: string): boolean {
+  return timingSafeEqual(digestOf(given ?? ''), digestOf(wanted));
 }
 
 function digestOf(text: string): Buffer {

@@ -1,12 +1,13 @@
 import type { FlagDefinition, RolloutOptions } from '@conclave/recipes';
-import type { Authorship, KeyName, Operations, SettingsNames } from '@conclave/recipes/operations';
+import type { ChangeOptions, EffectiveSetting, KeyName, Operations, SettingsNames } from '@conclave/recipes/operations';
 import type { Key } from '@conclave/sdk';
-import { badRequest } from './refusal.ts';
+import { badRequest, Refusal } from './refusal.ts';
 
 /** Request of the page that has one answer. The operations validate its arguments. */
 interface Call<Arguments, Result> {
   readonly need: 'read' | 'write';
-  run(ops: Operations, given: Arguments, authorship: Authorship): Promise<Result>;
+  /** A change gets its author and reason, and a read the signal of its request. */
+  run(ops: Operations, given: Arguments, options: ChangeOptions): Promise<Result>;
 }
 
 interface Holder {
@@ -47,11 +48,14 @@ export interface Calls {
   readonly 'leaders.depose': Change<Holder>;
   readonly 'jobs.run': Change<{ readonly name: string; readonly dueAt?: string | undefined }>;
   readonly 'jobs.pause': Change<{ readonly name: string }>;
-  readonly 'jobs.resume': Change<{ readonly name: string }>;
+  readonly 'jobs.resume': Change<{ readonly name: string; readonly pausedAt: string | null }>;
   readonly 'services.drain': Change<Instance>;
   readonly 'services.restore': Change<Instance>;
   readonly 'services.weight': Change<Instance & { readonly weight: number | null }>;
-  readonly 'settings.check': Call<Setting & { readonly text?: string | undefined }, Answer<'config', 'check'>>;
+  readonly 'settings.check': Call<
+    Setting & { readonly text?: string | undefined },
+    Answer<'config', 'check'> & { readonly replaced: readonly EffectiveSetting[] }
+  >;
   readonly 'settings.reveal': Call<Setting, Answer<'config', 'why'>>;
   readonly 'settings.set': Change<Setting & Seen & { readonly text: string; readonly secret: boolean }>;
   readonly 'settings.unset': Change<Setting & Seen>;
@@ -78,13 +82,23 @@ export const calls: Calls = {
   'leaders.depose': write((ops, { name, token }, by) => ops.leaders.depose(name, { token, ...by })),
   'jobs.run': write((ops, { name, dueAt }, by) => ops.jobs.run(name, { dueAt, ...by })),
   'jobs.pause': write((ops, { name }, by) => ops.jobs.pause(name, by)),
-  'jobs.resume': write((ops, { name }, by) => ops.jobs.resume(name, by)),
+  'jobs.resume': write(async (ops, { name, pausedAt }, by) => {
+    const { pause } = (await ops.jobs.get(name)).job;
+    if (pause !== null && pause.at !== pausedAt) throw new Refusal(409, 'conflict', `${name} was paused again, so it stays paused`);
+    return await ops.jobs.resume(name, by);
+  }),
   'services.drain': write((ops, { service, id, ifRevision }, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }, by) => ops.services.restore(service, id, { ifRevision, ...by })),
   'services.weight': write((ops, { service, id, weight, ifRevision }, by) =>
     ops.services.weight(service, id, weight, { ifRevision, ...by }),
   ),
-  'settings.check': read((ops, { target, path, text }) => ops.config.check(target, path, text, { isText: text !== undefined })),
+  'settings.check': read(async (ops, { target, path, text }, { signal }) => {
+    const check = await ops.config.check(target, path, text, { isText: text !== undefined, signal });
+    // A write also removes the settings within its path.
+    const isReplaced = (one: EffectiveSetting): boolean =>
+      `${one.path}.`.startsWith(`${path}.`) && one.origins.some(({ layer }) => layer === target.layer);
+    return { ...check, replaced: (await ops.config.get(target, { signal })).settings.filter(isReplaced) };
+  }),
   'settings.reveal': write((ops, { target, path }) => ops.config.why(target, path, { reveal: true })),
   'settings.set': write((ops, { target, path, text, secret, ifRevision }, by) =>
     ops.config.set(target, path, text, { isText: true, secret, ifRevision, ...by }),
@@ -105,7 +119,7 @@ export const calls: Calls = {
   'flags.revive': write((ops, { project, name, ifRevision }, by) => ops.flags.revive(project, name, { ifRevision, ...by })),
   'flags.remove': write((ops, { project, name, ifRevision }, by) => ops.flags.remove(project, name, { ifRevision, ...by })),
   'changes.undo': write((ops, { revision }, by) => ops.changes.undo(revision, by)),
-  'keys.deleted': read((ops, name) => ops.keys.deleted(keyOf(name))),
+  'keys.deleted': read((ops, name, { signal }) => ops.keys.deleted(keyOf(name), { signal })),
   'keys.reveal': write((ops, name) => ops.keys.history(keyOf(name), { reveal: true, sinceCreation: true })),
   'keys.put': write((ops, given) => ops.keys.put(keyOf(given), given.value, { ifRevision: given.ifRevision })),
   'keys.delete': write((ops, given) => ops.keys.delete(keyOf(given), { ifRevision: given.ifRevision })),

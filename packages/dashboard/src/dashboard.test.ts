@@ -16,7 +16,7 @@ afterAll(async () => {
 });
 
 const token = 'a-token-of-some-length';
-const bearer = { authorization: `Bearer ${token}` };
+const withToken = { 'x-conclave-token': token };
 
 function open(options: DashboardOptions = { token }, through: Client = client): Dashboard {
   const board = dashboard(through, options);
@@ -42,7 +42,7 @@ async function statusOf(board: Dashboard, route: string, headers: Record<string,
 
 /** Returns the lines of a stream so far. */
 async function linesOf(board: Dashboard, feeds: readonly FeedRequest[]) {
-  const { body } = await board.fetch(requestOf('watch', bearer, { feeds }));
+  const { body } = await board.fetch(requestOf('watch', withToken, { feeds }));
   const lines: { feed?: number; value?: Record<string, unknown>; error?: { code: string } }[] = [];
   const ended = (async () => {
     for await (const chunk of body ?? [])
@@ -54,15 +54,17 @@ async function linesOf(board: Dashboard, feeds: readonly FeedRequest[]) {
 describe.each([...routes].map(([name, { need }]) => ({ name, need })))('the route $name', ({ name, need }) => {
   test('is refused without the token, and for a user whom the application does not know', async () => {
     const board = open();
-    expect([401, 403, 404, 405, 500]).not.toContain(await statusOf(board, name, bearer));
+    expect([401, 403, 404, 405, 500]).not.toContain(await statusOf(board, name, withToken));
     expect(await statusOf(board, name, {})).toBe(401);
-    expect(await statusOf(board, name, { authorization: `Bearer ${token}x` })).toBe(401);
-    expect(await statusOf(open({ authorize: () => undefined }), name, bearer)).toBe(401);
+    expect(await statusOf(board, name, { 'x-conclave-token': `${token}x` })).toBe(401);
+    expect(await statusOf(open({ authorize: () => undefined }), name, withToken)).toBe(401);
   });
 
   test('is refused for a foreign host, origin or site', async () => {
     const board = open({ token, hosts: ['Ops.Example.com'] });
-    expect(await statusOf(board, name, { ...bearer, host: 'ops.example.com:8443', origin: 'https://ops.example.com:8443' })).not.toBe(403);
+    expect(await statusOf(board, name, { ...withToken, host: 'ops.example.com:8443', origin: 'https://ops.example.com:8443' })).not.toBe(
+      403,
+    );
     for (const foreign of [
       { host: 'other.example' },
       { host: 'localhost.other.example' },
@@ -75,18 +77,18 @@ describe.each([...routes].map(([name, { need }]) => ({ name, need })))('the rout
       { 'sec-fetch-site': 'cross-site' },
       { 'sec-fetch-site': 'same-site', 'sec-fetch-dest': 'iframe' },
     ])
-      expect([foreign, await statusOf(board, name, { ...bearer, ...foreign })]).toEqual([foreign, 403]);
+      expect([foreign, await statusOf(board, name, { ...withToken, ...foreign })]).toEqual([foreign, 403]);
   });
 
   test(need === 'write' ? 'is refused when read-only' : 'is served when read-only', async () => {
     const boards = [open({ token, readOnly: true }), open({ authorize: () => ({ name: 'ada', readOnly: true }) })];
     for (const board of [...boards, open({ authorize: () => ({ name: 'ada', readOnly: false }), readOnly: true })])
-      expect((await statusOf(board, name, bearer)) === 403).toBe(need === 'write');
+      expect((await statusOf(board, name, withToken)) === 403).toBe(need === 'write');
   });
 
   test('takes the cookie only if it holds no data', async () => {
     const board = open();
-    const page = await board.fetch(new Request(`http://127.0.0.1:2390/?token=${token}`));
+    const page = await board.fetch(new Request(`http://127.0.0.1:2390/a/deep/path?token=${token}`));
     const [cookie = ''] = page.headers.get('set-cookie')?.split(';') ?? [];
     expect(cookie).not.toContain(token);
     expect(await statusOf(board, name, { cookie })).toBe(need === 'page' || need === 'file' ? 200 : 401);
@@ -98,8 +100,15 @@ test('only these routes are open to those who may only read', () => {
   expect(names).toEqual(['page', 'script', 'style', 'watch', 'settings.check', 'keys.deleted']);
 });
 
+test('tells the page to keep only the right token of a link', async () => {
+  const pageFor = async (given: string) =>
+    (await open().fetch(new Request(`http://localhost/?token=${given}`, { headers: withToken }))).text();
+  expect(await pageFor(token)).toContain('data-has-token');
+  expect(await pageFor('an-old-token')).not.toContain('data-has-token');
+});
+
 test('opens the page from a link on another site', async () => {
-  expect(await statusOf(open(), 'page', { ...bearer, 'sec-fetch-site': 'cross-site', 'sec-fetch-dest': 'document' })).toBe(200);
+  expect(await statusOf(open(), 'page', { ...withToken, 'sec-fetch-site': 'cross-site', 'sec-fetch-dest': 'document' })).toBe(200);
 });
 
 test.each([
@@ -134,11 +143,11 @@ test('records a change under the name of the user, whatever the request says', a
 
 test('refuses a body that is not an object in JSON, or is too large', async () => {
   const board = open();
-  expect(await statusOf(board, 'keys.put', bearer, null)).toBe(400);
-  expect(await statusOf(board, 'keys.put', { ...bearer, 'content-type': 'text/plain' }, { key: 'a', value: 'b' })).toBe(415);
-  expect(await statusOf(board, 'keys.put', bearer, { key: 'a', value: 'b'.repeat(9 << 20) })).toBe(413);
-  expect(await statusOf(board, 'watch', bearer, { feeds: [{ name: 'constructor' }] })).toBe(400);
-  expect(await statusOf(board, 'constructor', bearer)).toBe(404);
+  expect(await statusOf(board, 'keys.put', withToken, null)).toBe(400);
+  expect(await statusOf(board, 'keys.put', { ...withToken, 'content-type': 'text/plain' }, { key: 'a', value: 'b' })).toBe(415);
+  expect(await statusOf(board, 'keys.put', withToken, { key: 'a', value: 'b'.repeat(9 << 20) })).toBe(413);
+  expect(await statusOf(board, 'watch', withToken, { feeds: [{ name: 'constructor' }] })).toBe(400);
+  expect(await statusOf(board, 'constructor', withToken)).toBe(404);
   expect(await client.get('a')).toBeUndefined();
 });
 
@@ -160,7 +169,7 @@ test('sends only the window of a list, follows it, and ends the stream when it c
   await eventually('the lock is gone', () => latest(1)?.value?.['matching'] === 0);
   board.close();
   await ended;
-  expect(await statusOf(board, 'page', bearer)).toBe(503);
+  expect(await statusOf(board, 'page', withToken)).toBe(503);
 });
 
 test('sends no secret in any feed, whatever its subject asks for', async () => {
@@ -178,9 +187,15 @@ test('sends no secret in any feed, whatever its subject asks for', async () => {
     { name: 'latestChanges' },
     ...[...stored, { key: 'db/password' }].map((name): FeedRequest => ({ name: 'key', subject: { ...name, reveal: true } })),
   ];
+  // A dashboard for the whole store hides the secrets of a namespace too.
+  const whole = await linesOf(
+    open(),
+    stored.map(({ key }) => ({ name: 'key', subject: { key: `secret/${key}` } })),
+  );
+  await eventually('all keys are shown', () => whole.lines.filter(({ value }) => value).length === stored.length);
   const { lines } = await linesOf(open({ token, namespace: 'secret/' }), feeds);
   await eventually('all feeds have answered', () => feeds.every((_, at) => lines.some(({ feed, value }) => feed === at && value)));
   expect(keys).toEqual([]);
   expect(stored).not.toEqual([]);
-  expect(JSON.stringify(lines)).not.toContain('hunter2');
+  expect(JSON.stringify([lines, whole.lines])).not.toContain('hunter2');
 });

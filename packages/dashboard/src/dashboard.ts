@@ -7,6 +7,7 @@ import { Observations } from './observations.ts';
 import { type Failure, Refusal, refusalOf } from './refusal.ts';
 import { routes } from './routes.ts';
 
+/** Options of {@link dashboard}. */
 export interface DashboardOptions<Context = unknown> extends AccessOptions<Context> {
   /** Prefix of the keys that the applications use, as in `client.namespace`. Default: the whole store. */
   readonly namespace?: string | undefined;
@@ -85,7 +86,14 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
     if (route === undefined) throw new Refusal(404, 'unknown-route', 'the dashboard has no such route: load the page again');
     if (route.method !== (request.method === 'HEAD' ? 'GET' : request.method))
       throw new Refusal(405, 'wrong-method', `this route takes ${route.method}`);
-    const response = await route.answer({ request, session, ops, hub, namespace: options.namespace ?? '' });
+    const response = await route.answer({
+      request,
+      session,
+      ops,
+      hub,
+      hasTokenInLink: access.hasTokenInLink(request),
+      namespace: options.namespace ?? '',
+    });
     const cookie = route.need === 'page' ? access.cookieFor(request) : undefined;
     if (cookie !== undefined) response.headers.set('set-cookie', cookie);
     return response;

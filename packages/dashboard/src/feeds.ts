@@ -57,6 +57,8 @@ export interface Window {
 export interface Rows<Row> {
   readonly rows: readonly Row[];
   readonly offset: number;
+  /** Number of rows of a full page. */
+  readonly size: number;
   /** Number of rows that the window selects, on all pages. */
   readonly matching: number;
   readonly total: number;
@@ -94,7 +96,7 @@ export interface ServiceRow {
   readonly causes: Tally;
 }
 
-/** With `isPartial`, the changes of other clients are still being looked for. */
+/** List of changes. It `isPartial` while those of other clients are being looked for. */
 type History = ChangeList & { readonly isPartial?: boolean };
 
 type Live<Subject, View> = FeedDefinition<Subject, View & Listing>;
@@ -117,11 +119,11 @@ export interface Feeds {
   readonly services: Live<object, Rows<ServiceRow>>;
   readonly service: Live<
     { readonly name: string },
-    Rows<InstanceInfo> & { readonly summary: ServiceRow; readonly unusedOverrides: readonly OverrideInfo[] }
+    Rows<InstanceInfo> & { readonly summary: ServiceRow; readonly unusedOverrides: readonly OverrideInfo[]; readonly unusedCount: number }
   >;
   readonly configured: Live<object, Omit<ConfiguredServices, 'services'> & Rows<ConfiguredServices['services'][number]>>;
   readonly settings: Live<SettingsNames, Omit<EffectiveSettings, 'settings' | 'schema'> & Rows<EffectiveSettings['settings'][number]>>;
-  readonly why: Live<{ readonly target: SettingsNames; readonly path: string }, SettingExplanation>;
+  readonly why: Live<{ readonly target: SettingsNames; readonly path: string }, SettingExplanation & { readonly exceptionCount: number }>;
   readonly progress: Live<SettingsNames, Omit<SettingsProgress, 'processes'> & Rows<ProcessProgress>>;
   readonly settingHistory: Live<SettingsNames, History>;
   readonly flags: Live<
@@ -182,7 +184,7 @@ export const feeds: Feeds = {
           .slice(0, contendedMax)
           .map(rowOf),
         contendedCount: contended.length,
-        deadlocks: deadlocks.slice(0, 5),
+        deadlocks: deadlocks.filter((steps) => steps.some(({ lock }) => (window.name ?? lock) === lock)).slice(0, 5),
       };
     },
   ),
@@ -260,10 +262,19 @@ export const feeds: Feeds = {
     ({ ops }, { name }) => ops.services.watch(`${name}`),
     (service, window) => {
       const wordsOf = (one: InstanceInfo) => [one.id, one.address, one.zone, one.version, one.state, processText(one.process), ...one.tags];
-      const matching = selected(service.instances, window, wordsOf, ({ whyNoCalls }) => whyNoCalls !== null);
+      // The links of zones and versions ask for exactly one, as `zone=eu-1`.
+      const [, field, exactly] = /^(zone|version)=(.*)$/s.exec(window.search ?? '') ?? [];
+      const among = field === undefined ? service.instances : service.instances.filter((one) => one[field as 'zone'] === exactly);
+      const matching = selected(
+        among,
+        field === undefined ? window : { ...window, search: '' },
+        wordsOf,
+        ({ whyNoCalls }) => whyNoCalls !== null,
+      );
       return {
         ...rowsOf(service.instances, matching, window, (one) => ({ ...one, metadata: null })),
         summary: summaryOf(service),
+        unusedCount: service.unusedOverrides.length,
         unusedOverrides: service.unusedOverrides.slice(0, pageRows),
       };
     },
@@ -296,7 +307,7 @@ export const feeds: Feeds = {
   ),
   why: live(
     ({ ops }, { target, path }) => ops.config.watchWhy(target, path),
-    (why) => ({ ...why, exceptions: why.exceptions.slice(0, pageRows) }),
+    (why) => ({ ...why, exceptionCount: why.exceptions.length, exceptions: why.exceptions.slice(0, pageRows) }),
   ),
   progress: live(
     ({ ops }, target) => ops.config.watchProgress(target),
@@ -403,6 +414,7 @@ function rowsOf<Item, Row>(all: readonly Item[], matching: readonly Item[], wind
   return {
     rows: matching.slice(offset, offset + pageRows).map((item) => rowOf(item)),
     offset,
+    size: pageRows,
     matching: matching.length,
     total: all.length,
   };

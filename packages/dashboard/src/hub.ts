@@ -51,6 +51,7 @@ export class Hub {
     const dirty = new Set(requests.keys());
     let [isFirst, isEnded, sentAt] = [true, false, 0];
     let wake = (): void => undefined;
+    const ids = requests.map(idOf);
     this.#makeRoom(requests.length);
     const parts = requests.map((request, feed) => {
       const listener = (): void => {
@@ -59,7 +60,7 @@ export class Hub {
         if (part.sent === '') sentAt = 0;
         wake();
       };
-      const part = { request, sent: '', ...this.#join(request, listener) };
+      const part = { request, sent: '', ...this.#join(ids[feed] as string, request, listener) };
       return part;
     });
     const end = (): void => {
@@ -148,8 +149,7 @@ export class Hub {
     if (isFull()) throw new Refusal(503, 'too-many-feeds', `the dashboard follows at most ${sourcesMax} things at once: close some pages`);
   }
 
-  #join(request: FeedRequest, listener: () => void): { readonly source: Source; leave(): void } {
-    const id = JSON.stringify([request.name, request.subject]);
+  #join(id: string, request: FeedRequest, listener: () => void): { readonly source: Source; leave(): void } {
     const source = this.#sources.get(id) ?? this.#open(id, request);
     source.cancelLinger();
     source.listeners.add(listener);
@@ -203,6 +203,14 @@ export class Hub {
   #failureOf(error: unknown): Failure {
     const { code, message } = this.#explain(error);
     return { code, message };
+  }
+}
+
+function idOf({ name, subject }: FeedRequest): string {
+  try {
+    return JSON.stringify([name, subject]);
+  } catch {
+    throw badRequest('the subject of a feed is nested too deeply');
   }
 }
 

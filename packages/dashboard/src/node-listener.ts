@@ -5,7 +5,7 @@ import { pipeline } from 'node:stream/promises';
 /** Handler for `node:http` and Express, and for Fastify, whose request and reply have those of Node as `raw`. */
 export type NodeListener = (
   request: IncomingMessage | { readonly raw: IncomingMessage },
-  response: ServerResponse | { readonly raw: ServerResponse; hijack(): unknown },
+  response: ServerResponse | { readonly raw: ServerResponse; hijack(): unknown; getHeaders(): object },
 ) => void;
 
 export function nodeListener(fetch: (request: Request, context: unknown) => Promise<Response>): NodeListener {
@@ -13,8 +13,12 @@ export function nodeListener(fetch: (request: Request, context: unknown) => Prom
     if ('hijack' in reply) reply.hijack();
     const incoming = 'hijack' in reply && 'raw' in given ? given.raw : (given as IncomingMessage);
     const outgoing = 'hijack' in reply ? reply.raw : reply;
+    const left = new AbortController();
+    outgoing.once('close', () => left.abort());
     const answer = async (): Promise<void> => {
-      const response = await fetch(requestOf(incoming, (given as { readonly body?: unknown }).body), given);
+      // Fastify keeps the headers of its hooks to itself.
+      if ('hijack' in reply) for (const [name, value] of Object.entries(reply.getHeaders())) outgoing.setHeader(name, value);
+      const response = await fetch(requestOf(incoming, (given as { readonly body?: unknown }).body, left.signal), given);
       // Cookies that the application has set stay.
       for (const [name, value] of response.headers) outgoing[name === 'set-cookie' ? 'appendHeader' : 'setHeader'](name, value);
       outgoing.statusCode = response.status;
@@ -29,18 +33,18 @@ export function nodeListener(fetch: (request: Request, context: unknown) => Prom
 }
 
 /** @param parsed - body, if the framework has read it already */
-function requestOf(incoming: IncomingMessage, parsed: unknown): Request {
+function requestOf(incoming: IncomingMessage, parsed: unknown, signal: AbortSignal): Request {
   const { method = 'GET', url = '/', originalUrl = url } = incoming as IncomingMessage & { readonly originalUrl?: string };
   const headers = new Headers();
   for (const [name, value = []] of Object.entries(incoming.headers))
     for (const one of [value].flat())
       if (name === ':authority' || !name.startsWith(':')) headers.set(name === ':authority' ? 'host' : name, one);
-  // Without this, a request that names no host would count as one for loopback.
+  // A request that names no host must not count as one for loopback.
   if (!headers.has('host')) headers.set('host', '');
   const origin = `http://${headers.get('host')}`;
   const address = `${URL.canParse(origin) && headers.get('host') ? new URL(origin).origin : 'http://localhost'}/${originalUrl.replace(/^\//, '')}`;
   if (method !== 'POST') return new Request(address, { method, headers });
   const isRaw = typeof parsed === 'string' || ArrayBuffer.isView(parsed);
   const body = !incoming.readableEnded ? Readable.toWeb(incoming) : isRaw ? (parsed as string) : (JSON.stringify(parsed) ?? '');
-  return new Request(address, { method, headers, body, duplex: 'half' });
+  return new Request(address, { method, headers, body, signal, duplex: 'half' });
 }

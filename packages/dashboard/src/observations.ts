@@ -10,6 +10,10 @@ export interface Term {
   to: number | null;
   /** False if it led already when the observation began. */
   readonly isStartKnown: boolean;
+  /** False if the observation has ended, and not the term. */
+  isEndKnown: boolean;
+  /** Number of changes of the leader that were seen up to this term. */
+  readonly changes: number;
 }
 
 /** Figures of the cluster at one time. Null stands for a figure that no member gave. */
@@ -42,13 +46,24 @@ export class Observations {
     const leaders = new Map((list?.isSynced ? list.elections : []).map(({ name, kind, leader }) => [name, { kind, leader }]));
     for (const [name, terms] of this.#terms) {
       const last = terms.at(-1) as Term;
-      if (last.to === null && leaders.get(name)?.leader?.token !== last.token) last.to = now;
+      if (last.to === null && leaders.get(name)?.leader?.token !== last.token)
+        Object.assign(last, { to: now, isEndKnown: list?.isSynced === true });
       if (last.to !== null && last.to < now - termsKeptMs) this.#terms.delete(name);
     }
     for (const [name, { kind, leader }] of leaders) {
       const terms = this.#terms.get(name) ?? [];
       if (leader === null || terms.at(-1)?.to === null) continue;
-      const term = { token: leader.token, value: leader.value.slice(0, 200), from: now, to: null, isStartKnown: this.#isWatchingLeaders };
+      const last = terms.at(-1);
+      const changes = last === undefined ? 0 : last.changes + Number(last.token !== leader.token);
+      const term = {
+        token: leader.token,
+        value: leader.value.slice(0, 200),
+        from: now,
+        to: null,
+        isStartKnown: this.#isWatchingLeaders,
+        isEndKnown: false,
+        changes,
+      };
       this.#terms.set(name, [...terms, term].slice(-termsMax));
       // Locks of Go look like elections, and can have any number of names.
       if (kind === 'unknown' && this.#terms.size > 1_000) this.#terms.delete(name);

@@ -12,6 +12,7 @@ interface Exchange {
   readonly session: Session;
   readonly ops: Operations;
   readonly hub: Hub;
+  readonly hasTokenInLink: boolean;
   readonly namespace: string;
 }
 
@@ -46,7 +47,7 @@ export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
       answer: async ({ request, session, ops }) => {
         const body = await bodyOf(request);
         const options = { by: session.name, reason: (body['reason'] as string | undefined) || undefined };
-        return Response.json({ result: await run(ops, body as never, options) });
+        return Response.json({ result: await run(ops, body as never, need === 'read' ? { signal: request.signal } : options) });
       },
     },
   ]),
@@ -68,10 +69,10 @@ function pageFiles(): NonNullable<typeof files> {
   return files;
 }
 
-async function page(): Promise<Response> {
+async function page({ hasTokenInLink }: Exchange): Promise<Response> {
   const { script, style } = await pageFiles();
   const html = `<!doctype html>
-<html lang="en">
+<html lang="en"${hasTokenInLink ? ' data-has-token' : ''}>
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>Conclave</title>

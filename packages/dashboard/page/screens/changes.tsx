@@ -1,10 +1,11 @@
 import type { ChangeKind } from '@conclave/recipes/operations';
 import { useMemo } from 'preact/hooks';
-import { now, useFeed } from '../connection.ts';
+import { clock, now, useFeed } from '../connection.ts';
 import { Choice } from '../dialog.tsx';
 import { History } from '../history.tsx';
 import { Card, Empty, Heading, Loaded } from '../parts.tsx';
 import { linkWith, replaceParameters, usePlace } from '../place.ts';
+import { useValue } from '../state.ts';
 
 const example = `import { operations } from '@conclave/recipes/operations';
 const ops = operations(client, { by: 'ada' });
@@ -30,6 +31,8 @@ export function Changes() {
   const { kind, minutes, before } = usePlace().parameters;
   const rangeMs = ranges.some(([one]) => one === minutes) ? Number(minutes) * 60_000 : 0;
   const since = useMemo(() => (rangeMs > 0 ? new Date(now() - rangeMs).toISOString() : undefined), [rangeMs]);
+  // The feed keeps the time at which it began, and its changes age.
+  const earliest = useValue(clock) - (rangeMs > 0 ? rangeMs + 1_000 : Number.POSITIVE_INFINITY);
   const answer = useFeed('changes', { kind: kind as ChangeKind | undefined, since, before });
   return (
     <>
@@ -57,7 +60,7 @@ export function Changes() {
             </Empty>
           ) : (
             <Card>
-              <History list={list} />
+              <History list={{ ...list, changes: list.changes.filter(({ at }) => at === null || Date.parse(at) >= earliest) }} />
               {(list.hasMore || before) && (
                 <footer>
                   {before && <a href={linkWith({ before: undefined })}>Newest</a>}

@@ -51,6 +51,7 @@ export function Cluster() {
 
 function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevision } }: { cluster: View<'cluster'> }) {
   const used = Math.max(0, ...members.map(({ quotaUsedBytes }) => quotaUsedBytes ?? 0));
+  const isKnown = members.some(({ revision }) => revision !== null);
   const share = used / (quotaBytes ?? Number.POSITIVE_INFINITY);
   return (
     <Card>
@@ -66,7 +67,7 @@ function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevi
                 {size(used)} of {size(quotaBytes)}
               </span>
             ),
-          Revision: number(Number(revision)),
+          Revision: isKnown ? number(Number(revision)) : <Muted>unknown</Muted>,
           'Compacted up to':
             compactRevision === null ? (
               <Muted>unknown</Muted>
@@ -75,7 +76,16 @@ function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevi
             ) : (
               'never compacted'
             ),
-          Alarms: alarms.length === 0 ? 'none' : <Badge tone="critical">{[...new Set(alarms.map(({ type }) => type))].join(', ')}</Badge>,
+          Alarms:
+            alarms.length === 0 ? (
+              isKnown ? (
+                'none'
+              ) : (
+                <Muted>unknown</Muted>
+              )
+            ) : (
+              <Badge tone="critical">{[...new Set(alarms.map(({ type }) => type))].join(', ')}</Badge>
+            ),
         }}
       />
     </Card>

@@ -5,7 +5,7 @@ import { useState } from 'preact/hooks';
 import { call, useFeed } from '../connection.ts';
 import { Action, Choice, Dialog, Field, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
-import { count, cut, sentence } from '../format.ts';
+import { count, cut, indented, sentence } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Detail, Empty, Heading, Loaded, Meter, Muted, Notice } from '../parts.tsx';
 import { linkTo, usePlace } from '../place.ts';
@@ -172,6 +172,9 @@ function One({ project, name }: { project: string; name: string }) {
                 Killed{flag.killedBy && ` by ${flag.killedBy}`}. Every caller gets the default in its code, whatever the rules say.
               </Notice>
             )}
+            {flag?.state === 'disabled' && (
+              <Notice tone="warning">Disabled in its definition. Every caller gets the default in its code.</Notice>
+            )}
             {flag?.issue && <Notice tone={flag.state === 'invalid' ? 'critical' : 'warning'}>{sentence(flag.issue)}</Notice>}
             {valid && canRollOut(valid) && <Rollout flag={valid} />}
             {valid && <Rules flag={valid} />}
@@ -269,7 +272,10 @@ function Rollout({ flag }: { flag: Valid }) {
   };
   const isOfAll = rulesOf(definition).rules.length === 0;
   return (
-    <Card title="Rollout" note={`on for ${percent} % of ${isOfAll ? 'all users' : 'the users that the rules pass on to it'}`}>
+    <Card
+      title="Rollout"
+      note={`${flag.state === 'enabled' ? 'on' : `${flag.state} now; otherwise on`} for ${percent} % of ${isOfAll ? 'all users' : 'the users that the rules pass on to it'}`}
+    >
       <div class="body rollout">
         <input type="range" aria-label="Rollout" {...field} />
         <label>
@@ -283,7 +289,11 @@ function Rollout({ flag }: { flag: Valid }) {
               <Dialog
                 title={`Roll out ${name} to ${value} %?`}
                 verb="Apply"
-                done={`${name} is on for ${value} %.`}
+                done={
+                  flag.state === 'enabled'
+                    ? `${name} is on for ${value} %.`
+                    : `The rollout is ${value} %, but ${name} is still ${flag.state}.`
+                }
                 run={(reason) => apply(draft.ifRevision, reason)}
               >
                 <Diff old={`${draft.from} %`} value={`${value} %`} />
@@ -349,7 +359,7 @@ function Rules({ flag }: { flag: Valid }) {
 function Replace(props: { flag: FlagInfo; title: string; definition: FlagDefinition | undefined; children?: ComponentChildren }) {
   const { flag, title, definition, children } = props;
   const { project, name, revision: ifRevision } = flag;
-  const [old, value] = [JSON.stringify(flag.definition), JSON.stringify(definition)];
+  const [old, value] = [flag.definition === null ? flag.invalidText : JSON.stringify(flag.definition), JSON.stringify(definition)];
   return (
     <Dialog
       title={title}
@@ -359,7 +369,7 @@ function Replace(props: { flag: FlagInfo; title: string; definition: FlagDefinit
       run={(reason) => call('flags.set', { project, name, definition: definition as FlagDefinition, ifRevision, reason })}
     >
       {children}
-      {definition && old !== value && <Diff old={flag.definition && old} value={value} />}
+      {definition && old !== value && <Diff old={old} value={value} />}
     </Dialog>
   );
 }
@@ -395,7 +405,9 @@ function AddRule({ flag }: { flag: Valid }) {
 
 function EditJson({ flag }: { flag: FlagInfo }) {
   const blank = { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'off' };
-  const [text, setText] = useState(JSON.stringify(flag.definition ?? blank, null, 2));
+  const [text, setText] = useState(
+    flag.invalidText === null ? JSON.stringify(flag.definition ?? blank, null, 2) : indented(flag.invalidText),
+  );
   let [definition, fault]: [FlagDefinition | undefined, string?] = [undefined];
   try {
     definition = JSON.parse(text);

@@ -249,7 +249,8 @@ function Next({ job: { pause, nextAt, definition } }: { job: JobInfo }) {
 }
 
 function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
-  const chosen = rangesInMinutes.find((minutes) => `${minutes}` === useParameter('minutes'));
+  const given = Number(useParameter('minutes'));
+  const chosen = rangesInMinutes.find((minutes) => minutes === given);
   if (jobs.length === 0) return null;
   const starts = jobs.flatMap(({ runs }) => runs.slice(0, jobs.length === 1 ? 20 : 1).map(({ startedAt }) => Date.parse(startedAt)));
   // Long enough to show the last run of every job.
@@ -301,7 +302,7 @@ function Controls({ job: { name, pause, definition } }: { job: JobInfo }) {
       title={`Resume ${name}?`}
       verb="Resume"
       done={`${name} runs on its schedule again.`}
-      run={(reason) => call('jobs.resume', { name, reason })}
+      run={(reason) => call('jobs.resume', { name, pausedAt: pause?.at ?? null, reason })}
     >
       <p>
         {

@@ -1,5 +1,5 @@
 import type { DeletedKey, DeletedKeys, KeyHistory, KeyName, KeyVersion } from '@conclave/recipes/operations';
-import { useEffect, useState } from 'preact/hooks';
+import { useEffect, useRef, useState } from 'preact/hooks';
 import { type Answer, call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field, tellError, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
@@ -31,6 +31,10 @@ function nameIn(parameter: string): KeyName {
 export function Keys() {
   const { folder = '', key, q, after, deleted } = usePlace().parameters;
   const [root, from] = [nameIn(folder), after === undefined ? undefined : nameIn(after)];
+  const panes = useRef<HTMLDivElement>(null);
+  // A link to a folder disappears with its list. On a narrow screen, a key opens above the list.
+  useFocus(panes, folder, '.path a:last-of-type');
+  useFocus(panes, key, 'header a');
   return (
     <>
       <Heading title="Keys">
@@ -38,7 +42,7 @@ export function Keys() {
         <Search label="Search all keys" delayMs={300} />
         <Action label="Add a key" kind="primary" dialog={() => <Put name={{ key: root.key, keyBase64: null }} />} />
       </Heading>
-      <div class={key === undefined ? 'panes' : 'panes two'}>
+      <div ref={panes} class={key === undefined ? 'panes' : 'panes two'}>
         {key !== undefined && <Key key={key} name={nameIn(key)} />}
         <div class="stack">
           {q ? <Found text={q} after={from} /> : deleted ? <Deleted folder={root} /> : <Tree folder={root} after={from} />}
@@ -46,6 +50,15 @@ export function Keys() {
       </div>
     </>
   );
+}
+
+/** Moves the focus when a value changes, but not when the screen opens. */
+function useFocus(parent: { readonly current: HTMLElement | null }, value: string | undefined, selector: string): void {
+  const last = useRef(value);
+  useEffect(() => {
+    if (last.current !== value) parent.current?.querySelector<HTMLElement>(selector)?.focus();
+    last.current = value;
+  }, [value]);
 }
 
 function Path({ folder }: { folder: KeyName }) {
@@ -279,11 +292,12 @@ function Key({ name }: { name: KeyName }) {
 function Value({ version: { value, encoding } }: { version: KeyVersion }) {
   if (value === null) return <Muted>•••••• This looks like a secret, so it is not shown.</Muted>;
   if (value === '') return <Muted>The value is empty.</Muted>;
+  const shown = indented(value);
   return (
     <>
       {encoding === 'base64' && <Muted>Binary data, shown in base64.</Muted>}
-      {value.length > shownCharactersMax && <Muted>Only the beginning is shown. The command conclave get gives all of it.</Muted>}
-      <Code text={cut(indented(value), 2 * shownCharactersMax)} label="value" />
+      {shown.length > shownCharactersMax && <Muted>Only the beginning is shown. The command conclave get gives all of it.</Muted>}
+      <Code text={value} shown={cut(shown, shownCharactersMax)} label="value" />
     </>
   );
 }
@@ -324,7 +338,14 @@ function Version({
           {!isDeleted && version !== latest && <Action label="Restore" about={`revision ${revision}`} dialog={restoring} />}
         </div>
       </div>
-      {!isDeleted && !hidden && !before?.hidden && <Diff old={before?.value ?? null} value={value} />}
+      {!isDeleted &&
+        !hidden &&
+        !before?.hidden &&
+        (before || version.version === 1 ? (
+          <Diff old={before?.value ?? null} value={value} />
+        ) : (
+          version !== latest && <Value version={version} />
+        ))}
     </li>
   );
 }

@@ -55,7 +55,7 @@ function All() {
                     {
                       title: 'Changes seen',
                       kind: 'number',
-                      cell: ({ terms }) => terms.filter(({ token }, at) => at > 0 && token !== terms[at - 1]?.token).length,
+                      cell: ({ terms }) => terms.at(-1)?.changes ?? 0,
                     },
                     {
                       title: 'Next candidates',
@@ -136,10 +136,10 @@ function One({ name }: { name: string }) {
   );
 }
 
-function Length({ term: { from, to, isStartKnown } }: { term: Term }) {
+function Length({ term: { from, to, isStartKnown, isEndKnown } }: { term: Term }) {
   return (
     <>
-      {!isStartKnown && <Muted>at least </Muted>}
+      {(!isStartKnown || (to !== null && !isEndKnown)) && <Muted>at least </Muted>}
       {to === null ? <Time at={from} isAge /> : duration(to - from)}
     </>
   );

@@ -94,7 +94,7 @@ function One({ name }: { name: string }) {
       <Loaded answer={answer}>
         {(list) => (
           <>
-            <Deadlocks deadlocks={list.deadlocks.filter((steps) => steps.some((step) => step.lock === name))} />
+            <Deadlocks deadlocks={list.deadlocks} />
             {lock?.blockedBy && <Blocked by={lock.blockedBy} />}
             <Card title="Holder and queue">
               <Table<Contender>

@@ -1,15 +1,14 @@
 import type { Diagnosis, Finding } from '@conclave/recipes/operations';
-import { hasLoaded, useFeed } from '../connection.ts';
+import { useFeed, useIsOld } from '../connection.ts';
 import { count, sentence, withLocalTimes } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
 import { linkTo } from '../place.ts';
-import { useValue } from '../state.ts';
 
 export function Overview() {
   const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('latestChanges', {})];
   // Starts the timeline of the leaders, so that it has a past when someone opens it.
-  useFeed('leaders', useValue(hasLoaded) ? {} : undefined, { name: '' });
+  useFeed('leaders', diagnosis.value?.isPending === false ? {} : undefined, { name: '' });
   return (
     <>
       <Heading title="Overview" />
@@ -29,10 +28,11 @@ export function Overview() {
   );
 }
 
-function Verdict({ diagnosis: { findings, checks, isSynced } }: { diagnosis: Diagnosis }) {
+function Verdict({ diagnosis: { findings, checks, isSynced, isPending } }: { diagnosis: Diagnosis }) {
+  const isOld = useIsOld();
   const critical = findings.filter(({ severity }) => severity === 'critical').length;
   const skipped = checks.filter(({ state }) => state === 'skipped').length;
-  const isWell = findings.length === 0 && skipped === 0 && isSynced;
+  const isWell = findings.length === 0 && skipped === 0 && isSynced && !isOld;
   const parts = [
     critical > 0 && count(critical, 'critical finding'),
     findings.length > critical && count(findings.length - critical, 'warning'),
@@ -40,9 +40,11 @@ function Verdict({ diagnosis: { findings, checks, isSynced } }: { diagnosis: Dia
   return (
     <div class={`verdict ${findings[0]?.severity ?? (isWell ? 'good' : 'plain')}`}>
       <span class="dot" />
-      <h2>{isWell ? 'All is well' : parts.filter(Boolean).join(' and ') || 'No findings so far'}</h2>
+      <h2>{isWell ? 'All is well' : parts.filter(Boolean).join(' and ') || (isPending ? 'Checking…' : 'No findings so far')}</h2>
       <span class="muted">
-        {skipped > 0 ? `${skipped} of ${checks.length} areas could not be checked.` : `${checks.length} areas checked.`}
+        {skipped > 0
+          ? `${skipped} of ${checks.length} areas ${isPending ? 'are still being read' : 'could not be checked'}.`
+          : `${checks.length} areas checked.`}
       </span>
     </div>
   );

@@ -12,6 +12,7 @@ const example = `import { discover, register } from '@conclave/recipes';
 await register(client, 'cart', { address: '10.0.0.7:8080' });
 const { address } = (await discover(client, 'cart')).pick();`;
 
+const chipsMax = 8;
 const causes: Readonly<Record<string, string>> = {
   health: 'failing a health check',
   operator: 'taken out by an operator',
@@ -51,8 +52,8 @@ function All() {
                     title: 'Get none',
                     cell: (service) => service.causes.map(([cause, many]) => `${number(many)} ${causes[cause] ?? cause}`).join(', '),
                   },
-                  { title: 'Zones', cell: ({ name, zones }) => <Chips service={name} tally={zones} /> },
-                  { title: 'Versions', cell: ({ name, versions }) => <Chips service={name} tally={versions} /> },
+                  { title: 'Zones', cell: ({ name, zones }) => <Chips service={name} field="zone" tally={zones} /> },
+                  { title: 'Versions', cell: ({ name, versions }) => <Chips service={name} field="version" tally={versions} /> },
                 ]}
               />
               <Pager list={list} />
@@ -80,8 +81,8 @@ function One({ name }: { name: string }) {
               <Facts
                 facts={{
                   'Get calls': <Available service={list.summary} />,
-                  Zones: <Chips service={name} tally={list.summary.zones} />,
-                  Versions: <Chips service={name} tally={list.summary.versions} />,
+                  Zones: <Chips service={name} field="zone" tally={list.summary.zones} />,
+                  Versions: <Chips service={name} field="version" tally={list.summary.versions} />,
                 }}
               />
             </Card>
@@ -146,7 +147,10 @@ function One({ name }: { name: string }) {
               <Pager list={list} />
             </Card>
             {list.unusedOverrides.length > 0 && (
-              <Card title="Overrides without an instance" note="they apply when an instance with that id registers">
+              <Card
+                title="Overrides without an instance"
+                note={`${number(list.unusedCount)}; they apply when an instance with that id registers`}
+              >
                 <Table
                   label="Overrides without an instance"
                   rows={list.unusedOverrides}
@@ -185,15 +189,16 @@ function Available({ service: { available, instances } }: { service: ServiceRow 
   );
 }
 
-function Chips({ service, tally }: { service: string; tally: Tally }) {
+function Chips({ service, field, tally }: { service: string; field: 'zone' | 'version'; tally: Tally }) {
   if (tally.length === 0) return <Muted>none</Muted>;
   return (
     <span class="chips">
-      {tally.map(([name, many]) => (
-        <a key={name} class="chip" href={linkTo('services', { name: service, q: name })}>
+      {tally.slice(0, chipsMax).map(([name, many]) => (
+        <a key={name} class="chip" href={linkTo('services', { name: service, q: `${field}=${name}` })}>
           {name} <Muted>×{number(many)}</Muted>
         </a>
       ))}
+      {tally.length > chipsMax && <Muted>and more</Muted>}
     </span>
   );
 }

@@ -225,7 +225,7 @@ function Why({ target, path }: { target: Target; path: string }) {
         )}
       </Heading>
       <Loaded answer={answer}>
-        {({ origins, exceptions, revision, hidden }) => (
+        {({ origins, exceptions, exceptionCount, revision, hidden }) => (
           <>
             <Card title="Why it has this value" note="the highest layer that sets it wins">
               <Table
@@ -268,7 +268,10 @@ function Why({ target, path }: { target: Target; path: string }) {
             </Card>
             {hidden === 'secret' && <Reveal key={origins[0]?.revision} target={target} path={path} />}
             {exceptions.length > 0 && (
-              <Card title="Processes with another value">
+              <Card
+                title="Processes with another value"
+                note={exceptionCount > exceptions.length && `${exceptions.length} of ${number(exceptionCount)}`}
+              >
                 <Table
                   label="Processes with another value"
                   rows={exceptions}
@@ -405,6 +408,7 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
   const target = { ...shown, layer };
   const isChanged = path !== '' && (old === null ? text !== '' : text !== old || layer !== winner?.layer);
   const check = useCheck(isChanged ? { target, path, text } : undefined);
+  const replaced = check?.replaced.filter((one) => one.path !== setting?.path) ?? [];
   const order = Object.keys(layerNames);
   const choices = layers.slice(0, layers.indexOf(shown.layer) + 1).map((one) => [one, titleOf({ ...shown, layer: one })] as const);
   return (
@@ -412,11 +416,11 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
       title={setting ? `Edit ${setting.path}` : 'Add a setting'}
       verb="Save"
       done={`${path} was saved.`}
-      isBlocked={path === '' || (old !== null && !isChanged) || check?.isValid === false}
+      isBlocked={path === '' || (!setting && isChanged && check === undefined) || (old !== null && !isChanged) || check?.isValid === false}
       run={(reason) => call('settings.set', { target, path, text, secret, ifRevision, reason })}
     >
       {!setting && <Field label="Name" hint="with dots, such as db.poolSize" value={path} onChange={setPath} isRequired />}
-      <Field label="Value" {...(text.length > 60 || /\n/.test(old ?? '') ? { lines: 5 } : {})} value={text} onChange={setText} />
+      <Field label="Value" lines={Math.min(8, text.split('\n').length + Math.floor(text.length / 60))} value={text} onChange={setText} />
       {choices.length > 1 && (
         <Choice label="Applies to" value={layer} options={choices.toReversed()} onChange={(one) => setLayer(one as StoredLayer)} />
       )}
@@ -427,6 +431,11 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
         </label>
       )}
       {isChanged && old !== text && !secret && !setting?.hidden && <Diff old={old} value={text} />}
+      {replaced.length > 0 && (
+        <Notice tone="warning">
+          This replaces {count(replaced.length, 'setting')} of the layer: {cut(replaced.map((one) => one.path).join(', '), 400)}
+        </Notice>
+      )}
       {winner && order.indexOf(winner.layer) > order.indexOf(layer) && (
         <Notice tone="warning">
           The layer “{layerNames[winner.layer]}” still wins here, so this value applies only where that layer is not set.
@@ -437,7 +446,9 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
   );
 }
 
-type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'issues'>;
+type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'issues'> & {
+  readonly replaced: readonly EffectiveSetting[];
+};
 
 /** Checks a change after a pause in typing. Returns undefined until there is an answer for the current text. */
 function useCheck(change: { target: Target; path: string; text?: string } | undefined): Verdict | undefined {
@@ -446,7 +457,7 @@ function useCheck(change: { target: Target; path: string; text?: string } | unde
   useEffect(() => {
     if (change === undefined) return;
     let isCurrent = true;
-    const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [] });
+    const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], replaced: [] });
     const timer = setTimeout(async () => {
       const verdict = await call('settings.check', change).catch(failed);
       if (isCurrent) setAnswer({ id, verdict });

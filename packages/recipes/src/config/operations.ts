@@ -2,16 +2,16 @@ import { ConclaveError, type Feed, type KeyValue, KnownOptions, type RequestOpti
 import { assertStart, rejectUnknownOptions, toRevision } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { type ChangeList, followHistory, type HistoryOptions, type HistoryQuery, historyNames, readHistory } from '../core/history.ts';
-import { authorshipIn, journalRoot, readEntry } from '../core/journal.ts';
+import { authorshipIn } from '../core/journal.ts';
 import { followSurvey, type Listing, type Problem, readSurvey, type Survey } from '../core/listing.ts';
 import { type Changed, type ChangeOptions, changeNames, type Operator, requestNames, requestOptions } from '../core/operator.ts';
 import { checkChange, type SettingsCheck } from './check.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
-import { byKey, Layout, locate, namesOf, placeOf, prefixBelow, prefixesAround, root } from './layout.ts';
+import { byKey, Layout, locate, namesOf, prefixBelow, prefixesAround } from './layout.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
 import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
 import { reportPrefixes } from './report.ts';
-import { readSecrets } from './secrets.ts';
+import { secretsAmong } from './secrets.ts';
 import { type ConfiguredServices, directoryOf, directorySurvey, isKnown, mistakeIn, type SettingsTarget, toPlace } from './target.ts';
 
 export interface RevealOptions {
@@ -230,30 +230,19 @@ export class ConfigOperations {
     });
   }
 
-  /** Returns those of some keys of the store that must not be shown: settings by the rules of `get`, other keys by name and content. */
+  /**
+   * Returns the keys whose values must not be shown: settings by the rules of `get`, also those of a namespace within this one, and
+   * other keys by name and content. All settings count as secret if the user may not read which are.
+   */
   async findSecrets(keys: Iterable<{ readonly key: string; readonly value: string }>, options: RequestOptions = {}): Promise<SecretKeys> {
     rejectUnknownOptions(requestOptions, options);
     const given = typeof keys?.[Symbol.iterator] === 'function' ? [...keys] : [undefined];
     const entries = given.map((one) => {
       if (typeof one?.key !== 'string' || typeof one.value !== 'string')
         throw invalidArgument('findSecrets needs a list of { key, value }, both as text');
-      const { key, value } = one;
-      // An entry of the journal may be older than the declaration of a secret.
-      const edits = key.startsWith(journalRoot)
-        ? readEntry({ key, value, valueBytes: new TextEncoder().encode(value) as Uint8Array } as KeyValue, [])?.edits
-        : undefined;
-      const isReport = ['schema', 'process', 'secret'].some((kind) => key.startsWith(`${root}${kind}/`));
-      const parts = edits?.flatMap((edit) =>
-        [edit.old, edit.value].flatMap((text) => (text === null ? [] : [{ key: edit.key, value: text }])),
-      );
-      return { key, parts: parts ?? (isReport ? [] : [{ key, value }]) };
+      return { key: one.key, value: one.value };
     });
-    const hasSettings = entries.some(({ parts }) => parts.some(({ key }) => locate(key) !== undefined));
-    const { secrets, ...listing } = await readSecrets(this.#operator.client, hasSettings ? prefixesAround(placeOf([])) : [], options);
-    return {
-      keys: entries.filter(({ parts }) => parts.some(({ key, value }) => secrets.inKey(key, value))).map(({ key }) => key),
-      ...listing,
-    };
+    return await secretsAmong(this.#operator.client, entries, options);
   }
 
   async #edit(target: SettingsTarget, path: string, value: unknown, options: SettingSetOptions): Promise<SettingChanged> {

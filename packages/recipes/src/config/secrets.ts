@@ -1,8 +1,14 @@
-import type { Namespace, RequestOptions } from '@conclave/sdk';
+import type { KeyValue, Namespace, RequestOptions } from '@conclave/sdk';
+import { journalRoot, readEntry } from '../core/journal.ts';
 import { parseJson } from '../core/json-text.ts';
-import { type Listing, readSurvey } from '../core/listing.ts';
-import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, prefixBelow, textOf } from './layout.ts';
+import { type Listing, type Problem, readSurvey } from '../core/listing.ts';
+import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, placeOf, prefixBelow, prefixesAround, root, textOf } from './layout.ts';
 import { areRelated, decides, isTooDeep } from './setting.ts';
+
+interface Entry {
+  readonly key: string;
+  readonly value: string;
+}
 
 type Path = readonly string[];
 
@@ -90,6 +96,48 @@ export function readSecrets(
 ): Promise<{ secrets: Secrets } & Listing> {
   const survey = { subject: 'the secret paths', prefixes: [secretRoot, ...prefixes] };
   return readSurvey(client, { ...survey, build: (kvs) => ({ secrets: new Secrets(kvs) }) }, options);
+}
+
+/** Returns the keys whose values are secret, each by the declarations of its own namespace. */
+export async function secretsAmong(
+  client: Namespace,
+  entries: readonly Entry[],
+  options: RequestOptions,
+): Promise<Listing & { keys: string[] }> {
+  const spaces = new Map<string, Entry[]>([['', []]]);
+  for (const entry of entries) {
+    const space = entry.key.slice(0, Math.max(0, entry.key.search(/conclave\/(?:config|journal)\/1\//)));
+    if (spaces.get(space)?.push(entry) === undefined) spaces.set(space, [entry]);
+  }
+  const [hidden, problems] = [new Set<Entry>(), [] as Problem[]];
+  let revision = '0';
+  for (const [space, own] of spaces) {
+    const parts = own.map(({ key, value }) => partsOf(key.slice(space.length), value));
+    const layers = parts.flat().some(({ key }) => key.startsWith(root)) ? prefixesAround(placeOf([])) : [];
+    const read = await readSecrets(space === '' ? client : client.namespace(space), layers, options);
+    const isBlind = read.problems.some(({ key }) => key === secretRoot);
+    const isSecret = ({ key, value }: Entry): boolean => {
+      const [kind, ...names] = key.startsWith(root) ? key.slice(root.length).split('/') : [];
+      // A report has the values of a process's file, which does not know the secrets that an operator has declared.
+      if (kind === 'schema' || kind === 'process') return isBlind || read.secrets.declaredFor(namesIn(names.slice(0, 2)) ?? []).length > 0;
+      return kind !== 'secret' && ((isBlind && locate(key) !== undefined) || read.secrets.inKey(key, value));
+    };
+    for (const [at, entry] of own.entries()) if (parts[at]?.some(isSecret)) hidden.add(entry);
+    problems.push(...read.problems);
+    ({ revision } = read);
+  }
+  return { keys: entries.filter((entry) => hidden.has(entry)).map(({ key }) => key), revision, isSynced: true, problems };
+}
+
+/** Returns the values in an entry of the journal, which may be older than the declaration of a secret. Any other key is its only part. */
+function partsOf(key: string, value: string): readonly Entry[] {
+  const kv = { key, value, valueBytes: new TextEncoder().encode(key.startsWith(journalRoot) ? value : '') as Uint8Array } as KeyValue;
+  const edits = key.startsWith(journalRoot) ? readEntry(kv, [])?.edits : undefined;
+  return (
+    edits?.flatMap((edit) => [edit.old, edit.value].flatMap((text) => (text === null ? [] : [{ key: edit.key, value: text }]))) ?? [
+      { key, value },
+    ]
+  );
 }
 
 export function secretKeyOf(names: readonly string[], path: Path): string {

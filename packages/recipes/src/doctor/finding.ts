@@ -30,6 +30,8 @@ export interface Check {
 
 /** Result of all checks. `problems` is empty: an invalid key is a finding, and a missing permission skips a check. */
 export interface Diagnosis extends Listing {
+  /** True in the first answers of a feed, while areas of a large store are still being read. They count as `skipped`. */
+  readonly isPending: boolean;
   /** Worst first. */
   readonly findings: readonly Finding[];
   readonly checks: readonly Check[];
@@ -124,5 +126,7 @@ function quoted(word: string): string {
 
 /** Returns a number with its noun, such as `1 job` or `2 jobs`. */
 export function counted(count: number, noun: string, plural = `${noun}s`): string {
-  return `${count.toLocaleString('en-US')} ${count === 1 ? noun : plural}`;
+  // `toLocaleString` takes up to 100 ms to load its data.
+  const digits = `${count}`.replace(/\B(?=(\d{3})+$)/g, ',');
+  return `${digits} ${count === 1 ? noun : plural}`;
 }

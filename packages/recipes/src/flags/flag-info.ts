@@ -15,6 +15,8 @@ export interface FlagInfo {
   readonly state: 'enabled' | 'disabled' | 'killed' | 'invalid';
   /** Null if the flag cannot be evaluated. */
   readonly definition: FlagDefinition | null;
+  /** Stored text of a flag that cannot be evaluated, for repairing it; otherwise null. */
+  readonly invalidText: string | null;
   /** Share of the variant that is on; null unless `setPercent` can change it. */
   readonly percent: number | null;
   /** Author or note in the kill switch. */
@@ -69,6 +71,7 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
       name,
       state: kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled',
       definition,
+      invalidText: definition === null ? (keys.get(key)?.value ?? null) : null,
       percent: definition && percentOf(definition),
       killedBy: kill?.value.slice(0, 1_000) || null,
       issue: issues.get(key) ?? null,

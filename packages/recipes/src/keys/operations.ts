@@ -23,6 +23,7 @@ import { type Changed, requestNames } from '../core/operator.ts';
 import { followTree, type KeyName, type KeyTree, nameOf, partsBelow, readTree, type TreeQuery, toBytes, toKey } from './tree.ts';
 import { readDeletions, readVersions, type Version } from './versions.ts';
 
+/** Selects a page of a list. */
 export interface KeyPageOptions {
   /** Continues a list after this key or folder. Default: from the beginning. */
   readonly after?: Key | undefined;
@@ -30,6 +31,7 @@ export interface KeyPageOptions {
   readonly limit?: number | undefined;
 }
 
+/** Options of `search`. */
 export interface KeySearchOptions extends KeyPageOptions, RequestOptions {
   /** Default: all keys. */
   readonly prefix?: Key | undefined;
@@ -39,6 +41,7 @@ export interface KeySearchOptions extends KeyPageOptions, RequestOptions {
   readonly onProgress?: ((partial: KeySearch) => void) | undefined;
 }
 
+/** Keys that a search has found. */
 export interface KeySearch extends Listing {
   /** In the order of their bytes. */
   readonly keys: readonly KeyName[];
@@ -48,6 +51,7 @@ export interface KeySearch extends Listing {
   readonly hasMore: boolean;
 }
 
+/** Options of `history`. */
 export interface KeyHistoryOptions {
   /** Shows secret values. Default: false. */
   readonly reveal?: boolean | undefined;
@@ -73,6 +77,7 @@ export interface KeyVersion {
   readonly lease: string | null;
 }
 
+/** Versions of a key. */
 export interface KeyHistory extends KeyName, Listing {
   /** Newest first. Empty if the history does not know the key. */
   readonly versions: readonly KeyVersion[];
@@ -82,12 +87,14 @@ export interface KeyHistory extends KeyName, Listing {
   readonly isCompacted: boolean;
 }
 
+/** Key that can be undeleted. */
 export interface DeletedKey extends KeyName {
   /** Revision of the deletion. */
   readonly revision: string;
   readonly sizeBytes: number;
 }
 
+/** Keys that were deleted lately. */
 export interface DeletedKeys extends Listing {
   /** Newest first. */
   readonly keys: readonly DeletedKey[];
@@ -96,12 +103,13 @@ export interface DeletedKeys extends Listing {
   readonly hasMore: boolean;
 }
 
+/** Options of a change of a key. */
 export interface KeyEditOptions extends RequestOptions {
   /** Rejects with `conflict` unless this is the revision of the last write, or 0 and the key does not exist. Default: no check. */
   readonly ifRevision?: bigint | number | string | undefined;
 }
 
-/** Returns the keys among some that must not be shown. */
+/** Returns the keys whose values are secret. */
 type FindSecrets = (
   keys: readonly { readonly key: string; readonly value: string }[],
   options: RequestOptions,
@@ -213,11 +221,9 @@ export class KeyOperations {
   async deleted(prefix: Key, options: Pick<KeyPageOptions, 'limit'> & RequestOptions = {}): Promise<DeletedKeys> {
     assertOptions('deleted', options, { ...requestNames, limit: true });
     const { root, limit } = queryOf(prefix, options);
-    const { deletions, revision, after, problems } = await readDeletions(this.#client, root, { ...requestOf(options), limit });
-    const keys = deletions
-      .slice(0, limit)
-      .map((one) => ({ ...nameOf(toKey(one.name)), revision: `${one.revision}`, sizeBytes: one.sizeBytes }));
-    return { keys, afterRevision: `${after}`, hasMore: deletions.length > limit, revision: `${revision}`, isSynced: true, problems };
+    const { deletions, revision, after, problems, hasMore } = await readDeletions(this.#client, root, { ...requestOf(options), limit });
+    const keys = deletions.map((one) => ({ ...nameOf(toKey(one.name)), revision: `${one.revision}`, sizeBytes: one.sizeBytes }));
+    return { keys, afterRevision: `${after}`, hasMore, revision: `${revision}`, isSynced: true, problems };
   }
 
   /** Writes a key, which keeps its lease. @throws ConclaveError `conflict`, `permission-denied`, … */

@@ -26,6 +26,7 @@ export interface TreeEntry extends KeyName {
   readonly count: number;
 }
 
+/** Page of the entries of a folder. */
 export interface KeyTree extends Listing {
   /** In the order of their bytes. */
   readonly entries: readonly TreeEntry[];
@@ -93,7 +94,7 @@ export function followTree(client: Namespace, query: TreeQuery): Feed<KeyTree> {
     const read = async (parts: Parts): Promise<Counted> =>
       await new TreeReader(client, query, { signal, revision: parts.revision }).read(parts.targets);
     const parts = await partsBelow(client, query.root, { signal });
-    let { revision } = parts;
+    let [revision, readAt] = [parts.revision, parts.revision];
     let counted = await read(parts);
     /** Last entry of a page that has more after it. The counts of later entries are not known. */
     let last = lastOf(counted);
@@ -102,8 +103,9 @@ export function followTree(client: Namespace, query: TreeQuery): Feed<KeyTree> {
     const apply = (event: WatchEvent): void => {
       const added = event.type === 'delete' ? -1 : Number(event.isCreation);
       const entry = entryOf(toBytes(event.kv.keyBytes), query.root);
-      revision = event.revision;
-      if (added === 0) return;
+      if (event.revision > revision) revision = event.revision;
+      // Each range has its own watch, and one may be behind the revision at which the page was read again.
+      if (added === 0 || event.revision <= readAt) return;
       counted.count += added;
       source.changed();
       if ((query.after !== undefined && entry <= query.after) || (last !== undefined && entry > last)) return;
@@ -115,10 +117,10 @@ export function followTree(client: Namespace, query: TreeQuery): Feed<KeyTree> {
     return async () => {
       if (counted.hasMore && counted.entries.size < query.limit / 2) {
         held = [];
-        const at = revision;
-        counted = await read({ ...parts, revision: at });
+        readAt = revision;
+        counted = await read({ ...parts, revision });
         last = lastOf(counted);
-        for (const event of held) if (event.revision > at) apply(event);
+        for (const event of held) apply(event);
         held = undefined;
       }
       const tree = treeOf(counted, query);

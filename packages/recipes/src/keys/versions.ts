@@ -1,4 +1,5 @@
 import { isConclaveError, type Key, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
+import type { Parts } from '../core/listing.ts';
 import { replayHistory } from '../core/replay.ts';
 import { type Bytes, partsBelow, toBytes } from './tree.ts';
 
@@ -24,6 +25,7 @@ interface VersionQuery extends RequestOptions {
 
 /** Number of the latest revisions in which deleted keys are looked for. */
 const deletionWindow = 100_000n;
+const spareDeletions = 10_000;
 
 /** Reads the versions of an existing key one by one. Only deletions need a watch, for which the store goes through its whole history. */
 export async function readVersions(client: Namespace, key: Key, { limit, sinceCreation, ...options }: VersionQuery): Promise<Versions> {
@@ -73,9 +75,10 @@ export async function readDeletions(
   client: Namespace,
   root: Bytes,
   { limit, ...options }: RequestOptions & { readonly limit: number },
-): Promise<Omit<Awaited<ReturnType<typeof partsBelow>>, 'targets'> & { readonly after: bigint; readonly deletions: readonly Deletion[] }> {
+): Promise<Deletions> {
   const { targets, revision, problems } = await partsBelow(client, root, options);
   const found = new Map<Bytes, Deletion>();
+  let hasMore = false;
   const after = await replayHistory(
     client,
     {
@@ -86,13 +89,24 @@ export async function readDeletions(
         const name = toBytes(kv.keyBytes);
         if (type === 'put') found.delete(name);
         else if (prevKv?.lease === 0n) found.set(name, { name, revision, sizeBytes: prevKv.valueBytes.length });
+        // The deletion of a prefix can have millions of keys. Some more than the limit are kept, because keys may come back.
+        if (found.size < 2 * (limit + spareDeletions)) return;
+        for (const oldest of [...found.keys()].slice(0, limit + spareDeletions)) found.delete(oldest);
+        hasMore = true;
       },
       restart: () => found.clear(),
     },
     options,
   );
-  const deletions = [...found.values()].sort((one, other) => Number(other.revision - one.revision)).slice(0, limit + 1);
-  return { revision, problems, after, deletions };
+  const deletions = [...found.values()].sort((one, other) => Number(other.revision - one.revision)).slice(0, limit);
+  return { revision, problems, after, deletions, hasMore: hasMore || found.size > limit };
+}
+
+interface Deletions extends Omit<Parts, 'targets'> {
+  /** Revision after which they were looked for. */
+  readonly after: bigint;
+  readonly deletions: readonly Deletion[];
+  readonly hasMore: boolean;
 }
 
 interface Deletion {
