@@ -266,6 +266,15 @@ onEveryTarget('the operations on settings', (target) => {
     await expect(ops.changes.undo(undone.revision)).rejects.toMatchObject({ code: 'compacted' });
   });
 
+  test('hide a report that has a value which an operator has declared secret, also from outside of its namespace', async () => {
+    await open({ schema: z.any(), defaults: { signing: 'hunter2' } });
+    await ops.config.set('cart', 'signing', 'second hunter2', { secret: true });
+    const { kvs } = await target.client.list(prefix(target.space));
+    const withSecret = kvs.filter(({ value }) => value.includes('hunter2')).map(({ key }) => key);
+    expect(withSecret).toHaveLength(3);
+    expect((await operations(target.client).config.findSecrets(kvs)).keys).toEqual(withSecret);
+  });
+
   test('hide secrets by their names, by the reports of other environments, and by the option secret', async () => {
     const settings = await open({ schema: z.any(), secret: ['sign'] });
     const prod = { service: 'cart', environment: 'prod' };

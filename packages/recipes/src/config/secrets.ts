@@ -119,7 +119,8 @@ export async function secretsAmong(
     const isSecret = ({ key, value }: Entry): boolean => {
       const [kind, ...names] = key.startsWith(root) ? key.slice(root.length).split('/') : [];
       // A report has the values of a process's file, which does not know the secrets that an operator has declared.
-      if (kind === 'schema' || kind === 'process') return isBlind || read.secrets.declaredFor(namesIn(names.slice(0, 2)) ?? []).length > 0;
+      if (kind === 'schema' || kind === 'process')
+        return isBlind || isInReport(read.secrets.declaredFor(namesIn(names.slice(0, 2)) ?? []), value);
       return kind !== 'secret' && ((isBlind && locate(key) !== undefined) || read.secrets.inKey(key, value));
     };
     for (const [at, entry] of own.entries()) if (parts[at]?.some(isSecret)) hidden.add(entry);
@@ -127,6 +128,22 @@ export async function secretsAmong(
     ({ revision } = read);
   }
   return { keys: entries.filter((entry) => hidden.has(entry)).map(({ key }) => key), revision, isSynced: true, problems };
+}
+
+/** Returns whether a report has a value for one of the paths, in a layer or as a default of its schema. */
+function isInReport(declared: readonly Declaration[], text: string): boolean {
+  try {
+    const report = JSON.parse(text);
+    const values: { path: string; value?: unknown }[] = Array.isArray(report) ? report : (report.layers ?? []);
+    return declared.some(
+      ({ path }) =>
+        values.some((one) => one.value !== undefined && decides({ path: pathIn(one.path), value: one.value }, path)) ||
+        path.reduce((schema, name) => schema?.properties?.[name], report.schema)?.default !== undefined,
+    );
+  } catch {
+    // A damaged report may hold anything.
+    return declared.length > 0;
+  }
 }
 
 /** Returns the values in an entry of the journal, which may be older than the declaration of a secret. Any other key is its only part. */
