@@ -1,6 +1,6 @@
 // Tests of the commands for users, leases, backups and certificates, within this process. cluster.proof.ts has those with faults.
 import { X509Certificate } from 'node:crypto';
-import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
+import { chmodSync, chownSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { verifyBackup } from '@conclave/server';
 import { ScratchDir } from '@conclave/testkit';
@@ -61,15 +61,18 @@ onEveryTarget('the commands for administration', (target) => {
     expect([statSync(file).mode & 0o777, readdirSync(dir.path)]).toEqual([0o600, ['a.db']]);
     writeFileSync(file, (await run('backup -')).bytes);
     expect((await verifyBackup(file)).revision).toBe(Number(revision));
+    expect(await run('backup -', { isOutputClosed: true })).toMatchObject(failed(141, 'the output is incomplete'));
     expect(await run(`backup ${dir.path}/no/a.db`)).toMatchObject(failed(1, 'no such file or folder'));
     expect(await run(`backup ${dir.path}`)).toMatchObject(failed(2, 'is a folder'));
   });
 
   test('grants and revokes keys, prefixes and ranges', async () => {
-    await run('roles add __proto__');
+    await run('roles add __proto__ --dry-run');
+    expect((await run('roles add __proto__ --yes')).code).toBe(0);
     expect((await run('roles add __proto__')).code).toBe(6);
     const granted = [['a'], ['', '--prefix'], ['b', '--to', 'd'], ['x', '--to', ''], ['ä/', '--prefix']];
     for (const keys of granted) await start(['roles', 'grant', '__proto__', 'read', ...keys]).ended;
+    expect(await run('roles grant __proto__ write a')).toMatchObject(failed(7, 'in place of read'));
     expect((await run('roles __proto__')).stdout.match(/(?<= read +)\S.*/g)).toEqual([
       'all keys',
       'the key "a"',
@@ -93,6 +96,9 @@ onEveryTarget('the commands for administration', (target) => {
     expect(await run('auth enable --yes')).toMatchObject(failed(3, 'no user "root"'));
     await run('users add cart --role shop', { stdin: Buffer.from('\ufeffpä ss\r\n', 'utf16le') });
     await run('users add root', { stdin: 'pä ss\n' });
+    expect(await run('users password cart', { stdin: 'other' })).toMatchObject(failed(7, 'replaces the password'));
+    for (const line of ['users password cart', 'users grant cart root', 'users add eve'])
+      expect(await run(`${line} --dry-run --yes`, { stdin: 'other' })).toMatchObject(failed(0, 'Dry run'));
     expect(await json('auth')).toMatchObject({ isEnabled: false });
     expect((await run('auth enable --yes')).code).toBe(0);
     expect(await json('auth')).toMatchObject({ isEnabled: true });
@@ -102,6 +108,11 @@ onEveryTarget('the commands for administration', (target) => {
       stdout: expect.stringMatching(/jobs +skipped +the user may read no keys/),
     });
     expect(await run('users', as('cart'))).toMatchObject(failed(5, 'role root'));
+    for (const line of ['changes undo 2', 'jobs forget a', 'config undo cart', 'flags undo shop'])
+      expect(await run(line, as('cart')), line).toMatchObject(failed(5, 'grant read permission'));
+    await run('roles grant shop read theirs/ --prefix', as('root'));
+    const stdin = '{"key":"shop/a","value":""}\n{"key":"theirs/a","value":""}';
+    expect(await run('import -', { ...as('cart'), stdin })).toMatchObject(failed(5, 'the store refuses "theirs/a"'));
     expect(await run('users remove root --yes', as('root'))).toMatchObject(failed(2, 'root must stay'));
     expect((await run('status', as('nobody'))).stderr).toMatch(/^error: .*refused the login.*\n$/);
     expect((await run('auth disable --yes', as('root'))).code).toBe(0);
@@ -135,4 +146,24 @@ test('certs issues certificates within the life of their authority, and never ov
   expect(await run('certs issue @m2 --authority @m1')).toMatchObject(failed(2, 'not the certificate of an authority'));
   expect(await run('certs issue @m2 --authority @ca --host 10.0.0.2:2379')).toMatchObject(failed(2, 'without a scheme or port'));
   expect([read('ca').raw, read('m1').raw]).toEqual([authority.raw, member.raw]);
+});
+
+test('certs renews both files or neither, and keeps their owner and group', async () => {
+  using dir = new ScratchDir('certs');
+  const [key, cert] = [join(dir.path, 'm1.key'), join(dir.path, 'm1.pem')];
+  const issue = () => inProcess(['certs', 'issue', join(dir.path, 'm1'), '--authority', join(dir.path, 'ca'), '--yes']).ended;
+  await inProcess(['certs', 'authority', join(dir.path, 'ca')]).ended;
+  await issue();
+  // Only root can give a file away.
+  if (process.getuid?.() === 0) chownSync(key, 1234, 5678);
+  chmodSync(key, 0o640);
+  const { uid, gid, mode } = statSync(key);
+  expect((await issue()).code).toBe(0);
+  expect(statSync(key)).toMatchObject({ uid, gid, mode });
+
+  const earlier = readFileSync(key, 'utf8');
+  rmSync(cert);
+  mkdirSync(cert);
+  expect(await issue()).toMatchObject(failed(1, 'it is a folder'));
+  expect([readFileSync(key, 'utf8'), readdirSync(dir.path).length]).toEqual([earlier, 4]);
 });

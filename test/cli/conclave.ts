@@ -20,6 +20,8 @@ export interface RunOptions {
   readonly env?: Readonly<Record<string, string>>;
   /** Whole standard input. Default: none, and for `start` it stays open. */
   readonly stdin?: string | Uint8Array;
+  /** Lets each write to stdout fail as if its reader had gone. Only for `inProcess`. */
+  readonly isOutputClosed?: boolean;
   /** Working directory of a process. */
   readonly cwd?: string;
 }
@@ -47,6 +49,8 @@ export interface Running {
 export function inProcess(words: readonly string[], options: RunOptions = {}): Running {
   const stdin = Readable.from([Buffer.from(options.stdin ?? '')]);
   const streams = { stdin, stdout: new PassThrough(), stderr: new PassThrough() };
+  if (options.isOutputClosed === true)
+    streams.stdout._write = (_chunk, _encoding, done) => done(Object.assign(new Error('EPIPE'), { code: 'EPIPE' }));
   const host = Object.assign(new EventEmitter(), streams, { env: variablesOf(options), exit() {} });
   const code = run(words, host).finally(() => new Promise((done) => setImmediate(done)));
   return running(host, code, { type() {}, signal: (name) => void host.emit(name) });

@@ -144,6 +144,7 @@ describe.each(testTargets())('$title', ({ skip, start: startStore }) => {
     expect((await write((await opened(writing)).link)).status).toBe(200);
     await using client = await connect(store.address);
     expect((await client.get('team/from-the-page'))?.value).toBe('yes');
+    expect(writing.stdout).toContain('namespace team/');
     writing.signal('SIGINT');
     await writing.ended;
   });

@@ -1,10 +1,11 @@
 // Runs the commands for keys within this process. command.proof.ts runs them as processes.
 import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { allKeys, type Namespace } from '@conclave/sdk';
+import { operations } from '@conclave/recipes/operations';
+import { allKeys, ConclaveError, type Namespace } from '@conclave/sdk';
 import { ScratchDir } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
-import { expect, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { inProcess } from './conclave.ts';
 import { storeOf } from './small-shop.ts';
 
@@ -119,9 +120,45 @@ onEveryTarget('conclave', (target) => {
     expect(await contentOf(target.namespace)).toEqual([]);
   });
 
-  test('says what an import has written when the store refuses a part', async () => {
+  test('names a key that is too large for the store before it imports any', async () => {
     const lines = ['1', 'x'.repeat(3_000_000), '3'].map((value, at) => JSON.stringify({ key: `k${at}`, value }));
-    expect(await run('import -', lines.join('\n'))).toMatchObject(fails(2, '1 key was written. The first 1 of 3 are done, up to "k0".'));
-    expect(await contentOf(target.namespace)).toHaveLength(1);
+    for (const line of ['import -', 'import - --dry-run'])
+      expect(await run(line, lines.join('\n'))).toMatchObject(fails(2, 'the store refuses "k1" (2.9 MiB)'));
+    expect(await contentOf(target.namespace)).toEqual([]);
+  });
+
+  test('names the store before it deletes, and takes nothing from an unset variable', async () => {
+    await run('put a 1');
+    const place = `The store is ${target.server.address}, with the namespace "${target.space}".`;
+    expect(await run('del --all')).toMatchObject(fails(7, place));
+    expect(await run('del --all --dry-run')).toMatchObject(fails(0, place));
+    expect(await run('del --all --namespace  --dry-run')).toMatchObject(fails(2, '--namespace is empty'));
+    for (const stdin of ['\n', '\ufeff\r\n']) expect(await run('put a', stdin)).toMatchObject(fails(2, 'the value is missing'));
+  });
+
+  test('pages through a folder that is named without its slash', async () => {
+    for (const name of 'abc') await target.namespace.put(`app/${name}`, '');
+    expect(JSON.parse((await run('tree app --limit 1 --after app/a --json')).stdout).entries).toMatchObject([{ key: 'app/b' }]);
+  });
+
+  test('takes /dev/stdout for the standard output, and ends an export quietly if that is closed', async () => {
+    await run('put a 1');
+    expect((await run('export -o /dev/stdout')).stdout).toMatch(/^\{"format.*\{"end":true\}\n$/s);
+    expect(await inProcess(['export'], { ...storeOf(target), isOutputClosed: true }).ended).toMatchObject({ code: 0, stderr: '' });
+  });
+
+  test('keeps watching through an outage that begins while it looks for secrets', async () => {
+    const { config } = operations(target.namespace);
+    await config.set('cart', 'limit', 1);
+    const outage = new ConclaveError({ code: 'deadline-exceeded', message: 'no answer', outcome: 'not-applied' });
+    const lookUp = vi.spyOn(Object.getPrototypeOf(config), 'findSecrets').mockRejectedValueOnce(outage);
+    onTestFinished(() => lookUp.mockRestore());
+    const watching = inProcess(['watch', 'a'], storeOf(target));
+    await watching.until('Watching');
+    await run('put a 1');
+    await watching.until('put  a  1');
+    await run('del a --yes');
+    await watching.until('del  a');
+    expect(lookUp).toHaveBeenCalledTimes(2);
   });
 });

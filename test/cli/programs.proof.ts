@@ -129,6 +129,14 @@ test('the program does not go on without its watchdog', async () => {
   expect(pids.filter(isAlive)).toEqual([]);
 });
 
+test('the watchdog ignores the signals that are meant for the program', async () => {
+  const running = start(['lock', 'signalled', ...sh('echo pid $$; read line')], { url });
+  const pids = await pidsOf(running, 1);
+  for (const pid of childrenOf(running.pid)) if (!pids.includes(pid)) process.kill(pid, 'SIGUSR2');
+  running.type('\n');
+  expect(await running.ended).toMatchObject({ code: 0, stderr: expect.not.stringContaining('error') });
+});
+
 test('the lock is released only after the children of a finished program have ended', async () => {
   const running = start(['lock', 'left', ...sh("trap '' TERM; sleep 600 & echo pid $!; exit 3")], { url });
   expect(await aliveAtTakeover('left', await pidsOf(running, 1))).toEqual([]);

@@ -137,6 +137,27 @@ onEveryTarget('conclave', (target) => {
     expect(await output('config progress cart')).toContain('1 of 1');
   });
 
+  test('guards a setting against an empty pipe, a later change and a closed output', async () => {
+    await cartSettings(await processOn(target));
+    const words = ['config', 'set', 'cart', 'db.password'];
+    for (const stdin of ['\n', Buffer.from('\ufeff\r\n', 'utf16le')])
+      expect((await inProcess(words, { ...storeOf(target), stdin }).ended).stderr).toContain('the value is missing');
+    const { revision } = JSON.parse(await output('config set cart http.timeoutMs 700 --json'));
+    await refused(`config set cart http.timeoutMs 800 --dry-run --if-revision ${revision - 1}`, 6, `changed at revision ${revision}`);
+    await refused(`config set cart http.timeoutMs 800 --dry-run --if-revision ${revision}`, 0, 'Dry run');
+    const cut = inProcess('config set cart http.timeoutMs 13 --wait'.split(' '), { ...storeOf(target), isOutputClosed: true });
+    expect(await cut.ended).toMatchObject({ code: 141, stderr: expect.stringContaining('the output was closed') });
+  });
+
+  test('prints commands that reach the same namespace', async () => {
+    await cartSettings(await processOn(target));
+    const start = `conclave --namespace ${target.space}`;
+    const { stderr } = await run(`config set cart http.timeoutMs 13 --wait --namespace ${target.space}`);
+    expect(stderr).toContain(`${start} changes undo`);
+    expect((await run(`doctor --namespace ${target.space}`)).stdout).toContain(`${start} changes undo`);
+    expect((await run(`changes 1 --namespace ${target.space}`)).stderr).toContain(`"${start} changes" lists them`);
+  });
+
   test('shows a secret only when asked to', async () => {
     await cartSettings(await processOn(target));
     const set = await inProcess(['config', 'set', 'cart', 'db.password'], { ...storeOf(target), stdin: 'hunter2\r\n' }).ended;

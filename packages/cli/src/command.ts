@@ -40,6 +40,11 @@ export function parametersOf(parameters: Parameters = {}): (readonly [syntax: st
   return Object.entries(parameters).map(([syntax, given]) => [syntax, typeof given === 'string' ? { help: given } : given]);
 }
 
+/** Returns whether a command changes the store or a file. Each such command has `--dry-run`. */
+export function isChange({ options }: Command): boolean {
+  return options?.['--dry-run'] !== undefined;
+}
+
 /** Option of lists, which `cli.list` obeys. */
 export const watchOption: Parameters = { '-w, --watch': 'Keep showing changes until Ctrl-C' };
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { connectionOf } from './connection.ts';
+import { connectionOf, withConnection } from './connection.ts';
 
 test('takes everything from the variables of etcdctl', () => {
   const env = {
@@ -45,6 +45,21 @@ test('lets options win over the URL, and the URL over the variables of etcdctl',
     options: { namespace: 'app:', deadlineMs: 2_000, tls: { ca: 'own.pem' } },
   });
   expect(connectionOf({ namespace: 'app' }, env).options.namespace).toBe('app/');
+});
+
+test.each(['namespace', 'user', 'passwordFile', 'cacert', 'cert', 'key'])('refuses the empty option %s', (name) => {
+  expect(() => connectionOf({ [name]: '' }, { CONCLAVE_URL: 'etcd://a:1/shop' })).toThrow('is empty: is a variable unset?');
+});
+
+test('adds the given options to each command of a text, without passwords and outside of quoted names', () => {
+  const start = "conclave --url 'etcd://ada@a:1/shop?ca=ca.pem' --namespace 'my app' --user eve";
+  const input = { url: 'etcd://ada:hunter2@a:1/shop?ca=ca.pem', namespace: 'my app', user: 'eve:hunter2', json: true };
+  expect(withConnection("conclave compact && conclave locks 'a conclave b'", input)).toBe(
+    `${start} compact && ${start} locks 'a conclave b'`,
+  );
+  expect(withConnection('"conclave status" or "conclave dev"', input)).toBe(`"${start} status" or "conclave dev"`);
+  expect(withConnection('conclave status', { url: 'etcd://ada@a:1' })).toBe('conclave --url etcd://ada@a:1 status');
+  expect(withConnection('conclave status', {})).toBe('conclave status');
 });
 
 test('refuses an empty address, a malformed URL and a timeout without a unit', () => {

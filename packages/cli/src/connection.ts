@@ -1,6 +1,7 @@
 import type { ConnectOptions } from '@conclave/sdk';
 import type { CommonInput } from './common-input.ts';
 import { Failure } from './failure.ts';
+import { shellWord } from './output/text.ts';
 import { parseDuration } from './values.ts';
 
 /** Way to the store. Options win over the URL, and the URL over the variables of `etcdctl`. */
@@ -9,7 +10,7 @@ export interface Connection {
   readonly address: string;
   /** First argument of `connect`. Undefined if the members are found through DNS. */
   readonly where: string | undefined;
-  readonly options: ConnectOptions;
+  readonly options: ConnectOptions & { readonly namespace?: string };
   readonly user: string | undefined;
   /** Undefined if it must come from `--password-file` or a prompt. */
   readonly password: string | undefined;
@@ -19,6 +20,9 @@ export function connectionOf(input: CommonInput, env: NodeJS.ProcessEnv): Connec
   const variable = (name: string): string | undefined => env[`ETCDCTL_${name}`] || undefined;
   if (input.url !== undefined && input.endpoints !== undefined)
     throw new Failure('usage', '--url and --endpoints mean the same: pass one of them');
+  // An empty namespace would replace that of the URL, and so mean the whole store.
+  const [empty] = givenIn(input).find(([, value]) => value.trim() === '') ?? [];
+  if (empty !== undefined) throw new Failure('usage', `${empty} is empty: is a variable unset?`);
   const named = input.url ?? input.endpoints ?? (env['CONCLAVE_URL'] || variable('ENDPOINTS'));
   if (named?.trim() === '') throw new Failure('usage', 'the address of the store is empty: is a variable unset?');
   const srv = named === undefined ? variable('DISCOVERY_SRV') : undefined;
@@ -39,7 +43,7 @@ export function connectionOf(input: CommonInput, env: NodeJS.ProcessEnv): Connec
   const [user, inline] = input.user === undefined ? (url?.login ?? splitLogin(variable('USER'))) : splitLogin(input.user);
   const token = user === undefined ? variable('AUTH_JWT_TOKEN') : undefined;
   const namespace = input.namespace?.replace(/[\p{L}\p{N}]$/u, '$&/') ?? url?.namespace;
-  const options: ConnectOptions = {
+  const options: Connection['options'] = {
     deadlineMs: timeoutOf(input.timeout, url?.take('deadlineMs'), env),
     ...(isSecure && { tls }),
     ...(namespace && { namespace }),
@@ -56,6 +60,27 @@ export function connectionOf(input: CommonInput, env: NodeJS.ProcessEnv): Connec
     user,
     password: input.passwordFile === undefined ? (inline ?? (env['CONCLAVE_PASSWORD'] || variable('PASSWORD'))) : undefined,
   };
+}
+
+/** Adds the given connection options, without passwords, to each command in a text, so that a copy of it reaches the same store. */
+export function withConnection(text: string, input: CommonInput): string {
+  const withoutPassword = (url: string | undefined): string | undefined =>
+    url?.replace(/^(\s*\w+:\/\/)?(.*)@/s, (_, scheme = '', login) => `${scheme}${splitLogin(login)[0]}@`);
+  const safe = { ...input, url: withoutPassword(input.url), endpoints: withoutPassword(input.endpoints), user: splitLogin(input.user)[0] };
+  const start = ['conclave', ...givenIn(safe).flat().map(shellWord)].join(' ');
+  // The first alternative skips a quoted name.
+  return text.replace(/ '[^']*'(?:\\''[^']*')*|(?<=^|[ "])conclave(?= (?!dev|certs)[a-z])/g, (found) =>
+    found === 'conclave' ? start : found,
+  );
+}
+
+/** Returns the options that choose the store and the login, with their values. */
+function givenIn(
+  input: { readonly [Name in keyof CommonInput]?: CommonInput[Name] | undefined },
+): (readonly [option: string, value: string])[] {
+  const { url, endpoints, namespace, user, passwordFile, cacert, cert, key } = input;
+  const all = Object.entries({ url, endpoints, namespace, user, 'password-file': passwordFile, cacert, cert, key });
+  return all.flatMap(([name, value]) => (value === undefined ? [] : [[`--${name}`, value] as const]));
 }
 
 type Login = readonly [user?: string | undefined, password?: string | undefined];

@@ -3,8 +3,8 @@ import { userInfo } from 'node:os';
 import type { Listing, Operations } from '@conclave/recipes/operations';
 import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
 import type { CommonInput } from './common-input.ts';
-import { connectionOf } from './connection.ts';
-import { Failure } from './failure.ts';
+import { connectionOf, withConnection } from './connection.ts';
+import { Failure, missingValue } from './failure.ts';
 import { decodeText, readBytes } from './files.ts';
 import { follow, type List, noticesOf } from './output/follow.ts';
 import type { View } from './output/layout.ts';
@@ -20,6 +20,8 @@ export class Context {
   exitCode = 0;
   /** Hosts of the store, once `connect` was called. */
   address: string | undefined;
+  /** Prefix of all keys, once `connect` was called. */
+  namespace: string | undefined;
   #client: Promise<Client> | undefined;
 
   constructor(options: CommonInput, terminal: Terminal, signal: AbortSignal) {
@@ -97,7 +99,7 @@ export class Context {
   async confirm(question: string, view: View, plan: object = {}): Promise<boolean> {
     if (this.isDryRun(view, plan)) return false;
     if (this.options.yes === true) return true;
-    this.terminal.say(view);
+    this.terminal.say(view, this.#place());
     if (!this.terminal.canAsk)
       throw new Failure('unconfirmed', 'nothing was changed, because there is no terminal to ask: pass --yes to go ahead');
     if (/^y(es)?$/i.test((await this.terminal.ask(`${question} [y/N] `, { signal: this.signal })).trim())) return true;
@@ -107,9 +109,14 @@ export class Context {
   /** Returns whether `--dry-run` is given, and then shows what the command would do. For changes that need no question. */
   isDryRun(view: View, plan: object = {}): boolean {
     if (this.options.dryRun !== true) return false;
-    this.show({ ...plan, isDryRun: true }, view);
-    this.terminal.say('Dry run: nothing was changed.');
+    this.show({ ...plan, store: this.address ?? null, namespace: this.namespace ?? null, isDryRun: true }, view);
+    this.terminal.say(this.#place(), 'Dry run: nothing was changed.');
     return true;
+  }
+
+  /** Returns a text whose commands have the connection options of this run. The hints of a `Failure` get them anyway. */
+  withConnection(text: string): string {
+    return withConnection(text, this.options);
   }
 
   /** Returns the content of a file, or of the standard input for `-`. */
@@ -130,8 +137,7 @@ export class Context {
       ? await this.terminal.ask('Value (not shown): ', { signal: this.signal, isHidden: true })
       : await this.readBytes('-');
     // An unset variable in a script must not empty a value.
-    if (value.length === 0)
-      throw new Failure('usage', "the value is missing: pass it as an argument, with --file or through a pipe. '' is an empty value");
+    if (value.length <= 5 && /^\ufeff?(\r?\n)?$/.test(value.toString())) throw missingValue();
     return value;
   }
 
@@ -151,10 +157,20 @@ export class Context {
     await (await this.#client?.catch(() => undefined))?.close();
   }
 
+  /** Names the store for a question or a dry run, if the command uses one. */
+  #place(): View {
+    const { address, namespace } = this;
+    return (
+      address !== undefined &&
+      `The store is ${address}, ${namespace === undefined ? 'without a namespace' : `with the namespace "${namespace}"`}.`
+    );
+  }
+
   async #connect(more: ConnectOptions): Promise<Client> {
     const { env } = this.terminal.host;
     const { address, where, options, user, password } = connectionOf(this.options, env);
     this.address = address;
+    this.namespace = options.namespace;
     if (env['ETCDCTL_INSECURE_SKIP_TLS_VERIFY'] === 'true')
       this.terminal.warn(
         'ETCDCTL_INSECURE_SKIP_TLS_VERIFY is ignored, because certificates are always checked. Pass a self-signed one as --cacert',

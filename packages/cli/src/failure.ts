@@ -1,3 +1,4 @@
+import type { Listing } from '@conclave/recipes/operations';
 import type { ConclaveError } from '@conclave/sdk';
 
 /** Exit codes, which scripts rely on. The reference is generated from this table. */
@@ -19,6 +20,7 @@ export const exitCodes = {
   'not-executable': { code: 126, meaning: '`lock`, `lead`, `once`: the program cannot be run' },
   'no-program': { code: 127, meaning: '`lock`, `lead`, `once`: there is no such program' },
   interrupted: { code: 130, meaning: 'Ctrl-C ended the work before it was done. Other signals give 128 plus their number' },
+  'output-closed': { code: 141, meaning: 'The reader of the output went away before a change, its `--wait` or a backup was done' },
 } as const;
 
 export type FailureKind = keyof typeof exitCodes;
@@ -39,6 +41,16 @@ export class Failure extends Error {
 export function notFound(noun: string, name: string, known: readonly string[], ...hints: readonly string[]): Failure {
   const meant = nearest(name, known);
   return new Failure('not-found', `there is no ${noun} "${name}"${meant === undefined ? '' : `: did you mean "${meant}"?`}`, ...hints);
+}
+
+/** Throws if a listing lacks a part for want of a permission. Call it before reporting that a name does not exist. */
+export function assertPermitted({ problems }: Pick<Listing, 'problems'>): void {
+  const denial = problems.find(({ code }) => code === 'permission-denied');
+  if (denial !== undefined) throw new Failure('denied', denial.message);
+}
+
+export function missingValue(): Failure {
+  return new Failure('usage', "the value is missing: pass it as an argument, with --file or through a pipe. '' is an empty value");
 }
 
 /** Returns the known name that needs the fewest edits, if these are few enough for a typing mistake. */

@@ -13,6 +13,11 @@ export async function readBytes(path: string, stdin: NodeJS.ReadableStream, sign
   }
 }
 
+/** Returns whether the name of a file means the standard output, where no summary may follow the data. */
+export function isStandardOutput(path: string): boolean {
+  return /^(-|\/dev\/(stdout|fd\/1)|\/proc\/self\/fd\/1)$/.test(path);
+}
+
 /** Detects the encodings that editors save: by the byte-order mark, or by a first character that is ASCII. */
 export function encodingOf([first, second]: Uint8Array): string {
   if ((first === 0xff && second === 0xfe) || (first !== 0 && second === 0)) return 'utf-16le';

@@ -1,6 +1,6 @@
 import { readFileSync } from 'node:fs';
 import { Argument, CommanderError, Option, Command as Parser } from 'commander';
-import { type Command, commonOptions, type Parameter, parametersOf } from './command.ts';
+import { type Command, commonOptions, isChange, type Parameter, parametersOf } from './command.ts';
 import { conclave } from './command-tree.ts';
 import type { CommonInput } from './common-input.ts';
 import { exitCodes, Failure, nearest } from './failure.ts';
@@ -50,7 +50,7 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
       );
     }
     // A script may pass --yes to every change, also to those that never ask.
-    if (command.options?.['--dry-run'] !== undefined && command.options['-y, --yes'] === undefined) parser.option('-y, --yes');
+    if (isChange(command) && command.options?.['-y, --yes'] === undefined) parser.option('-y, --yes');
     // Only the named verbs are built, which keeps the start short.
     for (const verb of command.verbs ?? []) if (beforeDashes.includes(verb.name)) parser.addCommand(build(verb, [...path, verb.name]));
     // Lets a mistyped verb be reported before the options that belong to it.

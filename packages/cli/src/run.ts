@@ -1,4 +1,5 @@
 import { constants } from 'node:os';
+import { isChange } from './command.ts';
 import { Context } from './context.ts';
 import { exitCodes, Failure, failureOf, withoutPasswords } from './failure.ts';
 import { plainHelp } from './help.ts';
@@ -18,11 +19,15 @@ export async function run(words: readonly string[], host: Host): Promise<number>
       failure.kind === 'not-found' && doubt !== undefined && !failure.message.includes('did you mean')
         ? new Failure('not-found', doubt)
         : failure;
-    terminal.say(line(tinted('bad', 'error: '), withoutPasswords(message)), ...hints.map(withoutPasswords));
+    terminal.say(
+      line(tinted('bad', 'error: '), withoutPasswords(message)),
+      ...hints.map((hint) => withoutPasswords(cli?.withConnection(hint) ?? hint)),
+    );
     return exitCodes[kind].code;
   };
   let cli: Context | undefined;
   let doubt: string | undefined;
+  let isRead = true;
   let code: number;
   try {
     const help = plainHelp(words);
@@ -31,6 +36,7 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     if (typeof request === 'number') return request;
     cli = new Context(request.common, terminal, interruption.signal);
     doubt = request.doubt;
+    isRead = !isChange(request.command) || request.common.dryRun === true;
     showWarnings(host, terminal);
     if (request.command.runsProgram !== true) abortOnSignals(host, interruption);
     await request.command.run?.(request.input as never, cli);
@@ -38,12 +44,19 @@ export async function run(words: readonly string[], host: Host): Promise<number>
   } catch (error) {
     terminal.endLive();
     const { aborted, reason } = interruption.signal;
-    code = reason === 'output' ? 0 : report(error);
+    if (reason !== 'output') code = report(error);
+    else code = isRead || terminal.outputError !== undefined ? 0 : report(cutShort(failureOf(error, cli?.address)));
     if (aborted && reason !== 'output') code = 128 + constants.signals[reason as NodeJS.Signals];
   }
   terminal.endLive();
   await cli?.close();
   return terminal.outputError === undefined ? code : report(terminal.outputError);
+}
+
+/** Returns the error for a change whose output nobody reads any more. */
+function cutShort({ message, hints }: Failure): Failure {
+  const cause = message.replace(/^interrupted/, 'the output was closed before the command was done');
+  return new Failure('output-closed', cause, ...(hints.length > 0 ? hints : ['Changes that it has made so far stay.']));
 }
 
 /** Prints the warnings of the SDK and the recipes as plain lines, in place of Node's form. */

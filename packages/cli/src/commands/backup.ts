@@ -6,7 +6,7 @@ import { whileShowing } from '../cluster/waiting.ts';
 import { type Command, confirmOptions } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, failureOf } from '../failure.ts';
-import { writeWhole } from '../files.ts';
+import { isStandardOutput, writeWhole } from '../files.ts';
 import { line } from '../output/layout.ts';
 import { age, size } from '../output/text.ts';
 
@@ -25,9 +25,10 @@ export const backup: Command<{ file: string; member?: string }> = {
   options: { '--member <member>': 'Member to read from. Default: the leader, else the one with the latest data', ...confirmOptions },
   async run({ file, member: given }, cli) {
     if (file === '') throw new Failure('usage', 'the name of the file is empty: is a variable unset?');
-    if (file === '-' && (cli.terminal.host.stdout.isTTY === true || cli.options.json === true))
+    const isPrinted = isStandardOutput(file);
+    if (isPrinted && (cli.terminal.host.stdout.isTTY === true || cli.options.json === true))
       throw new Failure('usage', 'a backup is binary: send it to a pipe or a file, without --json');
-    const existing = file === '-' ? undefined : await stat(file).catch(() => undefined);
+    const existing = isPrinted ? undefined : await stat(file).catch(() => undefined);
     if (existing?.isDirectory() === true) throw new Failure('usage', `${file} is a folder: name a file`);
     const { members, outage } = await readMembers(cli);
     const member = given === undefined ? freshest(members) : findMember(members, given);
@@ -47,13 +48,13 @@ export const backup: Command<{ file: string; member?: string }> = {
       cli.terminal.warn(`${nameOf(member)} has no leader, so the backup may lack the latest writes`);
     const transfer = new Transfer(cli, address);
     try {
-      if (file === '-') for await (const bytes of transfer.bytes()) await cli.terminal.write(bytes);
+      if (isPrinted) await transfer.print();
       else await writeWhole(file, transfer.bytes(), (path) => transfer.verify(path));
     } catch (error) {
       const { kind, message, hints } = failureOf(error, address);
       const left = isReplaced
         ? `${file} is unchanged`
-        : existing === undefined && file !== '-'
+        : existing === undefined && !isPrinted
           ? 'no file was written'
           : 'the output is incomplete';
       throw new Failure(
@@ -65,7 +66,7 @@ export const backup: Command<{ file: string; member?: string }> = {
     }
     const { sizeBytes, verified } = transfer;
     const summary = `Saved ${size(sizeBytes)} from ${nameOf(member)}${verified === undefined ? ', with a correct checksum' : ` as ${file}, verified up to revision ${verified.revision}`}.`;
-    if (existing?.isFile() === false || file === '-') cli.terminal.say(summary);
+    if (existing?.isFile() === false || isPrinted) cli.terminal.say(summary);
     else
       cli.show({ file, member: nameOf(member), sizeBytes, revision: `${verified?.revision}`, hash: verified?.hash.toString(16) }, summary);
   },
@@ -98,6 +99,12 @@ class Transfer {
         cli.terminal.progress(`${size(receivedBytes)} of ${size(total)}`, receivedBytes / total);
       },
     });
+  }
+
+  async print(): Promise<void> {
+    for await (const bytes of this.bytes()) await this.#cli.terminal.write(bytes);
+    // The reader may have gone during the last write.
+    if (this.#cli.signal.aborted) throw new Failure('interrupted', 'interrupted');
   }
 
   /** Reads the file back from the disk, and checks its pages and rows. */

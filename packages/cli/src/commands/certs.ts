@@ -1,9 +1,9 @@
 import type { X509Certificate } from 'node:crypto';
-import { chmod, stat } from 'node:fs/promises';
+import { chmod, chown, stat } from 'node:fs/promises';
 import { isIP } from 'node:net';
 import { basename } from 'node:path';
 import type { Authority } from '../cluster/certificate.ts';
-import { type Command, confirmOptions } from '../command.ts';
+import { type Command, confirmOptions, dryRunOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
 import { writeWhole } from '../files.ts';
@@ -23,10 +23,11 @@ const authority: Command<{ name: string; days: number }> = {
   details: ['Keep its key on your own machine: whoever has it can act as any user or member. An authority is never overwritten.'],
   examples: [['Make the authority for clients', 'conclave certs authority client-ca']],
   arguments: nameArgument,
-  options: { '--days <days>': { help: 'Days for which it is valid', default: '3650', parse: parseDays } },
+  options: { '--days <days>': { help: 'Days for which it is valid', default: '3650', parse: parseDays }, ...dryRunOption },
   async run({ name, days }, cli) {
     const [existing] = await existingFiles(name);
     if (existing !== undefined) throw new Failure('conflict', `${existing} exists already: choose another name, or delete it`);
+    if (cli.isDryRun(`This writes ${name}.pem and ${name}.key.`, { name })) return;
     await write({ name, days, hosts: [], signer: undefined }, cli);
   },
 };
@@ -34,7 +35,10 @@ const authority: Command<{ name: string; days: number }> = {
 const issue: Command<{ name: string; authority?: string; host?: string[]; days: number }> = {
   name: 'issue',
   summary: 'Make or renew the certificate of a member or a user',
-  details: ['A member needs --host for each address and name by which it is reached. The common name of a client is its user name.'],
+  details: [
+    'A member needs --host for each address and name by which it is reached. The common name of a client is its user name.',
+    'A renewal keeps the owner and the group of the files, and what the group may do.',
+  ],
   examples: [
     ['For a member', 'conclave certs issue m1 --authority client-ca --host 10.0.0.1'],
     ['For a user', 'conclave certs issue root --authority client-ca'],
@@ -95,10 +99,25 @@ async function write({ name, days, hosts, signer }: Order, cli: Context): Promis
     authority: signer,
   });
   const [certFile, keyFile, expiresAt] = [`${name}.pem`, `${name}.key`, notAfter.toISOString()];
-  await writeWhole(keyFile, [key]);
-  await writeWhole(certFile, [cert]);
-  await chmod(certFile, 0o644);
+  // Both files are complete before either gets its name, so that a failure leaves the earlier pair.
+  await writeWhole(keyFile, [key], async (written) => {
+    await keepAccess(written, keyFile, 0o600);
+    await writeWhole(certFile, [cert], (other) => keepAccess(other, certFile, 0o644));
+  });
   cli.show({ certFile, keyFile, hosts, expiresAt }, `Wrote ${certFile} and ${keyFile}, valid until ${expiresAt.slice(0, 10)}.`);
+}
+
+/** Lets the server that could read a file also read its replacement. */
+async function keepAccess(written: string, path: string, mode: number): Promise<void> {
+  const [earlier, own] = [await stat(path).catch(() => undefined), await stat(written)];
+  await chmod(written, mode | ((earlier?.mode ?? 0) & 0o060));
+  if (earlier === undefined || (earlier.uid === own.uid && earlier.gid === own.gid)) return;
+  await chown(written, earlier.uid, earlier.gid).catch(() => {
+    throw new Failure(
+      'failed',
+      `cannot keep the owner and the group of ${path}, so nothing was changed: run this as root, or delete the file`,
+    );
+  });
 }
 
 async function readAuthority(name: string, cli: Context): Promise<Authority> {

@@ -1,7 +1,7 @@
-import type { Change, ChangeKind, HistoryOptions } from '@conclave/recipes/operations';
+import type { Change, ChangeKind, ChangeList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure } from '../failure.ts';
+import { assertPermitted, Failure } from '../failure.ts';
 import { changeDetails, changeTable, editLines } from '../output/change.ts';
 import { line } from '../output/layout.ts';
 import { age } from '../output/text.ts';
@@ -82,10 +82,16 @@ export const changes: Command<HistoryOptions & { revision?: string; kind?: Chang
 };
 
 export async function readChange(revision: string, cli: Context): Promise<Change> {
-  const { changes, problems } = await (await cli.operations()).changes.list({ before: BigInt(revision) + 1n, limit: 1, ...cli.request });
-  if (changes[0]?.revision === revision) return changes[0];
-  const denial = problems.find(({ code }) => code === 'permission-denied');
-  throw new Failure('not-found', `there is no change at revision ${revision}`, denial?.message ?? '"conclave changes" lists them.');
+  const list = await (await cli.operations()).changes.list({ before: BigInt(revision) + 1n, limit: 1, ...cli.request });
+  if (list.changes[0]?.revision === revision) return list.changes[0];
+  assertPermitted(list);
+  throw new Failure('not-found', `there is no change at revision ${revision}`, '"conclave changes" lists them.');
+}
+
+/** Returns the newest change of a list, or undefined if it is certain that there is none. */
+export function latestOf(list: ChangeList): Change | undefined {
+  if (list.changes.length === 0) assertPermitted(list);
+  return list.changes[0];
 }
 
 /** Shows what an undo restores, asks, and makes it. */

@@ -1,14 +1,14 @@
 import type { HistoryOptions, SettingChanged, SettingsProgress } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure } from '../failure.ts';
+import { exitCodes, Failure, missingValue } from '../failure.ts';
 import { decodeText } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import { line } from '../output/layout.ts';
 import { directoryTable, explanation, issuesText, progressTable, settingsTable, settingValue } from '../output/settings.ts';
 import { shellWord } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
-import { historyOf, historyOptions, readChange, undoChange } from './changes.ts';
+import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 
 interface Layer {
   readonly service: string;
@@ -71,7 +71,8 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
       watch: () => config.watchWhy(target, path, { reveal }),
       view: explanation,
     });
-    if (cli.options.watch !== true && last?.origins.length === 0) cli.exitCode = exitCodes['not-found'].code;
+    if (cli.options.watch !== true && last?.origins.length === 0)
+      cli.exitCode = exitCodes[last.problems.some(({ code }) => code === 'permission-denied') ? 'denied' : 'not-found'].code;
   },
 };
 
@@ -96,7 +97,9 @@ const set: Command<Edit & { value?: string; file?: string; secret?: boolean }> =
   complete: completeNames,
   async run(input, cli) {
     const given = await cli.readValue(input.value, input.file);
-    await edit(input, typeof given === 'string' ? given : decodeText(given, input.file ?? 'the input').replace(/\n$/, ''), cli);
+    const value = typeof given === 'string' ? given : decodeText(given, input.file ?? 'the input').replace(/\n$/, '');
+    if (value === '' && input.value === undefined) throw missingValue();
+    await edit(input, value, cli);
   },
 };
 
@@ -162,7 +165,7 @@ const undo: Command<Layer & { revision?: string }> = {
 
     const change =
       revision === undefined
-        ? (await ops.changes.list({ kind: 'setting', subject, limit: 1, ...cli.request })).changes[0]
+        ? latestOf(await ops.changes.list({ kind: 'setting', subject, limit: 1, ...cli.request }))
         : await readChange(revision, cli);
     if (change === undefined) throw new Failure('not-found', `${subject} has no change to undo`);
     if (change.kind !== 'setting' || change.subject !== subject)
@@ -232,6 +235,7 @@ async function edit(input: Edit & { secret?: boolean }, value: string | undefine
   const [{ config }, target, { path, force, ifRevision, secret }] = [await cli.operations(), await targetOf(input, cli, true), input];
   const { subject } = target;
   if (cli.options.dryRun === true) {
+    if (ifRevision !== undefined) await assertUnchanged({ subject, path, since: BigInt(ifRevision) }, cli);
     const check = await config.check(target, path, value, { isText: value !== undefined, ...cli.request });
     if (!check.isValid && force !== true) throw new Failure('usage', `the change would be refused: ${issuesText(check.issues)}`);
     const verdict = !check.isValid
@@ -257,9 +261,17 @@ async function edit(input: Edit & { secret?: boolean }, value: string | undefine
   const fleet = input.wait === true ? await waitFor(target, changed.revision, cli) : undefined;
   cli.show({ ...changed, subject, progress: fleet }, fleet && progressTable(fleet));
   if (fleet === undefined && changed.isChecked && cli.options.json !== true)
-    cli.terminal.say(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`);
+    cli.terminal.say(cli.withConnection(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`));
   if (fleet?.isComplete === false && changed.revision !== '0')
-    cli.terminal.say(`The change stays. To take it back: conclave changes undo ${changed.revision}`);
+    cli.terminal.say(cli.withConnection(`The change stays. To take it back: conclave changes undo ${changed.revision}`));
+}
+
+/** Foretells for a dry run whether `--if-revision` would refuse the change, from the latest changes of the layer. */
+async function assertUnchanged({ subject, path, since }: Target & { path: string; since: bigint }, cli: Context): Promise<void> {
+  const { changes } = await (await cli.operations()).changes.list({ kind: 'setting', subject, limit: 1_000, ...cli.request });
+  const last = changes.find((one) => one.subject === subject && one.edits.some(({ name }) => `${name}.`.startsWith(`${path}.`)));
+  if (last !== undefined && BigInt(last.revision) > since)
+    throw new Failure('conflict', `the change would be refused: ${path} was changed at revision ${last.revision}, after ${since}`);
 }
 
 /** Says which value now applies, and warns if the change was not checked or a higher layer hides it. */
@@ -279,7 +291,11 @@ async function tellEffect(
   if (cli.options.json !== true) terminal.print(line('The layers now give ', settingValue(now), `, from ${winner.layer}.`));
   const isHidden = isSet && (winner.revision !== changed.revision || now.exceptions.length > 0);
   if (isHidden)
-    terminal.warn(`a higher layer wins in some or all processes: see conclave config why ${shellWord(target.subject)} ${shellWord(path)}`);
+    terminal.warn(
+      cli.withConnection(
+        `a higher layer wins in some or all processes: see conclave config why ${shellWord(target.subject)} ${shellWord(path)}`,
+      ),
+    );
 }
 
 async function waitFor(target: Target, revision: string | undefined, cli: Context): Promise<SettingsProgress> {

@@ -96,9 +96,10 @@ export const ui: Command<PageOptions> = {
     '--read-only': 'Change nothing, and show no secrets',
   },
   async run(input, cli) {
-    const [client, { servePage }] = await Promise.all([cli.connect(), import('../local/page.ts')]);
+    // The dashboard enters the namespace itself, so that its page can name it.
+    const [client, { servePage }] = await Promise.all([cli.connect({ namespace: undefined }), import('../local/page.ts')]);
     const page = await servePage(client, input, cli);
-    const store = `${cli.address}${input.readOnly === true ? ', read-only' : ''}`;
+    const store = `${cli.address}${cli.namespace === undefined ? '' : `, namespace ${cli.namespace}`}${input.readOnly === true ? ', read-only' : ''}`;
     cli.show({ dashboard: page.link }, [entry('Dashboard', page.link), entry('Store', store)]);
     if (cli.options.json !== true) cli.terminal.say('', 'Ctrl-C stops the dashboard.');
     await interruption(cli);

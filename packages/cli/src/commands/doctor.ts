@@ -2,6 +2,7 @@ import type { Check, Diagnosis, Finding } from '@conclave/recipes/operations';
 import { patienceOf, reachCluster } from '../cluster/status.ts';
 import { whileShowing } from '../cluster/waiting.ts';
 import { type Command, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
 import { exitCodes } from '../failure.ts';
 import { details, line, paragraph, table, type View } from '../output/layout.ts';
 import { count, tinted } from '../output/text.ts';
@@ -26,11 +27,16 @@ export const doctor: Command = {
     const last = await cli.list({
       read: () => whileShowing(cli, 'Examining', ops.doctor.check({ ...patienceOf(cli), ...cli.request })),
       watch: () => ops.doctor.watch(patienceOf(cli)),
+      select: (diagnosis) => ({ ...diagnosis, findings: diagnosis.findings.map((finding) => withConnection(finding, cli)) }),
       view,
     });
     if (last !== undefined && cli.options.watch !== true) cli.exitCode = exitCodeOf(last);
   },
 };
+
+function withConnection(finding: Finding, cli: Context): Finding {
+  return { ...finding, cure: cli.withConnection(finding.cure), command: finding.command && cli.withConnection(finding.command) };
+}
 
 function exitCodeOf({ findings, checks }: Diagnosis): number {
   if (findings[0] !== undefined) return exitCodes[findings[0].severity].code;

@@ -2,14 +2,14 @@ import type { FlagContext } from '@conclave/recipes';
 import type { FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure, notFound } from '../failure.ts';
-import { writeWhole } from '../files.ts';
+import { assertPermitted, Failure, notFound } from '../failure.ts';
+import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import { differenceLines, evaluations, flagDetails, overview } from '../output/flags.ts';
 import { details } from '../output/layout.ts';
 import { count, jsonText } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
-import { historyOf, historyOptions, readChange, undoChange } from './changes.ts';
+import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 import { type Attribute, contextOf, type Definition, definitionOf, definitionOptions, parseAttribute, parsePercent } from './flag-input.ts';
 
 interface Named {
@@ -228,7 +228,7 @@ const undo: Command<{ project: string; flag?: string; revision?: string }> = {
     const { flags } = await cli.operations();
     const change =
       revision === undefined
-        ? (await flags.history(project, { name: flag, limit: 1, ...cli.request })).changes[0]
+        ? latestOf(await flags.history(project, { name: flag, limit: 1, ...cli.request }))
         : await readChange(revision, cli);
     if (change === undefined) {
       if (/^\d+$/.test(flag ?? '')) throw new Failure('usage', `${project} has no flag "${flag}": did you mean --revision ${flag}?`);
@@ -277,7 +277,8 @@ const exportFile: Command<{ project: string; output?: string }> = {
   async run({ project, output }, cli) {
     const { file, problems, revision } = await (await cli.operations()).flags.export(project, cli.request);
     const flags = Object.keys(file.flags).length;
-    if (output === undefined || output === '-') {
+    if (output === undefined || isStandardOutput(output)) {
+      if (cli.isDryRun(`This prints ${count(flags, 'flag')}.`, { flags })) return;
       cli.terminal.printJson(file);
       for (const { key, message } of problems) cli.terminal.warn(`${key}: ${message}`);
     } else if (await cli.mayWrite(output)) {
@@ -308,8 +309,7 @@ async function readFlags(
   const all = await (await cli.operations()).flags.list({ project, context, ...cli.request });
   const found = only(flag)(all);
   if (found.flags.length > 0 || project === undefined) return found;
-  const denial = all.problems.find(({ code }) => code === 'permission-denied');
-  if (denial !== undefined) throw new Failure('denied', denial.message);
+  assertPermitted(all);
   if (flag !== undefined && all.flags.length > 0)
     throw notFound(
       `flag in ${project} named`,

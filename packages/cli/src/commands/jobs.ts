@@ -1,7 +1,7 @@
 import type { JobInfo, JobOrder, JobRun, OnceList } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, notFound } from '../failure.ts';
+import { assertPermitted, exitCodes, Failure, notFound } from '../failure.ts';
 import { outcome } from '../output/change.ts';
 import { details, line, table, type View } from '../output/layout.ts';
 import { age, brief, count, duration, moment, processName, type Text, tinted } from '../output/text.ts';
@@ -100,13 +100,15 @@ const forget: Command<{ name: string }> = {
     const { jobs } = await cli.operations();
     const { runs, problems } = await jobs.listOnce(cli.request);
     const found = runs.find((one) => one.name === name);
-    if (found === undefined)
+    if (found === undefined) {
+      assertPermitted({ problems });
       throw notFound(
         'run of once',
         name,
         runs.map((one) => one.name),
         ...problems.slice(0, 1).map(({ message }) => message),
       );
+    }
     if (found.state === 'running') throw new Failure('conflict', `"${name}" is still running, so nothing was changed`);
     const plan = line(`This forgets that "${name}" was done by `, processName(found.process), '. The next call runs it again.');
     if (await cli.confirm('Forget it?', plan, { run: found })) cli.show(await jobs.forgetOnce(name, cli.change), `Forgot "${name}".`);

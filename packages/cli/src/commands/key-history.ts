@@ -1,7 +1,7 @@
 import type { KeyHistory, KeyTree } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure } from '../failure.ts';
+import { assertPermitted, Failure } from '../failure.ts';
 import { table, type View } from '../output/layout.ts';
 import { count, shellWord, size, tinted } from '../output/text.ts';
 import { parseLimit, parseRevision } from '../values.ts';
@@ -64,7 +64,7 @@ export const tree: Command<TreeInput> = {
         found.hasMore && tinted('dim', 'There are more: raise --limit.'),
       ]);
     } else {
-      const first = await keys.tree(given, { after, limit, ...cli.request });
+      const first = await keys.tree(given, { limit, ...cli.request });
       // Opens the folder if its name was typed without the slash.
       const folder = Buffer.concat([given, Buffer.from('/')]);
       const isFolder =
@@ -74,7 +74,7 @@ export const tree: Command<TreeInput> = {
         first.entries.every((one) => one.isFolder && folder.equals(bytesOfName(one)));
       const root = isFolder ? folder : given;
       await cli.list({
-        read: async () => (isFolder ? await keys.tree(root, { limit, ...cli.request }) : first),
+        read: async () => (isFolder || after !== undefined ? await keys.tree(root, { after, limit, ...cli.request }) : first),
         watch: () => keys.watchTree(root, { after, limit }),
         view: treeTable,
       });
@@ -102,6 +102,7 @@ export const history: Command<{ key: string; reveal?: boolean; limit: number; es
       async read() {
         const found = await keys.history(key, { reveal, limit, ...cli.request });
         if (found.versions.length > 0) return found;
+        assertPermitted(found);
         throw await missingKey(
           key,
           cli,
@@ -157,8 +158,9 @@ export const undelete: Command<{ key: string; prefix?: boolean; revision?: strin
 
 async function undeleteRange(root: Buffer, given: string | undefined, cli: Context): Promise<void> {
   const [client, ops, { prefix }] = await Promise.all([cli.connect(), cli.operations(), import('@conclave/sdk')]);
-  const latest =
-    given === undefined ? (await ops.keys.deleted(root, { limit: 1, ...cli.request })).keys[0]?.revision : `${BigInt(given) + 1n}`;
+  const deleted = given === undefined ? await ops.keys.deleted(root, { limit: 1, ...cli.request }) : undefined;
+  if (deleted?.keys.length === 0) assertPermitted(deleted);
+  const latest = given === undefined ? deleted?.keys[0]?.revision : `${BigInt(given) + 1n}`;
   if (latest === undefined)
     throw new Failure('not-found', `the history of the store has no deleted key that begins with "${textOf(root)}"`);
   const revision = BigInt(latest) - 1n;
@@ -166,7 +168,7 @@ async function undeleteRange(root: Buffer, given: string | undefined, cli: Conte
     for await (const kv of client.scan(prefix(root), { revision, ...cli.request }))
       if (kv.lease === 0n) yield { key: kv.keyBytes, value: kv.valueBytes };
   }
-  const plan = await planWrites(pairs(), cli);
+  const plan = await planWrites(pairs(), { keepsExisting: true }, cli);
   if (cli.isDryRun(`This brings back ${count(plan.added, 'key')} from revision ${revision}.`, { added: plan.added, from: revision }))
     return;
   const done = await writePairs(pairs(), { plan, keepsExisting: true }, cli);

@@ -76,6 +76,6 @@ export async function missingKey(key: Buffer, cli: Context, ...hints: readonly s
   const known = await completeKey([], cli, name.slice(0, name.lastIndexOf('/', name.length - 2) + 1));
   const isFolder = known.includes(name.replace(/\/?$/, '/'));
   return isFolder
-    ? new Failure('not-found', `there is no key "${name}", but there are keys below it: "conclave tree" lists them`)
+    ? new Failure('not-found', `there is no key "${name}", but there are keys below it`, '"conclave tree" lists them.')
     : notFound('key', name, known, ...hints);
 }

@@ -1,8 +1,8 @@
 /** Writes any number of keys in transactions of a bounded size, and can say at any point how far it has come. */
 import type { KeyValue } from '@conclave/sdk';
 import type { Context } from '../context.ts';
-import { Failure, failureOf } from '../failure.ts';
-import { count } from '../output/text.ts';
+import { Failure, type FailureKind, failureOf } from '../failure.ts';
+import { brief, count, size } from '../output/text.ts';
 import { textOf } from './key-input.ts';
 
 export interface Pair {
@@ -28,12 +28,18 @@ const batchKeysMax = 100;
 const batchBytesMax = 512 * 1_024;
 const examplesMax = 10;
 
-/** Compares the pairs with the store. */
-export async function planWrites(pairs: AsyncIterable<Pair>, cli: Context, total?: number): Promise<Plan> {
+/** Compares the pairs with the store, and throws if it would refuse one of them. */
+export async function planWrites(
+  pairs: AsyncIterable<Pair>,
+  { keepsExisting, total }: { keepsExisting: boolean; total?: number },
+  cli: Context,
+): Promise<Plan> {
   const plan: Plan = { added: 0, changed: 0, unchanged: 0, examples: [], revision: 0n };
   for await (const batch of batchesOf(pairs)) {
-    const { stored, revision } = await read(batch, cli);
+    const { stored, revision } = await namingKey(batch, (part) => read(part, cli));
     plan.revision ||= revision;
+    const writes = batch.filter((pair, at) => (keepsExisting ? stored[at] === undefined : kindOf(pair, stored[at]) !== 'unchanged'));
+    await namingKey(writes, (part) => rehearse(part, cli));
     for (const [at, pair] of batch.entries()) {
       const kind = kindOf(pair, stored[at]);
       if (plan[kind]++ < examplesMax && kind === 'changed') plan.examples.push(textOf(pair.key));
@@ -92,7 +98,7 @@ export async function writePairs(
       kind === 'unknown-outcome'
         ? `The next ${current.length}, from ${span}, were written all or not at all. Later ones were not.`
         : 'No later key was written.',
-      'Run the command again to write the rest.',
+      isRefusal(kind) ? `The store refuses one of the keys from ${span}.` : 'Run the command again to write the rest.',
     );
   }
   return done;
@@ -113,6 +119,48 @@ async function read(batch: readonly Pair[], cli: Context): Promise<{ stored: rea
     .then(...batch.map(({ key }) => get(key)))
     .commit(cli.request);
   return { stored: responses as readonly (KeyValue | undefined)[], revision };
+}
+
+/** Lets the store check permissions and size, with a transaction whose condition is never true. */
+async function rehearse(batch: readonly Pair[], cli: Context): Promise<void> {
+  if (batch[0] === undefined) return;
+  const [client, { key, put }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
+  // A pair that may be too large is alone in its batch, so the values of the others need not be sent.
+  const puts = batch.map((pair) => put(pair.key, batch.length === 1 ? pair.value : ''));
+  await client
+    .txn()
+    .if(key(batch[0].key).version.lessThan(0))
+    .then(...puts)
+    .commit(cli.request)
+    .catch((error: unknown) => {
+      // The outcome is never unknown, because nothing can be written.
+      if (failureOf(error).kind !== 'unknown-outcome') throw error;
+      cli.signal.throwIfAborted();
+      throw new Failure('unavailable', `the store at ${cli.address} did not answer, so nothing was written: run the command again`);
+    });
+}
+
+/** Makes a request for a batch. If the store refuses it, repeats it for each pair to find the key. */
+async function namingKey<T>(batch: readonly Pair[], request: (part: readonly Pair[]) => Promise<T>): Promise<T> {
+  try {
+    return await request(batch);
+  } catch (error) {
+    const [{ kind, message }, [first]] = [failureOf(error), batch];
+    if (!isRefusal(kind) || first === undefined) throw error;
+    if (batch.length === 1)
+      throw new Failure(
+        kind,
+        `the store refuses "${brief(textOf(first.key), 200)}" (${size(first.value.length)}): ${message}`,
+        'Nothing was written.',
+      );
+    for (const pair of batch) await namingKey([pair], request);
+    throw error;
+  }
+}
+
+/** Returns whether the same request would fail again. */
+function isRefusal(kind: FailureKind): boolean {
+  return kind === 'denied' || kind === 'usage';
 }
 
 async function* batchesOf(pairs: AsyncIterable<Pair>): AsyncGenerator<Pair[]> {

@@ -3,7 +3,7 @@ import type { KeyName } from '@conclave/recipes/operations';
 import type { ClientStatus, Feed, KeyValue, WatchEvent } from '@conclave/sdk';
 import { type Command, confirmOptions, dryRunOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure } from '../failure.ts';
+import { Failure, failureOf } from '../failure.ts';
 import { line, table } from '../output/layout.ts';
 import { count, printable, size, tinted } from '../output/text.ts';
 import { parseDuration, parseLimit, parseRevision } from '../values.ts';
@@ -24,12 +24,20 @@ interface Entry extends KeyName, StoredValue {
   readonly lease: string | null;
 }
 
+interface Secrets {
+  readonly keys: ReadonlySet<string>;
+  /** Whether values are hidden only because the user may not read which settings are secret. */
+  readonly isGuess: boolean;
+}
+
+const guessNote = 'settings are hidden, because the user may not read which of them are secret: pass --reveal to see them';
 const prefixOption = { '--prefix': 'Take every key that begins with the argument' };
 const revealOption = { '--reveal': 'Show secret values' };
 /** Number of keys that a deletion names before it asks. */
 const namedMax = 10;
 /** Number of events whose secrets are looked up in one go. */
 const batchMax = 500;
+const retryMs = 250;
 
 export const get: Command<Input & { raw?: boolean; revision?: string; limit: number }> = {
   name: 'get',
@@ -65,7 +73,8 @@ export const get: Command<Input & { raw?: boolean; revision?: string; limit: num
       count: total,
       revision,
     } = await client.list(input.prefix === true ? prefix(key) : key, { revision: at, limit, ...cli.request });
-    const entries = await entriesOf(kvs, input.reveal === true || raw === true, cli);
+    const secrets = await secretsOf(input.reveal === true || raw === true ? [] : kvs, cli);
+    const entries = kvs.map((kv) => entryOf(kv, secrets));
     if (input.prefix === true) {
       const rows = entries.map((entry, index) => [
         textOf(kvs[index]?.keyBytes ?? key),
@@ -78,10 +87,12 @@ export const get: Command<Input & { raw?: boolean; revision?: string; limit: num
         { keys: entries, count: total, hasMore: more, revision: at ?? revision },
         table(['KEY', 'VALUE', 'SIZE', 'REVISION', 'LEASE'], rows, 'No key has this prefix.'),
       );
+      if (secrets.isGuess) cli.terminal.warn(guessNote);
       if (more) cli.terminal.warn(`this shows ${kvs.length} of ${count(total, 'key')}: raise --limit, or use "conclave export" for all`);
     } else if (kvs[0] === undefined) throw await missingKey(key, cli);
     else if (cli.options.json === true) cli.terminal.printJson(entries[0]);
-    else if (entries[0]?.hidden) throw new Failure('unconfirmed', `the value of "${textOf(key)}" looks secret: pass --reveal to see it`);
+    else if (entries[0]?.hidden)
+      throw new Failure('unconfirmed', secrets.isGuess ? guessNote : `the value of "${textOf(key)}" looks secret: pass --reveal to see it`);
     else await printValue(kvs[0].valueBytes, raw === true, cli);
   },
 };
@@ -201,11 +212,21 @@ export const watch: Command<Partial<Input> & { from?: string }> = {
     tellOutages(client.status(), cli);
     // Events that arrive while a batch is printed form the next batch.
     const waiting: WatchEvent[] = [];
+    let isGuessTold = false;
     let printing: Promise<void> | undefined;
     let failure: { readonly error: unknown } | undefined;
     const print = async (): Promise<void> => {
       try {
-        while (waiting.length > 0) await printEvents(waiting.splice(0), input.reveal === true, cli);
+        while (waiting.length > 0) {
+          const events = waiting.splice(0);
+          const secrets = await secretsAfterOutage(
+            input.reveal === true ? [] : events.flatMap(({ type, kv }) => (type === 'put' ? kv : [])),
+            cli,
+          );
+          if (secrets.isGuess && !isGuessTold) cli.terminal.warn(guessNote);
+          isGuessTold ||= secrets.isGuess;
+          await printEvents(events, secrets, cli);
+        }
         printing = undefined;
       } catch (error) {
         failure = { error };
@@ -222,22 +243,38 @@ export const watch: Command<Partial<Input> & { from?: string }> = {
   },
 };
 
-async function entriesOf(kvs: readonly KeyValue[], isRevealed: boolean, cli: Context): Promise<Entry[]> {
-  const secrets = new Set(isRevealed || kvs.length === 0 ? [] : (await (await cli.operations()).config.findSecrets(kvs, cli.request)).keys);
-  return kvs.map(({ key, keyBytes, valueBytes, modRevision, createRevision, version, lease }) => {
-    const [isText, isHidden] = [isUtf8(valueBytes), secrets.has(key)];
-    return {
-      ...nameOf(keyBytes),
-      value: isHidden ? null : Buffer.from(valueBytes).toString(isText ? 'utf8' : 'base64'),
-      encoding: isText ? 'text' : 'base64',
-      hidden: isHidden ? 'secret' : null,
-      sizeBytes: valueBytes.length,
-      revision: `${modRevision}`,
-      createRevision: `${createRevision}`,
-      version: Number(version),
-      lease: lease === 0n ? null : BigInt.asUintN(64, lease).toString(16),
-    };
-  });
+async function secretsOf(kvs: readonly KeyValue[], cli: Context): Promise<Secrets> {
+  if (kvs.length === 0) return { keys: new Set(), isGuess: false };
+  const { keys, problems } = await (await cli.operations()).config.findSecrets(kvs, cli.request);
+  return { keys: new Set(keys), isGuess: keys.length > 0 && problems.some(({ code }) => code === 'permission-denied') };
+}
+
+/** Waits for a store that does not answer, as the watch itself does. */
+async function secretsAfterOutage(kvs: readonly KeyValue[], cli: Context): Promise<Secrets> {
+  const { runtime } = await cli.connect();
+  for (;;) {
+    try {
+      return await secretsOf(kvs, cli);
+    } catch (error) {
+      if (cli.signal.aborted || failureOf(error).kind !== 'unavailable') throw error;
+      await new Promise<void>((resolve) => runtime.timer(retryMs, resolve));
+    }
+  }
+}
+
+function entryOf({ key, keyBytes, valueBytes, modRevision, createRevision, version, lease }: KeyValue, secrets: Secrets): Entry {
+  const [isText, isHidden] = [isUtf8(valueBytes), secrets.keys.has(key)];
+  return {
+    ...nameOf(keyBytes),
+    value: isHidden ? null : Buffer.from(valueBytes).toString(isText ? 'utf8' : 'base64'),
+    encoding: isText ? 'text' : 'base64',
+    hidden: isHidden ? 'secret' : null,
+    sizeBytes: valueBytes.length,
+    revision: `${modRevision}`,
+    createRevision: `${createRevision}`,
+    version: Number(version),
+    lease: lease === 0n ? null : BigInt.asUintN(64, lease).toString(16),
+  };
 }
 
 async function printValue(bytes: Uint8Array, isRaw: boolean, { terminal }: Context): Promise<void> {
@@ -248,14 +285,9 @@ async function printValue(bytes: Uint8Array, isRaw: boolean, { terminal }: Conte
   if (safe !== text || !isUtf8(bytes)) terminal.warn('the value is shown with escapes: --raw writes its exact bytes to a file or a pipe');
 }
 
-async function printEvents(events: readonly WatchEvent[], isRevealed: boolean, cli: Context): Promise<void> {
-  const entries = await entriesOf(
-    events.map(({ kv }) => kv),
-    isRevealed,
-    cli,
-  );
-  for (const [at, entry] of entries.entries()) {
-    const { type, kv } = events[at] as WatchEvent;
+async function printEvents(events: readonly WatchEvent[], secrets: Secrets, cli: Context): Promise<void> {
+  for (const { type, kv } of events) {
+    const entry = entryOf(kv, secrets);
     const { revision } = entry;
     if (cli.options.json === true)
       cli.terminal.printJson(type === 'put' ? { type, ...entry } : { type, ...nameOf(kv.keyBytes), revision }, 'line');

@@ -73,7 +73,7 @@ async function readElection(name: string, cli: Context): Promise<ElectionList> {
   if (list.elections.length > 0) return list;
   if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
   if ((await ops.locks.list({ name, ...cli.request })).locks.length > 0)
-    throw new Failure('not-found', `"${name}" is a lock: see "conclave locks"`);
+    throw new Failure('not-found', `"${name}" is a lock`, '"conclave locks" lists those.');
   throw notFound('election', name, await completeName([], cli), 'An election exists only while it has a candidate.');
 }
 

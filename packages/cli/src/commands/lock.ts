@@ -114,7 +114,11 @@ export const once: Command<Input & { readonly keep: number }> = {
         if (code === undefined) throw error;
         if (code !== 0) return code;
         const { message } = failureOf(error, cli.address);
-        throw new Failure('unknown-outcome', `the program succeeded, but may run again, because that could not be recorded: ${message}`);
+        throw new Failure(
+          'unknown-outcome',
+          `the program succeeded, but may run again, because that could not be recorded: ${message}`,
+          '"conclave jobs once" shows whether it is remembered.',
+        );
       }
     }),
 };
@@ -142,9 +146,17 @@ async function takeTurn(subject: string, input: Input, cli: Context, contend: (t
     if (signal.aborted) cli.exitCode = 128 + constants.signals[signal.reason as NodeJS.Signals];
     else if (details?.['holder'] !== undefined) throw taken(subject, input, details['holder'] as Holder);
     else if (code === 'lock-timeout' || code === 'campaign-timeout')
-      throw new Failure('unavailable', `the store did not grant ${subject} in time, so the program was not started`);
+      throw new Failure(
+        'unavailable',
+        `the store did not grant ${subject} in time, so the program was not started`,
+        '"conclave status" shows its members. A longer --wait outlasts an outage.',
+      );
     else if (code === 'lock-lost' || code === 'leadership-lost')
-      throw new Failure('lost', `the place in the queue for ${subject} was lost, so the program was not started`);
+      throw new Failure(
+        'lost',
+        `the place in the queue for ${subject} was lost, so the program was not started`,
+        'Run the command again. A longer --ttl outlasts longer outages.',
+      );
     else throw error;
   } finally {
     notice.cancel();
@@ -154,7 +166,7 @@ async function takeTurn(subject: string, input: Input, cli: Context, contend: (t
 function taken(subject: string, { wait }: Input, { process: owner, value }: Holder): Failure {
   const holder = owner ? `${owner.application} on ${owner.host}, pid ${owner.pid}` : value || 'another process';
   const state = wait ? `after ${duration(wait)}, ${subject} is still held` : `${subject} is held`;
-  return new Failure('taken', `${state} by ${holder}, so the program was not started`);
+  return new Failure('taken', `${state} by ${holder}, so the program was not started`, 'Try again later, or allow more time with --wait.');
 }
 
 function parseWait(text: string): number | false {

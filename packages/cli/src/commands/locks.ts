@@ -66,7 +66,7 @@ async function readLock(name: string, cli: Context): Promise<LockList> {
   if (list.locks.length > 0) return list;
   if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
   if ((await ops.leaders.list({ name, ...cli.request })).elections.length > 0)
-    throw new Failure('not-found', `"${name}" is an election: see "conclave leaders"`);
+    throw new Failure('not-found', `"${name}" is an election`, '"conclave leaders" lists those.');
   throw notFound('lock', name, await completeName([], cli), 'A lock exists only while it is held or waited for.');
 }
 

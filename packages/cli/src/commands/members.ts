@@ -1,7 +1,7 @@
 import type { MemberInfo } from '@conclave/recipes/operations';
 import { completeMember, findMember, nameOf, patienceOf, reachCluster, readMembers } from '../cluster/status.ts';
 import { patiently } from '../cluster/waiting.ts';
-import { type Command, confirmOptions, watchOption } from '../command.ts';
+import { type Command, confirmOptions, dryRunOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
 import { line, table } from '../output/layout.ts';
@@ -49,7 +49,7 @@ const add: Command<{ name: string; peerUrls: string[]; voter?: boolean }> = {
     flags.push('--initial-cluster-state', 'existing');
     cli.terminal.say(`Added ${name} (${id}). Start it with an empty data dir, its client and listen URLs, and these flags:`);
     cli.show({ id, name, peerUrls, isLearner: !voter, initialCluster, flags }, flags.map(shellWord).join(' '));
-    if (!voter) cli.terminal.say(`Then run: conclave members promote ${shellWord(name)}`);
+    if (!voter) cli.terminal.say(cli.withConnection(`Then run: conclave members promote ${shellWord(name)}`));
   },
 };
 
@@ -58,10 +58,19 @@ const promote: Command<{ member: string; wait: number }> = {
   summary: 'Wait until a learner has caught up, and let it vote',
   examples: [['Finish adding a member', 'conclave members promote m4']],
   arguments: memberArgument,
-  options: { '--wait <duration>': { help: 'Time to wait for it to start and catch up', default: '1m', parse: parseDuration } },
+  options: {
+    '--wait <duration>': { help: 'Time to wait for it to start and catch up', default: '1m', parse: parseDuration },
+    ...dryRunOption,
+  },
   complete: completeMember,
   async run({ member: given, wait }, cli) {
     const { cluster } = await reachCluster(cli);
+    if (cli.options.dryRun === true) {
+      const member = findMember((await readMembers(cli)).members, given);
+      const plan =
+        member.role === 'learner' ? `This lets ${nameOf(member)} vote once it has caught up.` : `${nameOf(member)} votes already.`;
+      return void cli.isDryRun(plan, { member });
+    }
     let isNameless = false;
     const isTooEarly = (error: { code?: string }): boolean =>
       error instanceof Failure
@@ -146,6 +155,7 @@ const moveLeader: Command<{ member: string }> = {
   summary: 'Hand the leadership of the cluster to a member',
   examples: [['Move the leader before its machine is serviced', 'conclave members move-leader m2']],
   arguments: memberArgument,
+  options: dryRunOption,
   complete: completeMember,
   async run({ member: given }, cli) {
     const { members, leader } = await readMembers(cli);
@@ -155,6 +165,7 @@ const moveLeader: Command<{ member: string }> = {
     // The cluster takes no writes while it waits for such a member.
     if (member.error !== null && member.isConnected !== true && (member.version !== null || !member.isReachable))
       throw new Failure('unavailable', `${nameOf(member)} cannot lead now: ${member.error}`);
+    if (cli.isDryRun(`This hands the leadership to ${nameOf(member)}.`, { member })) return;
     // Only the leader can hand over.
     const address = members.find(({ id }) => id === leader)?.address;
     if (address && !client.state.endpoints.some((endpoint) => endpoint.address === address)) await client.sync(cli.request);

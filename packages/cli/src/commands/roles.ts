@@ -1,11 +1,12 @@
 import type { ConclaveError, KeyRange, Permission, PermissionType, RequestOptions, Target } from '@conclave/sdk';
 import { showPolled } from '../cluster/waiting.ts';
-import { type Command, confirmOptions, watchOption } from '../command.ts';
+import { type Command, confirmOptions, dryRunOption, watchOption } from '../command.ts';
 import { connectionOf } from '../connection.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
 import { table, type View } from '../output/layout.ts';
 import { count, tinted } from '../output/text.ts';
+import { textOf } from './key-input.ts';
 
 /** Permission as plain data. Bytes that are not UTF-8 appear as `\xff`. */
 interface ShownPermission {
@@ -40,9 +41,14 @@ const add: Command<{ name: string }> = {
   summary: 'Add a role, without permissions',
   examples: [['Add a role for a service', 'conclave roles add shop']],
   arguments: roleArgument,
+  options: dryRunOption,
   async run({ name }, cli) {
-    await (await cli.connect()).roles.add(name, cli.request).catch((error: ConclaveError) => {
-      throw error.code === 'role-exists' ? new Failure('conflict', `the role "${name}" exists already`) : error;
+    const { roles: store } = await cli.connect();
+    const taken = new Failure('conflict', `the role "${name}" exists already`);
+    if (cli.options.dryRun === true && (await store.list(cli.request)).includes(name)) throw taken;
+    if (cli.isDryRun(`This adds the role "${name}".`, { name })) return;
+    await store.add(name, cli.request).catch((error: ConclaveError) => {
+      throw error.code === 'role-exists' ? taken : error;
     });
     cli.show({ name }, `Added the role "${name}".`);
   },
@@ -51,21 +57,25 @@ const add: Command<{ name: string }> = {
 const grant: Command<KeysInput & { type: PermissionType }> = {
   name: 'grant',
   summary: 'Let a role read or write keys',
-  details: ['A grant for exactly the same keys replaces the earlier one.'],
+  details: ['A grant for exactly the same keys replaces the earlier one, and asks first.'],
   examples: [
     ['Let a role use its own keys', 'conclave roles grant shop readwrite shop/ --prefix'],
     ['Let it read everything', "conclave roles grant shop read '' --prefix"],
   ],
   arguments: { ...roleArgument, '<type>': { help: 'read, write or readwrite', choices: ['read', 'write', 'readwrite'] }, ...keyArgument },
-  options: keyOptions,
+  options: { ...keyOptions, ...confirmOptions },
   complete: completeRole,
   async run(input, cli) {
     const { name, type } = input;
     const target = await targetOf(input, cli);
-    await readRole(name, cli);
-    await (await cli.connect()).roles.grantPermission(name, { type, target }, cli.request);
     const permission = shown({ type, target });
-    cli.show({ name, permission }, `"${name}" may ${type.replace('dw', 'd and w')} ${keysOf(permission)}.`);
+    const keys = keysOf(permission);
+    const replaced = (await readRole(name, cli)).permissions.find((one) => keysOf(one) === keys && one.type !== type);
+    const plan = `This gives "${name}" ${type} for ${keys}${replaced === undefined ? '' : `, in place of ${replaced.type}`}.`;
+    const data = { name, permission, replaced: replaced ?? null };
+    if (replaced === undefined ? cli.isDryRun(plan, data) : !(await cli.confirm('Replace it?', plan, data))) return;
+    await (await cli.connect()).roles.grantPermission(name, { type, target }, cli.request);
+    cli.show({ name, permission }, `"${name}" may ${type.replace('dw', 'd and w')} ${keys}.`);
     if (permission.scope === 'key' && /[/*]$/.test(input.key))
       cli.terminal.warn('this is one key only: for all keys below it, pass --prefix');
   },
@@ -210,10 +220,4 @@ function keysOf({ scope, key, end }: ShownPermission): string {
   if (scope === 'key') return `the key "${key}"`;
   if (scope === 'prefix') return key === '' ? 'all keys' : `the prefix "${key}"`;
   return `the keys from "${key}" ${end === null ? 'on' : `to before "${end}"`}`;
-}
-
-function textOf(bytes: Uint8Array): string {
-  const text = Buffer.from(bytes).toString();
-  if (Buffer.from(text).equals(bytes)) return text;
-  return Array.from(bytes, (byte) => (byte < 0x80 ? String.fromCharCode(byte) : `\\x${byte.toString(16)}`)).join('');
 }

@@ -1,7 +1,7 @@
 import type { InstanceInfo, ServiceDetails, ServiceInfo, ServiceOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure, notFound } from '../failure.ts';
+import { assertPermitted, Failure, notFound } from '../failure.ts';
 import { outcome } from '../output/change.ts';
 import { details, table, type View } from '../output/layout.ts';
 import { count, moment, processName, type Text, tinted } from '../output/text.ts';
@@ -26,7 +26,7 @@ const drain: Command<Input> = {
   complete: completeNames,
   async run(input, cli) {
     const { name, id } = input;
-    if (!(await mayChange(input, `This drains ${id} of ${name}.`, true, cli))) return;
+    if (!(await mayChange(input, { plan: `This drains ${id} of ${name}.`, isEndOfCalls: true }, cli))) return;
     const changed = await (await cli.operations()).services.drain(name, id, { ...(await layoutOf(input)), ...cli.change });
     cli.show(changed, outcome(changed, `Drained ${id} of ${name}`, `${id} is drained already`));
   },
@@ -41,7 +41,11 @@ const restore: Command<Input> = {
   complete: completeNames,
   async run(input, cli) {
     const { name, id } = input;
-    if (cli.options.dryRun === true && !(await mayChange(input, `This removes the override of ${id} of ${name}.`, false, cli))) return;
+    if (
+      cli.options.dryRun === true &&
+      !(await mayChange(input, { plan: `This removes the override of ${id} of ${name}.`, isEndOfCalls: false }, cli))
+    )
+      return;
     const [{ services }, layout] = await Promise.all([cli.operations(), layoutOf(input)]);
     const changed = await services.restore(name, id, { ...layout, ...cli.change });
     cli.show(changed, outcome(changed, `Restored ${id} of ${name}`, `${id} has no override`));
@@ -66,7 +70,7 @@ const weight: Command<Input & { weight: number | null }> = {
   async run(input, cli) {
     const { name, id, weight: share } = input;
     const words = share === null ? 'its own weight' : `the weight ${share}`;
-    if (!(await mayChange(input, `This gives ${id} of ${name} ${words}.`, share === 0, cli))) return;
+    if (!(await mayChange(input, { plan: `This gives ${id} of ${name} ${words}.`, isEndOfCalls: share === 0 }, cli))) return;
     const changed = await (await cli.operations()).services.weight(name, id, share, { ...(await layoutOf(input)), ...cli.change });
     cli.show(changed, outcome(changed, `Gave ${id} of ${name} ${words}`, `${id} has ${words} already`));
   },
@@ -124,8 +128,7 @@ function idsOf({ instances, unusedOverrides }: ServiceInfo): string[] {
 
 function assertKnown(service: ServiceDetails, id: string): void {
   if (idsOf(service).includes(id)) return;
-  const denial = service.problems.find(({ code }) => code === 'permission-denied');
-  if (denial !== undefined) throw new Failure('denied', denial.message);
+  assertPermitted(service);
   throw notFound(
     `instance of ${service.name} with the id`,
     id,
@@ -135,7 +138,7 @@ function assertKnown(service: ServiceDetails, id: string): void {
 }
 
 /** Obeys `--dry-run`, and asks before a service loses the last instance that gets calls. */
-async function mayChange(input: Input, plan: string, isEndOfCalls: boolean, cli: Context): Promise<boolean> {
+async function mayChange(input: Input, { plan, isEndOfCalls }: { plan: string; isEndOfCalls: boolean }, cli: Context): Promise<boolean> {
   const service = await (await cli.operations()).services.get(input.name, { ...(await layoutOf(input)), ...cli.request });
   assertKnown(service, input.id);
   const instance = service.instances.find(({ id }) => id === input.id) ?? null;

@@ -6,7 +6,7 @@ import type { Readable } from 'node:stream';
 import { type Command, confirmOptions } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, failureOf, fileProblemOf } from '../failure.ts';
-import { writeWhole } from '../files.ts';
+import { isStandardOutput, writeWhole } from '../files.ts';
 import { count } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 import { firstLine, lastLine, lineOf, pairsIn } from './key-file.ts';
@@ -45,7 +45,7 @@ export const exportKeys: Command<{
   complete: completeKey,
   async run(input, cli) {
     const { terminal } = cli;
-    const file = input.output === '-' ? undefined : input.output;
+    const file = isStandardOutput(input.output ?? '-') ? undefined : input.output;
     if (file === undefined && terminal.host.stdout.isTTY === true && input.reveal !== true)
       throw new Failure('unconfirmed', 'an export has the secrets too: pass --output, or --reveal to print it here');
     const [client, { prefix }] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
@@ -75,6 +75,8 @@ export const exportKeys: Command<{
       if (file !== undefined) await writeWhole(file, content());
       else for await (const chunk of content()) await terminal.write(chunk);
     } catch (error) {
+      // An export only reads, so `| head` is no error.
+      if (cli.signal.reason === 'output') return;
       const { kind, message } = cli.signal.aborted ? new Failure('interrupted', 'interrupted') : failureOf(error, cli.address);
       throw new Failure(
         kind,
@@ -94,7 +96,7 @@ export const importKeys: Command<{ file: string; keepExisting?: boolean }> = {
   name: 'import',
   summary: 'Write the keys of an export to the store',
   details: [
-    'The whole file is checked first. It asks before it replaces a value, and deletes nothing. A replaced key keeps its lease.',
+    'The whole file is checked first, also against the permissions and the size limit of the store. It asks before it replaces a value, and deletes nothing. A replaced key keeps its lease.',
     'Keys are written in the order of the file, up to 100 in a transaction. An interrupted import says how far it has come, and running it again writes the rest.',
   ],
   examples: [
@@ -108,7 +110,7 @@ export const importKeys: Command<{ file: string; keepExisting?: boolean }> = {
     try {
       const name = file === '-' ? 'the input' : file;
       const pairs = () => pairsIn(chunksOf(handle, cli.signal), name);
-      const plan = await planWrites(pairs(), cli, await checkedCount(pairs, name, cli));
+      const plan = await planWrites(pairs(), { keepsExisting: keepExisting, total: await checkedCount(pairs, name, cli) }, cli);
       const { added, examples } = plan;
       const changed = keepExisting ? 0 : plan.changed;
       const unchanged = plan.unchanged + plan.changed - changed;

@@ -1,6 +1,6 @@
 import type { ConclaveError, User } from '@conclave/sdk';
 import { showPolled } from '../cluster/waiting.ts';
-import { type Command, confirmOptions, watchOption } from '../command.ts';
+import { type Command, confirmOptions, dryRunOption, watchOption } from '../command.ts';
 import { connectionOf } from '../connection.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
@@ -25,6 +25,7 @@ const add: Command<{ name: string; role?: string[]; withoutPassword?: boolean; n
     '--role <role>': { help: 'Role to grant', isRepeatable: true },
     '--without-password': 'Allow only a certificate whose common name is the name of the user',
     ...passwordOption,
+    ...dryRunOption,
   },
   async run({ name, role: given = [], withoutPassword = false, newPasswordFile }, cli) {
     if (withoutPassword && newPasswordFile !== undefined)
@@ -34,6 +35,8 @@ const add: Command<{ name: string; role?: string[]; withoutPassword?: boolean; n
     // Checks what it can before it asks for the password.
     if ((await client.users.list(cli.request)).includes(name)) throw new Failure('conflict', `the user "${name}" exists already`);
     for (const role of granted) await readRole(role, cli);
+    const summary = `the user "${name}", ${granted.length === 0 ? 'without a role' : `with ${granted.join(', ')}`}`;
+    if (cli.isDryRun(`This adds ${summary}.`, { name, roles: granted })) return;
     const credential = withoutPassword ? ({ noPassword: true } as const) : { password: await newPassword(name, newPasswordFile, cli) };
     await client.users.add(name, credential, cli.request);
     try {
@@ -42,10 +45,7 @@ const add: Command<{ name: string; role?: string[]; withoutPassword?: boolean; n
       cli.terminal.warn(`the user "${name}" was added, but may lack roles: "conclave users grant" adds them`);
       throw error;
     }
-    cli.show(
-      { name, roles: granted },
-      `Added the user "${name}"${granted.length === 0 ? ', without a role' : `, with ${granted.join(', ')}`}.`,
-    );
+    cli.show({ name, roles: granted }, `Added ${summary}.`);
   },
 };
 
@@ -55,10 +55,12 @@ const password: Command<{ name: string; newPasswordFile?: string }> = {
   details: ['Its tokens become invalid at once, so its clients fail until they have the new password.'],
   examples: [['Set a password from a file', 'conclave users password cart --new-password-file cart.password']],
   arguments: userArgument,
-  options: passwordOption,
+  options: { ...passwordOption, ...confirmOptions },
   complete: completeUser,
   async run({ name, newPasswordFile }, cli) {
     await readUser(name, cli);
+    const plan = `This replaces the password of "${name}". Its clients are refused until they have the new one.`;
+    if (!(await cli.confirm('Replace it?', plan, { name }))) return;
     await (await cli.connect()).users.changePassword(name, await newPassword(name, newPasswordFile, cli), cli.request);
     cli.show({ name }, `Changed the password of "${name}".`);
   },
@@ -69,10 +71,12 @@ const grant: Command<{ name: string; role: string }> = {
   summary: 'Give a role to a user',
   examples: [['Let a user do what a role allows', 'conclave users grant cart shop']],
   arguments: { ...userArgument, '<role>': { help: 'Name of the role', parse: parseAccountName } },
+  options: dryRunOption,
   complete: completeUserAndRole,
   async run({ name, role }, cli) {
     await readUser(name, cli);
     await readRole(role, cli);
+    if (cli.isDryRun(`This gives the role "${role}" to "${name}".`, { name, role })) return;
     await (await cli.connect()).users.grantRole(name, role, cli.request);
     cli.show({ name, role }, `"${name}" has the role "${role}".`);
   },

@@ -30,10 +30,14 @@ export async function servePage(client: Client, options: PageOptions, cli: Conte
   const { host = '127.0.0.1', allowHost = [], readOnly } = options;
   const given = cli.terminal.host.env[tokenVariable] || undefined;
   if (given !== undefined && !/^[\w.~-]{16,}$/.test(given))
-    throw new Failure('usage', `${tokenVariable} must have at least 16 letters, digits or dashes, as "openssl rand -hex 16" prints`);
+    throw new Failure(
+      'usage',
+      `${tokenVariable} must have at least 16 letters, digits or dashes`,
+      'This prints one: node -p "crypto.randomUUID()"',
+    );
   const token = given ?? randomBytes(16).toString('hex');
   const { shown, hosts } = namesOf(host);
-  const board = dashboard(client, { token, by: cli.by, readOnly, hosts: [...hosts, ...allowHost] });
+  const board = dashboard(client, { token, by: cli.by, namespace: cli.namespace, readOnly, hosts: [...hosts, ...allowHost] });
   const server = createServer(board.listener);
   const listen = (port: number): Promise<unknown> => once(server.listen(port, host), 'listening');
   await listenAt({ option: '--port', given: options.port, defaultPort, host }, listen).catch((error: unknown) => {

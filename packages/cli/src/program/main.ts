@@ -30,8 +30,8 @@ function watch(): void {
   else timer = setTimeout(() => setImmediate(watch), Math.min(leftMs, 60_000));
 }
 
-// A service manager signals all processes of a unit, and this one has to be the last to go.
-for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT']) process.on(signal, () => undefined);
+// A service manager signals all processes of a unit, and this one has to be the last to go. SIGUSR1 would open Node's inspector.
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2']) process.on(signal, () => undefined);
 // Nobody reads the outcome if `conclave` was killed.
 process.stdout.on('error', () => undefined);
 createInterface({ input: process.stdin })

@@ -14,6 +14,8 @@ const endingSignals: readonly NodeJS.Signals[] = ['SIGINT', 'SIGQUIT', 'SIGTERM'
 const otherSignals: readonly NodeJS.Signals[] = process.platform === 'win32' ? [] : ['SIGUSR1', 'SIGUSR2'];
 /** Time that the children of a finished program get to end by themselves, as a `tee` of its output does. */
 const lingerMs = 1_000;
+/** Time after which SIGKILL has had its effect, even with the longest grace. */
+const patienceMs = 12_000;
 
 export interface ProgramOptions {
   readonly words: readonly string[];
@@ -31,6 +33,8 @@ export class Program {
   /** Only a program in our process group can use the terminal. Any other gets a session, by which its descendants are found. */
   readonly #sharesGroup = process.platform === 'win32' || [0, 1, 2].some(isatty);
   #child: ChildProcess | undefined;
+  /** Aborts, with the name of the signal, if this process is told to end after the program has ended. */
+  readonly #leaving = new AbortController();
 
   constructor(cli: Context, { runtime }: Client, options: ProgramOptions) {
     this.#cli = cli;
@@ -44,7 +48,7 @@ export class Program {
     return this.#waiting.signal;
   }
 
-  /** Resolves with the exit code once the program and all its descendants have ended. */
+  /** Resolves with the exit code once the program and all its descendants have ended, or the user has given up on those. */
   async run(held: Held): Promise<number> {
     const { subject, ttlMs } = this.#options;
     const watchdog = new Watchdog(Math.min(10_000, ttlMs / 5));
@@ -53,6 +57,7 @@ export class Program {
       isLost = true;
       watchdog.end();
     });
+    let isAbandoned = false;
     let ticker: { cancel(): void } | undefined;
     const tick = (): void => {
       watchdog.allow(() => held.remaining());
@@ -61,13 +66,20 @@ export class Program {
     try {
       await watchdog.ready();
       this.signal.throwIfAborted();
-      if (held.remaining() <= ttlMs / 5) throw new Failure('lost', `${subject} was lost before the program could start`);
+      if (held.remaining() <= ttlMs / 5)
+        throw new Failure('lost', `${subject} was lost before the program could start`, 'Run the command again, with a longer --ttl.');
       tick();
       const code = await this.#start(held, watchdog);
       const wasLost = isLost;
-      await this.#endRest(watchdog, code < 128 && !isLost);
+      isAbandoned = !(await this.#endRest(watchdog, code < 128 && !isLost));
+      if (isAbandoned) return 128 + constants.signals[this.#leaving.signal.reason as NodeJS.Signals];
       const outcome = await watchdog.outcome;
-      if (outcome === undefined) throw new Failure('failed', 'the program was ended, because the process that watched it was killed');
+      if (outcome === undefined)
+        throw new Failure(
+          'failed',
+          'the program was ended, because the process that watched it was killed',
+          'Look for what killed it, such as a lack of memory, and run the command again.',
+        );
       // If this process was stopped, the program may have finished in time.
       if (outcome.isOverdue ? outcome.ended > 0 : wasLost) throw this.#lost(held, outcome.isOverdue);
       if (outcome.ended > 0 && code < 128)
@@ -76,7 +88,7 @@ export class Program {
     } finally {
       ticker?.cancel();
       watchdog.end();
-      await watchdog.outcome;
+      if (!isAbandoned) await watchdog.outcome;
     }
   }
 
@@ -94,34 +106,53 @@ export class Program {
       return code ?? 128 + constants.signals[signal as NodeJS.Signals];
     } catch (error) {
       if (file !== '' && (error as NodeJS.ErrnoException).code !== 'ENOENT')
-        throw new Failure('not-executable', `cannot run "${file}": ${fileProblemOf(error)}`);
-      const hints = /[\s|;&<>]/.test(file) ? [`A line for a shell needs one: -- sh -c ${shellWord(file)}`] : [];
-      throw new Failure('no-program', `there is no program "${file}", or its #! line names a missing one`, ...hints);
+        throw new Failure(
+          'not-executable',
+          `cannot run "${file}": ${fileProblemOf(error)}`,
+          'Name a file that you may execute: "chmod +x" allows that.',
+        );
+      const hint = /[\s|;&<>]/.test(file)
+        ? `A line for a shell needs one: -- sh -c ${shellWord(file)}`
+        : 'Check PATH, or write ./ before a file of this folder.';
+      throw new Failure('no-program', `there is no program "${file}", or its #! line names a missing one`, hint);
     }
   }
 
-  /** Ends the processes that the program has left, and says so if that takes long. */
-  async #endRest(watchdog: Watchdog, mayLinger: boolean): Promise<void> {
+  /** Ends the processes that the program has left, and says so if that takes long. Returns false if a signal then ends the wait. */
+  async #endRest(watchdog: Watchdog, mayLinger: boolean): Promise<boolean> {
     const { family } = watchdog;
     const until = this.#runtime.monotonic() + lingerMs;
     while (mayLinger && this.#runtime.monotonic() < until && family.members().length > 0)
       await new Promise<void>((resolve) => this.#runtime.timer(25, resolve));
     watchdog.end();
-    const complain = (): void => this.#cli.terminal.warn(`waiting for processes that SIGKILL did not end: ${family.members().join(', ')}`);
-    const patience = this.#runtime.timer(12_000, complain);
-    await watchdog.outcome;
-    patience.cancel();
+    const hasEnded = watchdog.outcome.then(() => true);
+    const isInTime = await new Promise<boolean>((resolve) => {
+      const patience = this.#runtime.timer(patienceMs, () => resolve(false));
+      void hasEnded.then(resolve).finally(() => patience.cancel());
+    });
+    if (isInTime) return true;
+    const [{ signal }, left] = [this.#leaving, family.members().join(', ')];
+    this.#cli.terminal.warn(
+      `waiting for processes that SIGKILL did not end: ${left}. End them as their user, or press Ctrl-C to give up ${this.#options.subject} while they run`,
+    );
+    return !signal.aborted && (await Promise.race([hasEnded, once(signal, 'abort').then(() => false)]));
   }
 
   #pass(name: NodeJS.Signals): void {
     const child = this.#child;
     if (child?.pid === undefined) {
       if (endingSignals.includes(name)) this.#waiting.abort(name);
-    } else if (name !== 'SIGINT' && name !== 'SIGQUIT') child.kill(name);
+    } else if (child.exitCode !== null || child.signalCode !== null) {
+      if (endingSignals.includes(name)) this.#leaving.abort(name);
+    } else if (name !== 'SIGINT' && name !== 'SIGQUIT') this.#signal(child.pid, name);
     // A terminal sends these two to a whole group, and a shell script relies on that.
     else if (!this.#sharesGroup) send(-child.pid, name);
     // In the foreground, the program has had its own Ctrl-C, and would take ours for a second one.
-    else if (!isInForeground()) child.kill(name);
+    else if (!isInForeground()) this.#signal(child.pid, name);
+  }
+
+  #signal(pid: number, name: NodeJS.Signals): void {
+    if (!send(pid, name)) this.#cli.terminal.warn(`cannot pass ${name} to the program: signal the process ${pid} as its user`);
   }
 
   #lost(held: Held, isOverdue: boolean): Failure {

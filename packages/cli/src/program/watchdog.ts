@@ -52,7 +52,11 @@ export class Watchdog {
 
   async ready(): Promise<void> {
     if ((await Promise.race([once(this.#process.stdout, 'data'), this.outcome])) === undefined)
-      throw new Failure('failed', 'the program was not started, because the process that watches it could not start');
+      throw new Failure(
+        'failed',
+        'the program was not started, because the process that watches it could not start',
+        'Check the limits of this machine on processes and memory, and run the command again.',
+      );
   }
 
   /** Lets the program run for this time from now, including its time to end. */

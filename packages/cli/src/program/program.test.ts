@@ -1,0 +1,37 @@
+import { EventEmitter } from 'node:events';
+import { PassThrough } from 'node:stream';
+import { expect, test, vi } from 'vitest';
+import { Context } from '../context.ts';
+import { Terminal } from '../output/terminal.ts';
+import { Program } from './program.ts';
+
+// Stands for a process that SIGKILL does not end, which a test cannot start without a second user.
+vi.mock('./watchdog.ts', () => ({
+  Watchdog: class {
+    readonly family = { members: () => [4711] };
+    readonly outcome = new Promise(() => {});
+    async ready(): Promise<void> {}
+    allow(): void {}
+    end(): void {}
+  },
+}));
+
+test('a signal ends the wait for a process that cannot be killed', async () => {
+  const streams = { stdin: new PassThrough(), stdout: new PassThrough(), stderr: new PassThrough() };
+  const host = Object.assign(new EventEmitter(), streams, { env: {}, exit() {} });
+  const cli = new Context({}, new Terminal(host, () => {}), new AbortController().signal);
+  const speedUp = 100;
+  const runtime = {
+    monotonic: () => performance.now() * speedUp,
+    timer(ms: number, callback: () => void) {
+      const timer = setTimeout(callback, ms / speedUp);
+      return { cancel: () => clearTimeout(timer) };
+    },
+  };
+  const program = new Program(cli, { runtime } as never, { words: [process.execPath, '-e', ''], subject: 'the lock', ttlMs: 10_000 });
+  const ended = program.run({ signal: new AbortController().signal, remaining: () => 10_000 } as never);
+  const warning = await new Promise((resolve) => streams.stderr.once('data', resolve));
+  expect(`${warning}`).toContain('did not end: 4711');
+  host.emit('SIGTERM');
+  expect(await ended).toBe(143);
+});
