@@ -89,7 +89,6 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'proxies', args: [vitest, ...proofs, '--maxConcurrency', '6', 'test/proxies'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },
-    { name: 'command', args: [vitest, ...proofs, 'test/cli'] },
     { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/jobs'] },
   ],
   computing: [
@@ -104,6 +103,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
       whole: [...onSources, 'test/mutants/main.ts'],
     },
     { name: 'repetitions', args: [vitest, 'run', '--maxWorkers', '1', ...repeating] },
+    { name: 'command', args: [vitest, ...proofs, 'test/cli'] },
     { name: 'dashboard', args: [vitest, ...proofs, 'test/dashboard'] },
     { name: 'checkers', args: [vitest, ...proofs, 'test/checkers'] },
     { name: 'differential', args: [vitest, ...proofs, 'test/differential'] },

@@ -38,7 +38,8 @@ function expectRefusal(list: string[], status: number): void {
 test('is the cluster well, and what should I do?', async () => {
   const findings = page.getByRole('region', { name: 'What to do' });
   await see(findings, 'Possible deadlock');
-  await see(findings, 'conclave locks release accounts/');
+  await see(findings, /conclave --endpoints=127.0.0.1:\d+ locks release accounts/);
+  await see(findings, 'The health check fails in 1 of 2 instances of payments');
   await go('Cluster');
   await row('Members', 'leader').waitFor();
   await see(page, 'of 2 GiB');
@@ -78,7 +79,7 @@ test('every view is accessible in light and dark, wide and narrow', async () => 
 
 test('who holds this lock, since when, and who waits?', async () => {
   await go('Locks');
-  await row('Locks', /accounts\/17.*possible deadlock.*payments payments-\d · pid\s\d+.*ago.*1 waiting/).waitFor();
+  await row('Locks', /accounts\/17.*possible deadlock.*payments on payments-\d · pid\s\d+.*ago.*1 waiting/).waitFor();
   await page.locator('.graph .box.deadlocked').filter({ hasText: 'accounts/42' }).waitFor();
   await follow('accounts/17');
   await row('Holder and queue', /waits.*payments/).waitFor();
@@ -169,7 +170,10 @@ test('why is this setting 500? has the fleet taken my change? undo it', async ()
 });
 
 test('hides a secret until someone asks for it', async () => {
-  await show(page, 'settings?service=payments&path=gateway.apiKey');
+  await show(page, 'settings?service=payments');
+  await see(page, 'payments-2 overrides gateway.url');
+  await follow('gateway.apiKey');
+  await row('Layers', 'secret').waitFor();
   expect(await page.content()).not.toContain('demo-key');
   await press('Show the value');
   await see(page, 'demo-key-4f9a1c');
@@ -190,7 +194,7 @@ test('switch this flag off, by keyboard. who gets it now?', async () => {
   await dialog.getByRole('combobox', { name: 'Serve' }).selectOption('off');
   await confirm('Save');
   await see(page, 'If shop.country is one of "fr", "it" serve off');
-  await trial.getByRole('searchbox', { name: 'Attributes' }).fill('shop.country=it');
+  await trial.getByRole('searchbox', { name: 'Attributes' }).fill('plan=pro shop.country=it');
   await see(trial, 'variant off');
   // The address has the whole state, and no longer the token.
   expect(page.url()).not.toContain('token');

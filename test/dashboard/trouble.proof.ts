@@ -1,8 +1,9 @@
 // Keeps the page open while things go wrong, on our server and on etcd.
+import { rmSync } from 'node:fs';
 import { campaign, config, lock, once, register, rollout, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
-import { eventually, launchCluster, testTargets } from '@conclave/testkit';
+import { eventually, launchCluster, launchServer, testTargets } from '@conclave/testkit';
 import type { Page } from 'playwright-core';
 import { afterAll, expect, test } from 'vitest';
 import { z } from 'zod';
@@ -143,6 +144,19 @@ test.each(targets)('shows code on empty screens, no buttons when read-only, and 
   await see(limitedTab.page, 'A permission is missing');
   expect(await limitedTab.page.getByRole('list', { name: 'Keys and folders' }).textContent()).toBe('mine/ 1 key');
   expect(limitedTab.faults).toEqual([]);
+});
+
+test('says that the store went back in time', async () => {
+  await using server = await launchServer();
+  await using client = await connect(server.address, { log: false });
+  for (const value of 'abc') await client.put('a', value);
+  await using served = await serveDashboard(client);
+  await using tab = await openTab(browser, served.link);
+  await see(tab.page, 'All is well');
+  await server.stop();
+  rmSync(server.dataDir, { recursive: true });
+  await server.restart();
+  await see(tab.page, 'from revision 4 to 1');
 });
 
 test('gives up its stream while hidden, and refuses a browser without the token', async () => {

@@ -17,7 +17,11 @@ interface Toast {
 
 const shownDialog = new State<VNode | undefined>(undefined);
 const toast = new State<Toast | undefined>(undefined);
-addEventListener('hashchange', () => shownDialog.set(undefined));
+addEventListener('hashchange', () => {
+  shownDialog.set(undefined);
+  // On another screen, its button would seem to undo something else.
+  if (!toast.value?.isError) toast.set(undefined);
+});
 
 /**
  * Button that opens a dialog. The dialog keeps the values of the moment of the click, so a change is made against what the person
@@ -56,7 +60,10 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
   const [reason, setReason] = useState('');
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState<Error & { code?: string }>();
-  useLayoutEffect(() => element.current?.showModal(), []);
+  useLayoutEffect(() => {
+    element.current?.showModal();
+    element.current?.querySelector<HTMLElement>('input, textarea, button')?.focus();
+  }, []);
   const submit = async (): Promise<void> => {
     if (isBusy || isBlocked) return;
     setBusy(true);
@@ -89,7 +96,7 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
         {error && (
           <Notice tone="critical">
             <p role="alert">
-              {error.code === 'conflict' && <strong>Conflict: someone else was faster. </strong>}
+              {error.code === 'conflict' && <strong>Conflict: this has changed in the meantime. </strong>}
               {sentence(error.message)}
               {error.code === 'conflict' && ' Close this dialog to see the current state.'}
             </p>

@@ -23,6 +23,10 @@ export function History({ list: { changes, isPartial } }: { list: View<'changes'
 
 function Rows({ changes }: Pick<ChangeList, 'changes'>) {
   const undone = new Set(changes.map(({ undoes }) => undoes));
+  /** Value of each key after its newest change. An undo of an older change needs the key to have that change's value. */
+  const values = new Map(changes.toReversed().flatMap(({ edits }) => edits.map((edit) => [edit.key, edit] as const)));
+  const isCurrent = ({ edits }: Change): boolean =>
+    edits.every((edit) => values.get(edit.key) === edit || (edit.hidden === null && values.get(edit.key)?.value === edit.value));
   return (
     <Table
       label="Changes"
@@ -60,6 +64,7 @@ function Rows({ changes }: Pick<ChangeList, 'changes'>) {
           kind: 'actions',
           cell: (change) =>
             canUndo(change) &&
+            isCurrent(change) &&
             !undone.has(change.revision) && (
               <Action label="Undo" about={`${change.action} of ${namesOf(change)}`} dialog={() => <Undo change={change} />} />
             ),
@@ -116,6 +121,9 @@ function Undo({ change }: { change: Change }) {
     >
       <p>
         This restores the state from before the {action} by {by ?? 'another client'}, as a new change.
+        {action !== 'kill' && action !== 'pause' && edits.every(({ old, hidden }) => old === null && hidden === null) && (
+          <strong> It was not set then, so this removes it.</strong>
+        )}
       </p>
       <Edits edits={edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old }))} />
     </Dialog>

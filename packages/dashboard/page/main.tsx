@@ -77,6 +77,12 @@ function Page() {
       </header>
       <main class={isOld ? 'old' : undefined}>
         <Warning cluster={cluster} />
+        {cluster?.setback && (
+          <Notice tone="critical">
+            <strong>The store went back in time</strong> <Time at={cluster.setback.at} />, from revision {cluster.setback.from} to{' '}
+            {cluster.setback.to}. It was restored or started empty: later writes are lost, and fencing tokens may repeat.
+          </Notice>
+        )}
         <Guarded key={view} Screen={Screen} />
         <Overlays />
       </main>
@@ -123,6 +129,12 @@ function Status({ cluster }: { cluster: View<'cluster'> | undefined }) {
         <span class={`dot ${tone}`} />
         {text}
       </a>
+      {user && (
+        <span class="user muted">
+          {user.endpoints.slice(0, 1).join()}
+          {user.endpoints.length > 1 && ` and ${user.endpoints.length - 1} more`}
+        </span>
+      )}
       {user && (
         <span class="user muted">
           {user.name}

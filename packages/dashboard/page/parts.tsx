@@ -115,7 +115,7 @@ export function Process({ process }: { process: ProcessInfo | null | undefined }
     <span>
       {process.application}{' '}
       <Muted>
-        {process.host} · pid&nbsp;{process.pid}
+        on {process.host} · pid&nbsp;{process.pid}
       </Muted>
     </span>
   );

@@ -49,10 +49,11 @@ export function WaitGraph({ locks }: { locks: readonly LockRow[] }) {
 }
 
 function Part({ graph }: { graph: Graph }) {
-  const { boxes, arrows, width, height } = useMemo(() => arranged(graph), [JSON.stringify(graph)]);
+  const isNarrow = innerWidth < 760;
+  const { boxes, arrows, width, height } = useMemo(() => arranged(graph, isNarrow), [JSON.stringify(graph), isNarrow]);
   const head = useId();
   return (
-    <svg class="graph" width={width} height={height}>
+    <svg class="graph" viewBox={`0 0 ${width} ${height}`} width={width} height={height}>
       <title>Who waits for whom</title>
       <marker id={head} viewBox="0 0 8 8" refX="8" refY="4" markerWidth="6" markerHeight="6" orient="auto">
         <path d="M0 0l8 4-8 4z" />
@@ -129,9 +130,9 @@ function connectedParts({ boxes, arrows }: Graph): Graph[] {
     .sort((one, other) => isDeadlocked(other) - isDeadlocked(one));
 }
 
-function arranged({ boxes, arrows }: Graph) {
+function arranged({ boxes, arrows }: Graph, isNarrow: boolean) {
   const graph = new graphlib.Graph();
-  graph.setGraph({ rankdir: 'LR', nodesep: 14, ranksep: 40, marginx: 16, marginy: 16 });
+  graph.setGraph({ rankdir: isNarrow ? 'TB' : 'LR', nodesep: 14, ranksep: 40, marginx: 16, marginy: 16 });
   // The ids are numbers here, because the library keeps them as names of properties.
   const numbers = new Map(boxes.map(({ id }, at) => [id, `${at}`]));
   const numberOf = (id: string): string => numbers.get(id) as string;

@@ -32,7 +32,7 @@ import type {
 } from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
 import { keyOf } from './calls.ts';
-import type { Observations, Sample, Term } from './observations.ts';
+import type { ClusterPast, Observations, Term } from './observations.ts';
 
 export interface FeedContext {
   readonly client: Client;
@@ -103,7 +103,7 @@ type Live<Subject, View> = FeedDefinition<Subject, View & Listing>;
 
 export interface Feeds {
   readonly doctor: Live<object, Diagnosis>;
-  readonly cluster: Live<object, ClusterStatus & { readonly samples: readonly Sample[] }>;
+  readonly cluster: Live<object, ClusterStatus & ClusterPast>;
   readonly leases: Live<object, LeaseList & { readonly at: number }>;
   readonly locks: Live<
     object,
@@ -158,7 +158,7 @@ export const feeds: Feeds = {
   doctor: live(({ ops }) => ops.doctor.watch(), whole),
   cluster: live(
     ({ client, ops, observations }) =>
-      mapped(client, ops.cluster.watch(), (status) => ({ ...status, samples: observations.noteCluster(status) })),
+      mapped(client, ops.cluster.watch(), (status) => ({ ...status, ...observations.noteCluster(status) })),
     (status, { hasSamples }) => (hasSamples ? status : { ...status, samples: [] }),
     observingMs,
   ),
@@ -294,13 +294,14 @@ export const feeds: Feeds = {
   ),
   settings: live(
     ({ ops }, target) => ops.config.watchSettings(target),
-    ({ settings, issues, reportedBy }, window) => ({
+    ({ settings, instanceSettings, issues, reportedBy }, window) => ({
       ...rowsOf(
         settings,
         selected(settings, window, ({ path }) => [path]),
         window,
         whole,
       ),
+      instanceSettings: instanceSettings.slice(0, pageRows),
       issues,
       reportedBy,
     }),
@@ -335,7 +336,7 @@ export const feeds: Feeds = {
         window,
         whole,
       ),
-      evaluators: window.name === undefined ? [] : evaluators,
+      evaluators: window.name === undefined ? [] : evaluators.slice(0, pageRows),
     }),
   ),
   flagHistory: live(

@@ -4,6 +4,7 @@ import { badRequest, type Failure, Refusal } from './refusal.ts';
 
 export interface PageSession extends Session {
   readonly namespace: string;
+  readonly endpoints: readonly string[];
 }
 
 /** Line of the stream. `feed` is the position in the request. Lines with only `now` show that the connection is alive. */
@@ -44,9 +45,10 @@ export class Hub {
   }
 
   /** Returns lines of JSON. A page that reads slowly skips states, so nothing queues up for it. */
-  stream(given: unknown, session: PageSession): ReadableStream<Uint8Array> {
+  stream(given: unknown, session: Omit<PageSession, 'endpoints'>): ReadableStream<Uint8Array> {
     const requests = requestsIn(given);
     const { runtime } = this.#context.client;
+    const endpoints = this.#context.client.state.endpoints.map(({ address }) => address);
     const endsAt = runtime.monotonic() + streamLifeMs;
     const dirty = new Set(requests.keys());
     let [isFirst, isEnded, sentAt] = [true, false, 0];
@@ -92,7 +94,8 @@ export class Hub {
           return [lineOf({ now: runtime.wall(), isLast: true })];
         }
         const lines = now >= sentAt + paceMs ? changedLines() : [];
-        if (isFirst || now >= beatAt) lines.unshift(lineOf({ now: runtime.wall(), ...(isFirst && { session }) }));
+        if (isFirst || now >= beatAt)
+          lines.unshift(lineOf({ now: runtime.wall(), ...(isFirst && { session: { ...session, endpoints } }) }));
         isFirst = false;
         if (lines.length > 0) {
           sentAt = now;

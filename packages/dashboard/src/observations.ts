@@ -25,6 +25,13 @@ export interface Sample {
   readonly lag: number | null;
 }
 
+export interface ClusterPast {
+  /** Last ten minutes, oldest first. */
+  readonly samples: readonly Sample[];
+  /** Set for ten minutes after the store was seen behind a revision that it had. */
+  readonly setback: { readonly at: number; readonly from: number; readonly to: number } | null;
+}
+
 const termsMax = 50;
 const termsKeptMs = 3_600_000;
 const samplesKeptMs = 600_000;
@@ -35,6 +42,8 @@ export class Observations {
   readonly #terms = new Map<string, Term[]>();
   #samples: readonly Sample[] = [];
   #isWatchingLeaders = false;
+  #revision = 0;
+  #setback: ClusterPast['setback'] = null;
 
   constructor(runtime: Client['runtime']) {
     this.#runtime = runtime;
@@ -72,8 +81,7 @@ export class Observations {
     return this.#terms;
   }
 
-  /** Returns the samples of the last ten minutes, oldest first. */
-  noteCluster({ members }: ClusterStatus): readonly Sample[] {
+  noteCluster({ members, health }: ClusterStatus): ClusterPast {
     const at = this.#runtime.wall();
     const highest = (figures: readonly (number | string | null)[]): number | null => {
       const known = figures.flatMap((figure) => (figure === null ? [] : [Number(figure)]));
@@ -87,6 +95,11 @@ export class Observations {
       lag: highest(members.map(({ lag }) => lag)),
     };
     this.#samples = [...this.#samples.filter((one) => one.at > at - samplesKeptMs), sample];
-    return this.#samples;
+    // A silent member may be the only one that has applied the latest revision.
+    if (health === 'healthy' && sample.revision !== null) {
+      if (sample.revision < this.#revision) this.#setback = { at, from: this.#revision, to: sample.revision };
+      this.#revision = sample.revision;
+    }
+    return { samples: this.#samples, setback: this.#setback !== null && this.#setback.at > at - samplesKeptMs ? this.#setback : null };
   }
 }

@@ -37,5 +37,7 @@ export function badRequest(message: string): Refusal {
 }
 
 function messageOf({ message, outcome }: ConclaveError): string {
-  return outcome === 'unknown' ? `${message}. The change may still have been made: check before you repeat it` : message;
+  // The page has no such option.
+  const text = message.replace(/ \([^()]* with the option force\)$/, '');
+  return outcome === 'unknown' ? `${text}. The change may still have been made: check before you repeat it` : text;
 }

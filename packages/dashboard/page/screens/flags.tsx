@@ -44,7 +44,7 @@ function useContext(): { readonly context?: FlagContext; readonly fault?: string
       return text;
     }
   };
-  const pairs = listIn(attributes).map((pair) => /^([^=]+?)\s*=\s*(.*)$/.exec(pair));
+  const pairs = listIn(attributes.replace(/[\s;]+(?=[\w.-]+=)/g, ',')).map((pair) => /^([^=]+?)\s*=\s*(.*)$/.exec(pair));
   const isJson = attributes.trim().startsWith('{');
   if (isJson ? typeof parsed(attributes) === 'string' : pairs.includes(null)) return { fault };
   const given = isJson ? (parsed(attributes) as FlagContext) : {};
@@ -148,6 +148,7 @@ function One({ project, name }: { project: string; name: string }) {
   const [answer, history] = [useFeed('flags', { project }, { name }), useFeed('flagHistory', { project, name })];
   const trial = useFeed('flags', { project, context }, { name });
   const flag = answer.value?.rows[0];
+  const shared = answer.value?.evaluators.find((one) => one.name === name);
   const valid = flag?.definition ? (flag as Valid) : undefined;
   return (
     <>
@@ -160,13 +161,20 @@ function One({ project, name }: { project: string; name: string }) {
         badge={flag && <State flag={flag} />}
       >
         {flag && <Action label="Edit as JSON" dialog={() => <EditJson flag={flag} />} />}
-        {flag && <Action label="Delete" about={name} dialog={() => <Remove flag={flag} />} />}
+        {flag && <Action label="Delete" about={name} kind="danger" dialog={() => <Remove flag={flag} />} />}
         {flag && <Switch flag={flag} />}
       </Heading>
       <Loaded answer={answer}>
         {() => (
           <>
-            {flag === undefined && <Notice tone="warning">There is no such flag. If it was deleted, its history can undo that.</Notice>}
+            {flag === undefined && shared && (
+              <Card title="Shared rule" note="flags of this project refer to it by its name">
+                <p class="body">{describeCondition(shared.rule)}</p>
+              </Card>
+            )}
+            {flag === undefined && !shared && (
+              <Notice tone="warning">There is no such flag. If it was deleted, its history can undo that.</Notice>
+            )}
             {flag?.state === 'killed' && (
               <Notice tone="critical">
                 Killed{flag.killedBy && ` by ${flag.killedBy}`}. Every caller gets the default in its code, whatever the rules say.
@@ -274,7 +282,7 @@ function Rollout({ flag }: { flag: Valid }) {
   return (
     <Card
       title="Rollout"
-      note={`${flag.state === 'enabled' ? 'on' : `${flag.state} now; otherwise on`} for ${percent} % of ${isOfAll ? 'all users' : 'the users that the rules pass on to it'}`}
+      note={`${flag.state === 'enabled' ? 'on' : `${flag.state} now; otherwise on`} for ${percent} % of ${isOfAll ? 'all users' : 'the users whom the rules leave to it'}`}
     >
       <div class="body rollout">
         <input type="range" aria-label="Rollout" {...field} />

@@ -23,7 +23,7 @@ function All() {
     <>
       <Heading title="Locks" badge={answer.value && <Muted>{count(answer.value.total, 'lock')}</Muted>}>
         <Toggle label="Only with waiters" />
-        <Search label="Filter by name or process" />
+        <Search label="Filter by lock or process" />
       </Heading>
       <Loaded answer={answer}>
         {(list) =>
@@ -58,11 +58,11 @@ function All() {
                           <Muted>empty</Muted>
                         ) : (
                           <>
-                            {waiting} waiting{' '}
+                            {waiting} waiting{next.askedAt && ','}{' '}
                             <Muted>
                               {next.askedAt && (
                                 <>
-                                  for up to <Time at={next.askedAt} isAge />
+                                  the first for <Time at={next.askedAt} isAge />
                                 </>
                               )}
                             </Muted>
@@ -107,7 +107,7 @@ function One({ name }: { name: string }) {
                     title: 'Place',
                     kind: 'name',
                     cell: (one, at) =>
-                      one === lock?.holder ? <Badge tone="good">holds</Badge> : <Badge>waits, {lock?.holder ? at : at + 1}.</Badge>,
+                      one === lock?.holder ? <Badge tone="good">holds</Badge> : <Badge>waits in place {lock?.holder ? at : at + 1}</Badge>,
                   },
                   { title: 'Process', cell: ({ process }) => <Process process={process} /> },
                   { title: 'Asked', cell: ({ askedAt }) => <Time at={askedAt} /> },

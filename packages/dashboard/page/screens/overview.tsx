@@ -1,9 +1,10 @@
 import type { Diagnosis, Finding } from '@conclave/recipes/operations';
-import { useFeed, useIsOld } from '../connection.ts';
+import { session, useFeed, useIsOld } from '../connection.ts';
 import { count, sentence, withLocalTimes } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
 import { linkTo } from '../place.ts';
+import { useValue } from '../state.ts';
 
 export function Overview() {
   const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('latestChanges', {})];
@@ -16,8 +17,8 @@ export function Overview() {
         {(value) => (
           <>
             <Verdict diagnosis={value} />
-            <Areas diagnosis={value} />
             {value.findings.length > 0 && <Findings findings={value.findings} />}
+            <Areas diagnosis={value} />
           </>
         )}
       </Loaded>
@@ -70,6 +71,7 @@ function Areas({ diagnosis: { checks, findings } }: { diagnosis: Diagnosis }) {
 }
 
 export function Findings({ findings }: { findings: readonly Finding[] }) {
+  const user = useValue(session);
   return (
     <Card title="What to do">
       <ul class="findings">
@@ -84,12 +86,20 @@ export function Findings({ findings }: { findings: readonly Finding[] }) {
               </p>
             ))}
             <p>{sentence(finding.cure)}</p>
-            {finding.command && <Code text={finding.command} label="command" />}
+            {finding.command && <Code text={forThisStore(finding.command, user)} label="command" />}
           </li>
         ))}
       </ul>
     </Card>
   );
+}
+
+/** Adds the store and the namespace to each command of a line, which would otherwise act on the default ones. */
+function forThisStore(line: string, user: typeof session.value): string {
+  const quoted = (word: string): string => (/^[\w./:,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+  const options =
+    user === undefined ? '' : ` --endpoints=${quoted(user.endpoints.join())}${user.namespace && ` --namespace=${quoted(user.namespace)}`}`;
+  return line.replace(/'[^']*'|(?<=^|&& )conclave(?= )/g, (match) => (match === 'conclave' ? match + options : match));
 }
 
 function linkOf({ area, subject }: Finding): string {

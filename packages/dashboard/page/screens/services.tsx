@@ -49,7 +49,7 @@ function All() {
                   { title: 'Service', kind: 'name', cell: ({ name }) => <a href={linkTo('services', { name })}>{name}</a> },
                   { title: 'Get calls', cell: (service) => <Available service={service} /> },
                   {
-                    title: 'Get none',
+                    title: 'Without calls',
                     cell: (service) => service.causes.map(([cause, many]) => `${number(many)} ${causes[cause] ?? cause}`).join(', '),
                   },
                   { title: 'Zones', cell: ({ name, zones }) => <Chips service={name} field="zone" tally={zones} /> },
@@ -76,7 +76,12 @@ function One({ name }: { name: string }) {
       <Loaded answer={answer}>
         {(list) => (
           <>
-            {list.summary.available === 0 && <Notice tone="critical">No instance of this service gets calls, so its callers fail.</Notice>}
+            {list.summary.available === 0 &&
+              (list.total === 0 ? (
+                <Notice tone="warning">No instance is registered under this name. Either all have stopped, or the name is wrong.</Notice>
+              ) : (
+                <Notice tone="critical">No instance of this service gets calls, so its callers fail.</Notice>
+              ))}
             <Card>
               <Facts
                 facts={{
@@ -133,11 +138,11 @@ function One({ name }: { name: string }) {
                     ),
                   },
                   {
-                    title: 'Up for',
+                    title: 'Registered',
                     kind: 'number',
                     cell: ({ since, process }) => (
                       <span title={processName(process)}>
-                        <Time at={since} isAge />
+                        <Time at={since} />
                       </span>
                     ),
                   },
@@ -161,7 +166,9 @@ function One({ name }: { name: string }) {
                     {
                       title: 'Actions',
                       kind: 'actions',
-                      cell: ({ id, revision }) => <Restore service={name} id={id} ifRevision={revision} />,
+                      cell: ({ id, revision }) => (
+                        <Action label="Restore" about={id} dialog={() => <Restore service={name} id={id} ifRevision={revision} />} />
+                      ),
                     },
                   ]}
                 />
@@ -224,6 +231,7 @@ function State({ instance: { state, whyNoCalls, health, override, hasLease } }: 
 function Controls({ service: { name: service, available }, instance }: { service: ServiceRow; instance: InstanceInfo }) {
   const { id, override, whyNoCalls } = instance;
   const seen = { service, id, ifRevision: override?.revision ?? '0' };
+  const isDrained = override?.values.state !== undefined;
   const draining = () => (
     <Dialog
       title={`Drain ${id}?`}
@@ -240,8 +248,11 @@ function Controls({ service: { name: service, available }, instance }: { service
   );
   return (
     <>
-      {override !== null && <Restore {...seen} />}
-      {override?.values.state === undefined && <Action label="Drain" about={id} dialog={draining} />}
+      {override !== null && override.values.state === undefined && (
+        <Action label="Restore" about={id} dialog={() => <Restore {...seen} />} />
+      )}
+      {/* The same button does both, so that it keeps the focus. */}
+      <Action label={isDrained ? 'Restore' : 'Drain'} about={id} dialog={isDrained ? () => <Restore {...seen} /> : draining} />
       <Action label="Weight" about={`of ${id}`} dialog={() => <Weight seen={seen} instance={instance} />} />
     </>
   );
@@ -254,7 +265,7 @@ interface Seen {
 }
 
 function Restore(seen: Seen) {
-  const dialog = () => (
+  return (
     <Dialog
       title={`Restore ${seen.id}?`}
       verb="Restore"
@@ -264,7 +275,6 @@ function Restore(seen: Seen) {
       <p>This removes the override, so that the instance’s own state and weight apply again.</p>
     </Dialog>
   );
-  return <Action label="Restore" about={seen.id} dialog={dialog} />;
 }
 
 function Weight({ seen, instance: { id, weight, own } }: { seen: Seen; instance: InstanceInfo }) {

@@ -89,7 +89,10 @@ function All() {
                           <Muted>none reporting</Muted>
                         ),
                     },
-                    { title: 'Changes', cell: ({ hasSchema }) => (hasSchema ? 'checked by its schema' : <Muted>not checked</Muted>) },
+                    {
+                      title: 'Edits are',
+                      cell: ({ hasSchema }) => (hasSchema ? 'checked against its schema' : <Muted>not checked</Muted>),
+                    },
                   ]}
                 />
                 <Pager list={list} />
@@ -121,7 +124,7 @@ function All() {
 }
 
 function Layer({ target }: { target: Target }) {
-  const [answer, history] = [useFeed('settings', target, useWindow()), useFeed('settingHistory', target)];
+  const answer = useFeed('settings', target, useWindow());
   const revision = answer.value?.revision;
   return (
     <>
@@ -138,6 +141,20 @@ function Layer({ target }: { target: Target }) {
                 <code>{path}</code> {sentence(reason)}
               </Notice>
             ))}
+            {list.instanceSettings.length > 0 && (
+              <Notice tone="info">
+                <strong>Some instances have values of their own.</strong>
+                <ul>
+                  {list.instanceSettings.map(({ instance, path }) => (
+                    <li key={`${instance} ${path}`}>
+                      <a href={linkWith({ instance, path })}>
+                        {instance} overrides {path}
+                      </a>
+                    </li>
+                  ))}
+                </ul>
+              </Notice>
+            )}
             <Card>
               <Table
                 label="Settings"
@@ -180,10 +197,7 @@ function Layer({ target }: { target: Target }) {
           </>
         )}
       </Loaded>
-      <Progress target={target} />
-      <Card title="History">
-        <Loaded answer={history}>{(list) => <History list={list} />}</Loaded>
-      </Card>
+      {answer.value && <Past target={target} />}
     </>
   );
 }
@@ -278,14 +292,14 @@ function Why({ target, path }: { target: Target; path: string }) {
                   idOf={({ process, instance }) => JSON.stringify([process, instance])}
                   columns={[
                     { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
-                    { title: 'Instance', cell: ({ instance }) => instance },
+                    { title: 'Instance', cell: ({ instance }) => instance && <a href={linkWith({ instance })}>{instance}</a> },
                     { title: 'Value', cell: ({ origin }) => (origin ? <Value shown={origin} /> : <Muted>not set</Muted>) },
                     {
                       title: 'From',
                       cell: ({ origin }) =>
                         origin && (
                           <>
-                            <Origin origin={origin} /> <Muted>{origin.revision === null && origin.key}</Muted>
+                            <Origin origin={origin} /> {origin.revision === null ? <Muted>{origin.key}</Muted> : <Author {...origin} />}
                           </>
                         ),
                     },
@@ -296,7 +310,24 @@ function Why({ target, path }: { target: Target; path: string }) {
           </>
         )}
       </Loaded>
+      {why && <Past target={target} path={path} />}
+    </>
+  );
+}
+
+/** Shows how far the changes have come, and their history. */
+function Past({ target, path }: { target: Target; path?: string }) {
+  const history = useFeed('settingHistory', target);
+  const isOwn = ({ name }: { name: string }): boolean =>
+    path === undefined || `${name}.`.startsWith(`${path}.`) || path.startsWith(`${name}.`);
+  return (
+    <>
       <Progress target={target} />
+      <Card title="History" note={path !== undefined && history.value?.hasMore && 'among the last 20 changes of these layers'}>
+        <Loaded answer={history}>
+          {(list) => <History list={{ ...list, changes: list.changes.filter(({ edits }) => edits.some(isOwn)) }} />}
+        </Loaded>
+      </Card>
     </>
   );
 }

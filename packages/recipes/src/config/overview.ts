@@ -44,6 +44,8 @@ export interface EffectiveSetting extends ShownValue {
 export interface EffectiveSettings extends Listing {
   /** Each value that is not an object, sorted by path. */
   readonly settings: readonly EffectiveSetting[];
+  /** For a service, the paths that the layers of its instances set. They win over `settings` in those instances. */
+  readonly instanceSettings: readonly { readonly instance: string; readonly path: string }[];
   /** Objections of the reported schema. */
   readonly issues: readonly SettingIssue[];
   /** Reported JSON Schema, for an editor. */
@@ -114,7 +116,18 @@ export class Overview {
       const origins = byPath.get(path) ?? [];
       return { path, value: origins[0]?.value ?? null, hidden: origins[0]?.hidden ?? null, origins };
     });
-    return { settings: effective, issues, schema: this.#version?.schema ?? null, reportedBy: this.#sample?.process ?? null };
+    const { layer, names } = this.#init.place;
+    const instances = new Set(layer === 'service' ? [...this.#stored.keys()].flatMap((key) => locate(key)?.place.names[2] ?? []) : []);
+    const instanceSettings = [...instances].flatMap((instance) =>
+      this.#layers.upTo([...names, instance]).flatMap((one) => (one.layer === 'instance' ? [{ instance, path: textOf(one.path) }] : [])),
+    );
+    return {
+      settings: effective,
+      instanceSettings,
+      issues,
+      schema: this.#version?.schema ?? null,
+      reportedBy: this.#sample?.process ?? null,
+    };
   }
 
   /** @param isStrict - whether to reject a path that no layer sets and that resembles another */

@@ -126,7 +126,10 @@ function quoted(word: string): string {
 
 /** Returns a number with its noun, such as `1 job` or `2 jobs`. */
 export function counted(count: number, noun: string, plural = `${noun}s`): string {
-  // `toLocaleString` takes up to 100 ms to load its data.
-  const digits = `${count}`.replace(/\B(?=(\d{3})+$)/g, ',');
-  return `${digits} ${count === 1 ? noun : plural}`;
+  return `${grouped(count)} ${count === 1 ? noun : plural}`;
+}
+
+/** Separates thousands. `toLocaleString` takes up to 100 ms to load its data. */
+export function grouped(count: number): string {
+  return `${count}`.replace(/\B(?=(\d{3})+$)/g, ',');
 }

@@ -7,7 +7,7 @@ import type { DeadlockStep } from '../lock/deadlocks.ts';
 import type { LockList } from '../lock/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';
 import type { Contender } from '../waitlist/queues.ts';
-import { commandLine, counted, type Examination, type Fault, withProblems } from './finding.ts';
+import { commandLine, counted, type Examination, type Fault, grouped, withProblems } from './finding.ts';
 
 /** Locks and elections from one reading of the queues. */
 export interface Queues extends Pick<LockList, 'locks' | 'deadlocks'> {
@@ -143,12 +143,28 @@ export function examineServices(services: readonly ServiceInfo[]): Examination {
   const total = services.reduce((sum, { instances }) => sum + instances.length, 0);
   const available = services.reduce((sum, service) => sum + service.available, 0);
   return {
-    faults: services.filter((service) => service.available === 0).map(serviceFault),
+    faults: services.flatMap((service) => (service.available === 0 ? [serviceFault(service)] : instanceFault(service))),
     summary:
       services.length === 0
         ? 'none'
-        : `${counted(services.length, 'service')}, ${available.toLocaleString('en-US')} of ${counted(total, 'instance')} in use`,
+        : `${counted(services.length, 'service')}, ${grouped(available)} of ${counted(total, 'instance')} in use`,
   };
+}
+
+function instanceFault({ name, instances }: ServiceInfo): Fault[] {
+  const failing = instances.filter(({ whyNoCalls, health }) => whyNoCalls?.cause === 'health' && health?.state === 'failing');
+  if (failing.length === 0) return [];
+  return [
+    {
+      code: 'instance-unhealthy',
+      severity: 'warning',
+      subject: name,
+      title: `The health check fails in ${failing.length} of ${counted(instances.length, 'instance')} of ${name}`,
+      evidence: failing.map(({ id, health }) => `${id}: ${health?.reason}`),
+      cure: 'Remove the cause that the check gives, or restart the instance. The others take its calls until then.',
+      command: commandLine('services', [name]),
+    },
+  ];
 }
 
 function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault {
