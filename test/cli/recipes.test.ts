@@ -1,8 +1,9 @@
 // Runs the commands of the recipes within this process. command.proof.ts runs them as processes.
-import { campaign, lock, once, register, rollout, schedule } from '@conclave/recipes';
+import { campaign, config, lock, once, register, rollout, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
+import { z } from 'zod';
 import { inProcess } from './conclave.ts';
 import { cartSettings, processOn, storeOf } from './small-shop.ts';
 
@@ -72,6 +73,24 @@ onEveryTarget('conclave', (target) => {
     await expect.poll(() => led.signal.aborted, patiently).toBe(true);
   });
 
+  test('lines up the changes of a piped watch with their header', async () => {
+    const first = await campaign(await processOn(target), 'mailer', { value: 'a' });
+    expect((await run('leaders mailer')).stderr).toContain('keeps no times');
+    const watching = start('leaders --watch');
+    await watching.until('mailer');
+    const next = campaign(await processOn(target), 'mailer', { value: 'a-much-longer-name' });
+    await watching.until(/\+ mailer +a +1/);
+    await first.resign();
+    await next;
+    await watching.until(/\+ mailer +a-much-longer-name +0 +\d+\n/);
+    watching.signal('SIGINT');
+    await watching.ended;
+    let column = -1;
+    for (const text of watching.stdout.trimEnd().split('\n'))
+      if (text.includes('TOKEN')) column = text.indexOf('TOKEN');
+      else expect(text.search(/\d+$/), watching.stdout).toBe(column);
+  });
+
   test('runs a job, waits for its result, pauses it and removes it', async () => {
     const client = await processOn(target);
     const nightly = await schedule(client, 'nightly', '0 3 1 1 *', (_, dueAt) => {
@@ -95,6 +114,7 @@ onEveryTarget('conclave', (target) => {
 
     await once(client, 'migrate', { keepSeconds: 600 }, () => {});
     expect(await output('jobs once')).toMatch(/migrate +done/);
+    await refused('jobs migrate', 3, '"conclave jobs once" lists');
     await output('jobs forget migrate --yes');
     expect(JSON.parse(await output('jobs once --json')).runs).toEqual([]);
   });
@@ -132,9 +152,23 @@ onEveryTarget('conclave', (target) => {
     });
     await refused('config undo cart', 7, 'http.timeoutMs: 13 → 800');
     await output('config undo cart --yes');
+    expect(await output('config why cart http.timeoutMs')).toMatch(/service +800 +ada .* undo of change \d+/);
+    expect(await output('config progress cart')).toMatch(/change \d+ \(undo of \d+\) by ada, .*http.timeoutMs: 13 → 800/);
+    await refused('config why cart timeoutMs', 3, 'Did you mean "http.timeoutMs"?');
     expect((await run('config set shared http.timeoutMs 900')).code).toBe(0);
     expect(await output('config unset prod/cart http.timeoutMs --wait')).toContain('The layers now give 900, from shared.');
     expect(await output('config progress cart')).toContain('1 of 1');
+  });
+
+  test('names the instance that has a value of its own, with author and reason', async () => {
+    const options = { schema: z.object({ url: z.string() }), defaults: { url: 'v2' }, instance: 'pay-2', report: true };
+    await config(await processOn(target), 'pay', options);
+    const { revision } = JSON.parse(await output('config set pay url v3 --instance pay-2 --reason trial --force --json'));
+    expect(await output('config show pay')).toMatch(/pay-2 +url\n.*conclave config show pay --instance pay-2/);
+    await expect
+      .poll(async () => (await run('config why pay url')).stdout, patiently)
+      .toMatch(/pay-2 +instance +"v3" +ada .* trial\n.*conclave config why pay url --instance pay-2/);
+    expect(await output(`config progress pay ${revision}`)).toContain(`Progress of change ${revision} by ada`);
   });
 
   test('guards a setting against an empty pipe, a later change and a closed output', async () => {
@@ -179,12 +213,15 @@ onEveryTarget('conclave', (target) => {
     await refused('flags kill shop drak', 3, 'did you mean "dark"?');
     await refused('flags kill shpo dark', 3, 'did you mean "shop"?');
     expect([await gets('--for ada'), await gets('--for bob --with country=de --with user.age=7')]).toEqual([true, false]);
+    expect(await output('flags show shop dark')).toMatch(/Depends on +country, the user \(--for\), user.age\n/);
+    expect(await output('flags eval shop dark --for bob --with user.age=7')).toMatch(/not given: country\n/);
     await output('flags rollout shop dark 100%');
     expect([
       await gets('--for bob --with country=de --with user.age=7'),
       await gets('--for bob --with country=de --with user.age="7"'),
     ]).toEqual([true, false]);
     await output('flags kill shop dark');
+    expect(await output('flags')).toMatch(/killed by ada +nobody \(100% within a rule once revived\)/);
     expect(await output('flags eval shop dark --for ada')).toMatch(/the caller's default .* killed by ada/);
     await output('flags undo shop dark --yes');
     expect(await output('flags history shop dark')).toMatch(/dark: revived.*dark: killed.*dark: on 0% → on 100%.*dark: created/s);

@@ -1,10 +1,10 @@
 import type { HistoryOptions, SettingChanged, SettingsProgress } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes, Failure, missingValue } from '../failure.ts';
+import { exitCodes, Failure, missingValue, nearest } from '../failure.ts';
 import { decodeText } from '../files.ts';
-import { changeTable, outcome } from '../output/change.ts';
-import { line } from '../output/layout.ts';
+import { changeLine, changeTable, outcome } from '../output/change.ts';
+import { line, type View } from '../output/layout.ts';
 import { directoryTable, explanation, issuesText, progressTable, settingsTable, settingValue } from '../output/settings.ts';
 import { shellWord } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
@@ -52,7 +52,11 @@ const show: Command<Layer & { reveal?: boolean }> = {
     await cli.list({
       read: () => config.get(target, { reveal, ...cli.request }),
       watch: () => config.watchSettings(target, { reveal }),
-      view: (settings) => [`Settings of ${target.subject}:`, settingsTable(settings)],
+      view: (settings) => [
+        `Settings of ${target.subject}:`,
+        settingsTable(settings),
+        instanceHint('show', target, settings.instanceSettings, cli),
+      ],
     });
   },
 };
@@ -69,10 +73,15 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
     const last = await cli.list({
       read: () => config.why(target, path, { reveal, ...cli.request }),
       watch: () => config.watchWhy(target, path, { reveal }),
-      view: explanation,
+      view: (setting) => [explanation(setting), instanceHint('why', { ...target, path }, setting.exceptions, cli)],
     });
-    if (cli.options.watch !== true && last?.origins.length === 0)
-      cli.exitCode = exitCodes[last.problems.some(({ code }) => code === 'permission-denied') ? 'denied' : 'not-found'].code;
+    if (cli.options.watch === true || last?.origins.length !== 0) return;
+    cli.exitCode = exitCodes[last.problems.some(({ code }) => code === 'permission-denied') ? 'denied' : 'not-found'].code;
+    const paths = (await config.get(target, cli.request)).settings.map((setting) => setting.path);
+    const lastName = (one: string): string => one.slice(one.lastIndexOf('.') + 1);
+    const name = paths.map(lastName).find((one) => one === lastName(path)) ?? nearest(lastName(path), paths.map(lastName));
+    const meant = paths.filter((one) => lastName(one) === name).slice(0, 5);
+    if (meant.length > 0) cli.terminal.say(`Did you mean ${meant.map((one) => `"${one}"`).join(' or ')}?`);
   },
 };
 
@@ -123,10 +132,11 @@ const progress: Command<Layer & { revision?: string; wait?: boolean }> = {
   complete: completeServices,
   async run(input, cli) {
     const [{ config }, target, { revision }] = [await cli.operations(), await targetOf(input, cli), input];
+    const heading = await progressHeading(target, revision, cli);
     await cli.list({
       read: () => (input.wait === true ? waitFor(target, revision, cli) : config.progress(target, { revision, ...cli.request })),
       watch: () => config.watchProgress(target, { revision }),
-      view: progressTable,
+      view: (fleet) => [heading, progressTable(fleet)],
     });
   },
 };
@@ -230,13 +240,38 @@ async function targetOf({ service, env, instance }: Layer, cli: Context, isChang
   );
 }
 
+/** Returns the command that gives the same answer for the first of some instances. */
+function instanceHint(
+  verb: string,
+  { subject, path }: Target & { readonly path?: string },
+  others: readonly { readonly instance: string | null }[],
+  cli: Context,
+): View {
+  const [layer, env = '', service = ''] = subject.split('/').map((name) => name.replaceAll('%2F', '/').replaceAll('%25', '%'));
+  const instance = others.find((one) => one.instance !== null)?.instance;
+  if (layer !== 'service' || !instance) return undefined;
+  const words = [service, ...(path === undefined ? [] : [path]), ...(env === 'default' ? [] : ['--env', env]), '--instance', instance];
+  return cli.withConnection(`To see one instance: conclave config ${verb} ${words.map(shellWord).join(' ')}`);
+}
+
+/** Names the change that a progress is about. A watch of the current settings names none, because later ones count too. */
+async function progressHeading(target: Target, revision: string | undefined, cli: Context): Promise<View> {
+  const current = `Progress of the current settings of ${target.subject}.`;
+  if (cli.options.json === true || (revision === undefined && cli.options.watch === true)) return current;
+  const before = revision === undefined ? undefined : BigInt(revision) + 1n;
+  // The progress is of use without the history too, and reports the faults of the target itself.
+  const found = await (await cli.operations()).config.history(target, { before, limit: 1, ...cli.request }).catch(() => undefined);
+  const change = found?.changes[0];
+  if (revision === undefined) return [current, change && line('The latest is ', changeLine(change))];
+  return line('Progress of ', change?.revision === revision ? changeLine(change) : `change ${revision}.`);
+}
+
 /** Sets a value, or removes the setting for undefined. */
 async function edit(input: Edit & { secret?: boolean }, value: string | undefined, cli: Context): Promise<void> {
   const [{ config }, target, { path, force, ifRevision, secret }] = [await cli.operations(), await targetOf(input, cli, true), input];
   const { subject } = target;
   if (cli.options.dryRun === true) {
-    if (ifRevision !== undefined) await assertUnchanged({ subject, path, since: BigInt(ifRevision) }, cli);
-    const check = await config.check(target, path, value, { isText: value !== undefined, ...cli.request });
+    const check = await config.check(target, path, value, { isText: value !== undefined, ifRevision, ...cli.request });
     if (!check.isValid && force !== true) throw new Failure('usage', `the change would be refused: ${issuesText(check.issues)}`);
     const verdict = !check.isValid
       ? `The check fails: ${issuesText(check.issues)}.`
@@ -264,14 +299,6 @@ async function edit(input: Edit & { secret?: boolean }, value: string | undefine
     cli.terminal.say(cli.withConnection(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`));
   if (fleet?.isComplete === false && changed.revision !== '0')
     cli.terminal.say(cli.withConnection(`The change stays. To take it back: conclave changes undo ${changed.revision}`));
-}
-
-/** Foretells for a dry run whether `--if-revision` would refuse the change, from the latest changes of the layer. */
-async function assertUnchanged({ subject, path, since }: Target & { path: string; since: bigint }, cli: Context): Promise<void> {
-  const { changes } = await (await cli.operations()).changes.list({ kind: 'setting', subject, limit: 1_000, ...cli.request });
-  const last = changes.find((one) => one.subject === subject && one.edits.some(({ name }) => `${name}.`.startsWith(`${path}.`)));
-  if (last !== undefined && BigInt(last.revision) > since)
-    throw new Failure('conflict', `the change would be refused: ${path} was changed at revision ${last.revision}, after ${since}`);
 }
 
 /** Says which value now applies, and warns if the change was not checked or a higher layer hides it. */

@@ -129,7 +129,7 @@ function nextSteps(
   const { env } = cli.terminal.host;
   // Without the address, the steps would act on another store.
   const isImplied = isDefault && !env['CONCLAVE_URL'] && !Object.keys(env).some((name) => name.startsWith('ETCDCTL_'));
-  const conclave = `${env['npm_command'] === undefined ? '' : 'npx '}conclave${isImplied ? '' : ` --url http://${endpoints.split(',')[0]}`}`;
+  const conclave = `${env['npm_command'] === undefined ? '' : 'npx '}conclave${isImplied ? '' : ` --url etcd://${endpoints.split(',')[0]}`}`;
   const step = (purpose: string, command: string): View => [tinted('dim', `  # ${purpose}`), `  ${command}`];
   const steps =
     shop === undefined

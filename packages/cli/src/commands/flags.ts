@@ -45,7 +45,7 @@ const show: Command<Named> = {
       read: () => readFlags({ project, flag }, cli),
       watch: () => ops.flags.watch({ project }),
       select: only(flag),
-      view: ({ flags: [found] }) => (found === undefined ? 'There is no such flag.' : flagDetails(found)),
+      view: ({ flags: [found], evaluators }) => (found === undefined ? 'There is no such flag.' : flagDetails(found, evaluators)),
     });
   },
 };
@@ -53,7 +53,10 @@ const show: Command<Named> = {
 const evaluate: Command<{ project: string; flag?: string; for?: string; with?: readonly Attribute[]; context?: unknown }> = {
   name: 'eval',
   summary: 'Show what a user gets',
-  details: ['A value of --with is a number or a boolean if it looks like one. Put double quotes around it to make it a text.'],
+  details: [
+    'It names the attributes that a rule reads and that were not given. Pass them with --with.',
+    'A value of --with is a number or a boolean if it looks like one. Put double quotes around it to make it a text.',
+  ],
   examples: [
     ['Who gets this flag now?', 'conclave flags eval shop new-checkout --for ada --with country=de'],
     ['What does this user get, of all flags?', 'conclave flags eval shop --for ada'],
@@ -75,7 +78,7 @@ const evaluate: Command<{ project: string; flag?: string; for?: string; with?: r
       read: () => readFlags({ project, flag, context }, cli),
       watch: () => ops.flags.watch({ project, context }),
       select: only(flag),
-      view: ({ flags }) => evaluations(flags),
+      view: (found) => evaluations(found, context),
     });
   },
 };

@@ -14,8 +14,8 @@ const run: Command<{ name: string; at?: Date; wait?: boolean }> = {
   summary: 'Run a job now, also if it is paused',
   details: ['A process of the job starts the run as soon as no other is in progress. Until then, "conclave changes undo" withdraws it.'],
   examples: [
-    ['Run it again, and wait for the result', 'conclave jobs run nightly --wait'],
-    ['Repeat the run of one night', 'conclave jobs run nightly --at 2026-01-31T03:00:00Z'],
+    ['Run it again, and wait for the result', 'conclave jobs run nightly-report --wait'],
+    ['Repeat the run of one night', 'conclave jobs run nightly-report --at 2026-01-31T03:00:00Z'],
   ],
   ...named,
   options: {
@@ -40,7 +40,7 @@ const pause: Command<{ name: string }> = {
   name: 'pause',
   summary: 'Stop the scheduled runs of a job, and their retries',
   details: ['An attempt in progress goes on. Processes of an earlier release ignore a pause.'],
-  examples: [['Pause a job', "conclave jobs pause nightly --reason 'the database is moving'"]],
+  examples: [['Pause a job', "conclave jobs pause nightly-report --reason 'the database is moving'"]],
   ...named,
   options: { ...reasonOption, ...dryRunOption },
   async run({ name }, cli) {
@@ -53,7 +53,7 @@ const pause: Command<{ name: string }> = {
 const resume: Command<{ name: string }> = {
   name: 'resume',
   summary: 'End the pause of a job',
-  examples: [['Let a job run again', 'conclave jobs resume nightly']],
+  examples: [['Let a job run again', 'conclave jobs resume nightly-report']],
   ...named,
   options: { ...reasonOption, ...dryRunOption },
   async run({ name }, cli) {
@@ -121,8 +121,8 @@ export const jobs: Command<{ name?: string }> = {
   details: ['A job is overdue when a time or a request has waited for 30 s: it has no process, or a run hangs.'],
   examples: [
     ['Is a job overdue or failing?', 'conclave jobs'],
-    ['Did the nightly job run?', 'conclave jobs nightly'],
-    ['Run it again', 'conclave jobs run nightly --wait'],
+    ['Did the nightly job run?', 'conclave jobs nightly-report'],
+    ['Run it again', 'conclave jobs run nightly-report --wait'],
   ],
   arguments: { '[name]': 'Show the runs of this job' },
   options: watchOption,
@@ -137,7 +137,7 @@ export const jobs: Command<{ name?: string }> = {
         view: (list) => overview(list.jobs),
       }));
     // Rejects a mistyped name, for which a feed would wait.
-    const first = await ops.jobs.get(name, cli.request);
+    const first = await readJob(name, cli);
     await cli.list({
       read: async () => first,
       watch: () => ops.jobs.watchJob(name),
@@ -145,6 +145,19 @@ export const jobs: Command<{ name?: string }> = {
     });
   },
 };
+
+/** Returns a job. Points to the list of `once` if the name is there instead. */
+async function readJob(name: string, cli: Context) {
+  const { jobs } = await cli.operations();
+  try {
+    return await jobs.get(name, cli.request);
+  } catch (error) {
+    const { isConclaveError } = await import('@conclave/sdk');
+    if (isConclaveError(error, 'invalid-argument') && (await jobs.listOnce(cli.request)).runs.some((one) => one.name === name))
+      throw new Failure('not-found', `"${name}" is work that runs once, not a scheduled job`, '"conclave jobs once" lists those.');
+    throw error;
+  }
+}
 
 async function completeName(typed: readonly string[], cli: Context): Promise<string[]> {
   return typed.length > 0 ? [] : (await (await cli.operations()).jobs.list(cli.request)).jobs.map(({ name }) => name);

@@ -26,9 +26,9 @@ export const tree: Command<TreeInput> = {
   ],
   examples: [
     ['What is in this store?', 'conclave tree'],
-    ['Open a folder', 'conclave tree app/'],
-    ['Find a key by a part of its name', 'conclave tree --search greeting'],
-    ['Which keys were deleted?', 'conclave tree app/ --deleted'],
+    ['Open a folder', 'conclave tree shop/'],
+    ['Find a key by a part of its name', 'conclave tree --search teapot'],
+    ['Which keys were deleted?', 'conclave tree shop/ --deleted'],
   ],
   arguments: { '[prefix]': 'Folder, or any beginning of keys. Default: all keys' },
   options: {
@@ -86,7 +86,7 @@ export const history: Command<{ key: string; reveal?: boolean; limit: number; es
   name: 'history',
   summary: 'List the earlier values and deletions of a key',
   details: ['The store keeps them until it is compacted, without times and authors. "conclave get --revision" prints one in full.'],
-  examples: [['What did this key hold before?', 'conclave history app/greeting']],
+  examples: [['What did this key hold before?', 'conclave history shop/products/mug']],
   arguments: { '<key>': 'Key' },
   options: {
     '--reveal': 'Show secret values',
@@ -120,9 +120,9 @@ export const undelete: Command<{ key: string; prefix?: boolean; revision?: strin
   summary: 'Bring back deleted keys, or an earlier value, from the history',
   details: ['Keys that had a lease belonged to a running program, and are not brought back. It asks before it replaces a value.'],
   examples: [
-    ['Bring a key back', 'conclave undelete app/greeting'],
-    ['Take back the last deletion below a prefix', 'conclave undelete app/cache/ --prefix'],
-    ['Go back to an earlier value', 'conclave undelete app/greeting --revision 1042'],
+    ['Bring a key back', 'conclave undelete shop/coupons/SUMMER'],
+    ['Take back the last deletion below a prefix', 'conclave undelete shop/coupons/ --prefix'],
+    ['Go back to an earlier value', 'conclave undelete shop/products/mug --revision 1042'],
   ],
   arguments: { '<key>': 'Key, or with --prefix the beginning of keys' },
   options: {

@@ -46,9 +46,9 @@ export const get: Command<Input & { raw?: boolean; revision?: string; limit: num
     'Control characters are escaped, a line end is added, and a value that looks secret needs --reveal. Scripts should pass --raw, which gives the exact bytes of any value.',
   ],
   examples: [
-    ['Print a value', 'conclave get app/greeting'],
+    ['Print a value', 'conclave get shop/products/mug'],
     ['Save a value exactly as it is', 'conclave get app/logo --raw > logo.png'],
-    ['List keys with their values', 'conclave get app/ --prefix'],
+    ['List keys with their values', 'conclave get shop/products/ --prefix'],
   ],
   arguments: { '<key>': 'Key, or with --prefix the beginning of keys' },
   options: {
@@ -153,7 +153,7 @@ export const del: Command<Partial<Input> & { all?: boolean }> = {
   details: ['"conclave undelete" brings keys back until the history is compacted.'],
   examples: [
     ['Delete a key', 'conclave del app/greeting'],
-    ['See what a prefix would delete', 'conclave del app/cache/ --prefix --dry-run'],
+    ['See what a prefix would delete', 'conclave del shop/coupons/ --prefix --dry-run'],
   ],
   arguments: { '[key]': 'Key, or with --prefix the beginning of keys' },
   options: { ...prefixOption, '--all': 'Delete every key of the store or the namespace', ...escapedOption, ...confirmOptions },
@@ -190,7 +190,7 @@ export const watch: Command<Partial<Input> & { from?: string }> = {
   name: 'watch',
   summary: 'Print each change of a key or a prefix, until Ctrl-C',
   details: ['After an outage it continues where it was. With --json, each change is one line.'],
-  examples: [['Follow the keys of an application', 'conclave watch app/ --prefix']],
+  examples: [['Follow the keys of an application', 'conclave watch shop/ --prefix']],
   arguments: { '[key]': 'Key, or with --prefix the beginning of keys. Default: all keys' },
   options: {
     ...prefixOption,

@@ -13,7 +13,7 @@ const depose: Command<{ name: string; token?: string }> = {
   name: 'depose',
   summary: 'End the term of a leader, so that the next candidate leads',
   details: ['The leader is told, but its work may go on. A leader in Go is not told. This cannot be undone.'],
-  examples: [['Move the leadership away from a host', "conclave leaders depose mailer --reason 'web-3 is slow'"]],
+  examples: [['Move the leadership away from a host', "conclave leaders depose restocker --reason 'its host is slow'"]],
   arguments: { '<name>': 'Name of the election' },
   options: {
     '--token <token>': { help: 'Depose only the leader with this token', parse: parseRevision },
@@ -41,11 +41,11 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
   name: 'leaders',
   summary: 'Show who leads each election, and the candidates',
   details: [
-    'A leader is known by its value. The store records no times, so --watch lists the changes that it sees. Each new leader has a higher token. An election without values may be a lock of Go.',
+    'A leader is known by its value. The store records no times, so past changes of a leader cannot be listed: --watch and the screen Leaders of "conclave ui" list those that they see while they run. Each new leader has a higher token. An election without values may be a lock of Go.',
   ],
   examples: [
     ['Who leads?', 'conclave leaders'],
-    ['Who leads, and has it been changing?', 'conclave leaders mailer --watch'],
+    ['Does the leader keep changing?', 'conclave leaders restocker --watch'],
   ],
   arguments: { '[name]': 'Show the candidates of this election' },
   options: { '--prefix <prefix>': { help: 'List only names that begin with this', isRepeatable: true }, ...watchOption },
@@ -63,6 +63,10 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
         cli.terminal.canRedraw() && timeline(elections),
       ],
     });
+    if (name !== undefined && cli.options.watch !== true && cli.options.json !== true)
+      cli.terminal.say(
+        'The store keeps no times of leaders. To see changes from now on, add --watch, or keep the screen Leaders of the dashboard open.',
+      );
   },
 };
 

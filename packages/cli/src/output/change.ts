@@ -23,6 +23,13 @@ export function changeTable({ changes, hasMore }: ChangeList): View {
   ];
 }
 
+/** Describes a change within a sentence, such as `change 57 by ada, 3 s ago: limit: 10 → 20`. */
+export function changeLine(change: Change): Text {
+  const { revision, undoes, by, at } = change;
+  const undo = undoes === null ? '' : ` (undo of ${undoes})`;
+  return [`change ${revision}${undo}`, by ? ` by ${by}` : '', at === null ? '' : [', ', age(at)], ': ', summaryOf(change)];
+}
+
 export function changeDetails(change: Change): View {
   const shown = (text: string | null): Text => text ?? tinted('dim', '(none)');
   return [

@@ -1,3 +1,4 @@
+import type { FlagContext } from '@conclave/recipes';
 import type { FlagDifference, FlagInfo, FlagList } from '@conclave/recipes/operations';
 import { editLines } from './change.ts';
 import { details, table, type View } from './layout.ts';
@@ -22,7 +23,8 @@ export function overview({ flags }: FlagList): View {
   return table(['PROJECT', 'FLAG', 'STATE', 'ROLLOUT', 'VARIANTS'], rows, 'There are no flags.');
 }
 
-export function flagDetails(flag: FlagInfo): View {
+export function flagDetails(flag: FlagInfo, evaluators: FlagList['evaluators']): View {
+  const attributes = attributesOf(flag, evaluators);
   const { variants, defaultVariant, targeting, metadata } = flag.definition ?? {};
   const json = (value: unknown): Text => (value === undefined ? null : JSON.stringify(value));
   return details([
@@ -32,16 +34,19 @@ export function flagDetails(flag: FlagInfo): View {
     ['Rollout', audienceOf(flag)],
     ['Variants', json(variants)],
     ['Default', defaultVariant ?? null],
+    attributes.length > 0 && ['Depends on', attributes.map(attributeName).join(', ')],
     ['Rule', json(targeting)],
     ['Metadata', json(metadata)],
     ['Revision', flag.revision],
   ]);
 }
 
-export function evaluations(flags: readonly FlagInfo[]): View {
+export function evaluations({ flags, evaluators }: FlagList, context: FlagContext): View {
   const rows = flags.map((flag) => {
     const { value = null, variant = null, reason = 'ERROR' } = flag.evaluation ?? {};
-    const why = flag.state === 'killed' ? stateOf(flag) : (reasons[reason] ?? reason);
+    const missing = flag.state === 'enabled' ? attributesOf(flag, evaluators).filter((name) => !hasAttribute(context, name)) : [];
+    const lack = missing.length === 0 ? '' : tinted('warn', `; not given: ${missing.map(attributeName).join(', ')}`);
+    const why = flag.state === 'killed' ? stateOf(flag) : [reasons[reason] ?? reason, lack];
     return [flag.name, variant === null ? tinted('dim', "the caller's default") : brief(JSON.stringify(value), 200), variant, why];
   });
   return table(['FLAG', 'VALUE', 'VARIANT', 'WHY'], rows, 'There is no such flag.');
@@ -61,10 +66,44 @@ function stateOf({ state, killedBy }: FlagInfo): Text {
   return tinted(state === 'enabled' ? 'good' : state === 'invalid' ? 'bad' : 'warn', state);
 }
 
+function audienceOf(flag: FlagInfo): Text {
+  const audience = ruleSummary(flag);
+  if (audience === null || flag.state === 'enabled' || flag.state === 'invalid') return audience;
+  return ['nobody', tinted('dim', ` (${audience} once ${flag.state === 'killed' ? 'revived' : 'enabled'})`)];
+}
+
 /** A percentage within a larger rule applies only to those whom the rule leaves to it. */
-function audienceOf({ percent, definition }: FlagInfo): Text {
+function ruleSummary({ percent, definition }: FlagInfo): string | null {
   if (definition === null) return null;
   const rule = JSON.stringify(definition.targeting ?? {});
   if (percent === null) return rule === '{}' ? `always ${definition.defaultVariant ?? "the caller's default"}` : 'by a rule';
   return /^\{"(fractional"|if":\[true,)/.test(rule) ? `${percent}%` : `${percent}% within a rule`;
+}
+
+/** Returns the attributes of a context that the rule of a flag reads, also through the shared rules of its project. */
+function attributesOf({ project, definition }: FlagInfo, evaluators: FlagList['evaluators']): string[] {
+  const names = new Set<string>();
+  // The loop also visits the parts that it adds, each of them once.
+  const parts = new Set<unknown>([definition?.targeting]);
+  for (const part of parts) {
+    if (typeof part !== 'object' || part === null) continue;
+    for (const [operator, given] of Object.entries(part)) {
+      const first: unknown = Array.isArray(given) ? given[0] : given;
+      if (operator === 'var' && typeof first === 'string' && first !== '' && !first.startsWith('$flagd')) names.add(first);
+      if (operator === 'fractional' && Array.isArray(first)) names.add('targetingKey');
+      if (operator === '$ref') parts.add(evaluators.find((one) => one.project === project && one.name === given)?.rule);
+      // The further arguments of these operators read the entries of a list, not the context.
+      else parts.add(['all', 'some', 'none', 'map', 'filter', 'reduce'].includes(operator) ? first : given);
+    }
+  }
+  return [...names].sort();
+}
+
+function hasAttribute(context: FlagContext, name: string): boolean {
+  const inner = (value: unknown, part: string): unknown => (Object.hasOwn(Object(value), part) ? Object(value)[part] : undefined);
+  return name.split('.').reduce(inner, context) !== undefined;
+}
+
+function attributeName(name: string): string {
+  return name === 'targetingKey' ? 'the user (--for)' : name;
 }

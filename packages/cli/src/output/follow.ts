@@ -51,7 +51,7 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Wat
         continue;
       }
       if (options.json === true) terminal.printJson(result, 'line');
-      else await printChanges(linesOf(list.view(result), { columns: Number.POSITIVE_INFINITY, hasColour: false }));
+      else await printChanges(list.view(result));
       const known = noticesOf(earlier ?? {});
       for (const notice of noticesOf(result)) if (!known.includes(notice)) terminal.warn(notice);
       if (earlier?.isSynced === false && result.isSynced === true) terminal.say('The store answers again.');
@@ -62,18 +62,31 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Wat
   return last;
 }
 
-/** Returns a function that prints all lines at first, and later those that have gone (`-`) or come (`+`), with the time. */
-function changePrinter(terminal: Terminal): (lines: readonly Line[]) => Promise<void> {
-  let earlier: readonly Line[] | undefined;
-  return async (lines) => {
+/**
+ * Returns a function that prints all lines at first, and later those that have gone (`-`) or come (`+`), with the time. The rows
+ * of a table follow its header, which is printed again whenever a column grows.
+ */
+function changePrinter(terminal: Terminal): (view: View) => Promise<void> {
+  const screen = { columns: Number.POSITIVE_INFINITY, hasColour: false, widths: new Map<string, number[]>() };
+  let earlier: { readonly view: View } | undefined;
+  let lastHeader: string | undefined;
+  return async (view) => {
     const time = new Date().toISOString().replace(/\.\d+/, '');
+    const lines = linesOf(view, screen);
+    // The earlier view is laid out again, so that its rows get the new widths.
+    const old = earlier && linesOf(earlier.view, screen);
+    earlier = { view };
+    if (old === undefined) return await terminal.write(lines.map(({ text }) => `${text}\n`).join(''));
     const missing = (from: readonly Line[], among: readonly Line[], sign: string): string[] => {
       const known = new Set(among.map(({ identity }) => identity));
-      return from.filter(({ identity }) => identity !== '' && !known.has(identity)).map(({ text }) => `${time} ${sign} ${text}`);
+      return from.flatMap(({ identity, text, header }, at) => {
+        const isHeader = from[at + 1]?.header === text;
+        if (identity === '' || isHeader || known.has(identity)) return [];
+        const above = header === undefined || header === lastHeader ? '' : `${' '.repeat(time.length)}   ${header}\n`;
+        lastHeader = header ?? lastHeader;
+        return `${above}${time} ${sign} ${text}\n`;
+      });
     };
-    const texts =
-      earlier === undefined ? lines.map(({ text }) => text) : [...missing(earlier, lines, '-'), ...missing(lines, earlier, '+')];
-    earlier = lines;
-    await terminal.write(texts.map((text) => `${text}\n`).join(''));
+    await terminal.write([...missing(old, lines, '-'), ...missing(lines, old, '+')].join(''));
   };
 }

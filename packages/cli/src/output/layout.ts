@@ -14,12 +14,16 @@ export type View = string | Span | Grid | { readonly line: Text } | false | unde
 export interface Line {
   readonly text: string;
   readonly identity: string;
+  /** Printed header of the table that has this line as a row. */
+  readonly header?: string | undefined;
 }
 
 export interface Screen {
   /** Infinite for a pipe. */
   readonly columns: number;
   readonly hasColour: boolean;
+  /** Widths of the tables so far, by their header. With it, columns never narrow from one layout to the next. */
+  readonly widths?: Map<string, number[]>;
 }
 
 export function line(...texts: readonly Text[]): View {
@@ -69,7 +73,8 @@ const paddingMax = 120;
 
 function gridLines({ header, rows }: Grid, screen: Screen): Line[] {
   const cells = [...(header ? [header.map((title) => tinted('dim', title))] : []), ...rows].map((row) => row.map(spansOf));
-  const widths: number[] = [];
+  const widths = (header && screen.widths?.get(header.join())) ?? [];
+  if (header) screen.widths?.set(header.join(), widths);
   for (const row of cells)
     for (const [at, cell] of row.entries()) widths[at] = Math.max(widths[at] ?? 0, Math.min(paddingMax, spansWidth(cell)));
   if (!narrow(widths, screen.columns) && header !== undefined)
@@ -77,7 +82,7 @@ function gridLines({ header, rows }: Grid, screen: Screen): Line[] {
       rows.map((row, at) => [at > 0 && '', details(header.map((title, column) => [title, row[column] ?? null]))]),
       screen,
     );
-  return cells.flatMap((row) => {
+  const lines = cells.flatMap((row) => {
     const pieces = row.map((cell, at) => (Number.isFinite(screen.columns) ? wrap(cell, widths[at] as number) : [cell]));
     return Array.from({ length: Math.max(...pieces.map(({ length }) => length)) }, (_, depth) => ({
       text: pieces
@@ -89,6 +94,7 @@ function gridLines({ header, rows }: Grid, screen: Screen): Line[] {
       identity: row.map(identityOf).join('\t'),
     }));
   });
+  return header && screen.widths ? lines.map((one, at) => (at === 0 ? one : { ...one, header: lines[0]?.text })) : lines;
 }
 
 /** Narrows the widest columns until the row fits, and returns whether it does. The first comes last, because people copy names. */

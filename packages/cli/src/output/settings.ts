@@ -35,13 +35,15 @@ export function directoryTable({ services, environments, sharedSettings }: Confi
   ];
 }
 
-export function settingsTable({ settings, issues }: EffectiveSettings): View {
+export function settingsTable({ settings, instanceSettings, issues }: EffectiveSettings): View {
+  const own = instanceSettings.map(({ instance, path }) => [instance, path]);
   const rows = settings.map((setting) => {
     const [origin] = setting.origins;
     return [setting.path, [settingValue(setting), refusal(origin?.refusedBy)], origin?.layer ?? null, origin?.by ?? null, age(origin?.at)];
   });
   return [
     table(['SETTING', 'VALUE', 'LAYER', 'BY', 'WHEN'], rows, 'No settings.'),
+    own.length > 0 && ['', 'These instances have a value of their own, which wins there:', table(['INSTANCE', 'SETTING'], own)],
     issues.length > 0 && ['', tinted('bad', `The schema objects: ${issuesText(issues)}`)],
   ];
 }
@@ -62,13 +64,20 @@ export function explanation(setting: SettingExplanation): View {
     instance,
     origin?.layer ?? null,
     origin && settingValue(origin),
+    origin?.by ?? null,
+    age(origin?.at),
+    origin?.reason ?? null,
   ]);
   return [
     winner === undefined
       ? `No layer sets ${path}.`
       : [line(`${path} is `, settingValue(setting, Number.POSITIVE_INFINITY), `, from the layer ${winner.layer}.`), ''],
     table(['LAYER', 'VALUE', 'BY', 'WHEN', 'REASON', 'SOURCE'], rows),
-    others.length > 0 && ['', 'Another value wins in these processes:', table(['PROCESS', 'INSTANCE', 'LAYER', 'VALUE'], others)],
+    others.length > 0 && [
+      '',
+      'Another value wins in these processes:',
+      table(['PROCESS', 'INSTANCE', 'LAYER', 'VALUE', 'BY', 'WHEN', 'REASON'], others),
+    ],
   ];
 }
 

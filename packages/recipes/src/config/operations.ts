@@ -22,6 +22,8 @@ export interface RevealOptions {
 export interface SettingCheckOptions extends RequestOptions {
   /** Takes the value as the text that a person has typed, such as `500` or `yes`, whose meaning the schema decides. Default: false. */
   readonly isText?: boolean | undefined;
+  /** Rejects with `conflict` if the setting was changed in this layer after this revision. Default: no check. */
+  readonly ifRevision?: bigint | number | string | undefined;
 }
 
 export interface SettingUnsetOptions extends ChangeOptions {
@@ -141,10 +143,10 @@ export class ConfigOperations {
 
   /** Checks a change against the reported schemas, and writes nothing. The value `undefined` stands for `unset`. */
   async check(target: SettingsTarget, path: string, value: unknown, options: SettingCheckOptions = {}): Promise<SettingsCheck> {
-    assertOptions('check', options, { isText: true, ...requestNames });
+    assertOptions('check', options, { isText: true, ifRevision: true, ...requestNames });
     const { client } = this.#operator;
     const [place, isText] = [toPlace(target), options?.isText === true];
-    const plan = planOf(place, { path, value, isText, ifRevision: undefined });
+    const plan = planOf(place, { path, value, isText, ifRevision: options?.ifRevision });
     const build = (kvs: readonly KeyValue[], problems: Problem[]) => {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
       const writes = plan({ revision: 0n, stored }, kvs);

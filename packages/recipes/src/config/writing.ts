@@ -107,7 +107,8 @@ async function reportedSecrets({ client, place }: SettingsEdit, options: Request
 }
 
 /** Adds the author and the note of each setting. Those of a deleted setting remain, and describe the deletion. */
-function signed(writes: Writes, { runtime, place, by = '', reason }: SettingsEdit, secrets: Secrets): Writes {
+function signed(writes: Writes, { runtime, place, by = '', reason: given, undoes }: SettingsEdit, secrets: Secrets): Writes {
+  const reason = undoes === undefined ? given : `undo of change ${undoes}${given ? `: ${given}` : ''}`;
   const all = new Map(writes);
   const at = new Date(runtime.wall());
   const declared = [...new Set(secrets.declaredFor(place.names).map(({ path }) => textOf(path)))];
