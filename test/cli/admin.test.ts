@@ -64,6 +64,10 @@ onEveryTarget('the commands for administration', (target) => {
     expect(await run('backup -', { isOutputClosed: true })).toMatchObject(failed(141, 'the output is incomplete'));
     expect(await run(`backup ${dir.path}/no/a.db`)).toMatchObject(failed(1, 'no such file or folder'));
     expect(await run(`backup ${dir.path}`)).toMatchObject(failed(2, 'is a folder'));
+
+    const { revision: latest } = await target.client.put('gone', '').then(() => target.client.delete('gone'));
+    await target.client.compact(latest, { physical: true });
+    expect((await run(`backup ${file} --yes`)).stdout).toContain(`verified up to revision ${latest}.`);
   });
 
   test('grants and revokes keys, prefixes and ranges', async () => {
@@ -107,7 +111,13 @@ onEveryTarget('the commands for administration', (target) => {
       code: 9,
       stdout: expect.stringMatching(/jobs +skipped +the user may read no keys/),
     });
-    expect(await run('users', as('cart'))).toMatchObject(failed(5, 'role root'));
+    for (const line of ['users', 'defrag --yes', 'backup -'])
+      expect(await run(line, as('cart')), line).toMatchObject(failed(5, 'role root'));
+    for (const line of ['status', 'doctor', 'backup -']) expect(await run(line), line).toMatchObject(failed(5, 'requires a login'));
+    expect((await run('jobs', as('cart'))).stderr.match(/^warning/gm)).toHaveLength(1);
+    expect(
+      await inProcess(['lock', 'x', '--timeout', '60s', '--', 'true'], { url: target.server.address, ...as('cart') }).ended,
+    ).toMatchObject(failed(5, 'readwrite x/ --prefix'));
     for (const line of ['changes undo 2', 'jobs forget a', 'config undo cart', 'flags undo shop'])
       expect(await run(line, as('cart')), line).toMatchObject(failed(5, 'grant read permission'));
     await run('roles grant shop read theirs/ --prefix', as('root'));

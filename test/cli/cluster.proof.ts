@@ -56,6 +56,9 @@ describe.for(kinds)('on $title', ({ kind, version }) => {
     };
     await expect(fill()).rejects.toMatchObject({ code: 'no-space' });
     const [full] = (await diagnosed(['alarm-nospace'], { url })).findings;
+    const early = await run('alarms disarm --yes --timeout 60s', { url });
+    expect(early).toMatchObject({ code: 0, stderr: expect.stringContaining('may raise NOSPACE again') });
+    await expect(fill()).rejects.toMatchObject({ code: 'no-space' });
     const cured = await shell(`conclave() { command conclave "$@" --yes --timeout 60s; }\n${full?.command}`, { url });
     expect(cured).toMatchObject({ code: 0, stderr: expect.not.stringContaining('error') });
     expect(cured.stdout.match(/^m\d/gm)).toHaveLength(3);
@@ -76,7 +79,8 @@ describe.for(kinds)('on $title', ({ kind, version }) => {
     expect((await run(`members remove ${(await follower()).name} --timeout 60s`, { url })).stderr).toContain('takes no writes');
 
     await (await follower()).kill();
-    const { checks } = await diagnosed(['no-leader', 'member-down', 'member-down'], { url });
+    const { checks, findings } = await diagnosed(['no-leader', 'member-down', 'member-down'], { url });
+    expect(JSON.stringify(findings)).not.toContain('members remove');
     expect(checks.map(({ state }) => state)).toEqual(['failed', ...Array(6).fill('skipped')]);
   });
 
@@ -100,6 +104,23 @@ describe.for(kinds)('on $title', ({ kind, version }) => {
     ]);
     expect(checks[0]?.summary).not.toContain('quota unknown');
     expect((await conclave(['backup', at('a.db'), '--timeout', '60s'], { url })).code).toBe(0);
+    expect(await run(`status --key ${at('m1.key')} --timeout 2s`, { url })).toMatchObject({
+      code: 2,
+      stderr: expect.stringContaining('not the key'),
+    });
+
+    // The client cannot know the roles of a user who logs in by certificate.
+    for (const line of [
+      'users add root',
+      'roles add shop',
+      'roles grant shop readwrite shop/ --prefix',
+      'users add app --role shop',
+      'auth enable --yes',
+    ])
+      expect((await run(line, { url, stdin: 'secret' })).code, line).toBe(0);
+    const { stdout, stderr } = await run('tree', { url });
+    expect(stderr).toMatch(/may not read all keys.*\n.*--namespace/);
+    expect(stdout).not.toContain('in all');
   });
 });
 

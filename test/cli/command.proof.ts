@@ -16,7 +16,7 @@ test('names a store that is down in one message', async () => {
   const url = `127.0.0.1:${await freePort()}`;
   const { code, stdout, stderr } = await conclave(['locks', '--timeout', '1s'], { url: `etcd://ada:hunter2@${url}` });
   expect({ code, stdout }).toEqual({ code: 4, stdout: '' });
-  expect(stderr).toMatch(new RegExp(`^error: cannot reach the store at ${url}: .*\nName the store with --url.*\n$`));
+  expect(stderr).toBe(`error: cannot reach the store at ${url}: connection refused\n`);
   expect(stderr).not.toContain('hunter2');
 });
 
@@ -122,7 +122,10 @@ onEveryTarget('the command', (target) => {
     exporting.signal('SIGTERM');
     expect(await exporting.ended).toMatchObject(fails(143, `Nothing was written to ${file}`));
     expect([readdirSync(dir.path), readFileSync(file, 'utf8')]).toEqual([['keys.jsonl'], 'earlier']);
-    expect(await shell('conclave export | head -c 10', storeOf(target))).toMatchObject({ code: 0, stdout: '{"format":', stderr: '' });
+    expect(await shell('conclave export | head -c 10', storeOf(target))).toMatchObject({
+      ...fails(141, 'The output is incomplete'),
+      stdout: '{"format":',
+    });
   });
 
   withTerminal('asks in a terminal, and keeps a key that was written while it asked', async () => {

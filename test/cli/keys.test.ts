@@ -144,7 +144,10 @@ onEveryTarget('conclave', (target) => {
   test('takes /dev/stdout for the standard output, and ends an export quietly if that is closed', async () => {
     await run('put a 1');
     expect((await run('export -o /dev/stdout')).stdout).toMatch(/^\{"format.*\{"end":true\}\n$/s);
-    expect(await inProcess(['export'], { ...storeOf(target), isOutputClosed: true }).ended).toMatchObject({ code: 0, stderr: '' });
+    expect(await inProcess(['export'], { ...storeOf(target), isOutputClosed: true }).ended).toMatchObject({
+      code: 141,
+      stderr: expect.stringContaining('The output is incomplete'),
+    });
   });
 
   test('keeps watching through an outage that begins while it looks for secrets', async () => {

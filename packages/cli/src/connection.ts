@@ -16,6 +16,11 @@ export interface Connection {
   readonly password: string | undefined;
 }
 
+/** Returns whether an option or a variable names the store. */
+export function namesStore(input: CommonInput, env: NodeJS.ProcessEnv): boolean {
+  return Boolean(input.url || input.endpoints || env['CONCLAVE_URL'] || env['ETCDCTL_ENDPOINTS'] || env['ETCDCTL_DISCOVERY_SRV']);
+}
+
 export function connectionOf(input: CommonInput, env: NodeJS.ProcessEnv): Connection {
   const variable = (name: string): string | undefined => env[`ETCDCTL_${name}`] || undefined;
   if (input.url !== undefined && input.endpoints !== undefined)

@@ -1,6 +1,6 @@
 import { stat } from 'node:fs/promises';
 import { userInfo } from 'node:os';
-import type { Listing, Operations } from '@conclave/recipes/operations';
+import type { Listing, Operations, Problem } from '@conclave/recipes/operations';
 import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
 import type { CommonInput } from './common-input.ts';
 import { connectionOf, withConnection } from './connection.ts';
@@ -9,6 +9,19 @@ import { decodeText, readBytes } from './files.ts';
 import { follow, type List, noticesOf } from './output/follow.ts';
 import type { View } from './output/layout.ts';
 import type { Terminal } from './output/terminal.ts';
+
+/** Joins the problems that differ only in the prefix that the user may not read. */
+function withDenialsJoined(problems: readonly Problem[]): Problem[] {
+  const prefixes = /(?<= keys below )".*"(?=, so )/s;
+  const joined = new Map<unknown, Problem>();
+  for (const problem of problems) {
+    const prefix = problem.code === 'permission-denied' ? prefixes.exec(problem.message)?.[0] : undefined;
+    const kind = prefix === undefined ? problem : problem.message.replace(prefixes, '');
+    const first = joined.get(kind);
+    joined.set(kind, first === undefined ? problem : { ...first, message: first.message.replace(prefixes, (all) => `${all}, ${prefix}`) });
+  }
+  return [...joined.values()];
+}
 
 /** Store, terminal and common options of one run of a command. */
 export class Context {
@@ -66,7 +79,15 @@ export class Context {
   show(data: unknown, view: View): void {
     if (this.options.json === true) this.terminal.printJson(data);
     else this.terminal.print(view);
-    for (const notice of noticesOf(Object(data))) this.terminal.warn(notice);
+    const { problems = [] } = Object(data) as Partial<Listing>;
+    for (const notice of noticesOf({ problems: withDenialsJoined(problems) })) this.terminal.warn(notice);
+    this.suggestPrefix(problems.map(({ message }) => message));
+  }
+
+  /** Tells a user whose roles the client cannot know how to see the keys that it may read. */
+  suggestPrefix(messages: readonly string[]): void {
+    if (messages.some((message) => message.includes('the user may not read all keys')))
+      this.terminal.say('If the user may read the keys below a prefix, pass it as --namespace, or as the argument of tree.');
   }
 
   /** Shows a list once, or with `--watch` until Ctrl-C. Returns the last result. */

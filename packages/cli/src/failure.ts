@@ -20,7 +20,10 @@ export const exitCodes = {
   'not-executable': { code: 126, meaning: '`lock`, `lead`, `once`: the program cannot be run' },
   'no-program': { code: 127, meaning: '`lock`, `lead`, `once`: there is no such program' },
   interrupted: { code: 130, meaning: 'Ctrl-C ended the work before it was done. Other signals give 128 plus their number' },
-  'output-closed': { code: 141, meaning: 'The reader of the output went away before a change, its `--wait` or a backup was done' },
+  'output-closed': {
+    code: 141,
+    meaning: 'The reader of the output went away before a change, its `--wait`, an export or a backup was done',
+  },
 } as const;
 
 export type FailureKind = keyof typeof exitCodes;
@@ -130,11 +133,37 @@ const wording: readonly (readonly [RegExp, string])[] = [
 
 const unknownName = /^there is no |^the store knows no | ha(s|ve) no (flags?|setting|instance|name|deletion|change)\b|^neither the journal/;
 
+function needsRoot(): Failure {
+  return new Failure('denied', 'permission denied: log in as a user with the role root');
+}
+
+/** Shortens the SDK's list of endpoints to one cause, if all have failed for the same. */
+function causesIn(message: string): string {
+  const list = /^no endpoint could be reached(?: in time)? \((.*?)\)(?:; last failure: .*)?$/s.exec(message)?.[1];
+  if (list === undefined) return message;
+  const entries = list.split(/, (?=\S+:\S+ [a-z-]+(?:: |, |$))/).map((entry) => {
+    const [, address, cause = 'no answer in time'] = /^(\S+) [a-z-]+(?:: (.*))?$/s.exec(entry) ?? [entry, '', entry];
+    return { address, cause: cause.replace(/^connect ECONNREFUSED \S+$/, 'connection refused') };
+  });
+  const causes = new Set(entries.map(({ cause }) => cause));
+  return causes.size === 1 ? [...causes].join() : entries.map(({ address, cause }) => `${cause} at ${address}`).join('; ');
+}
+
 /** Translates whatever was thrown. @param address - the store, without a password */
 export function failureOf(error: unknown, address = 'its address'): Failure {
   if (error instanceof Failure) return error;
   const { code, outcome, name, message: original = String(error) } = Object(error) as Partial<ConclaveError>;
   const message = wording.reduce((text, [pattern, words]) => text.replace(pattern, words), original);
+  // etcd 3.4 gives these refusals of its maintenance calls no status of their own.
+  if (message.endsWith('auth: permission denied')) return needsRoot();
+  if (code === 'user-empty' || code === 'unauthenticated' || message.endsWith('auth: user name is empty'))
+    return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
+  if (code === 'no-space') {
+    const cure = '"conclave doctor" shows the cure.';
+    return outcome === 'unknown'
+      ? new Failure('unknown-outcome', 'the store is full, but may still have made this change: look before you repeat it', cure)
+      : new Failure('failed', 'the store is full, and refuses writes', cure);
+  }
   if (outcome === 'unknown')
     return new Failure(
       'unknown-outcome',
@@ -143,14 +172,8 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
     );
   if (code === 'cancelled' || name === 'AbortError') return new Failure('interrupted', 'interrupted');
   if (outcome === undefined || code === undefined) return new Failure('failed', message);
-  if (code === 'unavailable') {
-    const reason = /^no endpoint could be reached(?: in time)? \((.*)\)$/s.exec(message)?.[1] ?? message;
-    return new Failure(
-      'unavailable',
-      `cannot reach the store at ${address}: ${reason}`,
-      'Name the store with --url or CONCLAVE_URL. "conclave dev" starts a local one.',
-    );
-  }
+  if (/key values mismatch/i.test(message)) return new Failure('usage', 'the file of --key is not the key of the certificate in --cert');
+  if (code === 'unavailable') return new Failure('unavailable', `cannot reach the store at ${address}: ${causesIn(message)}`);
   if (/^(deadline-exceeded|request-timeout.*|no-leader|leader-changed|server-stopped)$/.test(code))
     return new Failure(
       'unavailable',
@@ -159,17 +182,13 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
     );
   if (code === 'authentication-failed')
     return new Failure('denied', `the store at ${address} refused the login: wrong user, password or token`);
-  if (code === 'user-empty' || code === 'unauthenticated')
-    return new Failure('denied', `the store at ${address} requires a login: pass --user, or --cert and --key`);
   // The SDK names the keys that a call needs, and adds nothing for the others.
-  if (message === 'permission denied')
-    return new Failure('denied', 'permission denied: administration needs the role root, and a lease needs permission for all its keys');
+  if (message === 'permission denied') return needsRoot();
   if (code === 'permission-denied') return new Failure('denied', message);
   if (code === 'future-revision') return new Failure('not-found', 'the store has not reached this revision yet');
   if (code === 'compacted' && /mvcc: /.test(message)) return new Failure('not-found', 'the history of this revision is compacted');
   if (code === 'request-too-large' || /message larger than max/.test(message))
     return new Failure('usage', 'the request is too large: a store takes 1.5 MiB, unless its --max-request-bytes is raised');
-  if (code === 'no-space') return new Failure('failed', `the store is full: ${message}`, '"conclave doctor" shows the cure.');
   if (code === 'conflict' || code.endsWith('-exists')) return new Failure('conflict', message);
   // The recipes report unknown names as invalid arguments.
   if (code.endsWith('-not-found') || (code === 'invalid-argument' && unknownName.test(message))) return new Failure('not-found', message);

@@ -39,7 +39,9 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
       printHelp();
     };
     parser.configureOutput({ writeOut: answerHelp, outputError() {} }).configureHelp({ formatHelp: () => '' });
+    const dashes = `the program must follow the name and two dashes: ${path.join(' ')} NAME -- PROGRAM`;
     parser.exitOverride((error) => {
+      if (command.runsProgram === true && error.code === 'commander.unknownOption' && !words.includes('--')) throw misuse(dashes);
       throw error.exitCode === 0 ? error : misuse(error.message.replace(/^error: /, '').replace(/\n\(Did (.*)\)$/, ': did $1'));
     });
     for (const [syntax] of parametersOf(command.arguments)) parser.addArgument(new Argument(syntax));
@@ -60,7 +62,7 @@ export function parse(given: readonly string[], terminal: Terminal): Request | n
       assertNoExcess(command, parser, (message) => misuse(doubt ?? message));
       // Without the dashes, options of the program would be taken for ours.
       if (command.runsProgram === true && (!words.includes('--') || words.length - words.indexOf('--') !== parser.args.length))
-        throw misuse(`the program must follow the name and two dashes: ${path.join(' ')} NAME -- PROGRAM`);
+        throw misuse(dashes);
       if (command.run !== undefined) result = { ...requestOf(command, parser, (message) => misuse(doubt ?? message)), doubt };
       else {
         printHelp();

@@ -1,5 +1,6 @@
 import { constants } from 'node:os';
 import { isChange } from './command.ts';
+import { namesStore } from './connection.ts';
 import { Context } from './context.ts';
 import { exitCodes, Failure, failureOf, withoutPasswords } from './failure.ts';
 import { plainHelp } from './help.ts';
@@ -22,6 +23,9 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     terminal.say(
       line(tinted('bad', 'error: '), withoutPasswords(message)),
       ...hints.map((hint) => withoutPasswords(cli?.withConnection(hint) ?? hint)),
+      message.startsWith('cannot reach the store') &&
+        !namesStore(cli?.options ?? {}, host.env) &&
+        'Name the store with --url or CONCLAVE_URL. "conclave dev" starts a local one.',
     );
     return exitCodes[kind].code;
   };

@@ -30,7 +30,7 @@ export const backup: Command<{ file: string; member?: string }> = {
       throw new Failure('usage', 'a backup is binary: send it to a pipe or a file, without --json');
     const existing = isPrinted ? undefined : await stat(file).catch(() => undefined);
     if (existing?.isDirectory() === true) throw new Failure('usage', `${file} is a folder: name a file`);
-    const { members, outage } = await readMembers(cli);
+    const { members, outage, compactRevision } = await readMembers(cli);
     const member = given === undefined ? freshest(members) : findMember(members, given);
     const address = addressOf(member);
     const isReplaced = existing?.isFile() === true;
@@ -65,12 +65,19 @@ export const backup: Command<{ file: string; member?: string }> = {
       );
     }
     const { sizeBytes, verified } = transfer;
-    const summary = `Saved ${size(sizeBytes)} from ${nameOf(member)}${verified === undefined ? ', with a correct checksum' : ` as ${file}, verified up to revision ${verified.revision}`}.`;
+    const summary = `Saved ${size(sizeBytes)} from ${nameOf(member)}${verified === undefined ? ', with a correct checksum' : ` as ${file}, ${extentOf(verified, compactRevision)}`}.`;
     if (existing?.isFile() === false || isPrinted) cli.terminal.say(summary);
     else
       cli.show({ file, member: nameOf(member), sizeBytes, revision: `${verified?.revision}`, hash: verified?.hash.toString(16) }, summary);
   },
 };
+
+/** A compaction removes the rows of deletions, so the last row of a complete backup can be older than the store. */
+function extentOf({ revision }: BackupStatus, compactRevision: string | null): string {
+  return Number(compactRevision) > revision
+    ? `verified up to revision ${compactRevision}. Its last stored change has revision ${revision}, because the later ones were deleted and compacted`
+    : `verified up to revision ${revision}`;
+}
 
 /** Prefers voters, because a learner of etcd sends no backup. */
 function freshest(members: readonly MemberInfo[]): MemberInfo {

@@ -30,6 +30,7 @@ export const doctor: Command = {
       select: (diagnosis) => ({ ...diagnosis, findings: diagnosis.findings.map((finding) => withConnection(finding, cli)) }),
       view,
     });
+    cli.suggestPrefix(last?.checks.map(({ summary }) => summary) ?? []);
     if (last !== undefined && cli.options.watch !== true) cli.exitCode = exitCodeOf(last);
   },
 };

@@ -179,12 +179,14 @@ function more(names: readonly string[]): View {
   return tinted('dim', `More follow with --after ${shellWord(names.at(-1) ?? '')}.`);
 }
 
-function treeTable({ entries, count: total, hasMore }: KeyTree): View {
+function treeTable({ entries, count: total, hasMore, problems }: KeyTree): View {
   const names = entries.map((entry) => textOf(bytesOfName(entry)));
   const rows = entries.map(({ isFolder, count: keys }, at) =>
     isFolder ? [tinted('strong', names[at] ?? ''), keys] : [names[at] ?? '', ''],
   );
-  return [table(['NAME', 'KEYS'], rows), tinted('dim', `${count(total, 'key')} in all.`), hasMore && more(names)];
+  const isPartial = problems.some(({ code }) => code === 'permission-denied');
+  const sum = isPartial ? `${count(total, 'key')} could be listed, and there may be more.` : `${count(total, 'key')} in all.`;
+  return [table(['NAME', 'KEYS'], rows), tinted('dim', sum), hasMore && more(names)];
 }
 
 function versionTable({ versions, hasMore, isCompacted }: KeyHistory): View {

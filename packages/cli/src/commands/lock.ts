@@ -5,7 +5,7 @@ import type { Client, ConclaveError } from '@conclave/sdk';
 import type { Command, Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, failureOf } from '../failure.ts';
-import { duration } from '../output/text.ts';
+import { duration, shellWord } from '../output/text.ts';
 import type { Program } from '../program/program.ts';
 import { parseDuration } from '../values.ts';
 
@@ -108,7 +108,7 @@ export const once: Command<Input & { readonly keep: number }> = {
           code = await program.run(held);
           if (code !== 0) throw new Error('the program failed');
         });
-        if (!ran) cli.terminal.say(`"${input.name}" has run already, so the program was not started.`);
+        if (!ran) await reportEarlierRun(input.name, cli);
         return 0;
       } catch (error) {
         if (code === undefined) throw error;
@@ -122,6 +122,16 @@ export const once: Command<Input & { readonly keep: number }> = {
       }
     }),
 };
+
+async function reportEarlierRun(name: string, cli: Context): Promise<void> {
+  // The work is done, so a failure to read its time must not fail the command.
+  const list = await (await cli.operations()).jobs.listOnce(cli.request).catch(() => undefined);
+  const endedAt = list?.runs.find((run) => run.name === name)?.endedAt;
+  cli.terminal.say(
+    `"${name}" has run already${endedAt ? `, at ${endedAt}` : ''}, so the program was not started.`,
+    cli.withConnection(`To let it run again: conclave jobs forget ${name.startsWith('-') ? '-- ' : ''}${shellWord(name)}`),
+  );
+}
 
 /** Runs `contend`, which resolves with the exit code, and puts the ways in which waiting ends into the words of the command. */
 async function takeTurn(subject: string, input: Input, cli: Context, contend: (turn: Turn) => Promise<number>): Promise<void> {
@@ -157,7 +167,11 @@ async function takeTurn(subject: string, input: Input, cli: Context, contend: (t
         `the place in the queue for ${subject} was lost, so the program was not started`,
         'Run the command again. A longer --ttl outlasts longer outages.',
       );
-    else throw error;
+    else if (code === 'permission-denied' && !('keep' in input)) {
+      // The SDK names a key that is new with each attempt.
+      const keys = shellWord(`${cli.namespace ?? ''}${input.name}/`);
+      throw new Failure('denied', `permission denied: ${subject} needs "readwrite ${keys} --prefix", from "conclave roles grant"`);
+    } else throw error;
   } finally {
     notice.cancel();
   }

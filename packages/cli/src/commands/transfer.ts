@@ -74,9 +74,9 @@ export const exportKeys: Command<{
     try {
       if (file !== undefined) await writeWhole(file, content());
       else for await (const chunk of content()) await terminal.write(chunk);
+      // The reader may have gone during the last write.
+      if (file === undefined) cli.signal.throwIfAborted();
     } catch (error) {
-      // An export only reads, so `| head` is no error.
-      if (cli.signal.reason === 'output') return;
       const { kind, message } = cli.signal.aborted ? new Failure('interrupted', 'interrupted') : failureOf(error, cli.address);
       throw new Failure(
         kind,
@@ -86,7 +86,6 @@ export const exportKeys: Command<{
     }
     const summary = `Exported ${count(result.keys, 'key')} at revision ${result.revision}`;
     if (file !== undefined) cli.show(result, `${summary} to ${file}.`);
-    else if (cli.signal.reason === 'output') return;
     else terminal.say(`${summary}.`);
     if (result.leasedLeftOut > 0) terminal.say(`Left out ${count(result.leasedLeftOut, 'key')} with a lease. --with-leased includes them.`);
   },

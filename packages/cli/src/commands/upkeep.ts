@@ -31,6 +31,11 @@ const disarm: Command<{ type?: 'nospace' | 'corrupt' }> = {
     if (!(await cli.confirm('Disarm?', plan, { cleared }))) return;
     for (const alarm of raised) await maintenance.disarm(alarm, cli.request);
     cli.show({ cleared }, `Cleared ${count(cleared.length, 'alarm')}.`);
+    // A write is refused before the quota is used up.
+    const full = members.find(({ quotaUsedBytes, quotaBytes }) => quotaBytes !== null && (quotaUsedBytes ?? 0) >= 0.9 * quotaBytes);
+    if (full === undefined) return;
+    const use = `${nameOf(full)} still uses ${size(full.quotaUsedBytes ?? 0)} of its quota of ${size(full.quotaBytes ?? 0)}`;
+    cli.terminal.warn(`${use}, so the next write may raise NOSPACE again. ${cli.withConnection('"conclave doctor" shows the cure')}`);
   },
 };
 

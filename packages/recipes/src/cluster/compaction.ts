@@ -11,11 +11,13 @@ export class Compaction {
     this.#client = client;
   }
 
-  /** Never rejects. `revision` is null after a failure, and for a user who may read no key. */
+  /** Rejects only if a login is required. `revision` is null after a failure, and for a user who may read no key. */
   async read(options: RequestOptions): Promise<{ readonly revision: string | null; readonly failure: string | null }> {
     try {
       return { revision: (await this.#withPermission(options))?.toString() ?? null, failure: null };
     } catch (error) {
+      // etcd 3.4 lists its members without a login, so this read is the first to be refused.
+      if (isConclaveError(error, 'user-empty')) throw error;
       return { revision: null, failure: isConclaveError(error, 'permission-denied') ? null : `a read failed: ${(error as Error).message}` };
     }
   }

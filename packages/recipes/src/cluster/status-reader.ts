@@ -47,6 +47,8 @@ export class StatusReader {
   async #read(within: Limits): Promise<ClusterStatus> {
     const call = new RollCall(this.#client, within);
     const compacting = this.#compaction.read(within);
+    // The read may fail before it is awaited.
+    compacting.catch(() => undefined);
     const listFailure = await this.#listMembers(call, within);
     const plain = await this.#answersOf(call);
     const isBehindProxy = call.isBehindProxy(this.#members);

@@ -115,10 +115,13 @@ export async function readableParts(client: Namespace, prefixes: readonly Key[],
     } catch (error) {
       if (!isConclaveError(error, 'permission-denied')) throw error;
       readable ??= client.context?.readable(within);
-      const parts = merged((await readable) ?? []).flatMap((one) => overlapOf(one, prefix(given)));
+      const granted = await readable;
+      const parts = merged(granted ?? []).flatMap((one) => overlapOf(one, prefix(given)));
       for (const part of parts) await add(part);
       const keys = text === '' ? 'keys' : `keys below ${JSON.stringify(text)}`;
-      const message = `the user may read ${parts.length === 0 ? 'no' : 'only some'} ${keys}, so the answer may be incomplete: grant read permission for them`;
+      // The roles are unknown after a login with a certificate or a token.
+      const extent = granted === undefined ? 'not read all' : parts.length === 0 ? 'read no' : 'read only some';
+      const message = `the user may ${extent} ${keys}, so the answer may be incomplete: grant read permission for them`;
       problems.push({ code: 'permission-denied', key: text, message });
     }
   }

@@ -100,10 +100,13 @@ function memberFaults(member: MemberInfo, { members, leader, outage, isBehindPro
   const margin = spare > 0 ? `the cluster survives ${counted(spare, 'more failure')}` : 'one more failure stops the cluster';
   const evidence = [member.error ?? '', ...(isLearner || spare < 0 ? [] : [margin])];
   const fault = { severity: isLearner || spare > 0 ? 'warning' : 'critical', subject: name, evidence, command: 'conclave status' } as const;
+  const canRemove = outage !== 'no-leader';
+  const noRemoval = 'No member can be removed until the cluster has a leader again.';
   if (!member.isStarted) {
     const title = `The ${isLearner ? 'learner' : 'member'} at ${member.peerUrls.join(', ')} was added, and has not started`;
-    const cure = 'Start it with --initial-cluster-state existing. If it was added by mistake, remove it.';
-    return [{ ...fault, code: 'member-not-started', title, cure, command: commandLine('members remove', [member.id]) }];
+    const cure = `Start it with --initial-cluster-state existing. ${canRemove ? 'If it was added by mistake, remove it.' : noRemoval}`;
+    const command = canRemove ? commandLine('members remove', [member.id]) : fault.command;
+    return [{ ...fault, code: 'member-not-started', title, cure, command }];
   }
   // A cluster that serves has a majority, even if this machine does not see one.
   if (!member.isReachable && member.isConnected === null && (isBehindProxy || (spare < 0 && outage === null))) {
@@ -113,7 +116,8 @@ function memberFaults(member: MemberInfo, { members, leader, outage, isBehindPro
     return [{ ...fault, code: 'member-unreachable', severity: 'warning', title, evidence: [member.error ?? '', reason], cure }];
   }
   if (!member.isReachable) {
-    const cure = `Start it, or check its host and the network. If its data is lost, replace it: begin with conclave members remove ${member.id}.`;
+    const replacement = `If its data is lost, replace it: begin with conclave members remove ${member.id}.`;
+    const cure = `Start it, or check its host and the network. ${canRemove ? replacement : noRemoval}`;
     if (member.isConnected === false) evidence.splice(1, 0, 'the members that answer have no connection to it');
     return [{ ...fault, code: 'member-down', title: `The member ${name} is down`, cure }];
   }

@@ -110,7 +110,7 @@ export class DoctorOperations {
   /**
    * Returns the findings. An area that cannot be read is `skipped`, so a store is healthy only if every check has `passed`.
    *
-   * @throws ConclaveError `invalid-argument`, `cancelled`, `client-closed`
+   * @throws ConclaveError `invalid-argument`, `cancelled`, `client-closed`, `user-empty` if a login is required
    */
   async check(options: RequestOptions = {}): Promise<Diagnosis> {
     rejectUnknownOptions(requestOptions, options);
@@ -124,7 +124,7 @@ export class DoctorOperations {
         const listing = await source.read(within);
         results.set(source, { listing, examinations: source.examine(listing) });
       } catch (error) {
-        if (!isConclaveError(error) || error.code === 'client-closed') throw error;
+        if (!isConclaveError(error) || error.code === 'client-closed' || error.code === 'user-empty') throw error;
         results.set(source, { failure: error.message });
       }
       // The other lists would wait for their whole deadline.

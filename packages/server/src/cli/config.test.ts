@@ -211,7 +211,7 @@ describe('refuses with the exit code and error of etcd:', () => {
   });
 });
 
-test('parses --initial-cluster; without it, a named member founds a cluster with its peer URLs', () => {
+test('parses --initial-cluster; without it, a member founds a cluster with its peer URLs', () => {
   const clusterOf = (...argv: string[]) => optionsOf(argv).initialCluster;
   const cluster = 'a=http://127.0.0.1:1,b=http://127.0.0.1:2,a=http://127.0.0.1:3,c';
   expect(clusterOf('--initial-cluster', cluster)).toEqual({
@@ -220,9 +220,8 @@ test('parses --initial-cluster; without it, a named member founds a cluster with
     c: [''],
   });
   expect(clusterOf('--name', 'm1', '--initial-advertise-peer-urls', 'http://127.0.0.1:1')).toEqual({ m1: ['http://127.0.0.1:1'] });
+  expect(clusterOf('--initial-advertise-peer-urls', 'http://127.0.0.1:1')).toEqual({ default: ['http://127.0.0.1:1'] });
   expect(clusterOf('--name=')).toEqual({});
-  // As in etcd: without a name, the cluster has the default URL, and founding it fails if the member has another.
-  expect(clusterOf('--initial-advertise-peer-urls', 'http://127.0.0.1:1')).toEqual({ default: ['http://localhost:2380'] });
 });
 
 test('accepts boolean flags alone or with a value after an equals sign', () => {

@@ -221,9 +221,8 @@ function retentionOf(mode: MemberSettings['autoCompactionMode'], text: string): 
   throw new UsageError(1, `error parsing CompactionRetention: time: ${problem}`);
 }
 
-/** Returns the founders without `--initial-cluster`, as etcd does: this member, with its peer URLs if it was given a name. */
+/** Returns the founders without `--initial-cluster`, which is this member. etcd does the same, but only with `--name`. */
 function defaultCluster(name: string, peerUrls: readonly string[]): string {
-  if (name === addressSettings.name.default) return `${name}=${addressSettings.peerUrls.default.join()}`;
   return name === '' ? '' : peerUrls.map((url) => `${name}=${url}`).join(',');
 }
 
