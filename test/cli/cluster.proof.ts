@@ -179,7 +179,11 @@ test('the commands of the findings cure them', async () => {
 });
 
 test('an interrupted backup keeps the earlier file, leaves no other, and says so', async () => {
-  await using server = await launchServer();
+  // The member advertises a port that is closed, so that the backup cannot avoid the proxy.
+  const stopped = await startServer({ listen: '127.0.0.1:0' });
+  const closed = stopped.endpoints[0]?.replace(/^http:\/\//, '');
+  await stopped.close();
+  await using server = await launchServer({ flags: [`--advertise-client-urls=http://${closed}`] });
   await using client = await connect(server.address, patient);
   for (let at = 0; at < 4; at++) await client.put(`ballast/${at}`, 'x'.repeat(1_000_000));
   using dir = new ScratchDir('backup');
