@@ -109,7 +109,7 @@ onEveryTarget('the command', (target) => {
   if (target.name !== 'conclave-server') return;
   const withTerminal = test.runIf(hasTerminal);
 
-  test('leaves the earlier file when an export is interrupted, and ends quietly when its reader goes', async () => {
+  test('leaves the earlier file when an export is interrupted, and says so when its reader goes', async () => {
     using dir = new ScratchDir('export');
     const file = join(dir.path, 'keys.jsonl');
     await conclave(['import', '-'], { ...storeOf(target), stdin: fileOf(5_000) });

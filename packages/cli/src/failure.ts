@@ -173,7 +173,8 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   if (code === 'cancelled' || name === 'AbortError') return new Failure('interrupted', 'interrupted');
   if (outcome === undefined || code === undefined) return new Failure('failed', message);
   // A client that connects lazily reports this as the failure of each endpoint.
-  if (message.includes('--key does not belong to')) return new Failure('usage', 'the file of --key is not the key of the certificate in --cert');
+  if (message.includes('--key does not belong to'))
+    return new Failure('usage', 'the file of --key is not the key of the certificate in --cert');
   if (code === 'unavailable') return new Failure('unavailable', `cannot reach the store at ${address}: ${causesIn(message)}`);
   if (/^(deadline-exceeded|request-timeout.*|no-leader|leader-changed|server-stopped)$/.test(code))
     return new Failure(
