@@ -1,5 +1,6 @@
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
+import { cpus } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { lock, register, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
@@ -32,19 +33,25 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
   await using client = await connect({ endpoints: server.address, deadlineMs: 60_000, log: false });
   await populate(client, keys);
   await using browser = await launchBrowser();
-  // Lets the server finish writing, and the browser finish starting.
-  await (await browser.newPage()).setContent('Starting');
-  await sleep(5_000);
   const serve = () => startCommand('ui', '--url', `http://${server.address}`);
-  for (const view of [...screens, 'services?name=service-0', 'keys?folder=users/']) {
+  const open = async (view: string): Promise<{ shownMs: number; checkedMs: number; loadedKiB: number }> => {
     // A new dashboard and a new profile for each, so that nothing is cached.
     await using ui = await serve();
+    await untilQuiet();
     await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
-    note(`${view}, ms from opening the link`, await timeOf(tab.page, 'main:has(h1):not(:has(.loading))'), 2_000);
-    if (view === 'overview') console.log(`overview, ms until all areas are checked: ${await timeOf(tab.page, '.verdict:not(.plain)')}`);
-    if ((await tab.page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await tab.page.locator('main').textContent()}`);
+    const { page } = tab;
+    const shownMs = await timeOf(page, 'main:has(h1):not(:has(.loading))');
+    const checkedMs = view === 'overview' ? await timeOf(page, '.verdict:not(.plain)') : 0;
+    if ((await page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await page.locator('main').textContent()}`);
     const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
-    if (view === 'overview') note('first load, KiB', (await tab.page.evaluate<number>(transferred)) / 1_024, 100);
+    return { shownMs, checkedMs, loadedKiB: (await page.evaluate<number>(transferred)) / 1_024 };
+  };
+  note('first load, KiB', (await open('jobs')).loadedKiB, 100);
+  for (const view of [...screens, 'services?name=service-0', 'keys?folder=users/']) {
+    const rounds = [await open(view), await open(view), await open(view)];
+    const times = rounds.map(({ shownMs }) => shownMs);
+    note(`${view}, ms from opening the link, median of ${times.join(', ')}`, median(times), 2_000);
+    if (view === 'overview') console.log(`overview, ms until all areas are checked: ${median(rounds.map(({ checkedMs }) => checkedMs))}`);
   }
   await using ui = await serve();
   await underLoad({ browser, client, ui, ms }, note);
@@ -56,6 +63,16 @@ function timeOf(page: Page, selector: string): Promise<number> {
   return page.evaluate(`new Promise(function look(resolve) {
     requestAnimationFrame(() => (document.querySelector('${selector}') ? resolve(Math.round(performance.now())) : look(resolve)));
   })`);
+}
+
+/** Waits until the machine has finished the work of the step before, for 20 s at most. */
+async function untilQuiet(): Promise<void> {
+  const busyMs = (): number => cpus().reduce((sum, { times }) => sum + times.user + times.sys, 0);
+  for (let round = 0; round < 40; round++) {
+    const before = busyMs();
+    await sleep(500);
+    if (busyMs() - before < 100) return;
+  }
 }
 
 function helpRatio(): number {

@@ -24,7 +24,7 @@ for (const [colorScheme, width] of [
   }
 }
 
-const sharp = await browser.newPage({ viewport: { width: 1_180, height: 640 }, deviceScaleFactor: 1.5 });
+const sharp = await browser.newPage({ viewport: { width: 1_280, height: 640 }, deviceScaleFactor: 1.25 });
 await sharp.goto(dev.dashboard);
 await show(sharp, 'locks');
 await sharp.getByRole('img', { name: 'finding' }).first().waitFor();

@@ -132,7 +132,7 @@ function Status({ cluster }: { cluster: View<'cluster'> | undefined }) {
       {user && (
         <span class="user muted">
           {user.endpoints.slice(0, 1).join()}
-          {user.endpoints.length > 1 && ` and ${user.endpoints.length - 1} more`}
+          {user.endpoints.length > 1 && ` +${user.endpoints.length - 1}`}
         </span>
       )}
       {user && (

@@ -45,6 +45,8 @@ export async function servePage(client: Client, options: PageOptions, cli: Conte
     throw error;
   });
   const { address, port } = server.address() as AddressInfo;
+  // The first request loads and compresses the page. This one does that while the person is still reading the link.
+  void board.fetch(new Request(`http://localhost/?token=${token}`));
   const exposure = exposureOf(address);
   if (exposure !== undefined) cli.terminal.warn(exposure);
   // Logs keep the output of a service, so a lasting token stays out of it.

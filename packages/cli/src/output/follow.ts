@@ -43,6 +43,8 @@ export async function follow<T extends Partial<Listing>>(list: List<T>, cli: Wat
   const clock = isRedrawn ? setInterval(redraw, 1_000) : undefined;
   try {
     for await (const whole of cli.results(list.watch())) {
+      // A script would take the areas that are still being read for skipped ones.
+      if (!isRedrawn && 'isPending' in whole && whole.isPending === true) continue;
       const result = list.select?.(whole) ?? whole;
       const earlier = last;
       last = result;

@@ -37,7 +37,7 @@ interface Source<T extends Listing = Listing> {
 type Results = Map<Source, { readonly listing: Listing; readonly examinations: readonly Examination[] } | { readonly failure: string }>;
 
 /** Time after which a feed gives its first answer without the areas that are still being read. */
-const firstAnswerMs = 1_000;
+const firstAnswerMs = 400;
 const retryMs = 3_000;
 
 const watchOptions = new KnownOptions<Pick<RequestOptions, 'deadlineMs'>>('doctor.watch', { deadlineMs: true });
@@ -136,7 +136,7 @@ export class DoctorOperations {
   }
 
   /**
-   * Emits the result of `check` after a second at most, and again after each change. It follows the lists instead of reading them again, and
+   * Emits the result of `check` after 0.4 s at most, and again after each change. It follows the lists instead of reading them again, and
    * receives every write of the store. An outage or a missing permission does not end it.
    *
    * @param options - time that a member has to answer
