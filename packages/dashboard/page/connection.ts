@@ -2,9 +2,10 @@
 
 import { useLayoutEffect, useMemo, useRef } from 'preact/hooks';
 import type { Calls } from '../src/calls.ts';
-import type { FeedRequest, Feeds, Window } from '../src/feeds.ts';
+import type { FeedRequest, Feeds } from '../src/feeds.ts';
 import type { Message, PageSession } from '../src/hub.ts';
 import type { Failure } from '../src/refusal.ts';
+import type { Window } from '../src/window.ts';
 import { remembered, State, useValue } from './state.ts';
 
 export type View<Name extends keyof Feeds> = ReturnType<Feeds[Name]['view']>;

@@ -2,7 +2,7 @@
 
 import type { ComponentChildren } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Rows, Window } from '../src/feeds.ts';
+import type { Rows, Window } from '../src/window.ts';
 import { number } from './format.ts';
 import { linkWith, replaceParameters, useParameter, usePlace } from './place.ts';
 

@@ -53,7 +53,7 @@ function Part({ graph }: { graph: Graph }) {
   const { boxes, arrows, width, height } = useMemo(() => arranged(graph, isNarrow), [JSON.stringify(graph), isNarrow]);
   const head = useId();
   return (
-    <svg class="graph" viewBox={`0 0 ${width} ${height}`} width={width} height={height}>
+    <svg class="graph" viewBox={`0 0 ${width} ${height}`} width={width} height={height} style={{ minWidth: `${0.7 * width}px` }}>
       <title>Who waits for whom</title>
       <marker id={head} viewBox="0 0 8 8" refX="8" refY="4" markerWidth="6" markerHeight="6" orient="auto">
         <path d="M0 0l8 4-8 4z" />

@@ -2,13 +2,13 @@ import type { FlagContext } from '@conclave/recipes';
 import type {
   Change,
   ChangeKind,
-  ChangeList,
   ClusterStatus,
   ConfiguredServices,
   DeadlockStep,
   Diagnosis,
   EffectiveSettings,
   ElectionInfo,
+  ElectionList,
   EvaluatorInfo,
   FlagInfo,
   InstanceInfo,
@@ -20,6 +20,7 @@ import type {
   LeaseList,
   Listing,
   LockInfo,
+  LockList,
   OnceInfo,
   Operations,
   OverrideInfo,
@@ -32,36 +33,14 @@ import type {
 } from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
 import { keyOf } from './calls.ts';
+import { type History, historyOf, leasesOf, mapped } from './derived-feeds.ts';
 import type { ClusterPast, Observations, Term } from './observations.ts';
+import { type Items, mapRows, pageRows, type Rows, rowsOf, selected, type Window } from './window.ts';
 
 export interface FeedContext {
   readonly client: Client;
   readonly ops: Operations;
   readonly observations: Observations;
-}
-
-/** Part of a list that a page shows. Only that part is sent, however long the list is. */
-export interface Window {
-  /** Words that must all occur in a row. */
-  readonly search?: string | undefined;
-  /** Exact name of a row. */
-  readonly name?: string | undefined;
-  /** Leaves out the rows that need no attention. */
-  readonly isTroubled?: boolean | undefined;
-  /** Number of rows to skip. */
-  readonly offset?: number | undefined;
-  /** Adds the figures for the charts to the status of the cluster. */
-  readonly hasSamples?: boolean | undefined;
-}
-
-export interface Rows<Row> {
-  readonly rows: readonly Row[];
-  readonly offset: number;
-  /** Number of rows of a full page. */
-  readonly size: number;
-  /** Number of rows that the window selects, on all pages. */
-  readonly matching: number;
-  readonly total: number;
 }
 
 /** Live question of the page. The subject says what to follow in the store, and the window what to show of it. */
@@ -96,10 +75,9 @@ export interface ServiceRow {
   readonly causes: Tally;
 }
 
-/** List of changes. It `isPartial` while those of other clients are being looked for. */
-type History = ChangeList & { readonly isPartial?: boolean };
-
 type Live<Subject, View> = FeedDefinition<Subject, View & Listing>;
+
+type ViewOf<Name extends keyof Feeds> = Omit<ReturnType<Feeds[Name]['view']>, keyof Listing>;
 
 export interface Feeds {
   readonly doctor: Live<object, Diagnosis>;
@@ -144,7 +122,6 @@ export interface Feeds {
   readonly key: Live<KeyName & { readonly isWhole: boolean }, KeyHistory>;
 }
 
-const pageRows = 50;
 const problemsMax = 20;
 const contendersMax = 50;
 const contendedMax = 12;
@@ -152,142 +129,53 @@ const contendedMax = 12;
 const editCharactersMax = 20_000;
 /** Time for which timelines and charts go on after the last page has left them. */
 const observingMs = 600_000;
-const leasesEveryMs = 3_000;
 
 export const feeds: Feeds = {
   doctor: live(({ ops }) => ops.doctor.watch(), whole),
   cluster: live(
     ({ client, ops, observations }) =>
-      mapped(client, ops.cluster.watch(), (status) => ({ ...status, ...observations.noteCluster(status) })),
+      mapped(client, ops.cluster.watch(), { map: (status) => ({ ...status, ...observations.noteCluster(status) }) }),
     (status, { hasSamples }) => (hasSamples ? status : { ...status, samples: [] }),
     observingMs,
   ),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),
-  locks: live(
-    ({ ops }) => ops.locks.watch(),
-    ({ locks, deadlocks }, window) => {
-      const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
-      const isContended = ({ waiters }: LockInfo): boolean => waiters.length > 0;
-      const rowOf = (lock: LockInfo): LockRow => ({
-        ...lock,
-        waiters: lock.waiters.slice(0, contendersMax),
-        waiting: lock.waiters.length,
-        isDeadlocked: deadlocked.has(lock.name),
-      });
-      const wordsOf = ({ name, holder, waiters }: LockInfo) => [name, ...[holder, ...waiters].map((one) => processText(one?.process))];
-      const contended = selected(locks, { ...window, isTroubled: true }, wordsOf, isContended);
-      const rank = ({ name, waiters }: LockInfo): number => (deadlocked.has(name) ? 1e9 : waiters.length);
-      return {
-        ...rowsOf(locks, selected(locks, window, wordsOf, isContended), window, rowOf),
-        contended: contended
-          .toSorted((one, other) => rank(other) - rank(one))
-          .slice(0, contendedMax)
-          .map(rowOf),
-        contendedCount: contended.length,
-        deadlocks: deadlocks.filter((steps) => steps.some(({ lock }) => (window.name ?? lock) === lock)).slice(0, 5),
-      };
-    },
-  ),
+  locks: live(({ ops }) => ops.locks.watch(), lockView),
   leaders: live(
     ({ client, ops, observations }) =>
-      mapped(
-        client,
-        ops.leaders.watch(),
-        (list) => ({ ...list, terms: observations.noteLeaders(list) }),
-        () => observations.noteLeaders(undefined),
-      ),
-    ({ elections, terms }, window) => {
-      // An election without candidates has no keys, but its timeline shows that it has ended.
-      const names = new Set(elections.map(({ name }) => name));
-      const ended = [...terms].flatMap(([name, seen]): ElectionInfo[] =>
-        names.has(name) || seen.at(-1)?.value === '' ? [] : [{ name, kind: 'election', leader: null, candidates: [], blockedBy: null }],
-      );
-      const all = [...elections, ...ended];
-      return rowsOf(
-        all,
-        selected(all, window, ({ name, leader }) => [name, leader?.value]),
-        window,
-        (one) => ({
-          ...one,
-          candidates: one.candidates.slice(0, contendersMax),
-          waiting: one.candidates.length,
-          terms: terms.get(one.name) ?? [],
-        }),
-      );
-    },
+      mapped(client, ops.leaders.watch(), {
+        map: (list) => ({ ...list, terms: observations.noteLeaders(list) }),
+        onEnd: () => observations.noteLeaders(undefined),
+      }),
+    leaderView,
     observingMs,
   ),
   jobs: live(
     ({ ops }) => ops.jobs.watch(),
-    ({ jobs }, window) =>
-      rowsOf(
-        jobs,
-        selected(
-          jobs,
-          window,
-          ({ name }) => [name],
-          (job) => job.isFailing || job.isOverdue || job.pause !== null,
-        ),
-        window,
-        (job) =>
-          window.name === undefined ? { ...job, runs: job.runs.slice(0, 20).map((run) => ({ ...run, earlierAttempts: [] })) } : job,
-      ),
+    ({ jobs }, window) => {
+      const list = rowsOf(jobs, window, {
+        wordsOf: ({ name }) => [name],
+        hasTrouble: (job) => job.isFailing || job.isOverdue || job.pause !== null,
+      });
+      const briefly = (job: JobInfo): JobInfo => ({ ...job, runs: job.runs.slice(0, 20).map((run) => ({ ...run, earlierAttempts: [] })) });
+      return window.name === undefined ? mapRows(list, briefly) : list;
+    },
   ),
   once: live(
     ({ ops }) => ops.jobs.watchOnce(),
-    ({ runs }, window) =>
-      rowsOf(
-        runs,
-        selected(runs, window, ({ name }) => [name]),
-        window,
-        whole,
-      ),
+    ({ runs }, window) => rowsOf(runs, window, { wordsOf: ({ name }) => [name] }),
   ),
   services: live(
     ({ ops }) => ops.services.watch(),
-    ({ services }, window) =>
-      rowsOf(
-        services,
-        selected(
-          services,
-          window,
-          ({ name }) => [name],
-          ({ available, instances }) => available === 0 || available < instances.length,
-        ),
-        window,
-        summaryOf,
-      ),
-  ),
-  service: live(
-    ({ ops }, { name }) => ops.services.watch(`${name}`),
-    (service, window) => {
-      const wordsOf = (one: InstanceInfo) => [one.id, one.address, one.zone, one.version, one.state, processText(one.process), ...one.tags];
-      // The links of zones and versions ask for exactly one, as `zone=eu-1`.
-      const [, field, exactly] = /^(zone|version)=(.*)$/s.exec(window.search ?? '') ?? [];
-      const among = field === undefined ? service.instances : service.instances.filter((one) => one[field as 'zone'] === exactly);
-      const matching = selected(
-        among,
-        field === undefined ? window : { ...window, search: '' },
-        wordsOf,
-        ({ whyNoCalls }) => whyNoCalls !== null,
-      );
-      return {
-        ...rowsOf(service.instances, matching, window, (one) => ({ ...one, metadata: null })),
-        summary: summaryOf(service),
-        unusedCount: service.unusedOverrides.length,
-        unusedOverrides: service.unusedOverrides.slice(0, pageRows),
-      };
+    ({ services }, window) => {
+      const hasTrouble = ({ available, instances }: ServiceInfo): boolean => available === 0 || available < instances.length;
+      return mapRows(rowsOf(services, window, { wordsOf: ({ name }) => [name], hasTrouble }), summaryOf);
     },
   ),
+  service: live(({ ops }, { name }) => ops.services.watch(`${name}`), serviceView),
   configured: live(
     ({ ops }) => ops.config.watch(),
     ({ services, environments, sharedSettings }, window) => ({
-      ...rowsOf(
-        services,
-        selected(services, window, ({ service, environment }) => [service, environment]),
-        window,
-        whole,
-      ),
+      ...rowsOf(services, window, { wordsOf: ({ service, environment }) => [service, environment] }),
       environments,
       sharedSettings,
     }),
@@ -295,12 +183,7 @@ export const feeds: Feeds = {
   settings: live(
     ({ ops }, target) => ops.config.watchSettings(target),
     ({ settings, instanceSettings, issues, reportedBy }, window) => ({
-      ...rowsOf(
-        settings,
-        selected(settings, window, ({ path }) => [path]),
-        window,
-        whole,
-      ),
+      ...rowsOf(settings, window, { wordsOf: ({ path }) => [path] }),
       instanceSettings: instanceSettings.slice(0, pageRows),
       issues,
       reportedBy,
@@ -315,7 +198,7 @@ export const feeds: Feeds = {
     ({ processes, ...counts }, window) => {
       const order = ['refused', 'lagging', 'accepted'];
       const sorted = processes.toSorted((one, other) => order.indexOf(one.state) - order.indexOf(other.state));
-      return { ...counts, ...rowsOf(processes, sorted, window, whole) };
+      return { ...counts, ...rowsOf(sorted, window, {}) };
     },
   ),
   settingHistory: live(
@@ -325,17 +208,7 @@ export const feeds: Feeds = {
   flags: live(
     ({ ops }, { project, context }) => ops.flags.watch({ project, context }),
     ({ flags, evaluators }, window) => ({
-      ...rowsOf(
-        flags,
-        selected(
-          flags,
-          window,
-          ({ name, project }) => [name, project],
-          ({ state }) => state !== 'enabled',
-        ),
-        window,
-        whole,
-      ),
+      ...rowsOf(flags, window, { wordsOf: ({ name, project }) => [name, project], hasTrouble: ({ state }) => state !== 'enabled' }),
       evaluators: window.name === undefined ? [] : evaluators.slice(0, pageRows),
     }),
   ),
@@ -393,31 +266,63 @@ function whole<Value>(value: Value): Value {
   return value;
 }
 
-/** @param wordsOf - texts of a row to search in, beginning with its name */
-function selected<Item>(
-  items: readonly Item[],
-  { search = '', name, isTroubled }: Window,
-  wordsOf: (item: Item) => readonly (string | null | undefined)[],
-  hasTrouble: (item: Item) => boolean = () => true,
-): readonly Item[] {
-  const wanted = `${search}`.toLowerCase().split(/\s+/).filter(Boolean);
-  return items.filter((item) => {
-    if (isTroubled && !hasTrouble(item)) return false;
-    if (name !== undefined) return wordsOf(item)[0] === name;
-    const text = wanted.length === 0 ? '' : wordsOf(item).join('\n').toLowerCase();
-    return wanted.every((word) => text.includes(word));
+function lockView({ locks, deadlocks }: LockList, window: Window): ViewOf<'locks'> {
+  const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
+  const kind: Items<LockInfo> = {
+    wordsOf: ({ name, holder, waiters }) => [name, ...[holder, ...waiters].map((one) => processText(one?.process))],
+    hasTrouble: ({ waiters }) => waiters.length > 0,
+  };
+  const rowOf = (lock: LockInfo): LockRow => ({
+    ...lock,
+    waiters: lock.waiters.slice(0, contendersMax),
+    waiting: lock.waiters.length,
+    isDeadlocked: deadlocked.has(lock.name),
   });
+  const contended = selected(locks, { ...window, isTroubled: true }, kind);
+  const rank = ({ name, waiters }: LockInfo): number => (deadlocked.has(name) ? 1e9 : waiters.length);
+  return {
+    ...mapRows(rowsOf(locks, window, kind), rowOf),
+    contended: contended
+      .toSorted((one, other) => rank(other) - rank(one))
+      .slice(0, contendedMax)
+      .map(rowOf),
+    contendedCount: contended.length,
+    deadlocks: deadlocks.filter((steps) => steps.some(({ lock }) => (window.name ?? lock) === lock)).slice(0, 5),
+  };
 }
 
-function rowsOf<Item, Row>(all: readonly Item[], matching: readonly Item[], window: Window, rowOf: (item: Item) => Row): Rows<Row> {
-  const lastPage = Math.floor((matching.length - 1) / pageRows) * pageRows;
-  const offset = Math.max(0, Math.min(Math.floor(Number(window.offset)) || 0, lastPage));
+function leaderView(
+  { elections, terms }: ElectionList & { readonly terms: ReadonlyMap<string, readonly Term[]> },
+  window: Window,
+): ViewOf<'leaders'> {
+  // An election without candidates has no keys, but its timeline shows that it has ended.
+  const names = new Set(elections.map(({ name }) => name));
+  const ended = [...terms].flatMap(([name, seen]): ElectionInfo[] =>
+    names.has(name) || seen.at(-1)?.value === '' ? [] : [{ name, kind: 'election', leader: null, candidates: [], blockedBy: null }],
+  );
+  return mapRows(rowsOf([...elections, ...ended], window, { wordsOf: ({ name, leader }) => [name, leader?.value] }), (one) => ({
+    ...one,
+    candidates: one.candidates.slice(0, contendersMax),
+    waiting: one.candidates.length,
+    terms: terms.get(one.name) ?? [],
+  }));
+}
+
+function serviceView(service: ServiceInfo & Listing, window: Window): ViewOf<'service'> {
+  const { instances, unusedOverrides } = service;
+  // The links of zones and versions ask for exactly one, as `zone=eu-1`.
+  const [, field, exactly] = /^(zone|version)=(.*)$/s.exec(window.search ?? '') ?? [];
+  const among = field === undefined ? instances : instances.filter((one) => one[field as 'zone'] === exactly);
+  const list = rowsOf(among, field === undefined ? window : { ...window, search: '' }, {
+    wordsOf: (one) => [one.id, one.address, one.zone, one.version, one.state, processText(one.process), ...one.tags],
+    hasTrouble: ({ whyNoCalls }) => whyNoCalls !== null,
+  });
   return {
-    rows: matching.slice(offset, offset + pageRows).map((item) => rowOf(item)),
-    offset,
-    size: pageRows,
-    matching: matching.length,
-    total: all.length,
+    ...mapRows(list, (one) => ({ ...one, metadata: null })),
+    total: instances.length,
+    summary: summaryOf(service),
+    unusedCount: unusedOverrides.length,
+    unusedOverrides: unusedOverrides.slice(0, pageRows),
   };
 }
 
@@ -441,32 +346,6 @@ function summaryOf({ name, available, instances }: ServiceInfo): ServiceRow {
   };
 }
 
-/** Answers from the journal at once, and again with the changes of other clients, which can take seconds to find. */
-function historyOf(client: Client, open: (recordedOnly: boolean) => Feed<ChangeList>): Feed<History> {
-  return client.feed<History>((sink) => {
-    const ends = { error: (error: unknown) => sink.error(error), complete: () => sink.complete() };
-    let whole: typeof recorded | undefined;
-    const recorded = open(true).subscribe({
-      ...ends,
-      next: (list): void => {
-        sink.next({ ...list, isPartial: true });
-        whole ??= open(false).subscribe({
-          ...ends,
-          next: (all) => {
-            recorded.unsubscribe();
-            sink.next(all);
-          },
-        });
-      },
-    });
-    const cancel = (): void => {
-      recorded.unsubscribe();
-      whole?.unsubscribe();
-    };
-    return { cancel, pause: () => undefined, resume: () => undefined };
-  });
-}
-
 function withShortEdits(list: History): History {
   const shorten = (change: Change): Change => ({
     ...change,
@@ -477,36 +356,4 @@ function withShortEdits(list: History): History {
     ),
   });
   return { ...list, changes: list.changes.map(shorten) };
-}
-
-function mapped<From, To>(client: Client, feed: Feed<From>, map: (value: From) => To, onEnd?: () => void): Feed<To> {
-  return client.feed<To>((sink) => {
-    const subscription = feed.subscribe({
-      next: (value) => sink.next(map(value)),
-      error: (error: unknown) => sink.error(error),
-      complete: () => sink.complete(),
-    });
-    subscription.add(onEnd);
-    return { cancel: () => subscription.unsubscribe(), pause: () => undefined, resume: () => undefined };
-  });
-}
-
-/** Asks again and again, because leases cannot be watched. */
-function leasesOf(client: Client, ops: Operations): Feed<LeaseList & { readonly at: number }> {
-  const { runtime } = client;
-  return client.feed((sink) => {
-    const life = new AbortController();
-    const ask = (): void => {
-      if (life.signal.aborted) return;
-      ops.cluster.leases({ limit: pageRows, signal: life.signal }).then(
-        (list) => {
-          sink.next({ ...list, at: runtime.wall() });
-          runtime.timer(leasesEveryMs, ask, { background: true });
-        },
-        (error: unknown) => life.signal.aborted || sink.error(error),
-      );
-    };
-    ask();
-    return { cancel: () => life.abort(), pause: () => undefined, resume: () => undefined };
-  });
 }

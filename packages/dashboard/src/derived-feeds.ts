@@ -1,0 +1,68 @@
+/** Feeds that the operations do not have as such. */
+
+import type { ChangeList, LeaseList, Operations } from '@conclave/recipes/operations';
+import type { Client, Feed } from '@conclave/sdk';
+import { pageRows } from './window.ts';
+
+/** List of changes. It `isPartial` while those of other clients are being looked for. */
+export type History = ChangeList & { readonly isPartial?: boolean };
+
+const leasesEveryMs = 3_000;
+
+/** Answers from the journal at once, and again with the changes of other clients, which can take seconds to find. */
+export function historyOf(client: Client, open: (recordedOnly: boolean) => Feed<ChangeList>): Feed<History> {
+  return client.feed<History>((sink) => {
+    const ends = { error: (error: unknown) => sink.error(error), complete: () => sink.complete() };
+    let whole: typeof recorded | undefined;
+    const recorded = open(true).subscribe({
+      ...ends,
+      next: (list): void => {
+        sink.next({ ...list, isPartial: true });
+        whole ??= open(false).subscribe({
+          ...ends,
+          next: (all) => {
+            recorded.unsubscribe();
+            sink.next(all);
+          },
+        });
+      },
+    });
+    const cancel = (): void => {
+      recorded.unsubscribe();
+      whole?.unsubscribe();
+    };
+    return { cancel, pause: () => undefined, resume: () => undefined };
+  });
+}
+
+export function mapped<From, To>(client: Client, feed: Feed<From>, { map, onEnd }: { map(value: From): To; onEnd?(): void }): Feed<To> {
+  return client.feed<To>((sink) => {
+    const subscription = feed.subscribe({
+      next: (value) => sink.next(map(value)),
+      error: (error: unknown) => sink.error(error),
+      complete: () => sink.complete(),
+    });
+    subscription.add(onEnd);
+    return { cancel: () => subscription.unsubscribe(), pause: () => undefined, resume: () => undefined };
+  });
+}
+
+/** Asks again and again, because leases cannot be watched. */
+export function leasesOf(client: Client, ops: Operations): Feed<LeaseList & { readonly at: number }> {
+  const { runtime } = client;
+  return client.feed((sink) => {
+    const life = new AbortController();
+    const ask = (): void => {
+      if (life.signal.aborted) return;
+      ops.cluster.leases({ limit: pageRows, signal: life.signal }).then(
+        (list) => {
+          sink.next({ ...list, at: runtime.wall() });
+          runtime.timer(leasesEveryMs, ask, { background: true });
+        },
+        (error: unknown) => life.signal.aborted || sink.error(error),
+      );
+    };
+    ask();
+    return { cancel: () => life.abort(), pause: () => undefined, resume: () => undefined };
+  });
+}
