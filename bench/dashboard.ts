@@ -41,7 +41,7 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
     const { page } = tab;
     const shownMs = await timeOf(page, 'main:has(h1):not(:has(.loading))');
-    const checkedMs = view === 'overview' ? await timeOf(page, '.verdict:not(.plain)') : 0;
+    const checkedMs = view === 'overview' ? await timeOf(page, '.verdict[aria-busy=false]') : 0;
     if ((await page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await page.locator('main').textContent()}`);
     const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
     return { shownMs, checkedMs, loadedKiB: (await page.evaluate<number>(transferred)) / 1_024 };

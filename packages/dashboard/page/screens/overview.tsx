@@ -1,5 +1,6 @@
 import type { Diagnosis, Finding } from '@conclave/recipes/operations';
-import { session, useFeed, useIsOld } from '../connection.ts';
+import { useEffect, useState } from 'preact/hooks';
+import { hasLoaded, session, useFeed, useIsOld } from '../connection.ts';
 import { count, sentence, withLocalTimes } from '../format.ts';
 import { History } from '../history.tsx';
 import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
@@ -7,7 +8,14 @@ import { linkTo } from '../place.ts';
 import { useValue } from '../state.ts';
 
 export function Overview() {
-  const [diagnosis, changes] = [useFeed('doctor', {}), useFeed('latestChanges', {})];
+  const changes = useFeed('latestChanges', {});
+  // The doctor goes second, because its thousands of requests would delay the few for the changes. In an outage it does not wait long.
+  const [isDue, setDue] = useState(false);
+  useEffect(() => {
+    const timer = setTimeout(setDue, 500, true);
+    return () => clearTimeout(timer);
+  }, []);
+  const diagnosis = useFeed('doctor', useValue(hasLoaded) || isDue ? {} : undefined);
   // Starts the timeline of the leaders, so that it has a past when someone opens it.
   useFeed('leaders', diagnosis.value?.isPending === false ? {} : undefined, { name: '' });
   return (
@@ -39,7 +47,7 @@ function Verdict({ diagnosis: { findings, checks, isSynced, isPending } }: { dia
     findings.length > critical && count(findings.length - critical, 'warning'),
   ];
   return (
-    <div class={`verdict ${findings[0]?.severity ?? (isWell ? 'good' : 'plain')}`}>
+    <div aria-busy={isPending} class={`verdict ${findings[0]?.severity ?? (isWell ? 'good' : 'plain')}`}>
       <span class="dot" />
       <h2>{isWell ? 'All is well' : parts.filter(Boolean).join(' and ') || (isPending ? 'Checking…' : 'No findings so far')}</h2>
       <span class="muted">
