@@ -100,7 +100,10 @@ export interface Feeds {
     Rows<InstanceInfo> & { readonly summary: ServiceRow; readonly unusedOverrides: readonly OverrideInfo[]; readonly unusedCount: number }
   >;
   readonly configured: Live<object, Omit<ConfiguredServices, 'services'> & Rows<ConfiguredServices['services'][number]>>;
-  readonly settings: Live<SettingsNames, Omit<EffectiveSettings, 'settings' | 'schema'> & Rows<EffectiveSettings['settings'][number]>>;
+  readonly settings: Live<
+    SettingsNames,
+    Omit<EffectiveSettings, 'settings' | 'schema' | 'reportedBy'> & Rows<EffectiveSettings['settings'][number]>
+  >;
   readonly why: Live<{ readonly target: SettingsNames; readonly path: string }, SettingExplanation & { readonly exceptionCount: number }>;
   readonly progress: Live<SettingsNames, Omit<SettingsProgress, 'processes'> & Rows<ProcessProgress>>;
   readonly settingHistory: Live<SettingsNames, History>;
@@ -182,11 +185,10 @@ export const feeds: Feeds = {
   ),
   settings: live(
     ({ ops }, target) => ops.config.watchSettings(target),
-    ({ settings, instanceSettings, issues, reportedBy }, window) => ({
+    ({ settings, instanceSettings, issues }, window) => ({
       ...rowsOf(settings, window, { wordsOf: ({ path }) => [path] }),
       instanceSettings: instanceSettings.slice(0, pageRows),
       issues,
-      reportedBy,
     }),
   ),
   why: live(
