@@ -1,20 +1,12 @@
 import { EventEmitter } from 'node:events';
 import { PassThrough } from 'node:stream';
-import { expect, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { Context } from '../context.ts';
 import { Terminal } from '../output/terminal.ts';
 import { Program } from './program.ts';
 
 // Stands for a process that SIGKILL does not end, which a test cannot start without a second user.
-vi.mock('./watchdog.ts', () => ({
-  Watchdog: class {
-    readonly family = { members: () => [4711] };
-    readonly outcome = new Promise(() => {});
-    async ready(): Promise<void> {}
-    allow(): void {}
-    end(): void {}
-  },
-}));
+const watchdog = { family: { members: () => [4711] }, outcome: new Promise(() => {}), async ready() {}, allow() {}, end() {} };
 
 test('a signal ends the wait for a process that cannot be killed', async () => {
   const streams = { stdin: new PassThrough(), stdout: new PassThrough(), stderr: new PassThrough() };
@@ -29,7 +21,7 @@ test('a signal ends the wait for a process that cannot be killed', async () => {
     },
   };
   const program = new Program(cli, { runtime } as never, { words: [process.execPath, '-e', ''], subject: 'the lock', ttlMs: 10_000 });
-  const ended = program.run({ signal: new AbortController().signal, remaining: () => 10_000 } as never);
+  const ended = program.run({ signal: new AbortController().signal, remaining: () => 10_000 } as never, watchdog as never);
   const warning = await new Promise((resolve) => streams.stderr.once('data', resolve));
   expect(`${warning}`).toContain('did not end: 4711');
   host.emit('SIGTERM');

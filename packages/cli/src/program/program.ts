@@ -49,9 +49,8 @@ export class Program {
   }
 
   /** Resolves with the exit code once the program and all its descendants have ended, or the user has given up on those. */
-  async run(held: Held): Promise<number> {
+  async run(held: Held, watchdog: Watchdog = new Watchdog(Math.min(10_000, this.#options.ttlMs / 5))): Promise<number> {
     const { subject, ttlMs } = this.#options;
-    const watchdog = new Watchdog(Math.min(10_000, ttlMs / 5));
     let isLost = false;
     held.signal.addEventListener('abort', () => {
       isLost = true;
