@@ -36,6 +36,9 @@ export interface Mutant {
 /** Simulation of whole clusters with their clients. */
 export const simulated = (seeds: number): Finder => ({ file: 'test/mutants/sim.finder.ts', seeds });
 
+/** Simulation in which the clients use a recipe of the kit. */
+export const simulatedWith = (recipe: string, seeds: number): Finder => ({ ...simulated(seeds), environment: { RECIPE: recipe } });
+
 export const root: string = fileURLToPath(new URL('../..', import.meta.url));
 
 /** @throws if `find` does not occur exactly once, because the source has changed and the mutant must be adapted */

@@ -5,7 +5,9 @@ import { recordingTransport } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
 import { Contention } from './contention.ts';
 import { exponential, randomOf } from './plan.ts';
+import type { Activity, RecipeCheck } from './recipe-check.ts';
 import { Requests } from './requests.ts';
+import { withUnanswered } from './unanswered.ts';
 import { Watching } from './watching.ts';
 import type { World } from './world.ts';
 
@@ -30,17 +32,19 @@ export class SimulatedClient {
   readonly name: string;
   readonly machine: Machine;
   readonly #world: World;
+  readonly #check: RecipeCheck | undefined;
   readonly #number: number;
   readonly #random: Random;
   #isStopping = false;
   #life:
-    | { readonly process: ClientProcess; readonly contention: Contention; readonly requests: Requests; readonly watching: Watching }
+    | { readonly process: ClientProcess; readonly activity: Activity | undefined; readonly requests: Requests; readonly watching: Watching }
     | undefined;
 
-  constructor(number: number, world: World) {
+  constructor(number: number, world: World, check: RecipeCheck | undefined) {
     const { plan, time, trace, findings } = world;
     this.name = `c${number}`;
     this.#world = world;
+    this.#check = check;
     this.#number = number;
     this.#random = randomOf(plan.seed, `client ${number}`);
     const traced = world.numberOf(this.name);
@@ -53,16 +57,16 @@ export class SimulatedClient {
       onTimer: () => trace.note(traced, time.monotonic()),
     });
     // A paused process cannot act on its locks, so holding an expired one is harmless until it resumes.
-    this.machine.observe({ paused: () => this.#life?.contention.interrupted(), killed: () => this.#died() });
+    this.machine.observe({ paused: () => this.#life?.activity?.interrupted(), killed: () => this.#died() });
   }
 
   /** True if no request, lock or election is in progress. */
   get isIdle(): boolean {
-    return this.#life === undefined || (this.#life.requests.isIdle && this.#life.contention.isIdle);
+    return this.#life === undefined || (this.#life.requests.isIdle && !this.#life.activity?.underWay);
   }
 
   get underWay(): string {
-    return `${this.name}: ${this.#life?.requests.underWay.join(', ') ?? ''} ${this.#life?.contention.underWay ?? ''}`;
+    return `${this.name}: ${this.#life?.requests.underWay.join(', ') ?? ''} ${this.#life?.activity?.underWay ?? ''}`;
   }
 
   start(): void {
@@ -70,7 +74,8 @@ export class SimulatedClient {
     const { calls, recorder, members, time } = this.#world;
     const runtime = this.machine.boot();
     const isAlive = (): boolean => this.machine.process === runtime;
-    const transport = recordingTransport(calls.transportOf(this.machine), { recorder, client: this.#number, now: () => time.monotonic() });
+    const recorded = recordingTransport(calls.transportOf(this.machine), { recorder, client: this.#number, now: () => time.monotonic() });
+    const transport = this.#world.plan.unansweredShare === 0 ? recorded : withUnanswered(recorded, this.#world, runtime);
     const endpoints = members.map((member) => member.name);
     // The names of the real process would make the size of requests differ between runs.
     const identity = { application: 'sim', host: 'sim', pid: 1 };
@@ -88,11 +93,11 @@ export class SimulatedClient {
   /** Starts no new work. Work in progress continues. */
   stop(): void {
     this.#isStopping = true;
-    this.#life?.contention.stop();
+    this.#life?.activity?.stop();
   }
 
   #died(): void {
-    this.#life?.contention.interrupted();
+    this.#life?.activity?.interrupted();
     this.#life?.watching.died();
   }
 
@@ -116,18 +121,18 @@ export class SimulatedClient {
       isPaused: () => this.machine.isPaused,
       isStopping: () => this.#isStopping,
     };
-    const life = { process, requests: new Requests(process), contention: new Contention(process), watching: new Watching(process) };
-    this.#life = life;
-    life.watching.start();
+    const [requests, watching] = [new Requests(process), new Watching(process)];
+    watching.start();
     // A client that restarts after `stop` starts no new work.
-    if (!this.#isStopping) life.contention.start();
+    const activity = this.#isStopping ? undefined : (this.#check?.start(process) ?? new Contention(process).start());
+    this.#life = { process, requests, activity, watching };
     const { operationsPerSecond, clients } = this.#world.plan;
     const meanMs = (1000 * clients) / operationsPerSecond;
     const next = (): void => {
       runtime.timer(exponential(this.#random, meanMs), () => {
         if (this.#isStopping) return;
         next();
-        life.requests.makeOne();
+        requests.makeOne();
       });
     };
     next();

@@ -3,6 +3,7 @@
 //   --seeds N           number of seeds, default 20
 //   --from N            first seed, default 1
 //   --seed N            runs one seed and prints all findings
+//   --recipe A,B        uses these recipes of the kit, or `all`, in place of locks and elections; each runs all seeds
 //   --jobs N            number of processes, default 1
 //   --keep-going        continues after a failed seed
 //   --no-shrink         does not reduce the first failure to a smaller run
@@ -13,7 +14,8 @@ import { execFileSync, fork } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { type History, historyLines, showFinding } from '@conclave/testkit';
-import { drawPlan, type FaultKind, faultKinds, type PlanLimits } from './plan.ts';
+import { drawPlan, optionalFaults, type PlanLimits } from './plan.ts';
+import { recipeChecks } from './recipes.ts';
 import { runSeed, runSeeds, type SeedOutcome, type SeedsOptions } from './run-seeds.ts';
 import { replayCommand, shrink } from './shrink.ts';
 import { simulate } from './simulation.ts';
@@ -23,6 +25,7 @@ const { values: flags } = parseArgs({
     seeds: { type: 'string', default: '20' },
     from: { type: 'string', default: '1' },
     seed: { type: 'string' },
+    recipe: { type: 'string' },
     jobs: { type: 'string', default: '1' },
     without: { type: 'string', default: '' },
     'faulty-ms': { type: 'string' },
@@ -45,11 +48,11 @@ function numberOf(flag: string): number {
 }
 
 function limitsOf(): PlanLimits {
-  const kinds: readonly string[] = [...faultKinds, 'network', 'clockSkew'];
+  const kinds: readonly string[] = optionalFaults;
   const without = flags.without.split(',').filter((word) => word !== '');
   for (const kind of without) if (!kinds.includes(kind)) throw new TypeError(`unknown kind of fault: ${kind}. Kinds: ${kinds.join(', ')}`);
   return {
-    ...(without.length > 0 && { without: without as FaultKind[] }),
+    ...(without.length > 0 && { without: without as (typeof optionalFaults)[number][] }),
     ...(flags['faulty-ms'] !== undefined && { faultyMs: numberOf(flags['faulty-ms']) }),
     ...(flags.clients !== undefined && { clients: numberOf(flags.clients) }),
     ...(flags.members !== undefined && { members: numberOf(flags.members) }),
@@ -111,10 +114,11 @@ const portion = 10;
 function inWorkers(jobs: number, options: SeedsOptions): Promise<void> {
   let next = options.from;
   const end = options.from + options.count;
+  const recipe = options.recipe === undefined ? [] : ['--recipe', options.recipe];
   let isOver = false;
   const worker = (): Promise<void> =>
     new Promise((resolve, reject) => {
-      const child = fork(process.argv[1] ?? '', ['--worker', ...process.argv.slice(2)], { execArgv: process.execArgv });
+      const child = fork(process.argv[1] ?? '', ['--worker', ...process.argv.slice(2), ...recipe], { execArgv: process.execArgv });
       const give = (): void => {
         if (next >= end || isOver) {
           child.disconnect();
@@ -172,7 +176,7 @@ async function many(limits: PlanLimits): Promise<boolean> {
   else await inWorkers(jobs, options);
   const hours = (simulatedMs / 3_600_000).toFixed(1);
   out(
-    `${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
+    `${limits.recipe ?? 'locks and elections'}, ${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
   );
   if (ofThree.cpuMs > 0) out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}`);
   const first = failed.toSorted((a, b) => a.seed - b.seed)[0];
@@ -180,9 +184,11 @@ async function many(limits: PlanLimits): Promise<boolean> {
   return failed.length === 0;
 }
 
-const limits = limitsOf();
-if (flags.worker) beWorker(limits);
+const recipes = flags.recipe === 'all' ? Object.keys(recipeChecks) : flags.recipe?.split(',');
+const runs = recipes?.map((recipe) => ({ ...limitsOf(), recipe })) ?? [limitsOf()];
+if (flags.worker) runs.forEach(beWorker);
 else {
-  const isGood = flags.seed === undefined ? await many(limits) : await one(numberOf(flags.seed), limits);
+  let isGood = true;
+  for (const limits of runs) isGood = (flags.seed === undefined ? await many(limits) : await one(numberOf(flags.seed), limits)) && isGood;
   process.exit(isGood ? 0 : 1);
 }

@@ -37,15 +37,11 @@ export class Contention {
     this.#process = process;
   }
 
-  get isIdle(): boolean {
-    return this.#underWay === '';
-  }
-
   get underWay(): string {
     return this.#underWay;
   }
 
-  start(): void {
+  start(): this {
     const { random, runtime } = this.#process;
     const again = (): void => {
       runtime.timer(exponential(random, 1_500), () => {
@@ -60,6 +56,7 @@ export class Contention {
       });
     };
     again();
+    return this;
   }
 
   stop(): void {

@@ -31,6 +31,10 @@ export interface Plan {
   readonly faultyMs: number;
   /** Mean milliseconds between two faults of a kind. Missing kinds do not occur. */
   readonly faults: Readonly<Partial<Record<FaultKind, number>>>;
+  /** Share of the clients' transactions that end without an answer, and reach the server late, at once or never. */
+  readonly unansweredShare: number;
+  /** Recipe of the kit that the clients use. Undefined: locks and elections. */
+  readonly recipe: string | undefined;
   readonly network: { readonly loss: number; readonly duplication: number; readonly delayMs: readonly [number, number] };
   /** Maximum slowness of the clocks, as a fraction of true time. */
   readonly clockSkew: number;
@@ -70,9 +74,13 @@ export interface Plan {
   };
 }
 
-/** Reductions of a plan, for shorter runs. */
+/** Faults that a run can leave out: those that strike, and those that last for the whole phase with faults. */
+export const optionalFaults = [...faultKinds, 'network', 'clockSkew', 'unanswered'] as const;
+
+/** Reductions of a plan, for shorter runs, and the choice of a recipe. */
 export interface PlanLimits {
-  readonly without?: readonly (FaultKind | 'network' | 'clockSkew')[];
+  readonly recipe?: string;
+  readonly without?: readonly (typeof optionalFaults)[number][];
   readonly faultyMs?: number;
   readonly clients?: number;
   readonly members?: number;
@@ -113,9 +121,12 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
     seed,
     members: limits.members ?? members,
     clients: Math.min(limits.clients ?? clients, clients),
-    operationsPerSecond: 50,
+    // The recipes make most of the calls of their runs.
+    operationsPerSecond: limits.recipe === undefined ? 50 : 5,
     faultyMs: limits.faultyMs ?? faultyMsDefault,
     faults,
+    unansweredShare: limits.without?.includes('unanswered') === true ? 0 : randomOf(seed, 'unanswered').pick([0, 0, 0.02, 0.15]),
+    recipe: limits.recipe,
     network: {
       loss: isLossy && hasNoise ? loss : 0,
       duplication: isDoubling && hasNoise ? duplication : 0,

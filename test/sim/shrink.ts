@@ -1,4 +1,4 @@
-import { type FaultKind, faultKinds, type PlanLimits } from './plan.ts';
+import { optionalFaults, type PlanLimits } from './plan.ts';
 import { runSeed, type SeedOutcome } from './run-seeds.ts';
 
 export interface Shrunk {
@@ -26,8 +26,7 @@ export async function shrink(failure: SeedOutcome, limits: PlanLimits): Promise<
     best = { limits: fewer, outcome, runs };
     return true;
   };
-  const kinds: readonly (FaultKind | 'network' | 'clockSkew')[] = [...faultKinds, 'network', 'clockSkew'];
-  for (const kind of kinds) {
+  for (const kind of optionalFaults) {
     const without = best.limits.without ?? [];
     if (!without.includes(kind)) await tryWith({ ...best.limits, without: [...without, kind] });
   }
@@ -42,8 +41,9 @@ export async function shrink(failure: SeedOutcome, limits: PlanLimits): Promise<
 }
 
 /** Returns the command that repeats a run. */
-export function replayCommand(seed: number, { without = [], faultyMs, clients, members }: PlanLimits): string {
+export function replayCommand(seed: number, { recipe, without = [], faultyMs, clients, members }: PlanLimits): string {
   const words = [`npm run sim -- --seed ${seed}`];
+  if (recipe !== undefined) words.push(`--recipe ${recipe}`);
   if (without.length > 0) words.push(`--without ${without.join(',')}`);
   if (faultyMs !== undefined) words.push(`--faulty-ms ${faultyMs}`);
   if (clients !== undefined) words.push(`--clients ${clients}`);

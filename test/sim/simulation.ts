@@ -1,10 +1,13 @@
-import { preload } from '@conclave/sdk';
-import type { Finding, History } from '@conclave/testkit';
+import { connect, preload } from '@conclave/sdk';
+import { Machine } from '@conclave/testing/simulation';
+import { type Finding, type History, recordingTransport } from '@conclave/testkit';
 import { Admin } from './admin.ts';
 import { SimulatedClient } from './client.ts';
 import { Faults } from './faults.ts';
 import type { Member } from './member.ts';
 import { type Plan, randomOf } from './plan.ts';
+import type { RecipeCheck } from './recipe-check.ts';
+import { recipeChecks } from './recipes.ts';
 import { Verdict } from './verdict.ts';
 import { World } from './world.ts';
 
@@ -43,6 +46,9 @@ const startMs = 60_000;
 /** Time limit for requests in progress when the clients stop. */
 const drainMs = 30_000;
 
+/** Time limit for a step of the check of a recipe. */
+const checkMs = 120_000;
+
 /** Time before the watches are closed. Restarted watches catch up, and pending lease expiries are delivered. */
 const settlingMs = 3_000;
 
@@ -50,6 +56,7 @@ class Simulation {
   readonly #plan: Plan;
   readonly #world: World;
   readonly #clients: readonly SimulatedClient[];
+  readonly #check: RecipeCheck | undefined;
   readonly #admin: Admin;
   readonly #faults: Faults;
   readonly #onHistory: RunOptions['onHistory'];
@@ -61,7 +68,10 @@ class Simulation {
     this.#plan = plan;
     this.#onHistory = options.onHistory;
     this.#world = new World(plan, options.isVerbose ?? false);
-    this.#clients = Array.from({ length: plan.clients }, (_, at) => new SimulatedClient(at + 1, this.#world));
+    this.#check = plan.recipe === undefined ? undefined : recipeChecks[plan.recipe]?.(this.#world);
+    if (plan.recipe !== undefined && this.#check === undefined)
+      throw new TypeError(`unknown recipe: ${plan.recipe}. Recipes: ${Object.keys(recipeChecks).join(', ')}`);
+    this.#clients = Array.from({ length: plan.clients }, (_, at) => new SimulatedClient(at + 1, this.#world, this.#check));
     this.#admin = new Admin(this.#world);
     this.#faults = new Faults(this.#world, this.#clients, this.#admin);
   }
@@ -83,6 +93,7 @@ class Simulation {
       const core = this.#world.members.filter((member) => !this.#outside.includes(member));
       await this.#phase('recovery', () => this.#servesAt(core), recoveryMs);
       await time.advance(2_000);
+      if (this.#check?.recovered !== undefined) await time.run(this.#check.recovered(), { deadlineMs: checkMs });
       for (const client of this.#clients) client.stop();
       if (!(await this.#until(() => this.#clients.every((client) => client.isIdle), drainMs))) {
         findings.add(
@@ -93,6 +104,7 @@ class Simulation {
       }
       for (const member of this.#outside) member.start();
       await this.#phase('everybody', () => this.#servesAt(this.#world.members), recoveryMs);
+      await this.#finishCheck();
       if (findings.list.length === 0) await this.#drive(verdict.compareMembers());
       await time.advance(settlingMs);
       for (const client of this.#clients) client.closeWatches();
@@ -115,6 +127,17 @@ class Simulation {
       answered,
       summary: this.#summary(),
     };
+  }
+
+  async #finishCheck(): Promise<void> {
+    if (this.#check?.finish === undefined) return;
+    const { time, calls, recorder, members, findings } = this.#world;
+    const machine = new Machine(time, { name: 'judge', seed: this.#plan.seed, log: findings.logOf('judge', () => false) });
+    const runtime = machine.boot();
+    const transport = recordingTransport(calls.transportOf(machine), { recorder, client: 99, now: () => time.monotonic() });
+    const client = await this.#drive(connect({ endpoints: members.map(({ name }) => name), transport, runtime, identity: false }));
+    await time.run(this.#check.finish(client), { deadlineMs: checkMs });
+    await this.#drive(client.close());
   }
 
   get #losesHistory(): boolean {

@@ -78,7 +78,11 @@ export class World {
     this.#blocked.set(way, (this.#blocked.get(way) ?? 0) - 1);
   }
 
-  /** Stops losing, duplicating and reordering packets between members. */
+  get isNoisy(): boolean {
+    return this.#isNoisy;
+  }
+
+  /** Stops losing, duplicating and reordering packets between members, and leaving requests unanswered. */
   calm(): void {
     this.#isNoisy = false;
   }

@@ -1,0 +1,5 @@
+import type { RecipeCheck } from './recipe-check.ts';
+import type { World } from './world.ts';
+
+/** Specifications of the recipes of the kit, by the name for `--recipe`. */
+export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck>> = {};
