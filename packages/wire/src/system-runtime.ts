@@ -15,14 +15,41 @@ const real = { clearTimeout, setImmediate, setTimeout, now: Date.now, monotonic:
 export function systemRuntime(log: Logger = warningLog(real)): Runtime {
   return {
     monotonic: real.monotonic,
-    // On Linux, libuv reads CLOCK_BOOTTIME or /proc/uptime. Elsewhere the uptime derives from the wall clock, which is
-    // the documented fallback.
-    boot: () => uptime() * 1000,
+    boot: bootClock(),
     wall: real.now,
     timer: systemTimer,
     endOfTurn: (callback) => void real.setImmediate(callback),
     random: real.random,
     log,
+  };
+}
+
+/** Longest time between two readings of the uptime. */
+const rereadMs = 100;
+/** Least difference between the wall clock and the monotonic clock that counts as a suspension. */
+const jumpMs = 5;
+
+/**
+ * Returns a clock that counts suspended time. On Linux, libuv reads CLOCK_BOOTTIME or /proc/uptime. Elsewhere the uptime derives
+ * from the wall clock, which is the documented fallback.
+ *
+ * Reading /proc/uptime takes longer than a call to the store, so the monotonic clock stands in between two readings. A suspension
+ * moves the wall clock against the monotonic one, which causes a reading at once.
+ */
+export function bootClock(
+  clocks: Record<'uptime' | 'monotonic' | 'wall', () => number> = { uptime, monotonic: real.monotonic, wall: real.now },
+): () => number {
+  let [readAt, bootOffset, wallOffset] = [Number.NEGATIVE_INFINITY, Number.NEGATIVE_INFINITY, 0];
+  return () => {
+    const now = clocks.monotonic();
+    const wall = clocks.wall() - now;
+    if (now - readAt > rereadMs || Math.abs(wall - wallOffset) > jumpMs) {
+      // The uptime is rounded down, and the clock must not go back.
+      bootOffset = Math.max(bootOffset, clocks.uptime() * 1000 - clocks.monotonic());
+      readAt = now;
+      wallOffset = wall;
+    }
+    return now + bootOffset;
   };
 }
 
