@@ -16,6 +16,9 @@ import { LeaseKeeper } from './lease-keeper.ts';
 import { Occupants } from './occupants.ts';
 
 const sessionCallsMax = 64;
+const idleMax = 64;
+/** Longest TTL of an idle lease. Nothing revokes it, so it must expire soon. */
+const idleTtlSecondsMax = 60;
 
 export interface GrantOptions extends RequestOptions {
   /**
@@ -52,6 +55,8 @@ export class LeaseRegistry implements LeaseHolder {
   readonly gate: Gate = new Gate(sessionCallsMax);
   readonly #engine: Engine;
   readonly #keeper: LeaseKeeper;
+  /** Leases without keys that are not renewed, the longest idle first. */
+  readonly #idle: Lease[] = [];
 
   constructor(engine: Engine) {
     this.#engine = engine;
@@ -130,9 +135,33 @@ export class LeaseRegistry implements LeaseHolder {
     }
   }
 
+  putIdle(lease: Lease): boolean {
+    const idle = this.#idle;
+    while (idle[0] !== undefined && idle[0].ageMs() > (idle[0].ttlSeconds * 1_000) / 3) idle.shift();
+    if (idle.length >= idleMax || lease.ttlSeconds > idleTtlSecondsMax || lease.isIdle || lease.guards.length > 0) return false;
+    if (lease.refusal !== undefined || lease.state !== 'held') return false;
+    this.#keeper.forget(lease);
+    lease.setIdle(true);
+    idle.push(lease);
+    return true;
+  }
+
+  takeIdle(ttlSeconds: number): Lease | undefined {
+    const idle = this.#idle;
+    for (let at = idle.length - 1; at >= 0 && !this.#engine.isClosed; at--) {
+      const lease = idle[at] as Lease;
+      if (lease.ttlSeconds !== ttlSeconds) continue;
+      idle.splice(at, 1);
+      if (lease.state !== 'held' || !this.#keeper.resume(lease)) continue;
+      lease.setIdle(false);
+      return lease;
+    }
+    return undefined;
+  }
+
   onEnd(lease: Lease, state: Exclude<LeaseState, 'held'>, reason: string): void {
     this.#keeper.forget(lease);
-    if (state !== 'lost' || this.#engine.isClosed) return;
+    if (state !== 'lost' || lease.isIdle || this.#engine.isClosed) return;
     this.#engine.meter?.metrics.leaseLost();
     const fields = { lease: lease.id.toString(16), reason };
     // Sessions and locks listen to the signal, and report the loss in their own way.
@@ -253,6 +282,40 @@ export class LeaseClient {
    */
   beforeClose(giveBack: () => void): () => void {
     return this.#registry.occupants.enter(giveBack);
+  }
+
+  /**
+   * Stops renewing a lease that this client has granted, and keeps it for {@link takeIdle}. It keeps no process alive, and expires
+   * unless it is taken in time. Returns false, and changes nothing, if 64 leases are idle, if the TTL is above 60 s, or if the lease
+   * is not held or belongs to a session. For packages built on this client.
+   *
+   * The lease must have no keys, and every request that attaches one must have been answered: a late one would take effect under
+   * the next user of the lease. Do not use the lease afterwards.
+   *
+   * @example
+   * ```ts
+   * const spare = client.lease.takeIdle(10) ?? (await client.lease.grant({ ttlSeconds: 10 }));
+   * await client.put('claims/7', 'ours', { lease: spare });
+   * await client.delete('claims/7');
+   * if (!client.lease.putIdle(spare)) await spare.revoke();
+   * ```
+   */
+  putIdle(lease: Lease): boolean {
+    return this.#registry.putIdle(lease);
+  }
+
+  /**
+   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. The lease was granted or
+   * renewed within the last third of its TTL. Sends nothing, so a write may still find that someone has revoked the lease.
+   *
+   * @example
+   * ```ts
+   * const spare = client.lease.takeIdle(10) ?? (await client.lease.grant({ ttlSeconds: 10 }));
+   * await spare.revoke();
+   * ```
+   */
+  takeIdle(ttlSeconds: number): Lease | undefined {
+    return this.#registry.takeIdle(ttlSeconds);
   }
 
   /**

@@ -57,6 +57,16 @@ export class LeaseKeeper {
     if (this.#isDue(kept)) this.#renew(kept);
   }
 
+  /** Renews a lease again that was idle, at the times at which it would have been renewed anyway. Returns false if one has passed. */
+  resume(lease: Lease): boolean {
+    const dueMs = this.#intervalMs(lease) - lease.ageMs();
+    if (dueMs <= 0) return false;
+    const kept: Kept = { lease, timer: undefined };
+    this.#kept.set(lease.id, kept);
+    this.#schedule(kept, Math.ceil(dueMs));
+    return true;
+  }
+
   forget(lease: Lease): void {
     const kept = this.#kept.get(lease.id);
     if (kept?.lease !== lease) return;
@@ -84,9 +94,9 @@ export class LeaseKeeper {
     return Math.min(longTimerMs, (lease.ttlSeconds * 1_000) / 3);
   }
 
-  #schedule(kept: Kept): void {
+  #schedule(kept: Kept, delayMs = this.#intervalMs(kept.lease)): void {
     kept.timer?.cancel();
-    kept.timer = this.#engine.runtime.timer(this.#intervalMs(kept.lease), () => this.#onTurn(kept));
+    kept.timer = this.#engine.runtime.timer(delayMs, () => this.#onTurn(kept));
   }
 
   #onTurn(kept: Kept): void {

@@ -68,6 +68,8 @@ export class Lease implements HeldLease, AsyncDisposable {
   #provenAt: Instant;
   #state: LeaseState = 'held';
   #timer: Timer | undefined;
+  /** @internal Set while nothing uses or renews the lease. */
+  isIdle = false;
   /** @internal Called for each renewal, with the time that was left before it, in milliseconds. */
   onRenewal: ((remainingMs: number) => void) | undefined;
   /** @internal Error of the last renewal, if the server refused it. */
@@ -197,6 +199,18 @@ export class Lease implements HeldLease, AsyncDisposable {
     if (this.#state === 'held') this.onRenewal?.(remainingMs);
   }
 
+  /** @internal Returns the time since the last successful renewal was sent, in milliseconds. */
+  ageMs(): number {
+    return elapsedMs(this.#provenAt, now(this.#runtime));
+  }
+
+  /** @internal Stops or restarts the timer, which keeps the process alive. */
+  setIdle(isIdle: boolean): void {
+    this.isIdle = isIdle;
+    if (isIdle) this.#timer?.cancel();
+    else this.#setTimer();
+  }
+
   /** @internal */
   end(state: Exclude<LeaseState, 'held'>, why: string, cause?: unknown): void {
     if (this.#state !== 'held') return;
@@ -215,7 +229,7 @@ export class Lease implements HeldLease, AsyncDisposable {
 
   #remainingMs(): number {
     const trusted = this.#ttlSeconds * 1_000 - marginMs(this.#ttlSeconds);
-    return trusted - elapsedMs(this.#provenAt, now(this.#runtime));
+    return trusted - this.ageMs();
   }
 
   #setTimer(): void {
