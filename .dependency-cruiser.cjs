@@ -86,6 +86,7 @@ module.exports = {
     recipe('core'),
     recipe('waitlist'),
     recipe('lock', 'waitlist'),
+    recipe('semaphore', 'waitlist'),
     recipe('election', 'waitlist'),
     recipe('jobs', 'lock', 'waitlist'),
     recipe('services'),

@@ -9,7 +9,19 @@ import { type DashboardOptions, dashboard } from '@conclave/dashboard';
 import type { Client } from '@conclave/sdk';
 import { type Browser, chromium, type Page } from 'playwright-core';
 
-export const screens = ['overview', 'locks', 'leaders', 'jobs', 'services', 'settings', 'flags', 'changes', 'keys', 'cluster'];
+export const screens = [
+  'overview',
+  'locks',
+  'semaphores',
+  'leaders',
+  'jobs',
+  'services',
+  'settings',
+  'flags',
+  'changes',
+  'keys',
+  'cluster',
+];
 
 export function launchBrowser(): Promise<Browser> {
   const executablePath = process.env['CHROMIUM'] ?? '/usr/bin/chromium';

@@ -29,6 +29,7 @@ it.for(targets)('middleware runs in the asynchronous context of the caller of a 
   const contextsOf = (wanted: string): readonly (string | undefined)[] =>
     seen.filter(([method]) => method === wanted).map(([, store]) => store);
   expect(contextsOf('LeaseGrant')).toEqual(['locking', 'campaigning']);
-  expect(contextsOf('LeaseRevoke')).toEqual(['unlocking', 'resigning']);
+  expect(contextsOf('Txn')).toEqual(['locking', 'unlocking', 'campaigning']);
+  expect(contextsOf('LeaseRevoke')).toEqual(['resigning']);
   expect(new Set(seen.map(([, store]) => store))).toEqual(new Set(['locking', 'unlocking', 'campaigning', 'resigning']));
 });

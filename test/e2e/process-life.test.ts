@@ -77,7 +77,7 @@ describe.skipIf(!isBuilt)('a process', () => {
   test.each([
     ['is connected', ''],
     ['has watched', `for await (const _ of client.watch('k', { startRevision: 1n, notifyCreated: true })) break`],
-    ['has had a lock', `await (await lock(client, 'm')).release()`],
+    ['has had a lock', `await (await lock(client, 'm', { ttlSeconds: 60 })).release()`],
   ])(
     'that only %s exits by itself, also while the server is down',
     async (_, code) => {

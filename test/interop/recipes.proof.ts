@@ -2,6 +2,7 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { Election, Lock } from '@conclave/protocol';
 import { campaign, leader, lock, tryLock } from '@conclave/recipes';
+import { readLock } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { type EtcdLine, etcdBinary, eventually, RawClient, type RunningProcess, testTargets, within } from '@conclave/testkit';
@@ -107,6 +108,30 @@ describe.each(testTargets())('recipes and etcdctl on $name', (target) => {
       expect((await ops.leaders.list({ prefixes: [`${mine}-`] })).elections).toMatchObject([{ leader: { value: 'go-1' } }]);
       await ops.locks.release(mine, { token: found?.holder?.token ?? '' });
       await (await within('the lock', waiting)).release();
+    });
+
+    it('a lock of several names and a read lock wait for etcdctl lock, which waits for them', async () => {
+      const takers = [
+        (body: () => Promise<void>) => lock(client, [`${mine}-other`, mine], body),
+        (body: () => Promise<void>) => readLock(client, mine, body),
+      ];
+      for (const take of takers) {
+        const first = etcdctl('lock', mine);
+        await first.prints(`${mine}/`);
+        let [hasRun, last] = [false, first];
+        const taken = take(async () => {
+          hasRun = true;
+          last = etcdctl('lock', mine);
+          await contenders(2);
+          expect(last.output).toBe('');
+        });
+        await contenders(2);
+        expect(hasRun).toBe(false);
+        await first.interrupt();
+        await within('the body', taken);
+        await last.prints(`${mine}/`);
+        await last.interrupt();
+      }
     });
 
     it('etcdctl lock waits for lock()', async () => {

@@ -1,4 +1,4 @@
-import type { Mutant } from './mutant.ts';
+import { type Mutant, simulatedWith } from './mutant.ts';
 
 /** Bugs in the SDK and the recipes. */
 export const clientMutants: readonly Mutant[] = [
@@ -20,8 +20,7 @@ export const clientMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/recipes/src/waitlist/contend.ts',
-        // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
-        find: '      if (result[0]?.createRevision !== token) throw recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);\n',
+        find: 'if (keys.some((_, at) => (responses[at] as KeyValue | undefined)?.createRevision !== token)) throw gone();',
         replace: '',
       },
     ],
@@ -32,24 +31,48 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'etcd #6278: a candidate for "xy" waits for a candidate for "xyz"',
     edits: [
       {
-        file: 'packages/recipes/src/waitlist/contend.ts',
+        file: 'packages/recipes/src/waitlist/turn.ts',
         // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
-        find: '  const older = list(prefix(`${name}/`), {',
-        replace: '  const older = list(prefix(name), {',
+        find: 'prefix(`${queue}/`)',
+        replace: 'prefix(queue)',
       },
       {
-        file: 'packages/recipes/src/waitlist/contend.ts',
+        file: 'packages/recipes/src/waitlist/entry.ts',
         // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
-        find: '  const newest = list(prefix(`${name}/`), {',
-        replace: '  const newest = list(prefix(name), {',
-      },
-      {
-        file: 'packages/recipes/src/waitlist/contend.ts',
-        // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
-        find: 'return list(prefix(`${name}/`), {',
-        replace: 'return list(prefix(name), {',
+        find: 'prefix(`${queue}/`)',
+        replace: 'prefix(queue)',
       },
     ],
     finders: [{ file: 'packages/recipes/src/lock/lock.test.ts', test: 'a lock with a longer name' }],
+  },
+  {
+    name: 'lease-reused-after-a-lost-request',
+    origin: 'planted: a late request creates the key of an earlier lock again, under a lease that a later lock renews',
+    edits: [{ file: 'packages/recipes/src/waitlist/place.ts', find: 'kind.isBrief && !isInDoubt &&', replace: 'kind.isBrief &&' }],
+    finders: [simulatedWith('several-names', 20)],
+  },
+  {
+    name: 'several-names-wait-only-for-the-first',
+    origin: 'planted: a lock of several names looks at one queue',
+    edits: [{ file: 'packages/recipes/src/waitlist/turn.ts', find: 'of found.entries()', replace: 'of found.slice(0, 1).entries()' }],
+    finders: [simulatedWith('several-names', 20)],
+  },
+  {
+    name: 'readers-overtake-a-waiting-writer',
+    origin: 'planted: a reader joins a downgraded writer although another writer waits between them',
+    edits: [
+      {
+        file: 'packages/recipes/src/lock/read-write.ts',
+        find: '(other === undefined && isReader(nearest))',
+        replace: 'isReader(other ?? nearest)',
+      },
+    ],
+    finders: [simulatedWith('read-write', 20)],
+  },
+  {
+    name: 'semaphore-ignores-a-lower-limit',
+    origin: 'planted: each caller of a semaphore obeys only its own limit',
+    edits: [{ file: 'packages/recipes/src/semaphore/semaphore.ts', find: 'lowest = Math.min(lowest, limit);', replace: '' }],
+    finders: [simulatedWith('semaphore', 20)],
   },
 ];

@@ -18,6 +18,10 @@ const lost: ReadonlySet<string> = new Set([
   'no-space',
 ]);
 
+export function isContentionTrouble(error: unknown): boolean {
+  return isTrouble(error) || (isConclaveError(error) && lost.has(error.code));
+}
+
 interface Holding {
   readonly name: string;
   readonly token: number;
@@ -48,7 +52,7 @@ export class Contention {
         if (this.#stopping.signal.aborted) return;
         this.#contend().then(again, (error: unknown) => {
           const { world, name } = this.#process;
-          if (!isTrouble(error) && !(isConclaveError(error) && lost.has(error.code))) {
+          if (!isContentionTrouble(error)) {
             world.findings.add('recipe-error', `${name}: ${error instanceof Error ? error.stack : String(error)}`);
           }
           again();

@@ -52,7 +52,7 @@ test.for(recipeReleases)(
   },
 );
 
-test.for(recipeReleases)('an uncontended lock makes the same calls as in %s', async (commit, { skip }) => {
+test.for(recipeReleases)('an uncontended lock makes two calls where %s made three', async (commit, { skip }) => {
   const earlier = (await loadRecipes(commit)) ?? skip(`the checkout lacks ${commit}`);
   await using server = await launchServer();
   const callsOf = async (release: RecipesRelease): Promise<string[]> => {
@@ -62,10 +62,10 @@ test.for(recipeReleases)('an uncontended lock makes the same calls as in %s', as
       next();
     };
     await using client = await release.connect({ endpoints: server.address, middleware: [count] });
-    for (let round = 0; round < 10; round++) await release.lock(client, 'a', async () => undefined);
+    for (let round = 0; round < 10; round++) await release.lock(client, 'a', { ttlSeconds: 60 }, async () => undefined);
     return calls;
   };
   const calls = await callsOf({ ...today, connect });
-  expect(calls).toHaveLength(30);
-  expect(calls).toEqual(await callsOf(earlier));
+  expect(calls).toEqual(['LeaseGrant', ...Array.from({ length: 20 }, () => 'Txn')]);
+  expect(await callsOf(earlier)).toHaveLength(30);
 });

@@ -16,6 +16,7 @@ import { lead, lock, once } from './commands/lock.ts';
 import { locks } from './commands/locks.ts';
 import { members } from './commands/members.ts';
 import { roles } from './commands/roles.ts';
+import { semaphores } from './commands/semaphores.ts';
 import { services } from './commands/services.ts';
 import { status } from './commands/status.ts';
 import { exportKeys, importKeys } from './commands/transfer.ts';
@@ -28,7 +29,7 @@ export const groups: Readonly<Record<string, readonly Command[]>> = {
 
   'On call': [doctor, status, changes],
 
-  Recipes: [locks, leaders, jobs, services, config, flags],
+  Recipes: [locks, semaphores, leaders, jobs, services, config, flags],
 
   'Run a program': [lock, lead, once],
 

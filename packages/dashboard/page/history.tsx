@@ -77,7 +77,8 @@ function Rows({ changes }: Pick<ChangeList, 'changes'>) {
 function Summary({ change: { kind, action, edits } }: { change: Change }) {
   const [isOpen, setOpen] = useState(false);
   const [first] = edits;
-  if (first === undefined || kind === 'lock' || kind === 'job' || action === 'kill' || action === 'revive') return null;
+  if (first === undefined || kind === 'lock' || kind === 'job' || action === 'release' || action === 'kill' || action === 'revive')
+    return null;
   const isShort = ({ old, value }: ChangeEdit): boolean => [old, value].every((text) => (text?.length ?? 0) <= 40);
   if (edits.length === 1 && first.hidden !== null) return <Muted>{hiddenText(first)}</Muted>;
   if (edits.length === 1 && isShort(first))
@@ -135,7 +136,7 @@ function hiddenText({ hidden }: ChangeEdit): string {
 }
 
 function canUndo({ kind, action }: Change): boolean {
-  return kind !== 'lock' && !(kind === 'job' && action !== 'pause' && action !== 'resume' && action !== 'undo');
+  return kind !== 'lock' && action !== 'release' && !(kind === 'job' && action !== 'pause' && action !== 'resume' && action !== 'undo');
 }
 
 function namesOf({ edits, subject }: Change): string {
@@ -146,6 +147,7 @@ function namesOf({ edits, subject }: Change): string {
 function linkOf({ kind, subject, action, edits: [first] }: Change): string {
   if (kind === 'flag') return linkTo('flags', { project: subject, name: first?.name });
   if (kind === 'override') return linkTo('services', { name: subject });
+  if (kind === 'semaphore') return linkTo('semaphores', { name: subject });
   if (kind === 'job') return linkTo('jobs', { name: subject });
   if (kind === 'lock') return linkTo(action === 'depose' ? 'leaders' : 'locks', { name: subject });
   const [layer, environment, service, instance] = subject.split('/').map((part) => part.replaceAll('%2F', '/').replaceAll('%25', '%'));

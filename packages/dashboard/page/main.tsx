@@ -14,6 +14,7 @@ import { Keys } from './screens/keys.tsx';
 import { Leaders } from './screens/leaders.tsx';
 import { Locks } from './screens/locks.tsx';
 import { Overview } from './screens/overview.tsx';
+import { Semaphores } from './screens/semaphores.tsx';
 import { Services } from './screens/services.tsx';
 import { Settings } from './screens/settings.tsx';
 import { remembered, useValue } from './state.ts';
@@ -22,6 +23,7 @@ import { remembered, useValue } from './state.ts';
 const screens: readonly (readonly [name: string, Screen: ComponentType, icon: string])[] = [
   ['Overview', Overview, 'M1.5 8.5h3l2-5 3 9 2-4h3'],
   ['Locks', Locks, 'M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2'],
+  ['Semaphores', Semaphores, 'M5 1.5h6v13H5zM8 4.5v.5M8 7.75v.5M8 11v.5'],
   ['Leaders', Leaders, 'M3 12.5h10l1-8-3.5 3L8 3 5.5 7.5 2 4.5z'],
   ['Jobs', Jobs, 'M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2zM8 4.8V8l2.2 1.5'],
   ['Services', Services, 'M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.5M5 11.25h.5'],

@@ -45,6 +45,9 @@ type Change<Arguments> = Call<Arguments, Answer<'changes', 'undo'>>;
 
 export interface Calls {
   readonly 'locks.release': Change<Holder>;
+  readonly 'semaphores.setLimit': Change<{ readonly name: string; readonly limit: number }>;
+  readonly 'semaphores.resetLimit': Change<{ readonly name: string }>;
+  readonly 'semaphores.release': Change<Holder>;
   readonly 'leaders.depose': Change<Holder>;
   readonly 'jobs.run': Change<{ readonly name: string; readonly dueAt?: string | undefined }>;
   readonly 'jobs.pause': Change<{ readonly name: string }>;
@@ -79,6 +82,9 @@ const write = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arg
 
 export const calls: Calls = {
   'locks.release': write((ops, { name, token }, by) => ops.locks.release(name, { token, ...by })),
+  'semaphores.setLimit': write((ops, { name, limit }, by) => ops.semaphores.setLimit(name, limit, by)),
+  'semaphores.resetLimit': write((ops, { name }, by) => ops.semaphores.resetLimit(name, by)),
+  'semaphores.release': write((ops, { name, token }, by) => ops.semaphores.release(name, { token, ...by })),
   'leaders.depose': write((ops, { name, token }, by) => ops.leaders.depose(name, { token, ...by })),
   'jobs.run': write((ops, { name, dueAt }, by) => ops.jobs.run(name, { dueAt, ...by })),
   'jobs.pause': write((ops, { name }, by) => ops.jobs.pause(name, by)),

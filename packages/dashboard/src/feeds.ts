@@ -26,6 +26,7 @@ import type {
   OverrideInfo,
   ProcessInfo,
   ProcessProgress,
+  SemaphoreInfo,
   ServiceInfo,
   SettingExplanation,
   SettingsNames,
@@ -58,7 +59,10 @@ export interface FeedRequest {
 }
 
 /** Lock with the beginning of its queue. */
-export type LockRow = LockInfo & { readonly waiting: number; readonly isDeadlocked: boolean };
+export type LockRow = LockInfo & { readonly holding: number; readonly waiting: number; readonly isDeadlocked: boolean };
+
+/** Semaphore with its first holders and waiters. */
+export type SemaphoreRow = SemaphoreInfo & { readonly held: number; readonly waiting: number };
 
 export type ElectionRow = ElectionInfo & { readonly waiting: number; readonly terms: readonly Term[] };
 
@@ -91,6 +95,7 @@ export interface Feeds {
       readonly deadlocks: readonly (readonly DeadlockStep[])[];
     }
   >;
+  readonly semaphores: Live<object, Rows<SemaphoreRow>>;
   readonly leaders: Live<object, Rows<ElectionRow>>;
   readonly jobs: Live<object, Rows<JobInfo>>;
   readonly once: Live<object, Rows<OnceInfo>>;
@@ -143,6 +148,14 @@ export const feeds: Feeds = {
   ),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),
   locks: live(({ ops }) => ops.locks.watch(), lockView),
+  semaphores: live(
+    ({ ops }) => ops.semaphores.watch(),
+    ({ semaphores }, window) =>
+      mapRows(rowsOf(semaphores, window, { wordsOf: ({ name }) => [name], hasTrouble: ({ waiters }) => waiters.length > 0 }), (one) => {
+        const [holders, waiters] = [one.holders.slice(0, contendersMax), one.waiters.slice(0, contendersMax)];
+        return { ...one, holders, waiters, held: one.holders.length, waiting: one.waiters.length };
+      }),
+  ),
   leaders: live(
     ({ client, ops, observations }) =>
       mapped(client, ops.leaders.watch(), {
@@ -277,6 +290,8 @@ function lockView({ locks, deadlocks }: LockList, window: Window): ViewOf<'locks
   const rowOf = (lock: LockInfo): LockRow => ({
     ...lock,
     waiters: lock.waiters.slice(0, contendersMax),
+    coReaders: lock.coReaders?.slice(0, contendersMax) ?? [],
+    holding: lock.holder === null ? 0 : 1 + (lock.coReaders?.length ?? 0),
     waiting: lock.waiters.length,
     isDeadlocked: deadlocked.has(lock.name),
   });

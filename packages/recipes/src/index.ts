@@ -31,7 +31,7 @@ export type { JobOrder, RunResult, ScheduledRun } from './jobs/run.ts';
 export type { ScheduleIssue, ScheduleState } from './jobs/runner.ts';
 export { type Schedule, type ScheduleCloseOptions, schedule } from './jobs/schedule.ts';
 export type { RunInfo, ScheduleBody, ScheduleOptions } from './jobs/schedule-options.ts';
-export { type Lock, type LockBody, type LockOptions, lock, type TryLockOptions, tryLock } from './lock/lock.ts';
+export { type Lock, type LockBody, type LockName, type LockOptions, lock, type TryLockOptions, tryLock } from './lock/lock.ts';
 export { type DiscoverOptions, discover, type FixedInstance } from './services/discover.ts';
 export type { BalanceOptions, CallOptions, Discovery, DiscoveryState, ExplainedInstance, PickOptions } from './services/discovery.ts';
 export type { HealthCheck, HealthContext, HealthOptions } from './services/health-check.ts';

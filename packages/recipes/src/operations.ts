@@ -15,6 +15,7 @@ import { jobChanges } from './jobs/control.ts';
 import { JobOperations } from './jobs/operations.ts';
 import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
+import { SemaphoreOperations, semaphoreChanges } from './semaphore/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
 
 export type { LeaseList, LeaseSummary } from './cluster/leases.ts';
@@ -70,6 +71,7 @@ export type {
 export type { KeyName, KeyTree, TreeEntry } from './keys/tree.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
+export type { SemaphoreCaller, SemaphoreFilter, SemaphoreInfo, SemaphoreList, SemaphoreOperations } from './semaphore/operations.ts';
 export type {
   OverrideOptions,
   ServiceDetails,
@@ -92,6 +94,7 @@ export interface OperationsOptions {
 /** Questions and changes for each recipe. All results are plain data for `JSON.stringify`. Created by {@link operations}. */
 export interface Operations {
   readonly locks: LockOperations;
+  readonly semaphores: SemaphoreOperations;
   readonly leaders: LeaderOperations;
   readonly jobs: JobOperations;
   readonly config: ConfigOperations;
@@ -125,13 +128,14 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   const parts = {
     cluster: new ClusterOperations(client, isClient(whole) ? whole : undefined),
     locks: new LockOperations(operator),
+    semaphores: new SemaphoreOperations(operator),
     leaders: new LeaderOperations(operator),
     jobs: new JobOperations(operator),
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
     services: new ServiceOperations(operator),
     keys: new KeyOperations(client, (keys, request) => new ConfigOperations(operator).findSecrets(keys, request)),
-    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, jobChanges, lockChanges]),
+    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, jobChanges, lockChanges, semaphoreChanges]),
   };
   return { ...parts, doctor: new DoctorOperations(client, parts) };
 }

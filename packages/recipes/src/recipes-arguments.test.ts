@@ -78,7 +78,7 @@ test('recipes reject an invalid client', async () => {
 });
 
 describe('recipes reject an invalid name', () => {
-  test.each([undefined, null, '', Number.NaN, true, {}, ['a'], new Uint8Array(1)])('%o', async (given) => {
+  test.each([undefined, null, '', Number.NaN, true, {}, [[]], new Uint8Array(1)])('%o', async (given) => {
     const before = await client.lease.list();
     const name = anything<string>(given);
     const refused = { code: 'invalid-argument', message: expect.stringContaining('needs a name') };

@@ -129,7 +129,7 @@ test('lead() keeps campaigning while the cluster has no leader', async () => {
 
 test('tryLock() returns undefined for a held lock, even if its own lease cannot be revoked', async () => {
   await using held = await lock(client, mine);
-  const lease = await client.lease.grant({ ttlSeconds: 5 });
+  const lease = await client.lease.grant({ ttlSeconds: 100 });
   const lost = new ConclaveError({ code: 'unavailable', message: 'the connection broke', outcome: 'not-applied' });
   vi.spyOn(lease, 'revoke').mockRejectedValue(lost);
   vi.spyOn(client.lease, 'grant').mockResolvedValueOnce(lease);

@@ -61,7 +61,7 @@ export const changes: Command<HistoryOptions & { revision?: string; kind?: Chang
   ],
   arguments: { '[revision]': { help: 'Show this change in full', parse: parseRevision } },
   options: {
-    '--kind <kind>': { help: 'List only one kind', choices: ['setting', 'flag', 'override', 'job', 'lock'] },
+    '--kind <kind>': { help: 'List only one kind', choices: ['setting', 'flag', 'override', 'job', 'lock', 'semaphore'] },
     '--subject <subject>': 'List only one subject, as the list names it',
     ...historyOptions,
   },
@@ -97,7 +97,7 @@ export function latestOf(list: ChangeList): Change | undefined {
 /** Shows what an undo restores, asks, and makes it. */
 export async function undoChange(change: Change, cli: Context): Promise<void> {
   const { revision, kind, action, subject, by, at, edits } = change;
-  if (kind === 'lock') throw new Failure('usage', `the ${action} of "${subject}" cannot be undone`);
+  if (kind === 'lock' || action === 'release') throw new Failure('usage', `the ${action} of "${subject}" cannot be undone`);
   const reversed = edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old }));
   const plan = [
     line(

@@ -3,7 +3,7 @@ import { type Command, confirmOptions, reasonOption, watchOption } from '../comm
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
 import { line, table, type View } from '../output/layout.ts';
-import { age, processName, type Text, tinted } from '../output/text.ts';
+import { age, count, processName, type Text, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 
 const release: Command<{ name: string; token?: string }> = {
@@ -21,13 +21,18 @@ const release: Command<{ name: string; token?: string }> = {
   async run({ name, token }, cli) {
     const ops = await cli.operations();
     const [lock] = (await readLock(name, cli)).locks as [LockInfo];
-    const { holder, waiters } = lock;
+    const { coReaders = [], waiters } = lock;
+    const holder = coReaders.find((reader) => reader.token === token) ?? lock.holder;
     if (holder === null) throw new Failure('conflict', `the lock "${name}" has no holder: the key "${lock.blockedBy}" blocks it`);
     if (token !== undefined && token !== holder.token)
       throw new Failure('conflict', `the holder of "${name}" has the token ${holder.token}, not ${token}, so nothing was changed`);
     const plan = [
       line(`This takes the lock "${name}" from `, processName(holder.process), ', whose work may go on.'),
-      waiters[0] ? line('The next holder is ', processName(waiters[0].process), '.') : 'Nobody waits for it.',
+      coReaders.length > 0
+        ? `It stays with ${count(coReaders.length, 'other reader')}; --token chooses among them.`
+        : waiters[0]
+          ? line('The next holder is ', processName(waiters[0].process), '.')
+          : 'Nobody waits for it.',
     ];
     if (!(await cli.confirm('Release it?', plan, { lock }))) return;
     const changed = await ops.locks.release(name, { token: holder.token, ...cli.change });
@@ -75,9 +80,11 @@ async function completeName(typed: readonly string[], cli: Context): Promise<str
 }
 
 function overview(all: readonly LockInfo[]): View {
-  const rows = all.map(({ name, holder, waiters, blockedBy }) => [
+  const rows = all.map(({ name, holder, coReaders = [], waiters, blockedBy }) => [
     name,
-    holder === null ? tinted('bad', `blocked by the key ${blockedBy}`) : processName(holder.process),
+    holder === null
+      ? tinted('bad', `blocked by the key ${blockedBy}`)
+      : [processName(holder.process), holder.isReader ? ` (${count(1 + coReaders.length, 'reader')})` : ''],
     age(holder?.askedAt),
     waiters.length,
     holder?.token ?? null,
@@ -94,12 +101,13 @@ function queue(name: string, lock: LockInfo | undefined): View {
     token,
     lease,
   ];
-  const waiting = lock.waiters.map((waiter, at) => row(`waiter ${at + 1}`, waiter));
+  const waiting = lock.waiters.map((waiter, at) => row(`waiter ${at + 1}${waiter.isReader ? ' (reader)' : ''}`, waiter));
+  const holders = lock.holder ? [lock.holder, ...(lock.coReaders ?? [])] : [];
   return [
     lock.blockedBy !== null && tinted('bad', `Nobody gets this lock while the key "${lock.blockedBy}" exists.`),
     table(
       ['PLACE', 'PROCESS', 'ASKED', 'TOKEN', 'LEASE'],
-      lock.holder ? [row(tinted('good', 'holder'), lock.holder), ...waiting] : waiting,
+      [...holders.map((one) => row(tinted('good', one.isReader ? 'reader' : 'holder'), one)), ...waiting],
     ),
   ];
 }

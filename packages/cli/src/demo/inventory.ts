@@ -1,5 +1,6 @@
 import { once } from 'node:events';
 import { lead, lock } from '@conclave/recipes';
+import { readLock, semaphore, writeLock } from '@conclave/recipes/kit';
 import { put } from '@conclave/sdk';
 import { type ShopProcess, ttlSeconds } from './fleet.ts';
 
@@ -27,4 +28,11 @@ export function restock({ client, name, say, pause, repeat }: ShopProcess): void
       if (signal.aborted && signal.reason.cause?.code !== 'client-closed') say(`${name} no longer leads restocker, and campaigns again.`);
     }),
   );
+}
+
+/** Exports the catalog under a read lock, at most two at a time in the whole shop. Now and then, a writer rebuilds it. */
+export function exportCatalog({ client, pause, repeat }: ShopProcess): void {
+  const work = (ms: number) => (held: { readonly signal: AbortSignal }) => pause(ms * (0.5 + client.runtime.random()), held.signal);
+  repeat(500, () => semaphore(client, 'exports', { limit: 2, ttlSeconds }, () => readLock(client, 'catalog', { ttlSeconds }, work(4_000))));
+  repeat(60_000, () => pause(30_000).then(() => writeLock(client, 'catalog', { ttlSeconds }, work(1_000))));
 }

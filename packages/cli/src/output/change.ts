@@ -60,15 +60,15 @@ export function editLines(kind: ChangeKind, edits: readonly Pick<ChangeEdit, 'na
   return edits.map((edit) => kind !== 'job' && line(`  ${edit.name}: ${differenceOf(kind, edit)}`));
 }
 
-function summaryOf({ kind, edits: [first, ...more] }: Change): Text {
-  if (first === undefined || kind === 'job' || kind === 'lock') return null;
+function summaryOf({ kind, action, edits: [first, ...more] }: Change): Text {
+  if (first === undefined || kind === 'job' || kind === 'lock' || action === 'release') return null;
   return `${first.name}: ${differenceOf(kind, first)}${more.length === 0 ? '' : `, and ${more.length} more`}`;
 }
 
 function differenceOf(kind: ChangeKind, { old, value, hidden }: Pick<ChangeEdit, 'old' | 'value' | 'hidden'>): string {
   if (hidden !== null) return `(${hidden})`;
   const arrow = (from: string | null, to: string | null): string => `${brief(from ?? '(none)', 40)} → ${brief(to ?? '(none)', 40)}`;
-  if (kind === 'setting') return arrow(old, value);
+  if (kind === 'setting' || kind === 'semaphore') return arrow(old, value);
   const [before, after] = [objectIn(old), objectIn(value)];
   // A kill switch is the only part of a flag that is no object.
   if (kind === 'flag' && before === undefined && after === undefined) return value === null ? 'revived' : 'killed';

@@ -18,6 +18,7 @@ const kinds = [
   ['override', 'Services'],
   ['job', 'Jobs'],
   ['lock', 'Locks and leaders'],
+  ['semaphore', 'Semaphores'],
 ] as const;
 const ranges = [
   ['', 'Any time'],

@@ -49,7 +49,17 @@ function All() {
                         </>
                       ),
                     },
-                    { title: 'Holder', cell: ({ holder }) => (holder ? <Process process={holder.process} /> : <Muted>nobody</Muted>) },
+                    {
+                      title: 'Holder',
+                      cell: ({ holder, holding }) =>
+                        holder ? (
+                          <>
+                            <Process process={holder.process} /> {holder.isReader && <Badge>{count(holding, 'reader')}</Badge>}
+                          </>
+                        ) : (
+                          <Muted>nobody</Muted>
+                        ),
+                    },
                     { title: 'Asked', cell: ({ holder }) => holder && <Time at={holder.askedAt} /> },
                     {
                       title: 'Queue',
@@ -86,6 +96,7 @@ function All() {
 function One({ name }: { name: string }) {
   const answer = useFeed('locks', {}, { name });
   const lock = answer.value?.rows[0];
+  const holders = lock?.holder ? [lock.holder, ...(lock.coReaders ?? [])] : [];
   return (
     <>
       <Heading title={name} path={[['Locks', linkTo('locks')]]} badge={lock && <Trouble lock={lock} />}>
@@ -99,7 +110,7 @@ function One({ name }: { name: string }) {
             <Card title="Holder and queue">
               <Table<Contender>
                 label="Holder and queue"
-                rows={lock === undefined ? [] : [...(lock.holder ? [lock.holder] : []), ...lock.waiters]}
+                rows={[...holders, ...(lock?.waiters ?? [])]}
                 idOf={({ token }) => token}
                 empty="Nobody holds this lock or waits for it now."
                 columns={[
@@ -107,7 +118,13 @@ function One({ name }: { name: string }) {
                     title: 'Place',
                     kind: 'name',
                     cell: (one, at) =>
-                      one === lock?.holder ? <Badge tone="good">holds</Badge> : <Badge>waits in place {lock?.holder ? at : at + 1}</Badge>,
+                      at < holders.length ? (
+                        <Badge tone="good">{one.isReader ? 'reads' : 'holds'}</Badge>
+                      ) : (
+                        <Badge>
+                          waits {one.isReader && 'to read '}in place {at + 1 - holders.length}
+                        </Badge>
+                      ),
                   },
                   { title: 'Process', cell: ({ process }) => <Process process={process} /> },
                   { title: 'Asked', cell: ({ askedAt }) => <Time at={askedAt} /> },
@@ -174,7 +191,7 @@ function Graph({ list: { contended, contendedCount } }: { list: View<'locks'> })
   );
 }
 
-function Release({ lock: { name, holder, waiters } }: { lock: LockRow }) {
+function Release({ lock: { name, holder, holding, waiters } }: { lock: LockRow }) {
   if (holder === null) return null;
   const dialog = () => (
     <Dialog
@@ -187,7 +204,11 @@ function Release({ lock: { name, holder, waiters } }: { lock: LockRow }) {
     >
       <p>
         This takes the lock from {processName(holder.process)}
-        {waiters[0] ? `, and gives it to ${processName(waiters[0].process)}.` : '.'}
+        {holding > 1
+          ? `. It stays with ${count(holding - 1, 'other reader')}.`
+          : waiters[0]
+            ? `, and gives it to ${processName(waiters[0].process)}.`
+            : '.'}
         <Detail>If it has another holder by now, nothing happens.</Detail>
       </p>
       <Notice tone="warning">The work of the holder may go on, so two processes could work at once. This cannot be undone.</Notice>

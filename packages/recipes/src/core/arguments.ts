@@ -55,10 +55,11 @@ export function toRevision(given: bigint | number | string, name: string, min: b
   );
 }
 
-/** Separates options and body, which may be passed in either order, and warns about unknown options. */
+/** Separates options and body, which may be passed in either order, and warns about unknown options. @param isStrict - rejects them instead */
 export function optionsAndBody<Options extends object, Body extends (held: never) => unknown>(
   known: KnownOptions<Options>,
   given: readonly (Options | Body | undefined)[],
+  isStrict = false,
 ): { readonly options: Options | undefined; readonly body: Body | undefined } {
   let options: Options | undefined;
   let body: Body | undefined;
@@ -67,7 +68,8 @@ export function optionsAndBody<Options extends object, Body extends (held: never
     else if (typeof one === 'object') options = one ?? options;
     else if (one !== undefined) throw invalidArgument(`expected options or a function to run, not a ${typeof one}`);
   }
-  known.warn(options);
+  if (isStrict && options !== undefined) rejectUnknownOptions(known, options);
+  else known.warn(options);
   return { options, body };
 }
 

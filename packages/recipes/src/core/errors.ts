@@ -7,6 +7,7 @@ export type RecipeErrorCode =
   | 'lock-released'
   | 'leadership-resigned'
   | 'lock-timeout'
+  | 'lock-nested'
   | 'campaign-timeout'
   | 'lease-in-use'
   | 'job-timeout'

@@ -86,7 +86,7 @@ export class LeaderOperations {
 
 export function electionsIn(queues: readonly Queue[]): Pick<ElectionList, 'elections'> {
   const elections = queues
-    .filter(({ contenders }) => contenders.every(({ process }) => process === null))
+    .filter(({ contenders }) => contenders.every(({ process, isReader }) => process === null && !isReader))
     .map(({ name, contenders, blockedBy }): ElectionInfo => {
       const kind = contenders.some(({ value }) => value !== '') ? 'election' : 'unknown';
       return {

@@ -1,4 +1,4 @@
-import type { Contender, Queue } from '../waitlist/queues.ts';
+import { type Contender, holdersIn, type Queue } from '../waitlist/queues.ts';
 
 /** Step of a possible deadlock: a process waits for a lock whose holder is the waiter of the next step. */
 export interface DeadlockStep {
@@ -16,14 +16,19 @@ export function deadlocksIn(queues: readonly Queue[], now: number): DeadlockStep
   const byKey = new Map(queues.flatMap(({ contenders }) => contenders.map((one) => [one.key, one])));
   /** Steps by the waiting party, and by the party that it waits for. */
   const waits = new Map<string, Map<string, DeadlockStep>>();
-  for (const { name, contenders, blockedBy } of queues) {
-    const holder = blockedBy === null ? contenders[0] : byKey.get(blockedBy);
-    for (const waiter of contenders) {
-      if (holder === undefined || waiter === holder) continue;
-      const [from, to] = [partyOf(waiter), partyOf(holder)];
-      if (from === to && waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < selfWaitMs) continue;
+  for (const queue of queues) {
+    const { name, contenders, blockedBy } = queue;
+    const own = holdersIn(queue);
+    const outer = blockedBy === null ? undefined : byKey.get(blockedBy);
+    // Many readers of one process count once.
+    const holders = new Map((outer === undefined ? own : [outer]).map((holder) => [partyOf(holder), holder]));
+    for (const waiter of contenders.slice(own.length)) {
+      const from = partyOf(waiter);
       const steps = waits.get(from) ?? new Map<string, DeadlockStep>();
-      if (!steps.has(to)) waits.set(from, steps.set(to, { lock: name, waiter, holder }));
+      for (const [to, holder] of holders) {
+        if (from === to && waiter.askedAt !== null && now - Date.parse(waiter.askedAt) < selfWaitMs) continue;
+        if (!steps.has(to)) waits.set(from, steps.set(to, { lock: name, waiter, holder }));
+      }
     }
   }
   // A depth-first search, without recursion because a chain can be as long as the list of locks.

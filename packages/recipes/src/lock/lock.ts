@@ -1,11 +1,16 @@
 import { KnownOptions, type Namespace } from '@conclave/sdk';
-import { optionsAndBody } from '../core/arguments.ts';
+import { optionsAndBody, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
-import { recipeError } from '../core/errors.ts';
+import { invalidArgument } from '../core/errors.ts';
 import { type ContendOptions, contend, contendNames, contendOnce, type FixedTurnOptions, fixedPlace } from '../waitlist/contend.ts';
 import { Held } from '../waitlist/held.ts';
 import { lockKind } from '../waitlist/kind.ts';
 import type { Target } from '../waitlist/scope.ts';
+
+/** Name of a lock, or up to 64 names to hold together. */
+export type LockName = string | readonly string[];
+
+const namesMax = 64;
 
 export interface LockOptions extends ContendOptions {}
 
@@ -53,6 +58,9 @@ export class Lock extends Held {
  * Acquires the lock `name`. Waiting callers get it in the order in which their requests reached the store. Works together with
  * `etcdctl lock` and all clients built on etcd's Go mutex.
  *
+ * With a list of names, it queues for all of them in one transaction, and holds them with one token. Callers can so name them in
+ * any order without a deadlock.
+ *
  * A distributed lock cannot stop a process that does not know yet that it has lost the lock. Pass `held.signal` to your
  * operations, send `held.token` to the resource that they change, or add `held.guard` to the transaction.
  *
@@ -61,29 +69,29 @@ export class Lock extends Held {
  *
  * Keeps waiting while no server is available, until the lease of its place in the queue expires (`lock-lost`).
  *
- * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`
+ * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `lock-nested`
  * @example
  * ```ts
  * await using held = await lock(client, 'jobs/nightly');
  * await fetch(storage, { signal: held.signal, headers: { 'x-fence': String(held.token) } });
  * ```
  */
-export function lock(client: Namespace | undefined, name: string, options?: LockOptions & FixedTurnOptions): Promise<Lock>;
+export function lock(client: Namespace | undefined, name: LockName, options?: LockOptions & FixedTurnOptions): Promise<Lock>;
 export function lock<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   body: LockBody<Result>,
   options?: LockOptions & FixedTurnOptions,
 ): Promise<Result>;
 export function lock<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   options: (LockOptions & FixedTurnOptions) | undefined,
   body: (held: Lock) => Promise<Result>,
 ): Promise<Result>;
 export function lock<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   ...given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[]
 ): Promise<Lock | Result> {
   return quietAtClose(take(client, name, given));
@@ -91,31 +99,36 @@ export function lock<Result>(
 
 async function take<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   given: readonly ((LockOptions & FixedTurnOptions) | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result> {
   const { options = {}, body } = optionsAndBody<LockOptions & FixedTurnOptions, LockBody<Result>>(lockOptions, given);
-  const { place, revision } = await contend({ client, kind: lockKind, name }, undefined, options);
+  const { place, revision } = await contend(targetOf(client, name), undefined, options);
   const held = new Lock(place, revision);
-  return body === undefined ? held : await runUnder(held, body);
+  return body === undefined ? held : await held.runAndRelease(() => body(held));
 }
 
 /** Runs the body under a lock that is not in a store and has no other contenders. */
 export async function underFixedLock(name: string, token: bigint, body: (held: Lock) => unknown): Promise<void> {
   const place = await fixedPlace({ client: undefined, kind: lockKind, name }, token);
-  await runUnder(new Lock(place, undefined), async (held) => await body(held));
+  const held = new Lock(place, undefined);
+  await held.runAndRelease(async () => await body(held));
 }
 
-/** Runs the body and releases the lock when it has ended. */
-async function runUnder<Result>(held: Lock, body: LockBody<Result>): Promise<Result> {
-  try {
-    const result = await held.runBody(() => body(held));
-    if (!held.isHeld && held.signal.reason?.code === lockKind.lost)
-      throw recipeError('lock-lost', `lock ${held.name}, held as ${held.key}, was lost while the body ran`, held.signal.reason, 'unknown');
-    return result;
-  } finally {
-    await held[Symbol.asyncDispose]();
+function targetOf(client: Namespace | undefined, name: LockName): Parameters<typeof contend>[0] {
+  if (!Array.isArray(name)) return { client, kind: lockKind, name: name as string };
+  const names = new Set(Array.from(name as readonly string[], (one) => toName(one, lockKind.contest)));
+  if (names.size === 0 || names.size > namesMax)
+    throw invalidArgument(`a lock takes 1 to ${namesMax} names, not ${names.size}: for more, lock one name that stands for all of them`);
+  const queues = [...names];
+  for (const outer of queues) {
+    const inner = queues.find((one) => one.startsWith(`${outer}/`));
+    if (inner !== undefined)
+      throw invalidArgument(
+        `the names ${outer} and ${inner} cannot be locked together, because their queues overlap: choose names that do not nest`,
+      );
   }
+  return { client, kind: lockKind, name: queues.join(', '), queues };
 }
 
 /**
@@ -131,20 +144,20 @@ async function runUnder<Result>(held: Lock, body: LockBody<Result>): Promise<Res
  */
 export function tryLock<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   body: LockBody<Result>,
   options?: TryLockOptions,
 ): Promise<Result | undefined>;
 export function tryLock<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   options: TryLockOptions | undefined,
   body: LockBody<Result>,
 ): Promise<Result | undefined>;
-export function tryLock(client: Namespace | undefined, name: string, options?: TryLockOptions): Promise<Lock | undefined>;
+export function tryLock(client: Namespace | undefined, name: LockName, options?: TryLockOptions): Promise<Lock | undefined>;
 export function tryLock<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   ...given: readonly (TryLockOptions | LockBody<Result> | undefined)[]
 ): Promise<Lock | Result | undefined> {
   return quietAtClose(tryToTake(client, name, given));
@@ -152,18 +165,20 @@ export function tryLock<Result>(
 
 async function tryToTake<Result>(
   client: Namespace | undefined,
-  name: string,
+  name: LockName,
   given: readonly (TryLockOptions | LockBody<Result> | undefined)[],
 ): Promise<Lock | Result | undefined> {
   const { options = {}, body } = optionsAndBody<TryLockOptions, LockBody<Result>>(tryLockOptions, given);
-  const won = await contendOnce({ client, kind: lockKind, name }, options);
+  const won = await contendOnce(targetOf(client, name), options);
   if (won === undefined) return undefined;
   const held = new Lock(won.place, won.revision);
-  return body === undefined ? held : await runUnder(held, body);
+  return body === undefined ? held : await held.runAndRelease(() => body(held));
 }
 
 /** Runs the body as {@link tryLock} does, but only if the condition of the target holds as well. */
 export async function tryLockIf(target: Omit<Target, 'kind'>, options: TryLockOptions, body: LockBody<void>): Promise<void> {
   const won = await contendOnce({ ...target, kind: lockKind }, options);
-  if (won !== undefined) await runUnder(new Lock(won.place, won.revision), body);
+  if (won === undefined) return;
+  const held = new Lock(won.place, won.revision);
+  await held.runAndRelease(() => body(held));
 }

@@ -79,9 +79,9 @@ onEveryTarget('operations on locks and elections', (target) => {
     const client = await target.connect({ middleware: [count] });
     await client.get('warm');
     calls.length = 0;
-    await lock(client, `${target.space}a`, async () => undefined);
-    await tryLock(client, `${target.space}a`, async () => undefined);
-    expect(calls).toEqual(['LeaseGrant', 'Txn', 'LeaseRevoke', 'LeaseGrant', 'Txn', 'LeaseRevoke']);
+    await lock(client, `${target.space}a`, { ttlSeconds: 60 }, async () => undefined);
+    await tryLock(client, `${target.space}a`, { ttlSeconds: 60 }, async () => undefined);
+    expect(calls).toEqual(['LeaseGrant', 'Txn', 'Txn', 'Txn', 'Txn']);
   });
 
   it('releases only the holder that was seen, keeps its lease, and records that', async () => {

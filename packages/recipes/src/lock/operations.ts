@@ -3,10 +3,12 @@ import { rejectUnknownOptions } from '../core/arguments.ts';
 import type { ChangeSource } from '../core/history.ts';
 import type { Listing } from '../core/listing.ts';
 import { type Changed, changeNames, type Operator, requestNames } from '../core/operator.ts';
+import { readerPart } from '../waitlist/kind.ts';
 import {
   type Contender,
   filterNames,
   followQueues,
+  holdersIn,
   type Queue,
   type QueueFilter,
   type RemoveOptions,
@@ -22,6 +24,8 @@ export interface LockInfo {
   readonly kind: 'lock' | 'unknown';
   /** Null while the lock is blocked. */
   readonly holder: Contender | null;
+  /** Further readers that hold the lock together with `holder`. Missing if there are none. */
+  readonly coReaders?: readonly Contender[];
   /** Next holder first. */
   readonly waiters: readonly Contender[];
   /** Key below `<name>/` that keeps everyone from getting the lock: other data, or the holder of a lock with a nested name. */
@@ -43,7 +47,8 @@ export const lockChanges: ChangeSource = {
   scopes: ['locks/'],
   prefixes: [],
   locate: (key) => {
-    const name = key.slice(0, key.lastIndexOf('/'));
+    const queue = key.slice(0, key.lastIndexOf('/') + 1);
+    const name = queue.slice(0, queue.endsWith(`/${readerPart}`) ? -readerPart.length - 1 : -1);
     return { scope: 'locks', subject: name, name };
   },
 };
@@ -106,13 +111,16 @@ export class LockOperations {
 export function locksIn(all: readonly Queue[], now: number): Pick<LockList, 'locks' | 'deadlocks'> {
   // Locks never have a value of their own.
   const queues = all.filter(({ contenders }) => contenders.some(({ value }) => value === ''));
-  const locks = queues.map(({ name, contenders, blockedBy }): LockInfo => {
-    const kind = contenders.some(({ process }) => process !== null) ? 'lock' : 'unknown';
+  const locks = queues.map((queue): LockInfo => {
+    const { name, contenders, blockedBy } = queue;
+    const holders = holdersIn(queue);
+    const kind = contenders.some(({ process, isReader }) => process !== null || isReader) ? 'lock' : 'unknown';
     return {
       name,
       kind,
-      holder: blockedBy === null ? contenders[0] : null,
-      waiters: contenders.slice(blockedBy === null ? 1 : 0),
+      holder: holders[0] ?? null,
+      ...(holders.length > 1 && { coReaders: holders.slice(1) }),
+      waiters: contenders.slice(holders.length),
       blockedBy,
     };
   });

@@ -1,15 +1,11 @@
 import {
-  type ConclaveError,
   Gate,
   get,
   isConclaveError,
   type KeyValue,
-  key,
   type Lease,
-  type ListOperation,
-  list,
+  type ListResult,
   type Namespace,
-  prefix,
   put,
   retry,
   type Session,
@@ -21,11 +17,14 @@ import { toName } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { fixedLease, offlineClient } from '../core/offline.ts';
 import { inSpan } from '../core/spans.ts';
+import { type Entry, enqueue, enterIfEmpty, leaseInUse } from './entry.ts';
 import { askerOf, logWaiting, warnOfStray, withHolder } from './holder.ts';
-import { lockKind } from './kind.ts';
-import { guardFailed, isTransient, leave, type Place, writeTo } from './place.ts';
+import { electionKind } from './kind.ts';
+import { refuseNested } from './nesting.ts';
+import { hasWaitedInVain, idleLeasesOf, isTransient, leave, type Place, placeOf, setAside, unwatchedMs, writeTo } from './place.ts';
 import { checked, Scope, type Target } from './scope.ts';
 import { claim, claimToken, disclaim, isClaimed } from './shared-lease.ts';
+import { beFirst, type Wait, type Wake } from './turn.ts';
 
 /** Options for every contender. */
 export interface ContendOptions {
@@ -36,10 +35,10 @@ export interface ContendOptions {
    */
   readonly ttlSeconds?: number | undefined;
   /**
-   * Uses this lease instead of a new one. This saves two round trips, and the place ends together with everything else under the
+   * Uses this lease instead of one of its own. The place then ends together with everything else under the
    * lease. A lease can have only one place in a queue: a second attempt with the same name rejects with `lease-in-use`. If the
    * lease belongs to a session that was taken over from another process, a place that it had there continues with the same token.
-   * Default: a new lease, which is revoked at the end.
+   * Default: a lease that nothing else uses meanwhile.
    */
   readonly lease?: Lease | undefined;
   /**
@@ -75,6 +74,7 @@ const quietMs = 1_000 * ttlSecondsDefault;
 
 /** Maximum number of concurrent calls by the contenders of one client. */
 const callsMax = 64;
+const unusableCodes: ReadonlySet<string> = new Set(['lease-not-found', 'lease-lost', 'lease-in-use']);
 const gates = new WeakMap<Namespace, Gate>();
 
 /** Place at the head of its queue, with the revision at which it was there. */
@@ -93,21 +93,26 @@ type Wanted = Omit<Target, 'client'> & { readonly client: Namespace | undefined 
  * clients built on those packages contend for the same place.
  */
 export async function contend(wanted: Wanted, value: Value | undefined, options: ContendOptions & FixedTurnOptions): Promise<Won> {
-  const contender = await attempt(wanted, options, (named, scope) => enter(named, value, options, scope, false));
+  const contender = await attempt(wanted, options, (named, scope) => {
+    if (named.kind.excludesItself) refuseNested(named.client, named.queues ?? [named.name]);
+    return new Contender(named, value, scope, false).enter(options);
+  });
   if (contender === undefined)
     throw recipeError(wanted.kind.timeout, `could not get ${wanted.kind.noun} ${wanted.name}: it is fixed as taken`);
   return contender;
 }
 
-/** Takes the place only if it has no holder and no other contender. */
-export async function contendOnce(wanted: Wanted, options: Omit<ContendOptions, 'timeoutMs'>): Promise<Won | undefined> {
-  return await attempt(wanted, { ...options, timeoutMs: undefined }, (named, scope) => enter(named, undefined, options, scope, true));
+/** Takes the place only if it has its turn at once. */
+export async function contendOnce(wanted: Wanted, options: Omit<ContendOptions, 'timeoutMs'>, value?: Value): Promise<Won | undefined> {
+  return await attempt(wanted, { ...options, timeoutMs: undefined }, (named, scope) =>
+    new Contender(named, value, scope, true).enter(options),
+  );
 }
 
 /** Returns a place that is not in a store and has no other contenders. */
-export async function fixedPlace({ kind, name: given }: Wanted, token: bigint): Promise<Place> {
-  const name = toName(given, kind.contest);
-  return { client: await offlineClient(), kind, name, key: `${name}/0`, lease: fixedLease(), ownsLease: true, token };
+export async function fixedPlace({ kind, name, queues }: Wanted, token: bigint): Promise<Place> {
+  const target = { client: await offlineClient(), kind, name: toName(name, kind.contest), queues };
+  return { ...placeOf(target, fixedLease(), true), token };
 }
 
 async function attempt(
@@ -142,7 +147,7 @@ async function attempt(
     throw withCaller(error);
   } finally {
     scope.close();
-    if (kind === lockKind) client.context?.metrics?.lockWaited?.(name, code, (client.runtime.monotonic() - startedAt) / 1_000);
+    if (kind !== electionKind) client.context?.metrics?.lockWaited?.(name, code, (client.runtime.monotonic() - startedAt) / 1_000);
   }
 }
 
@@ -163,198 +168,193 @@ async function leaseOf(session: Session, scope: Scope): Promise<Lease> {
   return session.lease;
 }
 
-/** @param given - value of a candidate; undefined for a lock */
-async function enter(
-  target: Target,
-  given: Value | undefined,
-  options: ContendOptions,
-  scope: Scope,
-  once: boolean,
-): Promise<Won | undefined> {
-  const { client, kind, name } = target;
-  const value = given ?? askerOf(client);
-  const { session } = options;
-  if (session && (options.lease || options.ttlSeconds !== undefined))
-    throw invalidArgument('session cannot be combined with lease or ttlSeconds');
-  // A single attempt does not wait for a lease.
-  const shared = session ? (once ? session.lease : await leaseOf(session, scope)) : (options.lease ?? undefined);
-  if (shared !== undefined && options.ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
-  const ttlSeconds = options.ttlSeconds ?? ttlSecondsDefault;
-  const grant = (signal: AbortSignal): Promise<Lease> => client.lease.grant({ ttlSeconds, signal });
-  // A single attempt does not wait for an unavailable server either.
-  const lease = shared ?? (await (once ? gateOf(client).pass(() => scope.run(grant), scope.signal) : persist(client, scope, grant)));
-  const own = `${name}/${lease.id.toString(16)}`;
-  const ownsLease = shared === undefined;
-  if (!ownsLease && !claim(lease, client, name)) throw leaseInUse(lease, name);
-  let place: Place = { ...target, key: own, lease, ownsLease, token: 0n };
-  let sent: Promise<Entry | undefined> = Promise.resolve(undefined);
-  try {
-    scope.endWith(lease);
-    const entry = await persist(client, scope, (_, isRepeat) => {
-      // Not cancelled when the scope ends: a cancelled request could still reach the server, after the removal of the key.
-      const entering = once ? enterIfEmpty(place, value, isRepeat) : enqueue(place, value, isRepeat);
-      sent = entering;
-      return scope.race(entering);
-    });
-    if (entry === undefined) {
-      // The result is known, even if the key remains until its lease ends.
-      if (ownsLease) await leaveSoon(place, sent);
-      else disclaim(place);
-      return undefined;
-    }
-    if (!ownsLease && !claimToken(lease, entry.token)) throw leaseInUse(lease, name);
-    place = { ...place, token: entry.token };
-    const revision = await waitForTurn(place, entry, scope);
-    return { place, revision };
-  } catch (error) {
-    // Read while the contender leaves, because both wait for the same server.
-    const complete = isConclaveError(error, kind.timeout) ? withHolder(error, place) : error;
-    if (ownsLease || !isConclaveError(error, 'lease-in-use')) await leaveSoon(place, sent);
-    if (!ownsLease) disclaim(place);
-    throw await complete;
+/** Way of one call from its lease to its turn. Leaves the queue if it does not get there. */
+class Contender {
+  readonly #target: Target;
+  readonly #value: Value;
+  readonly #scope: Scope;
+  /** Whether the call gives up instead of waiting for its turn. */
+  readonly #isOnce: boolean;
+  /** Last request to write the place. */
+  #sent: Promise<Entry | undefined> | undefined;
+  /** Queue in which the place has waited last. */
+  #blockedIn: string | undefined;
+
+  /** @param value - undefined for a lock */
+  constructor(target: Target, value: Value | undefined, scope: Scope, isOnce: boolean) {
+    this.#target = target;
+    this.#value = value ?? askerOf(target.client);
+    this.#scope = scope;
+    this.#isOnce = isOnce;
   }
-}
 
-interface Entry {
-  readonly token: bigint;
-  readonly revision: bigint;
-  /** Older contenders at that revision, the nearest first, up to one more than the rule needs; undefined if they are not known. */
-  readonly ahead: readonly KeyValue[] | undefined;
-}
-
-/**
- * Writes the contender's key, or finds the key written by an earlier attempt. The transaction can be retried after a lost
- * response, because the key contains the id of the lease.
- */
-async function enqueue(place: Place, value: Value, isRepeat: boolean): Promise<Entry> {
-  const { client, kind, name, key: own, lease } = place;
-  // Not `keysOnly`, with which etcd 3.7 may leave out the lease.
-  const newest = list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'descend' }, limit: kind.rule.aheadMax + 2 });
-  const result = await client
-    .txn()
-    .if(...lease.guards, key(own).missing())
-    .then(put(own, value, { lease }), newest)
-    .else(get(own))
-    .commit();
-  const { revision } = result;
-  if (result.succeeded) return { token: revision, revision, ahead: result[1].kvs.filter((other) => other.key !== own) };
-  const [existing] = result;
-  if (existing === undefined) throw guardFailed(lease);
-  // A lease that was taken over still has the places of its previous process. Within this process, `claim` prevents two calls
-  // from using the same place.
-  if (!(isRepeat || lease.isTakenOver)) throw leaseInUse(lease, name);
-  const token = existing.createRevision;
-  // If the key is deleted in the meantime, the waiting or holding caller notices it.
-  if (!isSame(existing.valueBytes, value)) await writeTo({ ...place, token }, put(own, value, { lease }));
-  return { token, revision, ahead: undefined };
-}
-
-function isSame(stored: Uint8Array, value: Value): boolean {
-  return Buffer.compare(stored, typeof value === 'object' ? value : Buffer.from(String(value))) === 0;
-}
-
-function leaseInUse(lease: Lease, name: string): ConclaveError {
-  return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${name}/`);
-}
-
-async function enterIfEmpty(place: Place, value: Value, isRepeat: boolean): Promise<Entry | undefined> {
-  const { client, name, key: own, lease, onlyIf } = place;
-  const nobody = key(prefix(`${name}/`)).missing();
-  const result = await client
-    .txn()
-    .if(...lease.guards, nobody, ...(onlyIf === undefined ? [] : [onlyIf]))
-    .then(put(own, value, { lease }))
-    .else(oldestUnder(name))
-    .commit();
-  const { revision } = result;
-  if (result.succeeded) return { token: revision, revision, ahead: [] };
-  const oldest = result.responses[0].kvs[0];
-  if (oldest === undefined && onlyIf !== undefined) return undefined;
-  if (oldest === undefined) throw guardFailed(lease);
-  warnOfStray(place, [oldest]);
-  if (!(isRepeat || lease.isTakenOver) || oldest.key !== own) return undefined;
-  const token = oldest.createRevision;
-  if (!isSame(oldest.valueBytes, value)) await writeTo({ ...place, token }, put(own, value, { lease }));
-  return { token, revision, ahead: [] };
-}
-
-/**
- * Waits until the rule gives the place its turn. Watches the places that the rule waits for, and its own key, so that it stops when
- * its place is gone. The turn counts only if the own key is read in the same transaction: between two reads, the lease could end
- * and another contender could have its turn.
- */
-async function waitForTurn(place: Place, entry: Entry, scope: Scope): Promise<bigint> {
-  const { client, kind, name, key: own, token } = place;
-  const older = list(prefix(`${name}/`), {
-    maxCreateRevision: token - 1n,
-    sort: { by: 'createRevision', order: 'descend' },
-    limit: kind.rule.aheadMax + 1,
-  });
-  for (let { ahead, revision } = entry; ; ahead = undefined) {
-    if (ahead === undefined) {
-      const result = await persist(client, scope, (signal) => client.txn().then(get(own), older).commit({ signal }));
-      if (!result.succeeded) throw new Error('a transaction without conditions took its other branch');
-      if (result[0]?.createRevision !== token) throw recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);
-      ahead = result[1].kvs;
-      revision = result.revision;
+  async enter(options: ContendOptions): Promise<Won | undefined> {
+    const { client, kind } = this.#target;
+    const { session, ttlSeconds = ttlSecondsDefault } = options;
+    if (session && (options.lease || options.ttlSeconds !== undefined))
+      throw invalidArgument('session cannot be combined with lease or ttlSeconds');
+    // A single attempt does not wait for a lease.
+    const shared = session ? (this.#isOnce ? session.lease : await leaseOf(session, this.#scope)) : (options.lease ?? undefined);
+    if (shared !== undefined) {
+      if (options.ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
+      return await this.#take(placeOf(this.#target, shared, false), false);
     }
-    warnOfStray(place, ahead);
-    const blockers = kind.rule.blockers(ahead.slice(0, kind.rule.aheadMax)).map((kv) => kv.key);
-    const [next] = blockers;
-    if (next === undefined) return revision;
-    // Only the next contender logs this, so there is one line for each lock regardless of the number of waiters.
-    const isNext = ahead.length === blockers.length;
-    const reminder = isNext ? client.runtime.timer(quietMs, () => logWaiting(place, next), { background: true }) : undefined;
+    this.#scope.throwIfEnded();
+    const idle = kind.isBrief ? idleLeasesOf(client).takeIdle?.(ttlSeconds ?? ttlSecondsDefault) : undefined;
+    if (idle !== undefined) {
+      const place = placeOf(this.#target, idle, true);
+      try {
+        return await this.#take(place, true);
+      } catch (error) {
+        // The lease was revoked, has expired during an outage, or has a key that a restore has brought back.
+        if (place.token !== 0n || !isConclaveError(error) || !unusableCodes.has(error.code)) throw error;
+      }
+    }
+    const grant = (): Promise<Lease> => client.lease.grant({ ttlSeconds: ttlSeconds ?? ttlSecondsDefault, signal: this.#scope.signal });
+    // A single attempt does not wait for an unavailable server either.
+    const lease = await persist(client, this.#scope, grant, this.#isOnce ? () => false : isTransient);
+    return await this.#take(placeOf(this.#target, lease, true), false);
+  }
+
+  async #take(place: Place, isReused: boolean): Promise<Won | undefined> {
+    const { kind, lease, ownsLease, queues } = place;
+    const scope = this.#scope;
+    if (!ownsLease && !claim(place)) throw leaseInUse(place);
     try {
-      await untilOneIsGone(place, scope, blockers, revision + 1n);
-    } finally {
-      reminder?.cancel();
+      // Until the store has taken it, a reused lease can be replaced without losing the place in the queue.
+      if (!isReused) scope.endWith(lease);
+      const entry = await this.#write(place, isReused);
+      if (entry !== undefined) {
+        if (!ownsLease && !claimToken(lease, entry.token)) throw leaseInUse(place);
+        if (isReused) lease.assertHeld();
+        place.token = entry.token;
+        if (isReused) scope.endWith(lease);
+        const revision = await this.#waitForTurn(place, entry);
+        if (revision !== undefined) return { place, revision };
+      }
+      // The result is known, even if the key remains until its lease ends.
+      if (entry !== undefined || (ownsLease && !setAside(place))) await leaveSoon(place, this.#sent);
+      if (!ownsLease) disclaim(place);
+      return undefined;
+    } catch (error) {
+      // Read while the contender leaves, because both wait for the same server.
+      const complete = isConclaveError(error, kind.timeout) ? withHolder(error, place, this.#blockedIn ?? (queues[0] as string)) : error;
+      if (ownsLease || !isConclaveError(error, 'lease-in-use')) await leaveSoon(place, this.#sent);
+      if (!ownsLease) disclaim(place);
+      throw await complete;
     }
+  }
+
+  #write(place: Place, isReused: boolean): Promise<Entry | undefined> {
+    const { rule, onlyIf } = this.#target;
+    // Not cancelled when the scope ends: a cancelled request could still reach the server, after the removal of the key.
+    const send = (isRepeat: boolean): Promise<Entry | undefined> => {
+      if (isReused) place.lease.assertHeld();
+      place.isInDoubt = isRepeat;
+      const request = { place, value: this.#value, isRepeat };
+      this.#sent = this.#isOnce && rule === undefined ? enterIfEmpty(request, onlyIf) : enqueue(request, rule ?? beFirst);
+      return this.#sent;
+    };
+    // With a new lease, the grant has shown that a server answers.
+    const mayRetry = this.#isOnce && isReused ? (error: unknown) => isTransient(error) && !hasWaitedInVain(error) : isTransient;
+    return persist(place.client, this.#scope, send, mayRetry);
+  }
+
+  /**
+   * Waits until the rule gives the place its turn, and returns the revision of that. The turn counts only if the own keys are read
+   * in the same transaction: between two reads, the lease could end and another contender could have its turn.
+   */
+  async #waitForTurn(place: Place, entry: Entry): Promise<bigint | undefined> {
+    const { client, kind, name, queues, keys, token, lease } = place;
+    const { rule = beFirst } = this.#target;
+    const gone = (): Error => recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);
+    let { found, revision } = entry;
+    for (; ; found = undefined) {
+      if (found === undefined) {
+        const reads = [...keys.map((own) => get(own)), ...rule.reads(queues, token)];
+        const result = await persist(client, this.#scope, () =>
+          client
+            .txn()
+            .then(...reads)
+            .commit(),
+        );
+        const responses = result.responses as unknown as readonly (KeyValue | ListResult | undefined)[];
+        if (keys.some((_, at) => (responses[at] as KeyValue | undefined)?.createRevision !== token)) throw gone();
+        found = (responses.slice(keys.length) as ListResult[]).map(({ kvs }) => kvs);
+        revision = result.revision;
+      }
+      const wait = rule.judge(queues, found);
+      if (wait === undefined) break;
+      if (wait.wakes.length === 0) continue;
+      if (this.#isOnce) return undefined;
+      for (const [at, queue] of queues.entries()) warnOfStray(place, found[at] ?? [], queue);
+      this.#blockedIn = wait.queue;
+      await untilWoken(place, this.#scope, wait, revision + 1n);
+    }
+    const value = rule.valueAtTurn?.();
+    if (value !== undefined && !(await persist(client, this.#scope, () => writeTo(place, put(place.key, value, { lease }))))) throw gone();
+    return revision;
   }
 }
 
-async function untilOneIsGone(
-  { client, key: own }: Place,
-  scope: Scope,
-  blockers: readonly string[],
-  startRevision: bigint,
-): Promise<void> {
-  await scope.wait((resolve, reject) => {
+/** Waits for a change that the rule names, or for the deletion of an own key. */
+function untilWoken(place: Place, scope: Scope, { wakes, holder }: Wait, startRevision: bigint): Promise<void> {
+  const { client, kind, keys: own } = place;
+  return scope.wait((resolve, reject) => {
     const onError = (error: unknown): void => {
       // The changes to watch for are compacted, or the store was restored. The next read shows the current state.
       if (isConclaveError(error, 'compacted')) resolve();
       else reject(error);
     };
     // A closed client completes its watches. The next read reports that as well, even if the lease belongs to another client.
-    const subscriptions = [...blockers, own].map((target) =>
+    const watch = ({ keys, onPut }: Wake) =>
       client
-        .watch(target, { startRevision, ignore: 'put', endOnNewCluster: true })
-        .subscribe({ next: () => resolve(), error: onError, complete: resolve }),
-    );
+        .watch(keys, { startRevision, ignore: onPut ? undefined : 'put', endOnNewCluster: true })
+        .subscribe({ next: () => resolve(), error: onError, complete: resolve });
+    const subscriptions = wakes.map(watch);
+    const watchOwn = (): void => {
+      subscriptions.push(...own.map((keys) => watch({ keys, onPut: false })));
+      // Only the next contender logs this, so there is one line for each lock regardless of the number of waiters.
+      if (holder !== undefined) timer = client.runtime.timer(quietMs, () => logWaiting(place, holder), { background: true });
+    };
+    let timer = kind.isBrief ? client.runtime.timer(unwatchedMs, watchOwn, { background: true }) : undefined;
+    if (timer === undefined) watchOwn();
     return () => {
+      timer?.cancel();
       for (const subscription of subscriptions) subscription.unsubscribe();
     };
   });
 }
 
-function oldestUnder(name: string): ListOperation {
-  return list(prefix(`${name}/`), { sort: { by: 'createRevision', order: 'ascend' }, limit: 1 });
-}
-
 function gateOf(client: Namespace): Gate {
-  const gate = gates.get(client) ?? new Gate(callsMax);
-  gates.set(client, gate);
+  let gate = gates.get(client);
+  if (gate === undefined) {
+    gate = new Gate(callsMax);
+    gates.set(client, gate);
+  }
   return gate;
 }
 
-/** Retries a call until it succeeds or the scope ends. The scope ends with the lease at the latest. */
-function persist<Result>(
+/** Retries a call until it succeeds or the scope ends. The first attempt needs no signal, and most calls need no other. */
+async function persist<Result>(
   client: Namespace,
   scope: Scope,
-  call: (signal: AbortSignal, isRepeat: boolean) => Promise<Result>,
+  call: (isRepeat: boolean) => Promise<Result>,
+  mayRetry: (error: unknown) => boolean = isTransient,
 ): Promise<Result> {
-  const gate = gateOf(client);
-  return scope.run((signal) => retry(client, { signal }, (_, attempt) => gate.pass(() => call(signal, attempt > 0), signal), isTransient));
+  const send = (isRepeat: boolean): Promise<Result> =>
+    gateOf(client).pass(() => {
+      scope.throwIfEnded();
+      return call(isRepeat);
+    });
+  const first = send(false);
+  try {
+    return await scope.race(first);
+  } catch {
+    scope.throwIfEnded();
+    // Starts with the error of the first attempt, so that the second follows after a pause.
+    return await scope.race(retry(client, { signal: scope.signal }, (_, attempt) => (attempt === 0 ? first : send(true)), mayRetry));
+  }
 }
 
 /**
@@ -362,7 +362,7 @@ function persist<Result>(
  * lease of its own deletes the key, whether it was written or not. On a shared lease the key must be looked up, once it is
  * certain that it will not be written later.
  */
-async function leaveSoon(place: Place, sent: Promise<Entry | undefined>): Promise<void> {
+async function leaveSoon(place: Place, sent: Promise<Entry | undefined> | undefined): Promise<void> {
   const { client } = place;
   const left = leaveWith(place, sent).catch((error: unknown) => {
     client.runtime.log.warn({ err: error, key: place.key }, 'a place in a queue could not be released; it is freed when its lease expires');
@@ -375,8 +375,8 @@ async function leaveSoon(place: Place, sent: Promise<Entry | undefined>): Promis
   );
 }
 
-async function leaveWith(place: Place, sent: Promise<Entry | undefined>): Promise<void> {
-  if (place.ownsLease || place.token !== 0n) return await leave(place);
+async function leaveWith(place: Place, sent: Promise<Entry | undefined> | undefined): Promise<void> {
+  if (place.ownsLease || place.token !== 0n) return void (await leave(place));
   const [answer] = await Promise.allSettled([sent]);
   if (answer.status === 'fulfilled') {
     if (answer.value !== undefined) await leaveUnclaimed(place, answer.value.token);
@@ -401,7 +401,7 @@ async function readUntilAnswered(place: Place): Promise<KeyValue | undefined> {
   const scope = new Scope(place);
   try {
     scope.endWith(lease);
-    return await persist(client, scope, (signal) => client.get(own, { signal }));
+    return await persist(client, scope, () => client.get(own));
   } finally {
     scope.close();
   }

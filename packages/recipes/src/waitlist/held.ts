@@ -1,17 +1,17 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
-import { type Comparison, ConclaveError, isConclaveError, retry, type WorkSpan, withCaller } from '@conclave/sdk';
+import { type Comparison, ConclaveError, isConclaveError, onAbort, retry, type WorkSpan, withCaller } from '@conclave/sdk';
 import { beforeClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
 import { forgetTaken, noteTaken } from './holder.ts';
 import { electionKind } from './kind.ts';
-import { guardOf, leave, type Place } from './place.ts';
+import { guardOf, leave, type Place, unwatchedMs } from './place.ts';
 import { disclaim } from './shared-lease.ts';
 
 /** Time after which the log reports that a place is still held. Most places are held briefly, or while a body runs. */
 const remindMs = 60_000;
 
 /**
- * Common part of locks and leaderships: the first place in a queue, for as long as its key and its lease exist.
+ * Common part of locks, permits and leaderships: a place that has its turn in a queue, for as long as its key and its lease exist.
  *
  * The state is checked on use as well as by events. If the process was paused for longer than its lease, the first access to
  * `signal`, `token` or `guard` reports the loss, before any timer has run.
@@ -24,10 +24,13 @@ const remindMs = 60_000;
  */
 export class Held implements AsyncDisposable {
   readonly name: string;
-  /** Key that holds the place: `<name>/<lease id in hex>`. */
+  /** Key that holds the place: `<name>/<lease id in hex>`. With several names, the key of the first. */
   readonly key: string;
   protected readonly place: Place;
-  readonly #controller = new AbortController();
+  /** Created on first use, like the error of a release, because each costs as much as a call. */
+  #controller: AbortController | undefined;
+  /** Reason why the place is not held; undefined while it is. */
+  #end: ConclaveError | 'released' | undefined;
   readonly #taken: Error;
   /** Tells a closing client, which waits for it, that nothing is held. */
   readonly #letClose: () => void;
@@ -35,9 +38,12 @@ export class Held implements AsyncDisposable {
   /** Time at which the place was won; undefined once its end is reported. */
   #since: number | undefined;
   #hasBody = false;
-  #stopReminder: (() => void) | undefined;
-  #stopWatching: (() => void) | undefined;
-  #onLeaseEnd: (() => void) | undefined;
+  /** Starts the watch, and later logs the reminder. */
+  #timer: { cancel(): void } | undefined;
+  readonly #watches = new Map<string, { unsubscribe(): void }>();
+  readonly #ignoreLease: () => void;
+  /** Loss that only the release has found. */
+  #lateLoss: ConclaveError | undefined;
   #release: Promise<void> | undefined;
 
   /** @internal @param revision at which the place was observed; undefined if the place is not in a store */
@@ -50,14 +56,15 @@ export class Held implements AsyncDisposable {
     this.#since = client.runtime.monotonic();
     this.#span = client.context?.startSpan?.(`${kind.noun} hold`, { 'conclave.name': name, 'conclave.token': `${place.token}` });
     if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, true);
-    // Everything that the place guards may listen to this signal.
-    setMaxListeners(0, this.#controller.signal);
-    const onLeaseEnd = (): void => this.#lose('its lease ended', place.lease.signal.reason);
-    place.lease.signal.addEventListener('abort', onLeaseEnd, { once: true });
-    this.#onLeaseEnd = onLeaseEnd;
+    const { signal } = place.lease;
+    this.#ignoreLease = signal.aborted ? () => undefined : onAbort(signal, () => this.#lose('its lease ended', signal.reason));
     this.#letClose = beforeClose(place.client, () => this.#onClose());
-    if (revision !== undefined) this.#watchOwnKey(revision + 1n);
-    this.#remindLater();
+    const settle = (): void => {
+      if (revision !== undefined && this.#end === undefined) for (const own of place.keys) this.#watch(own, revision + 1n);
+      this.#remindLater();
+    };
+    if (kind.isBrief) this.#timer = client.runtime.timer(unwatchedMs, settle, { background: true });
+    else settle();
     this.#check();
   }
 
@@ -69,10 +76,25 @@ export class Held implements AsyncDisposable {
     return this.#span === undefined ? body() : this.#span.run(body);
   }
 
+  /** @internal Runs a body, and releases the place when it has ended. Rejects if the place was lost before that. */
+  async runAndRelease<Result>(body: () => Promise<Result>): Promise<Result> {
+    let result: Result;
+    try {
+      result = await this.runBody(body);
+      this.#check();
+    } finally {
+      await this[Symbol.asyncDispose]();
+    }
+    const { kind } = this.place;
+    const loss = this.#lateLoss ?? this.#end;
+    if (!isConclaveError(loss, kind.lost)) return result;
+    throw recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${this.key}, was lost while the body ran`, loss, 'unknown');
+  }
+
   /** Whether the place is held, by a cautious local estimate. */
   get isHeld(): boolean {
     this.#check();
-    return !this.#controller.signal.aborted;
+    return this.#end === undefined;
   }
 
   /**
@@ -82,6 +104,12 @@ export class Held implements AsyncDisposable {
    */
   get signal(): AbortSignal {
     this.#check();
+    if (this.#controller === undefined) {
+      this.#controller = new AbortController();
+      // Everything that the place guards may listen to this signal.
+      setMaxListeners(0, this.#controller.signal);
+      if (this.#end !== undefined) this.#controller.abort(this.#reason());
+    }
     return this.#controller.signal;
   }
 
@@ -128,8 +156,7 @@ export class Held implements AsyncDisposable {
 
   /** Throws the reason of `signal` if the place is no longer held. */
   assertHeld(): void {
-    this.#check();
-    this.#controller.signal.throwIfAborted();
+    if (!this.isHeld) throw this.#reason();
   }
 
   /**
@@ -158,9 +185,7 @@ export class Held implements AsyncDisposable {
    * Aborts `signal` while the key still exists, so that the work under the place is told to stop before another holder can start.
    */
   protected interrupt(reason: ConclaveError): void {
-    if (!this.#controller.signal.aborted) this.#controller.abort(reason);
-    this.#stopWatching?.();
-    this.#stopWatching = undefined;
+    this.#stop(reason);
   }
 
   /**
@@ -169,7 +194,7 @@ export class Held implements AsyncDisposable {
    */
   protected lost(why: string): ConclaveError {
     this.#lose(why);
-    return this.#controller.signal.reason;
+    return this.#reason();
   }
 
   /** Deletes the key. Repeated calls have no further effect. */
@@ -182,13 +207,35 @@ export class Held implements AsyncDisposable {
     }
   }
 
-  async #leave(): Promise<void> {
+  #stop(end: ConclaveError | 'released'): void {
+    if (this.#end !== undefined) return;
+    this.#end = end;
+    for (const watch of this.#watches.values()) watch.unsubscribe();
+    this.#controller?.abort(this.#reason());
+  }
+
+  #reason(): ConclaveError {
     const { kind } = this.place;
-    this.interrupt(recipeError(kind.ended, `${kind.noun} ${this.name} was released`));
-    this.#stopListening();
+    if (typeof this.#end !== 'object') this.#end = recipeError(kind.ended, `${kind.noun} ${this.name} was released`);
+    return this.#end;
+  }
+
+  async #leave(): Promise<void> {
+    const wasHeld = this.#end === undefined;
+    this.#stop('released');
+    const seconds = this.#stopListening();
+    const { isBrief } = this.place.kind;
+    // Only the release of a brief place can show a loss. A leader that resigns must not be counted beside its successor.
+    if (!isBrief) this.#report(seconds, undefined);
     try {
-      await leave(this.place);
+      // The place of the option `fixed` is not in a store.
+      if (this.place.lease.id !== 0n && !(await leave(this.place)) && wasHeld) {
+        this.#lateLoss = this.#lossBecause('its key was deleted');
+        // The signal has only told of the release.
+        if (!this.#hasBody) this.#warnOfLoss(this.#lateLoss);
+      }
     } finally {
+      if (isBrief) this.#report(seconds, this.#lateLoss);
       this.#letClose();
     }
     this.#disclaim();
@@ -211,41 +258,45 @@ export class Held implements AsyncDisposable {
       const message = `a ${kind.noun} has been held for a minute: it keeps the process alive until it is released or the client closes`;
       client.runtime.log.info({ [kind.noun]: this.name, key: own, err: this.#taken }, message);
     };
-    const reminder = client.runtime.timer(remindMs, remind, { background: true });
-    this.#stopReminder = () => reminder.cancel();
+    this.#timer = client.runtime.timer(remindMs, remind, { background: true });
   }
 
   #check(): void {
     // Reading the state makes the lease check the clock. If it has expired, it aborts its signal immediately.
-    if (this.place.lease.state !== 'held') this.#lose('its lease ended', this.place.lease.signal.reason);
+    if (this.#since !== undefined && this.place.lease.state !== 'held') this.#lose('its lease ended', this.place.lease.signal.reason);
+  }
+
+  #lossBecause(why: string, cause?: unknown): ConclaveError {
+    const { kind, key: own } = this.place;
+    // The consequences of a loss appear elsewhere in the program, so the error includes where the place was taken.
+    return withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: ${why}`, cause), this.#taken);
+  }
+
+  #warnOfLoss(err: ConclaveError): void {
+    const { kind, client, key: own } = this.place;
+    const message = `${kind.noun} ${this.name} was lost: stop the work that it guards when its signal aborts`;
+    client.runtime.log.warn({ code: 'CONCLAVE_LOCK_LOST', err, key: own }, message);
   }
 
   #lose(why: string, cause?: unknown): void {
-    const { kind, client, key: own } = this.place;
-    // The consequences of a loss appear elsewhere in the program, so the error includes where the place was taken.
-    const err = withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: ${why}`, cause), this.#taken);
+    const { kind, client, key: own, keys, ownsLease } = this.place;
+    const err = this.#lossBecause(why, cause);
+    const isUnnoticed = this.#controller === undefined || getEventListeners(this.#controller.signal, 'abort').length === 0;
     // With a body, the call reports the loss, and with a lease of the caller's, that lease does. Otherwise nobody may be listening.
-    if (
-      !this.#controller.signal.aborted &&
-      !this.#hasBody &&
-      this.place.ownsLease &&
-      getEventListeners(this.#controller.signal, 'abort').length === 0
-    )
-      client.runtime.log.warn(
-        { code: 'CONCLAVE_LOCK_LOST', err, key: own },
-        `${kind.noun} ${this.name} was lost: stop the work that it guards when its signal aborts`,
-      );
-    this.interrupt(err);
-    this.#stopListening(err);
-    // A lease that was granted for this place has no other use, but would be renewed forever.
-    if (!this.place.ownsLease) {
+    if (this.#end === undefined && !this.#hasBody && ownsLease && isUnnoticed) this.#warnOfLoss(err);
+    this.#stop(err);
+    this.#report(this.#stopListening(), err);
+    // The other names stay taken until the work under them has ended.
+    if (keys.length > 1 && this.#hasBody && this.place.lease.state === 'held') return;
+    if (!ownsLease && keys.length === 1) {
       this.#disclaim();
       this.#letClose();
       return;
     }
-    this.#release ??= leave(this.place)
+    // A lease that was granted for this place has no other use, but would be renewed forever.
+    this.#release ??= (ownsLease ? this.place.lease.revoke() : leave(this.place).then(() => this.#disclaim()))
       .catch((error: unknown) => {
-        client.runtime.log.warn({ err: error, key: own }, `the lease of a lost ${kind.noun} could not be revoked; it will expire`);
+        client.runtime.log.warn({ err: error, key: own }, `a lost ${kind.noun} could not be cleared; it ends with its lease`);
       })
       .finally(this.#letClose);
   }
@@ -254,43 +305,47 @@ export class Held implements AsyncDisposable {
     if (!this.place.ownsLease) disclaim(this.place);
   }
 
-  /** @param loss - reason, unless the place was released */
-  #stopListening(loss?: ConclaveError): void {
-    const { client, kind, name } = this.place;
-    if (this.#since !== undefined) {
-      const seconds = (client.runtime.monotonic() - this.#since) / 1_000;
-      this.#since = undefined;
-      this.#span?.end(loss);
-      if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, false);
-      else client.context?.metrics?.lockHeld?.(name, loss === undefined ? 'released' : 'lost', seconds);
-    }
+  /** Returns the time for which the place was held, in seconds; undefined if this was called before. */
+  #stopListening(): number | undefined {
+    const since = this.#since;
+    if (since === undefined) return undefined;
+    this.#since = undefined;
     forgetTaken(this.place);
-    this.#stopReminder?.();
-    if (this.#onLeaseEnd !== undefined) this.place.lease.signal.removeEventListener('abort', this.#onLeaseEnd);
-    this.#onLeaseEnd = undefined;
+    this.#timer?.cancel();
+    this.#ignoreLease();
+    return (this.place.client.runtime.monotonic() - since) / 1_000;
   }
 
-  /** Detects that the key was deleted manually, in which case the place is lost although the lease exists. */
-  #watchOwnKey(startRevision: bigint): void {
+  /** @param loss - reason, unless the place was released */
+  #report(seconds: number | undefined, loss: ConclaveError | undefined): void {
+    if (seconds === undefined) return;
+    const { client, kind, name } = this.place;
+    this.#span?.end(loss);
+    if (kind === electionKind) client.context?.metrics?.leadershipChanged?.(name, false);
+    else client.context?.metrics?.lockHeld?.(name, loss === undefined ? 'released' : 'lost', seconds);
+  }
+
+  /** Detects that a key was deleted manually, in which case the place is lost although the lease exists. */
+  #watch(own: string, startRevision: bigint): void {
     const { client } = this.place;
-    const subscription = client.watch(this.key, { startRevision, ignore: 'put', endOnNewCluster: true }).subscribe({
+    const subscription = client.watch(own, { startRevision, ignore: 'put', endOnNewCluster: true }).subscribe({
       next: () => this.#lose('its key was deleted'),
       error: (error: unknown) => {
-        if (isConclaveError(error, 'compacted')) void this.#lookAgain();
+        if (isConclaveError(error, 'compacted')) void this.#lookAgain(own);
         else this.#warnUnwatched(error);
       },
     });
-    this.#stopWatching = () => subscription.unsubscribe();
+    this.#watches.set(own, subscription);
   }
 
-  async #lookAgain(): Promise<void> {
+  async #lookAgain(own: string): Promise<void> {
     const { client, token } = this.place;
-    const { signal } = this.#controller;
+    const { signal } = this;
     try {
-      const { kvs, revision } = await retry(client, { signal }, (options) => client.list(this.key, options));
+      const { kvs, revision } = await retry(client, { signal }, (options) => client.list(own, options));
       if (signal.aborted) return;
       if (kvs[0]?.createRevision !== token) this.#lose('its key was deleted');
-      else this.#watchOwnKey(revision + 1n);
+      else this.#watch(own, revision + 1n);
     } catch (error) {
       if (!signal.aborted) this.#warnUnwatched(error);
     }

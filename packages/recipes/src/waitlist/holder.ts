@@ -1,6 +1,5 @@
 import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
 import { describeProcess, type ProcessInfo, processIn, processOf, timeIn } from '../core/identity.ts';
-import { lockKind } from './kind.ts';
 import type { Place } from './place.ts';
 import type { Target } from './scope.ts';
 
@@ -10,17 +9,40 @@ const askMsMax = 1_000;
 /** Places held by this process, by key, with the location in the program where they were taken. */
 const takenHere = new Map<string, { readonly taken: Error; readonly client: Namespace }>();
 
+const lockStart = '{"kind":"lock"';
+const readerStart = `${lockStart},"mode":"read"`;
+/** Fields that name the process, as JSON. */
+const processFields = new WeakMap<Namespace, string>();
+
 /** Returns the value for the key of a lock: the process and the time of asking. Go's mutex ignores it. */
 export function askerOf(client: Namespace): string {
-  const process = processOf(client);
-  if (process === undefined) return '';
-  const { application, host, pid } = process;
-  return JSON.stringify({ kind: 'lock', application, host, pid, askedAt: new Date(client.runtime.wall()).toISOString() });
+  const fields = askerFields(client);
+  return fields === '' ? '' : `${lockStart}${fields}}`;
+}
+
+/** Returns the fields of JSON that name the process and the present time, each after a comma. Empty with `identity: false`. */
+export function askerFields(client: Namespace): string {
+  let fields = processFields.get(client);
+  if (fields === undefined) {
+    const process = processOf(client);
+    fields = process === undefined ? '' : `,${JSON.stringify(process).slice(1, -1)}`;
+    processFields.set(client, fields);
+  }
+  return fields === '' ? '' : `${fields},"askedAt":"${new Date(client.runtime.wall()).toISOString()}"`;
+}
+
+/** Returns the value for the key of a reader, or of a writer that has become one. */
+export function readerValue(fields: string): string {
+  return `${readerStart}${fields}}`;
+}
+
+export function isReader({ value }: Pick<KeyValue, 'value'>): boolean {
+  return value.startsWith(readerStart);
 }
 
 /** Reverses {@link askerOf}. Returns undefined for any other value, such as that of a candidate. */
-export function askerIn(value: string): { readonly process: ProcessInfo; readonly askedAt: string | null } | undefined {
-  if (!value.startsWith('{"kind":"lock",')) return undefined;
+export function askerIn(value: string, kind = 'lock'): { readonly process: ProcessInfo; readonly askedAt: string | null } | undefined {
+  if (!value.startsWith(`{"kind":"${kind}",`)) return undefined;
   try {
     const record = JSON.parse(value);
     const process = processIn(record);
@@ -32,27 +54,27 @@ export function askerIn(value: string): { readonly process: ProcessInfo; readonl
 }
 
 /** Records that this process holds the place. Call it where the async stack still contains the caller. */
-export function noteTaken({ client, kind, name, key }: Place): Error {
+export function noteTaken({ client, kind, name, keys }: Place): Error {
   const { stackTraceLimit } = Error;
   // The lines of the program come after those of the recipes and of promise instrumentation.
   Error.stackTraceLimit = 2 * stackTraceLimit;
   const taken = new Error(`${kind.noun} ${name} was taken here`);
   Error.stackTraceLimit = stackTraceLimit;
-  takenHere.set(key, { taken, client });
+  for (const key of keys) takenHere.set(key, { taken, client });
   return taken;
 }
 
-export function forgetTaken({ key }: Place): void {
-  takenHere.delete(key);
+export function forgetTaken({ keys }: Place): void {
+  for (const key of keys) takenHere.delete(key);
 }
 
 /** Adds the current holder to the error of a contender that has timed out. */
-export async function withHolder(error: ConclaveError, place: Place): Promise<ConclaveError> {
+export async function withHolder(error: ConclaveError, place: Place, queue: string): Promise<ConclaveError> {
   const { code, message, outcome } = error;
   const { name } = place;
   let others: readonly KeyValue[];
   try {
-    others = await readOthers(place);
+    others = await readOthers(place, queue);
   } catch (cause) {
     return new ConclaveError({ code, message: `${message}; the current holder could not be read`, outcome, cause, details: { name } });
   }
@@ -60,11 +82,11 @@ export async function withHolder(error: ConclaveError, place: Place): Promise<Co
   if (holder === undefined) return new ConclaveError({ code, message: `${message}; it has no holder now`, outcome, details: { name } });
   const { key, lease, createRevision: token } = holder;
   const taken = takenHere.get(key)?.taken;
-  const asker = askerIn(holder.value);
+  const asker = askerIn(holder.value, place.kind.noun);
   const since = asker === undefined ? '' : `, by ${describeProcess(asker.process)}, which asked for it at ${asker.askedAt}`;
   const who = `${taken === undefined ? 'it is held as' : 'this process holds it itself, as'} ${key}${since}`;
   const stray = others.find(isStray);
-  const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(name, stray)}`}`;
+  const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(queue, stray)}`}`;
   const init = {
     code,
     message: text,
@@ -75,17 +97,17 @@ export async function withHolder(error: ConclaveError, place: Place): Promise<Co
 }
 
 /** Returns the oldest contenders other than the caller. The caller's own key may still exist. */
-async function readOthers({ client, name, key: own }: Place): Promise<readonly KeyValue[]> {
+async function readOthers({ client, keys }: Place, queue: string): Promise<readonly KeyValue[]> {
   const options = { sort: { by: 'createRevision' }, limit: 16, deadlineMs: askMsMax } as const;
-  const { kvs } = await client.list(prefix(`${name}/`), options);
-  return kvs.filter(({ key }) => key !== own);
+  const { kvs } = await client.list(prefix(`${queue}/`), options);
+  return kvs.filter(({ key }) => !keys.includes(key));
 }
 
 /** Warns if one of these keys of a queue has no lease. etcd's own mutex waits for such a key too. */
-export function warnOfStray({ client, kind, name }: Target, kvs: readonly KeyValue[]): void {
+export function warnOfStray({ client, kind, name }: Target, kvs: readonly KeyValue[], queue: string = name): void {
   const stray = kvs.find(isStray);
   if (stray === undefined) return;
-  const message = `${kind.noun} ${name} is blocked: ${explainStray(name, stray)}`;
+  const message = `${kind.noun} ${name} is blocked: ${explainStray(queue, stray)}`;
   client.runtime.log.warn({ code: 'CONCLAVE_QUEUE_BLOCKED', [kind.noun]: name, key: stray.key }, message);
 }
 
@@ -106,8 +128,8 @@ export function logWaiting({ client, kind, name, key }: Place, holder: string): 
     log.info(fields, `waiting for the ${kind.noun}: the holder has not released it`);
     return;
   }
-  // It is normal to wait for a leader, or for another client.
-  const code = kind === lockKind && here.client.runtime === client.runtime ? 'CONCLAVE_LOCK_NESTED' : undefined;
+  // It is normal to wait for another client.
+  const code = kind.excludesItself && here.client.runtime === client.runtime ? 'CONCLAVE_LOCK_NESTED' : undefined;
   const message = `waiting for a ${kind.noun} that this process holds itself; this never ends if the holder waits for this call`;
   log.warn({ code, ...fields, err: here.taken }, message);
 }

@@ -1,40 +1,41 @@
-import type { KeyValue } from '@conclave/sdk';
-
-/** Decides when a place in a queue has its turn. */
-interface TurnRule {
-  /** Number of older places that `blockers` needs to see. */
-  readonly aheadMax: number;
-  /** Returns the places of which one must leave first; none if it is the turn. @param ahead - older places, the nearest first */
-  blockers(ahead: readonly KeyValue[]): readonly KeyValue[];
-}
-
-/** Waits only for the next older place, so that a release wakes a single waiter. */
-const beFirst: TurnRule = { aheadMax: 1, blockers: (ahead) => ahead.slice(0, 1) };
-
-/** Rule, terms and error codes of a recipe. Locks and elections use the same queue. */
+/** Terms and error codes of a recipe that waits in a queue of keys. */
 export interface QueueKind {
-  readonly rule: TurnRule;
   readonly noun: string;
   /** Thing that has the name, such as `an election`. */
   readonly contest: string;
   readonly lost: 'lock-lost' | 'leadership-lost';
   readonly ended: 'lock-released' | 'leadership-resigned';
   readonly timeout: 'lock-timeout' | 'campaign-timeout';
+  /** Whether places are mostly held for a moment. Their leases are then reused, and the watch of their keys starts late. */
+  readonly isBrief: boolean;
+  /** Whether a holder that waits for its own name waits for ever. */
+  readonly excludesItself: boolean;
+  /** Text in a key between the queue and the id of the lease. */
+  readonly keyPart: string;
 }
 
 export const lockKind: QueueKind = {
-  rule: beFirst,
   noun: 'lock',
   contest: 'a lock',
   lost: 'lock-lost',
   ended: 'lock-released',
   timeout: 'lock-timeout',
+  isBrief: true,
+  excludesItself: true,
+  keyPart: '',
 };
+
+/** Sorts after the ids of leases, so that a range can leave out the readers. */
+export const readerPart = '~read/';
+
 export const electionKind: QueueKind = {
-  rule: beFirst,
   noun: 'leadership',
   contest: 'an election',
   lost: 'leadership-lost',
   ended: 'leadership-resigned',
   timeout: 'campaign-timeout',
+  isBrief: false,
+  // It is normal to wait for a leader.
+  excludesItself: false,
+  keyPart: '',
 };

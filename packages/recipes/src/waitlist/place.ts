@@ -3,31 +3,58 @@ import {
   ConclaveError,
   type DeleteOperation,
   del,
+  isConclaveError,
   isRetryable,
   key,
   type Lease,
+  type LeaseClient,
+  type Namespace,
   type PutOperation,
   retry,
 } from '@conclave/sdk';
+import type { QueueKind } from './kind.ts';
 import type { Target } from './scope.ts';
 
-/** Place in a queue: a key of its own, attached to a lease. */
-export interface Place extends Target {
+/** Time after which a brief place starts to watch its own keys. Most have ended by then. */
+export const unwatchedMs = 40;
+
+/** Place in one or more queues: a key of its own in each, attached to a lease. */
+export interface Place {
+  readonly client: Namespace;
+  readonly kind: QueueKind;
+  readonly name: string;
+  readonly queues: readonly string[];
+  /** First of the keys. */
   readonly key: string;
+  readonly keys: readonly string[];
   readonly lease: Lease;
-  /** Whether the lease was granted for this place alone and is revoked with it. */
+  /** Whether no one else uses the lease for as long as the place exists. */
   readonly ownsLease: boolean;
-  /** Revision at which the key was created. */
-  readonly token: bigint;
+  /** Revision at which the keys were created; 0 until the store has answered. */
+  token: bigint;
+  /** Set if a request to create the keys may still be on its way. It would create them again for the next user of the lease. */
+  isInDoubt: boolean;
+}
+
+export function placeOf({ client, kind, name, queues = [name] }: Target, lease: Lease, ownsLease: boolean): Place {
+  const end = `/${kind.keyPart}${lease.id.toString(16)}`;
+  const keys = queues.map((queue) => queue + end);
+  return { client, kind, name, queues, key: keys[0] as string, keys, lease, ownsLease, token: 0n, isInDoubt: false };
+}
+
+/** Returns the methods for idle leases, which the client of an older SDK lacks. */
+export function idleLeasesOf(client: Namespace): Partial<Pick<LeaseClient, 'putIdle' | 'takeIdle'>> {
+  return client.lease;
 }
 
 /**
- * Returns a condition that holds while the key of the place exists and the lease belongs to this process. After a hand-over,
- * another process continues with the same key.
+ * Returns a condition that holds while the keys of the place exist and the lease belongs to this process. After a hand-over,
+ * another process continues with the same keys.
  */
-export function guardOf({ key: own, lease, token }: Place): Comparison {
-  const isThere = key(own).createRevision.equals(token);
-  return lease.guards.length === 0 ? isThere : { ...isThere, and: lease.guards };
+export function guardOf({ key: first, keys, lease, token }: Place): Comparison {
+  const isThere = (own: string): Comparison => key(own).createRevision.equals(token);
+  if (lease.guards.length === 0 && keys.length === 1) return isThere(first);
+  return { ...isThere(first), and: [...keys.slice(1).map(isThere), ...lease.guards] };
 }
 
 /**
@@ -53,24 +80,56 @@ export function guardFailed(lease: Lease): ConclaveError {
   return new ConclaveError({ code: 'guard-failed', message, outcome: 'not-applied' });
 }
 
-/**
- * Leaves the queue. A lease of its own is revoked, which also deletes the key. On a shared lease, deletes the key if it still
- * belongs to this place, and retries while the outcome is unknown.
- */
-export async function leave(place: Place): Promise<void> {
-  if (place.ownsLease) return await place.lease.revoke();
+/** Leaves the queues. Returns false if the store has shown that a key was gone before. */
+export async function leave(place: Place): Promise<boolean> {
+  const { client, kind, lease, keys } = place;
+  if (!place.ownsLease) return !(await Promise.all(keys.map((own) => removeKey({ ...place, key: own, keys: [own] })))).includes(false);
+  if (!kind.isBrief || place.token === 0n || lease.state !== 'held') return await lease.revoke().then(() => true);
+  let wasThere: boolean;
+  try {
+    const removal = client.txn().if(guardOf(place));
+    wasThere = (await removal.then(...keys.map((own) => del(own))).commit()).succeeded;
+  } catch (error) {
+    // Revoking the lease deletes the keys as well, and can be repeated.
+    const revoked = lease.revoke();
+    if (!hasWaitedInVain(error)) return await revoked.then(() => true);
+    // Nothing renews the lease any more, so it expires if this fails too.
+    revoked.catch(() => undefined);
+    throw error;
+  }
+  if (!wasThere || !setAside(place)) {
+    // The place is gone, so the rest is only a lease that expires.
+    await lease.revoke().catch(() => undefined);
+  }
+  return wasThere;
+}
+
+/** Keeps the lease of a place without keys for a later place. Returns false if it must be revoked instead. */
+export function setAside({ client, kind, lease, isInDoubt }: Place): boolean {
+  return kind.isBrief && !isInDoubt && idleLeasesOf(client).putIdle?.(lease) === true;
+}
+
+/** Returns whether a call has failed because no server has answered within its deadline. */
+export function hasWaitedInVain(error: unknown): boolean {
+  return isConclaveError(error, 'deadline-exceeded') || (isConclaveError(error, 'unavailable') && error.outcome === 'not-applied');
+}
+
+/** Deletes the key of a place on a shared lease, if it still belongs to the place. Retries while the outcome is unknown. */
+function removeKey(place: Place): Promise<boolean> {
   const { client, lease } = place;
-  const remove = async (): Promise<void> => {
+  const remove = async (_: unknown, attempt: number): Promise<boolean> => {
     // The place was handed over with the lease, and now belongs to another process.
-    if (lease.state === 'handed-over') return;
+    if (lease.state === 'handed-over') return true;
     try {
-      await writeTo(place, del(place.key));
+      // An earlier attempt may have deleted the key.
+      return (await writeTo(place, del(place.key))) || attempt > 0;
     } catch (error) {
       // The key was deleted when the lease ended.
       if (lease.state === 'held') throw error;
+      return true;
     }
   };
-  await retry(client, {}, remove, isTransient);
+  return retry(client, {}, remove, isTransient);
 }
 
 /** Whether a write to a place may succeed later: also when the session's own key is missing, which the session puts again. */

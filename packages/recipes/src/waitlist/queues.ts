@@ -21,7 +21,8 @@ import { authorshipIn } from '../core/journal.ts';
 import { etcdStore } from '../core/key-store.ts';
 import { type Listing, liveListing, type Parts, readableParts, watchParts } from '../core/listing.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
-import { askerIn } from './holder.ts';
+import { askerIn, isReader } from './holder.ts';
+import { readerPart } from './kind.ts';
 
 /** Holder or waiter of a lock, or leader or candidate of an election. */
 export interface Contender {
@@ -36,6 +37,8 @@ export interface Contender {
   readonly askedAt: string | null;
   /** Value of a candidate, cut to 4,096 characters. Empty for a lock. */
   readonly value: string;
+  /** Set for a read lock. */
+  readonly isReader?: true;
 }
 
 export interface Queue {
@@ -69,6 +72,13 @@ const refreshMs = 2_000;
 
 /** Time after which a feed checks that its list of leases did not come from a member that was behind. */
 const leaseLagMs = 5_000;
+
+/** Returns the contenders that have their turn: the first, or all readers before the first writer. */
+export function holdersIn({ contenders, blockedBy }: Queue): readonly Contender[] {
+  if (blockedBy !== null) return [];
+  const writerAt = contenders.findIndex(({ isReader }) => isReader !== true);
+  return contenders.slice(0, writerAt < 0 ? undefined : Math.max(1, writerAt));
+}
 
 /** Converts the queues to an answer. */
 type Answer<T> = (queues: readonly Queue[]) => T;
@@ -112,14 +122,16 @@ export async function removeHolder(
   const token = toRevision(options.token, 'token');
   const record = { client, scope: 'locks', action, ...authorshipIn(options, by) };
   const { deadlineMs, signal } = options;
-  const { kvs } = await client.list(prefix(`${name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 });
+  const { kvs } = await client.list(prefix(`${name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, maxCreateRevision: token });
   const changed = (now: string): ConclaveError =>
     new ConclaveError({ code: 'conflict', message: `${name} ${now}, so nothing was changed: list it again`, outcome: 'not-applied' });
-  const [oldest] = kvs;
+  // A reader holds the lock if all older keys are readers too.
+  const first = kvs[0] ?? (await client.list(prefix(`${name}/`), { deadlineMs, signal, sort: { by: 'createRevision' }, limit: 1 })).kvs[0];
+  const oldest = kvs.length > 1 && kvs.every(isReader) ? kvs.at(-1) : first;
   if (oldest === undefined) throw changed('has no holder');
   if (nameOf(oldest) !== name) throw changed(`has no holder, and its queue waits for the key ${oldest.key}`);
   if (oldest.createRevision !== token) throw changed(`has the holder with the token ${oldest.createRevision}, not ${token}`);
-  const isLock = askerIn(oldest.value) !== undefined;
+  const isLock = askerIn(oldest.value) !== undefined || isReader(oldest);
   if (action === 'depose' && isLock) throw invalidArgument(`${name} is a lock: use locks.release`);
   if (action === 'release' && !isLock && oldest.value !== '') throw invalidArgument(`${name} is an election: use leaders.depose`);
   // A holder stays the oldest key for as long as its key exists.
@@ -153,7 +165,8 @@ function prefixesOf({ name, prefixes }: QueueFilter): readonly string[] {
 function nameOf({ key, lease, value }: KeyValue): string | undefined {
   const suffix = `/${lease.toString(16)}`;
   if (lease === 0n || !key.endsWith(suffix)) return undefined;
-  const name = key.slice(0, -suffix.length);
+  const readerSuffix = `/${readerPart}${suffix.slice(1)}`;
+  const name = key.slice(0, -(isReader({ value }) && key.endsWith(readerSuffix) ? readerSuffix : suffix).length);
   // Sessions and other records of Conclave can have that form too.
   return /conclave\/(?:session$|[a-z-]+\/1\/)/.test(name) && askerIn(value) === undefined ? undefined : name;
 }
@@ -193,8 +206,20 @@ class Queues {
     if (kv === undefined || name === undefined || name !== (this.#name ?? name)) return this.#places.delete(key);
     const { createRevision: token, lease, value } = kv;
     const { process = null, askedAt = null } = askerIn(value) ?? {};
-    const text = process === null ? value.slice(0, valueCharactersMax) : '';
-    this.#places.set(key, { name, token, contender: { key, token: `${token}`, lease: lease.toString(16), process, askedAt, value: text } });
+    const text = process === null && !isReader(kv) ? value.slice(0, valueCharactersMax) : '';
+    this.#places.set(key, {
+      name,
+      token,
+      contender: {
+        key,
+        token: `${token}`,
+        lease: lease.toString(16),
+        process,
+        askedAt,
+        value: text,
+        ...(isReader(kv) && { isReader: true }),
+      },
+    });
     return true;
   }
 

@@ -1,14 +1,19 @@
-import { type Comparison, ConclaveError, type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
+import { type Comparison, ConclaveError, type Lease, type Namespace, onAbort } from '@conclave/sdk';
 import { assertClient, toName } from '../core/arguments.ts';
 import { beforeClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
 import type { QueueKind } from './kind.ts';
+import type { TurnRule } from './turn.ts';
 
 /** Name that a caller contends for, with the client and the recipe. */
 export interface Target {
   readonly client: Namespace;
   readonly kind: QueueKind;
   readonly name: string;
+  /** Prefixes, without their slash, under each of which the place has a key. Default: the name. */
+  readonly queues?: readonly string[] | undefined;
+  /** Default: the oldest place has its turn. */
+  readonly rule?: TurnRule | undefined;
   /** Condition without which a single attempt takes no place, and writes nothing. */
   readonly onlyIf?: Comparison | undefined;
 }
@@ -17,19 +22,22 @@ export interface Target {
  * Validates what a caller contends for, and converts the name to text. Rejects names such as `undefined`, which JavaScript code
  * can pass by mistake: all such callers would wait for the same lock. Accepts numbers, because they have only one text form.
  */
-export function checked({ client, kind, name, onlyIf }: Target): Target {
+export function checked({ client, kind, name, queues, rule, onlyIf }: Target): Target {
   assertClient(client);
-  return { client, kind, name: toName(name, kind.contest), onlyIf };
+  return { client, kind, name: toName(name, kind.contest), queues, rule, onlyIf };
 }
 
 /**
  * Lifetime of one attempt to get a place. Ends when the caller gives up, on timeout, and when the lease of the place is lost.
- * Calls within the scope use its signal, and fail with the reason for its end instead of their own error.
+ * Waits within the scope then fail with the reason for its end. Only one of them runs at a time.
  */
 export class Scope {
-  readonly #controller = new AbortController();
   readonly #target: Target;
   readonly #undo: (() => void)[] = [];
+  /** Created on first use, because it costs as much as a call. */
+  #controller: AbortController | undefined;
+  #reason: ConclaveError | undefined;
+  #endWait: ((reason: ConclaveError) => void) | undefined;
 
   constructor(target: Target, signal?: AbortSignal, timeoutMs?: number) {
     const { client, kind, name } = target;
@@ -45,7 +53,13 @@ export class Scope {
   }
 
   get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.#reason !== undefined) this.#controller.abort(this.#reason);
     return this.#controller.signal;
+  }
+
+  throwIfEnded(): void {
+    if (this.#reason !== undefined) throw this.#reason;
   }
 
   /**
@@ -71,28 +85,26 @@ export class Scope {
 
   /** Waits for a promise within this scope. The work behind the promise continues if the scope ends. */
   race<Result>(promise: Promise<Result>): Promise<Result> {
-    // If the scope has already ended, nothing below handles a rejection.
-    promise.catch(() => undefined);
-    return this.wait<Result>((resolve, reject) => void promise.then(resolve, reject));
-  }
-
-  /** Makes a call within this scope. */
-  async run<Result>(call: (signal: AbortSignal) => Promise<Result>): Promise<Result> {
-    this.signal.throwIfAborted();
-    try {
-      return await call(this.signal);
-    } catch (error) {
-      this.signal.throwIfAborted();
-      throw error;
-    }
+    return new Promise((resolve, reject) => {
+      promise.then(resolve, reject);
+      if (this.#reason === undefined) this.#endWait = reject;
+      else reject(this.#reason);
+    });
   }
 
   /** Resolves when `start` calls back. `start` returns a function that stops the wait. */
-  wait<Result = void>(start: Parameters<typeof waitUntil<Result>>[2]): Promise<Result> {
-    const { signal } = this;
-    return waitUntil<Result>(this.#target.client, { signal }, start, () => {
-      throw signal.reason;
-    });
+  async wait(start: (resolve: () => void, reject: (error: unknown) => void) => () => void): Promise<void> {
+    this.throwIfEnded();
+    let stop: (() => void) | undefined;
+    try {
+      await this.race(
+        new Promise<void>((resolve, reject) => {
+          stop = start(resolve, reject);
+        }),
+      );
+    } finally {
+      stop?.();
+    }
   }
 
   /** Removes the listeners and the timer. If the scope has already ended, its reason stays the same. */
@@ -107,7 +119,10 @@ export class Scope {
   }
 
   #end(error: ConclaveError): void {
-    if (!this.signal.aborted) this.#controller.abort(error);
+    if (this.#reason !== undefined) return;
+    this.#reason = error;
+    this.#endWait?.(error);
+    this.#controller?.abort(error);
   }
 }
 

@@ -1,0 +1,158 @@
+import { KnownOptions, type Namespace, put, range, retry } from '@conclave/sdk';
+import { optionsAndBody } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { contend, contendNames, type FixedTurnOptions } from '../waitlist/contend.ts';
+import { askerFields, isReader, readerValue } from '../waitlist/holder.ts';
+import { lockKind, type QueueKind, readerPart } from '../waitlist/kind.ts';
+import { runEnclosed } from '../waitlist/nesting.ts';
+import { isTransient, writeTo } from '../waitlist/place.ts';
+import { olderPlaces, type TurnRule } from '../waitlist/turn.ts';
+import { Lock, type LockBody, type LockOptions } from './lock.ts';
+
+export interface ReadWriteOptions extends LockOptions, FixedTurnOptions {}
+
+/** Work that runs while a write lock is held. */
+export type WriteLockBody<Result> = (held: WriteLock) => Promise<Result>;
+
+const readOptions = new KnownOptions<ReadWriteOptions>('readLock', contendNames);
+const writeOptions = new KnownOptions<ReadWriteOptions>('writeLock', contendNames);
+
+const readKind: QueueKind = { ...lockKind, keyPart: readerPart };
+
+/**
+ * Waits until no older writer is left. Writers, in Go too, wait for all older keys, and so for the readers. A writer that has
+ * downgraded keeps its key, and is then the oldest.
+ */
+const afterWriters: TurnRule = {
+  reads: ([queue], before) => [olderPlaces(range(`${queue}/`, `${queue}/${readerPart}`), before, 2)],
+  judge([queue = ''], [ahead = []]) {
+    const [nearest, other] = ahead;
+    if (nearest === undefined || (other === undefined && isReader(nearest))) return undefined;
+    // A reader that is not the oldest belongs to a lock with a nested name.
+    const wakes = (isReader(nearest) ? ahead : [nearest]).map(({ key }) => ({ keys: key, onPut: true }));
+    return { queue, wakes, holder: other === undefined ? nearest.key : undefined };
+  },
+};
+
+/**
+ * Lock that excludes readers and other writers, until it is downgraded.
+ *
+ * @example
+ * ```ts
+ * import { writeLock } from '@conclave/recipes/kit';
+ *
+ * await writeLock(client, 'catalog', async (held) => {
+ *   await client.txn().if(held.guard).then(put('prices/mug', '12')).commit();
+ *   await held.downgrade();
+ *   console.log((await client.get('prices/mug'))?.value); // 12
+ *   held.assertHeld();
+ *   await held.release(); // before the body ends
+ * });
+ * ```
+ */
+export class WriteLock extends Lock {
+  /**
+   * Turns the lock into a read lock, without letting a writer in between. Readers that wait directly behind it join at once. From
+   * the call on, write nothing: `guard` and `token` stay valid, but no longer exclude readers. Idempotent.
+   *
+   * @throws ConclaveError `lock-lost`, `lock-released`
+   */
+  async downgrade(): Promise<void> {
+    this.assertHeld();
+    const { client, lease } = this.place;
+    // The lock of the option `fixed` is not in a store.
+    if (lease.id === 0n) return;
+    const write = (): Promise<boolean> => writeTo(this.place, put(this.key, readerValue(askerFields(client)), { lease }));
+    try {
+      if (!(await retry(client, { signal: this.signal }, write, isTransient))) throw this.lost('its key was deleted');
+    } catch (error) {
+      this.assertHeld();
+      throw error;
+    }
+  }
+}
+
+/**
+ * Holds the lock `name` together with other readers while the body runs. Readers and writers have their turns in order of arrival,
+ * so no writer starves. `writeLock`, `lock` and `etcdctl lock` are writers.
+ *
+ * A call for the same name from within the body would wait for ever, and rejects with `lock-nested`. That can be told only for a
+ * body, so there is no form without one.
+ *
+ * @throws the error of the body; ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lock-nested`, `lease-in-use`
+ * @example
+ * ```ts
+ * import { readLock } from '@conclave/recipes/kit';
+ *
+ * const price = await readLock(client, 'catalog', { timeoutMs: 30_000 }, () => client.get('prices/mug'));
+ * console.log(price?.value);
+ * ```
+ */
+export function readLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: LockBody<Result>,
+  options?: ReadWriteOptions,
+): Promise<Result>;
+export function readLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: ReadWriteOptions | undefined,
+  body: LockBody<Result>,
+): Promise<Result>;
+export function readLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (ReadWriteOptions | LockBody<Result> | undefined)[]
+): Promise<Result> {
+  return quietAtClose(run(client, name, given, 'read'));
+}
+
+/**
+ * Holds the lock `name` alone while the body runs, as `lock` does. The body can downgrade it to a read lock.
+ *
+ * @throws the error of the body; ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lock-nested`, `lease-in-use`
+ * @example
+ * ```ts
+ * import { writeLock } from '@conclave/recipes/kit';
+ *
+ * await writeLock(client, 'catalog', ({ guard }) => client.txn().if(guard).then(put('prices/mug', '12')).commit());
+ * ```
+ */
+export function writeLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: WriteLockBody<Result>,
+  options?: ReadWriteOptions,
+): Promise<Result>;
+export function writeLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: ReadWriteOptions | undefined,
+  body: WriteLockBody<Result>,
+): Promise<Result>;
+export function writeLock<Result>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (ReadWriteOptions | WriteLockBody<Result> | undefined)[]
+): Promise<Result> {
+  return quietAtClose(run(client, name, given, 'write'));
+}
+
+async function run<Result>(
+  client: Namespace | undefined,
+  name: string,
+  given: readonly (ReadWriteOptions | WriteLockBody<Result> | undefined)[],
+  mode: 'read' | 'write',
+): Promise<Result> {
+  const isRead = mode === 'read';
+  const { options = {}, body } = optionsAndBody<ReadWriteOptions, WriteLockBody<Result>>(isRead ? readOptions : writeOptions, given, true);
+  if (body === undefined)
+    throw invalidArgument(`${mode}Lock needs a function to run while it is held${isRead ? '' : '; without one, use lock'}`);
+  const target = isRead ? { client, name, kind: readKind, rule: afterWriters } : { client, name, kind: lockKind };
+  const value = isRead ? readerValue(client?.runtime === undefined ? '' : askerFields(client)) : undefined;
+  const { place, revision } = await contend(target, value, options);
+  const held = new (isRead ? Lock : WriteLock)(place, revision) as WriteLock;
+  return await held.runAndRelease(() => runEnclosed(client, held, () => body(held)));
+}

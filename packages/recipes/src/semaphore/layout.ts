@@ -1,0 +1,52 @@
+import type { KeyValue } from '@conclave/sdk';
+import { namePart } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
+
+export const placesRoot = 'conclave/semaphores/1/places/';
+export const limitsRoot = 'conclave/semaphores/1/limits/';
+
+/** Highest limit. A caller reads as many places as the limit allows holders. */
+const limitMax = 1_000;
+
+export interface SemaphoreKeys {
+  /** Prefix of the places, without its slash. */
+  readonly queue: string;
+  /** Limit that an operator has set. */
+  readonly limit: string;
+  /** Scope in the journal. */
+  readonly scope: string;
+}
+
+export function keysOf(name: string): SemaphoreKeys {
+  const part = namePart(name);
+  return { queue: placesRoot + part, limit: limitsRoot + part, scope: `semaphores/${part}` };
+}
+
+/** Returns the name of the semaphore that a key belongs to. */
+export function nameIn(key: string): string | undefined {
+  const root = [placesRoot, limitsRoot].find((one) => key.startsWith(one));
+  return root && key.slice(root.length).split('/')[0]?.replaceAll('%2F', '/').replaceAll('%25', '%');
+}
+
+export function assertLimit(limit: number | undefined, least: number): asserts limit is number {
+  if (limit === undefined || !Number.isInteger(limit) || limit < least || limit > limitMax)
+    throw invalidArgument(
+      `limit must be a whole number from ${least} to ${limitMax}, not ${typeof limit === 'string' ? 'text' : String(limit)}`,
+    );
+}
+
+/** Returns the limit in the key of an operator, or undefined if it is none. */
+export function limitIn({ value }: KeyValue): number | undefined {
+  return /^\s*\d{1,4}\s*$/.test(value) && Number(value) <= limitMax ? Number(value) : undefined;
+}
+
+/** Returns the value of a place. @param fields - process and time of asking */
+export function placeValue(limit: number, isHeld: boolean, fields: string): string {
+  return `{"kind":"semaphore","limit":${limit},"isHeld":${isHeld}${fields}}`;
+}
+
+/** Reverses {@link placeValue}, without parsing the rest. Any other key counts as a holder that asks for no limit. */
+export function placeIn({ value }: KeyValue): { readonly limit: number | undefined; readonly isHeld: boolean } {
+  const [, limit, isHeld] = /^\{"kind":"semaphore","limit":([1-9]\d{0,3}),"isHeld":(true|false)/.exec(value) ?? [];
+  return { limit: limit === undefined ? undefined : Number(limit), isHeld: isHeld !== 'false' };
+}

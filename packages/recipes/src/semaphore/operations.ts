@@ -1,0 +1,213 @@
+import { ConclaveError, type Feed, type KeyValue, KnownOptions, prefix, type RequestOptions } from '@conclave/sdk';
+import { rejectUnknownOptions, toName, toRevision } from '../core/arguments.ts';
+import { compareAndSwap, type Swap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { type ChangeSource, undoWrites } from '../core/history.ts';
+import type { ProcessInfo } from '../core/identity.ts';
+import { authorshipIn } from '../core/journal.ts';
+import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
+import { followSurvey, type Listing, type Problem, readSurvey, type Survey } from '../core/listing.ts';
+import { type Changed, type ChangeOptions, changeNames, changeOptions, type Operator, requestNames } from '../core/operator.ts';
+import { askerIn } from '../waitlist/holder.ts';
+import type { RemoveOptions } from '../waitlist/queues.ts';
+import { assertLimit, keysOf, limitIn, limitsRoot, nameIn, placeIn, placesRoot } from './layout.ts';
+
+/** Holder or waiter of a semaphore. */
+export interface SemaphoreCaller {
+  /** Gives the order of arrival. */
+  readonly token: string;
+  /** Null for a client with `identity: false`. */
+  readonly process: ProcessInfo | null;
+  /** Time at which the process asked for a permit, by its own clock. */
+  readonly askedAt: string | null;
+  /** Limit in the code of this caller; null for a key that was written by hand. */
+  readonly limit: number | null;
+}
+
+/** Semaphore that is in use, or whose limit was set. */
+export interface SemaphoreInfo {
+  readonly name: string;
+  /** Limit that applies to the next caller: `setLimit`, or else the lowest of `askedLimits`. */
+  readonly limit: number | null;
+  /** Limit that an operator has set. */
+  readonly setLimit: number | null;
+  /** Limits in the code of the present callers, ascending. More than one means that they disagree. */
+  readonly askedLimits: readonly number[];
+  readonly holders: readonly SemaphoreCaller[];
+  /** Next holder first. */
+  readonly waiters: readonly SemaphoreCaller[];
+}
+
+export interface SemaphoreList extends Listing {
+  readonly semaphores: readonly SemaphoreInfo[];
+}
+
+export interface SemaphoreFilter {
+  /** Lists only this name. Default: all. */
+  readonly name?: string | undefined;
+}
+
+/** Limits that operators have set, and forced releases, which cannot be undone. */
+export const semaphoreChanges: ChangeSource = {
+  kind: 'semaphore',
+  scopes: ['semaphores/'],
+  prefixes: [],
+  locate(key) {
+    const name = nameIn(key);
+    return name === undefined ? undefined : { scope: keysOf(name).scope, subject: name, name };
+  },
+  async undo(client, undo) {
+    const { subject: name, edits, revision, by, reason } = undo;
+    const { limit, scope } = keysOf(name);
+    if (edits.some(({ key }) => key !== limit)) throw invalidArgument(`the release of a permit of "${name}" cannot be undone`);
+    const record = { client, scope, action: 'undo', undoes: revision, by, reason };
+    const plan = (now: Snapshot): Writes => undoWrites(now, undo);
+    return await compareAndSwap(etcdStore(client), { subject: `the semaphore "${name}"`, targets: [limit], plan, record }, undo);
+  },
+};
+
+const listOptions = new KnownOptions<SemaphoreFilter & RequestOptions>('semaphores.list', { name: true, ...requestNames });
+const watchOptions = new KnownOptions<SemaphoreFilter>('semaphores.watch', { name: true });
+const releaseOptions = new KnownOptions<RemoveOptions>('semaphores.release', { ...changeNames, token: true });
+
+/**
+ * Semaphores of all processes.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const ops = operations(client, { by: 'ada' });
+ * await ops.semaphores.setLimit('exports', 2, { reason: 'the database is slow' });
+ * ops.semaphores.watch().subscribe(({ semaphores }) => console.log(semaphores.length)).unsubscribe();
+ * for (const { name, holders } of (await ops.semaphores.list()).semaphores) {
+ *   for (const { process, token } of holders) if (process?.host === 'web-3') await ops.semaphores.release(name, { token });
+ * }
+ * await ops.semaphores.resetLimit('exports');
+ * ```
+ */
+export class SemaphoreOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /**
+   * Returns the semaphores with their holders and waiters, sorted by name.
+   *
+   * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
+   */
+  async list(options: SemaphoreFilter & RequestOptions = {}): Promise<SemaphoreList> {
+    rejectUnknownOptions(listOptions, options);
+    return await readSurvey(this.#operator.client, surveyOf(options), options);
+  }
+
+  /** Emits the result of `list`, and again after each change. */
+  watch(options: SemaphoreFilter = {}): Feed<SemaphoreList> {
+    rejectUnknownOptions(watchOptions, options);
+    return followSurvey(this.#operator.client, surveyOf(options));
+  }
+
+  /**
+   * Replaces the limit of all callers, until `resetLimit`. A higher limit admits waiters at once. A lower one takes no permit back,
+   * and 0 gives no new ones.
+   *
+   * @param limit - from 0 to 1,000
+   * @throws ConclaveError `invalid-argument`, `permission-denied`, …
+   */
+  async setLimit(name: string, limit: number, options: ChangeOptions = {}): Promise<Changed> {
+    assertLimit(limit, 0);
+    return await this.#writeLimit(name, `${limit}`, options);
+  }
+
+  /**
+   * Lets the limits in the code of the callers apply again.
+   *
+   * @throws ConclaveError `permission-denied`, …
+   */
+  async resetLimit(name: string, options: ChangeOptions = {}): Promise<Changed> {
+    return await this.#writeLimit(name, undefined, options);
+  }
+
+  /**
+   * Takes a permit from its holder, whose signal aborts with `lock-lost`. Its work may go on.
+   *
+   * @throws ConclaveError `conflict` if no holder has the token, `permission-denied`, …
+   */
+  async release(given: string, options: RemoveOptions): Promise<Changed> {
+    rejectUnknownOptions(releaseOptions, options);
+    const name = toName(given, 'a semaphore');
+    if (options?.token === undefined) throw invalidArgument('release needs the option token: pass that of the holder in the list');
+    const token = toRevision(options.token, 'token');
+    const { deadlineMs, signal } = options;
+    const created = { minCreateRevision: token, maxCreateRevision: token };
+    const { kvs } = await this.#operator.client.list(prefix(`${keysOf(name).queue}/`), { deadlineMs, signal, ...created });
+    const message = `no holder of the semaphore ${name} has the token ${token}, so nothing was changed: list it again`;
+    const conflict = new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+    const [holder] = kvs;
+    if (holder === undefined || !placeIn(holder).isHeld) throw conflict;
+    const plan = ({ keys }: Snapshot): Writes => {
+      if ((keys.get(holder.key) as KeyValue | undefined)?.createRevision !== token) throw conflict;
+      return new Map([[holder.key, undefined]]);
+    };
+    return await this.#change({ name, action: 'release', targets: [holder.key], plan }, options);
+  }
+
+  #writeLimit(given: string, value: string | undefined, options: ChangeOptions): Promise<Changed> {
+    rejectUnknownOptions(changeOptions, options);
+    const name = toName(given, 'a semaphore');
+    const { limit } = keysOf(name);
+    const plan = ({ keys }: Snapshot): Writes => new Map(keys.get(limit)?.value === value ? [] : [[limit, value]]);
+    return this.#change({ name, action: value === undefined ? 'reset' : 'set', targets: [limit], plan }, options);
+  }
+
+  async #change(
+    { name, action, targets, plan }: Pick<Swap, 'targets' | 'plan'> & { name: string; action: string },
+    options: ChangeOptions,
+  ): Promise<Changed> {
+    const { client, by } = this.#operator;
+    const record = { client, scope: keysOf(name).scope, action, ...authorshipIn(options, by) };
+    return {
+      revision: `${await compareAndSwap(etcdStore(client), { subject: `the semaphore "${name}"`, targets, plan, record }, options)}`,
+    };
+  }
+}
+
+function surveyOf(filter: SemaphoreFilter): Survey<Pick<SemaphoreList, 'semaphores'>> {
+  const only = filter.name === undefined ? undefined : toName(filter.name, 'a semaphore');
+  return {
+    subject: 'the semaphores',
+    prefixes: only === undefined ? [placesRoot, limitsRoot] : [`${keysOf(only).queue}/`, keysOf(only).limit],
+    build(kvs, problems) {
+      const byName = new Map<string, KeyValue[]>();
+      for (const kv of kvs) {
+        const name = nameIn(kv.key) ?? '';
+        if (name === (only ?? name) && byName.get(name)?.push(kv) === undefined) byName.set(name, [kv]);
+      }
+      return {
+        semaphores: [...byName].map(([name, own]) => infoOf(name, own, problems)).sort((one, other) => (one.name < other.name ? -1 : 1)),
+      };
+    },
+  };
+}
+
+function infoOf(name: string, kvs: KeyValue[], problems: Problem[]): SemaphoreInfo {
+  const [holders, waiters]: [SemaphoreCaller[], SemaphoreCaller[]] = [[], []];
+  let setLimit: number | null = null;
+  for (const kv of kvs.sort((one, other) => Number(one.createRevision - other.createRevision))) {
+    const { key, value, createRevision } = kv;
+    if (key.startsWith(limitsRoot)) {
+      if (key === keysOf(name).limit) setLimit = limitIn(kv) ?? null;
+      if (limitIn(kv) === undefined)
+        problems.push({ code: 'invalid-value', key, message: 'the value is no limit from 0 to 1000: correct or delete the key' });
+      continue;
+    }
+    const { limit = null, isHeld } = placeIn(kv);
+    const { process = null, askedAt = null } = askerIn(value, 'semaphore') ?? {};
+    (isHeld ? holders : waiters).push({ token: `${createRevision}`, process, askedAt, limit });
+  }
+  const askedLimits = [...new Set([...holders, ...waiters].flatMap(({ limit }) => limit ?? []))].sort((one, other) => one - other);
+  return { name, limit: setLimit ?? askedLimits[0] ?? null, setLimit, askedLimits, holders, waiters };
+}

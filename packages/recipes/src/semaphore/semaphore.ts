@@ -1,0 +1,236 @@
+import { type KeyValue, KnownOptions, type ListOperation, list, type Namespace, prefix } from '@conclave/sdk';
+import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { describeProcess } from '../core/identity.ts';
+import { type ContendOptions, contend, contendNames, contendOnce, type FixedTurnOptions, isFixed, type Won } from '../waitlist/contend.ts';
+import { Held } from '../waitlist/held.ts';
+import { askerFields, askerIn } from '../waitlist/holder.ts';
+import { lockKind, type QueueKind } from '../waitlist/kind.ts';
+import { olderPlaces, type TurnRule, type Wait } from '../waitlist/turn.ts';
+import { assertLimit, keysOf, limitIn, placeIn, placeValue, type SemaphoreKeys } from './layout.ts';
+
+export interface SemaphoreOptions extends ContendOptions, FixedTurnOptions {
+  /**
+   * Maximum number of holders, from 1 to 1,000. If callers disagree, the lowest limit among the present ones applies, with a
+   * warning. A limit that an operator has set replaces it.
+   */
+  readonly limit: number;
+}
+
+export interface TrySemaphoreOptions extends Omit<SemaphoreOptions, 'timeoutMs'> {}
+
+/** Work that runs while a permit is held. */
+export type PermitBody<Result> = (permit: Permit) => Promise<Result>;
+
+const { timeoutMs: _, ...tryNames } = { ...contendNames, limit: true } as const;
+const waitOptions = new KnownOptions<SemaphoreOptions>('semaphore', { ...tryNames, timeoutMs: true });
+const tryOptions = new KnownOptions<TrySemaphoreOptions>('trySemaphore', tryNames);
+
+const semaphoreKind: QueueKind = { ...lockKind, noun: 'semaphore', contest: 'a semaphore', excludesItself: false };
+
+/**
+ * One of the permits of a semaphore, held until it is released or lost. Several holders exist at once, so its `token` cannot fence
+ * a resource; its `guard` still holds only while the permit does.
+ *
+ * @example
+ * ```ts
+ * import { semaphore } from '@conclave/recipes/kit';
+ *
+ * const permit = await semaphore(client, 'exports', { limit: 5 });
+ * console.log(permit.limit); // 5
+ * permit.assertHeld();
+ * await permit.release();
+ * ```
+ */
+export class Permit extends Held {
+  /** Limit that applied when the permit was given. */
+  readonly limit: number;
+
+  /** @internal */
+  constructor({ place, revision }: Won, limit: number) {
+    super(place, revision);
+    this.limit = limit;
+  }
+
+  /**
+   * Releases the permit. Idempotent. If the call rejects, the permit is free when its lease ends at the latest.
+   *
+   * @throws ConclaveError `unavailable`, `deadline-exceeded`
+   */
+  release(): Promise<void> {
+    return this.leave();
+  }
+}
+
+/**
+ * Waits for one of the `limit` permits of the semaphore `name`. Callers get them in the order in which their requests reached the
+ * store. With a body, the permit is held while the body runs; if it is lost in the meantime, the call rejects with `lock-lost`.
+ *
+ * @throws the error of the body; ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `invalid-argument`
+ * @example
+ * ```ts
+ * import { semaphore } from '@conclave/recipes/kit';
+ *
+ * await semaphore(client, 'exports', { limit: 5, timeoutMs: 60_000 }, async ({ signal }) => {
+ *   await fetch(storage, { signal });
+ * });
+ * ```
+ */
+export function semaphore(client: Namespace | undefined, name: string, options: SemaphoreOptions): Promise<Permit>;
+export function semaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: SemaphoreOptions,
+  body: PermitBody<Result>,
+): Promise<Result>;
+export function semaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: PermitBody<Result>,
+  options: SemaphoreOptions,
+): Promise<Result>;
+export function semaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (SemaphoreOptions | PermitBody<Result> | undefined)[]
+): Promise<Permit | Result | undefined> {
+  return quietAtClose(acquire(client, name, given, false));
+}
+
+/**
+ * Takes a permit as {@link semaphore} does, but only if one is free and no caller waits for it. Otherwise it returns undefined, and
+ * the body does not run.
+ *
+ * @throws the error of the body; ConclaveError `cancelled`, `unavailable`, `deadline-exceeded`, `invalid-argument`
+ * @example
+ * ```ts
+ * import { trySemaphore } from '@conclave/recipes/kit';
+ *
+ * const report = await trySemaphore(client, 'exports', { limit: 5 }, async () => 'done');
+ * console.log(report ?? 'too many exports at once'); // done
+ * ```
+ */
+export function trySemaphore(client: Namespace | undefined, name: string, options: TrySemaphoreOptions): Promise<Permit | undefined>;
+export function trySemaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  options: TrySemaphoreOptions,
+  body: PermitBody<Result>,
+): Promise<Result | undefined>;
+export function trySemaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  body: PermitBody<Result>,
+  options: TrySemaphoreOptions,
+): Promise<Result | undefined>;
+export function trySemaphore<Result>(
+  client: Namespace | undefined,
+  name: string,
+  ...given: readonly (SemaphoreOptions | PermitBody<Result> | undefined)[]
+): Promise<Permit | Result | undefined> {
+  return quietAtClose(acquire(client, name, given, true));
+}
+
+async function acquire<Result>(
+  client: Namespace | undefined,
+  named: string,
+  given: readonly (SemaphoreOptions | PermitBody<Result> | undefined)[],
+  isOnce: boolean,
+): Promise<Permit | Result | undefined> {
+  const known = (isOnce ? tryOptions : waitOptions) as KnownOptions<SemaphoreOptions>;
+  const { options = {} as SemaphoreOptions, body } = optionsAndBody<SemaphoreOptions, PermitBody<Result>>(known, given, true);
+  const name = toName(named, semaphoreKind.contest);
+  assertLimit(options.limit, 1);
+  let rule: BelowLimit | undefined;
+  if (!isFixed(options)) {
+    assertClient(client);
+    rule = new BelowLimit(client, name, options.limit);
+  }
+  const target = { client, kind: semaphoreKind, name, queues: [keysOf(name).queue], rule };
+  const won = await (isOnce ? contendOnce(target, options, rule?.value) : contend(target, rule?.value, options));
+  if (won === undefined) return undefined;
+  const permit = new Permit(won, rule?.limit ?? options.limit);
+  return body === undefined ? permit : await permit.runAndRelease(() => body(permit));
+}
+
+/**
+ * Gives a place its turn when fewer places are older than the limit. A place that has its turn says so in its key. So only the
+ * first waiter watches the holders, and every other waiter watches the one before it.
+ */
+class BelowLimit implements TurnRule {
+  readonly value: string;
+  /** Limit at the last reading. */
+  limit: number;
+  readonly #client: Namespace;
+  readonly #name: string;
+  readonly #keys: SemaphoreKeys;
+  readonly #ownLimit: number;
+  readonly #asker: string;
+  /** Number of older places that a reading asks for. */
+  #count: number;
+  #hasWarned = false;
+
+  constructor(client: Namespace, name: string, limit: number) {
+    this.#client = client;
+    this.#name = name;
+    this.#keys = keysOf(name);
+    this.#asker = askerFields(client);
+    this.#ownLimit = limit;
+    this.#count = limit;
+    this.limit = limit;
+    this.value = placeValue(limit, false, this.#asker);
+  }
+
+  reads(_queues: readonly string[], before: bigint | undefined): readonly ListOperation[] {
+    return [olderPlaces(prefix(`${this.#keys.queue}/`), before, this.#count), list(this.#keys.limit)];
+  }
+
+  judge(_queues: readonly string[], [ahead = [], stored = []]: readonly (readonly KeyValue[])[]): Wait | undefined {
+    const { queue, limit: limitKey } = this.#keys;
+    this.limit = this.#limitOf(ahead, stored[0]);
+    if (ahead.length < this.limit) {
+      if (ahead.length < this.#count) return undefined;
+      // The limit was raised, so there may be more places than were read.
+      this.#count = this.limit;
+      return { queue, wakes: [], holder: undefined };
+    }
+    const [nearest] = ahead;
+    if (nearest !== undefined && !placeIn(nearest).isHeld) return { queue, wakes: [{ keys: nearest.key, onPut: true }], holder: undefined };
+    const wakes = [
+      { keys: prefix(`${queue}/`), onPut: false },
+      { keys: limitKey, onPut: true },
+    ];
+    return { queue, wakes, holder: nearest?.key };
+  }
+
+  valueAtTurn(): string {
+    return placeValue(this.#ownLimit, true, this.#asker);
+  }
+
+  #limitOf(ahead: readonly KeyValue[], stored: KeyValue | undefined): number {
+    const set = stored && limitIn(stored);
+    if (set === 0) this.#warn('has the limit 0, so it gives no permits: raise or reset the limit with "conclave semaphores"');
+    if (set !== undefined) return set;
+    if (stored !== undefined) this.#warn(`ignores the key ${stored.key}, which holds no limit from 0 to 1000: correct or delete it`);
+    let lowest = this.#ownLimit;
+    for (const other of ahead) {
+      const { limit = this.#ownLimit } = placeIn(other);
+      if (limit === this.#ownLimit) continue;
+      lowest = Math.min(lowest, limit);
+      const cure = 'The lower one applies: give all callers the same limit';
+      if (!this.#hasWarned) this.#warn(`has the limit ${this.#ownLimit} here, but ${limit} for ${callerOf(other)}. ${cure}`);
+    }
+    return lowest;
+  }
+
+  #warn(problem: string): void {
+    if (!this.#hasWarned)
+      this.#client.runtime.log.warn({ code: 'CONCLAVE_SEMAPHORE_LIMIT', semaphore: this.#name }, `semaphore ${this.#name} ${problem}`);
+    this.#hasWarned = true;
+  }
+}
+
+function callerOf(place: KeyValue): string {
+  const { process } = askerIn(place.value, 'semaphore') ?? {};
+  return process === undefined ? 'another caller' : describeProcess(process);
+}

@@ -1,0 +1,96 @@
+import {
+  type Comparison,
+  type ConclaveError,
+  get,
+  type KeyValue,
+  key,
+  type ListResult,
+  list,
+  prefix,
+  put,
+  type Value,
+} from '@conclave/sdk';
+import { recipeError } from '../core/errors.ts';
+import { isReader, warnOfStray } from './holder.ts';
+import { guardFailed, type Place, writeTo } from './place.ts';
+import type { TurnRule } from './turn.ts';
+
+/** Place that the store has taken. */
+export interface Entry {
+  readonly token: bigint;
+  readonly revision: bigint;
+  /** Results of the reads of the rule at that revision; undefined if they are not known. */
+  readonly found: readonly (readonly KeyValue[])[] | undefined;
+}
+
+interface EntryRequest {
+  readonly place: Place;
+  readonly value: Value;
+  /** Whether an earlier attempt may have written the keys. */
+  readonly isRepeat: boolean;
+}
+
+/**
+ * Writes the keys of a place, or finds those of an earlier attempt. The transaction can be retried after a lost response, because
+ * the keys contain the id of the lease.
+ */
+export async function enqueue(request: EntryRequest, rule: TurnRule): Promise<Entry> {
+  const { place, value } = request;
+  const { client, queues, keys, lease } = place;
+  const result = await client
+    .txn()
+    .if(...lease.guards, ...keys.map((own) => key(own).missing()))
+    .then(...keys.map((own) => put(own, value, { lease })), ...rule.reads(queues, undefined))
+    .else(...keys.map((own) => get(own)))
+    .commit();
+  const { revision } = result;
+  if (result.succeeded) {
+    const lists = result.responses.slice(keys.length) as ListResult[];
+    return { token: revision, revision, found: lists.map(({ kvs }) => kvs.filter((other) => other.createRevision !== revision)) };
+  }
+  if (result.responses.every((existing) => existing === undefined)) throw guardFailed(lease);
+  const token = await resume(request, result.responses);
+  if (token === undefined) throw leaseInUse(place);
+  return { token, revision, found: undefined };
+}
+
+/** Writes the keys of a place only if its queues are empty. */
+export async function enterIfEmpty(request: EntryRequest, onlyIf: Comparison | undefined): Promise<Entry | undefined> {
+  const { place, value } = request;
+  const { client, queues, keys, lease } = place;
+  const ranges = queues.map((queue) => prefix(`${queue}/`));
+  const result = await client
+    .txn()
+    .if(...lease.guards, ...ranges.map((range) => key(range).missing()), ...(onlyIf === undefined ? [] : [onlyIf]))
+    .then(...keys.map((own) => put(own, value, { lease })))
+    .else(...ranges.map((range) => list(range, { sort: { by: 'createRevision', order: 'ascend' }, limit: 1 })))
+    .commit();
+  const { revision } = result;
+  if (result.succeeded) return { token: revision, revision, found: [] };
+  const oldest = result.responses.map(({ kvs }) => kvs[0]);
+  if (onlyIf === undefined && oldest.every((one) => one === undefined)) throw guardFailed(lease);
+  for (const [at, { kvs }] of result.responses.entries()) warnOfStray(place, kvs, queues[at]);
+  const token = await resume(request, oldest);
+  return token === undefined ? undefined : { token, revision, found: [] };
+}
+
+/** Returns the token of existing keys, if they are those of this place and it may continue with them. */
+async function resume({ place, value, isRepeat }: EntryRequest, existing: readonly (KeyValue | undefined)[]): Promise<bigint | undefined> {
+  const { keys, lease } = place;
+  const [first] = existing;
+  // A lease that was taken over still has the places of its previous process. Within this process, `claim` prevents two calls
+  // from using the same place.
+  if (first === undefined || !(isRepeat || lease.isTakenOver)) return undefined;
+  const token = first.createRevision;
+  if (existing.some((one, at) => one === undefined || one.key !== keys[at] || one.createRevision !== token)) return undefined;
+  if (Buffer.compare(first.valueBytes, typeof value === 'object' ? value : Buffer.from(String(value))) === 0) return token;
+  // Readers may have joined a writer that has downgraded its lock.
+  if (isReader(first) && !isReader({ value: String(value) })) return undefined;
+  // If a key is deleted in the meantime, the waiting or holding caller notices it.
+  for (const own of keys) await writeTo({ ...place, key: own, keys: [own], token }, put(own, value, { lease }));
+  return token;
+}
+
+export function leaseInUse({ lease, queues }: Place): ConclaveError {
+  return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${queues.join('/ or ')}/`);
+}

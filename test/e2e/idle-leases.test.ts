@@ -1,0 +1,173 @@
+import { lock, tryLock } from '@conclave/recipes';
+import { connect, prefix } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { eventually, TcpProxy } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+import { notedCluster } from './noted-cluster.ts';
+
+const keyOf = async ({ key }: { key: string }): Promise<string> => key;
+const leaseOf = (key: string): bigint => BigInt(`0x${key.split('/').at(-1)}`);
+
+test('a warm client takes and releases a lock in two calls, and finds a taken one in one', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other, calls } = rig;
+  await store.run(lock(client, 'a', keyOf));
+  await store.run(lock(other, 'taken'));
+  calls.length = 0;
+  await store.run(lock(client.namespace('other/'), 'b', keyOf));
+  expect(await store.run(tryLock(client, 'taken'))).toBeUndefined();
+  await store.run(tryLock(client, 'a', keyOf));
+  expect(calls).toEqual(['Txn', 'Txn', 'Txn', 'Txn', 'Txn']);
+});
+
+test('at most 64 leases stay idle, and they expire without a call or a warning', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other, calls, warnings } = rig;
+  const all = await store.run(Promise.all(Array.from({ length: 100 }, (_, at) => lock(client, `a${at}`))));
+  await store.run(Promise.all(all.map((held) => held.release())));
+  expect(await store.run(other.lease.list())).toHaveLength(64);
+  calls.length = 0;
+  await store.advance(12_000);
+  expect(await store.run(other.lease.list())).toEqual([]);
+  expect(calls).toEqual([]);
+  await store.run(lock(client, 'a', keyOf));
+  expect(warnings).toEqual([]);
+});
+
+test('a lease is not reused for another TTL, after a third of its TTL, or if its TTL is above a minute', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const first = await store.run(lock(client, 'a', keyOf));
+  expect(await store.run(lock(client, 'a', { ttlSeconds: 11 }, keyOf))).not.toBe(first);
+  await store.advance(3_000);
+  expect(await store.run(lock(client, 'a', keyOf))).toBe(first);
+  await store.advance(400);
+  expect(await store.run(lock(client, 'a', keyOf))).not.toBe(first);
+  const long = await store.run(lock(client, 'a', { ttlSeconds: 61 }, keyOf));
+  expect(await store.run(other.lease.list())).not.toContain(leaseOf(long));
+});
+
+test('a reused lease is renewed as early as any other', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  const first = await store.run(lock(client, 'a', keyOf));
+  await store.advance(3_000);
+  const held = await store.run(lock(client, 'a'));
+  expect(held.key).toBe(first);
+  for (let step = 0; step < 200; step++) {
+    await store.advance(100);
+    expect(held.remaining()).toBeGreaterThan(6_000);
+  }
+});
+
+test('a lock takes a new lease if someone has revoked the idle one', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other, warnings } = rig;
+  const first = await store.run(lock(client, 'a', keyOf));
+  await store.run(other.lease.revoke(leaseOf(first)));
+  expect(await store.run(lock(client, 'a', keyOf))).not.toBe(first);
+  expect(warnings).toEqual([]);
+});
+
+test('with an idle lease, lock() still outlasts an outage that is longer than the TTL, and tryLock() rejects', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  await store.run(Promise.all([lock(client, 'a', keyOf), lock(client, 'b', keyOf)]));
+  store.crash(1);
+  const waiting = lock(client, 'a', async () => 'ran');
+  const startedAt = store.runtime.monotonic();
+  await expect(store.run(tryLock(client, 'b'))).rejects.toMatchObject({ code: 'unavailable' });
+  expect(store.runtime.monotonic() - startedAt).toBeLessThan(7_000);
+  await store.advance(30_000);
+  await store.restart(1);
+  expect(await store.run(waiting)).toBe('ran');
+});
+
+test.each(['request', 'release'])('a lease is revoked if the response to the %s was lost', async (lost) => {
+  await using server = await startServer({ listen: '127.0.0.1:0' });
+  await using proxy = await TcpProxy.to(server.endpoints[0] ?? '');
+  await using client = await connect({ endpoints: proxy.address, deadlineMs: 60_000 });
+  const options = { ttlSeconds: 60 };
+  await lock(client, 'a', options, keyOf);
+  if (lost === 'request') proxy.loseResponse();
+  const held = await lock(client, 'a', options);
+  if (lost === 'release') proxy.loseResponse();
+  await held.release();
+  await eventually('the response is lost', () => proxy.cuts === 1);
+  expect(await client.lease.list()).toEqual([]);
+  expect((await client.list(prefix('a/'))).count).toBe(0);
+});
+
+test.each(['its own', 'a shared', 'a long'])(
+  'the release finds that the key on %s lease was deleted before its watch began',
+  async (kind) => {
+    await using rig = await notedCluster();
+    const { store, client, other, warnings } = rig;
+    const options =
+      kind === 'a shared'
+        ? { lease: await store.run(client.lease.grant({ ttlSeconds: 10 })) }
+        : { ttlSeconds: kind === 'a long' ? 600 : 10 };
+    const body = lock(client, 'a', options, async (held) => {
+      await other.delete(held.key);
+      expect(held.isHeld).toBe(true);
+    });
+    await expect(store.run(body)).rejects.toMatchObject({ code: 'lock-lost', outcome: 'unknown' });
+    expect(warnings).toEqual([]);
+    const held = await store.run(lock(client, 'a', options));
+    await store.run(other.delete(held.key).then(() => held.release()));
+    expect(warnings).toEqual([expect.stringContaining('CONCLAVE_LOCK_LOST')]);
+  },
+);
+
+test('the signal of a lock reports within 50 ms that its key was deleted right after it was taken', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const { signal, key } = await store.run(lock(client, 'a'));
+  void other.delete(key);
+  await store.advance(50);
+  expect(signal.reason).toMatchObject({ code: 'lock-lost' });
+});
+
+test('a released lock stays released when its lease ends under a later lock', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  const first = await store.run(lock(client, 'a'));
+  await store.run(first.release());
+  const second = await store.run(lock(client, 'a'));
+  expect(second.key).toBe(first.key);
+  await store.run(first.release());
+  expect([first.isHeld, second.isHeld]).toEqual([false, true]);
+  await store.expireLease(leaseOf(second.key));
+  await store.until(() => !second.isHeld);
+  expect([first.signal.reason.code, second.signal.reason.code]).toEqual(['lock-released', 'lock-lost']);
+});
+
+test('a hand-over costs a release and one read, however many wait', async () => {
+  await using rig = await notedCluster();
+  const { store, client, calls } = rig;
+  const first = await store.run(lock(client, 'a'));
+  const waiters = Array.from({ length: 50 }, () => lock(client, 'a', keyOf));
+  await store.advance(1_000);
+  calls.length = 0;
+  await store.run(Promise.all([first.release(), ...waiters]));
+  expect(calls).toHaveLength(1 + 2 * 50);
+});
+
+test('no lease outlives its TTL after a timeout, a cancel, a failed body, a lost lock or a try', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const [held, lost] = await store.run(Promise.all([lock(other, 'taken'), lock(client, 'lost')]));
+  const cancel = new AbortController();
+  const calls = [
+    lock(client, 'taken', { timeoutMs: 0 }),
+    lock(client, 'taken', { timeoutMs: 500 }),
+    lock(client, 'taken', { signal: cancel.signal }),
+    lock(client, 'free', () => Promise.reject(new Error('of the body'))),
+    tryLock(client, 'taken'),
+    other.delete(lost.key),
+  ];
+  store.runtime.timer(200, () => cancel.abort());
+  await store.run(Promise.allSettled(calls));
+  await store.advance(12_000);
+  expect(await store.run(other.lease.list())).toEqual([leaseOf(held.key)]);
+});
