@@ -15,6 +15,8 @@ export const screens = [
   'semaphores',
   'leaders',
   'jobs',
+  'barriers',
+  'counters',
   'services',
   'settings',
   'flags',

@@ -1,6 +1,16 @@
+import { barrierMutants } from './barrier-mutants.ts';
 import { clientMutants } from './client-mutants.ts';
+import { counterMutants } from './counter-mutants.ts';
 import type { Mutant } from './mutant.ts';
 import { raftMutants } from './raft-mutants.ts';
+import { rateLimitMutants } from './rate-limit-mutants.ts';
 import { serverMutants } from './server-mutants.ts';
 
-export const mutants: readonly Mutant[] = [...raftMutants, ...serverMutants, ...clientMutants];
+export const mutants: readonly Mutant[] = [
+  ...raftMutants,
+  ...serverMutants,
+  ...clientMutants,
+  ...barrierMutants,
+  ...counterMutants,
+  ...rateLimitMutants,
+];

@@ -1,3 +1,6 @@
+import { barrierCheck, latchCheck } from './barrier.ts';
+import { counterCheck, idsCheck } from './counter.ts';
+import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
 import { readWriteCheck, semaphoreCheck, severalNamesCheck } from './turns.ts';
 import type { World } from './world.ts';
@@ -7,4 +10,9 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   'several-names': severalNamesCheck,
   'read-write': readWriteCheck,
   semaphore: semaphoreCheck,
+  barrier: barrierCheck,
+  counter: counterCheck,
+  ids: idsCheck,
+  latch: latchCheck,
+  'rate-limit': rateLimitCheck,
 };

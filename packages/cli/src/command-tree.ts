@@ -1,9 +1,11 @@
 import type { Command } from './command.ts';
 import { backup } from './commands/backup.ts';
+import { barriers } from './commands/barriers.ts';
 import { certs } from './commands/certs.ts';
 import { changes } from './commands/changes.ts';
 import { completion } from './commands/completion.ts';
 import { config } from './commands/config.ts';
+import { counters } from './commands/counters.ts';
 import { dev, ui } from './commands/dev.ts';
 import { doctor } from './commands/doctor.ts';
 import { flags } from './commands/flags.ts';
@@ -15,6 +17,7 @@ import { leases } from './commands/leases.ts';
 import { lead, lock, once } from './commands/lock.ts';
 import { locks } from './commands/locks.ts';
 import { members } from './commands/members.ts';
+import { rateLimits } from './commands/rate-limits.ts';
 import { roles } from './commands/roles.ts';
 import { semaphores } from './commands/semaphores.ts';
 import { services } from './commands/services.ts';
@@ -29,7 +32,7 @@ export const groups: Readonly<Record<string, readonly Command[]>> = {
 
   'On call': [doctor, status, changes],
 
-  Recipes: [locks, semaphores, leaders, jobs, services, config, flags],
+  Recipes: [locks, semaphores, leaders, jobs, services, config, flags, counters, rateLimits, barriers],
 
   'Run a program': [lock, lead, once],
 

@@ -136,6 +136,7 @@ function hiddenText({ hidden }: ChangeEdit): string {
 }
 
 function canUndo({ kind, action }: Change): boolean {
+  if (kind === 'counter' || kind === 'rate-limit' || kind === 'barrier') return false;
   return kind !== 'lock' && action !== 'release' && !(kind === 'job' && action !== 'pause' && action !== 'resume' && action !== 'undo');
 }
 
@@ -148,6 +149,8 @@ function linkOf({ kind, subject, action, edits: [first] }: Change): string {
   if (kind === 'flag') return linkTo('flags', { project: subject, name: first?.name });
   if (kind === 'override') return linkTo('services', { name: subject });
   if (kind === 'semaphore') return linkTo('semaphores', { name: subject });
+  if (kind === 'counter' || kind === 'rate-limit') return linkTo('counters', { q: subject });
+  if (kind === 'barrier') return linkTo('barriers', { q: subject });
   if (kind === 'job') return linkTo('jobs', { name: subject });
   if (kind === 'lock') return linkTo(action === 'depose' ? 'leaders' : 'locks', { name: subject });
   const [layer, environment, service, instance] = subject.split('/').map((part) => part.replaceAll('%2F', '/').replaceAll('%25', '%'));

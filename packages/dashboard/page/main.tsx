@@ -6,8 +6,10 @@ import { Overlays } from './dialog.tsx';
 import { count, sentence, visible } from './format.ts';
 import { Badge, Heading, Notice, Time, type Tone } from './parts.tsx';
 import { linkTo, usePlace } from './place.ts';
+import { Barriers } from './screens/barriers.tsx';
 import { Changes } from './screens/changes.tsx';
 import { Cluster } from './screens/cluster.tsx';
+import { Counters } from './screens/counters.tsx';
 import { Flags } from './screens/flags.tsx';
 import { Jobs } from './screens/jobs.tsx';
 import { Keys } from './screens/keys.tsx';
@@ -26,6 +28,8 @@ const screens: readonly (readonly [name: string, Screen: ComponentType, icon: st
   ['Semaphores', Semaphores, 'M5 1.5h6v13H5zM8 4.5v.5M8 7.75v.5M8 11v.5'],
   ['Leaders', Leaders, 'M3 12.5h10l1-8-3.5 3L8 3 5.5 7.5 2 4.5z'],
   ['Jobs', Jobs, 'M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2zM8 4.8V8l2.2 1.5'],
+  ['Barriers', Barriers, 'M10.5 2v12M13.5 2v12M2 4h5.5M4 8h3.5M2 12h5.5'],
+  ['Counters', Counters, 'M6.5 2.5l-1.5 11M11 2.5l-1.5 11M3 6h10.5M2.5 10H13'],
   ['Services', Services, 'M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.5M5 11.25h.5'],
   ['Settings', Settings, 'M2 4.5h12M2 11.5h12M5.5 2.5v4M10.5 9.5v4'],
   ['Flags', Flags, 'M3.5 14V2.5h9l-2 3 2 3h-9'],

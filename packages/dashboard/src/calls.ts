@@ -52,6 +52,10 @@ export interface Calls {
   readonly 'jobs.run': Change<{ readonly name: string; readonly dueAt?: string | undefined }>;
   readonly 'jobs.pause': Change<{ readonly name: string }>;
   readonly 'jobs.resume': Change<{ readonly name: string; readonly pausedAt: string | null }>;
+  readonly 'barriers.countDown': Change<{ readonly name: string; readonly participant: string }>;
+  readonly 'barriers.remove': Change<{ readonly name: string }>;
+  readonly 'counters.set': Change<{ readonly name: string; readonly value: number }>;
+  readonly 'counters.raise': Change<{ readonly name: string; readonly value: number }>;
   readonly 'services.drain': Change<Instance>;
   readonly 'services.restore': Change<Instance>;
   readonly 'services.weight': Change<Instance & { readonly weight: number | null }>;
@@ -93,6 +97,10 @@ export const calls: Calls = {
     if (pause !== null && pause.at !== pausedAt) throw new Refusal(409, 'conflict', `${name} was paused again, so it stays paused`);
     return await ops.jobs.resume(name, by);
   }),
+  'barriers.countDown': write((ops, { name, participant }, by) => ops.barriers.countDown(name, participant, by)),
+  'barriers.remove': write((ops, { name }, by) => ops.barriers.remove(name, by)),
+  'counters.set': write((ops, { name, value }, by) => ops.counters.set(name, value, by)),
+  'counters.raise': write((ops, { name, value }, by) => ops.counters.raise(name, value, by)),
   'services.drain': write((ops, { service, id, ifRevision }, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }, by) => ops.services.restore(service, id, { ifRevision, ...by })),
   'services.weight': write((ops, { service, id, weight, ifRevision }, by) =>

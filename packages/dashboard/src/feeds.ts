@@ -1,9 +1,11 @@
 import type { FlagContext } from '@conclave/recipes';
 import type {
+  BarrierInfo,
   Change,
   ChangeKind,
   ClusterStatus,
   ConfiguredServices,
+  CounterInfo,
   DeadlockStep,
   Diagnosis,
   EffectiveSettings,
@@ -26,6 +28,7 @@ import type {
   OverrideInfo,
   ProcessInfo,
   ProcessProgress,
+  RateLimitInfo,
   SemaphoreInfo,
   ServiceInfo,
   SettingExplanation,
@@ -99,6 +102,9 @@ export interface Feeds {
   readonly leaders: Live<object, Rows<ElectionRow>>;
   readonly jobs: Live<object, Rows<JobInfo>>;
   readonly once: Live<object, Rows<OnceInfo>>;
+  readonly barriers: Live<object, Rows<BarrierInfo> & { readonly hasMore: boolean }>;
+  readonly counters: Live<object, Rows<CounterInfo & { readonly isIds: boolean }> & { readonly hasMore: boolean }>;
+  readonly rateLimits: Live<object, Rows<RateLimitInfo> & { readonly hasMore: boolean }>;
   readonly services: Live<object, Rows<ServiceRow>>;
   readonly service: Live<
     { readonly name: string },
@@ -179,6 +185,24 @@ export const feeds: Feeds = {
   once: live(
     ({ ops }) => ops.jobs.watchOnce(),
     ({ runs }, window) => rowsOf(runs, window, { wordsOf: ({ name }) => [name] }),
+  ),
+  barriers: live(
+    ({ ops }) => ops.barriers.watch(),
+    ({ barriers, hasMore }, window) => {
+      const list = rowsOf(barriers, window, { wordsOf: ({ name }) => [name], hasTrouble: ({ lost }) => lost > 0 });
+      return { ...(window.name === undefined ? mapRows(list, (one) => ({ ...one, participants: [] })) : list), hasMore };
+    },
+  ),
+  counters: live(
+    ({ ops }) => ops.counters.watch(),
+    ({ counters, ids, hasMore }, window) => {
+      const all = [...counters.map((one) => ({ ...one, isIds: false })), ...ids.map((one) => ({ ...one, isIds: true }))];
+      return { ...rowsOf(all, window, { wordsOf: ({ name }) => [name] }), hasMore };
+    },
+  ),
+  rateLimits: live(
+    ({ ops }) => ops.rateLimits.watch(),
+    ({ rateLimits, hasMore }, window) => ({ ...rowsOf(rateLimits, window, { wordsOf: ({ name }) => [name] }), hasMore }),
   ),
   services: live(
     ({ ops }) => ops.services.watch(),

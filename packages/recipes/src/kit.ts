@@ -1,7 +1,15 @@
 /** Semaphores, read-write locks, shards, barriers, counters, rate limits and queues. The main entry loads none of them. */
 
+export { type Barrier, type BarrierOptions, barrier } from './barrier/barrier.ts';
+export { type Latch, type LatchOptions, type LatchParticipant, latch } from './barrier/latch.ts';
+export type { BarrierState } from './barrier/membership.ts';
+export type { BarrierWaitOptions } from './barrier/waiting.ts';
 export type { StartOptions } from './core/arguments.ts';
+export { type Counter, type CounterCallOptions, type CounterOptions, counter } from './counter/counter.ts';
+export { type Ids, type IdsOptions, ids } from './counter/ids.ts';
 export { type ReadWriteOptions, readLock, type WriteLock, type WriteLockBody, writeLock } from './lock/read-write.ts';
+export type { RateLimitState } from './rate-limit/limiter.ts';
+export { type RateLimit, type RateLimitOptions, type RateLimitTakeOptions, rateLimit } from './rate-limit/rate-limit.ts';
 export {
   type Permit,
   type PermitBody,

@@ -1,6 +1,7 @@
 /** Lists, follows and changes what the recipes store, without the code of the application. */
 
 import { type Client, KnownOptions, type Namespace } from '@conclave/sdk';
+import { BarrierOperations, barrierChanges } from './barrier/operations.ts';
 import { ClusterOperations } from './cluster/operations.ts';
 import { settingChanges } from './config/editing.ts';
 import { ConfigOperations } from './config/operations.ts';
@@ -8,6 +9,7 @@ import { assertClient, rejectUnknownOptions } from './core/arguments.ts';
 import { ChangeOperations } from './core/change-operations.ts';
 import { invalidArgument } from './core/errors.ts';
 import { authorshipIn } from './core/journal.ts';
+import { CounterOperations, counterChanges } from './counter/operations.ts';
 import { DoctorOperations } from './doctor/operations.ts';
 import { LeaderOperations } from './election/operations.ts';
 import { FlagOperations, flagChanges } from './flags/operations.ts';
@@ -15,9 +17,11 @@ import { jobChanges } from './jobs/control.ts';
 import { JobOperations } from './jobs/operations.ts';
 import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
+import { RateLimitOperations, rateLimitChanges } from './rate-limit/operations.ts';
 import { SemaphoreOperations, semaphoreChanges } from './semaphore/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
 
+export type { BarrierInfo, BarrierList, BarrierOperations, ParticipantInfo } from './barrier/operations.ts';
 export type { LeaseList, LeaseSummary } from './cluster/leases.ts';
 export type { ClusterOperations, LeaseListOptions } from './cluster/operations.ts';
 export type { ClusterStatus, MemberInfo } from './cluster/status.ts';
@@ -44,7 +48,9 @@ export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from 
 export type { ProcessInfo } from './core/identity.ts';
 export type { Authorship, Edit } from './core/journal.ts';
 export type { Listing, Problem } from './core/listing.ts';
+export type { NamePrefix } from './core/named-keys.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
+export type { CounterInfo, CounterList, CounterOperations } from './counter/operations.ts';
 export type { Area, Check, Diagnosis, Finding } from './doctor/finding.ts';
 export type { DoctorOperations } from './doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './election/operations.ts';
@@ -71,6 +77,7 @@ export type {
 export type { KeyName, KeyTree, TreeEntry } from './keys/tree.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
+export type { RateLimitInfo, RateLimitList, RateLimitOperations } from './rate-limit/operations.ts';
 export type { SemaphoreCaller, SemaphoreFilter, SemaphoreInfo, SemaphoreList, SemaphoreOperations } from './semaphore/operations.ts';
 export type {
   OverrideOptions,
@@ -100,6 +107,9 @@ export interface Operations {
   readonly config: ConfigOperations;
   readonly flags: FlagOperations;
   readonly services: ServiceOperations;
+  readonly counters: CounterOperations;
+  readonly rateLimits: RateLimitOperations;
+  readonly barriers: BarrierOperations;
   readonly changes: ChangeOperations;
   readonly keys: KeyOperations;
   readonly cluster: ClusterOperations;
@@ -134,8 +144,21 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
     services: new ServiceOperations(operator),
+    counters: new CounterOperations(operator),
+    rateLimits: new RateLimitOperations(operator),
+    barriers: new BarrierOperations(operator),
     keys: new KeyOperations(client, (keys, request) => new ConfigOperations(operator).findSecrets(keys, request)),
-    changes: new ChangeOperations(operator, [settingChanges(), flagChanges, overrideChanges, jobChanges, lockChanges, semaphoreChanges]),
+    changes: new ChangeOperations(operator, [
+      settingChanges(),
+      flagChanges,
+      overrideChanges,
+      jobChanges,
+      lockChanges,
+      counterChanges,
+      rateLimitChanges,
+      barrierChanges,
+      semaphoreChanges,
+    ]),
   };
   return { ...parts, doctor: new DoctorOperations(client, parts) };
 }

@@ -61,7 +61,10 @@ export const changes: Command<HistoryOptions & { revision?: string; kind?: Chang
   ],
   arguments: { '[revision]': { help: 'Show this change in full', parse: parseRevision } },
   options: {
-    '--kind <kind>': { help: 'List only one kind', choices: ['setting', 'flag', 'override', 'job', 'lock', 'semaphore'] },
+    '--kind <kind>': {
+      help: 'List only one kind',
+      choices: ['setting', 'flag', 'override', 'job', 'lock', 'counter', 'rate-limit', 'barrier', 'semaphore'],
+    },
     '--subject <subject>': 'List only one subject, as the list names it',
     ...historyOptions,
   },

@@ -1,6 +1,7 @@
 import { schedule } from '@conclave/recipes';
 import { type Answer, type ShopProcess, ttlSeconds } from './fleet.ts';
 import { exportCatalog, recountStock, restock } from './inventory.ts';
+import { warmUp } from './orders.ts';
 import { openSettings } from './settings.ts';
 
 export interface Cart {
@@ -21,6 +22,7 @@ export async function startCart(shop: ShopProcess): Promise<Answer> {
   });
   recountStock(shop);
   restock(shop);
+  await warmUp(shop);
   exportCatalog(shop);
   await schedule(client, 'sync-prices', '*/30 * * * * *', { retries: 2, ttlSeconds }, async (held, dueAt, { attempt, isManual }) => {
     await pause(1_000 + client.runtime.random() * 2_000, held.signal);

@@ -1,6 +1,7 @@
 import { lock, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Answer, type ShopProcess, ttlSeconds } from './fleet.ts';
+import { closeBooks } from './orders.ts';
 import { openSettings } from './settings.ts';
 
 const gatewayUrl = 'https://cards.example/v2';
@@ -21,6 +22,7 @@ export async function startPayments(shop: ShopProcess): Promise<Answer> {
       await pause(workMs * (0.5 + client.runtime.random()), held.signal);
     });
   repeat(1_000, () => transfer(shop));
+  closeBooks(shop);
 
   // The gateway is made up: no request leaves this machine.
   return async () => {

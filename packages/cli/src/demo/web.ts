@@ -3,6 +3,7 @@ import { operations } from '@conclave/recipes/operations';
 import type { Cart } from './cart.ts';
 import type { Answer, ShopProcess } from './fleet.ts';
 import { recountStock, restock } from './inventory.ts';
+import { takeOrders } from './orders.ts';
 import { openSettings } from './settings.ts';
 
 const customers: readonly FlagContext[] = Array.from({ length: 100 }, (_, index) => ({
@@ -22,6 +23,7 @@ export async function startWeb(shop: ShopProcess): Promise<Answer> {
   const payments = await discover(client, 'payments');
   recountStock(shop);
   restock(shop);
+  await takeOrders(shop);
   tellFlags(shop, features);
   tellTraffic(shop, 'cart', cart);
   tellTraffic(shop, 'payments', payments);

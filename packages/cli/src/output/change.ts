@@ -69,6 +69,8 @@ function differenceOf(kind: ChangeKind, { old, value, hidden }: Pick<ChangeEdit,
   if (hidden !== null) return `(${hidden})`;
   const arrow = (from: string | null, to: string | null): string => `${brief(from ?? '(none)', 40)} → ${brief(to ?? '(none)', 40)}`;
   if (kind === 'setting' || kind === 'semaphore') return arrow(old, value);
+  if (kind === 'counter') return arrow(old, value);
+  if (kind === 'rate-limit' || kind === 'barrier') return value === null ? 'removed' : 'counted down';
   const [before, after] = [objectIn(old), objectIn(value)];
   // A kill switch is the only part of a flag that is no object.
   if (kind === 'flag' && before === undefined && after === undefined) return value === null ? 'revived' : 'killed';

@@ -18,6 +18,9 @@ const kinds = [
   ['override', 'Services'],
   ['job', 'Jobs'],
   ['lock', 'Locks and leaders'],
+  ['counter', 'Counters and ids'],
+  ['rate-limit', 'Rate limits'],
+  ['barrier', 'Barriers and latches'],
   ['semaphore', 'Semaphores'],
 ] as const;
 const ranges = [

@@ -11,6 +11,12 @@ export type RecipeErrorCode =
   | 'campaign-timeout'
   | 'lease-in-use'
   | 'job-timeout'
+  | 'counter-overflow'
+  | 'rate-limit-timeout'
+  | 'barrier-timeout'
+  | 'barrier-lost'
+  | 'latch-timeout'
+  | 'participant-lost'
   | 'no-instance';
 
 /** Creates an error of this package. The outcome is `not-applied` unless the error concerns a write. */

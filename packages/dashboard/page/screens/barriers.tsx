@@ -1,0 +1,156 @@
+import type { BarrierInfo } from '@conclave/recipes/operations';
+import { call, useFeed } from '../connection.ts';
+import { Action, Dialog } from '../dialog.tsx';
+import { count, number } from '../format.ts';
+import { Badge, Card, Empty, Heading, Loaded, Meter, Muted, Notice, Process } from '../parts.tsx';
+import { linkTo, useParameter } from '../place.ts';
+import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+
+const example = `import { barrier } from '@conclave/recipes/kit';
+const step = await barrier(client, 'import', { parties: 3 });
+await step.wait();`;
+
+const tones = { lost: 'critical', working: 'plain', waiting: 'info', done: 'good' } as const;
+
+export function Barriers() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const answer = useFeed('barriers', {}, useWindow());
+  return (
+    <>
+      <Heading title="Barriers" badge={answer.value?.hasMore && <Muted>only the first 1,000 of each kind</Muted>}>
+        <Toggle label="Only with lost participants" />
+        <Search label="Filter by name" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total === 0 ? (
+            <Empty title="There is no barrier or latch" code={example}>
+              A barrier appears here while it has participants, and a latch until it is removed.
+            </Empty>
+          ) : (
+            <Card>
+              <Table
+                label="Barriers and latches"
+                rows={list.rows}
+                idOf={({ kind, name }) => `${kind} ${name}`}
+                columns={[
+                  { title: 'Name', kind: 'name', cell: ({ name }) => <a href={linkTo('barriers', { name })}>{name}</a> },
+                  { title: 'Kind', cell: ({ kind }) => kind },
+                  { title: 'Arrived', cell: (one) => <Arrived one={one} /> },
+                  { title: 'State', cell: (one) => <State one={one} /> },
+                  { title: 'Actions', kind: 'actions', cell: (one) => <Remove one={one} /> },
+                ]}
+              />
+              <Pager list={list} />
+            </Card>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('barriers', {}, { name });
+  return (
+    <>
+      <Heading title={name} path={[['Barriers', linkTo('barriers')]]} />
+      <Loaded answer={answer}>
+        {({ rows }) =>
+          rows.length === 0 ? (
+            <Notice tone="info">No barrier or latch has this name now.</Notice>
+          ) : (
+            rows.map((one) => <Participants key={one.kind} one={one} />)
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function Participants({ one }: { one: BarrierInfo }) {
+  const title = `Participants of the ${one.kind}`;
+  const isCounting = one.kind === 'latch' && one.rounds === 0;
+  return (
+    <Card
+      title={title}
+      note={
+        <>
+          <Arrived one={one} /> <State one={one} />
+        </>
+      }
+      tools={<Remove one={one} />}
+    >
+      <Table
+        label={title}
+        rows={one.participants.map((participant, at) => ({ ...participant, at }))}
+        idOf={({ at }) => `${at}`}
+        empty="Nobody has joined."
+        columns={[
+          { title: 'Participant', kind: 'name', cell: ({ participant }) => participant ?? <Muted>unnamed</Muted> },
+          { title: 'State', cell: ({ state }) => <Badge tone={tones[state]}>{state}</Badge> },
+          { title: 'Process', cell: ({ process }) => <Process process={process} /> },
+          isCounting && {
+            title: 'Actions',
+            kind: 'actions',
+            cell: ({ participant, state }) =>
+              participant !== null && state !== 'done' && <CountDown name={one.name} participant={participant} />,
+          },
+        ]}
+      />
+    </Card>
+  );
+}
+
+function Arrived({ one: { arrived, needed } }: { one: BarrierInfo }) {
+  if (needed === null) return null;
+  return (
+    <>
+      <Meter parts={[['good', arrived]]} total={needed} /> {number(arrived)} of {number(needed)}
+    </>
+  );
+}
+
+function State({ one: { kind, needed, lost, rounds } }: { one: BarrierInfo }) {
+  if (needed === null) return <Badge>abandoned</Badge>;
+  if (lost > 0) return <Badge tone="critical">{number(lost)} lost</Badge>;
+  if (kind === 'barrier') return <Muted>{count(rounds, 'round')} passed</Muted>;
+  return rounds > 0 ? <Badge tone="good">open</Badge> : <Badge>closed</Badge>;
+}
+
+function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
+  if (kind === 'barrier' && needed !== null) return null;
+  const dialog = () => (
+    <Dialog
+      title={`Remove ${name}?`}
+      verb={`Remove the ${kind}`}
+      done={`${name} was removed.`}
+      isDangerous
+      journal="recorded"
+      run={(reason) => call('barriers.remove', { name, reason })}
+    >
+      <p>Those who wait for it get an error. This cannot be undone.</p>
+    </Dialog>
+  );
+  return <Action label="Remove" about={name} kind="danger" dialog={dialog} />;
+}
+
+function CountDown({ name, participant }: { name: string; participant: string }) {
+  const dialog = () => (
+    <Dialog
+      title={`Count ${participant} as done?`}
+      verb="Count down"
+      done={`${participant} counts as done.`}
+      isDangerous
+      journal="recorded"
+      run={(reason) => call('barriers.countDown', { name, participant, reason })}
+    >
+      <p>Those who wait for {name} may then go on, although this work was not done. This cannot be undone.</p>
+    </Dialog>
+  );
+  return <Action label="Count down" about={participant} dialog={dialog} />;
+}

@@ -1,0 +1,182 @@
+import { barrier, latch } from '@conclave/recipes/kit';
+import { type Middleware, prefix } from '@conclave/sdk';
+import { cluster, type TestCluster } from '@conclave/testing';
+import { captureWarnings } from '@conclave/testkit';
+import { onEveryTarget } from '@conclave/testkit/vitest';
+import { expect, test } from 'vitest';
+
+const noting =
+  (calls: string[]): Middleware =>
+  ({ kind, service, method }, next) => {
+    if (kind === 'unary' && service.endsWith('KV')) calls.push(method);
+    next();
+  };
+const failure = (code: string, text = '') => ({ code, message: expect.stringContaining(text) });
+
+async function party(c: TestCluster, participant: string, parties = 2, calls: string[] = []) {
+  const client = await c.client({ middleware: [noting(calls)] });
+  return { client, gate: await c.run(barrier(client, 'step', { parties, participant, ttlSeconds: 3 })) };
+}
+
+onEveryTarget('barriers and latches', (target) => {
+  test('lets all through round after round, and leaves no key', async () => {
+    const gates = await Promise.all([1, 2, 3].map(() => barrier(target.namespace, 'step', { parties: 3 })));
+    const log: number[] = [];
+    await Promise.all(
+      gates.map(async (gate) => {
+        for (const round of [1, 2, 3]) {
+          log.push(round);
+          await gate.wait();
+        }
+        await gate.close();
+      }),
+    );
+    expect(log).toEqual([1, 1, 1, 2, 2, 2, 3, 3, 3]);
+    const loaded = await latch(target.namespace, 'loaded', { count: 2 });
+    await Promise.all([loaded.wait(), loaded.countDown('eu'), loaded.join('us/east').then((one) => one.countDown())]);
+    await loaded.remove();
+    expect((await target.namespace.list(prefix('conclave/'))).count).toBe(0);
+  });
+});
+
+test.each([2, 20])('a round of %i parties costs one write each and one more', async (parties) => {
+  await using c = await cluster({ size: 1 });
+  const calls: string[] = [];
+  const client = await c.client({ middleware: [noting(calls)] });
+  const gates = await c.run(Promise.all(Array.from({ length: parties }, () => barrier(client, 'step', { parties }))));
+  calls.length = 0;
+  await c.run(Promise.all(gates.map((gate) => gate.wait())));
+  await c.advance(1_000);
+  expect(calls).toEqual(Array(parties + 1).fill('Txn'));
+});
+
+test('takes back an arrival that timed out or was cancelled, and says who is missing', async () => {
+  using warnings = captureWarnings();
+  await using c = await cluster({ size: 1 });
+  const [a, b] = [await party(c, 'a'), await party(c, 'b')];
+  await expect(c.run(a.gate.wait({ timeoutMs: 31_000 }))).rejects.toMatchObject(
+    failure('barrier-timeout', '1 of 2 are missing; joined and not arrived: "b"'),
+  );
+  expect(warnings.all).toEqual([failure('CONCLAVE_PARTICIPANTS_MISSING', '1 of 2 are missing')]);
+  const stop = new AbortController();
+  const waiting = b.gate.wait({ signal: stop.signal }).catch((error: unknown) => error);
+  await expect(b.gate.wait()).rejects.toMatchObject(failure('invalid-argument', 'already waits'));
+  await c.advance(1_000);
+  expect(a.gate.state).toEqual({ isSynced: true, issues: [], joined: 2, waiting: 1 });
+  stop.abort();
+  expect(await c.run(waiting)).toMatchObject({ code: 'cancelled' });
+  await c.run(Promise.all([a.gate.wait(), b.gate.wait()]));
+});
+
+test('goes on despite its timeout if the others were let through with it, also after a compaction', async () => {
+  await using c = await cluster({ size: 1 });
+  const [a, b] = [await party(c, 'a'), await party(c, 'b')];
+  const waiting = a.gate.wait({ timeoutMs: 300 });
+  await c.until(() => b.gate.state.waiting === 1);
+  c.isolate(a.client);
+  await c.run(b.gate.wait());
+  await c.advance(400);
+  await c.compact();
+  c.disconnect(a.client);
+  c.heal();
+  await expect(c.run(waiting)).resolves.toBeUndefined();
+});
+
+test('names a participant that dies during its work, once, and goes on with a replacement', async () => {
+  await using c = await cluster({ size: 1 });
+  const [a, b, idle] = [await party(c, 'a', 3), await party(c, 'b', 3), await party(c, 'idle', 3)];
+  c.crash(b.client);
+  await expect(c.run(a.gate.wait())).rejects.toMatchObject(failure('participant-lost', '"b" (test on c2, pid 1)'));
+  expect(idle.gate.state.issues).toEqual([expect.stringContaining('"b"')]);
+  await expect(idle.gate.wait()).rejects.toMatchObject({ code: 'participant-lost' });
+  const waiting = Promise.all([a.gate.wait(), idle.gate.wait()]);
+  await c.run(Promise.all([waiting, (await party(c, 'b', 3)).gate.wait()]));
+});
+
+test('tells the others when a client closes, and its own wait', async () => {
+  await using c = await cluster({ size: 1 });
+  const [a, b] = [await party(c, 'a', 3), await party(c, 'b', 3)];
+  const ends = Promise.allSettled([a.gate.wait(), b.gate.wait()]);
+  await c.until(() => a.gate.state.waiting === 2);
+  await c.run(a.client.close());
+  expect(await c.run(ends, { deadlineMs: 1_000 })).toMatchObject([
+    { reason: { code: 'client-closed' } },
+    { reason: { code: 'participant-lost' } },
+  ]);
+});
+
+test.each(['its lease expires', 'the record of the rounds is deleted'])('loses its place when %s', async (what) => {
+  await using c = await cluster({ size: 1 });
+  const [a, b] = [await party(c, 'a'), await party(c, 'b')];
+  await c.run(Promise.all([a.gate.wait(), b.gate.wait()]));
+  if (what === 'its lease expires') c.isolate(a.client);
+  else await c.run(b.client.delete('conclave/barrier/1/step/passed'));
+  await expect(c.run(a.gate.wait())).rejects.toMatchObject({ code: 'barrier-lost' });
+  expect(a.gate.state).toMatchObject({ isSynced: false, issues: [expect.stringContaining('lost its place')] });
+});
+
+test('refuses another number of parties or another count, and ignores keys written by hand', async () => {
+  await using c = await cluster({ size: 1 });
+  const a = await party(c, 'a');
+  await c.run(a.client.put('conclave/barrier/1/step/members/x', '{"parties":2,"hasArrived":true}'));
+  await c.run(a.client.put('conclave/barrier/1/step/passed', '999999'));
+  await expect(party(c, 'b', 3)).rejects.toMatchObject(failure('conflict', 'has 2 parties for "a"'));
+  await expect(c.run(a.gate.wait({ timeoutMs: 1_000 }))).rejects.toMatchObject({ code: 'barrier-timeout' });
+  await c.run(latch(a.client, 'loaded', { count: 2 }));
+  await expect(c.run(latch(a.client, 'loaded', { count: 3 }))).rejects.toMatchObject(failure('conflict', 'has the count "2"'));
+});
+
+test('a latch counts a participant once, with one call, and stays open', async () => {
+  await using c = await cluster({ size: 1 });
+  const calls: string[] = [];
+  const loaded = await c.run(latch(await c.client({ middleware: [noting(calls)] }), 'loaded', { count: 2 }));
+  await c.run(Promise.all([loaded.countDown('eu'), loaded.countDown('eu')]));
+  expect(calls).toEqual(['Txn', 'Txn', 'Txn']);
+  await expect(c.run(loaded.wait({ timeoutMs: 1_000 }))).rejects.toMatchObject(failure('latch-timeout', '1 of 2 are missing'));
+  await c.run(Promise.all([loaded.wait(), loaded.countDown('us')]));
+  await c.run(loaded.wait());
+});
+
+test('a latch names a participant that died before the wait began, once', async () => {
+  await using c = await cluster({ size: 1 });
+  const worker = await c.client();
+  await c.run(async () => (await latch(worker, 'loaded', { count: 1, ttlSeconds: 3 })).join('eu'));
+  c.crash(worker);
+  await c.advance(5_000);
+  const loaded = await c.run(latch(await c.client(), 'loaded', { count: 1 }));
+  await expect(c.run(loaded.wait())).rejects.toMatchObject(failure('participant-lost', '"eu" (test on c1, pid 1)'));
+  const waiting = loaded.wait();
+  await c.advance(1_000);
+  await c.run(Promise.all([waiting, loaded.countDown('eu')]));
+});
+
+test('a removed latch rejects its waiters, and its participants do not count for the next one', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const old = await c.run(latch(client, 'loaded', { count: 1 }));
+  const waiting = old.wait().catch((error: unknown) => error);
+  await c.advance(100);
+  await c.run(old.remove());
+  const next = await c.run(latch(client, 'loaded', { count: 1 }));
+  expect(await c.run(waiting)).toMatchObject(failure('conflict', 'was removed'));
+  await expect(c.run(old.countDown('eu'))).rejects.toMatchObject({ code: 'conflict' });
+  await c.run(old.remove());
+  const ended = next.wait();
+  await c.advance(100);
+  await c.run(client.close());
+  await expect(ended).rejects.toMatchObject({ code: 'client-closed' });
+});
+
+test('refuses wrong arguments of barriers and latches, and needs no client when fixed', async () => {
+  const [gate, open] = [await barrier(undefined, 'a', { parties: 2, fixed: true }), await latch(undefined, 'a', { count: 2, fixed: true })];
+  await Promise.all([gate.wait(), open.wait(), (await open.join('eu')).countDown()]);
+  for (const call of [
+    () => barrier(undefined, 'a', { parties: 2 }),
+    () => barrier(undefined, 'a', { parties: 0, fixed: true }),
+    () => barrier(undefined, 'a', undefined as never),
+    () => latch(undefined, 'a', { count: 1, ttlSeconds: 0.5, fixed: true }),
+    () => gate.wait({ timeout: 1 } as never),
+    () => open.countDown(undefined as never),
+  ])
+    await expect(call()).rejects.toMatchObject({ code: 'invalid-argument' });
+});

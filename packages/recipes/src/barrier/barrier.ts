@@ -1,0 +1,113 @@
+import { type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { assertClient, assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { offlineClient } from '../core/offline.ts';
+import { assertWhole } from '../core/whole-number.ts';
+import { type BarrierState, Membership } from './membership.ts';
+import {
+  assertFixed,
+  assertWait,
+  type BarrierWaitOptions,
+  callTimeoutMs,
+  toParticipant,
+  ttlSecondsDefault,
+  ttlSecondsRange,
+  waitNames,
+} from './waiting.ts';
+
+export interface BarrierOptions {
+  /** Number of participants that go on together, from 1 to 1,000. */
+  readonly parties: number;
+  /** Name of this participant in messages and lists, up to 255 characters. Default: only its process is named. */
+  readonly participant?: string | undefined;
+  /** Time after which a participant that has died is reported, in seconds, from 1 to 86,400. Default: 10. */
+  readonly ttlSeconds?: number | undefined;
+  /** Maximum time for each step of joining, in milliseconds. Default: 30,000. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels joining, which then rejects with `cancelled`. Later it has the effect of `close`. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+  /** For tests without a store or a client: every wait ends at once. Default: false. */
+  readonly fixed?: boolean | undefined;
+}
+
+/** One participant of a barrier. Created by {@link barrier}. */
+export interface Barrier extends AsyncDisposable {
+  readonly state: BarrierState;
+  /** Emits the current state, then each change. Completes when this participant has left or lost its place. */
+  status(): Feed<BarrierState>;
+  /**
+   * Waits until `parties` participants wait. Call it again for the next round. After `barrier-timeout`, `cancelled` or
+   * `participant-lost`, the arrival was taken back and counted in no round.
+   *
+   * @throws ConclaveError `participant-lost`, once for each loss that leaves fewer than `parties`; `barrier-timeout`, `cancelled`;
+   * `barrier-lost` or an error of the store, after which this object no longer takes part
+   */
+  wait(options?: BarrierWaitOptions): Promise<void>;
+  /** Leaves the barrier. Others that still need this participant get `participant-lost`. Never rejects. */
+  close(): Promise<void>;
+}
+
+const barrierOptions = new KnownOptions<BarrierOptions>('barrier', {
+  ...waitNames,
+  parties: true,
+  participant: true,
+  ttlSeconds: true,
+  fixed: true,
+});
+
+/**
+ * Joins a barrier as one of its participants. Join before the work, so that the others are told if this process dies during it.
+ *
+ * @throws ConclaveError `conflict` if a participant has another number of parties, `invalid-argument`, `unavailable`, `cancelled`, …
+ * @example
+ * ```ts
+ * import { barrier } from '@conclave/recipes/kit';
+ *
+ * const [one, other] = [await barrier(client, 'import', { parties: 2 }), await barrier(client, 'import', { parties: 2 })];
+ * await Promise.all([one.wait(), other.wait({ timeoutMs: 60_000 })]);
+ * await Promise.all([one.close(), other.close()]);
+ * ```
+ */
+export async function barrier(client: Namespace | undefined, name: string, options: BarrierOptions): Promise<Barrier> {
+  const own = toName(name, 'a barrier');
+  if (typeof options !== 'object' || options === null) throw invalidArgument('barrier needs options, such as { parties: 3 }');
+  rejectUnknownOptions(barrierOptions, options);
+  assertStart(options);
+  const { parties, ttlSeconds = ttlSecondsDefault, timeoutMs = callTimeoutMs, signal, fixed } = options;
+  assertWhole(parties, 'parties', [1, 1_000]);
+  assertWhole(ttlSeconds, 'ttlSeconds', ttlSecondsRange);
+  assertFixed(fixed);
+  const participant = options.participant === undefined ? undefined : toParticipant(options.participant);
+  if (fixed === true) {
+    const live = new LiveValue<BarrierState>({ isSynced: true, issues: [], joined: parties, waiting: 0 });
+    return handleOf(await offlineClient(), { live, async wait() {}, close: async () => live.end() });
+  }
+  assertClient(client);
+  const lease = await client.lease.grant({ ttlSeconds, deadlineMs: timeoutMs, signal });
+  const membership = new Membership(client, { name: own, parties, participant }, lease);
+  await membership.join({ deadlineMs: timeoutMs, signal });
+  return handleOf(client, membership);
+}
+
+function handleOf(client: Namespace, membership: Pick<Membership, 'live' | 'wait' | 'close'>): Barrier {
+  const wait = async (options: BarrierWaitOptions = {}): Promise<void> => {
+    assertWait(options);
+    try {
+      await membership.wait(options);
+    } catch (error) {
+      throw withCaller(error);
+    }
+  };
+  const close = (): Promise<void> => membership.close('cancelled');
+  return {
+    get state() {
+      return membership.live.value;
+    },
+    status: () => membership.live.feed(client, (state) => state),
+    wait: (options) => quietAtClose(wait(options)),
+    close,
+    [Symbol.asyncDispose]: close,
+  };
+}

@@ -1,0 +1,284 @@
+import {
+  ConclaveError,
+  del,
+  get,
+  isConclaveError,
+  KnownOptions,
+  key,
+  type Namespace,
+  type Operation,
+  prefix,
+  put,
+  retry,
+  type View,
+  withCaller,
+} from '@conclave/sdk';
+import { assertClient, assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { beforeClose, quietAtClose } from '../core/closing.ts';
+import { invalidArgument } from '../core/errors.ts';
+import { Following } from '../core/following.ts';
+import { processIn, processOf } from '../core/identity.ts';
+import { assertWhole } from '../core/whole-number.ts';
+import { type Entrant, entrantsIn, type LatchKeys, latchKeys, recordIn } from './layout.ts';
+import {
+  assertFixed,
+  assertWait,
+  type BarrierWaitOptions,
+  callTimeoutMs,
+  namesOf,
+  participantLost,
+  toParticipant,
+  ttlSecondsDefault,
+  ttlSecondsRange,
+  waitForOthers,
+  waitNames,
+} from './waiting.ts';
+
+export interface LatchOptions extends BarrierWaitOptions {
+  /** Number of different participants that must count down, from 1 to 10,000. */
+  readonly count: number;
+  /** Time after which a participant that has joined and died is reported, in seconds, from 1 to 86,400. Default: 10. */
+  readonly ttlSeconds?: number | undefined;
+  /** For tests without a store or a client: the latch is open. Default: false. */
+  readonly fixed?: boolean | undefined;
+}
+
+/** Participant that has announced itself. Created by {@link Latch.join}. */
+export interface LatchParticipant extends AsyncDisposable {
+  /** Counts down as this participant, and closes. Also works after its lease was lost. Throws as {@link Latch.countDown}. */
+  countDown(options?: BarrierWaitOptions): Promise<void>;
+  /** Ends the lease. Unless the participant has counted down, it is reported as lost. Never rejects. */
+  close(): Promise<void>;
+}
+
+/** Gate that opens for good when enough participants have counted down. Created by {@link latch}. */
+export interface Latch {
+  /**
+   * Records that a participant is done. Counting twice counts once, so the call can be repeated after any error.
+   *
+   * @param participant - name of up to 255 characters
+   * @throws ConclaveError `conflict` if the latch was removed, `unavailable`, `deadline-exceeded`, `cancelled`, …
+   */
+  countDown(participant: string, options?: BarrierWaitOptions): Promise<void>;
+  /** Announces a participant under a lease, so that those who wait are told if it dies. Throws as `countDown`. */
+  join(participant: string, options?: BarrierWaitOptions): Promise<LatchParticipant>;
+  /**
+   * Waits until the latch is open.
+   *
+   * @throws ConclaveError `participant-lost`, once for each loss that leaves fewer than `count`; `latch-timeout`, `cancelled`,
+   * `conflict` if the latch was removed, …
+   */
+  wait(options?: BarrierWaitOptions): Promise<void>;
+  /** Deletes the latch for all processes, unless it is gone already. @throws ConclaveError `unavailable`, `deadline-exceeded`, … */
+  remove(options?: BarrierWaitOptions): Promise<void>;
+}
+
+const latchOptions = new KnownOptions<LatchOptions>('latch', { ...waitNames, count: true, ttlSeconds: true, fixed: true });
+
+/**
+ * Returns a latch, and creates it if it does not exist. It stays in the store until it is removed.
+ *
+ * @throws ConclaveError `conflict` if it exists with another count, `invalid-argument`, `unavailable`, `cancelled`, …
+ * @example
+ * ```ts
+ * import { latch } from '@conclave/recipes/kit';
+ *
+ * const loaded = await latch(client, 'regions-loaded', { count: 2 });
+ * await loaded.countDown('eu');
+ * await loaded.countDown('us');
+ * await loaded.wait({ timeoutMs: 60_000 });
+ * ```
+ */
+export async function latch(client: Namespace | undefined, name: string, options: LatchOptions): Promise<Latch> {
+  const own = toName(name, 'a latch');
+  if (typeof options !== 'object' || options === null) throw invalidArgument('latch needs options, such as { count: 3 }');
+  rejectUnknownOptions(latchOptions, options);
+  assertStart(options);
+  const { count, ttlSeconds = ttlSecondsDefault, timeoutMs = callTimeoutMs, signal, fixed } = options;
+  assertWhole(count, 'count', [1, 10_000]);
+  assertWhole(ttlSeconds, 'ttlSeconds', ttlSecondsRange);
+  assertFixed(fixed);
+  if (fixed === true) return openLatch();
+  assertClient(client);
+  const keys = latchKeys(own);
+  // A count that was deleted alone has left its participants behind.
+  const leftovers = [keys.done, keys.joined, keys.alive].map((one) => del(prefix(one)));
+  const creating = client
+    .txn()
+    .if(key(keys.count).missing())
+    .then(put(keys.count, `${count}`), ...leftovers)
+    .else(get(keys.count));
+  const result = await retry(client, { deadlineMs: timeoutMs, signal }, (rest) => creating.commit(rest));
+  const stored = result.succeeded ? undefined : result[0];
+  if (stored !== undefined && stored.value !== `${count}`) {
+    const message = `the latch "${own}" has the count ${JSON.stringify(stored.value.slice(0, 20))}, not ${count}: use the same count, another name, or remove it`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  }
+  return new StoredLatch(client, {
+    subject: `the latch "${own}"`,
+    keys,
+    count,
+    ttlSeconds,
+    created: stored?.createRevision ?? result.revision,
+  });
+}
+
+interface LatchSettings {
+  readonly subject: string;
+  readonly keys: LatchKeys;
+  readonly count: number;
+  readonly ttlSeconds: number;
+  /** Create revision of the count. Every write compares it, so that none reaches a later latch with the same name. */
+  readonly created: bigint;
+}
+
+class StoredLatch implements Latch {
+  readonly #client: Namespace;
+  readonly #settings: LatchSettings;
+  /** Revisions of the joins whose loss a wait has reported. */
+  readonly #reported = new Set<bigint>();
+
+  constructor(client: Namespace, settings: LatchSettings) {
+    this.#client = client;
+    this.#settings = settings;
+  }
+
+  async countDown(participant: string, options: BarrierWaitOptions = {}): Promise<void> {
+    if (!(await this.#commit([put(this.#settings.keys.done + toParticipant(participant), this.#record())], options))) throw this.#removed();
+  }
+
+  async join(given: string, options: BarrierWaitOptions = {}): Promise<LatchParticipant> {
+    const [client, { keys, ttlSeconds, subject }, participant] = [this.#client, this.#settings, toParticipant(given)];
+    assertWait(options);
+    const lease = await client.lease.grant({ ttlSeconds, deadlineMs: options.timeoutMs ?? callTimeoutMs, signal: options.signal });
+    const close = async (): Promise<void> => {
+      await lease.revoke().catch((err: unknown) => client.runtime.log.warn({ err }, `leaving ${subject} failed: the lease will expire`));
+      left();
+    };
+    const left = beforeClose(client, () => void close());
+    try {
+      const writes = [put(keys.joined + participant, this.#record()), put(keys.alive + participant, '', { lease: lease.id })];
+      if (!(await this.#commit(writes, options))) throw this.#removed();
+    } catch (error) {
+      await close();
+      throw error;
+    }
+    return { countDown: (limit) => this.countDown(participant, limit).then(close), close, [Symbol.asyncDispose]: close };
+  }
+
+  wait(options: BarrierWaitOptions = {}): Promise<void> {
+    return quietAtClose(this.#wait(options));
+  }
+
+  async remove(options: BarrierWaitOptions = {}): Promise<void> {
+    await this.#commit([del(prefix(this.#settings.keys.all))], options);
+  }
+
+  async #wait(options: BarrierWaitOptions): Promise<void> {
+    assertWait(options);
+    const [client, { subject, keys, count, created }] = [this.#client, this.#settings];
+    const reported = new Set(this.#reported);
+    let entrants: readonly Entrant[] | undefined;
+    // Counts the changes one by one, because the latch may open and be removed before the keys are looked at.
+    const done = new Set<string>();
+    let isRemoved = false;
+    const start = (resolve: () => void, reject: (error: unknown) => void): (() => void) => {
+      const onKeys = (view: View): void => {
+        isRemoved ||= view.get(keys.count)?.createRevision !== created;
+        entrants = isRemoved ? [] : entrantsIn(keys, [...view.values()]);
+        for (const { state, kv } of entrants) if (state === 'done') done.add(kv.key);
+        const lost = entrants.filter(({ state, kv }) => state === 'lost' && !reported.has(kv.modRevision));
+        if (done.size >= count) resolve();
+        else if (isRemoved) reject(this.#removed());
+        else if (lost.length > 0 && entrants.filter(({ state }) => state !== 'lost').length < count) {
+          for (const { kv } of lost) this.#reported.add(kv.modRevision);
+          reject(participantLost(subject, lost.map(named)));
+        }
+      };
+      const following = new Following({
+        client,
+        targets: [prefix(keys.all)],
+        subject: `the participants of ${subject}`,
+        onChange(view, change) {
+          if (change.type === 'resync') isRemoved ||= view.get(keys.count)?.createRevision !== created;
+          else if (change.type === 'removed') isRemoved ||= change.old.key === keys.count;
+          else if (!isRemoved && change.kv.key.startsWith(keys.done)) done.add(change.kv.key);
+        },
+        onKeys,
+        onEnd: () =>
+          reject(
+            new ConclaveError({
+              code: 'client-closed',
+              message: `the client was closed while waiting for ${subject}`,
+              outcome: 'not-applied',
+            }),
+          ),
+      });
+      following.open({ timeoutMs: Number.POSITIVE_INFINITY }).catch(reject);
+      return () => void following.close();
+    };
+    const progress = (): string => {
+      if (entrants === undefined) return 'the store has not answered';
+      const pending = entrants.filter(({ state }) => state !== 'done').map(named);
+      return `${count - done.size} of ${count} are missing${pending.length === 0 ? '' : `; joined and not done: ${namesOf(pending)}`}`;
+    };
+    try {
+      await waitForOthers(client, { subject, timeoutCode: 'latch-timeout', progress, start }, options);
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  /** Resolves with false if the latch was removed. The operations must be safe to repeat. */
+  async #commit(operations: readonly Operation[], options: BarrierWaitOptions): Promise<boolean> {
+    assertWait(options);
+    const { keys, created } = this.#settings;
+    const writing = this.#client
+      .txn()
+      .if(key(keys.count).createRevision.equals(created))
+      .then(...operations);
+    let isDoubtful = false;
+    try {
+      const limit = { deadlineMs: options.timeoutMs ?? callTimeoutMs, signal: options.signal };
+      const { succeeded } = await retry(this.#client, limit, (rest, attempt) => {
+        isDoubtful = attempt > 0;
+        return writing.commit(rest);
+      });
+      return succeeded;
+    } catch (cause) {
+      if (!isDoubtful || !isConclaveError(cause)) throw cause;
+      // The last attempt says nothing about the earlier ones.
+      throw new ConclaveError({ code: cause.code, message: cause.message, outcome: 'unknown', cause });
+    }
+  }
+
+  #record(): string {
+    return JSON.stringify({ ...processOf(this.#client) });
+  }
+
+  #removed(): ConclaveError {
+    const message = `${this.#settings.subject} was removed: call latch() again to start a new one`;
+    return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  }
+}
+
+function named({ participant, kv }: Entrant): Parameters<typeof namesOf>[0][number] {
+  return { participant, process: processIn(recordIn(kv)) };
+}
+
+function openLatch(): Latch {
+  const check = async (options: BarrierWaitOptions = {}): Promise<void> => assertWait(options);
+  const countDown = async (participant: string, options?: BarrierWaitOptions): Promise<void> => {
+    toParticipant(participant);
+    await check(options);
+  };
+  return {
+    countDown,
+    async join(participant, options) {
+      await countDown(participant, options);
+      return { countDown: check, async close() {}, async [Symbol.asyncDispose]() {} };
+    },
+    wait: check,
+    remove: check,
+  };
+}

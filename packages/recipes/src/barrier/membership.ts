@@ -1,0 +1,314 @@
+import {
+  ConclaveError,
+  del,
+  get,
+  isConclaveError,
+  key,
+  type Lease,
+  type Namespace,
+  onAbort,
+  prefix,
+  put,
+  type RequestOptions,
+  retry,
+  type View,
+} from '@conclave/sdk';
+import { beforeClose } from '../core/closing.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { Following } from '../core/following.ts';
+import { processOf } from '../core/identity.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { type BarrierKeys, barrierKeys, describeParticipant, isWaiting, type Member, memberIn, passedIn } from './layout.ts';
+import { type BarrierWaitOptions, namesOf, participantLost, waitForOthers } from './waiting.ts';
+
+/** State of a barrier, as this process knows it. */
+export interface BarrierState {
+  /** False while the store does not answer, and once this participant has left or lost its place. */
+  readonly isSynced: boolean;
+  /** Participants that were lost and not yet reported by `wait`, or the reason why this one no longer takes part. */
+  readonly issues: readonly string[];
+  /** Number of participants that have joined, with this one. */
+  readonly joined: number;
+  /** Number of participants that wait. */
+  readonly waiting: number;
+}
+
+export interface MembershipSettings {
+  readonly name: string;
+  readonly parties: number;
+  readonly participant: string | undefined;
+}
+
+/** Place of one participant at a barrier. DESIGN.md has the protocol. */
+export class Membership {
+  readonly live: LiveValue<BarrierState> = new LiveValue<BarrierState>({ isSynced: true, issues: [], joined: 0, waiting: 0 });
+  readonly #client: Namespace;
+  readonly #settings: MembershipSettings;
+  readonly #subject: string;
+  readonly #keys: BarrierKeys;
+  readonly #lease: Lease;
+  readonly #own: string;
+  readonly #following: Following;
+  readonly #life = new AbortController();
+  readonly #undo: (() => void)[] = [];
+  /** Revision of the latest write to the own key. */
+  #revision = 0n;
+  #passed = 0n;
+  /** Revision of the write of `#passed`. */
+  #passedAt = 0n;
+  #members: readonly Member[] = [];
+  #lost: Member[] = [];
+  #waiter: { hasArrived: boolean; resolve(): void; reject(error: unknown): void } | undefined;
+  #waiting: Promise<void> | undefined;
+  #isOpening = false;
+  #leaving: Promise<void> | undefined;
+  #closing: Promise<void> | undefined;
+
+  constructor(client: Namespace, settings: MembershipSettings, lease: Lease) {
+    this.#client = client;
+    this.#settings = settings;
+    this.#subject = `the barrier "${settings.name}"`;
+    this.#keys = barrierKeys(settings.name);
+    this.#lease = lease;
+    this.#own = this.#keys.members + lease.id.toString(16);
+    this.#following = new Following({
+      client,
+      targets: [prefix(this.#keys.all)],
+      subject: `the participants of ${this.#subject}`,
+      onChange: (_, change) => {
+        const member = change.type === 'removed' ? memberIn(change.old) : undefined;
+        if (member?.parties === settings.parties) this.#lost.push(member);
+      },
+      onKeys: (view) => this.#onKeys(view),
+      onSynced: (isSynced) => this.live.set({ ...this.live.value, isSynced }),
+      onEnd: () => void this.close('client-closed'),
+    });
+  }
+
+  async join(limit: RequestOptions): Promise<void> {
+    this.#undo.push(
+      onAbort(this.#lease.signal, () => void this.#leave(this.#placeLost(this.#lease.signal.reason))),
+      beforeClose(this.#client, () => void this.close('client-closed')),
+    );
+    try {
+      await this.#write(false, limit);
+      if (limit.signal?.aborted === true) throw this.#closed('cancelled');
+      if (limit.signal !== undefined) this.#undo.push(onAbort(limit.signal, () => void this.close('cancelled')));
+      await this.#following.open({ timeoutMs: limit.deadlineMs });
+      this.#life.signal.throwIfAborted();
+      this.#assertAgreement();
+    } catch (error) {
+      await this.#leave(error);
+      throw error;
+    }
+  }
+
+  async wait(options: BarrierWaitOptions): Promise<void> {
+    if (this.#waiting !== undefined)
+      throw invalidArgument(`this participant already waits at ${this.#subject}: call barrier() for each party`);
+    if (this.#closing !== undefined || this.#life.signal.aborted) throw this.#life.signal.reason ?? this.#closed('cancelled');
+    if (options.signal?.aborted === true)
+      throw recipeError('cancelled', `waiting for ${this.#subject} was cancelled`, options.signal.reason);
+    if (this.#lost.length > 0) throw this.#takeLost();
+    this.#waiting = this.#pass(options);
+    try {
+      await this.#waiting;
+    } finally {
+      this.#waiting = undefined;
+    }
+  }
+
+  /** Leaves, after a wait in progress has found out whether it was let through. */
+  close(code: 'cancelled' | 'client-closed'): Promise<void> {
+    this.#closing ??= (async () => {
+      const error = this.#closed(code);
+      this.#waiter?.reject(error);
+      await this.#waiting?.catch(() => undefined);
+      await this.#leave(error);
+    })();
+    return this.#closing;
+  }
+
+  async #pass(options: BarrierWaitOptions): Promise<void> {
+    const { signal } = this.#life;
+    const arriving = this.#orLeave(this.#write(true, { signal }));
+    const start = (resolve: () => void, reject: (error: unknown) => void): (() => void) => {
+      const waiter = { hasArrived: false, resolve, reject };
+      this.#waiter = waiter;
+      arriving.then(() => {
+        waiter.hasArrived = true;
+        this.#following.notify();
+      }, reject);
+      return () => {
+        this.#waiter = undefined;
+      };
+    };
+    try {
+      await waitForOthers(
+        this.#client,
+        { subject: this.#subject, timeoutCode: 'barrier-timeout', progress: () => this.#progress(), start },
+        options,
+      );
+    } catch (error) {
+      await arriving;
+      signal.throwIfAborted();
+      if (!(await this.#orLeave(this.#withdraw()))) return;
+      // A loss counts as reported only here, because a wait that was let through does not report it.
+      throw isConclaveError(error, 'participant-lost') && this.#lost.length > 0 ? this.#takeLost() : error;
+    }
+  }
+
+  /** Writes the own key. The condition makes a repeated or late request harmless. */
+  async #write(hasArrived: boolean, limit: RequestOptions): Promise<void> {
+    const writing = this.#client
+      .txn()
+      .if(key(this.#own).modRevision.equals(this.#revision))
+      .then(this.#putOwn(hasArrived))
+      .else(get(this.#own));
+    const result = await retry(this.#client, limit, (rest) => writing.commit(rest));
+    const revision = result.succeeded ? result.revision : result[0]?.modRevision;
+    if (revision === undefined) throw this.#placeLost();
+    this.#revision = revision;
+  }
+
+  /** Takes the arrival back. Resolves with false if it was let through first. */
+  async #withdraw(): Promise<boolean> {
+    const [arrival, { signal }] = [this.#revision, this.#life];
+    if (this.#passed >= arrival) return false;
+    for (let passedAt = this.#passedAt; ; ) {
+      const withdrawing = this.#client
+        .txn()
+        .if(key(this.#own).modRevision.equals(arrival), key(this.#keys.passed).modRevision.equals(passedAt))
+        .then(this.#putOwn(false))
+        .else(get(this.#own), get(this.#keys.passed));
+      const result = await retry(this.#client, { signal }, (rest) => withdrawing.commit(rest));
+      const revision = result.succeeded ? result.revision : result[0]?.modRevision;
+      if (revision === undefined) throw this.#placeLost();
+      this.#revision = revision;
+      if (result.succeeded || revision !== arrival) return true;
+      if (passedIn(result[1]) >= arrival) return false;
+      passedAt = result[1]?.modRevision ?? 0n;
+    }
+  }
+
+  #putOwn(hasArrived: boolean): ReturnType<typeof put> {
+    const { participant, parties } = this.#settings;
+    return put(this.#own, JSON.stringify({ participant, parties, hasArrived, ...processOf(this.#client) }), { lease: this.#lease.id });
+  }
+
+  #onKeys(view: View): void {
+    if (this.#life.signal.aborted) return;
+    const { parties } = this.#settings;
+    const [own, stored] = [view.get(this.#own), view.get(this.#keys.passed)];
+    if (own === undefined || passedIn(stored) < this.#passed) return void this.#leave(this.#placeLost());
+    [this.#passed, this.#passedAt] = [passedIn(stored), stored?.modRevision ?? 0n];
+    this.#members = this.#membersIn(view).filter((member) => member.parties === parties);
+    if (this.#members.length >= parties) this.#lost = [];
+    const queue = this.#members.filter((member) => isWaiting(member, this.#passed)).map(({ kv }) => kv.modRevision);
+    this.live.set({ ...this.live.value, issues: this.#issues(), joined: this.#members.length, waiting: queue.length });
+    if (this.#waiter?.hasArrived !== true || own.modRevision < this.#revision) return;
+    if (this.#passed >= this.#revision) this.#waiter.resolve();
+    else if (this.#lost.length > 0) this.#waiter.reject(participantLost(this.#subject, this.#lost));
+    else if (queue.filter((revision) => revision <= this.#revision).length === parties) this.#open(view.revision);
+  }
+
+  /** Lets all arrivals up to the own one through, unless a key of the barrier was written after `seen`. */
+  #open(seen: bigint): void {
+    if (this.#isOpening) return;
+    this.#isOpening = true;
+    const opening = this.#client
+      .txn()
+      .if(key(prefix(this.#keys.all)).modRevision.lessThan(seen + 1n), key(this.#own).exists())
+      .then(put(this.#keys.passed, `${this.#revision}`));
+    this.#orLeave(retry(this.#client, { signal: this.#life.signal }, (rest) => opening.commit(rest))).then(
+      () => {
+        this.#isOpening = false;
+        if (this.#following.view?.revision !== seen) this.#following.notify();
+      },
+      // The wait gets the error, as the reason for leaving.
+      () => undefined,
+    );
+  }
+
+  #membersIn(view: View): Member[] {
+    return [...view.values()].flatMap((kv) => (kv.key.startsWith(this.#keys.members) ? (memberIn(kv) ?? []) : []));
+  }
+
+  #assertAgreement(): void {
+    const { parties } = this.#settings;
+    const other = this.#membersIn(this.#following.view as View).find(
+      (one) => one.parties !== parties && one.kv.createRevision < this.#revision,
+    );
+    if (other === undefined) return;
+    const message = `${this.#subject} has ${other.parties} parties for ${describeParticipant(other)}, not ${parties}: use the same number, or another name`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  }
+
+  #issues(): readonly string[] {
+    return this.#lost.length === 0 ? [] : [participantLost(this.#subject, this.#lost).message];
+  }
+
+  #takeLost(): ConclaveError {
+    const error = participantLost(this.#subject, this.#lost.splice(0));
+    this.live.set({ ...this.live.value, issues: [] });
+    return error;
+  }
+
+  #progress(): string {
+    const { parties } = this.#settings;
+    const working = this.#members.filter((member) => !isWaiting(member, this.#passed));
+    const missing = Math.max(0, parties - (this.#members.length - working.length));
+    const stale = this.live.value.isSynced ? '' : ', but the store does not answer';
+    return `${missing} of ${parties} are missing${working.length === 0 ? '' : `; joined and not arrived: ${namesOf(working)}`}${stale}`;
+  }
+
+  /** Leaves after an error, because the others could count an arrival that this process no longer knows the state of. */
+  async #orLeave<T>(work: Promise<T>): Promise<T> {
+    try {
+      return await work;
+    } catch (error) {
+      void this.#leave(isConclaveError(error, 'lease-not-found') ? this.#placeLost(error) : error);
+      throw this.#life.signal.reason;
+    }
+  }
+
+  #placeLost(cause?: unknown): ConclaveError {
+    const why = cause === undefined ? 'its keys were deleted or restored' : 'its lease has ended';
+    return recipeError(
+      'barrier-lost',
+      `this participant has lost its place at ${this.#subject}, because ${why}: call barrier() again`,
+      cause,
+      'unknown',
+    );
+  }
+
+  #closed(code: string): ConclaveError {
+    return new ConclaveError({ code, message: `this participant has left ${this.#subject}`, outcome: 'not-applied' });
+  }
+
+  async #leave(reason: unknown): Promise<void> {
+    if (!this.#life.signal.aborted) {
+      this.#life.abort(reason);
+      this.#waiter?.reject(reason);
+      this.live.set({ ...this.live.value, isSynced: false, issues: [(reason as Error).message] });
+      this.live.end();
+      this.#leaving = this.#cleanUp();
+    }
+    await this.#leaving;
+  }
+
+  async #cleanUp(): Promise<void> {
+    await this.#following.close();
+    try {
+      await this.#lease.revoke();
+      await this.#client
+        .txn()
+        .if(key(prefix(this.#keys.members)).missing())
+        .then(del(this.#keys.passed))
+        .commit();
+    } catch (err) {
+      this.#client.runtime.log.warn({ err }, `leaving ${this.#subject} failed: the place is free when its lease expires`);
+    }
+    for (const undo of this.#undo) undo();
+  }
+}

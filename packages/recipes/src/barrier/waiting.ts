@@ -1,0 +1,82 @@
+import { ConclaveError, KnownOptions, type Namespace, waitUntil } from '@conclave/sdk';
+import { assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { Overdue } from '../core/overdue.ts';
+import { describeParticipant, type Member } from './layout.ts';
+
+/** Options of a call of a barrier or a latch. */
+export interface BarrierWaitOptions {
+  /** Maximum time to wait, in milliseconds. Default: none for `wait`, and 30,000 for other calls. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels the call, which then rejects with `cancelled`. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export const waitNames = { timeoutMs: true, signal: true } as const;
+const waitOptions = new KnownOptions<BarrierWaitOptions>('the call', waitNames);
+export const callTimeoutMs = 30_000;
+export const ttlSecondsDefault = 10;
+export const ttlSecondsRange = [1, 86_400] as const;
+const participantCharactersMax = 255;
+/** Number of participants that a message names. */
+const namedMax = 5;
+
+export function assertWait(options: BarrierWaitOptions): void {
+  rejectUnknownOptions(waitOptions, options);
+  assertStart(options);
+}
+
+export function toParticipant(given: string): string {
+  const participant = toName(given, 'a participant');
+  if (participant.length <= participantCharactersMax) return participant;
+  throw invalidArgument(`the name of a participant has at most ${participantCharactersMax} characters: shorten it`);
+}
+
+export function assertFixed(fixed: boolean | undefined): void {
+  if (fixed !== undefined && typeof fixed !== 'boolean') throw invalidArgument(`fixed must be true or false, not ${String(fixed)}`);
+}
+
+type Named = Pick<Member, 'participant' | 'process'>;
+
+export function namesOf(all: readonly Named[]): string {
+  return all.slice(0, namedMax).map(describeParticipant).join(', ') + (all.length > namedMax ? ` and ${all.length - namedMax} more` : '');
+}
+
+export function participantLost(subject: string, lost: readonly Named[]): ConclaveError {
+  return new ConclaveError({
+    code: 'participant-lost',
+    message: `${subject} has lost ${namesOf(lost)}, which died or left: give up, or start a replacement and wait again`,
+    outcome: 'not-applied',
+    details: { participants: lost.map(({ participant, process }) => ({ participant, process })) },
+  });
+}
+
+interface Wait {
+  /** For messages, such as `the barrier "import"`. */
+  readonly subject: string;
+  readonly timeoutCode: 'barrier-timeout' | 'latch-timeout';
+  /** Says how many are missing. */
+  progress(): string;
+  /** Returns a function that stops the work. */
+  start(resolve: () => void, reject: (error: unknown) => void): () => void;
+}
+
+/** Waits for the other participants, and warns while that takes long. */
+export async function waitForOthers(client: Namespace, wait: Wait, { timeoutMs, signal }: BarrierWaitOptions): Promise<void> {
+  const { subject, timeoutCode, progress, start } = wait;
+  const overdue = new Overdue(client.runtime, () =>
+    client.runtime.log.warn(
+      { code: 'CONCLAVE_PARTICIPANTS_MISSING', err: new Error(progress()) },
+      `${subject} has kept this process waiting for 30 s or more: "conclave barriers" shows who is there`,
+    ),
+  );
+  overdue.set(true);
+  try {
+    await waitUntil<void>(client, { deadlineMs: timeoutMs, signal }, start, (aborted) => {
+      if (aborted !== undefined) throw recipeError('cancelled', `waiting for ${subject} was cancelled`, aborted.reason);
+      throw recipeError(timeoutCode, `${subject} did not open within ${timeoutMs} ms: ${progress()}`);
+    });
+  } finally {
+    overdue.set(false);
+  }
+}

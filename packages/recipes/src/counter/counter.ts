@@ -1,0 +1,141 @@
+import { type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { assertClient, assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { recipeError } from '../core/errors.ts';
+import { Following } from '../core/following.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { offlineClient } from '../core/offline.ts';
+import { assertWhole } from '../core/whole-number.ts';
+import { add } from './adder.ts';
+import { counterKey, valueIn, valueMax } from './layout.ts';
+
+export interface CounterOptions {
+  /** For tests: first value of a counter that lives in this object, and needs no client. Default: none. */
+  readonly fixed?: number | undefined;
+}
+
+/** Options of the calls of a counter and of ids. */
+export interface CounterCallOptions {
+  /** Maximum time for the call, in milliseconds. Each request also has the `deadlineMs` of the client. Default: 30,000. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels the call, which then rejects with `cancelled`. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** Whole number that all processes share. It starts at 0. Created by {@link counter}. */
+export interface Counter {
+  /**
+   * Adds a whole number, which may be negative, and resolves with the new value. It is added at most once. The `outcome` of an
+   * error is `not-applied` if it was certainly not added.
+   *
+   * @param amount - Default: 1.
+   * @throws ConclaveError `counter-overflow` beyond `Number.MAX_SAFE_INTEGER`, `invalid-value`, `deadline-exceeded`, `cancelled`, …
+   */
+  add(amount?: number, options?: CounterCallOptions): Promise<number>;
+  /** Reads the current value. @throws ConclaveError `invalid-value`, `unavailable`, `deadline-exceeded`, `cancelled`, … */
+  get(options?: CounterCallOptions): Promise<number>;
+  /** Emits the current value, then new ones. Skips values that follow each other closely. Fails with `invalid-value`. */
+  watch(): Feed<number>;
+}
+
+const counterOptions = new KnownOptions<CounterOptions>('counter', { fixed: true });
+const callOptions = new KnownOptions<CounterCallOptions>('the call', { timeoutMs: true, signal: true });
+
+/** Validates the options of a call, and returns them as those of a wait. */
+export function limitOf(options: CounterCallOptions = {}): { readonly deadlineMs: number; readonly signal: AbortSignal | undefined } {
+  rejectUnknownOptions(callOptions, options);
+  assertStart(options);
+  return { deadlineMs: options.timeoutMs ?? 30_000, signal: options.signal };
+}
+
+/**
+ * Returns a counter. Sends nothing by itself, and needs no closing.
+ *
+ * @throws ConclaveError `invalid-argument`
+ * @example
+ * ```ts
+ * import { counter } from '@conclave/recipes/kit';
+ *
+ * const sold = await counter(client, 'tickets/sold');
+ * console.log(await sold.add(2)); // 2
+ * ```
+ */
+export async function counter(client: Namespace | undefined, name: string, options: CounterOptions = {}): Promise<Counter> {
+  const own = toName(name, 'a counter');
+  rejectUnknownOptions(counterOptions, options);
+  if (options.fixed !== undefined) return await fixedCounter(own, options.fixed);
+  assertClient(client);
+  const adding = async (amount = 1, given?: CounterCallOptions): Promise<number> => {
+    assertWhole(amount, 'the amount', [-valueMax, valueMax]);
+    try {
+      return await add(client, own, amount, limitOf(given));
+    } catch (error) {
+      throw withCaller(error);
+    }
+  };
+  return {
+    add: (amount, given) => quietAtClose(adding(amount, given)),
+    async get(given) {
+      const { signal } = limitOf(given);
+      return valueIn(await client.get(counterKey(own), { deadlineMs: given?.timeoutMs, signal }));
+    },
+    watch: () => follow(client, own),
+  };
+}
+
+function follow(client: Namespace, name: string): Feed<number> {
+  return client.feed<number>((sink) => {
+    let last: number | undefined;
+    let isPaused = false;
+    const following: Following = new Following({
+      client,
+      targets: [counterKey(name)],
+      subject: `the values of the counter "${name}"`,
+      onKeys(view) {
+        if (isPaused) return;
+        try {
+          const value = valueIn(view.get(counterKey(name)));
+          if (value === last) return;
+          last = value;
+          sink.next(value);
+        } catch (error) {
+          fail(error);
+        }
+      },
+      onEnd: () => sink.complete(),
+    });
+    const fail = (error: unknown): void => {
+      if (following.signal.aborted) return;
+      void following.close();
+      sink.error(error);
+    };
+    following.open({ timeoutMs: Number.POSITIVE_INFINITY }).catch(fail);
+    return {
+      cancel: () => void following.close(),
+      pause: () => {
+        isPaused = true;
+      },
+      resume: () => {
+        isPaused = false;
+        following.notifySoon();
+      },
+    };
+  });
+}
+
+async function fixedCounter(name: string, first: number): Promise<Counter> {
+  assertWhole(first, 'fixed', [-valueMax, valueMax]);
+  const [client, live] = [await offlineClient(), new LiveValue(first)];
+  return {
+    async add(amount = 1, given = {}) {
+      assertWhole(amount, 'the amount', [-valueMax, valueMax]);
+      limitOf(given);
+      const sum = live.value + amount;
+      if (!Number.isSafeInteger(sum)) throw recipeError('counter-overflow', `adding ${amount} would overflow the counter "${name}"`);
+      live.set(sum);
+      return sum;
+    },
+    get: async () => live.value,
+    watch: () => live.feed(client, (value) => value),
+  };
+}

@@ -1,0 +1,158 @@
+import { ConclaveError, isRetryable, KnownOptions, type Namespace, retry, waitUntil, withCaller } from '@conclave/sdk';
+import { assertClient, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
+import { assertWhole } from '../core/whole-number.ts';
+import { type CounterCallOptions, limitOf } from './counter.ts';
+import { idsKey, valueIn, valueMax } from './layout.ts';
+
+export interface IdsOptions {
+  /** Number of ids that one write reserves, from 1 to 1,000,000,000. Processes may differ in it. Default: 1,000. */
+  readonly batch?: number | undefined;
+  /** For tests: counts from 1 in this object, and needs no client. Default: false. */
+  readonly fixed?: boolean | undefined;
+}
+
+/** Source of whole numbers from 1 on, which are unique among all processes. Created by {@link ids}. */
+export interface Ids {
+  /**
+   * Returns an id, which is higher than all that this object has returned. Waits for the store only if no reserved id is left.
+   *
+   * @throws ConclaveError `deadline-exceeded`, `cancelled`, `counter-overflow`, `invalid-value`, `permission-denied`, …
+   */
+  next(options?: CounterCallOptions): Promise<number>;
+}
+
+const idsOptions = new KnownOptions<IdsOptions>('ids', { batch: true, fixed: true });
+
+/**
+ * Returns a source of unique ids. Keep it, because each one reserves its own batches. Sends nothing by itself, and needs no closing.
+ *
+ * @throws ConclaveError `invalid-argument`
+ * @example
+ * ```ts
+ * import { ids } from '@conclave/recipes/kit';
+ *
+ * const orderIds = await ids(client, 'orders');
+ * console.log(await orderIds.next()); // 1
+ * ```
+ */
+export async function ids(client: Namespace | undefined, name: string, options: IdsOptions = {}): Promise<Ids> {
+  const own = toName(name, 'a source of ids');
+  rejectUnknownOptions(idsOptions, options);
+  const { batch = 1_000, fixed = false } = options;
+  assertWhole(batch, 'batch', [1, 1_000_000_000]);
+  if (typeof fixed !== 'boolean') throw invalidArgument(`fixed must be true or false, not ${String(fixed)}`);
+  let last = 0;
+  if (fixed) return { next: async () => ++last };
+  assertClient(client);
+  const stock = new Stock(client, own, batch);
+  return { next: (given) => quietAtClose(stock.next(given)) };
+}
+
+interface Waiter {
+  resolve(id: number): void;
+  reject(error: unknown): void;
+}
+
+/** Ids that a process has reserved and not yet returned. */
+class Stock {
+  readonly #client: Namespace;
+  readonly #name: string;
+  readonly #batch: number;
+  readonly #ranges: { next: number; readonly last: number }[] = [];
+  readonly #waiters = new Set<Waiter>();
+  #left = 0;
+  #highest = 0;
+  #isReserving = false;
+  /** Set after a failure, so that ids that are left do not each cause a failing call. */
+  #hasFailed = false;
+  #trouble: unknown;
+
+  constructor(client: Namespace, name: string, batch: number) {
+    this.#client = client;
+    this.#name = name;
+    this.#batch = batch;
+  }
+
+  async next(options: CounterCallOptions | undefined): Promise<number> {
+    const limit = limitOf(options);
+    if (this.#left > 0 && limit.signal?.aborted !== true) {
+      const id = this.#take();
+      this.#refill();
+      return id;
+    }
+    const start = (resolve: Waiter['resolve'], reject: Waiter['reject']): (() => void) => {
+      const waiter = { resolve, reject };
+      this.#waiters.add(waiter);
+      this.#refill();
+      return () => this.#waiters.delete(waiter);
+    };
+    try {
+      return await waitUntil<number>(this.#client, limit, start, (signal) => {
+        if (signal !== undefined) throw recipeError('cancelled', `waiting for an id of "${this.#name}" was cancelled`, signal.reason);
+        const message = `no ids of "${this.#name}" could be reserved within ${limit.deadlineMs} ms: check that the store answers`;
+        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause: this.#trouble });
+      });
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  #take(): number {
+    const range = this.#ranges[0] as { next: number; last: number };
+    if (range.next === range.last) this.#ranges.shift();
+    this.#left--;
+    return range.next++;
+  }
+
+  #refill(): void {
+    const isLow = this.#left < this.#batch / 2 && !this.#hasFailed;
+    if (this.#isReserving || (this.#waiters.size === 0 && !isLow)) return;
+    this.#isReserving = true;
+    const mayRetry = (error: unknown): boolean => {
+      this.#trouble = error;
+      return this.#waiters.size > 0 && isRetryable(error, 'conflict');
+    };
+    // A write that is repeated after a lost response reserves another range, which only leaves a gap.
+    retry(this.#client, {}, () => this.#reserve(), mayRetry).then(
+      () => {
+        [this.#isReserving, this.#hasFailed, this.#trouble] = [false, false, undefined];
+        for (const waiter of this.#waiters) if (this.#left > 0) waiter.resolve(this.#take());
+        this.#refill();
+      },
+      (error: unknown) => {
+        // Without waiters, the error is that of fetching ahead. The call that finds no id left tries again, and gets its own.
+        [this.#isReserving, this.#hasFailed] = [false, true];
+        for (const waiter of this.#waiters) waiter.reject(error);
+      },
+    );
+  }
+
+  async #reserve(): Promise<void> {
+    const target = idsKey(this.#name);
+    let [first, last] = [0, 0];
+    const plan = ({ keys }: Snapshot): Writes => {
+      const reserved = valueIn(keys.get(target));
+      if (reserved < this.#highest) this.#warnOfLoss(reserved);
+      first = Math.max(reserved, this.#highest) + 1;
+      if (first > valueMax) throw recipeError('counter-overflow', `all ids of "${this.#name}" up to ${valueMax} are used`);
+      last = Math.min(valueMax, first - 1 + this.#batch * Math.max(1, Math.ceil(this.#waiters.size / this.#batch)));
+      return new Map([[target, `${last}`]]);
+    };
+    await compareAndSwap(etcdStore(this.#client), { subject: `the ids "${this.#name}"`, targets: [target], plan });
+    this.#ranges.push({ next: first, last });
+    this.#left += last - first + 1;
+    this.#highest = last;
+  }
+
+  #warnOfLoss(reserved: number): void {
+    this.#client.runtime.log.warn(
+      { code: 'CONCLAVE_IDS_WENT_BACK', err: new Error(`the store has ${reserved}, and this process had reserved ${this.#highest}`) },
+      `the ids "${this.#name}" went back, by a restore or a change of their key, and may repeat: ` +
+        'raise them above the highest id in use with "conclave counters raise"',
+    );
+  }
+}

@@ -1,0 +1,197 @@
+import { ConclaveError, isConclaveError, isRetryable, type Namespace, onAbort, type RequestOptions, retry, waitUntil } from '@conclave/sdk';
+import type { StartOptions } from '../core/arguments.ts';
+import { beforeClose } from '../core/closing.ts';
+import { recipeError } from '../core/errors.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { later } from '../core/time.ts';
+import { drained, type Rate } from './bucket.ts';
+import { Ledger } from './ledger.ts';
+
+/** Time after which an unanswered report means that the store is down. Also limits the last report. */
+const patienceMs = 2_000;
+/** Shortest time between two warnings, as each request could cause one. */
+const warningPauseMs = 10_000;
+
+/** State of a rate limit in this process. */
+export interface RateLimitState {
+  /** False while the store does not take the reports of this process, so that `offlineLimit` applies, and after `close`. */
+  readonly isSynced: boolean;
+  /** Reasons why the limit may not hold, such as a process with another limit. */
+  readonly issues: readonly string[];
+}
+
+export interface LimiterSettings extends Rate {
+  readonly name: string;
+  readonly batch: number;
+  readonly offlineLimit: number;
+}
+
+interface Waiter {
+  readonly amount: number;
+  resolve(): void;
+  reject(error: unknown): void;
+}
+
+/** Grants tokens on credit, and reports them in batches. */
+export class Limiter {
+  readonly live: LiveValue<RateLimitState> = new LiveValue<RateLimitState>({ isSynced: true, issues: [] });
+  readonly #client: Namespace;
+  readonly #settings: LimiterSettings;
+  readonly #ledger: Ledger;
+  readonly #waiters = new Set<Waiter>();
+  readonly #life = new AbortController();
+  readonly #undo: (() => void)[] = [];
+  #reporting: Promise<void> | undefined;
+  #closing: Promise<void> | undefined;
+  #cancelWake: (() => void) | undefined;
+  #trouble: unknown;
+  #warnedAt = Number.NEGATIVE_INFINITY;
+  /** Bucket of this process alone, for the time in which the store is down. */
+  #offline = { used: 0, at: 0 };
+
+  constructor(client: Namespace, settings: LimiterSettings) {
+    this.#client = client;
+    this.#settings = settings;
+    this.#ledger = new Ledger(client, settings.name, { limit: settings.limit, perMs: settings.perMs });
+  }
+
+  async open({ timeoutMs, signal, lazy }: StartOptions): Promise<void> {
+    if (signal?.aborted === true)
+      throw recipeError('cancelled', `starting the rate limit "${this.#settings.name}" was cancelled`, signal.reason);
+    if (lazy !== true) await this.#ledger.read({ deadlineMs: timeoutMs, signal });
+    this.#setSynced(true);
+    this.#undo.push(beforeClose(this.#client, () => void this.close('client-closed')));
+    if (signal !== undefined) this.#undo.push(onAbort(signal, () => void this.close('cancelled')));
+  }
+
+  tryTake(amount: number): boolean {
+    this.#life.signal.throwIfAborted();
+    return this.#waiters.size === 0 && this.#takeOrDelay(amount) === 0;
+  }
+
+  async take(amount: number, limit: RequestOptions): Promise<void> {
+    if (limit.signal?.aborted !== true && this.tryTake(amount)) return;
+    const { name } = this.#settings;
+    const start = (resolve: () => void, reject: Waiter['reject']): (() => void) => {
+      const waiter = { amount, resolve, reject };
+      this.#waiters.add(waiter);
+      if (this.#waiters.size === 1) this.#serve();
+      return () => {
+        if (this.#waiters.delete(waiter)) this.#serve();
+      };
+    };
+    await waitUntil<void>(this.#client, limit, start, (signal) => {
+      if (signal !== undefined) throw recipeError('cancelled', `waiting for the rate limit "${name}" was cancelled`, signal.reason);
+      const why = this.live.value.isSynced ? 'the fleet asks for more than the limit' : 'the store is down';
+      throw recipeError('rate-limit-timeout', `the rate limit "${name}" had no room within ${limit.deadlineMs} ms: ${why}`, this.#trouble);
+    });
+  }
+
+  close(code: 'cancelled' | 'client-closed'): Promise<void> {
+    this.#closing ??= this.#close(code);
+    return this.#closing;
+  }
+
+  async #close(code: string): Promise<void> {
+    const error = new ConclaveError({ code, message: `the rate limit "${this.#settings.name}" is closed`, outcome: 'not-applied' });
+    const waiters = [...this.#waiters];
+    this.#waiters.clear();
+    this.#cancelWake?.();
+    for (const waiter of waiters) waiter.reject(error);
+    const wasSynced = this.live.value.isSynced;
+    this.#life.abort(error);
+    this.#setSynced(false);
+    this.live.end();
+    await this.#reporting;
+    // The bound allows for a batch that a process never reports, so a failure is ignored.
+    if (wasSynced && this.#ledger.unreported > 0) await this.#ledger.report({ deadlineMs: patienceMs }).catch(() => undefined);
+    for (const undo of this.#undo) undo();
+  }
+
+  /** Takes tokens and returns 0, or returns the time until they can be taken. Infinity means until the store answers. */
+  #takeOrDelay(amount: number): number {
+    const [ledger, { limit, perMs, batch }] = [this.#ledger, this.#settings];
+    if (ledger.unreported + amount > batch) {
+      this.#report();
+      return this.live.value.isSynced ? Number.POSITIVE_INFINITY : this.#takeOffline(amount);
+    }
+    const excess = ledger.used + amount - limit;
+    if (excess > 0) return Math.ceil((excess * perMs) / limit);
+    ledger.unreported += amount;
+    if (ledger.unreported >= batch / 2) this.#report();
+    return 0;
+  }
+
+  #takeOffline(amount: number): number {
+    const { offlineLimit: limit, perMs, name } = this.#settings;
+    const { runtime } = this.#client;
+    const at = runtime.monotonic();
+    if (at - this.#warnedAt >= warningPauseMs) {
+      this.#warnedAt = at;
+      const effect = limit === 0 ? 'refuses all requests' : `allows this process ${limit} in ${perMs} ms, whatever the others take`;
+      runtime.log.warn(
+        { code: 'CONCLAVE_RATE_LIMIT_OFFLINE', err: this.#trouble },
+        `the rate limit "${name}" cannot write to the store, and ${effect}: check the store and the permissions, or set offlineLimit`,
+      );
+    }
+    if (limit === Number.POSITIVE_INFINITY) return 0;
+    if (amount > limit) return Number.POSITIVE_INFINITY;
+    const used = drained(this.#offline.used, at - this.#offline.at, { limit, perMs }) + amount;
+    if (used > limit) return Math.ceil(((used - limit) * perMs) / limit);
+    this.#offline = { used, at };
+    return 0;
+  }
+
+  /** Serves the waiters in the order of their arrival. */
+  #serve(): void {
+    this.#cancelWake?.();
+    for (const waiter of this.#waiters) {
+      const delayMs = this.#takeOrDelay(waiter.amount);
+      if (delayMs > 0) {
+        if (Number.isFinite(delayMs)) this.#cancelWake = later(this.#client.runtime, delayMs, () => this.#serve());
+        return;
+      }
+      this.#waiters.delete(waiter);
+      waiter.resolve();
+    }
+  }
+
+  #report(): void {
+    this.#reporting ??= this.#untilReported().then(() => {
+      this.#reporting = undefined;
+      if (this.#life.signal.aborted) return;
+      this.#setSynced(true);
+      if (this.#ledger.unreported >= this.#settings.batch / 2) this.#report();
+      this.#serve();
+    });
+  }
+
+  async #untilReported(): Promise<void> {
+    const goOffline = (): void => {
+      this.#setSynced(false);
+      this.#serve();
+    };
+    const cancel = later(this.#client.runtime, patienceMs, goOffline, { background: true });
+    const mayRetry = (error: unknown): boolean => {
+      this.#trouble = error;
+      if (isConclaveError(error, 'client-closed')) return false;
+      if (!isRetryable(error, 'conflict')) goOffline();
+      return true;
+    };
+    try {
+      // The signal ends the pauses only: a write that is cancelled may be applied, and the last report would repeat it.
+      await retry(this.#client, { signal: this.#life.signal }, () => this.#ledger.report({}), mayRetry);
+      this.#trouble = undefined;
+    } catch {
+      // The attempts end only when the rate limit or the client is closed.
+      void this.close('client-closed');
+    } finally {
+      cancel();
+    }
+  }
+
+  #setSynced(isSynced: boolean): void {
+    const { issue } = this.#ledger;
+    this.live.set({ isSynced, issues: issue === undefined ? [] : [issue] });
+  }
+}

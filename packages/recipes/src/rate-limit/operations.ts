@@ -1,0 +1,93 @@
+import type { Feed, RequestOptions } from '@conclave/sdk';
+import { toName } from '../core/arguments.ts';
+import type { ChangeSource } from '../core/history.ts';
+import type { Snapshot, Writes } from '../core/key-store.ts';
+import { followSurvey, type Listing, parseRecord, readSurvey, type Survey } from '../core/listing.ts';
+import { changesBelow, entriesBelow, type NamePrefix, prefixesOf } from '../core/named-keys.ts';
+import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
+import { recordedChange } from '../core/recorded-change.ts';
+import { bucketKey, drained, rateLimitRoot, readBucket } from './bucket.ts';
+
+/** Rate limit that a process has reported to. Its `limit` and `perMs` are those of the latest report. */
+export interface RateLimitInfo {
+  readonly name: string;
+  readonly limit: number;
+  readonly perMs: number;
+  /** Reported tokens that have not come back yet, estimated with the clock of this machine. Above `limit`, the fleet is in debt. */
+  readonly used: number;
+  /** Time of the latest report, by the clock of its process. */
+  readonly reportedAt: string;
+}
+
+export interface RateLimitList extends Listing {
+  readonly rateLimits: readonly RateLimitInfo[];
+  /** True if there are more than the 1,000 that are listed. */
+  readonly hasMore: boolean;
+}
+
+const scope = 'rate-limits';
+
+export const rateLimitChanges: ChangeSource = changesBelow('rate-limit', scope, [rateLimitRoot]);
+
+/**
+ * Rate limits of all processes.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * for (const { name, used, limit } of (await operations(client).rateLimits.list()).rateLimits) console.log(name, used / limit);
+ * ```
+ */
+export class RateLimitOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /** Returns the rate limits, sorted by name. @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, … */
+  async list(options: NamePrefix & RequestOptions = {}): Promise<RateLimitList> {
+    return await readSurvey(this.#operator.client, this.#survey(prefixesOf([rateLimitRoot], options, 'list')), options);
+  }
+
+  /** Emits the result of `list`, and again after each change, and each second while tokens come back. */
+  watch(options: NamePrefix = {}): Feed<RateLimitList> {
+    return followSurvey(this.#operator.client, this.#survey(prefixesOf([rateLimitRoot], options, 'watch')));
+  }
+
+  /**
+   * Deletes the key of a rate limit. Running processes remember its tokens, and write it again.
+   *
+   * @throws ConclaveError `conflict` if processes keep reporting to it, `invalid-argument`, …
+   */
+  async remove(name: string, options: ChangeOptions = {}): Promise<Changed> {
+    const target = bucketKey(toName(name, 'a rate limit'));
+    const plan = ({ keys }: Snapshot): Writes => new Map(keys.has(target) ? [[target, undefined]] : []);
+    return await recordedChange(
+      this.#operator,
+      { subject: `the rate limit "${name}"`, targets: [target], plan, scope, action: 'remove' },
+      options,
+    );
+  }
+
+  #survey(prefixes: readonly string[]): Survey<Omit<RateLimitList, keyof Listing>> {
+    return {
+      subject: 'the rate limits',
+      prefixes,
+      refreshMs: 1_000,
+      build: (kvs, problems) => {
+        const now = this.#operator.client.runtime.wall();
+        const { entries, hasMore } = entriesBelow(rateLimitRoot, kvs, (name, own): RateLimitInfo | undefined => {
+          const kv = own.find(({ key }) => key === bucketKey(name));
+          const bucket = kv && parseRecord(kv, problems, readBucket);
+          if (bucket === undefined) return undefined;
+          const { limit, perMs, used, wallMs } = bucket;
+          return { name, limit, perMs, used: Math.ceil(drained(used, now - wallMs, bucket)), reportedAt: new Date(wallMs).toISOString() };
+        });
+        return { rateLimits: entries, hasMore };
+      },
+    };
+  }
+}

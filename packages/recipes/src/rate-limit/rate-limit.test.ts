@@ -1,0 +1,158 @@
+import { type RateLimit, rateLimit } from '@conclave/recipes/kit';
+import type { Middleware } from '@conclave/sdk';
+import { cluster } from '@conclave/testing';
+import { captureWarnings } from '@conclave/testkit';
+import { onEveryTarget } from '@conclave/testkit/vitest';
+import { expect, test } from 'vitest';
+
+const rate = { limit: 100, perMs: 1_000 };
+const slow = { limit: 10, perMs: 3_600_000, batch: 10 };
+const noting =
+  (calls: string[]): Middleware =>
+  ({ kind, service, method }, next) => {
+    if (kind === 'unary' && service.endsWith('KV')) calls.push(method);
+    next();
+  };
+const takeAll = (limit: RateLimit, most = 1_000): number => {
+  let taken = 0;
+  while (taken < most && limit.tryTake()) taken++;
+  return taken;
+};
+
+onEveryTarget('a rate limit', (target) => {
+  test('counts the tokens of a process that has closed against the next', async () => {
+    const first = await rateLimit(target.namespace, 'mail', slow);
+    await first.take(3);
+    await first.close();
+    await using second = await rateLimit(target.namespace, 'mail', slow);
+    expect(takeAll(second)).toBe(7);
+  });
+});
+
+test('holds a greedy fleet to its limit, shares it, and makes a few calls for each batch, whatever the clocks do', async () => {
+  await using c = await cluster({ size: 1 });
+  const [calls, taken, stop] = [[] as string[], [0, 0, 0], new AbortController()];
+  const clients = [];
+  for (const at of taken.keys()) {
+    const client = await c.client({ middleware: [noting(calls)] });
+    const limit = await c.run(rateLimit(client, 'mail', { limit: 100, perMs: 1_000, batch: 20 }));
+    clients.push({ client, limit, at });
+  }
+  const loops = clients.map(async ({ limit, at }) => {
+    for (;;) {
+      await limit.take(1, { signal: stop.signal });
+      taken[at] = (taken[at] ?? 0) + 1;
+    }
+  });
+  await c.advance(2_000);
+  for (const { client, at } of clients) c.stepWall(client, (at - 1) * 3_600_000);
+  await c.advance(8_000);
+  stop.abort();
+  await Promise.allSettled(loops);
+  const sum = taken.reduce((one, other) => one + other);
+  expect(sum).toBeGreaterThan(1_050);
+  expect(sum).toBeLessThanOrEqual(100 * 11 + 3 * 20);
+  expect(Math.min(...taken)).toBeGreaterThan(200);
+  expect(calls.length).toBeLessThan(sum / 4);
+});
+
+test('never refuses a light user, writes once for half a batch, and calls nothing while idle', async () => {
+  await using c = await cluster({ size: 1 });
+  const calls: string[] = [];
+  const limit = await c.run(rateLimit(await c.client({ middleware: [noting(calls)] }), 'mail', rate));
+  for (let request = 0; request < 10; request++) {
+    expect(limit.tryTake()).toBe(true);
+    await c.advance(3_000);
+  }
+  expect(calls).toHaveLength(1 + 2 * 2);
+});
+
+test('calls nothing while exhausted, and serves waiters in order past one that gave up', async () => {
+  await using c = await cluster({ size: 1 });
+  const calls: string[] = [];
+  const limit = await c.run(rateLimit(await c.client({ middleware: [noting(calls)] }), 'mail', { ...slow, perMs: 10_000 }));
+  expect(takeAll(limit)).toBe(10);
+  await c.advance(100);
+  const [before, order] = [calls.length, [] as string[]];
+  const served = Promise.all([
+    limit.take(9, { timeoutMs: 1_500 }).catch(({ code }) => order.push(code)),
+    limit.take(3).then(() => order.push('three')),
+    limit.take(1).then(() => order.push('one')),
+  ]);
+  await c.advance(1_200);
+  expect([limit.tryTake(), calls.length]).toEqual([false, before]);
+  await c.run(served);
+  expect(order).toEqual(['rate-limit-timeout', 'three', 'one']);
+});
+
+test('lets a new process see that the bucket has drained', async () => {
+  await using c = await cluster({ size: 1 });
+  const options = { ...slow, perMs: 10_000 };
+  const first = await c.client();
+  takeAll(await c.run(rateLimit(first, 'mail', options)));
+  await c.run(first.close());
+  await c.advance(5_200);
+  expect(takeAll(await c.run(rateLimit(await c.client(), 'mail', options)))).toBe(5);
+});
+
+test.each([
+  [undefined, 0],
+  [3, 3],
+  [Number.POSITIVE_INFINITY, 1_000],
+])('with the offlineLimit %s, allows %i while the store is down, warns and recovers', async (offlineLimit, allowed) => {
+  using warnings = captureWarnings();
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const limit = await c.run(rateLimit(client, 'mail', { ...rate, offlineLimit }));
+  c.isolate(client);
+  expect(takeAll(limit)).toBe(10);
+  await c.advance(2_100);
+  expect([limit.state.isSynced, takeAll(limit)]).toEqual([false, allowed]);
+  c.heal();
+  await c.until(() => limit.state.isSynced);
+  expect([limit.tryTake(), warnings.codes()]).toEqual([true, ['CONCLAVE_RATE_LIMIT_OFFLINE']]);
+});
+
+test('tells both processes that disagree about the limit, and replaces a record written by hand', async () => {
+  using warnings = captureWarnings();
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  await c.run(client.put('conclave/rate-limit/1/mail/bucket', '{"used":"many"}'));
+  const one = await c.run(rateLimit(client, 'mail', rate));
+  expect(one.state.issues).toEqual([expect.stringContaining('is not a rate limit')]);
+  const other = await c.run(rateLimit(await c.client(), 'mail', { ...rate, limit: 50 }));
+  for (const limit of [one, other, one]) {
+    takeAll(limit);
+    await c.advance(100);
+  }
+  expect([one.state.issues, other.state.issues]).toEqual([
+    [expect.stringContaining('another has 50 in 1000 ms')],
+    [expect.stringContaining('another has 100 in 1000 ms')],
+  ]);
+  expect(warnings.codes()).toEqual(['CONCLAVE_RATE_LIMIT_DIFFERS']);
+});
+
+test('rejects waiting and later calls when the client closes', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const limit = await c.run(rateLimit(client, 'mail', slow));
+  takeAll(limit);
+  const waiting = limit.take();
+  await c.run(client.close());
+  await expect(waiting).rejects.toMatchObject({ code: 'client-closed' });
+  expect(() => limit.tryTake()).toThrow('is closed');
+});
+
+test('refuses wrong arguments of a rate limit, and needs no client when fixed', async () => {
+  for (const wrong of [{ limit: 0 }, { perMs: undefined }, { batch: 101 }, { offlineLimit: -1 }, { per: 1 }, { fixed: 'yes' }])
+    await expect(rateLimit(undefined, 'a', { ...rate, fixed: true, ...wrong } as never)).rejects.toMatchObject({
+      code: 'invalid-argument',
+    });
+  const [open, full] = [
+    await rateLimit(undefined, 'a', { ...rate, fixed: true }),
+    await rateLimit(undefined, 'a', { ...rate, fixed: 'exhausted' }),
+  ];
+  expect([takeAll(open), takeAll(full)]).toEqual([1_000, 0]);
+  expect(() => open.tryTake(11)).toThrow('batch');
+  await expect(full.take()).rejects.toMatchObject({ code: 'rate-limit-timeout' });
+});

@@ -1,0 +1,148 @@
+import { type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
+import { assertClient, assertStart, rejectUnknownOptions, type StartOptions, startNames, toName } from '../core/arguments.ts';
+import { quietAtClose } from '../core/closing.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { offlineClient } from '../core/offline.ts';
+import { assertWhole } from '../core/whole-number.ts';
+import { Limiter, type LimiterSettings, type RateLimitState } from './limiter.ts';
+
+export interface RateLimitOptions extends StartOptions {
+  /** Tokens that the whole fleet may take in `perMs`, and at once after a quiet time; from 1 to 10^12. */
+  readonly limit: number;
+  /** Time in which `limit` tokens come back, in milliseconds; from 100 to a year. */
+  readonly perMs: number;
+  /**
+   * Tokens that this process may take before the store knows of them, and the most that one call can take; from 1 to `limit`. The
+   * fleet can overshoot by this much for each process. Default: a tenth of `limit`, but at least 4, or `limit` if that is less.
+   */
+  readonly batch?: number | undefined;
+  /** Tokens that this process alone may take in `perMs` while the store is down. `Infinity` allows all. Default: 0, which refuses all. */
+  readonly offlineLimit?: number | undefined;
+  /** For tests without a store or a client: `true` allows every request, `'exhausted'` refuses each at once. Default: false. */
+  readonly fixed?: boolean | 'exhausted' | undefined;
+}
+
+export interface RateLimitTakeOptions {
+  /** Maximum time to wait, in milliseconds. Default: none. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels the wait, which then rejects with `cancelled`. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** Limit on the rate of a whole fleet. Created by {@link rateLimit}. */
+export interface RateLimit extends AsyncDisposable {
+  readonly state: RateLimitState;
+  /** Emits the current state, then each change. Completes when the rate limit is closed. */
+  status(): Feed<RateLimitState>;
+  /**
+   * Takes tokens if there is room and no call of `take` waits. Never waits for the store.
+   *
+   * @param amount - from 1 to `batch`. Default: 1.
+   * @throws ConclaveError `invalid-argument`; `cancelled` or `client-closed` once it is closed
+   */
+  tryTake(amount?: number): boolean;
+  /**
+   * Waits until there is room, and takes tokens. The calls of one object are served in order.
+   *
+   * @param amount - from 1 to `batch`. Default: 1.
+   * @throws ConclaveError `rate-limit-timeout`, `cancelled`, `client-closed`, `invalid-argument`
+   */
+  take(amount?: number, options?: RateLimitTakeOptions): Promise<void>;
+  /** Rejects the calls that wait, and reports the last tokens. Closing the client does the same. Never rejects. */
+  close(): Promise<void>;
+}
+
+const rateLimitOptions = new KnownOptions<RateLimitOptions>('rateLimit', {
+  ...startNames,
+  limit: true,
+  perMs: true,
+  batch: true,
+  offlineLimit: true,
+  fixed: true,
+});
+const takeOptions = new KnownOptions<RateLimitTakeOptions>('take', { timeoutMs: true, signal: true });
+const limitMax = 10 ** 12;
+const yearMs = 366 * 24 * 3_600_000;
+
+/**
+ * Starts a rate limit that all processes with this name share. Keep one for each name, because each has its own batch.
+ *
+ * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `permission-denied`, `cancelled`, …
+ * @example
+ * ```ts
+ * import { rateLimit } from '@conclave/recipes/kit';
+ *
+ * const mails = await rateLimit(client, 'mail', { limit: 100, perMs: 1_000 });
+ * console.log(mails.tryTake()); // true
+ * await mails.take(5, { timeoutMs: 10_000 });
+ * await mails.close();
+ * ```
+ */
+export async function rateLimit(client: Namespace | undefined, name: string, options: RateLimitOptions): Promise<RateLimit> {
+  const settings = settingsOf(name, options);
+  const { fixed = false } = options;
+  if (fixed !== false) return handleOf(await offlineClient(), fixedLimiter(settings.name, fixed === true), settings);
+  assertClient(client);
+  const limiter = new Limiter(client, settings);
+  await limiter.open(options);
+  return handleOf(client, limiter, settings);
+}
+
+function settingsOf(name: string, options: RateLimitOptions): LimiterSettings {
+  const own = toName(name, 'a rate limit');
+  if (typeof options !== 'object' || options === null)
+    throw invalidArgument('rateLimit needs options, such as { limit: 100, perMs: 1000 }');
+  rejectUnknownOptions(rateLimitOptions, options);
+  assertStart(options);
+  const { limit, perMs, offlineLimit = 0, fixed = false } = options;
+  assertWhole(limit, 'limit', [1, limitMax]);
+  assertWhole(perMs, 'perMs', [100, yearMs]);
+  const { batch = Math.min(limit, Math.max(4, Math.ceil(limit / 10))) } = options;
+  assertWhole(batch, 'batch', [1, limit]);
+  if (offlineLimit !== Number.POSITIVE_INFINITY) assertWhole(offlineLimit, 'offlineLimit', [0, limitMax]);
+  if (typeof fixed !== 'boolean' && fixed !== 'exhausted')
+    throw invalidArgument(`fixed must be true, false or 'exhausted', not ${String(fixed)}`);
+  return { name: own, limit, perMs, batch, offlineLimit };
+}
+
+type Granting = Pick<Limiter, 'live' | 'tryTake' | 'take' | 'close'>;
+
+function handleOf(client: Namespace, limiter: Granting, { batch }: LimiterSettings): RateLimit {
+  const checked = (amount: number): number => {
+    assertWhole(amount, 'the amount, which the option batch limits,', [1, batch]);
+    return amount;
+  };
+  const take = async (amount = 1, options: RateLimitTakeOptions = {}): Promise<void> => {
+    rejectUnknownOptions(takeOptions, options);
+    assertStart(options);
+    try {
+      await limiter.take(checked(amount), { deadlineMs: options.timeoutMs, signal: options.signal });
+    } catch (error) {
+      throw withCaller(error);
+    }
+  };
+  const close = (): Promise<void> => limiter.close('cancelled');
+  return {
+    get state() {
+      return limiter.live.value;
+    },
+    status: () => limiter.live.feed(client, (state) => state),
+    tryTake: (amount = 1) => limiter.tryTake(checked(amount)),
+    take: (amount, options) => quietAtClose(take(amount, options)),
+    close,
+    [Symbol.asyncDispose]: close,
+  };
+}
+
+function fixedLimiter(name: string, hasRoom: boolean): Granting {
+  const live = new LiveValue<RateLimitState>({ isSynced: true, issues: [] });
+  return {
+    live,
+    tryTake: () => hasRoom,
+    async take() {
+      if (!hasRoom) throw recipeError('rate-limit-timeout', `the rate limit "${name}" is fixed as exhausted`);
+    },
+    close: async () => live.end(),
+  };
+}

@@ -1,0 +1,71 @@
+import { type RateLimit, rateLimit } from '@conclave/recipes/kit';
+import type { ClientProcess } from './client.ts';
+import type { RecipeCheck } from './recipe-check.ts';
+import { expectProgress, repeating } from './repeating.ts';
+import type { World } from './world.ts';
+
+const [limit, perMs, batch] = [20, 1_000, 4];
+
+interface Take {
+  readonly at: number;
+  readonly amount: number;
+  readonly by: ClientProcess;
+}
+
+/** Holds the tokens of every span of time against the formula of the guide. Without faults, all get tokens, and the fleet most of its limit. */
+export function rateLimitCheck(world: World): RecipeCheck {
+  const takes: Take[] = [];
+  const starts: { readonly process: ClientProcess; readonly at: number }[] = [];
+  const offsets = { least: Number.POSITIVE_INFINITY, most: Number.NEGATIVE_INFINITY };
+  const now = (): number => world.time.monotonic();
+  const noteClocks = (): void => {
+    for (const { process } of starts.filter((one) => one.process.isAlive())) {
+      const offset = process.runtime.wall() - now();
+      [offsets.least, offsets.most] = [Math.min(offsets.least, offset), Math.max(offsets.most, offset)];
+    }
+  };
+  return {
+    start(process) {
+      starts.push({ process, at: now() });
+      const { client, random } = process;
+      let shared: RateLimit | undefined;
+      return repeating(process, {
+        loops: 1,
+        pauseMs: process.number === 2 ? 400 : 10,
+        expected: ['rate-limit-timeout'],
+        async step(signal) {
+          noteClocks();
+          shared ??= await rateLimit(client, 'mail', { limit, perMs, batch, lazy: random.chance(0.3) });
+          const amount = random.pick([1, 1, 1, 3]);
+          if (random.chance(0.5)) await shared.take(amount, { timeoutMs: 3_000, signal });
+          else if (!shared.tryTake(amount)) return;
+          takes.push({ at: now(), amount, by: process });
+        },
+      });
+    },
+    async recovered() {
+      const from = now();
+      await expectProgress(world, 'the fleet did not reach 80% of its limit with tokens for all', () => {
+        const recent = takes.filter(({ at }) => at > now() - 5 * perMs);
+        const isFair = new Set(recent.map(({ by }) => by.name)).size === world.plan.clients;
+        return now() - from >= 5 * perMs && isFair && recent.reduce((sum, { amount }) => sum + amount, 0) >= 0.8 * 5 * limit;
+      });
+    },
+    async finish() {
+      const perStart = Math.min(((offsets.most - offsets.least) * limit) / perMs, limit + world.plan.clients * batch);
+      for (const [first, { at: from }] of takes.entries()) {
+        const processes = new Set<ClientProcess>();
+        let taken = 0;
+        for (const { at, amount, by } of takes.slice(first)) {
+          taken += amount;
+          processes.add(by);
+          // One token allows for the rounding of the clocks.
+          const bound =
+            limit * (1 + (at - from) / perMs) + processes.size * batch + starts.filter((one) => one.at <= at).length * perStart + 1;
+          if (taken > bound)
+            return world.findings.add('overshoot', `${taken} tokens from ${from} to ${at} ms, where the bound is ${bound}`);
+        }
+      }
+    },
+  };
+}
