@@ -32,7 +32,19 @@ export interface BarrierOptions {
   readonly fixed?: boolean | undefined;
 }
 
-/** One participant of a barrier. Created by {@link barrier}. */
+/**
+ * One participant of a barrier. Created by {@link barrier}.
+ *
+ * @example
+ * ```ts
+ * import { barrier } from '@conclave/recipes/kit';
+ *
+ * const step = await barrier(client, 'import', { parties: 1, participant: 'eu' });
+ * step.status().subscribe(({ waiting, joined }) => console.log(`${waiting} of ${joined} wait`));
+ * for (let round = 0; round < 3; round++) await step.wait({ timeoutMs: 60_000 });
+ * await step.close();
+ * ```
+ */
 export interface Barrier extends AsyncDisposable {
   readonly state: BarrierState;
   /** Emits the current state, then each change. Completes when this participant has left or lost its place. */

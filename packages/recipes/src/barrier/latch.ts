@@ -43,7 +43,22 @@ export interface LatchOptions extends BarrierWaitOptions {
   readonly fixed?: boolean | undefined;
 }
 
-/** Participant that has announced itself. Created by {@link Latch.join}. */
+/**
+ * Participant that has announced itself. Created by {@link Latch.join}.
+ *
+ * @example
+ * ```ts
+ * import { latch } from '@conclave/recipes/kit';
+ *
+ * const own = await (await latch(client, 'regions-loaded', { count: 2 })).join('eu');
+ * try {
+ *   await client.put('regions/eu', 'loaded');
+ *   await own.countDown();
+ * } finally {
+ *   await own.close();
+ * }
+ * ```
+ */
 export interface LatchParticipant extends AsyncDisposable {
   /** Counts down as this participant, and closes. Also works after its lease was lost. Throws as {@link Latch.countDown}. */
   countDown(options?: BarrierWaitOptions): Promise<void>;
@@ -51,7 +66,20 @@ export interface LatchParticipant extends AsyncDisposable {
   close(): Promise<void>;
 }
 
-/** Gate that opens for good when enough participants have counted down. Created by {@link latch}. */
+/**
+ * Gate that opens for good when enough participants have counted down. Created by {@link latch}.
+ *
+ * @example
+ * ```ts
+ * import { latch } from '@conclave/recipes/kit';
+ *
+ * const migrated = await latch(client, 'migration-7', { count: 1 });
+ * await using _working = await migrated.join('orders');
+ * await migrated.countDown('orders');
+ * await migrated.wait();
+ * await migrated.remove();
+ * ```
+ */
 export interface Latch {
   /**
    * Records that a participant is done. Counting twice counts once, so the call can be repeated after any error.

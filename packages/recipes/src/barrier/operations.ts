@@ -54,8 +54,11 @@ export const barrierChanges: ChangeSource = changesBelow('barrier', scope, roots
  * import { operations } from '@conclave/recipes/operations';
  *
  * const ops = operations(client, { by: 'ada' });
- * for (const { name, kind, rounds } of (await ops.barriers.list({ prefix: 'import-' })).barriers)
+ * ops.barriers.watch().subscribe(({ barriers }) => console.log(barriers.length)).unsubscribe();
+ * for (const { name, kind, rounds, lost } of (await ops.barriers.list({ prefix: 'import-' })).barriers) {
+ *   if (lost > 0) await ops.barriers.countDown(name, 'eu', { reason: 'imported by hand' });
  *   if (kind === 'latch' && rounds === 1) await ops.barriers.remove(name, { reason: 'the import is over' });
+ * }
  * ```
  */
 export class BarrierOperations {

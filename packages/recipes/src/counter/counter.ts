@@ -22,7 +22,21 @@ export interface CounterCallOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** Whole number that all processes share. It starts at 0. Created by {@link counter}. */
+/**
+ * Whole number that all processes share. It starts at 0. Created by {@link counter}.
+ *
+ * @example
+ * ```ts
+ * import { counter } from '@conclave/recipes/kit';
+ *
+ * const seats = await counter(client, 'seats');
+ * const following = seats.watch().subscribe((value) => console.log(`${value} seats`));
+ * await seats.add(10);
+ * await seats.add(-1, { timeoutMs: 5_000 });
+ * console.log(await seats.get()); // 9
+ * following.unsubscribe();
+ * ```
+ */
 export interface Counter {
   /**
    * Adds a whole number, which may be negative, and resolves with the new value. It is added at most once. The `outcome` of an

@@ -15,7 +15,17 @@ export interface IdsOptions {
   readonly fixed?: boolean | undefined;
 }
 
-/** Source of whole numbers from 1 on, which are unique among all processes. Created by {@link ids}. */
+/**
+ * Source of whole numbers from 1 on, which are unique among all processes. Created by {@link ids}.
+ *
+ * @example
+ * ```ts
+ * import { ids } from '@conclave/recipes/kit';
+ *
+ * const invoiceIds = await ids(client, 'invoices', { batch: 100 });
+ * console.log((await invoiceIds.next()) < (await invoiceIds.next({ timeoutMs: 5_000 }))); // true
+ * ```
+ */
 export interface Ids {
   /**
    * Returns an id, which is higher than all that this object has returned. Waits for the store only if no reserved id is left.

@@ -35,6 +35,8 @@ export const counterChanges: ChangeSource = changesBelow('counter', scope, roots
  *
  * const ops = operations(client, { by: 'ada' });
  * await ops.counters.set('tickets/sold', 0, { reason: 'new season' });
+ * await ops.counters.remove('tickets/returned');
+ * ops.counters.watch({ prefix: 'tickets/' }).subscribe(({ counters }) => console.log(counters)).unsubscribe();
  * await ops.counters.raise('orders', 5_000_000);
  * for (const { name, value } of (await ops.counters.list()).counters) console.log(name, value);
  * ```

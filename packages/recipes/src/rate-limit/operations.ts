@@ -36,7 +36,10 @@ export const rateLimitChanges: ChangeSource = changesBelow('rate-limit', scope, 
  * ```ts
  * import { operations } from '@conclave/recipes/operations';
  *
- * for (const { name, used, limit } of (await operations(client).rateLimits.list()).rateLimits) console.log(name, used / limit);
+ * const ops = operations(client, { by: 'ada' });
+ * ops.rateLimits.watch().subscribe(({ rateLimits }) => console.log(rateLimits.length)).unsubscribe();
+ * for (const { name, used, limit } of (await ops.rateLimits.list()).rateLimits) console.log(name, used / limit);
+ * await ops.rateLimits.remove('fax', { reason: 'no longer used' });
  * ```
  */
 export class RateLimitOperations {

@@ -30,7 +30,19 @@ export interface RateLimitTakeOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** Limit on the rate of a whole fleet. Created by {@link rateLimit}. */
+/**
+ * Limit on the rate of a whole fleet. Created by {@link rateLimit}.
+ *
+ * @example
+ * ```ts
+ * import { rateLimit } from '@conclave/recipes/kit';
+ *
+ * const calls = await rateLimit(client, 'supplier', { limit: 600, perMs: 60_000, offlineLimit: 60 });
+ * calls.status().subscribe(({ isSynced }) => console.log(isSynced ? 'shared' : 'alone'));
+ * if (!calls.tryTake()) await calls.take(1, { timeoutMs: 1_000 });
+ * await calls.close();
+ * ```
+ */
 export interface RateLimit extends AsyncDisposable {
   readonly state: RateLimitState;
   /** Emits the current state, then each change. Completes when the rate limit is closed. */
