@@ -90,6 +90,7 @@ module.exports = {
     recipe('election', 'waitlist'),
     recipe('jobs', 'lock', 'waitlist'),
     recipe('services'),
+    recipe('shards'),
     recipe('config'),
     recipe('flags'),
     recipe('counter'),

@@ -12,6 +12,7 @@
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
+//   npm run bench -- shards                                            time, moves and calls when members of a group come and go
 //   npm run bench -- picks [--rounds 5] [--ms 1000]                    Conclave only: picks and changes among 10 and 5,000 instances
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store
 //
@@ -32,6 +33,7 @@ import { benchHeartbeats } from './heartbeats.ts';
 import { benchLockList } from './lock-list.ts';
 import { benchPicks } from './picks.ts';
 import { benchServer } from './server.ts';
+import { benchShards } from './shards.ts';
 import { benchKeys, benchSingle } from './single.ts';
 import { benchStart } from './start.ts';
 import { benchViews } from './views.ts';
@@ -77,6 +79,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   flags: () => benchFlags(compared),
   'lock-list': () => benchLockList(compared.rounds),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
+  shards: benchShards,
   picks: () => benchPicks(compared),
   views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
@@ -86,7 +89,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list', 'picks', 'dashboard'].includes(what)) {
+if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list', 'picks', 'shards', 'dashboard'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

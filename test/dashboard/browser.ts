@@ -14,6 +14,7 @@ export const screens = [
   'locks',
   'semaphores',
   'leaders',
+  'shards',
   'jobs',
   'barriers',
   'counters',

@@ -5,6 +5,7 @@ import type { Mutant } from './mutant.ts';
 import { raftMutants } from './raft-mutants.ts';
 import { rateLimitMutants } from './rate-limit-mutants.ts';
 import { serverMutants } from './server-mutants.ts';
+import { shardsMutants } from './shards-mutants.ts';
 
 export const mutants: readonly Mutant[] = [
   ...raftMutants,
@@ -13,4 +14,5 @@ export const mutants: readonly Mutant[] = [
   ...barrierMutants,
   ...counterMutants,
   ...rateLimitMutants,
+  ...shardsMutants,
 ];

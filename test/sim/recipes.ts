@@ -2,6 +2,7 @@ import { barrierCheck, latchCheck } from './barrier.ts';
 import { counterCheck, idsCheck } from './counter.ts';
 import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
+import { ShardsCheck } from './shards.ts';
 import { readWriteCheck, semaphoreCheck, severalNamesCheck } from './turns.ts';
 import type { World } from './world.ts';
 
@@ -15,4 +16,5 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   ids: idsCheck,
   latch: latchCheck,
   'rate-limit': rateLimitCheck,
+  shards: (world) => new ShardsCheck(world),
 };

@@ -21,6 +21,7 @@ import { rateLimits } from './commands/rate-limits.ts';
 import { roles } from './commands/roles.ts';
 import { semaphores } from './commands/semaphores.ts';
 import { services } from './commands/services.ts';
+import { shards } from './commands/shards.ts';
 import { status } from './commands/status.ts';
 import { exportKeys, importKeys } from './commands/transfer.ts';
 import { alarms, compact, defrag } from './commands/upkeep.ts';
@@ -32,7 +33,7 @@ export const groups: Readonly<Record<string, readonly Command[]>> = {
 
   'On call': [doctor, status, changes],
 
-  Recipes: [locks, semaphores, leaders, jobs, services, config, flags, counters, rateLimits, barriers],
+  Recipes: [locks, semaphores, leaders, shards, jobs, services, config, flags, counters, rateLimits, barriers],
 
   'Run a program': [lock, lead, once],
 

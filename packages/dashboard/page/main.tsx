@@ -19,6 +19,7 @@ import { Overview } from './screens/overview.tsx';
 import { Semaphores } from './screens/semaphores.tsx';
 import { Services } from './screens/services.tsx';
 import { Settings } from './screens/settings.tsx';
+import { Shards } from './screens/shards.tsx';
 import { remembered, useValue } from './state.ts';
 
 /** Screens in the order of the menu, each with the path of its icon in a square of 16. */
@@ -27,6 +28,7 @@ const screens: readonly (readonly [name: string, Screen: ComponentType, icon: st
   ['Locks', Locks, 'M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2'],
   ['Semaphores', Semaphores, 'M5 1.5h6v13H5zM8 4.5v.5M8 7.75v.5M8 11v.5'],
   ['Leaders', Leaders, 'M3 12.5h10l1-8-3.5 3L8 3 5.5 7.5 2 4.5z'],
+  ['Shards', Shards, 'M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2zM8 2v6l5.2 3M8 8l-5.2 3'],
   ['Jobs', Jobs, 'M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2zM8 4.8V8l2.2 1.5'],
   ['Barriers', Barriers, 'M10.5 2v12M13.5 2v12M2 4h5.5M4 8h3.5M2 12h5.5'],
   ['Counters', Counters, 'M6.5 2.5l-1.5 11M11 2.5l-1.5 11M3 6h10.5M2.5 10H13'],

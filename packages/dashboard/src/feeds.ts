@@ -39,6 +39,7 @@ import type { Client, Feed } from '@conclave/sdk';
 import { keyOf } from './calls.ts';
 import { type History, historyOf, leasesOf, mapped } from './derived-feeds.ts';
 import type { ClusterPast, Observations, Term } from './observations.ts';
+import { type GroupRow, type GroupView, groupsView, groupView } from './shard-views.ts';
 import { type Items, mapRows, pageRows, type Rows, rowsOf, selected, type Window } from './window.ts';
 
 export interface FeedContext {
@@ -100,6 +101,8 @@ export interface Feeds {
   >;
   readonly semaphores: Live<object, Rows<SemaphoreRow>>;
   readonly leaders: Live<object, Rows<ElectionRow>>;
+  readonly shardGroups: Live<object, Rows<GroupRow>>;
+  readonly shardGroup: Live<{ readonly name: string }, GroupView>;
   readonly jobs: Live<object, Rows<JobInfo>>;
   readonly once: Live<object, Rows<OnceInfo>>;
   readonly barriers: Live<object, Rows<BarrierInfo> & { readonly hasMore: boolean }>;
@@ -171,6 +174,8 @@ export const feeds: Feeds = {
     leaderView,
     observingMs,
   ),
+  shardGroups: live(({ ops }) => ops.shards.watch(), groupsView),
+  shardGroup: live(({ ops }, { name }) => ops.shards.watch({ name: `${name}` }), groupView),
   jobs: live(
     ({ ops }) => ops.jobs.watch(),
     ({ jobs }, window) => {

@@ -20,6 +20,7 @@ import { LockOperations, lockChanges } from './lock/operations.ts';
 import { RateLimitOperations, rateLimitChanges } from './rate-limit/operations.ts';
 import { SemaphoreOperations, semaphoreChanges } from './semaphore/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
+import { ShardOperations } from './shards/operations.ts';
 
 export type { BarrierInfo, BarrierList, BarrierOperations, ParticipantInfo } from './barrier/operations.ts';
 export type { LeaseList, LeaseSummary } from './cluster/leases.ts';
@@ -89,6 +90,8 @@ export type {
 } from './services/operations.ts';
 export type { Health, NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
 export type { InstanceInfo, OverrideInfo, ServiceInfo } from './services/service-list.ts';
+export type { ShardMember } from './shards/layout.ts';
+export type { ShardFilter, ShardGroupInfo, ShardGroupList, ShardInfo, ShardMemberInfo, ShardOperations } from './shards/operations.ts';
 export type { Contender, QueueFilter, RemoveOptions } from './waitlist/queues.ts';
 
 export interface OperationsOptions {
@@ -103,6 +106,7 @@ export interface Operations {
   readonly locks: LockOperations;
   readonly semaphores: SemaphoreOperations;
   readonly leaders: LeaderOperations;
+  readonly shards: ShardOperations;
   readonly jobs: JobOperations;
   readonly config: ConfigOperations;
   readonly flags: FlagOperations;
@@ -140,6 +144,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     locks: new LockOperations(operator),
     semaphores: new SemaphoreOperations(operator),
     leaders: new LeaderOperations(operator),
+    shards: new ShardOperations(client),
     jobs: new JobOperations(operator),
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),

@@ -17,6 +17,8 @@ export type RecipeErrorCode =
   | 'barrier-lost'
   | 'latch-timeout'
   | 'participant-lost'
+  | 'shard-lost'
+  | 'shard-released'
   | 'no-instance';
 
 /** Creates an error of this package. The outcome is `not-applied` unless the error concerns a write. */

@@ -1,0 +1,155 @@
+import type { ShardMemberInfo } from '@conclave/recipes/operations';
+import type { GroupRow, GroupView } from '../../src/shard-views.ts';
+import { useFeed } from '../connection.ts';
+import { count, cut, number } from '../format.ts';
+import { Badge, Card, Empty, Heading, Loaded, Muted, Notice, Process } from '../parts.tsx';
+import { linkTo, useParameter } from '../place.ts';
+import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+
+const example = `import { once } from 'node:events';
+import { shards } from '@conclave/recipes/kit';
+await shards(client, 'tenants', ['acme', 'globex'], async ({ item, signal }) => {
+  await once(signal, 'abort'); // Work on the item until then.
+});`;
+
+export function Shards() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const answer = useFeed('shardGroups', {}, useWindow());
+  return (
+    <>
+      <Heading title="Shards" badge={answer.value && <Muted>{count(answer.value.total, 'group')}</Muted>}>
+        <Search label="Filter by name" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) =>
+          list.total === 0 ? (
+            <Empty title="No group has a member" code={example}>
+              A group appears here while processes share its items.
+            </Empty>
+          ) : (
+            <Card>
+              <Table
+                label="Groups"
+                rows={list.rows}
+                idOf={({ name }) => name}
+                columns={[
+                  { title: 'Group', kind: 'name', cell: ({ name }) => <a href={linkTo('shards', { name })}>{name}</a> },
+                  { title: 'State', cell: (group) => <State group={group} /> },
+                  { title: 'Items', kind: 'number', cell: ({ listed }) => number(listed) },
+                  { title: 'Members', kind: 'number', cell: ({ memberCount }) => number(memberCount) },
+                ]}
+              />
+              <Pager list={list} />
+            </Card>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('shardGroup', { name }, useWindow());
+  const summary = answer.value?.summary;
+  return (
+    <>
+      <Heading title={name} path={[['Shards', linkTo('shards')]]} badge={summary && <State group={summary} />}>
+        <Toggle label="Only moving" />
+        <Search label="Filter by item or member" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(view) =>
+          view.summary === null ? (
+            <Notice tone="warning">This group has no member now, so nobody works on its items.</Notice>
+          ) : (
+            <>
+              {view.summary.isDisputed && (
+                <Notice tone="warning">
+                  The members list different items, as during a deploy. Each item goes only to members that list it, so the shares may be
+                  uneven.
+                </Notice>
+              )}
+              <Members view={view} />
+              <Items view={view} />
+            </>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+function Members({ view: { members, moreMembers } }: { view: GroupView }) {
+  return (
+    <Card title="Members" note="oldest first">
+      <Table
+        label="Members"
+        rows={members}
+        idOf={({ id }) => id}
+        columns={[
+          { title: 'Member', kind: 'name', cell: (member) => <Member member={member} /> },
+          members.some(({ value }) => value !== '') && { title: 'Value', cell: ({ value }) => cut(value, 80) },
+          {
+            title: 'List',
+            cell: ({ digest, listed }) => (
+              <>
+                {count(listed, 'item')} <code>{digest.slice(0, 6)}</code>
+              </>
+            ),
+          },
+          { title: 'Owns', kind: 'number', cell: ({ owned }) => number(owned) },
+          { title: 'Moving', kind: 'number', cell: ({ moving }) => number(moving) },
+        ]}
+      />
+      {moreMembers > 0 && <footer class="muted">and {count(moreMembers, 'more member')}</footer>}
+    </Card>
+  );
+}
+
+function Items({ view }: { view: GroupView }) {
+  return (
+    <Card title="Items">
+      <Table
+        label="Items"
+        rows={view.rows}
+        idOf={({ item, token }) => `${token} ${item}`}
+        empty={view.total === 0 ? 'No item has an owner.' : 'Nothing matches the filter.'}
+        columns={[
+          {
+            title: 'Item',
+            kind: 'name',
+            cell: ({ item, isMoving }) => (
+              <>
+                {item} {isMoving && <Badge tone="warning">moving</Badge>}
+              </>
+            ),
+          },
+          { title: 'Owner', cell: ({ member }) => (member ? <Member member={member} /> : <Muted>unknown</Muted>) },
+          { title: 'Token', kind: 'number', cell: ({ token }) => token },
+        ]}
+      />
+      <Pager list={view} />
+    </Card>
+  );
+}
+
+function Member({ member: { id, process, isLeaving } }: { member: ShardMemberInfo }) {
+  return (
+    <>
+      {process ? <Process process={process} /> : <code>{id}</code>} {isLeaving && <Badge tone="warning">leaving</Badge>}
+    </>
+  );
+}
+
+function State({ group: { unowned, moving, isDisputed } }: { group: GroupRow }) {
+  return (
+    <>
+      {unowned > 0 ? <Badge tone="critical">{number(unowned)} without an owner</Badge> : <Badge tone="good">all owned</Badge>}{' '}
+      {moving > 0 && <Badge tone="info">{number(moving)} moving</Badge>} {isDisputed && <Badge tone="warning">members disagree</Badge>}
+    </>
+  );
+}

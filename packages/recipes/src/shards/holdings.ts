@@ -1,0 +1,99 @@
+import { del, key, type Lease, prefix, txn, type View } from '@conclave/sdk';
+import { Following } from '../core/following.ts';
+import { batchMax, isReadable } from './coordinator.ts';
+import type { Grant, Layout } from './layout.ts';
+import type { Ownership, OwnershipHost, OwnershipInit } from './ownership.ts';
+
+export interface HoldingsHost extends Pick<OwnershipHost, 'client' | 'name' | 'troubles'> {
+  readonly layout: Layout;
+  /** Starts the body. */
+  own(init: Omit<OwnershipInit, 'previous'>): Ownership;
+  /** Resolves when the record of the member is written, so that a released item is not granted to it again. */
+  announced(): Promise<void>;
+  onSynced(): void;
+}
+
+/** Follows the grants under one lease, and deletes each when its body has ended. */
+export class Holdings {
+  readonly lease: Lease;
+  readonly #host: HoldingsHost;
+  readonly #following: Following;
+  /** By key. An entry stays until the view shows its grant as deleted, so that no body runs for a released grant. */
+  readonly #owned = new Map<string, Ownership>();
+  readonly #ended = new Map<Ownership, string>();
+  #isReleasing = false;
+  isSynced = false;
+
+  constructor(host: HoldingsHost, lease: Lease) {
+    this.lease = lease;
+    this.#host = host;
+    this.#following = new Following({
+      client: host.client,
+      targets: [prefix(host.layout.grantsOf(lease.id))],
+      subject: `the items of this member of the group ${host.name}`,
+      onView: (view) => {
+        for (const name of new Set([...this.#owned.keys(), ...Array.from(view.values(), (kv) => kv.key)])) this.#note(view, name);
+      },
+      onChange: (view, change) => {
+        if (change.type !== 'resync') this.#note(view, change.type === 'removed' ? change.old.key : change.kv.key);
+      },
+      onSynced: (isSynced) => {
+        this.isSynced = isSynced;
+        host.onSynced();
+      },
+      onEnd: () => undefined,
+    });
+    void this.#following.open({ lazy: true });
+  }
+
+  /** Called when the lease has ended. */
+  close(): void {
+    void this.#following.close();
+    for (const ownership of this.#owned.values()) ownership.lose('the lease of the member ended', this.lease.signal.reason);
+  }
+
+  #note(view: View, name: string): void {
+    if (!isReadable(view)) return;
+    const grant = this.#host.layout.grantIn(view.get(name));
+    const known = this.#owned.get(name);
+    if (known !== undefined && known.token !== grant?.kv.createRevision) {
+      this.#owned.delete(name);
+      known.lose('its key was deleted or overwritten');
+    }
+    if (grant === undefined) return;
+    const ownership = this.#owned.get(name) ?? this.#begin(grant);
+    if (grant.isMoving) ownership.release('it moves to another member');
+  }
+
+  #begin({ item, kv: { key: name, createRevision: token } }: Grant): Ownership {
+    const ownership = this.#host.own({ item, token, guard: key(name).createRevision.equals(token), lease: this.lease });
+    this.#owned.set(name, ownership);
+    void ownership.ended.then(() => {
+      if (this.#owned.get(name) !== ownership) return;
+      this.#ended.set(ownership, name);
+      if (!this.#isReleasing) void this.#release();
+    });
+    return ownership;
+  }
+
+  async #release(): Promise<void> {
+    const { client, troubles } = this.#host;
+    const { signal } = this.#following;
+    this.#isReleasing = true;
+    // Bodies that were stopped together share a transaction.
+    await new Promise<void>((resolve) => client.runtime.endOfTurn(resolve));
+    await this.#host.announced();
+    while (this.#ended.size > 0 && !signal.aborted) {
+      const deletions = [];
+      for (const [ownership, name] of this.#ended) {
+        if (deletions.length === batchMax) break;
+        this.#ended.delete(ownership);
+        // The guard keeps a late request from deleting a later grant of the item.
+        if (this.#owned.get(name) === ownership) deletions.push(txn().if(ownership.guard).then(del(name)));
+      }
+      const transaction = client.txn().then(...deletions);
+      if (deletions.length > 0) await troubles.persist(signal, (options) => transaction.commit(options));
+    }
+    this.#isReleasing = false;
+  }
+}

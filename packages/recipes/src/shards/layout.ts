@@ -1,0 +1,114 @@
+import type { KeyValue } from '@conclave/sdk';
+import { namePart } from '../core/arguments.ts';
+import { type ProcessInfo, processIn } from '../core/identity.ts';
+
+export const shardsRoot = 'conclave/shards/1/';
+/** Value of a grant whose owner is asked to give the item up. Other grants are empty. */
+export const movingValue = 'moving';
+
+/** Live member of a group. */
+export interface ShardMember {
+  /** Random, and the same for as long as the group is open in that process. */
+  readonly id: string;
+  /** Option `value` of the member. */
+  readonly value: string;
+  /** Null if its client has `identity: false`. */
+  readonly process: ProcessInfo | null;
+  /** Number of items that it lists. */
+  readonly listed: number;
+  /** Equal for members that list the same items. */
+  readonly digest: string;
+  /** True while it closes. It then gets no items. */
+  readonly isLeaving: boolean;
+}
+
+/** Member with its key. */
+export interface Seat {
+  readonly member: ShardMember;
+  readonly kv: KeyValue;
+}
+
+/** Key that makes the member with its lease the owner of an item. Its create revision is the token. */
+export interface Grant {
+  readonly item: string;
+  readonly kv: KeyValue;
+  readonly isMoving: boolean;
+}
+
+/** Members, oldest first, and the published lists by their digests. */
+export interface Roster {
+  readonly seats: readonly Seat[];
+  readonly lists: ReadonlyMap<string, KeyValue>;
+}
+
+const seats = new WeakMap<KeyValue, Seat | undefined>();
+
+/** Keys of one group. */
+export class Layout {
+  readonly roster: string;
+  readonly members: string;
+  readonly lists: string;
+  readonly grants: string;
+  /** Key that each transaction of the coordinator compares and writes. */
+  readonly turn: string;
+
+  constructor(name: string) {
+    const root = `${shardsRoot}${namePart(name)}/`;
+    this.roster = `${root}roster/`;
+    this.members = `${this.roster}members/`;
+    this.lists = `${this.roster}lists/`;
+    this.grants = `${root}grants/`;
+    this.turn = `${this.grants}turn`;
+  }
+
+  grantsOf(lease: bigint): string {
+    return `${this.grants}${lease.toString(16)}/`;
+  }
+
+  /** Returns undefined for a key that is not attached to the lease that it names, as after a write by hand. */
+  grantIn(kv: KeyValue | undefined): Grant | undefined {
+    if (kv === undefined || kv.lease === 0n) return undefined;
+    const start = this.grantsOf(kv.lease);
+    return kv.key.startsWith(start) ? { item: kv.key.slice(start.length), kv, isMoving: kv.value === movingValue } : undefined;
+  }
+
+  /** Returns undefined for a key that is not the record of a member, or has no lease. */
+  seatIn(kv: KeyValue): Seat | undefined {
+    if (!seats.has(kv)) {
+      const member = kv.lease !== 0n && kv.key.startsWith(this.members) && memberIn(kv.key.slice(this.members.length), kv.value);
+      seats.set(kv, member ? { member, kv } : undefined);
+    }
+    return seats.get(kv);
+  }
+
+  rosterIn(kvs: Iterable<KeyValue>): Roster {
+    const [found, lists] = [[] as Seat[], new Map<string, KeyValue>()];
+    for (const kv of kvs) {
+      const seat = this.seatIn(kv);
+      if (seat !== undefined) found.push(seat);
+      else if (kv.key.startsWith(this.lists)) lists.set(kv.key.slice(this.lists.length), kv);
+    }
+    return { seats: found.sort((one, other) => (one.kv.createRevision < other.kv.createRevision ? -1 : 1)), lists };
+  }
+}
+
+export function recordOf({ value, process, listed, digest, isLeaving }: ShardMember): string {
+  return JSON.stringify({ value, listed, digest, isLeaving, ...process });
+}
+
+function memberIn(id: string, text: string): ShardMember | undefined {
+  try {
+    const record = JSON.parse(text);
+    const { value, listed, digest, isLeaving } = record;
+    if (typeof value !== 'string' || !Number.isSafeInteger(listed) || typeof digest !== 'string') return undefined;
+    return Object.freeze({ id, value, process: processIn(record), listed, digest, isLeaving: isLeaving === true });
+  } catch {
+    // The operations report the key as a problem.
+    return undefined;
+  }
+}
+
+/** Returns whether the members that stay list different items. */
+export function isDisputed(members: readonly ShardMember[]): boolean {
+  return new Set(members.filter(({ isLeaving }) => !isLeaving).map(({ digest }) => digest)).size > 1;
+}

@@ -1,0 +1,144 @@
+import { type HeldKey, key, type Lease, onAbort, prefix, put, type Session } from '@conclave/sdk';
+import type { StartOptions } from '../core/arguments.ts';
+import { Following } from '../core/following.ts';
+import { Coordinator, type CoordinatorInit } from './coordinator.ts';
+import { Holdings, type HoldingsHost } from './holdings.ts';
+import type { ItemList } from './item-list.ts';
+import { type Roster, recordOf, type Seat, type ShardMember } from './layout.ts';
+
+export interface MembershipHost extends CoordinatorInit, Pick<HoldingsHost, 'own'> {
+  readonly ttlSeconds: number;
+  self(): ShardMember;
+  list(): ItemList;
+  onMembers(members: readonly ShardMember[]): void;
+  onSynced(): void;
+}
+
+/** Part of a member that uses the store: its session and record, the roster, and the roles that follow from the roster. */
+export class Membership {
+  readonly #host: MembershipHost;
+  readonly #following: Following;
+  #session: Session | undefined;
+  #record: HeldKey | undefined;
+  #announced: Promise<void> = Promise.resolve();
+  #roster: Roster = { seats: [], lists: new Map() };
+  #holdings: Holdings | undefined;
+  #coordinator: Coordinator | undefined;
+  /** Record of this member under its present lease, as the roster shows it. */
+  #seat: Seat | undefined;
+  #isRosterSynced = false;
+  #isPublishing = false;
+  #isReviewDue = false;
+
+  constructor(host: MembershipHost) {
+    const { client, name, layout } = host;
+    this.#host = host;
+    this.#following = new Following({
+      client,
+      targets: [prefix(layout.roster)],
+      subject: `the members of the group ${name}`,
+      onKeys: (view) => {
+        this.#roster = layout.rosterIn(view.values());
+        this.#review();
+        host.onMembers(this.#roster.seats.map(({ member }) => member));
+      },
+      onSynced: (isSynced) => {
+        this.#isRosterSynced = isSynced;
+        host.onSynced();
+      },
+      onEnd: () => undefined,
+    });
+  }
+
+  get isSynced(): boolean {
+    const holdings = this.#holdings;
+    return holdings?.lease.state === 'held' && holdings.isSynced && this.#isRosterSynced && this.#seat !== undefined;
+  }
+
+  /** Joins the group. Unless it is lazy, it resolves when the store has the record. */
+  async open({ timeoutMs, lazy, signal }: StartOptions): Promise<void> {
+    const { client, layout, ttlSeconds } = this.#host;
+    const startedAt = client.runtime.monotonic();
+    const rest = () => ({ signal, deadlineMs: timeoutMs && Math.max(1, startedAt + timeoutMs - client.runtime.monotonic()) });
+    const session = await client.session({ ttlSeconds, lazy, ...rest() });
+    if (this.#following.signal.aborted) return await session.close();
+    this.#session = session;
+    const self = this.#host.self();
+    this.#record = session.hold(layout.members + self.id, recordOf(self), { ifTaken: 'overwrite' });
+    this.#record.status().subscribe((state) => {
+      const message = state.state === 'failed' && `the store refuses the record of this member: ${(state.error as Error).message}`;
+      this.#host.troubles.set(this, message === false ? undefined : { code: 'write-refused', item: null, message });
+    });
+    session.hold(async ({ lease }) => {
+      this.#use(lease);
+      return undefined;
+    });
+    if (lazy !== true) await this.#record.placed(rest());
+    await this.#following.open({ lazy, timeoutMs: rest().deadlineMs });
+  }
+
+  /** Writes the present record. The session keeps trying after a rejection. */
+  announce(): Promise<void> {
+    const written = this.#record?.update(recordOf(this.#host.self())) ?? Promise.resolve();
+    this.#announced = written.catch(() => undefined);
+    return written;
+  }
+
+  /** Revokes the lease, which deletes the record and the remaining grants. */
+  async close(): Promise<void> {
+    void this.#following.close();
+    await this.#session?.close();
+  }
+
+  #use(lease: Lease): void {
+    if (lease.state !== 'held' || this.#holdings?.lease === lease) return;
+    const holdings = new Holdings({ ...this.#host, announced: () => this.#announced }, lease);
+    this.#holdings = holdings;
+    onAbort(lease.signal, () => {
+      this.#holdings = undefined;
+      holdings.close();
+      this.#review();
+    });
+    this.#review();
+  }
+
+  #review(): void {
+    const host = this.#host;
+    const { seats } = this.#roster;
+    const [lease, { id }] = [this.#holdings?.lease, host.self()];
+    const seat = seats.find(({ member, kv }) => member.id === id && kv.lease === lease?.id);
+    this.#seat = seat;
+    const own = seat === seats[0] ? seat?.kv : undefined;
+    if (this.#coordinator?.own.createRevision !== own?.createRevision || this.#coordinator?.own.lease !== own?.lease) {
+      this.#coordinator?.close();
+      this.#coordinator = own && new Coordinator(host, own);
+    }
+    this.#coordinator?.setRoster(this.#roster, host.list());
+    if (lease !== undefined && seat !== undefined && this.#mustPublish(seat)) void this.#publish(lease);
+    host.onSynced();
+  }
+
+  /** The coordinator knows its own list. It gets each other list from the oldest member that has it. */
+  #mustPublish(seat: Seat): boolean {
+    const { seats, lists } = this.#roster;
+    const { digest } = this.#host.list();
+    if (digest === seats[0]?.member.digest || lists.has(digest)) return false;
+    return seats.find(({ member }) => member.digest === digest && !member.isLeaving) === seat;
+  }
+
+  async #publish(lease: Lease): Promise<void> {
+    this.#isReviewDue = this.#isPublishing;
+    if (this.#isPublishing) return;
+    this.#isPublishing = true;
+    const { client, layout, troubles } = this.#host;
+    const { digest, text } = this.#host.list();
+    const name = layout.lists + digest;
+    const transaction = client
+      .txn()
+      .if(key(name).missing())
+      .then(put(name, text, { lease }));
+    await troubles.persist(lease.signal, (options) => transaction.commit(options));
+    this.#isPublishing = false;
+    if (this.#isReviewDue) this.#review();
+  }
+}

@@ -1,0 +1,158 @@
+import { type Feed, type KeyValue, KnownOptions, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { namePart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { followSurvey, type Listing, type Problem, readSurvey, type Survey } from '../core/listing.ts';
+import { requestNames } from '../core/operator.ts';
+import { type Grant, isDisputed, Layout, type ShardMember, shardsRoot } from './layout.ts';
+
+/** Member of a group with its share. */
+export interface ShardMemberInfo extends ShardMember {
+  /** Id of its lease in hex. */
+  readonly lease: string;
+  /** Number of items that it owns, including those that are moving. */
+  readonly owned: number;
+  /** Number of items that it was asked to give up, and whose bodies have not ended. */
+  readonly moving: number;
+}
+
+/** Item with an owner. */
+export interface ShardInfo {
+  readonly item: string;
+  /** Id of the member. Null while its record is missing. */
+  readonly owner: string | null;
+  readonly token: string;
+  /** True while the owner ends its body to give the item up. */
+  readonly isMoving: boolean;
+}
+
+/** Group with at least one member or owned item. */
+export interface ShardGroupInfo {
+  readonly name: string;
+  /** Number of items in the longest list of a member. */
+  readonly listed: number;
+  readonly owned: number;
+  readonly moving: number;
+  /** Number of items without an owner. A lower bound while the members disagree. */
+  readonly unowned: number;
+  /** True while members list different items. */
+  readonly isDisputed: boolean;
+  /** Oldest first. The first one deals the items. */
+  readonly members: readonly ShardMemberInfo[];
+  /** Owned items in natural order. Empty unless the option `name` is given. */
+  readonly items: readonly ShardInfo[];
+}
+
+export interface ShardGroupList extends Listing {
+  readonly groups: readonly ShardGroupInfo[];
+}
+
+export interface ShardFilter {
+  /** Reads only this group, with its items. Default: all groups, without their items. */
+  readonly name?: string | undefined;
+}
+
+const listOptions = new KnownOptions<ShardFilter & RequestOptions>('shards.list', { name: true, ...requestNames });
+const watchOptions = new KnownOptions<ShardFilter>('shards.watch', { name: true });
+
+/**
+ * Groups of `shards`, with their members and owners.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const { shards } = operations(client);
+ * for (const { name, members, unowned } of (await shards.list()).groups) console.log(name, members.length, unowned);
+ * shards.watch({ name: 'tenants' }).subscribe(({ groups }) => console.log(groups[0]?.items)).unsubscribe();
+ * ```
+ */
+export class ShardOperations {
+  readonly #client: Namespace;
+
+  /** @internal */
+  constructor(client: Namespace) {
+    this.#client = client;
+  }
+
+  /**
+   * Returns the groups, sorted by name.
+   *
+   * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
+   */
+  async list(options: ShardFilter & RequestOptions = {}): Promise<ShardGroupList> {
+    rejectUnknownOptions(listOptions, options);
+    return await readSurvey(this.#client, surveyOf(options?.name), options);
+  }
+
+  /** Emits the result of `list`, and again after each change. */
+  watch(options: ShardFilter = {}): Feed<ShardGroupList> {
+    rejectUnknownOptions(watchOptions, options);
+    return followSurvey(this.#client, surveyOf(options?.name));
+  }
+}
+
+function surveyOf(only: string | undefined): Survey<Pick<ShardGroupList, 'groups'>> {
+  return {
+    subject: 'the shards',
+    prefixes: [only === undefined ? shardsRoot : `${shardsRoot}${namePart(toName(only, 'a group'))}/`],
+    build(kvs, problems) {
+      const byName = new Map<string, KeyValue[]>();
+      for (const kv of kvs) {
+        const [part = ''] = kv.key.slice(shardsRoot.length).split('/', 1);
+        const name = part.replaceAll('%2F', '/').replaceAll('%25', '%');
+        if (byName.get(name)?.push(kv) === undefined) byName.set(name, [kv]);
+      }
+      const groups = [...byName].map(([name, own]) => groupOf(name, own, { problems, hasItems: only !== undefined }));
+      return {
+        groups: groups.filter(({ members, owned }) => members.length + owned > 0).sort((one, other) => compare(one.name, other.name)),
+      };
+    },
+  };
+}
+
+function groupOf(
+  name: string,
+  kvs: readonly KeyValue[],
+  { problems, hasItems }: { problems: Problem[]; hasItems: boolean },
+): ShardGroupInfo {
+  const layout = new Layout(name);
+  const byLease = new Map<bigint, Grant[]>();
+  for (const kv of kvs) {
+    const grant = layout.grantIn(kv);
+    if (grant !== undefined) {
+      if (byLease.get(kv.lease)?.push(grant) === undefined) byLease.set(kv.lease, [grant]);
+    } else if (layout.seatIn(kv) === undefined && kv.key !== layout.turn && !kv.key.startsWith(layout.lists))
+      problems.push({ code: 'invalid-value', key: kv.key, message: 'no member of the group wrote this key, so it is ignored: delete it' });
+  }
+  const { seats } = layout.rosterIn(kvs);
+  const members = seats.map(({ member, kv: { lease } }): ShardMemberInfo => {
+    const own = byLease.get(lease) ?? [];
+    return {
+      ...member,
+      lease: lease.toString(16),
+      owned: own.length,
+      moving: own.filter((one) => one.isMoving || member.isLeaving).length,
+    };
+  });
+  const owners = new Map(seats.map(({ member, kv }) => [kv.lease, member]));
+  const items = [...byLease.values()].flat().map(({ item, kv, isMoving }): ShardInfo => {
+    const owner = owners.get(kv.lease);
+    return { item, owner: owner?.id ?? null, token: `${kv.createRevision}`, isMoving: isMoving || owner?.isLeaving === true };
+  });
+  const listed = members.reduce((most, member) => Math.max(most, member.listed), 0);
+  return {
+    name,
+    listed,
+    owned: items.length,
+    moving: items.filter(({ isMoving }) => isMoving).length,
+    unowned: Math.max(0, listed - items.length),
+    isDisputed: isDisputed(members),
+    members,
+    items: hasItems ? items.sort((one, other) => compare(one.item, other.item)) : [],
+  };
+}
+
+/** Orders numbers by their value, and before other names. */
+function compare(one: string, other: string): number {
+  const rankOf = (text: string): number => (/^\d+$/.test(text) ? text.length : Number.MAX_SAFE_INTEGER);
+  return rankOf(one) - rankOf(other) || (one < other ? -1 : 1);
+}

@@ -1,0 +1,172 @@
+import { setMaxListeners } from 'node:events';
+import { type Comparison, type ConclaveError, type Lease, type Namespace, waitUntil } from '@conclave/sdk';
+import { recipeError } from '../core/errors.ts';
+import { Overdue } from '../core/overdue.ts';
+import { pause } from '../core/time.ts';
+import type { Troubles } from './troubles.ts';
+
+/** Item that this member owns, as its body gets it. */
+export interface Shard {
+  readonly item: string;
+  /** Fencing token. Each later owner of this item gets a higher one. Different items may have the same. */
+  readonly token: bigint;
+  /**
+   * Condition for transactions that holds until the item is released or lost. It still holds while the body ends for a move, so
+   * that the body can save its progress. Valid in the namespace of the group.
+   */
+  readonly guard: Comparison;
+  /** Aborted when the body must end. The reason is a ConclaveError: `shard-released` if the item is to move, or `shard-lost`. */
+  readonly signal: AbortSignal;
+  /** Whether the item is still owned, by a cautious local estimate. Stays true while the body ends for a move. */
+  readonly isHeld: boolean;
+}
+
+/** Works on one item until `signal` aborts. If it throws or returns before, it is reported and called again. */
+export type ShardBody = (shard: Shard) => unknown;
+
+export interface OwnershipHost {
+  readonly client: Namespace;
+  readonly name: string;
+  readonly body: ShardBody;
+  readonly troubles: Troubles;
+  readonly ttlSeconds: number;
+}
+
+export interface OwnershipInit {
+  readonly item: string;
+  readonly token: bigint;
+  readonly guard: Comparison;
+  readonly lease: Lease;
+  /** End of an earlier body of this item in this process, after that one has lost the item. */
+  readonly previous: Promise<void> | undefined;
+}
+
+const restartFirstMs = 1_000;
+/** Longest pause before a restart, and the time after which a running body counts as healthy. */
+const restartMaxMs = 30_000;
+
+/** Runs the body for one grant, again after each failure, until it is stopped. */
+export class Ownership {
+  readonly item: string;
+  readonly token: bigint;
+  readonly guard: Comparison;
+  /** Resolves when no body runs or will run. */
+  readonly ended: Promise<void>;
+  readonly #host: OwnershipHost;
+  readonly #lease: Lease;
+  readonly #life = new AbortController();
+  readonly #stuck: Overdue;
+  #attempt: AbortController | undefined;
+  #isOver = false;
+
+  constructor(host: OwnershipHost, { item, token, guard, lease, previous }: OwnershipInit) {
+    [this.item, this.token, this.guard, this.#host, this.#lease] = [item, token, guard, host, lease];
+    this.#stuck = new Overdue(host.client.runtime, () => this.#warnOfStuck());
+    this.ended = this.#run(previous);
+  }
+
+  /** Reading the state of the lease checks the clock, and reports a loss at once. */
+  get isHeld(): boolean {
+    return this.#lease.state === 'held' && !this.#isOver;
+  }
+
+  /** Asks the body to end. */
+  release(why: string): void {
+    if (!this.#life.signal.aborted) this.#stop(recipeError('shard-released', `${this.#subject} is released: ${why}`));
+  }
+
+  lose(why: string, cause?: unknown): void {
+    this.#isOver = true;
+    if (!this.#life.signal.aborted) this.#stop(recipeError('shard-lost', `${this.#subject} is lost: ${why}`, cause));
+  }
+
+  get #subject(): string {
+    return `the item ${JSON.stringify(this.item)} of the group ${this.#host.name}`;
+  }
+
+  #stop(reason: ConclaveError): void {
+    this.#life.abort(reason);
+    this.#stuck.set(this.#attempt !== undefined);
+    this.#attempt?.abort(reason);
+  }
+
+  async #run(previous: Promise<void> | undefined): Promise<void> {
+    const { client, troubles, ttlSeconds } = this.#host;
+    const { signal } = this.#life;
+    // Always waits, so that a grant that is released at once starts no body.
+    await (previous &&
+      waitUntil<void>(
+        client,
+        { deadlineMs: ttlSeconds * 1_000, signal },
+        (resolve) => void previous.then(resolve),
+        () => undefined,
+      ));
+    for (let delayMs = restartFirstMs; this.isHeld && !signal.aborted; delayMs = Math.min(restartMaxMs, 2 * delayMs)) {
+      const onHealthy = (): void => {
+        delayMs = restartFirstMs;
+        if (!signal.aborted) troubles.set(this, undefined);
+      };
+      const healthy = client.runtime.timer(restartMaxMs, onHealthy, { background: true });
+      await this.#callBody();
+      healthy.cancel();
+      await pause(client, delayMs * (0.5 + client.runtime.random() / 2), signal);
+    }
+    this.#isOver = true;
+    this.#stuck.set(false);
+    troubles.set(this, undefined);
+  }
+
+  async #callBody(): Promise<void> {
+    const attempt = new AbortController();
+    const { signal } = attempt;
+    // Everything that works on the item may listen to this signal.
+    setMaxListeners(0, signal);
+    this.#attempt = attempt;
+    const isHeld = (): boolean => this.isHeld;
+    const { body } = this.#host;
+    try {
+      await body({
+        item: this.item,
+        token: this.token,
+        guard: this.guard,
+        get signal() {
+          isHeld();
+          return signal;
+        },
+        get isHeld() {
+          return isHeld();
+        },
+      });
+      if (this.isHeld && !signal.aborted)
+        this.#report('returned before its signal aborted, and is called again: let it wait for the signal');
+    } catch (error) {
+      if (this.isHeld && !signal.aborted) this.#report('threw, and is called again: remove the cause', error);
+      else if (this.isHeld && !isCausedBy(error, signal.reason)) this.#report('threw while it ended: remove the cause', error);
+    }
+    this.#attempt = undefined;
+    // Stops what a failed body has left running.
+    if (!signal.aborted) attempt.abort(recipeError('shard-released', `the body for ${this.#subject} has ended`));
+  }
+
+  #report(what: string, err?: unknown): void {
+    const { client, troubles } = this.#host;
+    const message = `the body for ${this.#subject} ${what}`;
+    const { message: cause } = Object(err) as Partial<Error>;
+    troubles.set(this, { code: 'body-failed', item: this.item, message: typeof cause === 'string' ? `${message} (${cause})` : message });
+    client.runtime.log.warn({ code: 'CONCLAVE_SHARD_FAILED', err }, message);
+  }
+
+  #warnOfStuck(): void {
+    const { client, troubles } = this.#host;
+    const effect = this.isHeld ? 'so the item cannot move' : 'and may run beside that of the next owner';
+    const message = `the body for ${this.#subject} has not ended 30 s after its signal aborted, ${effect}: let it obey the signal`;
+    troubles.set(this, { code: 'body-stuck', item: this.item, message });
+    client.runtime.log.warn({ code: 'CONCLAVE_SHARD_STUCK' }, message);
+  }
+}
+
+/** Returns whether an error is the usual way in which a call ends when its signal aborts. */
+function isCausedBy(error: unknown, reason: unknown): boolean {
+  const { cause, name } = Object(error) as Partial<Error>;
+  return error === reason || cause === reason || name === 'AbortError';
+}

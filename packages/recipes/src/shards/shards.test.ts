@@ -1,0 +1,364 @@
+import { once } from 'node:events';
+import { type Shard, type ShardBody, type ShardGroup, type ShardItems, type ShardsOptions, shards } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, type Middleware, prefix, put } from '@conclave/sdk';
+import { cluster, type TestCluster } from '@conclave/testing';
+import { eventually } from '@conclave/testkit';
+import { onEveryTarget } from '@conclave/testkit/vitest';
+import { expect, test } from 'vitest';
+
+const root = 'conclave/shards/1/tenants/';
+const untilAborted: ShardBody = ({ signal }) => signal.aborted || once(signal, 'abort');
+
+interface Member {
+  readonly client: Client;
+  readonly group: ShardGroup;
+}
+
+/** Members of one group in virtual time. Records their bodies, transactions and warnings. */
+class Fleet {
+  readonly c: TestCluster;
+  readonly members: Member[] = [];
+  readonly started: Shard[] = [];
+  readonly running = new Set<Shard>();
+  readonly overlaps: string[] = [];
+  readonly warnings: string[] = [];
+  transactions = 0;
+
+  constructor(c: TestCluster) {
+    this.c = c;
+  }
+
+  get shares(): number[] {
+    return this.members.map(({ group }) => group.state.owned.length).sort((one, other) => one - other);
+  }
+
+  connect(): Promise<Client> {
+    const ignore = (): void => undefined;
+    const warn = ({ code }: { code?: string }): void => void (code !== undefined && this.warnings.push(code));
+    const count: Middleware = ({ method }, next) => {
+      if (method === 'Txn') this.transactions++;
+      next();
+    };
+    return this.c.client({ log: { debug: ignore, info: ignore, warn, error: warn }, middleware: [count] });
+  }
+
+  async join(items: ShardItems, body = untilAborted, options?: ShardsOptions): Promise<Member> {
+    const client = await this.connect();
+    const group = await shards(client, 'tenants', items, options, async (shard) => {
+      if ([...this.running].some(({ item, isHeld }) => item === shard.item && isHeld)) this.overlaps.push(shard.item);
+      this.started.push(shard);
+      this.running.add(shard);
+      try {
+        await body(shard);
+      } finally {
+        this.running.delete(shard);
+      }
+    });
+    this.members.push({ client, group });
+    return { client, group };
+  }
+
+  async fill(count: number, items: ShardItems): Promise<void> {
+    while (this.members.length < count) await this.join(items);
+    await this.c.advance(6_000);
+  }
+
+  /** Removes the oldest member from the list. */
+  takeOldest(): Member {
+    return this.members.shift() as Member;
+  }
+
+  /** Returns the number of bodies that start during an action and the 6 s after it. */
+  async movesOf(action: () => Promise<unknown>): Promise<number> {
+    const before = this.started.length;
+    await action();
+    await this.c.advance(6_000);
+    return this.started.length - before;
+  }
+}
+
+function scenario(title: string, body: (fleet: Fleet, c: TestCluster) => Promise<void>, warnings: readonly string[] = []): void {
+  test(title, async () => {
+    await using c = await cluster({ size: 1, seed: 1 });
+    const fleet = new Fleet(c);
+    await c.run(() => body(fleet, c));
+    expect(fleet.overlaps).toEqual([]);
+    expect([...new Set(fleet.warnings)]).toEqual(warnings);
+  });
+}
+
+scenario('shares items evenly, and moves only the share of a member that comes or goes', async (fleet) => {
+  await fleet.fill(4, 62);
+  expect(fleet.shares).toEqual([15, 15, 16, 16]);
+  expect(await fleet.movesOf(() => fleet.join(62))).toBe(12);
+  expect(fleet.shares).toEqual([12, 12, 12, 13, 13]);
+  const { group } = fleet.takeOldest();
+  const share = group.state.owned.length;
+  expect(await fleet.movesOf(() => group.close())).toBe(share);
+  expect(fleet.shares).toEqual([15, 15, 16, 16]);
+  for (let item = 0; item < 62; item++) {
+    const tokens = fleet.started.filter((shard) => shard.item === `${item}`).map(({ token }) => Number(token));
+    expect(tokens).toEqual([...new Set(tokens)].sort((one, other) => one - other));
+  }
+});
+
+for (const [order, gapMs, movesMax] of [
+  ['start first', 2_000, 60],
+  ['stop first', 2_000, 60 + 2 * 12],
+  ['start first', 8_000, 120],
+  ['stop first', 8_000, 120],
+] as const)
+  scenario(`a rolling restart of 5 members (${order}, ${gapMs} ms apart) moves 60 items at most ${movesMax} times`, async (fleet, c) => {
+    await fleet.fill(5, 60);
+    const steps = [() => fleet.join(60), () => fleet.takeOldest().client.close()];
+    const moves = await fleet.movesOf(async () => {
+      for (let count = 0; count < 5; count++)
+        for (const step of order === 'start first' ? steps : steps.toReversed()) {
+          await step();
+          await c.advance(gapMs);
+          expect(fleet.running.size).toBe(60);
+        }
+    });
+    expect(moves).toBeLessThanOrEqual(movesMax);
+    expect(fleet.shares).toEqual([12, 12, 12, 12, 12]);
+  });
+
+scenario('evens the shares out although a member keeps coming and going', async (fleet, c) => {
+  await fleet.fill(1, 12);
+  const { group } = await fleet.join(12);
+  for (let count = 0; count < 8; count++) {
+    const visitor = await fleet.join(12);
+    await c.advance(2_000);
+    await visitor.client.close();
+    await c.advance(2_000);
+  }
+  expect(group.state.owned.length).toBeGreaterThanOrEqual(4);
+});
+
+for (const [items, transactionsMax] of [
+  [2, 3],
+  [1_000, 15],
+] as const)
+  scenario(`moves half of ${items} items in ${transactionsMax} transactions, and makes none while nothing changes`, async (fleet, c) => {
+    await fleet.fill(1, items);
+    await fleet.join(items);
+    await c.advance(1_000);
+    fleet.transactions = 0;
+    await c.advance(60_000);
+    expect(fleet.shares).toEqual([items / 2, items / 2]);
+    expect(fleet.transactions).toBeLessThanOrEqual(transactionsMax);
+  });
+
+scenario(
+  'keeps an item and its guard until the body has ended, hands the others over, and warns of a body that hangs',
+  async (fleet, c) => {
+    const hanging = new AbortController();
+    const old = await fleet.join(['a', 'b'], (shard) => untilAborted(shard.item === 'a' ? { ...shard, signal: hanging.signal } : shard));
+    const next = await fleet.join(['a', 'b']);
+    const closing = old.group.close();
+    await c.advance(31_000);
+    const shard = fleet.started.find(({ item }) => item === 'a') as Shard;
+    const write = async () => (await old.client.txn().if(shard.guard).then(put('progress', '1')).commit()).succeeded;
+    expect([shard.signal.reason.code, shard.isHeld, await write()]).toEqual(['shard-released', true, true]);
+    expect(old.group.state).toMatchObject({ owned: ['a'], issues: [{ code: 'body-stuck', item: 'a' }] });
+    expect(next.group.state.owned).toEqual(['b']);
+    expect((await operations(next.client).shards.list()).groups).toMatchObject([{ owned: 2, moving: 1 }]);
+    hanging.abort();
+    await closing;
+    await c.advance(100);
+    expect([next.group.state.owned, shard.isHeld, await write()]).toEqual([['a', 'b'], false, false]);
+  },
+  ['CONCLAVE_SHARD_STUCK'],
+);
+
+scenario(
+  'calls a body that throws or returns early again, after growing pauses',
+  async (fleet, c) => {
+    let isBroken = true;
+    const { group } = await fleet.join(['returns', 'throws'], async (shard) => {
+      if (!isBroken) await untilAborted(shard);
+      else if (shard.item === 'throws') throw new Error('no database');
+    });
+    await c.advance(20_000);
+    expect(fleet.started.length).toBeGreaterThanOrEqual(2 * 5);
+    expect(fleet.started.length).toBeLessThanOrEqual(2 * 6);
+    expect(fleet.started.every(({ signal }) => signal.aborted)).toBe(true);
+    expect(group.state.issues).toMatchObject([
+      { code: 'body-failed', item: 'returns', message: expect.stringContaining('returned before its signal aborted') },
+      { code: 'body-failed', item: 'throws', message: expect.stringContaining('no database') },
+    ]);
+    isBroken = false;
+    await c.advance(61_000);
+    expect([group.state.issues, fleet.running.size]).toEqual([[], 2]);
+  },
+  ['CONCLAVE_SHARD_FAILED'],
+);
+
+scenario('takes the items from a member that is cut off, which learns of it first and joins again', async (fleet, c) => {
+  await fleet.fill(2, 4);
+  const [cut, other] = fleet.members as [Member, Member];
+  const lost = [...fleet.running].filter(({ item }) => cut.group.state.owned.includes(item));
+  c.isolate(cut.client);
+  await c.until(() => lost.every(({ signal }) => signal.aborted));
+  expect(lost.map(({ signal }) => signal.reason.code)).toEqual(['shard-lost', 'shard-lost']);
+  expect([cut.group.state, other.group.state.owned.length]).toEqual([{ isSynced: false, owned: [], issues: [] }, 2]);
+  await c.until(() => other.group.state.owned.length === 4);
+  await c.compact();
+  c.heal();
+  await c.advance(20_000);
+  expect([fleet.shares, cut.group.state.isSynced]).toEqual([[2, 2], true]);
+  expect(cut.group.members.map(({ id }) => id)).toEqual([other.group.id, cut.group.id]);
+});
+
+scenario(
+  'gives an item only to members that list it, and tells all members while they disagree',
+  async (fleet, c) => {
+    const [old, next] = [await fleet.join(['a', 'b', 'c', 'old']), await fleet.join(['a', 'b', 'c', 'new', 'newer'])];
+    await c.advance(31_000);
+    expect(fleet.shares).toEqual([3, 3]);
+    expect(old.group.state).toMatchObject({ owned: expect.arrayContaining(['old']), issues: [{ code: 'items-differ' }] });
+    expect(next.group.state.owned).toEqual(expect.arrayContaining(['new', 'newer']));
+    expect(next.group.state.issues[0]?.message).toContain('this one lists 5, and test on c1, pid 1 lists 4');
+    await old.group.setItems(['newer', 'new', 'c', 'b', 'a']);
+    await c.advance(6_000);
+    expect([...fleet.running].map(({ item }) => item).sort()).toEqual(['a', 'b', 'c', 'new', 'newer']);
+    expect([old.group.state.issues, next.group.state.issues]).toEqual([[], []]);
+    expect((await old.client.list(prefix(`${root}roster/lists/`))).count).toBe(0);
+  },
+  ['CONCLAVE_SHARDS_DISAGREE'],
+);
+
+scenario('a rolling deploy that adds items moves each old item once', async (fleet, c) => {
+  await fleet.fill(3, 30);
+  const moves = await fleet.movesOf(async () => {
+    for (let count = 0; count < 3; count++) {
+      await fleet.join(33);
+      await c.advance(2_000);
+      await fleet.takeOldest().client.close();
+      await c.advance(2_000);
+    }
+  });
+  expect(fleet.shares).toEqual([11, 11, 11]);
+  // The first new member takes all 3 new items, and gives its surplus up later.
+  expect(moves).toBeLessThanOrEqual(33 + 3);
+});
+
+scenario('recovers from keys that were deleted or written by hand', async (fleet, c) => {
+  const { client, group } = await fleet.join(['a', 'b']);
+  await c.advance(100);
+  const [a, b] = (await client.list(prefix(`${root}grants/`))).kvs;
+  await client.put(`${root}roster/members/stray`, 'null');
+  await client.delete(`${root}roster/members/${group.id}`);
+  await client.delete(a?.key ?? '');
+  await client.put(b?.key ?? '', 'mine');
+  await c.advance(2_000);
+  const [oldA, oldB, ...again] = fleet.started as [Shard, Shard, ...Shard[]];
+  expect([oldA.signal.reason.code, oldB.signal.reason.code]).toEqual(['shard-lost', 'shard-lost']);
+  expect(again.map(({ token }) => token > oldB.token)).toEqual([true, true]);
+  expect([group.state.owned, group.members.length]).toEqual([['a', 'b'], 1]);
+  expect((await operations(client).shards.list()).problems).toMatchObject([{ key: `${root}roster/members/stray` }]);
+});
+
+scenario(
+  'reports that it may not write grants, and goes on when it may',
+  async (fleet, c) => {
+    let isRefusing = false;
+    const refuse: Middleware = ({ method }, next) => {
+      if (isRefusing && method === 'Txn') throw new Error('not allowed');
+      next();
+    };
+    const warn = ({ code }: { code?: string }): void => void (code !== undefined && fleet.warnings.push(code));
+    const client = await c.client({ middleware: [refuse], log: { debug() {}, info() {}, warn, error: warn } });
+    const group = await shards(client, 'tenants', 1, untilAborted);
+    isRefusing = true;
+    await c.advance(3_000);
+    expect(group.state).toMatchObject({ owned: [], issues: [{ code: 'write-refused' }] });
+    isRefusing = false;
+    await c.advance(3_000);
+    expect(group.state).toEqual({ isSynced: true, owned: ['0'], issues: [] });
+  },
+  ['CONCLAVE_SHARDS_REFUSED'],
+);
+
+scenario('starts without the store only if it is lazy, and leaves nothing after a timeout or a cancel', async (fleet, c) => {
+  const client = await fleet.connect();
+  const stop = new AbortController();
+  c.isolate(client);
+  await expect(shards(client, 'tenants', 2, { timeoutMs: 500 }, untilAborted)).rejects.toMatchObject({ code: 'deadline-exceeded' });
+  const cancelled = shards(client, 'tenants', 2, { signal: stop.signal }, untilAborted);
+  stop.abort();
+  await expect(cancelled).rejects.toMatchObject({ code: 'cancelled' });
+  const life = new AbortController();
+  const group = await shards(client, 'tenants', 2, { lazy: true, signal: life.signal }, untilAborted);
+  const [states, members] = [[] as boolean[], [] as number[]];
+  group.status().subscribe(({ isSynced }) => states.at(-1) === isSynced || states.push(isSynced));
+  group.watchMembers().subscribe(({ length }) => members.push(length));
+  c.heal();
+  await c.until(() => group.state.owned.length === 2);
+  life.abort();
+  await c.advance(15_000);
+  expect([states, members.slice(0, 2)]).toEqual([
+    [false, true, false],
+    [0, 1],
+  ]);
+  expect((await client.list(prefix('conclave/'))).count).toBe(0);
+});
+
+scenario('refuses wrong arguments before it writes', async (fleet) => {
+  const client = await fleet.connect();
+  const long = Array.from({ length: 3_000 }, (_, at) => `${at}`.padEnd(500, 'x'));
+  for (const [rest, message] of [
+    [['', 1, untilAborted], 'needs a name'],
+    [['a', { items: 3 }, untilAborted], 'array of strings or a whole number'],
+    [['a', 1.5, untilAborted], 'not 1.5'],
+    [['a', 50_001, untilAborted], 'at most 50000 items'],
+    [['a', long, untilAborted], 'bytes as JSON'],
+    [['a', ['x', 'x'], untilAborted], 'listed twice'],
+    [['a', [1], untilAborted], 'must be a string'],
+    [['a', [''], untilAborted], '1 to 512 bytes'],
+    [['a', ['\ud800'], untilAborted], 'half a character'],
+    [['a', 1, {}], 'needs a function'],
+    [['a', 1, { setleMs: 1 }, untilAborted], 'did you mean "settleMs"'],
+    [['a', 1, untilAborted, { settleMs: -1 }], 'settleMs must be'],
+    [['a', 1, untilAborted, { ttlSeconds: 0.5 }], 'ttlSeconds must be'],
+    [['a', 1, untilAborted, { value: 1 }], 'value must be'],
+  ] as const)
+    await expect(Reflect.apply(shards, undefined, [client, ...rest])).rejects.toMatchObject({
+      code: 'invalid-argument',
+      message: expect.stringContaining(message),
+    });
+  expect((await client.list(prefix(''))).revision).toBe(1n);
+});
+
+test('a fixed group owns all its items without a client', async () => {
+  const events: string[] = [];
+  const group = await shards(undefined, 'tenants', ['a', 'b'], { fixed: true }, async (shard) => {
+    events.push(`+${shard.item}`);
+    await untilAborted(shard);
+    events.push(`-${shard.item}`);
+  });
+  expect([events, group.state, group.members.length]).toEqual([['+a', '+b'], { isSynced: true, owned: ['a', 'b'], issues: [] }, 1]);
+  await group.setItems(['b', 'c']);
+  await group.close();
+  expect(events.sort()).toEqual(['+a', '+b', '+c', '-a', '-b', '-c']);
+  await expect(group.setItems(1)).rejects.toMatchObject({ code: 'invalid-argument' });
+});
+
+onEveryTarget('shards', (target) => {
+  test('moves more items than fit in a transaction, lists them, and leaves no key', async () => {
+    const { namespace } = target;
+    const first = await shards(namespace, 'a/b', 300, { settleMs: 0, value: 'first' }, untilAborted);
+    await eventually('the first member owns all', () => first.state.owned.length === 300);
+    const second = await shards(namespace, 'a/b', 300, untilAborted);
+    await eventually('the second member owns half', () => second.state.owned.length === 150);
+    const { groups, problems } = await operations(namespace).shards.list({ name: 'a/b' });
+    const members = [{ id: first.id, value: 'first', owned: 150 }, { id: second.id }];
+    expect([groups, problems]).toMatchObject([[{ name: 'a/b', listed: 300, unowned: 0, isDisputed: false, members }], []]);
+    expect(groups[0]?.items.map(({ item }) => item)).toEqual(Array.from({ length: 300 }, (_, at) => `${at}`));
+    await first.close();
+    await eventually('the second member owns all', () => second.state.owned.length === 300);
+    await second.close();
+    expect((await namespace.list(prefix(''))).count).toBe(0);
+  });
+});
