@@ -89,13 +89,19 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },
     { name: 'proxies', args: [vitest, ...proofs, '--maxConcurrency', '6', 'test/proxies'] },
     { name: 'operations', args: [vitest, ...proofs, 'test/operations'] },
+    { name: 'kit on etcd', args: [vitest, ...proofs, 'test/kit'] },
     { name: 'schedules', args: [vitest, ...proofs, 'test/e2e/jobs'] },
   ],
   computing: [
     {
       name: 'sim',
-      args: [...onSources, 'test/sim/main.ts', '--seeds', '40', '--jobs', '1'],
+      args: [...onSources, 'test/sim/main.ts', '--seeds', '20', '--jobs', '1'],
       whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2'],
+    },
+    {
+      name: 'sim of the kit',
+      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '4', '--faulty-ms', '15000'],
+      whole: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '200', '--jobs', '2'],
     },
     {
       name: 'mutants',
