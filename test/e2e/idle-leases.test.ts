@@ -1,6 +1,7 @@
 import { lock, tryLock } from '@conclave/recipes';
 import { connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
+import { cluster } from '@conclave/testing';
 import { eventually, TcpProxy } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { notedCluster } from './noted-cluster.ts';
@@ -170,4 +171,44 @@ test('no lease outlives its TTL after a timeout, a cancel, a failed body, a lost
   await store.run(Promise.allSettled(calls));
   await store.advance(12_000);
   expect(await store.run(other.lease.list())).toEqual([leaseOf(held.key)]);
+});
+
+test('no lease is renewed for ever, at whichever step a call is cancelled', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const grant = client.lease.grant.bind(client.lease);
+  for (let steps = 0; steps < 12; steps++) {
+    const cancel = new AbortController();
+    client.lease.grant = (options) => {
+      const granted = grant(options);
+      let later: Promise<unknown> = granted;
+      for (let step = 0; step < steps; step++) later = later.then();
+      void later.then(() => cancel.abort());
+      return granted;
+    };
+    await store.run(lock(client, 'a', { ttlSeconds: 2 + steps, signal: cancel.signal }, keyOf).catch(() => undefined));
+  }
+  await store.advance(20_000);
+  expect(await store.run(other.lease.list())).toEqual([]);
+});
+
+test('a lease is not reused once it was renewed', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  const held = await store.run(lock(client, 'a'));
+  await store.advance(3_500);
+  await store.run(held.release());
+  expect(await store.run(lock(client, 'a', keyOf))).not.toBe(held.key);
+});
+
+test.each([1, 2, 3])('a release reaches another member within 2 s if member %i hangs', async (member) => {
+  await using store = await cluster({ size: 3 });
+  const client = await store.client({ log: false });
+  await store.moveLeader((member % 3) + 1);
+  const all = await store.run(Promise.all(['a', 'b', 'c'].map((name) => lock(client, name))));
+  store.pause(member);
+  const startedAt = store.runtime.monotonic();
+  await store.run(Promise.all(all.map((held) => held.release())));
+  expect(store.runtime.monotonic() - startedAt).toBeLessThan(2_000);
+  store.resume(member);
 });

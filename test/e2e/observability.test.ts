@@ -30,6 +30,6 @@ it.for(targets)('middleware runs in the asynchronous context of the caller of a 
     seen.filter(([method]) => method === wanted).map(([, store]) => store);
   expect(contextsOf('LeaseGrant')).toEqual(['locking', 'campaigning']);
   expect(contextsOf('Txn')).toEqual(['locking', 'unlocking', 'campaigning']);
-  expect(contextsOf('LeaseRevoke')).toEqual(['resigning']);
+  expect(contextsOf('LeaseRevoke').at(-1)).toBe('resigning');
   expect(new Set(seen.map(([, store]) => store))).toEqual(new Set(['locking', 'unlocking', 'campaigning', 'resigning']));
 });

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { lock, tryLock } from '@conclave/recipes';
 import { readLock, type WriteLock, writeLock } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
@@ -86,6 +87,36 @@ test('an upgrade and other nested calls are refused at once, while an independen
   await store.advance(1_000);
   reader.end();
   expect(await store.run(writer)).toBe('ran');
+});
+
+test('an upgrade is refused through another object for the same keys, but not in another namespace', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  const upgrade = (inner: Namespace, name: string): Promise<string> =>
+    store.run(readLock(client.namespace('x/'), 'a', () => writeLock(inner, name, async () => 'ran')));
+  await expect(upgrade(client.namespace('x/'), 'a')).rejects.toMatchObject({ code: 'lock-nested' });
+  await expect(upgrade(client, 'x/a')).rejects.toMatchObject({ code: 'lock-nested' });
+  expect(await upgrade(client.namespace('y/'), 'a')).toBe('ran');
+});
+
+test('after a hand-over of its session, a downgraded lock does not become a write lock beside its readers', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const session = await store.run(client.session());
+  const downgraded = writeLock(client, 'catalog', { session }, async (held) => {
+    await held.downgrade();
+    await once(held.signal, 'abort');
+  }).catch(() => undefined);
+  await store.advance(100);
+  const reader = enter(readLock, other);
+  await store.until(() => reader.held !== undefined);
+  const successor = await store.client();
+  const taken = await store.run(async () => successor.session({ from: await session.handOver() }));
+  await store.run(downgraded);
+  const writing = writeLock(successor, 'catalog', { session: taken }, async () => holding([reader]));
+  await store.advance(1_000);
+  reader.end();
+  expect(await store.run(writing)).toEqual([false]);
 });
 
 test('a reader is not misled by a reader of a nested name', async () => {

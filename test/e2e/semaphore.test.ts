@@ -145,6 +145,21 @@ test('a timeout, a cancel, a try and a crash leave nothing behind, and the waite
   expect(await store.run(trySemaphore(client, 'exports', { limit: 1 }, async () => 'ran'))).toBe('ran');
 });
 
+test('tries that overlap all the time get the permit again and again, and a refusal is one read', async () => {
+  await using rig = await notedCluster();
+  const { store, client, calls } = rig;
+  const tries: Promise<unknown>[] = [];
+  for (let at = 0; at < 300; at++) {
+    tries.push(trySemaphore(client, 'exports', { limit: 1 }, async () => 'ran'));
+    await store.advance(1);
+  }
+  expect((await store.run(Promise.all(tries))).slice(100).filter(Boolean).length).toBeGreaterThan(3);
+  await queue(rig, client, [1]);
+  calls.length = 0;
+  expect(await store.run(trySemaphore(client, 'exports', { limit: 1 }))).toBeUndefined();
+  expect(calls).toEqual(['Txn']);
+});
+
 test('an operator takes a permit from its holder, and not from a waiter', async () => {
   await using rig = await notedCluster();
   const { store, client, other } = rig;

@@ -48,6 +48,8 @@ export type StartSpan = (name: string, attributes: Readonly<Record<string, strin
 export interface ClientContext {
   /** Option `identity` of the client. */
   readonly identity: Identity | false | undefined;
+  /** Bytes before every key of this namespace; empty for the client itself. Do not change them. Missing in earlier releases. */
+  readonly prefix?: Uint8Array;
   /** Option `metrics` of the client. Errors of its methods become warnings. */
   readonly metrics: Metrics | undefined;
   /** Starts a span. Undefined unless the client has the middleware `spans`. */
@@ -82,6 +84,7 @@ export function assertIdentity(identity: Identity | false | undefined): void {
 export function contextOf(engine: Engine, { identity, username }: ContextOptions, namespace: KeyPrefix): ClientContext {
   return {
     identity,
+    prefix: namespace.bytes,
     metrics: engine.meter?.metrics,
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
     async readable(options) {

@@ -44,8 +44,9 @@ export function bootClock(
     const now = clocks.monotonic();
     const wall = clocks.wall() - now;
     if (now - readAt > rereadMs || Math.abs(wall - wallOffset) > jumpMs) {
-      // The uptime is rounded down, and the clock must not go back.
-      bootOffset = Math.max(bootOffset, clocks.uptime() * 1000 - clocks.monotonic());
+      const read = clocks.uptime() * 1000 - clocks.monotonic();
+      // The uptime is rounded down, by up to a second. It goes back further only where it derives from the wall clock.
+      if (read > bootOffset || read < bootOffset - 1_000) bootOffset = read;
       readAt = now;
       wallOffset = wall;
     }

@@ -1,7 +1,7 @@
 import { hostname } from 'node:os';
 import { campaign, type Lock, lead, lock, tryLock } from '@conclave/recipes';
 import { type LockList, operations } from '@conclave/recipes/operations';
-import { type Client, type Middleware, type Namespace, prefix } from '@conclave/sdk';
+import { type Client, type Namespace, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -68,20 +68,6 @@ onEveryTarget('operations on locks and elections', (target) => {
     expect((await target.namespace.get(anonymous.key))?.value).toBe('');
     const { locks } = await operations(target.namespace).locks.list();
     expect(locks.map(({ holder }) => holder?.process)).toMatchObject([named('cart'), { host: hostname(), pid: process.pid }, null]);
-  });
-
-  it('takes and releases a lock with the same calls as without a record of the holder', async () => {
-    const calls: string[] = [];
-    const count: Middleware = (call, next) => {
-      if (call.kind !== 'stream') calls.push(call.method);
-      next();
-    };
-    const client = await target.connect({ middleware: [count] });
-    await client.get('warm');
-    calls.length = 0;
-    await lock(client, `${target.space}a`, { ttlSeconds: 60 }, async () => undefined);
-    await tryLock(client, `${target.space}a`, { ttlSeconds: 60 }, async () => undefined);
-    expect(calls).toEqual(['LeaseGrant', 'Txn', 'Txn', 'Txn', 'Txn']);
   });
 
   it('releases only the holder that was seen, keeps its lease, and records that', async () => {

@@ -21,10 +21,10 @@ import { type Entry, enqueue, enterIfEmpty, leaseInUse } from './entry.ts';
 import { askerOf, logWaiting, warnOfStray, withHolder } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { refuseNested } from './nesting.ts';
-import { hasWaitedInVain, idleLeasesOf, isTransient, leave, type Place, placeOf, setAside, unwatchedMs, writeTo } from './place.ts';
+import { idleLeasesOf, isTransient, leave, type Place, placeOf, setAside, unwatchedMs, writeTo } from './place.ts';
 import { checked, Scope, type Target } from './scope.ts';
 import { claim, claimToken, disclaim, isClaimed } from './shared-lease.ts';
-import { beFirst, type Wait, type Wake } from './turn.ts';
+import { beFirst, type TurnRule, type Wait, type Wake } from './turn.ts';
 
 /** Options for every contender. */
 export interface ContendOptions {
@@ -189,18 +189,19 @@ class Contender {
   }
 
   async enter(options: ContendOptions): Promise<Won | undefined> {
-    const { client, kind } = this.#target;
-    const { session, ttlSeconds = ttlSecondsDefault } = options;
+    const { client, kind, rule } = this.#target;
+    const { session } = options;
+    const ttlSeconds = options.ttlSeconds ?? ttlSecondsDefault;
     if (session && (options.lease || options.ttlSeconds !== undefined))
       throw invalidArgument('session cannot be combined with lease or ttlSeconds');
     // A single attempt does not wait for a lease.
     const shared = session ? (this.#isOnce ? session.lease : await leaseOf(session, this.#scope)) : (options.lease ?? undefined);
-    if (shared !== undefined) {
-      if (options.ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
-      return await this.#take(placeOf(this.#target, shared, false), false);
-    }
+    if (shared !== undefined && options.ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
+    // A lease that was taken over may have its place already.
+    if (this.#isOnce && rule !== undefined && shared?.isTakenOver !== true && (await this.#isFull(rule))) return undefined;
+    if (shared !== undefined) return await this.#take(placeOf(this.#target, shared, false), false);
     this.#scope.throwIfEnded();
-    const idle = kind.isBrief ? idleLeasesOf(client).takeIdle?.(ttlSeconds ?? ttlSecondsDefault) : undefined;
+    const idle = kind.isBrief ? idleLeasesOf(client).takeIdle?.(ttlSeconds) : undefined;
     if (idle !== undefined) {
       const place = placeOf(this.#target, idle, true);
       try {
@@ -210,10 +211,43 @@ class Contender {
         if (place.token !== 0n || !isConclaveError(error) || !unusableCodes.has(error.code)) throw error;
       }
     }
-    const grant = (): Promise<Lease> => client.lease.grant({ ttlSeconds: ttlSeconds ?? ttlSecondsDefault, signal: this.#scope.signal });
-    // A single attempt does not wait for an unavailable server either.
-    const lease = await persist(client, this.#scope, grant, this.#isOnce ? () => false : isTransient);
+    const lease = await this.#grant(ttlSeconds);
     return await this.#take(placeOf(this.#target, lease, true), false);
+  }
+
+  async #grant(ttlSeconds: number): Promise<Lease> {
+    const { client } = this.#target;
+    let granted: Promise<Lease> | undefined;
+    const grant = (): Promise<Lease> => {
+      granted = client.lease.grant({ ttlSeconds, signal: this.#scope.signal });
+      return granted;
+    };
+    try {
+      // A single attempt does not wait for an unavailable server either.
+      return await persist(client, this.#scope, grant, this.#isOnce ? () => false : isTransient);
+    } catch (error) {
+      // The scope may have ended just after the answer. If this fails, the lease expires.
+      granted?.then((lease) => lease.revoke()).catch(() => undefined);
+      throw error;
+    }
+  }
+
+  /** Returns whether the rule would make a new place wait. Places that came only to find that out would keep each other waiting. */
+  async #isFull(rule: TurnRule): Promise<boolean> {
+    const { client, name, queues = [name] } = this.#target;
+    for (;;) {
+      const read = () =>
+        client
+          .txn()
+          .then(...rule.reads(queues, undefined))
+          .commit();
+      const { responses } = await persist(client, this.#scope, read, () => false);
+      const wait = rule.judge(
+        queues,
+        (responses as readonly ListResult[]).map(({ kvs }) => kvs),
+      );
+      if (wait?.wakes.length !== 0) return wait !== undefined;
+    }
   }
 
   async #take(place: Place, isReused: boolean): Promise<Won | undefined> {
@@ -256,8 +290,7 @@ class Contender {
       return this.#sent;
     };
     // With a new lease, the grant has shown that a server answers.
-    const mayRetry = this.#isOnce && isReused ? (error: unknown) => isTransient(error) && !hasWaitedInVain(error) : isTransient;
-    return persist(place.client, this.#scope, send, mayRetry);
+    return persist(place.client, this.#scope, send, this.#isOnce && isReused ? isBriefTrouble : isTransient);
   }
 
   /**
@@ -292,7 +325,16 @@ class Contender {
       await untilWoken(place, this.#scope, wait, revision + 1n);
     }
     const value = rule.valueAtTurn?.();
-    if (value !== undefined && !(await persist(client, this.#scope, () => writeTo(place, put(place.key, value, { lease }))))) throw gone();
+    if (
+      value !== undefined &&
+      !(await persist(
+        client,
+        this.#scope,
+        () => writeTo(place, put(place.key, value, { lease })),
+        this.#isOnce ? isBriefTrouble : isTransient,
+      ))
+    )
+      throw gone();
     return revision;
   }
 }
@@ -324,6 +366,12 @@ function untilWoken(place: Place, scope: Scope, { wakes, holder }: Wait, startRe
       for (const subscription of subscriptions) subscription.unsubscribe();
     };
   });
+}
+
+/** Returns whether a single attempt repeats a call: after a lost response, but not when no server has answered within its deadline. */
+function isBriefTrouble(error: unknown): boolean {
+  const isUnreachable = isConclaveError(error, 'unavailable') && error.outcome === 'not-applied';
+  return isTransient(error) && !isUnreachable && !isConclaveError(error, 'deadline-exceeded');
 }
 
 function gateOf(client: Namespace): Gate {

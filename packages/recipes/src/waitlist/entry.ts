@@ -1,6 +1,7 @@
 import {
   type Comparison,
-  type ConclaveError,
+  ConclaveError,
+  del,
   get,
   type KeyValue,
   key,
@@ -84,13 +85,19 @@ async function resume({ place, value, isRepeat }: EntryRequest, existing: readon
   const token = first.createRevision;
   if (existing.some((one, at) => one === undefined || one.key !== keys[at] || one.createRevision !== token)) return undefined;
   if (Buffer.compare(first.valueBytes, typeof value === 'object' ? value : Buffer.from(String(value))) === 0) return token;
-  // Readers may have joined a writer that has downgraded its lock.
-  if (isReader(first) && !isReader({ value: String(value) })) return undefined;
+  if (isReader(first) && !isReader({ value: String(value) })) {
+    // Readers may have joined a writer that has downgraded its lock, so a new writer queues behind them.
+    await writeTo({ ...place, token }, del(place.key));
+    throw new ConclaveError({ code: 'guard-failed', message: `the downgraded lock ${place.name} is taken anew`, outcome: 'not-applied' });
+  }
   // If a key is deleted in the meantime, the waiting or holding caller notices it.
   for (const own of keys) await writeTo({ ...place, key: own, keys: [own], token }, put(own, value, { lease }));
   return token;
 }
 
 export function leaseInUse({ lease, queues }: Place): ConclaveError {
-  return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${queues.join('/ or ')}/`);
+  const cure = lease.isTakenOver
+    ? 'continue it with the same names as its previous process'
+    : 'release it first, or pass no lease or session';
+  return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${queues.join('/ or ')}/: ${cure}`);
 }

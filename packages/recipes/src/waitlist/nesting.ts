@@ -21,7 +21,9 @@ export function runEnclosed<Result>(client: Namespace | undefined, held: Enclosi
 export function refuseNested(client: Namespace, names: readonly string[]): void {
   for (let one = enclosing.getStore(); one !== undefined; one = one.outer) {
     const { name } = one.held;
-    if (one.client !== client || !names.includes(name) || !one.held.isHeld) continue;
+    if (one.client?.runtime !== client.runtime || !one.held.isHeld) continue;
+    const held = fullName(one.client, name);
+    if (!names.some((wanted) => fullName(client, wanted) === held)) continue;
     const remedy = 'Take it after that body has ended, or take the write lock first and downgrade it';
     throw recipeError('lock-nested', `lock ${name} is asked for within the body that holds it, and would wait for itself. ${remedy}`);
   }
@@ -30,4 +32,9 @@ export function refuseNested(client: Namespace, names: readonly string[]): void 
 /** Skips locks that have ended, so that work which starts itself again does not build a chain. */
 function innermostHeld(one: Enclosing | undefined): Enclosing | undefined {
   return one === undefined || one.held.isHeld ? one : innermostHeld(one.outer);
+}
+
+/** Returns the name with the prefix of its namespace, because two objects can stand for the same keys. */
+function fullName(client: Namespace, name: string): string {
+  return Buffer.concat([client.context?.prefix ?? new Uint8Array(), Buffer.from(name)]).toString('latin1');
 }

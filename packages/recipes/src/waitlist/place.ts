@@ -3,7 +3,6 @@ import {
   ConclaveError,
   type DeleteOperation,
   del,
-  isConclaveError,
   isRetryable,
   key,
   type Lease,
@@ -17,6 +16,9 @@ import type { Target } from './scope.ts';
 
 /** Time after which a brief place starts to watch its own keys. Most have ended by then. */
 export const unwatchedMs = 40;
+
+/** Time after which a release revokes its lease instead. Unlike a transaction, that call can be sent again, to another member. */
+const deleteMsMax = 500;
 
 /** Place in one or more queues: a key of its own in each, attached to a lease. */
 export interface Place {
@@ -82,36 +84,43 @@ export function guardFailed(lease: Lease): ConclaveError {
 
 /** Leaves the queues. Returns false if the store has shown that a key was gone before. */
 export async function leave(place: Place): Promise<boolean> {
-  const { client, kind, lease, keys } = place;
+  const { kind, lease, keys } = place;
   if (!place.ownsLease) return !(await Promise.all(keys.map((own) => removeKey({ ...place, key: own, keys: [own] })))).includes(false);
   if (!kind.isBrief || place.token === 0n || lease.state !== 'held') return await lease.revoke().then(() => true);
-  let wasThere: boolean;
+  const wasThere = await deleteKeys(place);
+  if (wasThere === true && setAside(place)) return true;
   try {
-    const removal = client.txn().if(guardOf(place));
-    wasThere = (await removal.then(...keys.map((own) => del(own))).commit()).succeeded;
+    await lease.revoke();
   } catch (error) {
-    // Revoking the lease deletes the keys as well, and can be repeated.
-    const revoked = lease.revoke();
-    if (!hasWaitedInVain(error)) return await revoked.then(() => true);
-    // Nothing renews the lease any more, so it expires if this fails too.
-    revoked.catch(() => undefined);
-    throw error;
+    // If no key is left, the rest is only a lease that expires.
+    if (wasThere === undefined || (!wasThere && keys.length > 1)) throw error;
   }
-  if (!wasThere || !setAside(place)) {
-    // The place is gone, so the rest is only a lease that expires.
-    await lease.revoke().catch(() => undefined);
-  }
-  return wasThere;
+  return wasThere ?? true;
+}
+
+/** Deletes the keys of a place, if all are still there. Resolves with undefined if no answer comes soon. */
+function deleteKeys(place: Place): Promise<boolean | undefined> {
+  const { client, keys } = place;
+  const removal = client
+    .txn()
+    .if(guardOf(place))
+    .then(...keys.map((own) => del(own)));
+  return new Promise((resolve) => {
+    const timer = client.runtime.timer(deleteMsMax, () => resolve(undefined));
+    const end = (result: boolean | undefined): void => {
+      timer.cancel();
+      resolve(result);
+    };
+    removal.commit().then(
+      ({ succeeded }) => end(succeeded),
+      () => end(undefined),
+    );
+  });
 }
 
 /** Keeps the lease of a place without keys for a later place. Returns false if it must be revoked instead. */
 export function setAside({ client, kind, lease, isInDoubt }: Place): boolean {
   return kind.isBrief && !isInDoubt && idleLeasesOf(client).putIdle?.(lease) === true;
-}
-
-/** Returns whether a call has failed because no server has answered within its deadline. */
-export function hasWaitedInVain(error: unknown): boolean {
-  return isConclaveError(error, 'deadline-exceeded') || (isConclaveError(error, 'unavailable') && error.outcome === 'not-applied');
 }
 
 /** Deletes the key of a place on a shared lease, if it still belongs to the place. Retries while the outcome is unknown. */
@@ -121,8 +130,8 @@ function removeKey(place: Place): Promise<boolean> {
     // The place was handed over with the lease, and now belongs to another process.
     if (lease.state === 'handed-over') return true;
     try {
-      // An earlier attempt may have deleted the key.
-      return (await writeTo(place, del(place.key))) || attempt > 0;
+      // An earlier attempt may have deleted the key, or the end of the lease may have overtaken this one.
+      return (await writeTo(place, del(place.key))) || attempt > 0 || lease.state !== 'held';
     } catch (error) {
       // The key was deleted when the lease ended.
       if (lease.state === 'held') throw error;

@@ -142,7 +142,8 @@ export class LeaseRegistry implements LeaseHolder {
     if (lease.refusal !== undefined || lease.state !== 'held') return false;
     this.#keeper.forget(lease);
     lease.setIdle(true);
-    idle.push(lease);
+    // A lease that is reused for long could be in a backup, and would keep the keys alive that a restore brings back.
+    if (!lease.wasRenewed) idle.push(lease);
     return true;
   }
 
@@ -305,8 +306,8 @@ export class LeaseClient {
   }
 
   /**
-   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. The lease was granted or
-   * renewed within the last third of its TTL. Sends nothing, so a write may still find that someone has revoked the lease.
+   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. The lease was granted
+   * within the last third of its TTL. Sends nothing, so a write may still find that someone has revoked the lease.
    *
    * @example
    * ```ts

@@ -70,6 +70,8 @@ export class Lease implements HeldLease, AsyncDisposable {
   #timer: Timer | undefined;
   /** @internal Set while nothing uses or renews the lease. */
   isIdle = false;
+  /** @internal */
+  wasRenewed = false;
   /** @internal Called for each renewal, with the time that was left before it, in milliseconds. */
   onRenewal: ((remainingMs: number) => void) | undefined;
   /** @internal Error of the last renewal, if the server refused it. */
@@ -192,6 +194,7 @@ export class Lease implements HeldLease, AsyncDisposable {
     // A renewal from before the lease was taken back is older than the latest proof.
     if (this.state !== 'held' || elapsedMs(this.#provenAt, sentAt) < 0) return;
     const remainingMs = this.#remainingMs();
+    this.wasRenewed = true;
     this.#provenAt = sentAt;
     this.#ttlSeconds = ttlSeconds;
     this.#setTimer();
