@@ -132,3 +132,16 @@ test('a session stays with its process when the claim of a successor fails, also
     expect((await other.list(prefix('k/'))).count).toBe(0);
   });
 });
+
+test('a session asks for another lease if one has expired by the time its grant is answered', async () => {
+  await c.run(async () => {
+    const paused = await c.client({ log: false });
+    const opening = paused.session({ ttlSeconds: 1 });
+    await c.advance(1);
+    c.pause(paused);
+    // Longer than the client trusts the lease, and shorter than the deadline of the grant.
+    await c.advance(1_900);
+    c.resume(paused);
+    expect((await opening).state).toMatchObject({ state: 'live', incarnation: 1 });
+  });
+});

@@ -213,6 +213,8 @@ export class SessionKeeper implements HoldHost {
 
   /** Uses a lease until it ends. */
   async #use(lease: Lease): Promise<void> {
+    // The lease may have expired before its grant was answered. The mark would be put under it again and again, without a pause.
+    if (lease.state !== 'held') return;
     this.#lease = lease;
     const over = waitUntil<void>(
       this.engine,
