@@ -115,6 +115,17 @@ test.each(['its lease expires', 'the record of the rounds is deleted'])('loses i
   expect(a.gate.state).toMatchObject({ isSynced: false, issues: [expect.stringContaining('lost its place')] });
 });
 
+test('rejects joining with barrier-lost if the lease ends before the first write', async () => {
+  await using c = await cluster({ size: 1 });
+  const admin = await c.client();
+  const revoking: Middleware = async ({ method }, next) => {
+    if (method === 'Txn') for (const id of await admin.lease.list()) await admin.lease.revoke(id);
+    next();
+  };
+  const client = await c.client({ middleware: [revoking] });
+  await expect(c.run(barrier(client, 'step', { parties: 2 }))).rejects.toMatchObject({ code: 'barrier-lost' });
+});
+
 test('refuses another number of parties or another count, and ignores keys written by hand', async () => {
   await using c = await cluster({ size: 1 });
   const a = await party(c, 'a');

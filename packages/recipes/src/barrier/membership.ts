@@ -91,7 +91,7 @@ export class Membership {
       beforeClose(this.#client, () => void this.close('client-closed')),
     );
     try {
-      await this.#write(false, limit);
+      await this.#orLeave(this.#write(false, limit));
       if (limit.signal?.aborted === true) throw this.#closed('cancelled');
       if (limit.signal !== undefined) this.#undo.push(onAbort(limit.signal, () => void this.close('cancelled')));
       await this.#following.open({ timeoutMs: limit.deadlineMs });
