@@ -1,4 +1,5 @@
 // Answers the questions of a person on call by clicks, on the demo shop of `conclave dev`.
+import { latch } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import type { Locator, Page } from 'playwright-core';
@@ -270,4 +271,23 @@ test('finds a key, shows its history, and undeletes another', async () => {
   await page.getByRole('button', { name: 'Restore revision' }).click();
   await confirm('Restore');
   expect((await client.get('shop/texts/en/returns'))?.value).toContain('14 days');
+});
+
+test('who is missing at this latch? Go on without it, and raise the ids', async () => {
+  const loaded = await latch(client, 'loaded', { count: 1 });
+  await (await loaded.join('eu')).close();
+  await go('Barriers');
+  await row('Barriers and latches', 'close-books').waitFor();
+  await follow('loaded');
+  await row('Participants of the latch', 'lost').waitFor();
+  expect(await violationsOf(page)).toEqual([]);
+  await press('Count down eu');
+  await confirm('Count down');
+  await loaded.wait({ timeoutMs: 60_000 });
+  await go('Counters');
+  await row('Rate limits', 'warehouse').waitFor();
+  await press('Raise orders');
+  await dialog.getByLabel('Value').fill('900000');
+  await confirm('Raise the ids');
+  expect((await ops.counters.list()).ids[0]?.value).toBeGreaterThanOrEqual(900_000);
 });
