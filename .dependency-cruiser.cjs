@@ -89,6 +89,7 @@ module.exports = {
     recipe('semaphore', 'waitlist'),
     recipe('election', 'waitlist'),
     recipe('jobs', 'lock', 'waitlist'),
+    recipe('queue'),
     recipe('services'),
     recipe('shards'),
     recipe('config'),
@@ -98,7 +99,7 @@ module.exports = {
     recipe('barrier'),
     recipe('keys'),
     recipe('cluster'),
-    recipe('doctor', 'cluster', 'waitlist', 'lock', 'election', 'jobs', 'services', 'config', 'flags'),
+    recipe('doctor', 'cluster', 'waitlist', 'lock', 'election', 'jobs', 'queue', 'services', 'config', 'flags'),
     {
       name: 'rxjs-only-in-the-ring',
       severity: 'error',

@@ -13,6 +13,7 @@
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //   npm run bench -- shards                                            time, moves and calls when members of a group come and go
+//   npm run bench -- queue [--keys 10000,100000]                       a queue of that many items with 20 consumers, on each installed server
 //   npm run bench -- picks [--rounds 5] [--ms 1000]                    Conclave only: picks and changes among 10 and 5,000 instances
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store
 //
@@ -32,6 +33,7 @@ import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchLockList } from './lock-list.ts';
 import { benchPicks } from './picks.ts';
+import { benchQueue } from './queue.ts';
 import { benchServer } from './server.ts';
 import { benchShards } from './shards.ts';
 import { benchKeys, benchSingle } from './single.ts';
@@ -72,6 +74,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   cluster: () => benchCluster(compared),
   server: () => benchServer({ ...compared, rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000) }),
   keys: () => benchKeys({ ...compared, ms: Number(options.ms ?? 5000) }, (options.keys ?? '10000,1000000').split(',').map(Number)),
+  queue: () => benchQueue((options.keys ?? '10000,100000').split(',').map(Number)),
   failover: () => benchFailover({ ...compared, rounds: Number(options.rounds ?? 20) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),

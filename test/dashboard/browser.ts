@@ -18,6 +18,7 @@ export const screens = [
   'jobs',
   'barriers',
   'counters',
+  'queues',
   'services',
   'settings',
   'flags',

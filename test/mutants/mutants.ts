@@ -2,6 +2,7 @@ import { barrierMutants } from './barrier-mutants.ts';
 import { clientMutants } from './client-mutants.ts';
 import { counterMutants } from './counter-mutants.ts';
 import type { Mutant } from './mutant.ts';
+import { queueMutants } from './queue-mutants.ts';
 import { raftMutants } from './raft-mutants.ts';
 import { rateLimitMutants } from './rate-limit-mutants.ts';
 import { serverMutants } from './server-mutants.ts';
@@ -15,4 +16,5 @@ export const mutants: readonly Mutant[] = [
   ...counterMutants,
   ...rateLimitMutants,
   ...shardsMutants,
+  ...queueMutants,
 ];

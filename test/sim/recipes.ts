@@ -1,5 +1,6 @@
 import { barrierCheck, latchCheck } from './barrier.ts';
 import { counterCheck, idsCheck } from './counter.ts';
+import { QueueCheck } from './queue.ts';
 import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
 import { ShardsCheck } from './shards.ts';
@@ -17,4 +18,5 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   latch: latchCheck,
   'rate-limit': rateLimitCheck,
   shards: (world) => new ShardsCheck(world),
+  queue: (world) => new QueueCheck(world),
 };

@@ -17,6 +17,7 @@ import { leases } from './commands/leases.ts';
 import { lead, lock, once } from './commands/lock.ts';
 import { locks } from './commands/locks.ts';
 import { members } from './commands/members.ts';
+import { queues } from './commands/queues.ts';
 import { rateLimits } from './commands/rate-limits.ts';
 import { roles } from './commands/roles.ts';
 import { semaphores } from './commands/semaphores.ts';
@@ -33,7 +34,7 @@ export const groups: Readonly<Record<string, readonly Command[]>> = {
 
   'On call': [doctor, status, changes],
 
-  Recipes: [locks, semaphores, leaders, shards, jobs, services, config, flags, counters, rateLimits, barriers],
+  Recipes: [locks, semaphores, leaders, shards, jobs, queues, services, config, flags, counters, rateLimits, barriers],
 
   'Run a program': [lock, lead, once],
 

@@ -77,7 +77,15 @@ function Rows({ changes }: Pick<ChangeList, 'changes'>) {
 function Summary({ change: { kind, action, edits } }: { change: Change }) {
   const [isOpen, setOpen] = useState(false);
   const [first] = edits;
-  if (first === undefined || kind === 'lock' || kind === 'job' || action === 'release' || action === 'kill' || action === 'revive')
+  if (
+    first === undefined ||
+    kind === 'lock' ||
+    kind === 'job' ||
+    kind === 'queue' ||
+    action === 'release' ||
+    action === 'kill' ||
+    action === 'revive'
+  )
     return null;
   const isShort = ({ old, value }: ChangeEdit): boolean => [old, value].every((text) => (text?.length ?? 0) <= 40);
   if (edits.length === 1 && first.hidden !== null) return <Muted>{hiddenText(first)}</Muted>;
@@ -136,7 +144,7 @@ function hiddenText({ hidden }: ChangeEdit): string {
 }
 
 function canUndo({ kind, action }: Change): boolean {
-  if (kind === 'counter' || kind === 'rate-limit' || kind === 'barrier') return false;
+  if (kind === 'counter' || kind === 'rate-limit' || kind === 'barrier' || kind === 'queue') return false;
   return kind !== 'lock' && action !== 'release' && !(kind === 'job' && action !== 'pause' && action !== 'resume' && action !== 'undo');
 }
 
@@ -152,6 +160,7 @@ function linkOf({ kind, subject, action, edits: [first] }: Change): string {
   if (kind === 'counter' || kind === 'rate-limit') return linkTo('counters', { q: subject });
   if (kind === 'barrier') return linkTo('barriers', { q: subject });
   if (kind === 'job') return linkTo('jobs', { name: subject });
+  if (kind === 'queue') return linkTo('queues', { name: subject });
   if (kind === 'lock') return linkTo(action === 'depose' ? 'leaders' : 'locks', { name: subject });
   const [layer, environment, service, instance] = subject.split('/').map((part) => part.replaceAll('%2F', '/').replaceAll('%25', '%'));
   return linkTo('settings', { layer: service === undefined ? layer : undefined, environment, service, instance, path: first?.name });

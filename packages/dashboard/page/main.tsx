@@ -16,6 +16,7 @@ import { Keys } from './screens/keys.tsx';
 import { Leaders } from './screens/leaders.tsx';
 import { Locks } from './screens/locks.tsx';
 import { Overview } from './screens/overview.tsx';
+import { Queues } from './screens/queues.tsx';
 import { Semaphores } from './screens/semaphores.tsx';
 import { Services } from './screens/services.tsx';
 import { Settings } from './screens/settings.tsx';
@@ -32,6 +33,7 @@ const screens: readonly (readonly [name: string, Screen: ComponentType, icon: st
   ['Jobs', Jobs, 'M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2zM8 4.8V8l2.2 1.5'],
   ['Barriers', Barriers, 'M10.5 2v12M13.5 2v12M2 4h5.5M4 8h3.5M2 12h5.5'],
   ['Counters', Counters, 'M6.5 2.5l-1.5 11M11 2.5l-1.5 11M3 6h10.5M2.5 10H13'],
+  ['Queues', Queues, 'M2.5 4v8M6 4v8M9 8h5M12 5.5 14.5 8 12 10.5'],
   ['Services', Services, 'M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.5M5 11.25h.5'],
   ['Settings', Settings, 'M2 4.5h12M2 11.5h12M5.5 2.5v4M10.5 9.5v4'],
   ['Flags', Flags, 'M3.5 14V2.5h9l-2 3 2 3h-9'],

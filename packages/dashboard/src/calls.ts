@@ -25,6 +25,12 @@ interface Instance extends Seen {
   readonly id: string;
 }
 
+/** Dead letters of a queue. Without ids, all of them. */
+interface Letters {
+  readonly name: string;
+  readonly ids?: readonly string[] | undefined;
+}
+
 interface Setting {
   readonly target: SettingsNames;
   readonly path: string;
@@ -56,6 +62,9 @@ export interface Calls {
   readonly 'barriers.remove': Change<{ readonly name: string }>;
   readonly 'counters.set': Change<{ readonly name: string; readonly value: number }>;
   readonly 'counters.raise': Change<{ readonly name: string; readonly value: number }>;
+  readonly 'queues.retry': Change<Letters>;
+  readonly 'queues.discard': Change<Letters>;
+  readonly 'queues.purge': Change<{ readonly name: string }>;
   readonly 'services.drain': Change<Instance>;
   readonly 'services.restore': Change<Instance>;
   readonly 'services.weight': Change<Instance & { readonly weight: number | null }>;
@@ -101,6 +110,9 @@ export const calls: Calls = {
   'barriers.remove': write((ops, { name }, by) => ops.barriers.remove(name, by)),
   'counters.set': write((ops, { name, value }, by) => ops.counters.set(name, value, by)),
   'counters.raise': write((ops, { name, value }, by) => ops.counters.raise(name, value, by)),
+  'queues.retry': write((ops, { name, ids }, by) => ops.queues.retry(name, { ids, ...by })),
+  'queues.discard': write((ops, { name, ids }, by) => ops.queues.discard(name, { ids, ...by })),
+  'queues.purge': write((ops, { name }, by) => ops.queues.purge(name, by)),
   'services.drain': write((ops, { service, id, ifRevision }, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }, by) => ops.services.restore(service, id, { ifRevision, ...by })),
   'services.weight': write((ops, { service, id, weight, ifRevision }, by) =>

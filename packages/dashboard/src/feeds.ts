@@ -34,6 +34,8 @@ import type {
   SettingExplanation,
   SettingsNames,
   SettingsProgress,
+  WorkQueueDetails,
+  WorkQueueInfo,
 } from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
 import { keyOf } from './calls.ts';
@@ -108,6 +110,8 @@ export interface Feeds {
   readonly barriers: Live<object, Rows<BarrierInfo> & { readonly hasMore: boolean }>;
   readonly counters: Live<object, Rows<CounterInfo & { readonly isIds: boolean }> & { readonly hasMore: boolean }>;
   readonly rateLimits: Live<object, Rows<RateLimitInfo> & { readonly hasMore: boolean }>;
+  readonly queues: Live<object, Rows<WorkQueueInfo>>;
+  readonly queue: Live<{ readonly name: string }, Pick<WorkQueueDetails, 'queue' | 'deadLetters'>>;
   readonly services: Live<object, Rows<ServiceRow>>;
   readonly service: Live<
     { readonly name: string },
@@ -209,6 +213,12 @@ export const feeds: Feeds = {
     ({ ops }) => ops.rateLimits.watch(),
     ({ rateLimits, hasMore }, window) => ({ ...rowsOf(rateLimits, window, { wordsOf: ({ name }) => [name] }), hasMore }),
   ),
+  queues: live(
+    ({ ops }) => ops.queues.watch(),
+    ({ queues }, window) =>
+      rowsOf(queues, window, { wordsOf: ({ name }) => [name], hasTrouble: (one) => one.dead > 0 || one.isUnattended }),
+  ),
+  queue: live(({ ops }, { name }) => ops.queues.watchOne(`${name}`), whole),
   services: live(
     ({ ops }) => ops.services.watch(),
     ({ services }, window) => {

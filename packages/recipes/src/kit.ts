@@ -8,6 +8,19 @@ export type { StartOptions } from './core/arguments.ts';
 export { type Counter, type CounterCallOptions, type CounterOptions, counter } from './counter/counter.ts';
 export { type Ids, type IdsOptions, ids } from './counter/ids.ts';
 export { type ReadWriteOptions, readLock, type WriteLock, type WriteLockBody, writeLock } from './lock/read-write.ts';
+export { queue } from './queue/queue.ts';
+export type {
+  QueueAdded,
+  QueueAddOptions,
+  QueueBody,
+  QueueConsumeOptions,
+  QueueConsumer,
+  QueueConsumerState,
+  QueueCounts,
+  QueueItem,
+  WorkQueue,
+  WorkQueueOptions,
+} from './queue/types.ts';
 export type { RateLimitState } from './rate-limit/limiter.ts';
 export { type RateLimit, type RateLimitOptions, type RateLimitTakeOptions, rateLimit } from './rate-limit/rate-limit.ts';
 export {

@@ -17,6 +17,7 @@ import { jobChanges } from './jobs/control.ts';
 import { JobOperations } from './jobs/operations.ts';
 import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
+import { queueChanges, WorkQueueOperations } from './queue/operations.ts';
 import { RateLimitOperations, rateLimitChanges } from './rate-limit/operations.ts';
 import { SemaphoreOperations, semaphoreChanges } from './semaphore/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
@@ -78,6 +79,17 @@ export type {
 export type { KeyName, KeyTree, TreeEntry } from './keys/tree.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
+export type {
+  DeadLetter,
+  DeadLetterOptions,
+  QueueConsumerInfo,
+  WorkQueueChanged,
+  WorkQueueDetails,
+  WorkQueueInfo,
+  WorkQueueList,
+  WorkQueueOperations,
+} from './queue/operations.ts';
+export type { QueueCounts } from './queue/types.ts';
 export type { RateLimitInfo, RateLimitList, RateLimitOperations } from './rate-limit/operations.ts';
 export type { SemaphoreCaller, SemaphoreFilter, SemaphoreInfo, SemaphoreList, SemaphoreOperations } from './semaphore/operations.ts';
 export type {
@@ -108,6 +120,7 @@ export interface Operations {
   readonly leaders: LeaderOperations;
   readonly shards: ShardOperations;
   readonly jobs: JobOperations;
+  readonly queues: WorkQueueOperations;
   readonly config: ConfigOperations;
   readonly flags: FlagOperations;
   readonly services: ServiceOperations;
@@ -146,6 +159,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     leaders: new LeaderOperations(operator),
     shards: new ShardOperations(client),
     jobs: new JobOperations(operator),
+    queues: new WorkQueueOperations(operator),
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
     services: new ServiceOperations(operator),
@@ -163,6 +177,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
       rateLimitChanges,
       barrierChanges,
       semaphoreChanges,
+      queueChanges,
     ]),
   };
   return { ...parts, doctor: new DoctorOperations(client, parts) };

@@ -63,7 +63,7 @@ export const changes: Command<HistoryOptions & { revision?: string; kind?: Chang
   options: {
     '--kind <kind>': {
       help: 'List only one kind',
-      choices: ['setting', 'flag', 'override', 'job', 'lock', 'counter', 'rate-limit', 'barrier', 'semaphore'],
+      choices: ['setting', 'flag', 'override', 'job', 'lock', 'counter', 'rate-limit', 'barrier', 'semaphore', 'queue'],
     },
     '--subject <subject>': 'List only one subject, as the list names it',
     ...historyOptions,
@@ -100,7 +100,8 @@ export function latestOf(list: ChangeList): Change | undefined {
 /** Shows what an undo restores, asks, and makes it. */
 export async function undoChange(change: Change, cli: Context): Promise<void> {
   const { revision, kind, action, subject, by, at, edits } = change;
-  if (kind === 'lock' || action === 'release') throw new Failure('usage', `the ${action} of "${subject}" cannot be undone`);
+  if (kind === 'queue' || kind === 'lock' || action === 'release')
+    throw new Failure('usage', `the ${action} of "${subject}" cannot be undone`);
   const reversed = edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old }));
   const plan = [
     line(

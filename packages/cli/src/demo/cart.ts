@@ -1,6 +1,7 @@
 import { schedule } from '@conclave/recipes';
 import { type Answer, type ShopProcess, ttlSeconds } from './fleet.ts';
 import { exportCatalog, recountStock, restock } from './inventory.ts';
+import { confirmOrders } from './mails.ts';
 import { warmUp } from './orders.ts';
 import { openSettings } from './settings.ts';
 import { followWarehouses } from './warehouses.ts';
@@ -26,6 +27,7 @@ export async function startCart(shop: ShopProcess): Promise<Answer> {
   await warmUp(shop);
   exportCatalog(shop);
   await followWarehouses(shop);
+  await confirmOrders(shop);
   await schedule(client, 'sync-prices', '*/30 * * * * *', { retries: 2, ttlSeconds }, async (held, dueAt, { attempt, isManual }) => {
     await pause(1_000 + client.runtime.random() * 2_000, held.signal);
     if (isManual) say(`${name} has run the job sync-prices on request.`);

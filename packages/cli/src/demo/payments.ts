@@ -1,6 +1,7 @@
 import { lock, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Answer, type ShopProcess, ttlSeconds } from './fleet.ts';
+import { sendMails } from './mails.ts';
 import { closeBooks } from './orders.ts';
 import { openSettings } from './settings.ts';
 
@@ -23,6 +24,7 @@ export async function startPayments(shop: ShopProcess): Promise<Answer> {
     });
   repeat(1_000, () => transfer(shop));
   closeBooks(shop);
+  await sendMails(shop);
 
   // The gateway is made up: no request leaves this machine.
   return async () => {

@@ -61,7 +61,7 @@ export function editLines(kind: ChangeKind, edits: readonly Pick<ChangeEdit, 'na
 }
 
 function summaryOf({ kind, action, edits: [first, ...more] }: Change): Text {
-  if (first === undefined || kind === 'job' || kind === 'lock' || action === 'release') return null;
+  if (first === undefined || kind === 'job' || kind === 'queue' || kind === 'lock' || action === 'release') return null;
   return `${first.name}: ${differenceOf(kind, first)}${more.length === 0 ? '' : `, and ${more.length} more`}`;
 }
 

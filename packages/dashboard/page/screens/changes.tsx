@@ -17,6 +17,7 @@ const kinds = [
   ['flag', 'Flags'],
   ['override', 'Services'],
   ['job', 'Jobs'],
+  ['queue', 'Queues'],
   ['lock', 'Locks and leaders'],
   ['counter', 'Counters and ids'],
   ['rate-limit', 'Rate limits'],

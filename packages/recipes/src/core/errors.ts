@@ -19,6 +19,9 @@ export type RecipeErrorCode =
   | 'participant-lost'
   | 'shard-lost'
   | 'shard-released'
+  | 'queue-full'
+  | 'claim-lost'
+  | 'item-timeout'
   | 'no-instance';
 
 /** Creates an error of this package. The outcome is `not-applied` unless the error concerns a write. */
@@ -33,4 +36,9 @@ export function recipeError(
 
 export function invalidArgument(message: string): ConclaveError {
   return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
+}
+
+/** Hides the passwords of URLs, which errors of database clients often quote. Every operator can read an error that is stored. */
+export function withoutPasswords(message: string): string {
+  return message.replaceAll(/(:\/\/[^\s:/@]{0,200}:)[^\s@]{1,500}@/g, '$1***@');
 }

@@ -21,7 +21,7 @@ import { etcdStore, type Snapshot, type Writes } from './key-store.ts';
 import { type Listing, liveListing, type Problem, readableParts, watchParts } from './listing.ts';
 import { replayHistory } from './replay.ts';
 
-export type ChangeKind = 'setting' | 'flag' | 'override' | 'job' | 'lock' | 'counter' | 'rate-limit' | 'barrier' | 'semaphore';
+export type ChangeKind = 'setting' | 'flag' | 'override' | 'job' | 'lock' | 'counter' | 'rate-limit' | 'barrier' | 'semaphore' | 'queue';
 
 /** Change of one key, with the name that people know it by. */
 export interface ChangeEdit extends Edit {

@@ -1,6 +1,6 @@
 import type { Listing, Problem } from '../core/listing.ts';
 
-export type Area = 'cluster' | 'locks' | 'leaders' | 'jobs' | 'services' | 'settings' | 'flags';
+export type Area = 'cluster' | 'locks' | 'leaders' | 'jobs' | 'services' | 'settings' | 'flags' | 'queues';
 
 /** Fault with its evidence and cure. */
 export interface Finding {
@@ -59,6 +59,7 @@ const listCommands: Readonly<Record<Area, string>> = {
   services: 'conclave services',
   settings: 'conclave config',
   flags: 'conclave flags list',
+  queues: 'conclave queues',
 };
 
 export function checkOf(area: Area, { faults, summary, gap }: Examination): Check {

@@ -11,10 +11,12 @@ import { electionsIn } from '../election/operations.ts';
 import type { FlagOperations } from '../flags/operations.ts';
 import type { JobOperations } from '../jobs/operations.ts';
 import { locksIn } from '../lock/operations.ts';
+import type { WorkQueueOperations } from '../queue/operations.ts';
 import type { ServiceOperations } from '../services/operations.ts';
 import { followQueues, type Queue, readQueues } from '../waitlist/queues.ts';
 import { examineCluster } from './cluster-faults.ts';
 import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, withProblems } from './finding.ts';
+import { examineQueues } from './queue-faults.ts';
 import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings } from './recipe-faults.ts';
 
 interface Examined {
@@ -22,6 +24,7 @@ interface Examined {
   readonly jobs: JobOperations;
   readonly services: ServiceOperations;
   readonly flags: FlagOperations;
+  readonly queues: WorkQueueOperations;
 }
 
 /** List from which one or two areas are examined. */
@@ -62,7 +65,7 @@ export class DoctorOperations {
   readonly #sources: readonly Source[];
 
   /** @internal */
-  constructor(client: Namespace, { cluster, jobs, services, flags }: Examined) {
+  constructor(client: Namespace, { cluster, jobs, services, flags, queues: workQueues }: Examined) {
     const queuesIn = (queues: readonly Queue[]) => ({ ...locksIn(queues, client.runtime.wall()), ...electionsIn(queues) });
     const source = <T extends Listing>(one: Source<T>): Source<T> => one;
     this.#client = client;
@@ -103,6 +106,12 @@ export class DoctorOperations {
         read: (options) => flags.list(options),
         watch: () => flags.watch(),
         examine: (all) => [examineFlags(all)],
+      }),
+      source({
+        areas: ['queues'],
+        read: (options) => workQueues.list(options),
+        watch: () => workQueues.watch(),
+        examine: (all) => [withProblems(examineQueues(all.queues), all.problems)],
       }),
     ];
   }

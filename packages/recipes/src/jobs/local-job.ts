@@ -1,5 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Namespace } from '@conclave/sdk';
+import { withoutPasswords } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import type { Lock } from '../lock/lock.ts';
 import { attempt } from './attempt.ts';
@@ -82,9 +83,4 @@ export class LocalJob {
   warn(code: string, text: string, err: unknown): void {
     this.client.runtime.log.warn({ code, err, schedule: this.name }, `the job "${this.name}" ${text}`);
   }
-}
-
-/** Hides the passwords of URLs, which errors of database clients often quote. Every operator can read the error of a run. */
-function withoutPasswords(message: string): string {
-  return message.replaceAll(/(:\/\/[^\s:/@]{0,200}:)[^\s@]{1,500}@/g, '$1***@');
 }

@@ -1,0 +1,301 @@
+import { setMaxListeners } from 'node:events';
+import {
+  type Comparison,
+  ConclaveError,
+  isConclaveError,
+  isRetryable,
+  type Lease,
+  type Namespace,
+  onAbort,
+  waitUntil,
+} from '@conclave/sdk';
+import type { StartOptions } from '../core/arguments.ts';
+import { beforeClose } from '../core/closing.ts';
+import { recipeError, withoutPasswords } from '../core/errors.ts';
+import { LiveValue } from '../core/live-value.ts';
+import { Overdue } from '../core/overdue.ts';
+import { inSpan } from '../core/spans.ts';
+import { later } from '../core/time.ts';
+import type { Entry } from './layout.ts';
+import type { QueueBody, QueueConsumer, QueueConsumerState } from './types.ts';
+
+export interface ConsumerSettings {
+  readonly concurrency: number;
+  readonly maxAttempts: number;
+  readonly retryDelayMs: number;
+  readonly maxRetryDelayMs: number;
+  readonly timeLimitMs: number | undefined;
+  readonly ttlSeconds: number;
+}
+
+interface ConsumerInit {
+  readonly client: Namespace;
+  readonly name: string;
+  readonly settings: ConsumerSettings;
+  readonly body: QueueBody<unknown>;
+}
+
+/** Item that a consumer has claimed. The entry already counts the attempt. */
+export interface Claim {
+  readonly entry: Entry;
+  /** Stored value; undefined if it was deleted by hand. */
+  readonly text: string | undefined;
+  readonly token: bigint;
+  readonly guard: Comparison;
+  readonly lease: Lease;
+  /** Aborted when the claim is lost. */
+  readonly lost: AbortSignal;
+}
+
+/** Next state of an item after an attempt. */
+export type Fate =
+  | { readonly kind: 'done'; readonly entry: Entry }
+  | { readonly kind: 'later'; readonly entry: Entry; readonly delayMs: number }
+  | { readonly kind: 'dead'; readonly entry: Entry; readonly err: unknown };
+
+const errorCharactersMax = 1_000;
+
+/** Runs the bodies of one call of `consume`, and reports its state. A store supplies the items. */
+export class Consumer {
+  readonly client: Namespace;
+  readonly name: string;
+  readonly settings: ConsumerSettings;
+  /** Called when a body has ended, and when the consumer begins to close. */
+  onChange: () => void = () => undefined;
+  readonly #body: QueueBody<unknown>;
+  readonly #state = new LiveValue<QueueConsumerState>({ isSynced: false, issues: [], running: 0 });
+  readonly #closing = new AbortController();
+  /** Aborted when the client closes, which does not wait for long. */
+  readonly #interrupted = new AbortController();
+  readonly #overdue: Overdue;
+  readonly #attempts = new Set<Promise<unknown>>();
+  #trouble: unknown;
+  /** Set while `start` waits. */
+  #starting: { readonly hasTimeout: boolean; resolve(): void; reject(error: unknown): void } | undefined;
+  #ended: Promise<void> = Promise.resolve();
+
+  constructor({ client, name, settings, body }: ConsumerInit) {
+    this.client = client;
+    this.name = name;
+    this.settings = settings;
+    this.#body = body;
+    this.#overdue = new Overdue(client.runtime, () =>
+      this.#warn('CONCLAVE_QUEUE_STALLED', 'has not reached the store for 30 s: check the endpoints and the leader', this.#trouble),
+    );
+    setMaxListeners(0, this.#interrupted.signal);
+  }
+
+  /** Aborted when no more items may be taken. */
+  get closing(): AbortSignal {
+    return this.#closing.signal;
+  }
+
+  /** Number of bodies that have not ended, including those whose claim is lost. */
+  get running(): number {
+    return this.#attempts.size;
+  }
+
+  get handle(): QueueConsumer {
+    const state = this.#state;
+    const close = (): Promise<void> => {
+      this.#close();
+      return this.#ended;
+    };
+    return {
+      get state() {
+        return state.value;
+      },
+      status: () => state.feed(this.client, (now) => now),
+      close,
+      [Symbol.asyncDispose]: close,
+    };
+  }
+
+  /** @param serve - supplies items until `closing` is aborted and the running ones are settled. Never rejects. */
+  async start({ timeoutMs, signal, lazy }: StartOptions, serve: () => Promise<void>): Promise<void> {
+    const cancelled = (): Error => recipeError('cancelled', `consuming the queue "${this.name}" was cancelled`, signal?.reason);
+    if (signal?.aborted === true) throw cancelled();
+    const giveUp = (aborted: AbortSignal | undefined): never => {
+      if (aborted !== undefined) throw cancelled();
+      const message = `the consumer of the queue "${this.name}" could not start in time; the option "lazy" allows a start without the store`;
+      throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause: this.#trouble });
+    };
+    const begin = (resolve: () => void, reject: (error: unknown) => void): (() => void) => {
+      this.#starting = { hasTimeout: timeoutMs !== undefined, resolve, reject };
+      this.#ended = this.#serve(serve, signal);
+      if (lazy === true) resolve();
+      return () => {
+        this.#starting = undefined;
+      };
+    };
+    try {
+      await waitUntil<void>(this.client, { deadlineMs: timeoutMs, signal }, begin, giveUp);
+    } catch (error) {
+      this.#close();
+      throw error;
+    }
+  }
+
+  /** Reports that the store has answered. */
+  succeeded(): void {
+    this.#starting?.resolve();
+    this.#trouble = undefined;
+    this.#overdue.set(false);
+    if (!this.#state.value.isSynced) this.#state.set({ isSynced: true, issues: [], running: this.running });
+  }
+
+  /** Reports why items cannot be taken or settled. */
+  failed(err: unknown): void {
+    const { code = 'unknown', message, outcome } = err as Partial<ConclaveError> & Error;
+    const isTemporary = isRetryable(err, 'lease-lost', 'lease-not-found', 'claim-lost');
+    const isNew = code !== this.#state.value.issues[0]?.code;
+    this.#trouble = err;
+    // Without a timeout, the start fails when a request has used up the deadline of the client.
+    const isOver = this.#starting?.hasTimeout === false && (code === 'deadline-exceeded' || outcome === 'not-applied');
+    if ((!isTemporary || isOver) && this.#starting !== undefined) {
+      this.#starting.reject(err);
+      this.#close();
+    }
+    if (isConclaveError(err, 'client-closed')) this.#interrupt();
+    if (this.closing.aborted) return;
+    this.#state.set({ isSynced: false, issues: [{ code, message }], running: this.running });
+    this.#overdue.set(isTemporary);
+    if (!isTemporary && isNew)
+      this.#warn('CONCLAVE_QUEUE_STALLED', 'is refused by the store, and keeps trying: check the permissions and the quota', err);
+  }
+
+  /** Runs the body. Passes the fate of the item to `settle`, unless the claim was lost. */
+  attempt(claim: Claim, settle: (fate: Fate) => void): void {
+    const attempt = this.#attempt(claim).then((fate) => {
+      this.#attempts.delete(attempt);
+      if (fate !== undefined) settle(fate);
+      this.#state.set({ ...this.#state.value, running: this.running });
+      this.onChange();
+    });
+    this.#attempts.add(attempt);
+    this.#state.set({ ...this.#state.value, running: this.running });
+  }
+
+  /** Returns the fate of an item whose attempt has failed. */
+  afterFailure(failed: Entry, err: unknown, isFinal = false): Fate {
+    const { runtime } = this.client;
+    const { maxAttempts, retryDelayMs, maxRetryDelayMs } = this.settings;
+    const entry = {
+      ...failed,
+      error: withoutPasswords(textOf(err)).slice(0, errorCharactersMax),
+      failedAt: new Date(runtime.wall()).toJSON(),
+    };
+    if (isFinal || entry.attempts >= maxAttempts) return { kind: 'dead', entry, err };
+    const longestMs = Math.min(maxRetryDelayMs, retryDelayMs * 2 ** Math.min(64, entry.attempts - 1));
+    // The random part separates the items that died together with a poison item.
+    return { kind: 'later', entry, delayMs: longestMs * (1 - runtime.random() / 2) };
+  }
+
+  /** Reports a fate that the store has recorded. */
+  settled(fate: Fate): void {
+    if (fate.kind !== 'dead') return;
+    const text = 'gave up an item, which is now a dead letter: see its error with "conclave queues", then retry or discard it';
+    this.#warn('CONCLAVE_QUEUE_DEAD_LETTER', text, fate.err, fate.entry.id);
+  }
+
+  /** Reports that items were taken from this consumer. */
+  lostClaims(err: unknown): void {
+    if (this.#interrupted.signal.aborted) return;
+    const text = 'lost its lease, so its items are repeated up to maxAttempts. If a body blocks the event loop, raise ttlSeconds';
+    this.#warn('CONCLAVE_QUEUE_INTERRUPTED', text, err);
+  }
+
+  async #serve(serve: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
+    const undo = [beforeClose(this.client, () => this.#interrupt()), signal && onAbort(signal, () => this.#close())];
+    await serve();
+    await Promise.all(this.#attempts);
+    for (const step of undo) step?.();
+    this.#state.set({ isSynced: false, issues: [], running: 0 });
+    this.#state.end();
+  }
+
+  #close(): void {
+    this.#closing.abort();
+    this.#overdue.set(false);
+    this.onChange();
+  }
+
+  #interrupt(): void {
+    const error = new ConclaveError({ code: 'client-closed', message: 'the client is closing', outcome: 'not-applied' });
+    this.#starting?.reject(error);
+    this.#interrupted.abort(error);
+    this.#close();
+  }
+
+  async #attempt(claim: Claim): Promise<Fate | undefined> {
+    const { entry, text, lease, lost } = claim;
+    const handedBack: Fate = { kind: 'later', entry: { ...entry, attempts: entry.attempts - 1 }, delayMs: 0 };
+    // Reading the state of a lease checks its clock, which a blocked event loop may have passed.
+    const isLost = (): boolean => lease.state !== 'held' || lost.aborted;
+    if (isLost()) return undefined;
+    if (this.closing.aborted) return handedBack;
+    let value: unknown;
+    try {
+      value = JSON.parse(text ?? '');
+    } catch {
+      // The message of the parser would quote the value, which may be secret.
+      return this.afterFailure(entry, 'the stored value is missing, or is not JSON', true);
+    }
+    const failure = await this.#run(claim, value);
+    if (isLost()) return undefined;
+    if (failure === undefined) return { kind: 'done', entry };
+    if (failure.err === this.#interrupted.signal.reason && this.#interrupted.signal.aborted) return handedBack;
+    const fields = { queue: this.name, id: entry.id, attempt: entry.attempts, err: failure.err };
+    this.client.runtime.log.warn(fields, `an attempt at an item of the queue "${this.name}" has failed`);
+    return this.afterFailure(entry, failure.err);
+  }
+
+  /** A body whose signal was aborted has failed even if it returns, because it may have left its work undone. */
+  async #run({ entry, token, guard, lease, lost }: Claim, value: unknown): Promise<{ readonly err: unknown } | undefined> {
+    const { client, name } = this;
+    const { timeLimitMs } = this.settings;
+    const { id, priority, attempts: attempt } = entry;
+    const controller = new AbortController();
+    const undo = [lost, this.#interrupted.signal].map((source) => onAbort(source, () => controller.abort(source.reason)));
+    const onTimeLimit = (): void => {
+      const err = recipeError('item-timeout', `the item has passed its time limit of ${timeLimitMs} ms`);
+      const text =
+        'has passed its time limit, and keeps the item until the body ends: end it when item.signal aborts, or raise timeLimitMs';
+      if (!controller.signal.aborted) this.#warn('CONCLAVE_QUEUE_TIMED_OUT', text, err, id);
+      controller.abort(err);
+    };
+    if (timeLimitMs !== undefined) undo.push(later(client.runtime, timeLimitMs, onTimeLimit));
+    const item = {
+      id,
+      value,
+      priority,
+      attempt,
+      token,
+      guard,
+      get signal(): AbortSignal {
+        // Notices a lease that has expired during a pause.
+        lease.remaining();
+        return controller.signal;
+      },
+    };
+    const failure = await inSpan(client, 'queue item', { 'conclave.name': name }, async () => await this.#body(item)).then(
+      () => undefined,
+      (err: unknown) => ({ err }),
+    );
+    for (const step of undo) step();
+    return controller.signal.aborted ? { err: controller.signal.reason } : failure;
+  }
+
+  #warn(code: string, text: string, err: unknown, id?: string): void {
+    this.client.runtime.log.warn({ code, queue: this.name, id, err }, `a consumer of the queue "${this.name}" ${text}`);
+  }
+}
+
+function textOf(err: unknown): string {
+  try {
+    return String(err);
+  } catch {
+    // A body can throw anything, such as an object without a prototype.
+    return 'an error that has no text';
+  }
+}

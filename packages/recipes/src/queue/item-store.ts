@@ -1,0 +1,163 @@
+import {
+  type ConclaveError,
+  Gate,
+  get,
+  isRetryable,
+  type KeyValue,
+  key,
+  type Namespace,
+  prefix,
+  put,
+  type RequestOptions,
+} from '@conclave/sdk';
+import { recipeError } from '../core/errors.ts';
+import { Overdue } from '../core/overdue.ts';
+import type { Consumer } from './consumer.ts';
+import { count, countReads, countsIn, type Entry, keys, latenessMax, laterKey, readyKey, rootOf, tailKey, valueKey } from './layout.ts';
+import { serve } from './shift.ts';
+import type { QueueCounts } from './types.ts';
+
+export interface StoreInit {
+  readonly client: Namespace;
+  readonly name: string;
+  readonly maxItems: number;
+}
+
+export interface Addition {
+  readonly entry: Entry;
+  /** Value as JSON. */
+  readonly text: string;
+  readonly delayMs: number;
+  /** Identifies the call, unlike an id that the caller may give. */
+  readonly unique: string;
+}
+
+/** Items of a queue: in etcd, or in memory for the option `fixed`. */
+export interface ItemStore {
+  /** Resolves with false if the id exists. `deadlineMs` limits the whole call. */
+  add(addition: Addition, options: RequestOptions): Promise<boolean>;
+  counts(options: RequestOptions): Promise<QueueCounts>;
+  /** Supplies a consumer with items until it has closed. Never rejects. */
+  serve(consumer: Consumer): Promise<void>;
+}
+
+/** Version of the key `added` up to which the queue certainly has room, while that key is the same one. */
+interface Room {
+  readonly createRevision: bigint;
+  readonly version: bigint;
+}
+
+/** Number of items that one object adds at a time. Far below `latenessMax`, so that they do not overtake each other too far. */
+const addsMax = 32;
+
+export function queueFull({ name, maxItems }: StoreInit, dead: number): ConclaveError {
+  const cure = dead > 0 ? `retry or discard its dead letters (${dead})` : 'run more consumers';
+  return recipeError('queue-full', `the queue "${name}" has reached its limit of ${maxItems} items: add later, ${cure}, or raise maxItems`);
+}
+
+/** Queue in etcd. DESIGN.md explains its keys. */
+export class SharedStore implements ItemStore {
+  readonly #init: StoreInit;
+  readonly #space: Namespace;
+  readonly #gate = new Gate(addsMax);
+  readonly #unattended: Overdue;
+  #room: Room | undefined;
+  /** Id of the last item without a delay. */
+  #lastId = '';
+
+  constructor(init: StoreInit) {
+    this.#init = init;
+    this.#space = init.client.namespace(rootOf(init.name));
+    this.#unattended = new Overdue(init.client.runtime, () => void this.#warnIfUnattended());
+  }
+
+  async add(addition: Addition, { deadlineMs, signal }: RequestOptions): Promise<boolean> {
+    const { runtime } = this.#space;
+    const startedAt = runtime.monotonic();
+    const rest = (): RequestOptions => ({ deadlineMs: deadlineMs && Math.max(1, startedAt + deadlineMs - runtime.monotonic()), signal });
+    try {
+      return await this.#gate.pass(() => this.#add(addition, rest), signal);
+    } catch (error) {
+      if (signal?.aborted !== true || error !== signal.reason) throw error;
+      throw recipeError('cancelled', `adding to the queue "${this.#init.name}" was cancelled`, error);
+    }
+  }
+
+  async counts(options: RequestOptions): Promise<QueueCounts> {
+    return countsIn(
+      await this.#space
+        .txn()
+        .then(...countReads)
+        .commit(options),
+    );
+  }
+
+  serve(consumer: Consumer): Promise<void> {
+    return serve(this.#space, consumer);
+  }
+
+  async #add({ entry, text, delayMs, unique }: Addition, rest: () => RequestOptions): Promise<boolean> {
+    const space = this.#space;
+    const [value, tail] = [valueKey(entry.id), tailKey(entry.priority)];
+    for (let round = 0; ; round++) {
+      const [existing, last, added, consumers] = await space
+        .txn()
+        .then(count(value), get(tail), get(keys.added), count(prefix(keys.consumers)))
+        .commit(rest());
+      if (existing?.count !== 0) return false;
+      const room = this.#roomAfter(added) ?? (await this.#countRoom(rest()));
+      const sequence = Number(last?.version ?? 0n);
+      const record = JSON.stringify(entry);
+      const place =
+        delayMs > 0
+          ? [put(laterKey(entry.id, space.runtime.wall() + delayMs), record)]
+          : [put(readyKey(entry, { sequence, rank: 0 }), record), put(tail, '')];
+      const { succeeded } = await space
+        .txn()
+        .if(key(value).missing(), key(keys.added).version.lessThan(room.version), key(tail).version.lessThan(sequence + latenessMax))
+        .then(put(value, text), put(keys.added, JSON.stringify({ maxItems: this.#init.maxItems })), ...place)
+        .once(`${unique}-${round}`)
+        .commit(rest());
+      if (!succeeded) continue;
+      if (delayMs > 0) return true;
+      this.#lastId = entry.id;
+      this.#unattended.set(consumers?.count === 0);
+      return true;
+    }
+  }
+
+  #roomAfter(added: KeyValue | undefined): Room | undefined {
+    const room = this.#room;
+    return room?.createRevision === (added?.createRevision ?? 0n) && (added?.version ?? 0n) < room.version ? room : undefined;
+  }
+
+  /** Counts the items. Only `add` creates values, so the count can rise by no more than the version of `added`. */
+  async #countRoom(options: RequestOptions): Promise<Room> {
+    const [added, values, dead] = await this.#space
+      .txn()
+      .then(get(keys.added), count(prefix(keys.values)), count(prefix(keys.dead)))
+      .commit(options);
+    const free = this.#init.maxItems - (values?.count ?? 0);
+    if (free <= 0) throw queueFull(this.#init, dead?.count ?? 0);
+    this.#room = { createRevision: added?.createRevision ?? 0n, version: (added?.version ?? 0n) + BigInt(free) };
+    return this.#room;
+  }
+
+  async #warnIfUnattended(): Promise<void> {
+    const { client, name } = this.#init;
+    try {
+      const [item, consumers] = await this.#space
+        .txn()
+        .then(count(valueKey(this.#lastId)), count(prefix(keys.consumers)))
+        .commit();
+      if (item?.count === 0 || consumers?.count !== 0) return this.#unattended.set(false);
+      client.runtime.log.warn(
+        { code: 'CONCLAVE_QUEUE_NO_CONSUMER', queue: name },
+        `items have waited in the queue "${name}" for 30 s, and it has no consumer: start one, or check the name`,
+      );
+    } catch (error) {
+      // After an outage, the next minute brings another check.
+      this.#unattended.set(isRetryable(error));
+    }
+  }
+}

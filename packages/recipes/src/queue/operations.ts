@@ -1,0 +1,361 @@
+import {
+  del,
+  type Feed,
+  get,
+  type KeyRange,
+  type KeyValue,
+  KnownOptions,
+  type ListResult,
+  list,
+  type Namespace,
+  type Operation,
+  prefix,
+  put,
+  type RequestOptions,
+  type Target,
+  type TxnOutcome,
+  withCaller,
+} from '@conclave/sdk';
+import { namePart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { invalidArgument } from '../core/errors.ts';
+import type { ChangeSource } from '../core/history.ts';
+import { type ProcessInfo, processIn } from '../core/identity.ts';
+import { authorshipIn } from '../core/journal.ts';
+import { etcdStore } from '../core/key-store.ts';
+import { type Listing, liveListing, readableParts, watchParts } from '../core/listing.ts';
+import { type Changed, type ChangeOptions, changeNames, changeOptions, type Operator, requestOptions } from '../core/operator.ts';
+import {
+  countIn,
+  countReads,
+  countsIn,
+  deadKey,
+  entryIn,
+  fieldsOf,
+  keys,
+  laterKey,
+  laterRange,
+  moving,
+  numberIn,
+  priorities,
+  queueRoot,
+  readyRange,
+  rootOf,
+  unescaped,
+  valueKey,
+} from './layout.ts';
+import type { QueueCounts } from './types.ts';
+
+export interface QueueConsumerInfo {
+  /** Id of its lease, in hex. */
+  readonly id: string;
+  readonly process: ProcessInfo | null;
+  readonly running: number;
+  readonly concurrency: number;
+}
+
+export interface WorkQueueInfo extends QueueCounts {
+  readonly name: string;
+  /** Limit of the process that has added the last item. */
+  readonly maxItems: number | null;
+  /** Earliest time at which one of the items that are next in their priority was added, or at which a delayed one became due. */
+  readonly oldestAt: string | null;
+  /** True if it has no consumer, although an item has waited for 30 s, or a consumer has died with one. */
+  readonly isUnattended: boolean;
+  readonly consumers: readonly QueueConsumerInfo[];
+}
+
+export interface WorkQueueList extends Listing {
+  /** Sorted by name. */
+  readonly queues: readonly WorkQueueInfo[];
+}
+
+/** Item whose attempts are used up. */
+export interface DeadLetter {
+  readonly id: string;
+  readonly priority: number;
+  readonly attempts: number;
+  readonly addedAt: string | null;
+  readonly failedAt: string | null;
+  /** Error of the last attempt. */
+  readonly error: string | null;
+  /** First 1,000 characters of the value as JSON; null if it is missing. */
+  readonly value: string | null;
+  /** Key that has the whole value. */
+  readonly key: string;
+}
+
+export interface WorkQueueDetails extends Listing {
+  /** Null if the queue has no keys. */
+  readonly queue: WorkQueueInfo | null;
+  /** First 50, by id. */
+  readonly deadLetters: readonly DeadLetter[];
+}
+
+export interface DeadLetterOptions extends ChangeOptions {
+  /** Up to 100 ids. Those that are not dead letters are left out. Default: all dead letters. */
+  readonly ids?: readonly string[] | undefined;
+}
+
+export interface WorkQueueChanged extends Changed {
+  /** Number of items that were changed. */
+  readonly count: number;
+}
+
+/** Change of many entries. */
+interface Sweep {
+  readonly action: 'retry' | 'discard' | 'purge';
+  readonly targets: readonly Target[];
+  change(kv: KeyValue): Operation;
+}
+
+const deadLettersMax = 50;
+const valueCharactersMax = 1_000;
+const idsMax = 100;
+/** Number of items that one transaction changes. */
+const sweepSize = 64;
+/** Shortest time between two readings of a feed, because each counts all items. */
+const recountMs = 1_000;
+/** Interval at which a feed reads again without a change, because waiting items grow old. */
+const refreshMs = 30_000;
+const unattendedMs = 30_000;
+
+const deadLetterOptions = new KnownOptions<DeadLetterOptions>('a change of dead letters', { ...changeNames, ids: true });
+
+/** Retries, discards and purges, for the list of changes. */
+export const queueChanges: ChangeSource = {
+  kind: 'queue',
+  scopes: ['queues/'],
+  prefixes: [],
+  locate(key) {
+    const [part = ''] = key.slice(queueRoot.length).split('/');
+    const name = unescaped(part);
+    return key === rootOf(name) + keys.note ? { scope: `queues/${part}`, subject: name, name } : undefined;
+  },
+};
+
+/**
+ * Work queues of all processes. The server counts the items, so no answer grows with their number.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const { queues } = operations(client, { by: 'ada' });
+ * for (const { name, waiting, dead } of (await queues.list()).queues) console.log(name, waiting, dead);
+ * for (const { id, error } of (await queues.get('mails')).deadLetters) console.log(id, error);
+ * queues.watch().subscribe((now) => console.log(now.queues.length)).unsubscribe();
+ * queues.watchOne('mails').subscribe((now) => console.log(now.queue?.waiting)).unsubscribe();
+ * await queues.retry('mails', { reason: 'the mail server is back' });
+ * await queues.discard('mails', { ids: ['reminder-42'] });
+ * await queues.purge('mails');
+ * ```
+ */
+export class WorkQueueOperations {
+  readonly #operator: Operator;
+
+  /** @internal */
+  constructor(operator: Operator) {
+    this.#operator = operator;
+  }
+
+  /** Returns the queues that the user may read, with two calls for each. */
+  async list(options: RequestOptions = {}): Promise<WorkQueueList> {
+    rejectUnknownOptions(requestOptions, options);
+    const { client } = this.#operator;
+    try {
+      const { targets, revision, problems } = await readableParts(client, [queueRoot], options);
+      return { queues: await readQueues(client, targets, options), revision: `${revision}`, isSynced: true, problems };
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  /** Emits the result of `list`, and again after changes, at most once a second. Receives every write to the queues. */
+  watch(): Feed<WorkQueueList> {
+    const { client } = this.#operator;
+    return follow(client, queueRoot, async (targets, options) => ({ queues: await readQueues(client, targets, options) }));
+  }
+
+  /** Returns one queue with its first dead letters. */
+  async get(name: string, options: RequestOptions = {}): Promise<WorkQueueDetails> {
+    rejectUnknownOptions(requestOptions, options);
+    try {
+      return { ...(await readDetails(this.#operator.client, toName(name, 'a queue'), options)), isSynced: true, problems: [] };
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  /** Emits the result of `get`, and again after changes, at most once a second. */
+  watchOne(given: string): Feed<WorkQueueDetails> {
+    const { client } = this.#operator;
+    const name = toName(given, 'a queue');
+    return follow(client, rootOf(name), (_, options) => readDetails(client, name, options));
+  }
+
+  /** Gives dead letters all their attempts again. They go to the end of their priority. */
+  async retry(name: string, options: DeadLetterOptions = {}): Promise<WorkQueueChanged> {
+    const change = (kv: KeyValue): Operation => {
+      const entry = entryIn(kv);
+      return moving(kv, put(laterKey(entry.id, 0), JSON.stringify({ ...entry, attempts: 0 })));
+    };
+    return await this.#sweep(name, { action: 'retry', targets: deadTargets(options), change }, options);
+  }
+
+  /** Deletes dead letters for good. */
+  async discard(name: string, options: DeadLetterOptions = {}): Promise<WorkQueueChanged> {
+    return await this.#sweep(name, { action: 'discard', targets: deadTargets(options), change: deleting }, options);
+  }
+
+  /** Deletes the waiting and delayed items for good. Leaves running items, dead letters, and items that arrive during the call. */
+  async purge(name: string, options: ChangeOptions = {}): Promise<WorkQueueChanged> {
+    rejectUnknownOptions(changeOptions, options);
+    return await this.#sweep(name, { action: 'purge', targets: [prefix(keys.waiting)], change: deleting }, options);
+  }
+
+  /** Takes several transactions, of which the first is the entry in the journal. After an error, the call can be repeated. */
+  async #sweep(given: string, { action, targets, change }: Sweep, options: ChangeOptions): Promise<WorkQueueChanged> {
+    const { client, by } = this.#operator;
+    const name = toName(given, 'a queue');
+    const record = { client, scope: `queues/${namePart(name)}`, action, ...authorshipIn(options, by) };
+    const [space, within] = [client.namespace(rootOf(name)), { deadlineMs: options?.deadlineMs, signal: options?.signal }];
+    const commit = (operations: readonly Operation[]) =>
+      space
+        .txn()
+        .then(...operations)
+        .commit(within);
+    try {
+      const counted = await commit(targets.map((target) => list(target, { countOnly: true })));
+      const items = (counted.responses as ListResult[]).reduce((sum, one) => sum + one.count, 0);
+      if (items === 0) return { revision: '0', count: 0 };
+      const note = rootOf(name) + keys.note;
+      const plan = () => new Map([[note, JSON.stringify({ action, items, revision: `${counted.revision}` })]]);
+      const revision = await compareAndSwap(etcdStore(client), { subject: `the queue "${name}"`, targets: [note], plan, record }, within);
+      let count = 0;
+      const batch: Operation[] = [];
+      const flush = async (): Promise<void> => {
+        const results = (await commit(batch.splice(0))).responses as readonly TxnOutcome<boolean, unknown>[];
+        count += results.filter(({ succeeded }) => succeeded).length;
+      };
+      for (const target of targets) {
+        for await (const kv of space.scan(target, { ...within, revision: counted.revision }))
+          if (batch.push(change(kv)) === sweepSize) await flush();
+      }
+      if (batch.length > 0) await flush();
+      return { revision: `${revision}`, count };
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+}
+
+function deleting(kv: KeyValue): Operation {
+  return moving(kv, del(valueKey(entryIn(kv).id)));
+}
+
+function deadTargets(options: DeadLetterOptions): Target[] {
+  // Ids in the place of the options would otherwise select all dead letters.
+  if (typeof options !== 'object' || options === null || Array.isArray(options))
+    throw invalidArgument("expected an object of options, such as { ids: ['a'] }");
+  rejectUnknownOptions(deadLetterOptions, options);
+  const { ids } = options;
+  if (ids === undefined) return [prefix(keys.dead)];
+  if (!Array.isArray(ids) || ids.length > idsMax || ids.some((id) => typeof id !== 'string'))
+    throw invalidArgument(`ids must be a list of at most ${idsMax} texts`);
+  return [...new Set(ids)].map(deadKey);
+}
+
+/** Finds each name by the first key after the queue before it. */
+async function readQueues(client: Namespace, targets: readonly KeyRange[], options: RequestOptions): Promise<WorkQueueInfo[]> {
+  const queues: WorkQueueInfo[] = [];
+  for (const target of targets) {
+    for (let { start } = target; ; ) {
+      const [first] = (await client.list({ ...target, start }, { ...options, limit: 1, keysOnly: true })).kvs;
+      if (first === undefined) break;
+      const bytes = Buffer.from(first.keyBytes);
+      const slash = bytes.indexOf('/', queueRoot.length);
+      start = slash < 0 ? Buffer.concat([bytes, Buffer.of(0)]) : Buffer.concat([bytes.subarray(0, slash), Buffer.from('0')]);
+      const name = unescaped(bytes.subarray(queueRoot.length, Math.max(0, slash)).toString());
+      if (name !== '' && first.key.startsWith(rootOf(name))) queues.push((await readQueue(client, name, options)).info);
+      if (target.end !== undefined && Buffer.compare(start, target.end) >= 0) break;
+    }
+  }
+  return queues.sort((one, other) => (one.name < other.name ? -1 : 1));
+}
+
+async function readQueue(client: Namespace, name: string, options: RequestOptions) {
+  const firsts = [laterRange(client.runtime.wall()), ...priorities.map((priority) => readyRange(priority))];
+  const result = await client
+    .namespace(rootOf(name))
+    .txn()
+    .then(...countReads, list(keys.added), list(prefix(keys.consumers)), ...firsts.map((target) => list(target, { limit: 1 })))
+    .commit(options);
+  const [added, consumers, due, ...heads] = result.responses.slice(countReads.length) as [ListResult, ListResult, ListResult];
+  const addedMs = (kv: KeyValue): number => Date.parse(entryIn(kv).addedAt ?? '');
+  const times = [...due.kvs.map((kv) => numberIn(kv) || addedMs(kv)), ...(heads as ListResult[]).flatMap(({ kvs }) => kvs.map(addedMs))];
+  const [counts, oldestMs] = [countsIn(result.responses), Math.min(...times.filter(Number.isFinite))];
+  const alive = consumers.kvs.filter(({ lease }) => lease !== 0n);
+  const info: WorkQueueInfo = {
+    name,
+    ...counts,
+    maxItems: countIn(fieldsOf(added.kvs[0])['maxItems']) || null,
+    oldestAt: new Date(oldestMs).toJSON(),
+    isUnattended: alive.length === 0 && (counts.running > 0 || oldestMs <= client.runtime.wall() - unattendedMs),
+    consumers: alive.map(consumerIn),
+  };
+  return { info, revision: result.revision, exists: (result.responses as ListResult[]).some(({ count }) => count > 0) };
+}
+
+function consumerIn(kv: KeyValue): QueueConsumerInfo {
+  const fields = fieldsOf(kv);
+  const id = kv.key.slice(keys.consumers.length);
+  return { id, process: processIn(fields), running: countIn(fields['holds']), concurrency: countIn(fields['concurrency']) };
+}
+
+async function readDetails(client: Namespace, name: string, options: RequestOptions) {
+  const space = client.namespace(rootOf(name));
+  const { info, revision, exists } = await readQueue(client, name, options);
+  const entries = info.dead === 0 ? [] : (await space.list(prefix(keys.dead), { ...options, limit: deadLettersMax })).kvs.map(entryIn);
+  const reading = space.txn().then(...entries.map(({ id }) => get(valueKey(id))));
+  const values = entries.length === 0 ? [] : ((await reading.commit(options)).responses as (KeyValue | undefined)[]);
+  const deadLetters = entries.map(
+    (entry, at): DeadLetter => ({
+      ...entry,
+      error: entry.error?.slice(0, valueCharactersMax) ?? null,
+      value: values[at]?.value.slice(0, valueCharactersMax) ?? null,
+      key: rootOf(name) + valueKey(entry.id),
+    }),
+  );
+  return { queue: exists ? info : null, deadLetters, revision: `${revision}` };
+}
+
+/** Returns a feed that reads again after changes. A view would hold all items in memory. */
+function follow<T>(
+  client: Namespace,
+  root: string,
+  read: (targets: readonly KeyRange[], options: RequestOptions) => Promise<T>,
+): Feed<T & Listing> {
+  return liveListing<T>(client, refreshMs, async (source) => {
+    const { signal } = source;
+    const parts = await readableParts(client, [root], { signal });
+    let { revision } = parts;
+    let [isResting, hasMissed] = [false, false];
+    const changed = (): void => {
+      hasMissed = isResting;
+      if (isResting) return;
+      isResting = true;
+      const onRested = (): void => {
+        isResting = false;
+        if (hasMissed && !signal.aborted) changed();
+      };
+      client.runtime.timer(recountMs, onRested, { background: true });
+      source.changed();
+    };
+    watchParts(client, parts, source, (event) => {
+      revision = event.revision;
+      changed();
+    });
+    return async () => ({ revision: `${revision}`, ...(await read(parts.targets, { signal })), problems: parts.problems });
+  });
+}

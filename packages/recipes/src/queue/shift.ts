@@ -1,0 +1,300 @@
+import { setMaxListeners } from 'node:events';
+import {
+  del,
+  get,
+  isConclaveError,
+  isRetryable,
+  type KeyValue,
+  key,
+  type Lease,
+  type ListResult,
+  type Namespace,
+  type Operation,
+  onAbort,
+  prefix,
+  put,
+  retry,
+  type Target,
+  txn,
+  type WatchOptions,
+  waitUntil,
+} from '@conclave/sdk';
+import { recipeError } from '../core/errors.ts';
+import { processOf } from '../core/identity.ts';
+import { later, pause } from '../core/time.ts';
+import type { Consumer, Fate } from './consumer.ts';
+import { deadKey, type Entry, entryIn, keys, latenessMax, laterKey, moving, readyKey, rootOf, tailKey, valueKey } from './layout.ts';
+import { batchMax, Lookout, type Scene } from './scene.ts';
+
+/** End of an attempt, with the claim that it ends. */
+interface Settlement {
+  readonly claim: KeyValue;
+  readonly fate: Fate;
+}
+
+interface Taking {
+  readonly from: KeyValue;
+  readonly claimKey: string;
+  readonly entry: Entry;
+}
+
+/** Changes of one transaction. */
+interface Plan {
+  readonly settlements: readonly Settlement[];
+  readonly takings: readonly Taking[];
+  /** Operations that make due entries ready. */
+  readonly arrivals: readonly Operation[];
+}
+
+const restartMs = 1_000;
+
+/** Supplies a consumer with items, under one lease after the other. @param space - namespace of the queue */
+export async function serve(space: Namespace, consumer: Consumer): Promise<void> {
+  const { closing, settings } = consumer;
+  while (!closing.aborted) {
+    try {
+      const lease = await space.lease.grant({ ttlSeconds: settings.ttlSeconds, signal: closing });
+      await new Shift(space, consumer, lease).work().finally(() => lease[Symbol.asyncDispose]());
+    } catch (error) {
+      consumer.failed(error);
+      await pause(space, restartMs, closing);
+    }
+  }
+}
+
+/**
+ * Work of a consumer under one lease. All its writes are one sequence of transactions, each of which requires and rewrites the key
+ * of the consumer. A request that is repeated or late therefore changes nothing.
+ */
+class Shift {
+  readonly #space: Namespace;
+  readonly #consumer: Consumer;
+  readonly #lease: Lease;
+  readonly #id: string;
+  readonly #ownKey: string;
+  readonly #lookout: Lookout;
+  readonly #lost = new AbortController();
+  /** Keys of the claims, until they are settled. */
+  readonly #claims = new Set<string>();
+  #finished: readonly Settlement[] = [];
+  /** Key of the consumer as it was last written. */
+  #own: KeyValue | undefined;
+  #declared = { wants: 0, holds: 0 };
+  #wake = (): void => undefined;
+
+  constructor(space: Namespace, consumer: Consumer, lease: Lease) {
+    this.#space = space;
+    this.#consumer = consumer;
+    this.#lease = lease;
+    this.#id = lease.id.toString(16);
+    this.#ownKey = keys.consumers + this.#id;
+    this.#lookout = new Lookout(this.#ownKey, () => space.runtime.wall());
+    consumer.onChange = () => this.#wake();
+    setMaxListeners(0, this.#lost.signal);
+  }
+
+  /** Resolves when the consumer has closed and holds no item. Rejects when the lease is lost. */
+  async work(): Promise<void> {
+    const { signal } = this.#lease;
+    const undo = [onAbort(signal, () => this.#lose(signal.reason))];
+    try {
+      let scene = await this.#write(this.#plan(undefined));
+      undo.push(this.#watchOwnKey(scene.revision));
+      while (!this.#consumer.closing.aborted || this.#claims.size > 0) scene = await this.#next(scene);
+    } catch (error) {
+      const cause: unknown = this.#lost.signal.aborted ? this.#lost.signal.reason : error;
+      if (this.#claims.size > 0) this.#consumer.lostClaims(cause);
+      this.#consumer.failed(cause);
+      this.#lose(cause);
+      throw cause;
+    } finally {
+      for (const step of undo) step();
+    }
+  }
+
+  #lose(cause?: unknown): void {
+    const message = `the consumer of the queue "${this.#consumer.name}" has lost its lease or its key, and with it its items`;
+    this.#lost.abort(recipeError('claim-lost', message, cause));
+  }
+
+  /** Returns the number of items that the consumer can take. */
+  #room(): number {
+    const { closing, settings, running } = this.#consumer;
+    return closing.aborted ? 0 : settings.concurrency - running - this.#finished.length;
+  }
+
+  #isOutdated(): boolean {
+    const { wants, holds } = this.#declared;
+    return this.#finished.length > 0 || holds !== this.#claims.size || wants !== Math.min(batchMax, this.#room());
+  }
+
+  async #next(scene: Scene): Promise<Scene> {
+    const plan = this.#plan(scene);
+    // Others take due entries along, but only the first in line makes a call for them.
+    const hasArrivals = plan.arrivals.length > 0 && scene.before === undefined;
+    if (plan.settlements.length + plan.takings.length > 0 || hasArrivals || this.#isOutdated()) return await this.#write(plan);
+    if (scene.orphans === undefined || (this.#room() > 0 && !scene.head.isComplete)) return await this.#read(false);
+    const isDue = await this.#sleep(scene);
+    if (this.#consumer.closing.aborted && this.#claims.size === 0) return scene;
+    return await (this.#isOutdated() ? this.#write(this.#plan(undefined)) : this.#read(isDue));
+  }
+
+  /** @param scene - undefined if it is too old to choose items from */
+  #plan(scene: Scene | undefined): Plan {
+    const orphans = (scene?.orphans ?? []).slice(0, batchMax).map((claim) => ({
+      claim,
+      fate: this.#consumer.afterFailure(entryIn(claim), 'the consumer died, or lost its lease'),
+    }));
+    const settlements = distinct([...this.#finished, ...orphans], ({ fate }) => fate.entry.id).slice(0, batchMax);
+    let slot = 0;
+    const takings = (scene?.head.entries ?? []).slice(0, Math.min(batchMax, this.#room())).map((from): Taking => {
+      // Claims use the same few keys again, because each deleted key slows down the reads of its range.
+      while (this.#claims.has(`${keys.claims}${this.#id}/${slot}`)) slot++;
+      const entry = entryIn(from);
+      return { from, claimKey: `${keys.claims}${this.#id}/${slot++}`, entry: { ...entry, attempts: entry.attempts + 1 } };
+    });
+    return { settlements, takings, arrivals: scene === undefined ? [] : arrivalsOf(scene) };
+  }
+
+  async #write({ settlements, takings, arrivals }: Plan): Promise<Scene> {
+    const own = settlements.filter((one) => this.#finished.includes(one));
+    const declared = {
+      wants: this.#consumer.closing.aborted ? 0 : Math.min(batchMax, this.#room() + own.length - takings.length),
+      holds: this.#claims.size - own.length + takings.length,
+    };
+    const after = this.#own?.modRevision ?? 0n;
+    const { concurrency } = this.#consumer.settings;
+    const record = JSON.stringify({ ...declared, concurrency, after: `${after}`, ...processOf(this.#consumer.client) });
+    const writes = [
+      ...settlements.map((one) => settling(one, this.#space.runtime.wall())),
+      ...takings.map(({ from, claimKey, entry }) => moving(from, put(claimKey, JSON.stringify(entry)))),
+      ...arrivals,
+      put(this.#ownKey, record, { lease: this.#lease }),
+    ];
+    const look = this.#lookout.look(declared.wants);
+    const reads = [...takings.flatMap(({ claimKey, entry }) => [get(claimKey), get(valueKey(entry.id))]), ...look.reads];
+    const request = this.#space
+      .txn()
+      .if(key(this.#ownKey).modRevision.equals(after))
+      .then(...writes, ...reads)
+      .else(...reads);
+    const result = await this.#persist((options) => request.commit(options));
+    const responses: readonly unknown[] = result.responses;
+    const scene = look.take(responses.slice(-look.reads.length) as ListResult[], result.revision);
+    // If the condition has failed, an earlier copy of this request was applied, or the key is no longer ours.
+    this.#assertOwn(scene, record);
+    this.#own = scene.own;
+    this.#declared = declared;
+    this.#finished = this.#finished.filter((one) => !own.includes(one));
+    for (const { claim } of own) this.#claims.delete(claim.key);
+    for (const [at, { fate }] of settlements.entries())
+      if (!result.succeeded || (responses[at] as { succeeded: boolean }).succeeded) this.#consumer.settled(fate);
+    const found = responses.slice(-reads.length) as (KeyValue | undefined)[];
+    for (const [at, { entry }] of takings.entries()) this.#begin(entry, found[2 * at], found[2 * at + 1]);
+    return scene;
+  }
+
+  async #read(isFar: boolean): Promise<Scene> {
+    const { reads, take } = this.#lookout.look(this.#declared.wants, isFar);
+    const request = this.#space.txn().then(...reads);
+    const result = await this.#persist((options) => request.commit(options));
+    const scene = take(result.responses as readonly ListResult[], result.revision);
+    this.#assertOwn(scene, this.#own?.value);
+    return scene;
+  }
+
+  #assertOwn(scene: Scene, record: string | undefined): void {
+    if (scene.own?.value !== record) this.#lose();
+    this.#lost.signal.throwIfAborted();
+    this.#consumer.succeeded();
+  }
+
+  /** Repeats a request until it is answered. Keeps the lease while the store refuses it, because finished items would be repeated. */
+  #persist<T>(call: Parameters<typeof retry<T>>[2]): Promise<T> {
+    const consumer = this.#consumer;
+    return retry(this.#space, { signal: this.#lost.signal }, call, (error) => {
+      if (isConclaveError(error, 'client-closed') || isConclaveError(error, 'lease-not-found')) return false;
+      consumer.failed(error);
+      return !consumer.closing.aborted || (isRetryable(error) && this.#own !== undefined);
+    });
+  }
+
+  /** Starts the body, unless another consumer has got the item. */
+  #begin(entry: Entry, claim: KeyValue | undefined, value: KeyValue | undefined): void {
+    if (claim === undefined || claim.modRevision !== this.#own?.modRevision) return;
+    const [root, token] = [rootOf(this.#consumer.name), claim.modRevision];
+    const isAlive = key(root + this.#ownKey).createRevision.equals(this.#own.createRevision);
+    const guard = { ...key(root + claim.key).modRevision.equals(token), and: [isAlive] };
+    this.#claims.add(claim.key);
+    this.#consumer.attempt({ entry, text: value?.value, token, guard, lease: this.#lease, lost: this.#lost.signal }, (fate) => {
+      this.#finished = [...this.#finished, { claim, fate }];
+    });
+  }
+
+  /**
+   * Waits until a body ends, or until the consumer may have an item to take. Only the first in line watches the items; each of the
+   * others watches the one before it. Resolves with true if the time of a delayed entry has come.
+   */
+  #sleep({ revision, before, nextDueMs }: Scene): Promise<boolean> {
+    const space = this.#space;
+    const start = (resolve: (isDue: boolean) => void, reject: (error: unknown) => void): (() => void) => {
+      const undo: (() => void)[] = [];
+      const wake = (): void => resolve(false);
+      // The next read deals with the cause of a failed watch. The pause keeps a lasting cause from becoming a busy loop.
+      const fail = (error: unknown): void =>
+        isRetryable(error, 'compacted') ? void undo.push(later(space.runtime, 50, wake)) : reject(error);
+      const watch = (target: Target, ignore?: WatchOptions['ignore']): void => {
+        const watching = space.watch(target, { startRevision: revision + 1n, ignore, endOnNewCluster: true });
+        const subscription = watching.subscribe({ next: wake, error: fail, complete: wake });
+        undo.push(() => subscription.unsubscribe());
+      };
+      this.#wake = wake;
+      if (this.#room() > 0 && before !== undefined) watch(before.keyBytes);
+      else if (this.#room() > 0) {
+        watch(prefix(keys.waiting), 'delete');
+        watch(prefix(keys.consumers), 'put');
+        if (Number.isFinite(nextDueMs)) undo.push(later(space.runtime, Math.ceil(nextDueMs - space.runtime.wall()), () => resolve(true)));
+      }
+      return () => {
+        for (const step of undo) step();
+      };
+    };
+    return waitUntil(space, { signal: this.#lost.signal }, start, (lost) => {
+      throw lost?.reason;
+    });
+  }
+
+  /** Notices a key that was deleted, or a lease that was revoked, sooner than the next renewal would. */
+  #watchOwnKey(revision: bigint): () => void {
+    const subscription = this.#space.watch(this.#ownKey, { startRevision: revision + 1n, onCompacted: 'relist' }).subscribe({
+      next: ({ type }) => type === 'delete' && this.#lose(),
+      error: (error: unknown) => this.#lose(error),
+    });
+    return () => subscription.unsubscribe();
+  }
+}
+
+function settling({ claim, fate }: Settlement, nowMs: number): Operation {
+  const { id } = fate.entry;
+  if (fate.kind === 'done') return moving(claim, del(valueKey(id)));
+  if (fate.kind === 'dead') return moving(claim, put(deadKey(id), JSON.stringify(fate.entry)));
+  // Without a delay, the entry is due by every clock.
+  return moving(claim, put(laterKey(id, fate.delayMs === 0 ? 0 : nowMs + fate.delayMs), JSON.stringify(fate.entry)));
+}
+
+function arrivalsOf({ due, sequenceOf }: Scene): Operation[] {
+  const entries = due.map((from) => ({ from, entry: entryIn(from) }));
+  const moves = entries.map(({ from, entry }, rank) => {
+    const sequence = sequenceOf(entry.priority);
+    return txn()
+      .if(key(tailKey(entry.priority)).version.lessThan(sequence + latenessMax))
+      .then(moving(from, put(readyKey(entry, { sequence, rank }), JSON.stringify(entry))));
+  });
+  return [...moves, ...[...new Set(entries.map(({ entry }) => entry.priority))].map((priority) => put(tailKey(priority), ''))];
+}
+
+/** Keeps the first of the values with the same id. A transaction must not write a key twice, which records written by hand could cause. */
+function distinct<T>(all: readonly T[], idOf: (one: T) => string): T[] {
+  const seen = new Set<string>();
+  return all.filter((one) => !seen.has(idOf(one)) && seen.add(idOf(one)));
+}

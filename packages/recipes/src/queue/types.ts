@@ -1,0 +1,138 @@
+import type { Comparison, Feed, RequestOptions } from '@conclave/sdk';
+import type { StartOptions } from '../core/arguments.ts';
+
+export interface WorkQueueOptions {
+  /** Number of items, with the running ones and the dead letters, from which `add` rejects. From 1 to 1,000,000. Default: 10,000. */
+  readonly maxItems?: number | undefined;
+  /** Keeps the items in the memory of this object, for tests. The client may be undefined. Default: false. */
+  readonly fixed?: boolean | undefined;
+}
+
+export interface QueueAddOptions extends Pick<RequestOptions, 'signal'> {
+  /** From 0 to 9. Items with a higher priority go first. Default: 0. */
+  readonly priority?: number | undefined;
+  /** Time before the item is handed out, in milliseconds, up to a year. Default: 0. */
+  readonly delayMs?: number | undefined;
+  /** Up to 200 characters. While the queue has an item with this id, nothing is added. Default: a random id. */
+  readonly id?: string | undefined;
+  /** Maximum time for which the call waits for the store, in milliseconds. Default: the `deadlineMs` of the client for each request. */
+  readonly timeoutMs?: number | undefined;
+}
+
+/** Result of {@link WorkQueue.add}. */
+export interface QueueAdded {
+  readonly id: string;
+  /** False if the queue already had an item with this id, which stays as it is. */
+  readonly isNew: boolean;
+}
+
+/** Numbers of the items of a queue. */
+export interface QueueCounts {
+  /** Items that are ready, and wait for a consumer. */
+  readonly waiting: number;
+  /** Items that wait for their delay, or for their next attempt. */
+  readonly delayed: number;
+  readonly running: number;
+  readonly dead: number;
+}
+
+export interface QueueConsumeOptions extends StartOptions {
+  /** Number of items that this consumer works on at a time, from 1 to 1,000. Default: 1. */
+  readonly concurrency?: number | undefined;
+  /** Number of attempts after which an item becomes a dead letter, from 1 to 1,000,000. A crash counts. Default: 5. */
+  readonly maxAttempts?: number | undefined;
+  /** Longest wait before the second attempt, in milliseconds. It doubles each time, and up to half is left out at random. Default: 1,000. */
+  readonly retryDelayMs?: number | undefined;
+  /** Longest wait between two attempts, in milliseconds. Default: 60,000, or `retryDelayMs` if that is more. */
+  readonly maxRetryDelayMs?: number | undefined;
+  /** Time after which `item.signal` aborts and the attempt counts as failed, in milliseconds. Default: none. */
+  readonly timeLimitMs?: number | undefined;
+  /** Time for which the items of a dead process stay claimed, in whole seconds. Default: 10. */
+  readonly ttlSeconds?: number | undefined;
+}
+
+/** Item during one attempt. */
+export interface QueueItem<T> {
+  readonly id: string;
+  readonly value: T;
+  readonly priority: number;
+  /** Starts at 1. */
+  readonly attempt: number;
+  /** Fencing token, which is higher in each attempt. */
+  readonly token: bigint;
+  /** Condition for transactions that holds only during this attempt. */
+  readonly guard: Comparison;
+  /** Aborted with `claim-lost` before another consumer can get the item, with `item-timeout`, or with `client-closed`. */
+  readonly signal: AbortSignal;
+}
+
+/** Works on an item. Returning acknowledges it, unless its signal was aborted. Throwing makes the attempt fail. */
+export type QueueBody<T> = (item: QueueItem<T>) => unknown;
+
+export interface QueueConsumerState {
+  /** False while the consumer cannot take or acknowledge items, and after it was closed. */
+  readonly isSynced: boolean;
+  /** Reasons why it cannot. */
+  readonly issues: readonly { readonly code: string; readonly message: string }[];
+  /** Number of bodies that are running. */
+  readonly running: number;
+}
+
+/**
+ * Takes items until it is closed. Created by {@link WorkQueue.consume}.
+ *
+ * @example
+ * ```ts
+ * import { queue } from '@conclave/recipes/kit';
+ *
+ * const consumer = await (await queue(client, 'mails')).consume(({ value }) => console.log(value));
+ * consumer.status().subscribe(({ isSynced, running }) => console.log(isSynced, running));
+ * await consumer.close();
+ * ```
+ */
+export interface QueueConsumer extends AsyncDisposable {
+  readonly state: QueueConsumerState;
+  /** Emits the present state, then each change. Completes when the consumer is closed. */
+  status(): Feed<QueueConsumerState>;
+  /** Takes no more items, and resolves when the running ones have ended. A body must therefore not wait for it. Never rejects. */
+  close(): Promise<void>;
+}
+
+/**
+ * Queue of small work items. Created by {@link queue}.
+ *
+ * @example
+ * ```ts
+ * import { queue } from '@conclave/recipes/kit';
+ *
+ * const mails = await queue<{ to: string }>(client, 'mails');
+ * await mails.add({ to: 'ada@example.com' }, { priority: 9 });
+ * await mails.add({ to: 'bob@example.com' }, { id: 'reminder-42', delayMs: 3_600_000 });
+ * console.log(await mails.counts());
+ * const consumer = await mails.consume({ concurrency: 4 }, ({ value, attempt }) => console.log(value.to, attempt));
+ * await consumer.close();
+ * ```
+ */
+export interface WorkQueue<T> {
+  readonly name: string;
+  /**
+   * Adds an item, whose value is stored as JSON of at most 64 KiB. A request that is lost or late never adds it twice. After an error
+   * with the outcome `unknown`, the item may have been added.
+   *
+   * @throws ConclaveError `queue-full`, `invalid-argument`, `cancelled`, `unavailable`, `deadline-exceeded`, …
+   */
+  add(value: T, options?: QueueAddOptions): Promise<QueueAdded>;
+  /**
+   * Calls the body for each item that this consumer gets. Resolves once the store knows the consumer.
+   *
+   * @throws ConclaveError `invalid-argument`, `cancelled`, `permission-denied`, `unavailable`, `deadline-exceeded`, …
+   */
+  consume(body: QueueBody<T>, options?: QueueConsumeOptions): Promise<QueueConsumer>;
+  consume(options: QueueConsumeOptions, body: QueueBody<T>): Promise<QueueConsumer>;
+  /**
+   * Counts the items at one revision. The server visits each of them, so this is not for each request.
+   *
+   * @throws ConclaveError `unavailable`, `deadline-exceeded`, …
+   */
+  counts(options?: RequestOptions): Promise<QueueCounts>;
+}

@@ -1,0 +1,41 @@
+import { type Mutant, simulatedWith } from './mutant.ts';
+
+export const queueMutants: readonly Mutant[] = [
+  {
+    name: 'queue-item-taken-by-the-loser',
+    origin: 'a consumer moves an entry without checking that it is still there, so two consumers get one item',
+    edits: [
+      {
+        file: 'packages/recipes/src/queue/layout.ts',
+        find: '    .if(key(from.keyBytes).modRevision.equals(from.modRevision))\n',
+        replace: '',
+      },
+    ],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-claims-of-the-dead-stay',
+    origin: 'nobody returns the items of a consumer that has died',
+    edits: [
+      {
+        file: 'packages/recipes/src/queue/shift.ts',
+        find: '(scene?.orphans ?? []).slice(0, batchMax)',
+        replace: '(scene?.orphans ?? []).slice(0, 0)',
+      },
+    ],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-item-added-again-after-a-lost-response',
+    origin: 'an add is repeated after its item was already done',
+    edits: [
+      {
+        file: 'packages/recipes/src/queue/item-store.ts',
+        // biome-ignore lint/suspicious/noTemplateCurlyInString: it is source text
+        find: '        .once(`${unique}-${round}`)\n        .commit(rest());',
+        replace: '        .commit(rest())\n        .catch(() => ({ succeeded: false }));',
+      },
+    ],
+    finders: [simulatedWith('queue', 20)],
+  },
+];
