@@ -41,7 +41,7 @@ describe('in virtual time', () => {
 
   beforeEach(async () => {
     [warnings, began, calls] = [captureWarnings(), [], 0];
-    c = await cluster({ heartbeatMs: 1_000, electionMs: 5_000 });
+    c = await cluster({ heartbeatMs: 1_000, electionMs: 5_000, bcryptCost: 4 });
     client = await c.client();
   });
 
@@ -194,6 +194,33 @@ describe('in virtual time', () => {
     await c.until(() => consumer.state.isSynced);
     stop.abort();
     await c.until(async () => (await client.list(prefix(root))).count === 0);
+  });
+
+  test('needs only its prefix, and a consumer that is refused says so and goes on afterwards', async () => {
+    const permit = (admin: Client, type: 'read' | 'readwrite') => admin.roles.grantPermission('mailer', { type, target: prefix(root) });
+    await c.run(async () => {
+      await client.roles.add('mailer');
+      await permit(client, 'readwrite');
+      for (const username of ['root', 'mailer']) {
+        await client.users.add(username, { password: 'secret' });
+        await client.users.grantRole(username, username);
+      }
+      await client.auth.enable();
+    });
+    const login = (username: string) => c.client({ credentials: { username, password: 'secret' } });
+    const [admin, own] = [await login('root'), await login('mailer')];
+    await expect(c.run((await queue(own, 'other')).consume(fail))).rejects.toMatchObject({ code: 'permission-denied' });
+    const mails = await queue(own, 'mails');
+    const consumer = await c.run(mails.consume((item) => began.push(item) && wait(own, 1_000)));
+    await c.run(mails.add(1));
+    await c.until(() => began.length === 1);
+    await c.run(permit(admin, 'read'));
+    await c.advance(2_000);
+    expect([consumer.state.issues[0]?.code, warnings.codes()]).toEqual(['permission-denied', ['CONCLAVE_QUEUE_STALLED']]);
+    await c.run(permit(admin, 'readwrite'));
+    await c.until(() => consumer.state.isSynced);
+    expect([began.length, await c.run(mails.counts())]).toEqual([1, empty]);
+    expect((await c.run(operations(own).queues.list())).queues).toMatchObject([{ name: 'mails' }]);
   });
 
   test('items without a consumer reach the producer and the doctor', async () => {
