@@ -58,7 +58,7 @@ async function* measure(
     const group = await shards(clients[at % clients.length], 'bench', items, { settleMs: 0, ttlSeconds: 60 }, async ({ signal }) => {
       moves++;
       changedAt = performance.now();
-      await once(signal, 'abort');
+      if (!signal.aborted) await once(signal, 'abort');
     });
     groups.push(group);
   };

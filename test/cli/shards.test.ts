@@ -13,7 +13,7 @@ onEveryTarget('conclave shards', (target) => {
     expect((await run('shards')).stdout).toContain('No group has a member.');
     const join = async (host: string, items: readonly string[]) => {
       const client = await target.connect({ identity: { application: 'cart', host, pid: 7 } });
-      const group = await shards(client.namespace(target.space), 'tenants', items, ({ signal }) => once(signal, 'abort'));
+      const group = await shards(client.namespace(target.space), 'tenants', items, ({ signal }) => signal.aborted || once(signal, 'abort'));
       await eventually(`${host} owns its items`, () => group.state.owned.length === items.length);
     };
     await join('web-1', ['acme', 'globex']);

@@ -8,7 +8,8 @@ import { VirtualRuntime } from '@conclave/testing';
 import { loopback, type Transport } from '@conclave/wire';
 import { expect, test } from 'vitest';
 
-test('late copies of the grants, marks and releases of a group change nothing', async () => {
+/** Starts a store whose client keeps a copy of each transaction. Of those that `holdsBack` selects, only the copy is sent. */
+async function start(holdsBack = (_request: string) => false) {
   await preload();
   const runtime = new VirtualRuntime();
   const run = <T>(work: Promise<T>): Promise<T> => runtime.run(work, { deadlineMs: 600_000 });
@@ -20,13 +21,15 @@ test('late copies of the grants, marks and releases of a group change nothing', 
     connection.unary = (path, request, options, done) => {
       const bytes = request.slice();
       if (path === KV.methods.txn.path) copies.push(() => unary(path, bytes, { deadline: runtime.monotonic() + 3_000 }, () => undefined));
+      if (holdsBack(Buffer.from(bytes).toString())) return unary(path, new Uint8Array(), options, () => undefined);
       return unary(path, request, options, done);
     };
     return connection;
   };
   const server = await run(startServer({ name: 'store', runtime, network, log: false }));
   const client = await run(connect({ endpoints: 'store', runtime, transport }));
-  const join = () => run(shards(client, 'tenants', 2, { settleMs: 0 }, ({ signal }) => once(signal, 'abort')));
+  const join = (items = 2) =>
+    run(shards(client, 'tenants', items, { settleMs: 0 }, ({ signal }) => signal.aborted || once(signal, 'abort')));
   const expectNoEffect = async (): Promise<void> => {
     await runtime.advance(1_000);
     const before = await run(client.list(prefix('conclave/shards/')));
@@ -34,7 +37,13 @@ test('late copies of the grants, marks and releases of a group change nothing', 
     await runtime.advance(1_000);
     expect((await run(client.list(prefix('conclave/shards/')))).revision).toBe(before.revision);
   };
+  const close = () => run(client.close().then(() => server.close()));
+  return { runtime, run, client, copies, join, expectNoEffect, [Symbol.asyncDispose]: close };
+}
 
+test('late copies of the grants, marks and releases of a group change nothing', async () => {
+  await using store = await start();
+  const { run, copies, join, expectNoEffect } = store;
   const first = await join();
   await expectNoEffect();
   const second = await join();
@@ -44,6 +53,22 @@ test('late copies of the grants, marks and releases of a group change nothing', 
   await expectNoEffect();
   expect(first.state.owned).toHaveLength(2);
   expect(copies.length).toBeGreaterThanOrEqual(5);
-  await run(client.close());
-  await run(server.close());
+});
+
+test('the first grant of a replaced coordinator changes nothing, although the turn is missing again', async () => {
+  let isHolding = true;
+  await using store = await start((request) => isHolding && request.includes('grants/turn'));
+  const { runtime, run, client, join, expectNoEffect } = store;
+  const [first, second, intended] = [await join(0), await join(0), await join(1)];
+  await runtime.advance(1_000);
+  const owner = await join(1);
+  await runtime.advance(1_000);
+  isHolding = false;
+  // Its lease lives on, so the store could still apply its grant.
+  await run(client.delete(`conclave/shards/1/tenants/roster/members/${first.id}`));
+  await runtime.advance(1_000);
+  await run(second.close());
+  expect(await run(client.get('conclave/shards/1/tenants/grants/turn'))).toBeUndefined();
+  await expectNoEffect();
+  expect([intended.state.owned, owner.state.owned]).toEqual([[], ['0']]);
 });

@@ -28,7 +28,7 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
   'each item has one owner at a time while members are killed, paused and closed, on $name',
   async ({ name, start }) => {
     await using server = await start();
-    await using client = await connect(server.address);
+    await using client = await connect(server.address, { deadlineMs: 60_000 });
     const children: ChildProcess[] = [];
     const startMember = (): number =>
       children.push(spawn(process.execPath, ['--input-type=module', '-e', member, server.address], { stdio: 'inherit' }));
@@ -68,6 +68,12 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
       const lost = new Set((await client.list(prefix('lost/'))).kvs.map(({ key }) => key.slice('lost/'.length)));
       const log = (await client.list(prefix('log/'))).kvs.toSorted((one, other) => Number(one.modRevision - other.modRevision));
       const last = new Map<string, { token: number; event: string; pid: string }>();
+      /** Returns whether the lease of an earlier owner had ended when the item was granted again. */
+      const hadExpired = async (item: string, earlier: number, later: number): Promise<boolean> => {
+        const keysAt = async (token: number) => (await client.list(prefix('conclave/shards/'), { revision: BigInt(token) })).kvs;
+        const grant = (await keysAt(earlier)).find(({ key }) => key.includes('/grants/') && key.endsWith(`/${item}`));
+        return grant !== undefined && (await keysAt(later)).every(({ lease }) => lease !== grant.lease);
+      };
       let handOvers = 0;
       for (const { key, value: pid } of log) {
         const [, item = '', token = '', event = ''] = key.split('/');
@@ -77,7 +83,7 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
         else if (before !== undefined) {
           expect(Number(token)).toBeGreaterThan(before.token);
           if (before.event === 'ended') handOvers++;
-          else expect(killed.has(before.pid) || lost.has(`${item}/${before.token}`), key).toBe(true);
+          else expect(await hadExpired(item, before.token, Number(token)), key).toBe(true);
         }
       }
       console.log(`${name}: ${handOvers} hand-overs, ${lost.size} writes of paused owners refused, ${killed.size} processes killed`);

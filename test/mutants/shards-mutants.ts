@@ -13,7 +13,6 @@ export const shardsMutants: readonly Mutant[] = [
         find: "if (grant.isMoving) ownership.release('it moves to another member');",
         replace: "if (grant.isMoving) { ownership.release(''); this.#ended.set(ownership, name); void this.#release(); }",
       },
-      { file: `${folder}/holdings.ts`, find: "known.lose('its key was deleted or overwritten');", replace: '' },
     ],
     finders: [simulatedWith('shards', 20)],
   },
@@ -21,6 +20,12 @@ export const shardsMutants: readonly Mutant[] = [
     name: 'shard-granted-by-a-late-request',
     origin: 'a grant that arrives after the coordinator has given the item to another member makes a second owner',
     edits: [{ file: `${folder}/coordinator.ts`, find: 'key(layout.turn).modRevision.equals(turn), ', replace: '' }],
+    finders: [{ file: 'test/e2e/shards-late.test.ts' }],
+  },
+  {
+    name: 'shard-granted-by-a-former-dealer',
+    origin: 'the first grant of a coordinator arrives when the turn of its successor has ended',
+    edits: [{ file: `${folder}/coordinator.ts`, find: 'key(ownKey).createRevision.equals(createRevision), ', replace: '' }],
     finders: [{ file: 'test/e2e/shards-late.test.ts' }],
   },
   {

@@ -48,6 +48,16 @@ export class ShardsCheck implements RecipeCheck {
         findings.add('exclusion', `${name} started ${item} while ${other.process.name} still held it`);
   }
 
+  /** Checks that each body that still runs at the start of another for its item has lost its lease, as the store sees it. */
+  async checkOverlaps({ shard: { item }, worker: { process } }: Running): Promise<void> {
+    const others = [...this.running].filter(({ shard }) => shard.item === item);
+    if (others.length === 0) return;
+    const { kvs } = await process.client.list(prefix('conclave/shards/1/tenants/roster/members/'));
+    for (const { shard, worker } of others)
+      if (kvs.some(({ lease }) => (shard.guard.target as string).includes(`/grants/${lease.toString(16)}/`)))
+        this.world.findings.add('exclusion', `${process.name} started ${item} while it ran on ${worker.process.name}, whose lease lives`);
+  }
+
   /** Checks that the store has accepted guarded writes in the order of their tokens. */
   wrote({ item, token }: Shard, revision: bigint): void {
     const writes = this.#writes.get(item) ?? [];
@@ -149,6 +159,7 @@ class Worker implements Activity {
     const { client, random, world } = this.process;
     const running = { shard, worker: this };
     if (!this.process.isPaused()) this.#check.begin(running);
+    this.#check.checkOverlaps(running).catch((error: unknown) => this.#failed(error));
     this.#check.running.add(running);
     const write = async (): Promise<void> => {
       const transaction = client
@@ -171,7 +182,7 @@ class Worker implements Activity {
   }
 
   #failed(error: unknown): undefined {
-    if (isTrouble(error) || isConclaveError(error, 'no-space') || isConclaveError(error, 'hold-released')) return;
+    if (isTrouble(error) || isConclaveError(error, 'no-space')) return;
     this.process.world.findings.add('recipe-error', `${this.process.name}: ${error instanceof Error ? error.stack : String(error)}`);
   }
 }

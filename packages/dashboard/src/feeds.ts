@@ -103,7 +103,7 @@ export interface Feeds {
   >;
   readonly semaphores: Live<object, Rows<SemaphoreRow>>;
   readonly leaders: Live<object, Rows<ElectionRow>>;
-  readonly shardGroups: Live<object, Rows<GroupRow>>;
+  readonly shardGroups: Live<object, Rows<GroupRow> & { readonly hasMore: boolean }>;
   readonly shardGroup: Live<{ readonly name: string }, GroupView>;
   readonly jobs: Live<object, Rows<JobInfo>>;
   readonly once: Live<object, Rows<OnceInfo>>;

@@ -13,8 +13,8 @@ export interface GroupView extends Rows<ItemRow> {
   readonly moreMembers: number;
 }
 
-export function groupsView({ groups }: ShardGroupList, window: Window): Rows<GroupRow> {
-  return mapRows(rowsOf(groups, window, { wordsOf: ({ name }) => [name] }), summaryOf);
+export function groupsView({ groups, hasMore }: ShardGroupList, window: Window): Rows<GroupRow> & { readonly hasMore: boolean } {
+  return { ...mapRows(rowsOf(groups, window, { wordsOf: ({ name }) => [name] }), summaryOf), hasMore };
 }
 
 export function groupView({ groups: [group] }: ShardGroupList, window: Window): GroupView {

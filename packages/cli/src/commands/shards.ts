@@ -25,9 +25,9 @@ export const shards: Command<{ name?: string; items?: boolean }> = {
     await cli.list({
       read: () => (name === undefined ? ops.shards.list(cli.request) : readGroup(name, cli)),
       watch: () => ops.shards.watch({ name }),
-      view: ({ groups }) => {
+      view: ({ groups, hasMore }) => {
         const [group] = groups;
-        if (name === undefined) return overview(groups);
+        if (name === undefined) return [overview(groups), hasMore && 'There are more: give the name of a group.'];
         if (group === undefined) return `The group "${name}" has no member.`;
         const summary = line(`${count(group.listed, 'item')} on ${count(group.members.length, 'member')}: `, stateOf(group));
         return [summary, '', items === true ? itemTable(group) : memberTable(group)];

@@ -9,7 +9,8 @@ import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 const example = `import { once } from 'node:events';
 import { shards } from '@conclave/recipes/kit';
 await shards(client, 'tenants', ['acme', 'globex'], async ({ item, signal }) => {
-  await once(signal, 'abort'); // Work on the item until then.
+  // Work on the item until the signal aborts.
+  if (!signal.aborted) await once(signal, 'abort');
 });`;
 
 export function Shards() {
@@ -44,6 +45,7 @@ function All() {
                 ]}
               />
               <Pager list={list} />
+              {list.hasMore && <footer class="muted">Only the first 1,000 groups are shown.</footer>}
             </Card>
           )
         }
@@ -148,7 +150,8 @@ function Member({ member: { id, process, isLeaving } }: { member: ShardMemberInf
 function State({ group: { unowned, moving, isDisputed } }: { group: GroupRow }) {
   return (
     <>
-      {unowned > 0 ? <Badge tone="critical">{number(unowned)} without an owner</Badge> : <Badge tone="good">all owned</Badge>}{' '}
+      {unowned > 0 && <Badge tone="critical">{number(unowned)} without an owner</Badge>}
+      {unowned === 0 && !isDisputed && <Badge tone="good">all owned</Badge>}{' '}
       {moving > 0 && <Badge tone="info">{number(moving)} moving</Badge>} {isDisputed && <Badge tone="warning">members disagree</Badge>}
     </>
   );

@@ -53,6 +53,7 @@ export class Follower<T> {
       client: init.client,
       targets: init.layout.targets,
       subject: `the settings of ${init.service}`,
+      offersCache: true,
       onView: (view) => this.#take(view),
       onChange: (view, change) => this.#onChange(view, change),
       onSynced: (isSynced) => {

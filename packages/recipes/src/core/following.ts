@@ -21,6 +21,8 @@ export interface FollowingInit {
   readonly targets: readonly Target[];
   /** For messages, such as `the settings of cart`. */
   readonly subject: string;
+  /** Whether the recipe has the options `cache` and `lazy`, which a timeout of the start then recommends. */
+  readonly offersCache?: boolean;
   /** Called with each new view. */
   onView?(view: View): void | Promise<void>;
   onChange?(view: View, change: ViewChange | ViewResync): void;
@@ -91,13 +93,14 @@ export class Following {
   }
 
   async #start({ timeoutMs, lazy, cachePath, wait = patience }: FollowingStart): Promise<void> {
-    const { client, subject, onFailure } = this.#init;
+    const { client, subject, offersCache, onFailure } = this.#init;
     this.#cachePath = cachePath;
     this.#overdue.set(onFailure === undefined);
     if (lazy !== true && cachePath === undefined) {
       return await this.#follow(timeoutMs).catch((cause: unknown) => {
         if (!isConclaveError(cause, 'deadline-exceeded') || onFailure !== undefined) throw cause;
-        const message = `${subject} could not be read in time; the options "cache" and "lazy" allow a start without the store`;
+        const remedy = offersCache ? 'the options "cache" and "lazy" allow a start without the store' : 'check that the store is reachable';
+        const message = `${subject} could not be read in time; ${remedy}`;
         throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied', cause });
       });
     }

@@ -76,6 +76,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
     client: namespace,
     targets: [prefix(layout.home)],
     subject,
+    offersCache: true,
     onKeys: (view) => {
       const { keys } = take([...view.values()]);
       lastGood?.save(writeKeys(layout.home, keys));

@@ -97,6 +97,7 @@ export class Roster {
       // A single stream is enough if the keys have a common prefix.
       targets: this.#instances.startsWith(home) ? [prefix(home)] : [prefix(this.#instances), prefix(this.#overrides)],
       subject: `the instances of ${service}`,
+      offersCache: true,
       onView: (view) => this.#markAll(view),
       onChange: (view, change) => (change.type === 'resync' ? this.#markAll(view) : this.#mark(change.kv ?? change.old)),
       onKeys: (view) => this.#refresh(view),

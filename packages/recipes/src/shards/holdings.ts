@@ -21,6 +21,7 @@ export class Holdings {
   /** By key. An entry stays until the view shows its grant as deleted, so that no body runs for a released grant. */
   readonly #owned = new Map<string, Ownership>();
   readonly #ended = new Map<Ownership, string>();
+  #highestToken = 0n;
   #isReleasing = false;
   isSynced = false;
 
@@ -31,12 +32,8 @@ export class Holdings {
       client: host.client,
       targets: [prefix(host.layout.grantsOf(lease.id))],
       subject: `the items of this member of the group ${host.name}`,
-      onView: (view) => {
-        for (const name of new Set([...this.#owned.keys(), ...Array.from(view.values(), (kv) => kv.key)])) this.#note(view, name);
-      },
-      onChange: (view, change) => {
-        if (change.type !== 'resync') this.#note(view, change.type === 'removed' ? change.old.key : change.kv.key);
-      },
+      onView: (view) => this.#load(view),
+      onChange: (view, change) => (change.type === 'resync' ? this.#load(view) : this.#note(view, (change.kv ?? change.old).key)),
       onSynced: (isSynced) => {
         this.isSynced = isSynced;
         host.onSynced();
@@ -52,7 +49,16 @@ export class Holdings {
     for (const ownership of this.#owned.values()) ownership.lose('the lease of the member ended', this.lease.signal.reason);
   }
 
-  #note(view: View, name: string): void {
+  /** A restored store brings back grants that were released. They are released again, and start no body. */
+  #load(view: View): void {
+    if (!isReadable(view)) return;
+    const seenToken = this.#highestToken;
+    for (const [name, ownership] of this.#owned) this.#releaseAtEnd(ownership, name);
+    for (const name of new Set([...this.#owned.keys(), ...Array.from(view.values(), (kv) => kv.key)])) this.#note(view, name, seenToken);
+  }
+
+  /** @param seenToken - a grant up to this token that is not owned here was released before */
+  #note(view: View, name: string, seenToken = 0n): void {
     if (!isReadable(view)) return;
     const grant = this.#host.layout.grantIn(view.get(name));
     const known = this.#owned.get(name);
@@ -62,18 +68,24 @@ export class Holdings {
     }
     if (grant === undefined) return;
     const ownership = this.#owned.get(name) ?? this.#begin(grant);
+    if (ownership !== known && ownership.token <= seenToken) ownership.release('the store was restored');
     if (grant.isMoving) ownership.release('it moves to another member');
   }
 
   #begin({ item, kv: { key: name, createRevision: token } }: Grant): Ownership {
     const ownership = this.#host.own({ item, token, guard: key(name).createRevision.equals(token), lease: this.lease });
     this.#owned.set(name, ownership);
+    if (token > this.#highestToken) this.#highestToken = token;
+    this.#releaseAtEnd(ownership, name);
+    return ownership;
+  }
+
+  #releaseAtEnd(ownership: Ownership, name: string): void {
     void ownership.ended.then(() => {
       if (this.#owned.get(name) !== ownership) return;
       this.#ended.set(ownership, name);
       if (!this.#isReleasing) void this.#release();
     });
-    return ownership;
   }
 
   async #release(): Promise<void> {
@@ -82,7 +94,6 @@ export class Holdings {
     this.#isReleasing = true;
     // Bodies that were stopped together share a transaction.
     await new Promise<void>((resolve) => client.runtime.endOfTurn(resolve));
-    await this.#host.announced();
     while (this.#ended.size > 0 && !signal.aborted) {
       const deletions = [];
       for (const [ownership, name] of this.#ended) {
@@ -91,6 +102,7 @@ export class Holdings {
         // The guard keeps a late request from deleting a later grant of the item.
         if (this.#owned.get(name) === ownership) deletions.push(txn().if(ownership.guard).then(del(name)));
       }
+      await this.#host.announced();
       const transaction = client.txn().then(...deletions);
       if (deletions.length > 0) await troubles.persist(signal, (options) => transaction.commit(options));
     }

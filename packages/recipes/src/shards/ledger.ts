@@ -21,12 +21,14 @@ export class Ledger {
   readonly #moving = new Set<Grant>();
   /** Items that a taker lists, and nobody owns. */
   readonly #free = new Set<string>();
+  /** True once no further grant must end. Dealing and the end of a moving grant keep that true. */
+  #isPlanned = false;
   #takers: readonly Taker[] = [];
   #lists: ReadonlySet<ItemList> = new Set();
 
   setTakers(takers: readonly Taker[]): void {
     const [before, lists] = [this.#lists, new Set(takers.map(({ list }) => list))];
-    [this.#takers, this.#lists] = [takers, lists];
+    [this.#takers, this.#lists, this.#isPlanned] = [takers, lists, false];
     if (lists.size === before.size && [...lists].every((list) => before.has(list))) return;
     this.#free.clear();
     for (const { items } of lists) for (const item of items) if (!this.#byItem.has(item)) this.#free.add(item);
@@ -60,6 +62,7 @@ export class Ledger {
 
   /** Chooses the fewest grants that must end for even shares. Counts the items that are moving already. */
   surplus(countMax: number): Grant[] {
+    if (this.#isPlanned) return [];
     const shares = this.#shares();
     const cohorts = cohortsOf(shares);
     for (const { item } of this.#moving) lightestFor(item, cohorts)?.add();
@@ -81,6 +84,7 @@ export class Ledger {
         }
       }
     }
+    this.#isPlanned = surplus.length === 0;
     return surplus;
   }
 
@@ -93,7 +97,8 @@ export class Ledger {
     this.#byKey.delete(kv.key);
     this.#moving.delete(grant);
     const kept = this.#kept.get(kv.lease);
-    if (kept?.delete(grant) === true && kept.size === 0) this.#kept.delete(kv.lease);
+    if (kept?.delete(grant) === true) this.#isPlanned = false;
+    if (kept?.size === 0) this.#kept.delete(kv.lease);
     if (this.#byItem.get(item) !== grant) return;
     this.#byItem.delete(item);
     for (const { items } of this.#lists) if (items.has(item)) this.#free.add(item);

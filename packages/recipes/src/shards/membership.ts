@@ -21,6 +21,7 @@ export class Membership {
   #session: Session | undefined;
   #record: HeldKey | undefined;
   #announced: Promise<void> = Promise.resolve();
+  #rewriting: Promise<void> | undefined;
   #roster: Roster = { seats: [], lists: new Map() };
   #holdings: Holdings | undefined;
   #coordinator: Coordinator | undefined;
@@ -65,9 +66,8 @@ export class Membership {
     this.#session = session;
     const self = this.#host.self();
     this.#record = session.hold(layout.members + self.id, recordOf(self), { ifTaken: 'overwrite' });
-    this.#record.status().subscribe((state) => {
-      const message = state.state === 'failed' && `the store refuses the record of this member: ${(state.error as Error).message}`;
-      this.#host.troubles.set(this, message === false ? undefined : { code: 'write-refused', item: null, message });
+    this.#record.status().subscribe(({ state }) => {
+      if (state === 'failed') void this.#rewrite();
     });
     session.hold(async ({ lease }) => {
       this.#use(lease);
@@ -77,10 +77,12 @@ export class Membership {
     await this.#following.open({ lazy, timeoutMs: rest().deadlineMs });
   }
 
-  /** Writes the present record. The session keeps trying after a rejection. */
+  /** Writes the present record. Keeps trying after a rejection. */
   announce(): Promise<void> {
     const written = this.#record?.update(recordOf(this.#host.self())) ?? Promise.resolve();
-    this.#announced = written.catch(() => undefined);
+    this.#announced = written.catch(() => this.#rewrite());
+    // A record that returns to its stored value does not change the roster.
+    this.#review();
     return written;
   }
 
@@ -88,6 +90,16 @@ export class Membership {
   async close(): Promise<void> {
     void this.#following.close();
     await this.#session?.close();
+  }
+
+  /** Resolves when the record is in place, or the member has closed. A session does not repeat a write that was refused. */
+  #rewrite(): Promise<void> {
+    this.#rewriting ??= this.#host.troubles
+      .persist(this.#following.signal, async (options) => await this.#record?.update(recordOf(this.#host.self()), options))
+      .finally(() => {
+        this.#rewriting = undefined;
+      });
+    return this.#rewriting;
   }
 
   #use(lease: Lease): void {

@@ -1,6 +1,7 @@
 import { type Feed, type KeyValue, KnownOptions, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { namePart, rejectUnknownOptions, toName } from '../core/arguments.ts';
 import { followSurvey, type Listing, type Problem, readSurvey, type Survey } from '../core/listing.ts';
+import { entriesBelow } from '../core/named-keys.ts';
 import { requestNames } from '../core/operator.ts';
 import { type Grant, isDisputed, Layout, type ShardMember, shardsRoot } from './layout.ts';
 
@@ -27,7 +28,7 @@ export interface ShardInfo {
 /** Group with at least one member or owned item. */
 export interface ShardGroupInfo {
   readonly name: string;
-  /** Number of items in the longest list of a member. */
+  /** Number of items in the longest list of a member. Members that leave count only if all do. */
   readonly listed: number;
   readonly owned: number;
   readonly moving: number;
@@ -43,6 +44,8 @@ export interface ShardGroupInfo {
 
 export interface ShardGroupList extends Listing {
   readonly groups: readonly ShardGroupInfo[];
+  /** True if there are more than 1,000 groups. The option `name` finds the others. */
+  readonly hasMore: boolean;
 }
 
 export interface ShardFilter {
@@ -90,21 +93,14 @@ export class ShardOperations {
   }
 }
 
-function surveyOf(only: string | undefined): Survey<Pick<ShardGroupList, 'groups'>> {
+function surveyOf(only: string | undefined): Survey<Pick<ShardGroupList, 'groups' | 'hasMore'>> {
   return {
     subject: 'the shards',
     prefixes: [only === undefined ? shardsRoot : `${shardsRoot}${namePart(toName(only, 'a group'))}/`],
     build(kvs, problems) {
-      const byName = new Map<string, KeyValue[]>();
-      for (const kv of kvs) {
-        const [part = ''] = kv.key.slice(shardsRoot.length).split('/', 1);
-        const name = part.replaceAll('%2F', '/').replaceAll('%25', '%');
-        if (byName.get(name)?.push(kv) === undefined) byName.set(name, [kv]);
-      }
-      const groups = [...byName].map(([name, own]) => groupOf(name, own, { problems, hasItems: only !== undefined }));
-      return {
-        groups: groups.filter(({ members, owned }) => members.length + owned > 0).sort((one, other) => compare(one.name, other.name)),
-      };
+      const describe = (name: string, own: readonly KeyValue[]) => groupOf(name, own, { problems, hasItems: only !== undefined });
+      const { entries, hasMore } = entriesBelow(shardsRoot, kvs, describe);
+      return { groups: entries.filter(({ members, owned }) => members.length + owned > 0), hasMore };
     },
   };
 }
@@ -134,20 +130,23 @@ function groupOf(
     };
   });
   const owners = new Map(seats.map(({ member, kv }) => [kv.lease, member]));
-  const items = [...byLease.values()].flat().map(({ item, kv, isMoving }): ShardInfo => {
-    const owner = owners.get(kv.lease);
-    return { item, owner: owner?.id ?? null, token: `${kv.createRevision}`, isMoving: isMoving || owner?.isLeaving === true };
+  const grants = [...byLease.values()].flat();
+  const isMoving = (grant: Grant): boolean => grant.isMoving || owners.get(grant.kv.lease)?.isLeaving === true;
+  const items = (hasItems ? grants : []).map((grant): ShardInfo => {
+    const { item, kv } = grant;
+    return { item, owner: owners.get(kv.lease)?.id ?? null, token: `${kv.createRevision}`, isMoving: isMoving(grant) };
   });
-  const listed = members.reduce((most, member) => Math.max(most, member.listed), 0);
+  const staying = members.filter(({ isLeaving }) => !isLeaving);
+  const listed = (staying.length > 0 ? staying : members).reduce((most, member) => Math.max(most, member.listed), 0);
   return {
     name,
     listed,
-    owned: items.length,
-    moving: items.filter(({ isMoving }) => isMoving).length,
-    unowned: Math.max(0, listed - items.length),
+    owned: grants.length,
+    moving: grants.filter(isMoving).length,
+    unowned: Math.max(0, listed - grants.length),
     isDisputed: isDisputed(members),
     members,
-    items: hasItems ? items.sort((one, other) => compare(one.item, other.item)) : [],
+    items: items.sort((one, other) => compare(one.item, other.item)),
   };
 }
 

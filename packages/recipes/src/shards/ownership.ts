@@ -37,8 +37,8 @@ export interface OwnershipInit {
   readonly token: bigint;
   readonly guard: Comparison;
   readonly lease: Lease;
-  /** End of an earlier body of this item in this process, after that one has lost the item. */
-  readonly previous: Promise<void> | undefined;
+  /** End of the earlier bodies of this item in this process, after they have lost the item. */
+  readonly previous: Promise<unknown> | undefined;
 }
 
 const restartFirstMs = 1_000;
@@ -90,12 +90,12 @@ export class Ownership {
     this.#attempt?.abort(reason);
   }
 
-  async #run(previous: Promise<void> | undefined): Promise<void> {
+  async #run(previous: Promise<unknown> | undefined): Promise<void> {
     const { client, troubles, ttlSeconds } = this.#host;
     const { signal } = this.#life;
     // Always waits, so that a grant that is released at once starts no body.
     await (previous &&
-      waitUntil<void>(
+      waitUntil<unknown>(
         client,
         { deadlineMs: ttlSeconds * 1_000, signal },
         (resolve) => void previous.then(resolve),
@@ -141,7 +141,7 @@ export class Ownership {
         this.#report('returned before its signal aborted, and is called again: let it wait for the signal');
     } catch (error) {
       if (this.isHeld && !signal.aborted) this.#report('threw, and is called again: remove the cause', error);
-      else if (this.isHeld && !isCausedBy(error, signal.reason)) this.#report('threw while it ended: remove the cause', error);
+      else if (!isCausedBy(error, signal.reason)) this.#report('threw while it ended: remove the cause', error);
     }
     this.#attempt = undefined;
     // Stops what a failed body has left running.

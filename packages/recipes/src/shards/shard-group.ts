@@ -40,7 +40,7 @@ export interface ShardGroupInit {
  * import { once } from 'node:events';
  * import { shards } from '@conclave/recipes/kit';
  *
- * const group = await shards(client, 'tenants', ['acme'], ({ signal }) => once(signal, 'abort'));
+ * const group = await shards(client, 'tenants', ['acme'], ({ signal }) => signal.aborted || once(signal, 'abort'));
  * group.status().subscribe(({ owned, issues }) => console.log(owned, issues));
  * group.watchMembers().subscribe((members) => console.log(members.length));
  * await group.setItems(['acme', 'globex']);
@@ -57,6 +57,8 @@ export class ShardGroup implements AsyncDisposable {
   /** Ownerships whose bodies have not ended, and the latest of them for each item. */
   readonly #running = new Set<Ownership>();
   readonly #latest = new Map<string, Ownership>();
+  /** End of all bodies of each item that has some. */
+  readonly #ends = new Map<string, Promise<unknown>>();
   readonly #members = new LiveValue<readonly ShardMember[]>([]);
   readonly #changes = new LiveValue<undefined>(undefined);
   readonly #dispute: Overdue;
@@ -118,7 +120,7 @@ export class ShardGroup implements AsyncDisposable {
 
   /**
    * Replaces the items that this member lists. Call it in every member. Bodies of removed items are stopped at once. Resolves when
-   * the store has the change; after an error of the store, the member keeps trying.
+   * the store has the change or the group closes; after an error of the store, the member keeps trying.
    *
    * @throws ConclaveError `invalid-argument`, also after `close`; `deadline-exceeded`, `permission-denied`, …
    */
@@ -129,7 +131,9 @@ export class ShardGroup implements AsyncDisposable {
     const written = this.#membership?.announce();
     for (const ownership of [...this.#running]) this.#releaseIfUnwanted(ownership);
     this.#fillFixed();
-    await written;
+    await written?.catch((error: unknown) => {
+      if (!this.#isLeaving) throw error;
+    });
   }
 
   /**
@@ -193,7 +197,11 @@ export class ShardGroup implements AsyncDisposable {
 
   #own(grant: Omit<OwnershipInit, 'previous'>): Ownership {
     const { item } = grant;
-    const ownership = new Ownership(this.#host, { ...grant, previous: this.#latest.get(item)?.ended });
+    const previous = this.#ends.get(item);
+    const ownership = new Ownership(this.#host, { ...grant, previous });
+    const end = previous?.then(() => ownership.ended) ?? ownership.ended;
+    this.#ends.set(item, end);
+    void end.then(() => this.#ends.get(item) === end && this.#ends.delete(item));
     this.#running.add(ownership);
     this.#latest.set(item, ownership);
     this.#releaseIfUnwanted(ownership);

@@ -6,6 +6,9 @@ import { cluster, type TestCluster } from '@conclave/testing';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
+import { toItemList } from './item-list.ts';
+import type { Grant, Seat } from './layout.ts';
+import { Ledger } from './ledger.ts';
 
 const root = 'conclave/shards/1/tenants/';
 const untilAborted: ShardBody = ({ signal }) => signal.aborted || once(signal, 'abort');
@@ -24,6 +27,10 @@ class Fleet {
   readonly overlaps: string[] = [];
   readonly warnings: string[] = [];
   transactions = 0;
+  /** Clients whose transactions are refused. */
+  readonly refused = new Set<Client>();
+  /** Number of their transactions that still pass. */
+  unrefused = 0;
 
   constructor(c: TestCluster) {
     this.c = c;
@@ -33,20 +40,22 @@ class Fleet {
     return this.members.map(({ group }) => group.state.owned.length).sort((one, other) => one - other);
   }
 
-  connect(): Promise<Client> {
+  async connect(): Promise<Client> {
     const ignore = (): void => undefined;
     const warn = ({ code }: { code?: string }): void => void (code !== undefined && this.warnings.push(code));
     const count: Middleware = ({ method }, next) => {
       if (method === 'Txn') this.transactions++;
+      if (method === 'Txn' && this.refused.has(client) && this.unrefused-- <= 0) throw new Error('not allowed');
       next();
     };
-    return this.c.client({ log: { debug: ignore, info: ignore, warn, error: warn }, middleware: [count] });
+    const client: Client = await this.c.client({ log: { debug: ignore, info: ignore, warn, error: warn }, middleware: [count] });
+    return client;
   }
 
   async join(items: ShardItems, body = untilAborted, options?: ShardsOptions): Promise<Member> {
     const client = await this.connect();
     const group = await shards(client, 'tenants', items, options, async (shard) => {
-      if ([...this.running].some(({ item, isHeld }) => item === shard.item && isHeld)) this.overlaps.push(shard.item);
+      if ([...this.running].some(({ item }) => item === shard.item)) this.overlaps.push(shard.item);
       this.started.push(shard);
       this.running.add(shard);
       try {
@@ -123,6 +132,63 @@ for (const [order, gapMs, movesMax] of [
     expect(moves).toBeLessThanOrEqual(movesMax);
     expect(fleet.shares).toEqual([12, 12, 12, 12, 12]);
   });
+
+scenario('a rolling restart of 20 members moves at most two shares more in each 6 settle times', async (fleet, c) => {
+  await fleet.fill(20, 100);
+  const moves = await fleet.movesOf(async () => {
+    for (let count = 0; count < 20; count++) {
+      await fleet.join(100);
+      await c.advance(2_000);
+      await fleet.takeOldest().client.close();
+      await c.advance(2_000);
+    }
+  });
+  expect(moves).toBeLessThanOrEqual(100 + 2 * 2 * 5);
+});
+
+scenario(
+  'moves an item only when its slow body has ended',
+  async (fleet, c) => {
+    const slow = new AbortController();
+    await fleet.join(2, () => once(slow.signal, 'abort'));
+    await fleet.join(2);
+    await c.advance(10_000);
+    expect(fleet.shares).toEqual([0, 2]);
+    slow.abort();
+    await c.advance(100);
+    expect(fleet.shares).toEqual([1, 1]);
+  },
+  ['CONCLAVE_SHARD_FAILED'],
+);
+
+scenario('evens the shares out again when a member has ended items that nobody lists', async (fleet, c) => {
+  const slow = new AbortController();
+  const { group } = await fleet.join(['x', 'y'], (shard) => untilAborted(shard.item >= 'x' ? { ...shard, signal: slow.signal } : shard));
+  await fleet.join(['a', 'b']);
+  await c.advance(100);
+  await group.setItems(['a', 'b']);
+  await c.advance(6_000);
+  slow.abort();
+  await c.advance(1_000);
+  expect(fleet.shares).toEqual([1, 1]);
+});
+
+test('plans the moves once, and not again for each item that has moved', () => {
+  const list = toItemList(100);
+  const ledger = new Ledger();
+  const note = (item: string, isMoving: boolean): void => ledger.set(item, { item, isMoving, kv: { key: item, lease: 1n } } as Grant);
+  for (const item of list.items) note(item, false);
+  let lookups = 0;
+  const counting = { ...list, items: Object.assign(new Set(list.items), { has: () => ++lookups > 0 }) };
+  ledger.setTakers([1n, 2n].map((lease) => ({ seat: { kv: { lease } } as Seat, list: counting })));
+  const moving = ledger.surplus(100);
+  for (const { item } of moving) note(item, true);
+  for (const { item } of moving) {
+    expect(ledger.surplus(100)).toEqual([]);
+    ledger.set(item, { item, isMoving: false, kv: { key: item, lease: 2n } } as Grant);
+  }
+  expect([moving.length, lookups < 300]).toEqual([50, true]);
+});
 
 scenario('evens the shares out although a member keeps coming and going', async (fleet, c) => {
   await fleet.fill(1, 12);
@@ -263,23 +329,117 @@ scenario('recovers from keys that were deleted or written by hand', async (fleet
 scenario(
   'reports that it may not write grants, and goes on when it may',
   async (fleet, c) => {
-    let isRefusing = false;
-    const refuse: Middleware = ({ method }, next) => {
-      if (isRefusing && method === 'Txn') throw new Error('not allowed');
-      next();
-    };
-    const warn = ({ code }: { code?: string }): void => void (code !== undefined && fleet.warnings.push(code));
-    const client = await c.client({ middleware: [refuse], log: { debug() {}, info() {}, warn, error: warn } });
+    const client = await fleet.connect();
     const group = await shards(client, 'tenants', 1, untilAborted);
-    isRefusing = true;
+    fleet.refused.add(client);
     await c.advance(3_000);
     expect(group.state).toMatchObject({ owned: [], issues: [{ code: 'write-refused' }] });
-    isRefusing = false;
+    fleet.refused.clear();
     await c.advance(3_000);
     expect(group.state).toEqual({ isSynced: true, owned: ['0'], issues: [] });
   },
   ['CONCLAVE_SHARDS_REFUSED'],
 );
+
+const refusals = ['CONCLAVE_HOLD_FAILED', 'CONCLAVE_SHARDS_REFUSED'];
+
+scenario(
+  'writes a record that was refused when it may, and releases items only after that',
+  async (fleet, c) => {
+    const { client, group } = await fleet.join(['a', 'b']);
+    await c.advance(100);
+    fleet.refused.add(client);
+    await expect(group.setItems(['a'])).rejects.toThrow('not allowed');
+    await c.advance(3_000);
+    fleet.refused.clear();
+    fleet.transactions = 0;
+    await c.advance(1_500);
+    expect([group.members[0]?.listed, group.state]).toEqual([1, { isSynced: true, owned: ['a'], issues: [] }]);
+    expect(fleet.transactions).toBe(3);
+  },
+  refusals,
+);
+
+scenario(
+  'a lazy member joins when it may write',
+  async (fleet, c) => {
+    const client = await fleet.connect();
+    // The first transaction writes the key of the session.
+    fleet.unrefused = 1;
+    fleet.refused.add(client);
+    const group = await shards(client, 'tenants', 1, { lazy: true }, untilAborted);
+    await c.advance(3_000);
+    expect(group.members).toEqual([]);
+    fleet.refused.clear();
+    await c.advance(30_000);
+    expect(group.state).toEqual({ isSynced: true, owned: ['0'], issues: [] });
+  },
+  refusals,
+);
+
+scenario(
+  'publishes a list that it returns to before its record has changed',
+  async (fleet, c) => {
+    await fleet.join(['x']);
+    const [publisher, { client, group }] = [await fleet.join(['a']), await fleet.join(['a'])];
+    fleet.refused.add(client);
+    await expect(group.setItems(['b'])).rejects.toThrow('not allowed');
+    await publisher.group.close();
+    await c.advance(100);
+    fleet.refused.clear();
+    await group.setItems(['a']);
+    await c.advance(1_000);
+    expect((await client.list(prefix(`${root}roster/lists/`))).count).toBe(1);
+  },
+  refusals,
+);
+
+scenario('setItems resolves when the group closes before the store has answered', async (fleet, c) => {
+  const { client, group } = await fleet.join(1);
+  c.isolate(client);
+  const [changed] = await Promise.allSettled([group.setItems(2), client.close()]);
+  expect(changed.status).toBe('fulfilled');
+});
+
+scenario(
+  'waits for the oldest body of an item that it lost twice, and warns of its error',
+  async (fleet, c) => {
+    const slow = new AbortController();
+    const { client } = await fleet.join(1, async (shard) => {
+      if (slow.signal.aborted) return await untilAborted(shard);
+      await once(slow.signal, 'abort');
+      throw new Error('not saved');
+    });
+    for (let count = 0; count < 2; count++) {
+      await c.advance(100);
+      await client.delete((await client.list(prefix(`${root}grants/`))).kvs[0]?.key ?? '');
+    }
+    await c.advance(1_000);
+    expect(fleet.started).toHaveLength(1);
+    slow.abort();
+    await c.advance(100);
+    expect(fleet.started).toHaveLength(2);
+  },
+  ['CONCLAVE_SHARD_FAILED'],
+);
+
+scenario('does not count the list of a leaving member as items without an owner', async (fleet, c) => {
+  const slow = new AbortController();
+  const { group } = await fleet.join(['a', 'b', 'c'], (shard) =>
+    untilAborted(shard.item === 'a' ? { ...shard, signal: slow.signal } : shard),
+  );
+  const { client } = await fleet.join(['a']);
+  const closing = group.close();
+  await c.advance(1_000);
+  expect((await operations(client).shards.list()).groups).toMatchObject([{ listed: 1, unowned: 0 }]);
+  slow.abort();
+  await closing;
+});
+
+scenario('a start that cannot read the members in time recommends no option that it refuses', async (_, c) => {
+  const client = await c.client({ middleware: [({ method }, next) => void (method === 'Range' || next())] });
+  await expect(shards(client, 'tenants', 1, { timeoutMs: 500 }, untilAborted)).rejects.toThrow('in time; check that the store');
+});
 
 scenario('starts without the store only if it is lazy, and leaves nothing after a timeout or a cancel', async (fleet, c) => {
   const client = await fleet.connect();

@@ -39,7 +39,7 @@ const valueBytesMax = 1_024;
  *
  * const group = await shards(client, 'tenants', ['acme', 'globex'], async ({ item, token, signal }) => {
  *   console.log('serving', item, token);
- *   await once(signal, 'abort');
+ *   if (!signal.aborted) await once(signal, 'abort');
  * });
  * await group.close();
  * ```

@@ -41,7 +41,7 @@ export class Troubles {
   async persist<T>(signal: AbortSignal, write: (options: RequestOptions) => Promise<T>): Promise<T | undefined> {
     let isReported = false;
     const mayRetry = (err: unknown): boolean => {
-      if (isConclaveError(err, 'client-closed')) return false;
+      if (isConclaveError(err, 'client-closed') || isConclaveError(err, 'hold-released')) return false;
       // The end of the lease aborts the signal soon.
       if (isReported || isRetryable(err) || isConclaveError(err, 'lease-not-found')) return true;
       isReported = true;
