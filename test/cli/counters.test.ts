@@ -55,8 +55,8 @@ onEveryTarget('conclave', (target) => {
 
   test('shows who is missing at a barrier, and refuses to remove one in use', async () => {
     const client = await processOn(target);
-    await using eu = await barrier(client, 'step', { parties: 2, participant: 'eu' });
-    await using us = await barrier(client, 'step', { parties: 2, participant: 'us' });
+    await using eu = await barrier(client, 'step', { parties: 2, participant: 'eu', ttlSeconds: 600 });
+    await using us = await barrier(client, 'step', { parties: 2, participant: 'us', ttlSeconds: 600 });
     const [waiting, following] = [eu.wait(), start('barriers step --watch')];
     await following.until(/us +working +cart.*\neu +waiting/);
     await refused('barriers remove step --yes', 6, 'has participants');
@@ -67,8 +67,29 @@ onEveryTarget('conclave', (target) => {
     await following.ended;
   });
 
+  test('removes only the given kind of a name that a barrier and a latch share', async () => {
+    await target.namespace.put('conclave/barrier/1/step/passed', '1');
+    await latch(target.namespace, 'step', { count: 1 });
+    await refused('barriers remove step --yes', 2, '--kind');
+    await output('barriers remove step --kind barrier --yes');
+    expect((await operations(target.namespace).barriers.list()).barriers).toMatchObject([{ kind: 'latch' }]);
+  });
+
+  test('follows only the named latch, and lists what a failed removal has left', async () => {
+    for (const name of ['step', 'step-2']) await latch(target.namespace, name, { count: 1 });
+    const following = start('barriers step --watch --json');
+    await following.until('"step"');
+    following.signal('SIGINT');
+    expect((await following.ended).stdout).not.toContain('step-2');
+    await target.namespace.put('conclave/latch/1/old/done/eu', '{}');
+    const ops = operations(target.namespace);
+    expect((await ops.barriers.list()).problems).toMatchObject([{ key: 'conclave/latch/1/old/' }]);
+    await ops.barriers.remove('old');
+    expect((await ops.barriers.list()).problems).toEqual([]);
+  });
+
   test('opens a latch in place of a lost participant, and removes all its keys', async () => {
-    const loaded = await latch(await processOn(target), 'loaded', { count: 1 });
+    const loaded = await latch(await processOn(target), 'loaded', { count: 1, ttlSeconds: 600 });
     await (await loaded.join('eu')).close();
     expect(await output('barriers')).toMatch(/loaded +latch +0 of 1 +1 missing, 1 lost/);
     await output('barriers count-down loaded eu --yes');

@@ -15,6 +15,12 @@ export const barrierMutants: readonly Mutant[] = [
     finders: [simulatedWith('barrier', 20)],
   },
   {
+    name: 'barrier-keeps-a-loss-to-itself',
+    origin: 'planted: a participant that leaves is not reported, and the others wait until their timeout',
+    edits: [{ file: 'packages/recipes/src/barrier/membership.ts', find: 'this.#lost.push(member);', replace: 'void member;' }],
+    finders: [simulatedWith('barrier', 20)],
+  },
+  {
     name: 'latch-counts-a-participant-twice',
     origin: 'planted: each count has a key of its own',
     edits: [

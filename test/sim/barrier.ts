@@ -5,7 +5,9 @@ import { expectProgress, repeating } from './repeating.ts';
 import type { World } from './world.ts';
 
 interface Wait {
+  readonly name: string;
   readonly from: number;
+  /** For `unknown`, the time at which its name had joined again. */
   until: number;
   /** `unknown` for a participant that was killed or lost its place, which may have counted in one round. */
   result: 'passed' | 'withdrawn' | 'unknown';
@@ -13,7 +15,7 @@ interface Wait {
 
 const withdrawals = ['barrier-timeout', 'participant-lost', 'cancelled'];
 
-/** The waits that went on form rounds of exactly `parties` that were there together. A wait that was taken back is in none. */
+/** The waits that went on form rounds of exactly `parties` names that were there together. A wait that was taken back is in none. Losses are reported. */
 export function barrierCheck(world: World): RecipeCheck {
   const parties = Math.min(3, world.plan.clients);
   const waits: Wait[] = [];
@@ -22,6 +24,7 @@ export function barrierCheck(world: World): RecipeCheck {
     start(process) {
       const { client, random, name } = process;
       let own: Barrier | undefined;
+      let joinedBefore = 0;
       return repeating(process, {
         loops: 1,
         pauseMs: 40,
@@ -34,7 +37,10 @@ export function barrierCheck(world: World): RecipeCheck {
             timeoutMs: 5_000,
             signal,
           });
-          const wait: Wait = { from: world.time.monotonic(), until: Number.POSITIVE_INFINITY, result: 'unknown' };
+          const last = waits.findLast((one) => one.name === name);
+          if (last?.result === 'unknown') last.until = world.time.monotonic();
+          const hasLoss = own.state.joined < Math.min(parties, joinedBefore);
+          const wait: Wait = { name, from: world.time.monotonic(), until: Number.POSITIVE_INFINITY, result: 'unknown' };
           waits.push(wait);
           try {
             await own.wait({ timeoutMs: 1 + random.below(random.pick([30, 100, 3_000])) });
@@ -42,11 +48,15 @@ export function barrierCheck(world: World): RecipeCheck {
           } catch (error) {
             if (isConclaveError(error) && withdrawals.includes(error.code)) wait.result = 'withdrawn';
             else own = undefined;
+            if (hasLoss && isConclaveError(error, 'barrier-timeout'))
+              world.findings.add('loss-unreported', `${name} timed out after a loss`);
             throw error;
+          } finally {
+            joinedBefore = own?.state.joined ?? 0;
           }
           if (!random.chance(0.02)) return;
           await own.close();
-          own = undefined;
+          [own, joinedBefore] = [undefined, 0];
         },
       });
     },
@@ -55,21 +65,40 @@ export function barrierCheck(world: World): RecipeCheck {
       await expectProgress(world, 'no three rounds passed', () => passed().length >= goal);
     },
     async finish(client) {
-      // Fills each round with the waits that end first, which succeeds if any division into rounds does.
-      const open = waits.filter(({ result }) => result !== 'withdrawn').sort((one, other) => Math.sign(one.until - other.until) || 0);
-      for (let [first] = open; first?.result === 'passed'; [first] = open) {
-        const { from, until } = first;
-        const round = open.filter((wait) => wait.from <= until).slice(0, parties);
-        if (round.length < parties)
-          return world.findings.add('went-on-alone', `the wait from ${from} to ${until} ms had ${round.length} of ${parties}`);
-        for (const wait of round) open.splice(open.indexOf(wait), 1);
-      }
+      const alone = firstAlone(waits, parties);
+      if (alone !== undefined)
+        return world.findings.add('went-on-alone', `the wait of ${alone.name} from ${alone.from} to ${alone.until} ms fits into no round`);
       for (let seconds = 0; (await client.list(prefix('conclave/barrier/1/step/members/'))).count > 0; seconds++) {
         if (seconds > 30) return world.findings.add('left-behind', 'participants are listed after all have left');
         await world.sleep(1_000);
       }
     },
   };
+}
+
+/** Returns the first wait that went on and fits into no round, trying each division of the waits into rounds. */
+function firstAlone(waits: readonly Wait[], parties: number): Wait | undefined {
+  const open = waits.filter(({ result }) => result !== 'withdrawn').sort((one, other) => Math.sign(one.until - other.until) || 0);
+  // Each division is known by the places of the later waits that its rounds have used up.
+  let divisions: number[][] = [[]];
+  for (const [at, wait] of open.entries()) {
+    const present = [...open.entries()].filter(([place, { from }]) => place > at && from <= wait.until);
+    const next = divisions.flatMap((used) => {
+      if (used.includes(at)) return [used.filter((place) => place !== at)];
+      let rounds = [{ names: [wait.name], used }];
+      for (const [place, { name }] of present.filter(([one]) => !used.includes(one))) {
+        const fitting = rounds.filter(({ names }) => names.length < parties && !names.includes(name));
+        rounds = [...rounds, ...fitting.map((round) => ({ names: [...round.names, name], used: [...round.used, place] }))];
+      }
+      return [
+        ...rounds.filter(({ names }) => names.length === parties).map((round) => round.used),
+        ...(wait.result === 'unknown' ? [used] : []),
+      ];
+    });
+    if (next.length === 0) return wait;
+    divisions = [...new Map(next.map((used) => [used.toSorted((one, other) => one - other).join(), used])).values()];
+  }
+  return undefined;
 }
 
 /** A latch opens when `count` different participants have counted down, and no sooner. A participant that leaves is reported. */
@@ -83,7 +112,7 @@ export function latchCheck(world: World): RecipeCheck {
       return repeating(process, {
         loops: 1,
         pauseMs: 300,
-        expected: ['latch-timeout', 'participant-lost', 'lease-not-found'],
+        expected: ['latch-timeout', 'participant-lost'],
         async step(signal) {
           const own = `phase-${Math.floor(world.time.monotonic() / 3_000)}`;
           const known = latches.get(own) ?? { joined: new Set(), begun: new Set(), counted: new Set() };

@@ -4,18 +4,19 @@ import type { RecipeCheck } from './recipe-check.ts';
 import { expectProgress, repeating } from './repeating.ts';
 import type { World } from './world.ts';
 
-const [limit, perMs, batch] = [20, 1_000, 4];
+const [limit, perMs, batch, offlineLimit] = [20, 1_000, 4, 5];
 
 interface Take {
   readonly at: number;
   readonly amount: number;
   readonly by: ClientProcess;
+  readonly isOffline: boolean;
 }
 
 /** Holds the tokens of every span of time against the formula of the guide. Without faults, all get tokens, and the fleet most of its limit. */
 export function rateLimitCheck(world: World): RecipeCheck {
   const takes: Take[] = [];
-  const starts: { readonly process: ClientProcess; readonly at: number }[] = [];
+  const starts: { readonly process: ClientProcess; readonly at: number; reportedAt: number }[] = [];
   const offsets = { least: Number.POSITIVE_INFINITY, most: Number.NEGATIVE_INFINITY };
   const now = (): number => world.time.monotonic();
   const noteClocks = (): void => {
@@ -26,7 +27,9 @@ export function rateLimitCheck(world: World): RecipeCheck {
   };
   return {
     start(process) {
-      starts.push({ process, at: now() });
+      const start = { process, at: now(), reportedAt: Number.POSITIVE_INFINITY };
+      starts.push(start);
+      let onCredit = 0;
       const { client, random } = process;
       let shared: RateLimit | undefined;
       return repeating(process, {
@@ -35,11 +38,20 @@ export function rateLimitCheck(world: World): RecipeCheck {
         expected: ['rate-limit-timeout'],
         async step(signal) {
           noteClocks();
-          shared ??= await rateLimit(client, 'mail', { limit, perMs, batch, lazy: random.chance(0.3) });
+          shared ??= await rateLimit(client, 'mail', {
+            limit,
+            perMs,
+            batch,
+            offlineLimit: process.number === 1 ? offlineLimit : 0,
+            lazy: random.chance(0.3),
+          });
           const amount = random.pick([1, 1, 1, 3]);
           if (random.chance(0.5)) await shared.take(amount, { timeoutMs: 3_000, signal });
           else if (!shared.tryTake(amount)) return;
-          takes.push({ at: now(), amount, by: process });
+          const isOffline = process.number === 1 && !shared.state.isSynced;
+          takes.push({ at: now(), amount, by: process, isOffline });
+          if (!isOffline) onCredit += amount;
+          if (onCredit > batch) start.reportedAt = Math.min(start.reportedAt, now());
         },
       });
     },
@@ -55,13 +67,20 @@ export function rateLimitCheck(world: World): RecipeCheck {
       const perStart = Math.min(((offsets.most - offsets.least) * limit) / perMs, limit + world.plan.clients * batch);
       for (const [first, { at: from }] of takes.entries()) {
         const processes = new Set<ClientProcess>();
+        const offline = new Set<ClientProcess>();
+        // The clock of a start has had its effect once its first report is in the bucket.
+        const fresh = starts.filter(({ reportedAt }) => reportedAt >= from);
         let taken = 0;
-        for (const { at, amount, by } of takes.slice(first)) {
+        for (const { at, amount, by, isOffline } of takes.slice(first)) {
           taken += amount;
           processes.add(by);
+          if (isOffline) offline.add(by);
           // One token allows for the rounding of the clocks.
           const bound =
-            limit * (1 + (at - from) / perMs) + processes.size * batch + starts.filter((one) => one.at <= at).length * perStart + 1;
+            (limit + offline.size * offlineLimit) * (1 + (at - from) / perMs) +
+            processes.size * batch +
+            fresh.filter((one) => one.at <= at).length * perStart +
+            1;
           if (taken > bound)
             return world.findings.add('overshoot', `${taken} tokens from ${from} to ${at} ms, where the bound is ${bound}`);
         }

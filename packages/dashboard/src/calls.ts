@@ -59,7 +59,7 @@ export interface Calls {
   readonly 'jobs.pause': Change<{ readonly name: string }>;
   readonly 'jobs.resume': Change<{ readonly name: string; readonly pausedAt: string | null }>;
   readonly 'barriers.countDown': Change<{ readonly name: string; readonly participant: string }>;
-  readonly 'barriers.remove': Change<{ readonly name: string }>;
+  readonly 'barriers.remove': Change<{ readonly name: string; readonly kind: 'barrier' | 'latch' }>;
   readonly 'counters.set': Change<{ readonly name: string; readonly value: number }>;
   readonly 'counters.raise': Change<{ readonly name: string; readonly value: number }>;
   readonly 'queues.retry': Change<Letters>;
@@ -107,7 +107,7 @@ export const calls: Calls = {
     return await ops.jobs.resume(name, by);
   }),
   'barriers.countDown': write((ops, { name, participant }, by) => ops.barriers.countDown(name, participant, by)),
-  'barriers.remove': write((ops, { name }, by) => ops.barriers.remove(name, by)),
+  'barriers.remove': write((ops, { name, kind }, by) => ops.barriers.remove(name, { kind, ...by })),
   'counters.set': write((ops, { name, value }, by) => ops.counters.set(name, value, by)),
   'counters.raise': write((ops, { name, value }, by) => ops.counters.raise(name, value, by)),
   'queues.retry': write((ops, { name, ids }, by) => ops.queues.retry(name, { ids, ...by })),

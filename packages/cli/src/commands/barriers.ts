@@ -23,20 +23,23 @@ const countDown: Command<{ name: string; participant: string }> = {
   },
 };
 
-const remove: Command<{ name: string }> = {
+const remove: Command<{ name: string; kind?: string }> = {
   name: 'remove',
   summary: 'Delete a latch, or a barrier whose participants have died',
   details: ['Those who wait for the latch get an error. This cannot be undone.'],
   examples: [['Clean up after a run', 'conclave barriers remove import-7/done']],
   arguments: { '<name>': 'Name of the latch or barrier' },
-  options: { ...reasonOption, ...confirmOptions },
-  async run({ name }, cli) {
-    const { barriers } = await readOne(name, cli);
+  options: { '--kind <kind>': 'barrier or latch, if both have this name', ...reasonOption, ...confirmOptions },
+  async run({ name, kind }, cli) {
+    if (kind !== undefined && kind !== 'barrier' && kind !== 'latch') throw new Failure('usage', '--kind must be barrier or latch');
+    const barriers = (await readOne(name, cli)).barriers.filter((one) => kind === undefined || one.kind === kind);
+    if (barriers.length === 0) throw new Failure('not-found', `there is no ${kind} "${name}"`);
+    if (barriers.length > 1) throw new Failure('usage', `"${name}" is both a barrier and a latch: choose one with --kind`);
     if (
       !(await cli.confirm('Remove it?', [overview(barriers), `This deletes "${name}". Those who wait for it get an error.`], { barriers }))
     )
       return;
-    const changed = await (await cli.operations()).barriers.remove(name, cli.change);
+    const changed = await (await cli.operations()).barriers.remove(name, { kind: barriers[0]?.kind, ...cli.change });
     cli.show(changed, outcome(changed, `Removed "${name}"`, `"${name}" is gone already`));
   },
 };
@@ -57,10 +60,11 @@ export const barriers: Command<{ name?: string; prefix?: string }> = {
     await cli.list({
       read: () => (name === undefined ? ops.barriers.list({ prefix, ...cli.request }) : readOne(name, cli)),
       watch: () => ops.barriers.watch({ prefix: name ?? prefix }),
+      select: (list) =>
+        name === undefined ? list : { ...list, barriers: list.barriers.filter((one) => one.name === name), hasMore: false },
       view: (list) => {
         if (name === undefined) return [overview(list.barriers), list.hasMore && 'There are more: narrow the list with --prefix.'];
-        const named = list.barriers.filter((one) => one.name === name);
-        return [overview(named), named.map(participants)];
+        return [overview(list.barriers), list.barriers.map(participants)];
       },
     });
   },

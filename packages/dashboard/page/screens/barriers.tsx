@@ -131,7 +131,7 @@ function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
       done={`${name} was removed.`}
       isDangerous
       journal="recorded"
-      run={(reason) => call('barriers.remove', { name, reason })}
+      run={(reason) => call('barriers.remove', { name, kind, reason })}
     >
       <p>Those who wait for it get an error. This cannot be undone.</p>
     </Dialog>

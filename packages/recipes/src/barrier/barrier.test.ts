@@ -1,5 +1,5 @@
 import { barrier, latch } from '@conclave/recipes/kit';
-import { type Middleware, prefix } from '@conclave/sdk';
+import { ConclaveError, type Middleware, prefix } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
@@ -20,7 +20,7 @@ async function party(c: TestCluster, participant: string, parties = 2, calls: st
 
 onEveryTarget('barriers and latches', (target) => {
   test('lets all through round after round, and leaves no key', async () => {
-    const gates = await Promise.all([1, 2, 3].map(() => barrier(target.namespace, 'step', { parties: 3 })));
+    const gates = await Promise.all([1, 2, 3].map(() => barrier(target.namespace, 'step', { parties: 3, ttlSeconds: 600 })));
     const log: number[] = [];
     await Promise.all(
       gates.map(async (gate) => {
@@ -32,7 +32,7 @@ onEveryTarget('barriers and latches', (target) => {
       }),
     );
     expect(log).toEqual([1, 1, 1, 2, 2, 2, 3, 3, 3]);
-    const loaded = await latch(target.namespace, 'loaded', { count: 2 });
+    const loaded = await latch(target.namespace, 'loaded', { count: 2, ttlSeconds: 600 });
     await Promise.all([loaded.wait(), loaded.countDown('eu'), loaded.join('us/east').then((one) => one.countDown())]);
     await loaded.remove();
     expect((await target.namespace.list(prefix('conclave/'))).count).toBe(0);
@@ -93,6 +93,56 @@ test('names a participant that dies during its work, once, and goes on with a re
   await c.run(Promise.all([waiting, (await party(c, 'b', 3)).gate.wait()]));
 });
 
+test('replaces a participant that restarts, which does not count twice and is not reported as lost', async () => {
+  await using c = await cluster({ size: 1 });
+  const [us, old] = [await party(c, 'us', 3), await party(c, 'eu', 3)];
+  const replaced = old.gate.wait().catch((error: unknown) => error);
+  await c.until(() => us.gate.state.waiting === 1);
+  c.isolate(old.client);
+  const eu = await party(c, 'eu', 3);
+  const timeout = { reason: failure('barrier-timeout') };
+  expect(await c.run(Promise.allSettled([us, eu].map(({ gate }) => gate.wait({ timeoutMs: 500 }))))).toMatchObject([timeout, timeout]);
+  c.heal();
+  expect(await c.run(replaced)).toMatchObject(failure('barrier-lost', 'same name'));
+});
+
+test('loses its place instead of taking another state of its key for its arrival', async () => {
+  await using c = await cluster({ size: 1 });
+  const a = await party(c, 'a');
+  for (const { key, value, lease } of (await c.run(a.client.list(prefix('conclave/barrier/')))).kvs)
+    await c.run(a.client.put(key, value, { lease }));
+  await expect(c.run(a.gate.wait({ timeoutMs: 1_000 }))).rejects.toMatchObject({ code: 'barrier-lost' });
+});
+
+test('reports a loss from the time in which its view had failed', async () => {
+  await using c = await cluster({ size: 1 });
+  const [b, client] = [await party(c, 'b'), await c.client()];
+  const view = client.view.bind(client);
+  const error = new ConclaveError({ code: 'unavailable', message: 'the view failed', outcome: 'not-applied' });
+  client.view = (async (...given: Parameters<typeof view>) => {
+    client.view = view;
+    const own = await view(...given);
+    const changes = () =>
+      client.feed((sink) => {
+        client.runtime.timer(100, () => void own.close().then(() => sink.error(error)));
+        return { cancel() {}, pause() {}, resume() {} };
+      });
+    return Object.assign(own, { changes });
+  }) as typeof view;
+  const gate = await c.run(barrier(client, 'step', { parties: 2 }));
+  await c.advance(200);
+  await c.run(b.gate.close());
+  await expect(c.run(gate.wait({ timeoutMs: 10_000 }))).rejects.toMatchObject(failure('participant-lost', '"b"'));
+});
+
+test('accepts a participant while one with another number of parties is being refused', async () => {
+  await using c = await cluster({ size: 1 });
+  const a = await party(c, 'a');
+  const { id: lease } = await c.run(a.client.lease.grant({ ttlSeconds: 60 }));
+  await c.run(a.client.put('conclave/barrier/1/step/members/0', '{"parties":3,"hasArrived":false}', { lease }));
+  expect((await party(c, 'b')).gate.state.joined).toBe(2);
+});
+
 test('tells the others when a client closes, and its own wait', async () => {
   await using c = await cluster({ size: 1 });
   const [a, b] = [await party(c, 'a', 3), await party(c, 'b', 3)];
@@ -115,7 +165,7 @@ test.each(['its lease expires', 'the record of the rounds is deleted'])('loses i
   expect(a.gate.state).toMatchObject({ isSynced: false, issues: [expect.stringContaining('lost its place')] });
 });
 
-test('rejects joining with barrier-lost if the lease ends before the first write', async () => {
+test('rejects joining as lost if the lease ends before the first write', async () => {
   await using c = await cluster({ size: 1 });
   const admin = await c.client();
   const revoking: Middleware = async ({ method }, next) => {
@@ -124,6 +174,8 @@ test('rejects joining with barrier-lost if the lease ends before the first write
   };
   const client = await c.client({ middleware: [revoking] });
   await expect(c.run(barrier(client, 'step', { parties: 2 }))).rejects.toMatchObject({ code: 'barrier-lost' });
+  const loaded = await c.run(latch(client, 'loaded', { count: 1 }));
+  await expect(c.run(loaded.join('eu'))).rejects.toMatchObject(failure('participant-lost', 'call join() again'));
 });
 
 test('refuses another number of parties or another count, and ignores keys written by hand', async () => {
@@ -161,6 +213,49 @@ test('a latch names a participant that died before the wait began, once', async 
   await c.run(Promise.all([waiting, loaded.countDown('eu')]));
 });
 
+test('a participant of a latch that loses its lease is told what that means', async () => {
+  using warnings = captureWarnings();
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const loaded = await c.run(latch(client, 'loaded', { count: 2, ttlSeconds: 3 }));
+  await c.run(async () => (await loaded.join('us')).countDown());
+  await c.run(loaded.join('eu'));
+  c.isolate(client);
+  await c.advance(5_000);
+  c.heal();
+  expect(warnings.all).toEqual([failure('CONCLAVE_LEASE_LOST', 'can still count down')]);
+});
+
+test('a count whose response was lost has the outcome unknown if the latch is removed meanwhile', async () => {
+  await using c = await cluster({ size: 1, delayMs: [10, 10] });
+  const client = await c.client();
+  const [own, other] = [await c.run(latch(client, 'loaded', { count: 1 })), await c.run(latch(await c.client(), 'loaded', { count: 1 }))];
+  const counting = own.countDown('eu').catch((error: unknown) => error);
+  await c.advance(25);
+  c.disconnect(client);
+  c.isolate(client);
+  await c.run(other.wait({ timeoutMs: 1_000 }).then(() => other.remove()));
+  c.heal();
+  expect(await c.run(counting)).toMatchObject({ code: 'conflict', outcome: 'unknown' });
+});
+
+test('a waiter of a latch goes through its keys once, however many count down', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const view = client.view.bind(client);
+  let passes = 0;
+  client.view = (async (...given: Parameters<typeof view>) => {
+    const own = await view(...given);
+    const values = own.values.bind(own);
+    return Object.assign(own, { values: () => ++passes && values() });
+  }) as typeof view;
+  const loaded = await c.run(latch(client, 'loaded', { count: 20 }));
+  const waiting = loaded.wait();
+  for (let at = 0; at < 20; at++) await c.run(async () => (await loaded.join(`p${at}`)).countDown());
+  await c.run(waiting);
+  expect(passes).toBeLessThanOrEqual(2);
+});
+
 test('a removed latch rejects its waiters, and its participants do not count for the next one', async () => {
   await using c = await cluster({ size: 1 });
   const client = await c.client();
@@ -187,6 +282,7 @@ test('refuses wrong arguments of barriers and latches, and needs no client when 
     () => barrier(undefined, 'a', undefined as never),
     () => latch(undefined, 'a', { count: 1, ttlSeconds: 0.5, fixed: true }),
     () => gate.wait({ timeout: 1 } as never),
+    () => gate.wait(null as never),
     () => open.countDown(undefined as never),
   ])
     await expect(call()).rejects.toMatchObject({ code: 'invalid-argument' });

@@ -1,26 +1,18 @@
 import { type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { assertClient, assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { assertCall, assertFixed, callNames, callTimeoutMs } from '../core/call-options.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { assertWhole } from '../core/whole-number.ts';
 import { type BarrierState, Membership } from './membership.ts';
-import {
-  assertFixed,
-  assertWait,
-  type BarrierWaitOptions,
-  callTimeoutMs,
-  toParticipant,
-  ttlSecondsDefault,
-  ttlSecondsRange,
-  waitNames,
-} from './waiting.ts';
+import { type BarrierWaitOptions, toParticipant, ttlSecondsDefault, ttlSecondsRange } from './waiting.ts';
 
 export interface BarrierOptions {
   /** Number of participants that go on together, from 1 to 1,000. */
   readonly parties: number;
-  /** Name of this participant in messages and lists, up to 255 characters. Default: only its process is named. */
+  /** Name of this participant, up to 255 characters. Joining replaces an earlier one with this name. Default: only its process is named. */
   readonly participant?: string | undefined;
   /** Time after which a participant that has died is reported, in seconds, from 1 to 86,400. Default: 10. */
   readonly ttlSeconds?: number | undefined;
@@ -62,7 +54,7 @@ export interface Barrier extends AsyncDisposable {
 }
 
 const barrierOptions = new KnownOptions<BarrierOptions>('barrier', {
-  ...waitNames,
+  ...callNames,
   parties: true,
   participant: true,
   ttlSeconds: true,
@@ -105,7 +97,7 @@ export async function barrier(client: Namespace | undefined, name: string, optio
 
 function handleOf(client: Namespace, membership: Pick<Membership, 'live' | 'wait' | 'close'>): Barrier {
   const wait = async (options: BarrierWaitOptions = {}): Promise<void> => {
-    assertWait(options);
+    assertCall(options);
     try {
       await membership.wait(options);
     } catch (error) {

@@ -3,10 +3,12 @@ import {
   del,
   get,
   isConclaveError,
+  type KeyValue,
   KnownOptions,
   key,
   type Namespace,
   type Operation,
+  onAbort,
   prefix,
   put,
   retry,
@@ -14,24 +16,21 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { assertClient, assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { assertCall, assertFixed, callNames, callTimeoutMs, limitOf } from '../core/call-options.ts';
 import { beforeClose, quietAtClose } from '../core/closing.ts';
-import { invalidArgument } from '../core/errors.ts';
+import { invalidArgument, recipeError, withOutcome } from '../core/errors.ts';
 import { Following } from '../core/following.ts';
 import { processIn, processOf } from '../core/identity.ts';
 import { assertWhole } from '../core/whole-number.ts';
 import { type Entrant, entrantsIn, type LatchKeys, latchKeys, recordIn } from './layout.ts';
 import {
-  assertFixed,
-  assertWait,
   type BarrierWaitOptions,
-  callTimeoutMs,
   namesOf,
   participantLost,
   toParticipant,
   ttlSecondsDefault,
   ttlSecondsRange,
   waitForOthers,
-  waitNames,
 } from './waiting.ts';
 
 export interface LatchOptions extends BarrierWaitOptions {
@@ -88,7 +87,7 @@ export interface Latch {
    * @throws ConclaveError `conflict` if the latch was removed, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
   countDown(participant: string, options?: BarrierWaitOptions): Promise<void>;
-  /** Announces a participant under a lease, so that those who wait are told if it dies. Throws as `countDown`. */
+  /** Announces a participant under a lease, so that those who wait are told if it dies. Throws as `countDown`, and `participant-lost`. */
   join(participant: string, options?: BarrierWaitOptions): Promise<LatchParticipant>;
   /**
    * Waits until the latch is open.
@@ -101,7 +100,7 @@ export interface Latch {
   remove(options?: BarrierWaitOptions): Promise<void>;
 }
 
-const latchOptions = new KnownOptions<LatchOptions>('latch', { ...waitNames, count: true, ttlSeconds: true, fixed: true });
+const latchOptions = new KnownOptions<LatchOptions>('latch', { ...callNames, count: true, ttlSeconds: true, fixed: true });
 
 /**
  * Returns a latch, and creates it if it does not exist. It stays in the store until it is removed.
@@ -172,24 +171,33 @@ class StoredLatch implements Latch {
   }
 
   async countDown(participant: string, options: BarrierWaitOptions = {}): Promise<void> {
-    if (!(await this.#commit([put(this.#settings.keys.done + toParticipant(participant), this.#record())], options))) throw this.#removed();
+    await this.#commit([put(this.#settings.keys.done + toParticipant(participant), this.#record())], options);
   }
 
   async join(given: string, options: BarrierWaitOptions = {}): Promise<LatchParticipant> {
     const [client, { keys, ttlSeconds, subject }, participant] = [this.#client, this.#settings, toParticipant(given)];
-    assertWait(options);
-    const lease = await client.lease.grant({ ttlSeconds, deadlineMs: options.timeoutMs ?? callTimeoutMs, signal: options.signal });
+    const lease = await client.lease.grant({ ttlSeconds, ...limitOf(options) });
+    const loss = `the participant ${JSON.stringify(participant)} of ${subject} has lost its lease`;
+    const stopListening = onAbort(lease.signal, () =>
+      client.runtime.log.warn(
+        { code: 'CONCLAVE_LEASE_LOST' },
+        `${loss}, so it is reported as lost, but can still count down: raise ttlSeconds if this process was only slow`,
+      ),
+    );
     const close = async (): Promise<void> => {
+      stopListening();
       await lease.revoke().catch((err: unknown) => client.runtime.log.warn({ err }, `leaving ${subject} failed: the lease will expire`));
       left();
     };
     const left = beforeClose(client, () => void close());
     try {
       const writes = [put(keys.joined + participant, this.#record()), put(keys.alive + participant, '', { lease: lease.id })];
-      if (!(await this.#commit(writes, options))) throw this.#removed();
+      await this.#commit(writes, options);
     } catch (error) {
       await close();
-      throw error;
+      throw isConclaveError(error, 'lease-not-found')
+        ? recipeError('participant-lost', `${loss}: call join() again`, error, error.outcome)
+        : error;
     }
     return { countDown: (limit) => this.countDown(participant, limit).then(close), close, [Symbol.asyncDispose]: close };
   }
@@ -199,21 +207,26 @@ class StoredLatch implements Latch {
   }
 
   async remove(options: BarrierWaitOptions = {}): Promise<void> {
-    await this.#commit([del(prefix(this.#settings.keys.all))], options);
+    await this.#commit([del(prefix(this.#settings.keys.all))], options).catch((error: unknown) => {
+      if (!isConclaveError(error, 'conflict')) throw error;
+    });
   }
 
   async #wait(options: BarrierWaitOptions): Promise<void> {
-    assertWait(options);
+    assertCall(options);
     const [client, { subject, keys, count, created }] = [this.#client, this.#settings];
     const reported = new Set(this.#reported);
-    let entrants: readonly Entrant[] | undefined;
+    let kvs: Map<string, KeyValue> | undefined;
+    // Going through all keys after each count would take quadratic time.
+    let mayHaveLoss = true;
     // Counts the changes one by one, because the latch may open and be removed before the keys are looked at.
     const done = new Set<string>();
     let isRemoved = false;
     const start = (resolve: () => void, reject: (error: unknown) => void): (() => void) => {
       const onKeys = (view: View): void => {
         isRemoved ||= view.get(keys.count)?.createRevision !== created;
-        entrants = isRemoved ? [] : entrantsIn(keys, [...view.values()]);
+        const entrants = isRemoved || !mayHaveLoss ? [] : entrantsIn(keys, [...view.values()]);
+        mayHaveLoss = false;
         for (const { state, kv } of entrants) if (state === 'done') done.add(kv.key);
         const lost = entrants.filter(({ state, kv }) => state === 'lost' && !reported.has(kv.modRevision));
         if (done.size >= count) resolve();
@@ -227,7 +240,17 @@ class StoredLatch implements Latch {
         client,
         targets: [prefix(keys.all)],
         subject: `the participants of ${subject}`,
+        onView(view) {
+          kvs = new Map([...view.values()].map((kv) => [kv.key, kv]));
+          mayHaveLoss = true;
+        },
         onChange(view, change) {
+          if (change.type === 'removed') {
+            const gone = change.old.key;
+            kvs?.delete(gone);
+            mayHaveLoss ||= !gone.startsWith(keys.alive) || !done.has(keys.done + gone.slice(keys.alive.length));
+          } else if (change.type === 'resync') mayHaveLoss = true;
+          else kvs?.set(change.kv.key, change.kv);
           if (change.type === 'resync') isRemoved ||= view.get(keys.count)?.createRevision !== created;
           else if (change.type === 'removed') isRemoved ||= change.old.key === keys.count;
           else if (!isRemoved && change.kv.key.startsWith(keys.done)) done.add(change.kv.key);
@@ -246,8 +269,10 @@ class StoredLatch implements Latch {
       return () => void following.close();
     };
     const progress = (): string => {
-      if (entrants === undefined) return 'the store has not answered';
-      const pending = entrants.filter(({ state }) => state !== 'done').map(named);
+      if (kvs === undefined) return 'the store has not answered';
+      const pending = entrantsIn(keys, [...kvs.values()])
+        .filter(({ state }) => state !== 'done')
+        .map(named);
       return `${count - done.size} of ${count} are missing${pending.length === 0 ? '' : `; joined and not done: ${namesOf(pending)}`}`;
     };
     try {
@@ -257,9 +282,9 @@ class StoredLatch implements Latch {
     }
   }
 
-  /** Resolves with false if the latch was removed. The operations must be safe to repeat. */
-  async #commit(operations: readonly Operation[], options: BarrierWaitOptions): Promise<boolean> {
-    assertWait(options);
+  /** Rejects with `conflict` if the latch was removed. The operations must be safe to repeat. */
+  async #commit(operations: readonly Operation[], options: BarrierWaitOptions): Promise<void> {
+    const limit = limitOf(options);
     const { keys, created } = this.#settings;
     const writing = this.#client
       .txn()
@@ -267,16 +292,14 @@ class StoredLatch implements Latch {
       .then(...operations);
     let isDoubtful = false;
     try {
-      const limit = { deadlineMs: options.timeoutMs ?? callTimeoutMs, signal: options.signal };
       const { succeeded } = await retry(this.#client, limit, (rest, attempt) => {
         isDoubtful = attempt > 0;
         return writing.commit(rest);
       });
-      return succeeded;
+      if (!succeeded) throw this.#removed();
     } catch (cause) {
-      if (!isDoubtful || !isConclaveError(cause)) throw cause;
       // The last attempt says nothing about the earlier ones.
-      throw new ConclaveError({ code: cause.code, message: cause.message, outcome: 'unknown', cause });
+      throw isDoubtful ? withOutcome(cause, 'unknown') : cause;
     }
   }
 
@@ -295,7 +318,7 @@ function named({ participant, kv }: Entrant): Parameters<typeof namesOf>[0][numb
 }
 
 function openLatch(): Latch {
-  const check = async (options: BarrierWaitOptions = {}): Promise<void> => assertWait(options);
+  const check = async (options: BarrierWaitOptions = {}): Promise<void> => assertCall(options);
   const countDown = async (participant: string, options?: BarrierWaitOptions): Promise<void> => {
     toParticipant(participant);
     await check(options);

@@ -3,6 +3,7 @@ import {
   del,
   get,
   isConclaveError,
+  type KeyValue,
   key,
   type Lease,
   type Namespace,
@@ -39,6 +40,11 @@ export interface MembershipSettings {
   readonly participant: string | undefined;
 }
 
+/** Is the same for a participant and the one that replaces it. */
+function identityOf({ participant, kv }: Member): string {
+  return participant ?? kv.key;
+}
+
 /** Place of one participant at a barrier. DESIGN.md has the protocol. */
 export class Membership {
   readonly live: LiveValue<BarrierState> = new LiveValue<BarrierState>({ isSynced: true, issues: [], joined: 0, waiting: 0 });
@@ -53,6 +59,8 @@ export class Membership {
   readonly #undo: (() => void)[] = [];
   /** Revision of the latest write to the own key. */
   #revision = 0n;
+  /** Latest revision of the own key in the view. */
+  #seen = 0n;
   #passed = 0n;
   /** Revision of the write of `#passed`. */
   #passedAt = 0n;
@@ -75,6 +83,10 @@ export class Membership {
       client,
       targets: [prefix(this.#keys.all)],
       subject: `the participants of ${this.#subject}`,
+      // A view that replaces a failed one does not report the differences.
+      onView: (view) => {
+        this.#lost = [...new Set([...this.#lost, ...this.#members.filter(({ kv }) => view.get(kv.key) === undefined)])];
+      },
       onChange: (_, change) => {
         const member = change.type === 'removed' ? memberIn(change.old) : undefined;
         if (member?.parties === settings.parties) this.#lost.push(member);
@@ -96,7 +108,9 @@ export class Membership {
       if (limit.signal !== undefined) this.#undo.push(onAbort(limit.signal, () => void this.close('cancelled')));
       await this.#following.open({ timeoutMs: limit.deadlineMs });
       this.#life.signal.throwIfAborted();
-      this.#assertAgreement();
+      const earlier = this.#membersIn(this.#following.view as View).filter(({ kv }) => kv.createRevision < this.#revision);
+      this.#assertAgreement(earlier);
+      await this.#replaceNamesakes(earlier, limit);
     } catch (error) {
       await this.#leave(error);
       throw error;
@@ -109,6 +123,8 @@ export class Membership {
     if (this.#closing !== undefined || this.#life.signal.aborted) throw this.#life.signal.reason ?? this.#closed('cancelled');
     if (options.signal?.aborted === true)
       throw recipeError('cancelled', `waiting for ${this.#subject} was cancelled`, options.signal.reason);
+    // Drops the losses that were noted in this turn and have a replacement.
+    if (this.#lost.length > 0) this.#following.notify();
     if (this.#lost.length > 0) throw this.#takeLost();
     this.#waiting = this.#pass(options);
     try {
@@ -166,9 +182,20 @@ export class Membership {
       .then(this.#putOwn(hasArrived))
       .else(get(this.#own));
     const result = await retry(this.#client, limit, (rest) => writing.commit(rest));
-    const revision = result.succeeded ? result.revision : result[0]?.modRevision;
-    if (revision === undefined) throw this.#placeLost();
-    this.#revision = revision;
+    this.#revision = result.succeeded ? result.revision : this.#revisionOfOwnWrite(result[0], hasArrived);
+  }
+
+  /** A comparison fails if an earlier attempt was applied. Any other state of the key comes from a restore or from someone else. */
+  #revisionOfOwnWrite(stored: KeyValue | undefined, hasArrived: boolean): bigint {
+    if (stored === undefined || stored.modRevision <= this.#revision || memberIn(stored)?.hasArrived !== hasArrived)
+      throw this.#placeLost();
+    return stored.modRevision;
+  }
+
+  /** Deletes the keys that this participant had before a restart, so that it cannot count twice in a round. */
+  async #replaceNamesakes(earlier: readonly Member[], limit: RequestOptions): Promise<void> {
+    for (const { kv } of earlier.filter(({ participant }) => participant === this.#settings.participant))
+      await retry(this.#client, limit, (rest) => this.#client.delete(kv.key, rest));
   }
 
   /** Takes the arrival back. Resolves with false if it was let through first. */
@@ -182,10 +209,10 @@ export class Membership {
         .then(this.#putOwn(false))
         .else(get(this.#own), get(this.#keys.passed));
       const result = await retry(this.#client, { signal }, (rest) => withdrawing.commit(rest));
-      const revision = result.succeeded ? result.revision : result[0]?.modRevision;
-      if (revision === undefined) throw this.#placeLost();
-      this.#revision = revision;
-      if (result.succeeded || revision !== arrival) return true;
+      if (result.succeeded || result[0]?.modRevision !== arrival) {
+        this.#revision = result.succeeded ? result.revision : this.#revisionOfOwnWrite(result[0], false);
+        return true;
+      }
       if (passedIn(result[1]) >= arrival) return false;
       passedAt = result[1]?.modRevision ?? 0n;
     }
@@ -200,12 +227,15 @@ export class Membership {
     if (this.#life.signal.aborted) return;
     const { parties } = this.#settings;
     const [own, stored] = [view.get(this.#own), view.get(this.#keys.passed)];
-    if (own === undefined || passedIn(stored) < this.#passed) return void this.#leave(this.#placeLost());
+    const least = view.revision >= this.#revision ? this.#revision : this.#seen;
+    if (own === undefined || own.modRevision < least || passedIn(stored) < this.#passed) return void this.#leave(this.#placeLost());
+    this.#seen = own.modRevision;
     [this.#passed, this.#passedAt] = [passedIn(stored), stored?.modRevision ?? 0n];
     this.#members = this.#membersIn(view).filter((member) => member.parties === parties);
-    if (this.#members.length >= parties) this.#lost = [];
+    const present = new Set(this.#members.map(identityOf));
+    this.#lost = present.size >= parties ? [] : this.#lost.filter((member) => !present.has(identityOf(member)));
     const queue = this.#members.filter((member) => isWaiting(member, this.#passed)).map(({ kv }) => kv.modRevision);
-    this.live.set({ ...this.live.value, issues: this.#issues(), joined: this.#members.length, waiting: queue.length });
+    this.live.set({ ...this.live.value, issues: this.#issues(), joined: present.size, waiting: queue.length });
     if (this.#waiter?.hasArrived !== true || own.modRevision < this.#revision) return;
     if (this.#passed >= this.#revision) this.#waiter.resolve();
     else if (this.#lost.length > 0) this.#waiter.reject(participantLost(this.#subject, this.#lost));
@@ -234,12 +264,11 @@ export class Membership {
     return [...view.values()].flatMap((kv) => (kv.key.startsWith(this.#keys.members) ? (memberIn(kv) ?? []) : []));
   }
 
-  #assertAgreement(): void {
+  /** Only the oldest decides, because a later one may be about to be refused itself. */
+  #assertAgreement(earlier: readonly Member[]): void {
     const { parties } = this.#settings;
-    const other = this.#membersIn(this.#following.view as View).find(
-      (one) => one.parties !== parties && one.kv.createRevision < this.#revision,
-    );
-    if (other === undefined) return;
+    const [other] = earlier.toSorted((one, next) => Number(one.kv.createRevision - next.kv.createRevision));
+    if (other === undefined || other.parties === parties) return;
     const message = `${this.#subject} has ${other.parties} parties for ${describeParticipant(other)}, not ${parties}: use the same number, or another name`;
     throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
   }
@@ -273,7 +302,7 @@ export class Membership {
   }
 
   #placeLost(cause?: unknown): ConclaveError {
-    const why = cause === undefined ? 'its keys were deleted or restored' : 'its lease has ended';
+    const why = cause === undefined ? 'another joined with the same name, or its keys were deleted or restored' : 'its lease has ended';
     return recipeError(
       'barrier-lost',
       `this participant has lost its place at ${this.#subject}, because ${why}: call barrier() again`,

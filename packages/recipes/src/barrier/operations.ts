@@ -1,5 +1,6 @@
 import { ConclaveError, del, type Feed, type KeyValue, key, prefix, type RequestOptions } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
+import { invalidArgument } from '../core/errors.ts';
 import type { ChangeSource } from '../core/history.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
@@ -57,7 +58,7 @@ export const barrierChanges: ChangeSource = changesBelow('barrier', scope, roots
  * ops.barriers.watch().subscribe(({ barriers }) => console.log(barriers.length)).unsubscribe();
  * for (const { name, kind, rounds, lost } of (await ops.barriers.list({ prefix: 'import-' })).barriers) {
  *   if (lost > 0) await ops.barriers.countDown(name, 'eu', { reason: 'imported by hand' });
- *   if (kind === 'latch' && rounds === 1) await ops.barriers.remove(name, { reason: 'the import is over' });
+ *   if (kind === 'latch' && rounds === 1) await ops.barriers.remove(name, { kind, reason: 'the import is over' });
  * }
  * ```
  */
@@ -102,10 +103,14 @@ export class BarrierOperations {
 
   /**
    * Deletes the latch with this name, whose waiters then reject with `conflict`, and the barrier with this name if it has no participants.
+   * The option `kind` limits it to one of them.
    *
    * @throws ConclaveError `conflict` if there is only a barrier with participants, `invalid-argument`, …
    */
-  async remove(name: string, options: ChangeOptions = {}): Promise<Changed> {
+  async remove(name: string, given: ChangeOptions & { readonly kind?: BarrierInfo['kind'] | undefined } = {}): Promise<Changed> {
+    const { kind, ...options } = { ...given };
+    if (kind !== undefined && kind !== 'barrier' && kind !== 'latch')
+      throw invalidArgument(`kind must be 'barrier' or 'latch', not ${String(kind)}`);
     const own = toName(name, 'a barrier or latch');
     const [{ passed, members }, latch] = [barrierKeys(own), latchKeys(own)];
     const plan = ({ keys }: Snapshot): Writes => {
@@ -114,9 +119,10 @@ export class BarrierOperations {
         throw conflict(`the barrier "${name}" has participants, and goes away when they leave: nothing was written`);
       return new Map([latch.count, ...(isInUse ? [] : [passed])].filter((one) => keys.has(one)).map((one) => [one, undefined]));
     };
-    const targets = [passed, prefix(members), latch.count];
+    const targets = [...(kind === 'latch' ? [] : [passed, prefix(members)]), ...(kind === 'barrier' ? [] : [latch.count])];
     const changed = await recordedChange(this.#operator, { subject: `"${name}"`, targets, plan, scope, action: 'remove' }, options);
-    // The participants are too many for the recorded change. If this fails, they are deleted when the latch is created again.
+    if (kind === 'barrier') return changed;
+    // The participants are too many for the recorded change. If this fails, the list has them as a problem.
     const clearing = this.#operator.client
       .txn()
       .if(key(latch.count).missing())
@@ -163,6 +169,8 @@ function barrierIn(name: string, kvs: readonly KeyValue[], problems: Problem[]):
 function latchIn(name: string, kvs: readonly KeyValue[], problems: Problem[]): BarrierInfo | undefined {
   const keys = latchKeys(name);
   const stored = kvs.find((kv) => kv.key === keys.count);
+  if (stored === undefined)
+    problems.push({ code: 'invalid-value', key: keys.all, message: 'a removed latch has left keys with this prefix: delete them' });
   const needed = stored && parseRecord(stored, problems, readCount);
   if (needed === undefined) return undefined;
   const all = entrantsIn(keys, kvs).map(({ participant, state, kv }) => ({ participant, process: processIn(recordIn(kv)), state }));

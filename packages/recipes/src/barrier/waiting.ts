@@ -1,5 +1,5 @@
-import { ConclaveError, KnownOptions, type Namespace, waitUntil } from '@conclave/sdk';
-import { assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { ConclaveError, type Namespace, waitUntil } from '@conclave/sdk';
+import { toName } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { Overdue } from '../core/overdue.ts';
 import { describeParticipant, type Member } from './layout.ts';
@@ -12,28 +12,16 @@ export interface BarrierWaitOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-export const waitNames = { timeoutMs: true, signal: true } as const;
-const waitOptions = new KnownOptions<BarrierWaitOptions>('the call', waitNames);
-export const callTimeoutMs = 30_000;
 export const ttlSecondsDefault = 10;
 export const ttlSecondsRange = [1, 86_400] as const;
 const participantCharactersMax = 255;
 /** Number of participants that a message names. */
 const namedMax = 5;
 
-export function assertWait(options: BarrierWaitOptions): void {
-  rejectUnknownOptions(waitOptions, options);
-  assertStart(options);
-}
-
 export function toParticipant(given: string): string {
   const participant = toName(given, 'a participant');
   if (participant.length <= participantCharactersMax) return participant;
   throw invalidArgument(`the name of a participant has at most ${participantCharactersMax} characters: shorten it`);
-}
-
-export function assertFixed(fixed: boolean | undefined): void {
-  if (fixed !== undefined && typeof fixed !== 'boolean') throw invalidArgument(`fixed must be true or false, not ${String(fixed)}`);
 }
 
 type Named = Pick<Member, 'participant' | 'process'>;

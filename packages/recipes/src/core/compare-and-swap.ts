@@ -18,6 +18,8 @@ export interface Swap {
   readonly record?: Recording | undefined;
   /** Computes the keys to write. Called again after a conflict. */
   plan(now: Snapshot): Writes | Promise<Writes>;
+  /** Called with the number of conflicts so far, and awaited before the next attempt. Default: no pause. */
+  onConflict?(conflicts: number): Promise<void>;
 }
 
 /**
@@ -50,7 +52,10 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       if (entry !== undefined && refusal === undefined)
         revision = await store.write(new Map([...writes, ...entry]), guard, options).catch(noteRefusal);
       if (entry === undefined || refusal !== undefined) revision = await store.write(writes, guard, options);
-      if (revision === undefined) continue;
+      if (revision === undefined) {
+        if (swap.onConflict !== undefined) await swap.onConflict(attempt + 1);
+        continue;
+      }
       if (record !== undefined && refusal !== undefined && entry?.size !== 0) warnOfRefusal(record, subject, refusal);
       return revision;
     }

@@ -1,4 +1,4 @@
-import { ConclaveError, type Outcome } from '@conclave/sdk';
+import { ConclaveError, isConclaveError, type Outcome } from '@conclave/sdk';
 
 /** Error codes that this package adds to those of the SDK. */
 export type RecipeErrorCode =
@@ -32,6 +32,12 @@ export function recipeError(
   outcome: Outcome = 'not-applied',
 ): ConclaveError {
   return new ConclaveError(cause === undefined ? { code, message, outcome } : { code, message, outcome, cause });
+}
+
+/** Returns the error of a request with the outcome of the whole call that it was part of. */
+export function withOutcome(cause: unknown, outcome: Outcome): unknown {
+  if (!isConclaveError(cause) || cause.outcome === outcome) return cause;
+  return new ConclaveError({ code: cause.code, message: cause.message, outcome, grpcCode: cause.grpcCode, cause });
 }
 
 export function invalidArgument(message: string): ConclaveError {

@@ -23,6 +23,11 @@ export function later(runtime: Runtime, delayMs: number, callback: () => void, o
   return () => timer.cancel();
 }
 
+/** Waits for a random time that grows with the races lost in a row, up to 250 ms, so that rivals do not meet again. */
+export function afterConflict(runtime: Runtime, conflicts: number): Promise<void> {
+  return new Promise((resolve) => later(runtime, runtime.random() * Math.min(250, 2 ** (conflicts + 1)), resolve));
+}
+
 /** Waits for a time, or until the signal is aborted. */
 export function pause(client: Namespace, deadlineMs: number, signal: AbortSignal): Promise<void> {
   return waitUntil<void>(

@@ -1,11 +1,10 @@
-import { ConclaveError, isConclaveError, key, type Namespace, type Outcome, put, type RequestOptions, waitUntil } from '@conclave/sdk';
-import { recipeError } from '../core/errors.ts';
-import { later } from '../core/time.ts';
+import { ConclaveError, key, type Namespace, put, type RequestOptions, waitUntil } from '@conclave/sdk';
+import { recipeError, withOutcome } from '../core/errors.ts';
+import { afterConflict } from '../core/time.ts';
 import { counterKey, valueIn, valueMax } from './layout.ts';
 
 /** Time for which the store remembers a write, and so the longest time for which it is sent again. */
 const markerTtlSeconds = 60;
-const backoffMaxMs = 250;
 
 interface Addition {
   readonly amount: number;
@@ -59,8 +58,7 @@ class Adder {
     const { runtime } = this.#client;
     for (let conflicts = 0; this.waiting.size > 0; ) {
       conflicts = (await this.#attempt()) ? 0 : conflicts + 1;
-      if (conflicts === 0) continue;
-      await new Promise<void>((resolve) => later(runtime, runtime.random() * Math.min(backoffMaxMs, 2 ** (conflicts + 1)), resolve));
+      if (conflicts > 0) await afterConflict(runtime, conflicts);
     }
     onIdle();
   }
@@ -96,6 +94,7 @@ class Adder {
       }
       return succeeded;
     } catch (error) {
+      // The outcome of a failed read says nothing about the addition.
       for (const addition of concerned) addition.reject(addition.isSent ? error : withOutcome(error, 'not-applied'));
       return true;
     }
@@ -107,10 +106,4 @@ class Adder {
       `the counter "${this.#name}" is ${value}, and adding ${amount} would take it beyond ±${valueMax}`,
     );
   }
-}
-
-/** The outcome of a failed read is that of the read, which says nothing about the addition. */
-function withOutcome(cause: unknown, outcome: Outcome): unknown {
-  if (!isConclaveError(cause) || cause.outcome === outcome) return cause;
-  return new ConclaveError({ code: cause.code, message: cause.message, outcome, grpcCode: cause.grpcCode, cause });
 }

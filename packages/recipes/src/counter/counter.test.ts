@@ -90,6 +90,16 @@ test('refuses an overflow without the other additions of its write, and a value 
     await expect(c.run<unknown>(call)).rejects.toMatchObject({ code: 'invalid-value' });
 });
 
+test('waits 30 s for the value of a counter', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  c.isolate(client);
+  const reading = (await counter(client, 'sold')).get().catch((error: unknown) => error);
+  await c.advance(20_000);
+  c.heal();
+  expect(await c.run(reading)).toBe(0);
+});
+
 test('follows a counter until the client closes', async () => {
   await using c = await cluster({ size: 1 });
   const client = await c.client();
@@ -140,6 +150,11 @@ test('refuses wrong arguments of counters and ids before anything is written', a
     () => sold.add(1n as never),
     () => sold.add(1, { timeout: 1 } as never),
     () => ids(client, 'a', { batch: 0 }),
+    () => counter(client, 'a', null as never),
+    () => ids(client, 'a', null as never),
+    () => sold.add(1, null as never),
+    async () => (await ids(undefined, 'a', { fixed: true })).next({ timeoutMs: 0 }),
+    async () => (await counter(undefined, 'a', { fixed: 0 })).get({ timeoutMs: 0 }),
   ])
     await expect(call()).rejects.toMatchObject({ code: 'invalid-argument' });
   await expect(sold.add(1, { signal: AbortSignal.abort() })).rejects.toMatchObject({ code: 'cancelled', outcome: 'not-applied' });

@@ -1,5 +1,6 @@
-import { type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
-import { assertClient, assertStart, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { type Feed, KnownOptions, type Namespace, retry, withCaller } from '@conclave/sdk';
+import { assertClient, toName } from '../core/arguments.ts';
+import { assertOptions, limitOf } from '../core/call-options.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
 import { Following } from '../core/following.ts';
@@ -53,14 +54,6 @@ export interface Counter {
 }
 
 const counterOptions = new KnownOptions<CounterOptions>('counter', { fixed: true });
-const callOptions = new KnownOptions<CounterCallOptions>('the call', { timeoutMs: true, signal: true });
-
-/** Validates the options of a call, and returns them as those of a wait. */
-export function limitOf(options: CounterCallOptions = {}): { readonly deadlineMs: number; readonly signal: AbortSignal | undefined } {
-  rejectUnknownOptions(callOptions, options);
-  assertStart(options);
-  return { deadlineMs: options.timeoutMs ?? 30_000, signal: options.signal };
-}
 
 /**
  * Returns a counter. Sends nothing by itself, and needs no closing.
@@ -76,7 +69,7 @@ export function limitOf(options: CounterCallOptions = {}): { readonly deadlineMs
  */
 export async function counter(client: Namespace | undefined, name: string, options: CounterOptions = {}): Promise<Counter> {
   const own = toName(name, 'a counter');
-  rejectUnknownOptions(counterOptions, options);
+  assertOptions(counterOptions, options);
   if (options.fixed !== undefined) return await fixedCounter(own, options.fixed);
   assertClient(client);
   const adding = async (amount = 1, given?: CounterCallOptions): Promise<number> => {
@@ -90,8 +83,7 @@ export async function counter(client: Namespace | undefined, name: string, optio
   return {
     add: (amount, given) => quietAtClose(adding(amount, given)),
     async get(given) {
-      const { signal } = limitOf(given);
-      return valueIn(await client.get(counterKey(own), { deadlineMs: given?.timeoutMs, signal }));
+      return valueIn(await retry(client, limitOf(given), (rest) => client.get(counterKey(own), rest)));
     },
     watch: () => follow(client, own),
   };
@@ -149,7 +141,10 @@ async function fixedCounter(name: string, first: number): Promise<Counter> {
       live.set(sum);
       return sum;
     },
-    get: async () => live.value,
+    async get(given) {
+      limitOf(given);
+      return live.value;
+    },
     watch: () => live.feed(client, (value) => value),
   };
 }

@@ -1,11 +1,13 @@
 import { ConclaveError, isRetryable, KnownOptions, type Namespace, retry, waitUntil, withCaller } from '@conclave/sdk';
-import { assertClient, rejectUnknownOptions, toName } from '../core/arguments.ts';
+import { assertClient, toName } from '../core/arguments.ts';
+import { assertFixed, assertOptions, limitOf } from '../core/call-options.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { compareAndSwap } from '../core/compare-and-swap.ts';
-import { invalidArgument, recipeError } from '../core/errors.ts';
+import { recipeError } from '../core/errors.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
+import { afterConflict } from '../core/time.ts';
 import { assertWhole } from '../core/whole-number.ts';
-import { type CounterCallOptions, limitOf } from './counter.ts';
+import type { CounterCallOptions } from './counter.ts';
 import { idsKey, valueIn, valueMax } from './layout.ts';
 
 export interface IdsOptions {
@@ -51,15 +53,24 @@ const idsOptions = new KnownOptions<IdsOptions>('ids', { batch: true, fixed: tru
  */
 export async function ids(client: Namespace | undefined, name: string, options: IdsOptions = {}): Promise<Ids> {
   const own = toName(name, 'a source of ids');
-  rejectUnknownOptions(idsOptions, options);
+  assertOptions(idsOptions, options);
   const { batch = 1_000, fixed = false } = options;
   assertWhole(batch, 'batch', [1, 1_000_000_000]);
-  if (typeof fixed !== 'boolean') throw invalidArgument(`fixed must be true or false, not ${String(fixed)}`);
-  let last = 0;
-  if (fixed) return { next: async () => ++last };
+  assertFixed(fixed);
+  if (fixed) return fixedIds();
   assertClient(client);
   const stock = new Stock(client, own, batch);
   return { next: (given) => quietAtClose(stock.next(given)) };
+}
+
+function fixedIds(): Ids {
+  let last = 0;
+  return {
+    async next(given) {
+      limitOf(given);
+      return ++last;
+    },
+  };
 }
 
 interface Waiter {
@@ -152,7 +163,8 @@ class Stock {
       last = Math.min(valueMax, first - 1 + this.#batch * Math.max(1, Math.ceil(this.#waiters.size / this.#batch)));
       return new Map([[target, `${last}`]]);
     };
-    await compareAndSwap(etcdStore(this.#client), { subject: `the ids "${this.#name}"`, targets: [target], plan });
+    const onConflict = (conflicts: number): Promise<void> => afterConflict(this.#client.runtime, conflicts);
+    await compareAndSwap(etcdStore(this.#client), { subject: `the ids "${this.#name}"`, onConflict, targets: [target], plan });
     this.#ranges.push({ next: first, last });
     this.#left += last - first + 1;
     this.#highest = last;

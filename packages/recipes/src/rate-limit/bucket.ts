@@ -33,3 +33,8 @@ export function readBucket(json: unknown): Bucket {
 export function drained(used: number, elapsedMs: number, { limit, perMs }: Rate): number {
   return Math.max(0, used - (Math.max(0, elapsedMs) * limit) / perMs);
 }
+
+/** Returns the use of a bucket in tokens of another rate: no larger a share of the limit, and draining no later. */
+export function usedAt(bucket: Bucket, { limit, perMs }: Rate): number {
+  return bucket.used * (limit / bucket.limit) * Math.min(1, bucket.perMs / perMs);
+}

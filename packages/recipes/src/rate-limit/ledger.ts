@@ -1,7 +1,8 @@
 import type { Namespace, RequestOptions } from '@conclave/sdk';
 import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { etcdStore, type Snapshot, type StoredKey, type Writes } from '../core/key-store.ts';
-import { type Bucket, bucketKey, drained, type Rate, readBucket } from './bucket.ts';
+import { afterConflict } from '../core/time.ts';
+import { type Bucket, bucketKey, drained, type Rate, readBucket, usedAt } from './bucket.ts';
 
 /** Knowledge of one process about the bucket of the fleet, and the tokens that it has yet to report. */
 export class Ledger {
@@ -33,7 +34,7 @@ export class Ledger {
   }
 
   /** Adds the unreported tokens to the bucket. After an error they stay unreported, even if the write was applied. */
-  async report(options: RequestOptions): Promise<void> {
+  async report(options: RequestOptions, onLostRace?: () => void): Promise<void> {
     const [client, target] = [this.#client, bucketKey(this.#name)];
     let [amount, written] = [0, this.#known];
     const plan = ({ keys }: Snapshot): Writes => {
@@ -44,7 +45,11 @@ export class Ledger {
       const bucket: Bucket = { ...this.#rate, ...written, wallMs: client.runtime.wall() };
       return new Map([[target, JSON.stringify(bucket)]]);
     };
-    const swap = { subject: `the rate limit "${this.#name}"`, targets: [target], plan };
+    const onConflict = (conflicts: number): Promise<void> => {
+      onLostRace?.();
+      return afterConflict(client.runtime, conflicts);
+    };
+    const swap = { subject: `the rate limit "${this.#name}"`, targets: [target], plan, onConflict };
     this.#knownRevision = await compareAndSwap(etcdStore(client), swap, options);
     this.#known = written;
     this.unreported -= amount;
@@ -69,12 +74,15 @@ export class Ledger {
     const ageMs = this.#known === undefined ? Math.max(0, runtime.wall() - bucket.wallMs) : 0;
     const offsetMs = bucket.clockMs + ageMs - runtime.monotonic();
     this.#offsetMs = this.#known === undefined ? offsetMs : Math.max(this.#offsetMs, offsetMs);
-    this.#known = bucket;
     const { limit, perMs } = this.#rate;
-    if ((bucket.limit === limit && bucket.perMs === perMs) || ageMs > bucket.perMs) return;
+    const isSame = bucket.limit === limit && bucket.perMs === perMs;
+    // Converting can lose tokens, so it must not lower what this process knows.
+    const used = isSame ? bucket.used : Math.max(usedAt(bucket, this.#rate), this.#reportedAt(bucket.clockMs));
+    this.#known = { used, clockMs: bucket.clockMs };
+    if (isSame || ageMs > bucket.perMs) return;
     this.#warn(
       `this process has ${limit} in ${perMs} ms for the rate limit "${this.#name}", and another has ${bucket.limit} in ${bucket.perMs} ms, ` +
-        'so the fleet can reach the higher rate: give all the same limit and perMs',
+        'so the fleet can exceed the lower rate: give all the same limit and perMs',
     );
   }
 

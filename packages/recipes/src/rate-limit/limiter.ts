@@ -171,7 +171,15 @@ export class Limiter {
       this.#setSynced(false);
       this.#serve();
     };
-    const cancel = later(this.#client.runtime, patienceMs, goOffline, { background: true });
+    const bePatient = (): (() => void) => later(this.#client.runtime, patienceMs, goOffline, { background: true });
+    let cancel = bePatient();
+    // A lost race is an answer of the store.
+    const onLostRace = (): void => {
+      if (this.#life.signal.aborted) return;
+      cancel();
+      cancel = bePatient();
+      this.#setSynced(true);
+    };
     const mayRetry = (error: unknown): boolean => {
       this.#trouble = error;
       if (isConclaveError(error, 'client-closed')) return false;
@@ -180,7 +188,7 @@ export class Limiter {
     };
     try {
       // The signal ends the pauses only: a write that is cancelled may be applied, and the last report would repeat it.
-      await retry(this.#client, { signal: this.#life.signal }, () => this.#ledger.report({}), mayRetry);
+      await retry(this.#client, { signal: this.#life.signal }, () => this.#ledger.report({}, onLostRace), mayRetry);
       this.#trouble = undefined;
     } catch {
       // The attempts end only when the rate limit or the client is closed.

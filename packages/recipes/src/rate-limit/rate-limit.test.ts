@@ -1,7 +1,7 @@
 import { type RateLimit, rateLimit } from '@conclave/recipes/kit';
 import type { Middleware } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
-import { captureWarnings } from '@conclave/testkit';
+import { captureWarnings, eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
 
@@ -20,13 +20,77 @@ const takeAll = (limit: RateLimit, most = 1_000): number => {
 };
 
 onEveryTarget('a rate limit', (target) => {
-  test('counts the tokens of a process that has closed against the next', async () => {
-    const first = await rateLimit(target.namespace, 'mail', slow);
-    await first.take(3);
-    await first.close();
+  test('counts the tokens of one process against the next', async () => {
+    await using first = await rateLimit(target.namespace, 'mail', slow);
+    await first.take(6);
+    await eventually(
+      'the tokens are reported',
+      async () => (await target.namespace.get('conclave/rate-limit/1/mail/bucket')) !== undefined,
+    );
     await using second = await rateLimit(target.namespace, 'mail', slow);
-    expect(takeAll(second)).toBe(7);
+    expect(takeAll(second)).toBe(4);
   });
+});
+
+test('reports its last tokens when it closes', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const first = await c.run(rateLimit(client, 'mail', slow));
+  await first.take(3);
+  await c.run(first.close());
+  expect(takeAll(await c.run(rateLimit(client, 'mail', slow)))).toBe(7);
+});
+
+test.each([
+  ['lowered', { limit: 1_000, perMs: 1_000 }, { limit: 10, perMs: 60_000 }],
+  ['raised', { limit: 10, perMs: 86_400_000 }, { limit: 1_000, perMs: 1_000 }],
+])('serves at once after the limit was %s', async (_, before, after) => {
+  using _warnings = captureWarnings();
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const old = await c.run(rateLimit(client, 'mail', { ...before, batch: before.limit }));
+  takeAll(old);
+  await c.run(old.close());
+  await c.advance(2_000);
+  expect(takeAll(await c.run(rateLimit(client, 'mail', { ...after, batch: after.limit })))).toBe(after.limit);
+});
+
+test.each([
+  [{ limit: 50, perMs: 1_000 }, 100 * 11 + 20],
+  [{ limit: 500, perMs: 60_000 }, 100 * 11 + 20 + 500 + 84],
+])('holds a greedy fleet in which one process has %o', async (other, bound) => {
+  using _warnings = captureWarnings();
+  await using c = await cluster({ size: 1 });
+  const stop = new AbortController();
+  let taken = 0;
+  const limits = [];
+  for (const one of [rate, other]) limits.push(await c.run(rateLimit(await c.client(), 'mail', { ...one, batch: 10 })));
+  const loops = limits.map(async (limit) => {
+    for (; ; taken++) await limit.take(1, { signal: stop.signal });
+  });
+  await c.advance(10_000);
+  stop.abort();
+  await Promise.allSettled(loops);
+  expect(taken).toBeLessThanOrEqual(bound);
+});
+
+test('does not take lost races for a store that is down', async () => {
+  await using c = await cluster({ size: 1, delayMs: [20, 20] });
+  const rival = await c.client();
+  let isRacing = true;
+  const racing: Middleware = async ({ method }, next) => {
+    const bucket = JSON.stringify({ ...rate, used: 0, clockMs: 0, wallMs: 0 });
+    if (method === 'Txn' && isRacing) await rival.put('conclave/rate-limit/1/mail/bucket', bucket);
+    next();
+  };
+  const limit = await c.run(
+    rateLimit(await c.client({ middleware: [racing] }), 'mail', { ...rate, offlineLimit: Number.POSITIVE_INFINITY }),
+  );
+  takeAll(limit);
+  await c.advance(10_000);
+  expect([limit.state.isSynced, takeAll(limit)]).toEqual([true, 0]);
+  isRacing = false;
+  await c.run(limit.take());
 });
 
 test('holds a greedy fleet to its limit, shares it, and makes a few calls for each batch, whatever the clocks do', async () => {

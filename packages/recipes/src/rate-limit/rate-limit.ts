@@ -1,5 +1,6 @@
 import { type Feed, KnownOptions, type Namespace, withCaller } from '@conclave/sdk';
 import { assertClient, assertStart, rejectUnknownOptions, type StartOptions, startNames, toName } from '../core/arguments.ts';
+import { assertCall } from '../core/call-options.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { LiveValue } from '../core/live-value.ts';
@@ -73,7 +74,6 @@ const rateLimitOptions = new KnownOptions<RateLimitOptions>('rateLimit', {
   offlineLimit: true,
   fixed: true,
 });
-const takeOptions = new KnownOptions<RateLimitTakeOptions>('take', { timeoutMs: true, signal: true });
 const limitMax = 10 ** 12;
 const yearMs = 366 * 24 * 3_600_000;
 
@@ -126,8 +126,7 @@ function handleOf(client: Namespace, limiter: Granting, { batch }: LimiterSettin
     return amount;
   };
   const take = async (amount = 1, options: RateLimitTakeOptions = {}): Promise<void> => {
-    rejectUnknownOptions(takeOptions, options);
-    assertStart(options);
+    assertCall(options);
     try {
       await limiter.take(checked(amount), { deadlineMs: options.timeoutMs, signal: options.signal });
     } catch (error) {
