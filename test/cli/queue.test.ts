@@ -10,22 +10,23 @@ onEveryTarget('conclave queues', (target) => {
   test('shows a queue and its dead letters, and retries, discards and purges them', async () => {
     expect((await run('queues')).stdout).toContain('There is no queue.');
     const mails = await queue<string>(await processOn(target), 'mails');
-    for (const id of ['a', 'b']) await mails.add(`to ${id}`, { id });
+    for (const id of ['a', 'b', 'd']) await mails.add(`to ${id}`, { id });
     const consumer = await mails.consume({ maxAttempts: 1, ttlSeconds: 60 }, () => Promise.reject(new Error('no paper')));
-    await expect.poll(async () => (await mails.counts()).dead, { timeout: 60_000 }).toBe(2);
+    await expect.poll(async () => (await mails.counts()).dead, { timeout: 60_000 }).toBe(3);
     const { stdout } = await run('queues mails');
     expect(stdout).toMatch(/web-3.*0 of 1/);
     expect(stdout).toMatch(/^b .*Error: no paper +"to b"/m);
-    expect((await run('doctor')).stdout).toContain('The queue mails has 2 dead letters');
+    expect((await run('doctor')).stdout).toContain('The queue mails has 3 dead letters');
     await consumer.close();
 
     expect((await run('queues mail')).stderr).toContain('did you mean "mails"?');
     expect((await run('queues retry mails --id c')).stderr).toContain('no dead letter with such an id');
     for (const line of ['retry mails --dry-run', 'discard mails --dry-run', 'discard mails']) await run(`queues ${line}`);
-    expect((await mails.counts()).dead).toBe(2);
-    expect((await run('queues retry mails --id a')).stdout).toContain('Queued 1 dead letter');
+    expect((await mails.counts()).dead).toBe(3);
+    expect((await run('queues retry mails --id d')).stdout).toContain('Queued 1 dead letter');
+    expect((await run('queues retry mails --id a --id typo')).stderr).toContain('only 1 of the 2 ids');
     expect((await run('queues discard mails --yes')).stdout).toContain('Discarded 1 dead letter');
-    expect((await run('queues purge mails --yes --reason mistake')).stdout).toContain('Deleted 1 item');
+    expect((await run('queues purge mails --yes --reason mistake')).stdout).toContain('Deleted 2 items');
     expect(JSON.parse((await run('queues --json')).stdout).queues).toMatchObject([{ name: 'mails', waiting: 0, delayed: 0, dead: 0 }]);
     expect((await run('changes --kind queue')).stdout).toMatch(/purge.*mistake/);
   });

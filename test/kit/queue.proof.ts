@@ -16,8 +16,9 @@ await (await queue(client, 'work')).consume({ ttlSeconds: 2, retryDelayMs: 100, 
   const record = (event) => client.txn().if(item.guard).then(put([event, item.id, item.attempt].join('/'), String(item.token))).commit();
   await record('begun');
   if (item.value.fault && item.attempt === 1) {
-    await new Promise((resolve) => process.send(item.id, resolve));
+    await new Promise((resolve) => process.send({ id: item.id, fault: item.value.fault }, resolve));
     process.kill(process.pid, item.value.fault);
+    await new Promise((resolve) => process.send({}, resolve));
   }
   await record('ended');
 });
@@ -31,20 +32,26 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
     await using client = await connect(server.address, { log: false });
     const work = await queue<{ fault: string | undefined }>(client, 'work');
     const members = new Set<ChildProcess>();
-    const paused = new Map<string, ChildProcess>();
+    const paused = new Map<ChildProcess, string>();
+    const faults = new Set<string | undefined>();
     const startMember = (): void => {
       const args = ['--input-type=module', '--eval', member, server.address];
       const child = spawn(process.execPath, args, { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] });
       members.add(child);
-      child.on('message', (id: string) => paused.set(id, child));
+      // A message without an id says that the process has resumed.
+      child.on('message', ({ id, fault }: { id?: string; fault?: string }) => {
+        faults.add(fault);
+        if (id !== undefined && fault === 'SIGSTOP') paused.set(child, id);
+        else paused.delete(child);
+      });
       child.on('exit', (_, signal) => members.delete(child) && signal === 'SIGKILL' && startMember());
     };
     const faultOf = (at: number): string | undefined => ({ 10: 'SIGKILL', 40: 'SIGSTOP' })[at % 60];
     const isDone = async (): Promise<boolean> => {
       // A paused process goes on once another has taken its item.
-      for (const [id, child] of paused) {
+      for (const [child, id] of paused) {
         const { kvs } = await client.list(prefix(`begun/${id}/`));
-        if (kvs.some(({ key }) => !key.endsWith('/1'))) child.kill('SIGCONT');
+        if (paused.get(child) === id && kvs.some(({ key }) => !key.endsWith('/1'))) child.kill('SIGCONT');
       }
       const [now] = (await operations(client).queues.list()).queues;
       return now?.consumers.length === 3 && now.waiting + now.delayed + now.running === 0;
@@ -56,6 +63,7 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
     } finally {
       for (const child of [...members]) if (members.delete(child)) child.kill('SIGKILL');
     }
+    expect([...faults]).toEqual(expect.arrayContaining(['SIGKILL', 'SIGSTOP']));
     const [begun, ended] = [(await client.list(prefix('begun/'))).kvs, (await client.list(prefix('ended/'))).kvs];
     for (let at = 0; at < count; at++) {
       const events = [...begun, ...ended].filter(({ key }) => key.split('/')[1] === `${at}`);

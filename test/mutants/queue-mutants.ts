@@ -38,4 +38,16 @@ export const queueMutants: readonly Mutant[] = [
     ],
     finders: [simulatedWith('queue', 20)],
   },
+  {
+    name: 'queue-limit-not-compared',
+    origin: 'an add trusts the room that it has read, so adds that overlap exceed the limit',
+    edits: [{ file: 'packages/recipes/src/queue/item-store.ts', find: ' ...hasRoom,', replace: '' }],
+    finders: [simulatedWith('queue', 20)],
+  },
+  {
+    name: 'queue-new-items-wake-nobody',
+    origin: 'the first consumer in line does not watch the items',
+    edits: [{ file: 'packages/recipes/src/queue/shift.ts', find: "        watch(prefix(keys.waiting), 'delete');\n", replace: '' }],
+    finders: [simulatedWith('queue', 20)],
+  },
 ];

@@ -32,6 +32,8 @@ export class QueueCheck implements RecipeCheck {
   readonly #world: World;
   readonly #items = new Map<number, Item>();
   readonly #processes = new Set<ClientProcess>();
+  /** While true, the processes add nothing, so that no new item makes up for a lost wake-up. */
+  #isQuiet = false;
 
   constructor(world: World) {
     this.#world = world;
@@ -48,7 +50,7 @@ export class QueueCheck implements RecipeCheck {
       });
     const produce = (work: WorkQueue<number>): void =>
       void runtime.timer(exponential(random, 400), () => {
-        if (isStopped) return;
+        if (isStopped || this.#isQuiet) return;
         produce(work);
         adding++;
         void this.#add(process, work).finally(() => adding--);
@@ -78,7 +80,7 @@ export class QueueCheck implements RecipeCheck {
     };
   }
 
-  /** Checks that the consumers that have lived through the faults still take a new item. */
+  /** Checks that the consumers that have lived through the faults still take a new item, and then a whole burst. */
   async recovered(): Promise<void> {
     const known = this.#items.size;
     const isTaken = (): boolean => [...this.#items.values()].slice(known).some(({ attempts }) => attempts.length > 0);
@@ -87,6 +89,21 @@ export class QueueCheck implements RecipeCheck {
       if (waitedMs > 60_000) return this.#report('queue-stuck', 'no new item was taken for a minute after the faults');
       // Dead letters and items that a wrong clock has delayed can fill the queue.
       if (waitedMs === 20_000 && (await client()?.list(prefix(`${root}values/`), { countOnly: true }))?.count === maxItems) return;
+      await this.#world.sleep(500);
+    }
+    await this.#burst();
+  }
+
+  /** Lets the consumers fall idle, adds more items than fit, and expects those consumers to take all that were accepted. */
+  async #burst(): Promise<void> {
+    this.#isQuiet = true;
+    const process = [...this.#processes].find((one) => one.isAlive() && !one.isPaused());
+    if (process === undefined) return;
+    const work = await queue<number>(process.client, name, { maxItems });
+    await this.#world.sleep(5_000);
+    await Promise.all(Array.from({ length: 2 * maxItems }, () => this.#add(process, work)));
+    for (let waitedMs = 0; (await work.counts().catch(() => undefined))?.waiting !== 0; waitedMs += 500) {
+      if (waitedMs > 45_000) return this.#report('queue-stuck', 'the consumers leave the items of a burst waiting');
       await this.#world.sleep(500);
     }
   }
@@ -172,7 +189,7 @@ export class QueueCheck implements RecipeCheck {
         .commit();
       if (succeeded) item.writes.set(revision, attempt.token);
       if (item.isPoison || random.chance(0.15)) throw new Error('failed on purpose');
-      item.hasSucceeded = true;
+      if (!attempt.signal.aborted) item.hasSucceeded = true;
     } finally {
       if (item.active === attempt) item.active = undefined;
       active.delete(item);

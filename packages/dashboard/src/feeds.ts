@@ -216,7 +216,10 @@ export const feeds: Feeds = {
   queues: live(
     ({ ops }) => ops.queues.watch(),
     ({ queues }, window) =>
-      rowsOf(queues, window, { wordsOf: ({ name }) => [name], hasTrouble: (one) => one.dead > 0 || one.isUnattended }),
+      rowsOf(queues, window, {
+        wordsOf: ({ name }) => [name],
+        hasTrouble: (one) => one.dead > 0 || one.isUnattended || one.isSlow || one.isFull,
+      }),
   ),
   queue: live(({ ops }, { name }) => ops.queues.watchOne(`${name}`), whole),
   services: live(

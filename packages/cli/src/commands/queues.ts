@@ -99,6 +99,10 @@ function lettersOf({ name, dead }: WorkQueueInfo, ids: readonly string[] | undef
 function assertFound(changed: number, { name, ids }: { readonly name: string; readonly ids: readonly string[] | undefined }): void {
   if (changed === 0 && ids !== undefined)
     throw new Failure('not-found', `the queue "${name}" has no dead letter with such an id`, '"conclave queues NAME" lists them.');
+  const given = new Set(ids).size;
+  if (changed >= given) return;
+  const message = `only ${changed} of the ${given} ids named a dead letter of the queue "${name}"`;
+  throw new Failure('not-found', message, 'The change was made for those. "conclave queues NAME" lists the dead letters that are left.');
 }
 
 function overview(all: readonly WorkQueueInfo[]): View {

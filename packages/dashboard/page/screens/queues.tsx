@@ -112,10 +112,11 @@ function Oldest({ queue: { oldestAt } }: { queue: WorkQueueInfo }) {
   return oldestAt === null ? <Muted>none waits</Muted> : <Time at={oldestAt} isAge />;
 }
 
-function Trouble({ queue: { isUnattended, dead } }: { queue: WorkQueueInfo }) {
+function Trouble({ queue: { isUnattended, isSlow, isFull, dead } }: { queue: WorkQueueInfo }) {
   return (
     <>
-      {isUnattended && <Badge tone="critical">no consumer</Badge>} {dead > 0 && <Badge tone="warning">{count(dead, 'dead letter')}</Badge>}
+      {isUnattended && <Badge tone="critical">no consumer</Badge>} {isFull && <Badge tone="critical">full</Badge>}{' '}
+      {isSlow && <Badge tone="warning">slow</Badge>} {dead > 0 && <Badge tone="warning">{count(dead, 'dead letter')}</Badge>}
     </>
   );
 }

@@ -7,7 +7,7 @@ export function examineQueues(queues: readonly WorkQueueInfo[]): Examination {
   return { faults: queues.flatMap(faultsOf), summary };
 }
 
-function faultsOf({ name, waiting, delayed, running, dead, maxItems, oldestAt, isUnattended }: WorkQueueInfo): Fault[] {
+function faultsOf({ name, waiting, delayed, running, dead, oldestAt, isUnattended, isSlow, isFull }: WorkQueueInfo): Fault[] {
   const evidence = [`${grouped(waiting)} waiting, ${grouped(delayed)} delayed, ${grouped(running)} running, ${grouped(dead)} dead`];
   const about = { subject: name, evidence, command: commandLine('queues', [name]) };
   const faults: Fault[] = [];
@@ -21,7 +21,17 @@ function faultsOf({ name, waiting, delayed, running, dead, maxItems, oldestAt, i
       cure: 'Start a consumer. If the queue is no longer used, purge it.',
     });
   }
-  if (maxItems !== null && waiting + delayed + running + dead >= maxItems) {
+  if (isSlow) {
+    faults.push({
+      ...about,
+      code: 'queue-slow',
+      severity: 'warning',
+      title: `An item of the queue ${name} has waited for more than 5 minutes`,
+      evidence: [...evidence, `it has waited since ${oldestAt}`],
+      cure: 'If the bodies hang, set timeLimitMs. Otherwise run more consumers, or raise their concurrency.',
+    });
+  }
+  if (isFull) {
     const cure = 'It refuses new items. Run more consumers, retry or discard its dead letters, or raise maxItems.';
     faults.push({ ...about, code: 'queue-full', severity: 'critical', title: `The queue ${name} is full`, cure });
   }

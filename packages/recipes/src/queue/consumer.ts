@@ -201,7 +201,9 @@ export class Consumer {
   /** Reports that items were taken from this consumer. */
   lostClaims(err: unknown): void {
     if (this.#interrupted.signal.aborted) return;
-    const text = 'lost its lease, so its items are repeated up to maxAttempts. If a body blocks the event loop, raise ttlSeconds';
+    const text = isRetryable(err, 'claim-lost', 'lease-lost', 'lease-not-found')
+      ? 'lost its lease, so its items are repeated up to maxAttempts. If a body blocks the event loop, raise ttlSeconds'
+      : 'was refused by the store and gave up its items, which are repeated up to maxAttempts: check the permissions and the quota';
     this.#warn('CONCLAVE_QUEUE_INTERRUPTED', text, err);
   }
 

@@ -1,17 +1,7 @@
-import {
-  type ConclaveError,
-  Gate,
-  get,
-  isRetryable,
-  type KeyValue,
-  key,
-  type Namespace,
-  prefix,
-  put,
-  type RequestOptions,
-} from '@conclave/sdk';
+import { ConclaveError, Gate, get, isRetryable, type KeyValue, key, type Namespace, prefix, put, type RequestOptions } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { Overdue } from '../core/overdue.ts';
+import { later } from '../core/time.ts';
 import type { Consumer } from './consumer.ts';
 import { count, countReads, countsIn, type Entry, keys, latenessMax, laterKey, readyKey, rootOf, tailKey, valueKey } from './layout.ts';
 import { serve } from './shift.ts';
@@ -60,8 +50,12 @@ export class SharedStore implements ItemStore {
   readonly #init: StoreInit;
   readonly #space: Namespace;
   readonly #gate = new Gate(addsMax);
+  /** Lets the calls that need a count use the result of the first. */
+  readonly #counting = new Gate(1);
   readonly #unattended: Overdue;
   #room: Room | undefined;
+  /** Version that `added` has certainly reached. A lower one shows a restore. */
+  #reached = 0n;
   /** Id of the last item without a delay. */
   #lastId = '';
 
@@ -75,11 +69,20 @@ export class SharedStore implements ItemStore {
     const { runtime } = this.#space;
     const startedAt = runtime.monotonic();
     const rest = (): RequestOptions => ({ deadlineMs: deadlineMs && Math.max(1, startedAt + deadlineMs - runtime.monotonic()), signal });
+    const late = new AbortController();
+    const cancelTimer = deadlineMs === undefined ? undefined : later(runtime, deadlineMs, () => late.abort());
+    const waiting = signal === undefined ? late.signal : AbortSignal.any([signal, late.signal]);
     try {
-      return await this.#gate.pass(() => this.#add(addition, rest), signal);
+      return await this.#gate.pass(() => this.#add(addition, rest, waiting), waiting);
     } catch (error) {
+      if (late.signal.aborted && error === late.signal.reason) {
+        const message = `adding to the queue "${this.#init.name}" waited ${deadlineMs} ms for earlier calls: check the store, or raise timeoutMs`;
+        throw new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
+      }
       if (signal?.aborted !== true || error !== signal.reason) throw error;
       throw recipeError('cancelled', `adding to the queue "${this.#init.name}" was cancelled`, error);
+    } finally {
+      cancelTimer?.();
     }
   }
 
@@ -96,16 +99,24 @@ export class SharedStore implements ItemStore {
     return serve(this.#space, consumer);
   }
 
-  async #add({ entry, text, delayMs, unique }: Addition, rest: () => RequestOptions): Promise<boolean> {
+  /** @param waiting - ends a wait for other calls */
+  async #add({ entry, text, delayMs, unique }: Addition, rest: () => RequestOptions, waiting: AbortSignal): Promise<boolean> {
     const space = this.#space;
     const [value, tail] = [valueKey(entry.id), tailKey(entry.priority)];
     for (let round = 0; ; round++) {
+      const reached = this.#reached;
       const [existing, last, added, consumers] = await space
         .txn()
         .then(count(value), get(tail), get(keys.added), count(prefix(keys.consumers)))
         .commit(rest());
+      const version = added?.version ?? 0n;
+      if (version < reached) [this.#room, this.#reached] = [undefined, 0n];
       if (existing?.count !== 0) return false;
-      const room = this.#roomAfter(added) ?? (await this.#countRoom(rest()));
+      const countOnce = async (): Promise<Room> => this.#roomAfter(added) ?? (await this.#countRoom(rest()));
+      const room = this.#roomAfter(added) ?? (await this.#counting.pass(countOnce, waiting));
+      // Whoever adds first creates the key, which leaves the room of the others as it is.
+      const isSameKey = room.createRevision === 0n ? [] : [key(keys.added).createRevision.equals(room.createRevision)];
+      const hasRoom = [...isSameKey, key(keys.added).version.lessThan(room.version)];
       const sequence = Number(last?.version ?? 0n);
       const record = JSON.stringify(entry);
       const place =
@@ -114,11 +125,12 @@ export class SharedStore implements ItemStore {
           : [put(readyKey(entry, { sequence, rank: 0 }), record), put(tail, '')];
       const { succeeded } = await space
         .txn()
-        .if(key(value).missing(), key(keys.added).version.lessThan(room.version), key(tail).version.lessThan(sequence + latenessMax))
+        .if(key(value).missing(), ...hasRoom, key(tail).version.lessThan(sequence + latenessMax))
         .then(put(value, text), put(keys.added, JSON.stringify({ maxItems: this.#init.maxItems })), ...place)
         .once(`${unique}-${round}`)
         .commit(rest());
       if (!succeeded) continue;
+      if (version >= this.#reached) this.#reached = version + 1n;
       if (delayMs > 0) return true;
       this.#lastId = entry.id;
       this.#unattended.set(consumers?.count === 0);

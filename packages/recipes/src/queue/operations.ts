@@ -1,7 +1,9 @@
 import {
+  ConclaveError,
   del,
   type Feed,
   get,
+  isConclaveError,
   type KeyRange,
   type KeyValue,
   KnownOptions,
@@ -58,10 +60,14 @@ export interface WorkQueueInfo extends QueueCounts {
   readonly name: string;
   /** Limit of the process that has added the last item. */
   readonly maxItems: number | null;
-  /** Earliest time at which one of the items that are next in their priority was added, or at which a delayed one became due. */
+  /** Earliest time at which one of the items that are next in their priority was added or, after a delay, became due. */
   readonly oldestAt: string | null;
   /** True if it has no consumer, although an item has waited for 30 s, or a consumer has died with one. */
   readonly isUnattended: boolean;
+  /** True if it has consumers, but an item has waited for 5 minutes. */
+  readonly isSlow: boolean;
+  /** True if it has reached `maxItems`. */
+  readonly isFull: boolean;
   readonly consumers: readonly QueueConsumerInfo[];
 }
 
@@ -119,6 +125,7 @@ const recountMs = 1_000;
 /** Interval at which a feed reads again without a change, because waiting items grow old. */
 const refreshMs = 30_000;
 const unattendedMs = 30_000;
+const slowMs = 300_000;
 
 const deadLetterOptions = new KnownOptions<DeadLetterOptions>('a change of dead letters', { ...changeNames, ids: true });
 
@@ -198,7 +205,10 @@ export class WorkQueueOperations {
   async retry(name: string, options: DeadLetterOptions = {}): Promise<WorkQueueChanged> {
     const change = (kv: KeyValue): Operation => {
       const entry = entryIn(kv);
-      return moving(kv, put(laterKey(entry.id, 0), JSON.stringify({ ...entry, attempts: 0 })));
+      return moving(
+        kv,
+        put(laterKey(entry.id, 0), JSON.stringify({ ...entry, attempts: 0, readyMs: Math.floor(this.#operator.client.runtime.wall()) })),
+      );
     };
     return await this.#sweep(name, { action: 'retry', targets: deadTargets(options), change }, options);
   }
@@ -225,6 +235,7 @@ export class WorkQueueOperations {
         .txn()
         .then(...operations)
         .commit(within);
+    let count = 0;
     try {
       const counted = await commit(targets.map((target) => list(target, { countOnly: true })));
       const items = (counted.responses as ListResult[]).reduce((sum, one) => sum + one.count, 0);
@@ -232,7 +243,6 @@ export class WorkQueueOperations {
       const note = rootOf(name) + keys.note;
       const plan = () => new Map([[note, JSON.stringify({ action, items, revision: `${counted.revision}` })]]);
       const revision = await compareAndSwap(etcdStore(client), { subject: `the queue "${name}"`, targets: [note], plan, record }, within);
-      let count = 0;
       const batch: Operation[] = [];
       const flush = async (): Promise<void> => {
         const results = (await commit(batch.splice(0))).responses as readonly TxnOutcome<boolean, unknown>[];
@@ -245,7 +255,9 @@ export class WorkQueueOperations {
       if (batch.length > 0) await flush();
       return { revision: `${revision}`, count };
     } catch (error) {
-      throw withCaller(error);
+      if (count === 0 || !isConclaveError(error)) throw withCaller(error);
+      const message = `the ${action} in the queue "${name}" stopped after ${count} items, so repeat it: ${error.message}`;
+      throw withCaller(new ConclaveError({ code: error.code, message, outcome: 'unknown', details: error.details, cause: error }));
     }
   }
 }
@@ -292,16 +304,19 @@ async function readQueue(client: Namespace, name: string, options: RequestOption
     .then(...countReads, list(keys.added), list(prefix(keys.consumers)), ...firsts.map((target) => list(target, { limit: 1 })))
     .commit(options);
   const [added, consumers, due, ...heads] = result.responses.slice(countReads.length) as [ListResult, ListResult, ListResult];
-  const addedMs = (kv: KeyValue): number => Date.parse(entryIn(kv).addedAt ?? '');
-  const times = [...due.kvs.map((kv) => numberIn(kv) || addedMs(kv)), ...(heads as ListResult[]).flatMap(({ kvs }) => kvs.map(addedMs))];
+  const readyMs = (kv: KeyValue): number => countIn(fieldsOf(kv)['readyMs']) || Date.parse(entryIn(kv).addedAt ?? '');
+  const times = [...due.kvs.map((kv) => numberIn(kv) || readyMs(kv)), ...(heads as ListResult[]).flatMap(({ kvs }) => kvs.map(readyMs))];
   const [counts, oldestMs] = [countsIn(result.responses), Math.min(...times.filter(Number.isFinite))];
   const alive = consumers.kvs.filter(({ lease }) => lease !== 0n);
+  const maxItems = countIn(fieldsOf(added.kvs[0])['maxItems']) || null;
   const info: WorkQueueInfo = {
     name,
     ...counts,
-    maxItems: countIn(fieldsOf(added.kvs[0])['maxItems']) || null,
+    maxItems,
     oldestAt: new Date(oldestMs).toJSON(),
     isUnattended: alive.length === 0 && (counts.running > 0 || oldestMs <= client.runtime.wall() - unattendedMs),
+    isSlow: alive.length > 0 && oldestMs <= client.runtime.wall() - slowMs,
+    isFull: maxItems !== null && counts.waiting + counts.delayed + counts.running + counts.dead >= maxItems,
     consumers: alive.map(consumerIn),
   };
   return { info, revision: result.revision, exists: (result.responses as ListResult[]).some(({ count }) => count > 0) };

@@ -65,6 +65,16 @@ describe('in virtual time', () => {
       expect([await c.run(mails.counts()), warnings.codes()]).toEqual([empty, []]);
     });
 
+    test('an urgent item that falls due while the consumer is busy goes first', async () => {
+      const mails = await open({ fixed });
+      await c.run(mails.add('busy'));
+      await c.run(mails.consume((item) => began.push(item) && wait(client, 5_000)));
+      await c.run(mails.add('urgent', { priority: 9, delayMs: 1_000 }));
+      await c.run(mails.add('plain'));
+      await c.advance(16_000);
+      expect(values()).toEqual(['busy', 'urgent', 'plain']);
+    });
+
     test('retries with growing waits, then keeps a dead letter, which counts towards the limit', async () => {
       const mails = await open({ fixed, maxItems: 1 });
       const times: number[] = [];
@@ -221,6 +231,70 @@ describe('in virtual time', () => {
     await c.until(() => consumer.state.isSynced);
     expect([began.length, await c.run(mails.counts())]).toEqual([1, empty]);
     expect((await c.run(operations(own).queues.list())).queues).toMatchObject([{ name: 'mails' }]);
+  });
+
+  test.each([0, 1])('a refused consumer that holds %i items leaves the line to the others', async (held) => {
+    let isRefusing = false;
+    const refusing: Middleware = ({ method }, next) => (isRefusing && method === 'Txn' ? fail() : next());
+    const refused = await queue(await c.client({ middleware: [refusing] }), 'mails');
+    await c.run(refused.consume({ concurrency: 2 }, aborted));
+    if (held > 0) await add('held');
+    await c.advance(1_000);
+    await join();
+    isRefusing = true;
+    await add('new');
+    await c.advance(held > 0 ? 30_000 : 1_000);
+    expect(values()).toContain('new');
+    expect(warnings.codes()).toContain('CONCLAVE_QUEUE_STALLED');
+  });
+
+  test('an idle consumer closes in an outage without waiting for its lease', async () => {
+    const { own, consumer } = await join(undefined, { ttlSeconds: 3_600 });
+    await add(1, { delayMs: 2_000 });
+    await c.advance(1_000);
+    c.isolate(own);
+    await c.advance(2_000);
+    await c.run(consumer.close(), { deadlineMs: 120_000 });
+    expect(consumer.state).toEqual({ isSynced: false, issues: [], running: 0 });
+  });
+
+  test('the timeout of an add covers its wait for other adds', async () => {
+    const mails = await open();
+    c.isolate(client);
+    const others = Promise.allSettled(numbers(32).map((value) => mails.add(value)));
+    const startedAt = c.runtime.monotonic();
+    await expect(c.run(mails.add(1, { timeoutMs: 100 }))).rejects.toMatchObject({ code: 'deadline-exceeded', outcome: 'not-applied' });
+    expect(c.runtime.monotonic() - startedAt).toBeLessThan(200);
+    await c.run(others);
+  });
+
+  test('adds that overlap share one count', async () => {
+    await add('first');
+    const mails = await queue(await c.client({ middleware: [counting] }), 'mails');
+    await c.run(Promise.all(numbers(20).map((value) => mails.add(value))));
+    expect(calls).toBe(2 * 20 + 1);
+  });
+
+  test('the doctor reports an item that waits long for busy consumers, and does not count its delay', async () => {
+    const codes = async () => (await c.run(operations(client).doctor.check())).findings.filter(({ area }) => area === 'queues');
+    await join(aborted, { ttlSeconds: 600 });
+    const mails = await open();
+    await c.run(Promise.all(numbers(2).map((value) => mails.add(value, { delayMs: 310_000 }))));
+    await c.advance(320_000);
+    expect(await codes()).toEqual([]);
+    await c.advance(300_000);
+    expect(await codes()).toMatchObject([{ code: 'queue-slow' }]);
+  });
+
+  test('a purge that fails halfway says how far it came', async () => {
+    const mails = await open();
+    await c.run(Promise.all(numbers(70).map((value) => mails.add(value))));
+    const stop = new AbortController();
+    const stopping = client.watch(prefix(`${root}values/`)).subscribe(() => c.runtime.timer(0.5, () => stop.abort()));
+    await c.advance(100);
+    const purging = operations(client).queues.purge('mails', { signal: stop.signal });
+    await expect(c.run(purging)).rejects.toMatchObject({ outcome: 'unknown', message: expect.stringContaining('after 64 items') });
+    stopping.unsubscribe();
   });
 
   test('items without a consumer reach the producer and the doctor', async () => {

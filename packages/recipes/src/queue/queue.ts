@@ -3,6 +3,7 @@ import { assertClient, assertStart, hasLoneSurrogate, rejectUnknownOptions, star
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { offlineClient } from '../core/offline.ts';
+import { assertWhole } from '../core/whole-number.ts';
 import { Consumer, type ConsumerSettings } from './consumer.ts';
 import { FixedStore } from './fixed-store.ts';
 import { type ItemStore, SharedStore } from './item-store.ts';
@@ -50,7 +51,7 @@ export async function queue<T = JsonValue>(
   if (typeof fixed !== 'boolean') throw invalidArgument(`fixed must be true or false, not ${String(fixed)}`);
   const host = fixed ? (client ?? (await offlineClient())) : client;
   assertClient(host);
-  assertWhole('maxItems', maxItems, [1, 1_000_000]);
+  assertWhole(maxItems, 'maxItems', [1, 1_000_000]);
   const init = { client: host, name: toName(name, 'a queue'), maxItems };
   return new OpenQueue<T>(host, init.name, fixed ? new FixedStore(init) : new SharedStore(init));
 }
@@ -89,7 +90,7 @@ class OpenQueue<T> implements WorkQueue<T> {
     assertStart(options);
     const unique = `${this.#idPrefix}-${(++this.#lastId).toString(36).padStart(6, '0')}`;
     const { priority = 0, delayMs = 0, id = unique, timeoutMs, signal } = options;
-    assertWhole('priority', priority, [0, 9]);
+    assertWhole(priority, 'priority', [0, 9]);
     assertTime('delayMs', delayMs);
     assertId(id);
     const addedAt = new Date(this.#client.runtime.wall()).toJSON();
@@ -117,7 +118,7 @@ class OpenQueue<T> implements WorkQueue<T> {
     try {
       text = JSON.stringify(value);
     } catch (cause) {
-      const message = `${subject} cannot be written as JSON: convert bigints, and remove circles`;
+      const message = `${subject} cannot be written as JSON: convert bigints, and remove circular references`;
       throw new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied', cause });
     }
     if (text === undefined) throw invalidArgument(`${subject} must be JSON, not ${typeof value}`);
@@ -131,9 +132,9 @@ function settingsOf(options: QueueConsumeOptions): ConsumerSettings {
   assertOptions(consumeOptions, options);
   assertStart(options);
   const { concurrency = 1, maxAttempts = 5, retryDelayMs = 1_000, timeLimitMs, ttlSeconds = 10 } = options;
-  assertWhole('concurrency', concurrency, [1, 1_000]);
-  assertWhole('maxAttempts', maxAttempts, [1, 1_000_000]);
-  assertWhole('ttlSeconds', ttlSeconds, [1, 86_400]);
+  assertWhole(concurrency, 'concurrency', [1, 1_000]);
+  assertWhole(maxAttempts, 'maxAttempts', [1, 1_000_000]);
+  assertWhole(ttlSeconds, 'ttlSeconds', [1, 86_400]);
   assertTime('retryDelayMs', retryDelayMs);
   const { maxRetryDelayMs = Math.max(60_000, retryDelayMs) } = options;
   assertTime('maxRetryDelayMs', maxRetryDelayMs);
@@ -145,11 +146,6 @@ function settingsOf(options: QueueConsumeOptions): ConsumerSettings {
 function assertOptions<Options extends object>(known: KnownOptions<Options>, options: Options): void {
   if (typeof options !== 'object' || options === null) throw invalidArgument(`expected an object of options, not ${String(options)}`);
   rejectUnknownOptions(known, options);
-}
-
-function assertWhole(name: string, given: number, [min, max]: readonly [number, number]): void {
-  if (!Number.isInteger(given) || given < min || given > max)
-    throw invalidArgument(`${name} must be a whole number from ${min} to ${max}, not ${String(given)}`);
 }
 
 function assertTime(name: string, given: number): void {

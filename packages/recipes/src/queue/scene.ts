@@ -22,6 +22,8 @@ export interface Scene {
   readonly due: readonly KeyValue[];
   /** Time by the wall clock at which more may be due. */
   readonly nextDueMs: number;
+  /** True if that time is the end of what was read, and not that of an entry. */
+  readonly isHorizon: boolean;
   /** Claims of consumers that are gone; undefined if there may be some, which the next read will show. */
   readonly orphans: readonly KeyValue[] | undefined;
   sequenceOf(priority: number): number;
@@ -38,6 +40,7 @@ const unseen: Omit<Scene, 'revision' | 'own'> = {
   head: { entries: [], isComplete: false },
   due: [],
   nextDueMs: Number.POSITIVE_INFINITY,
+  isHorizon: false,
   orphans: [],
   sequenceOf: () => 0,
 };
@@ -98,6 +101,7 @@ export class Lookout {
       head: { entries: entries.slice(this.#ahead), isComplete },
       due: delayed.kvs.filter((kv) => numberIn(kv) <= nowMs),
       nextDueMs: next === undefined ? untilMs : numberIn(next),
+      isHorizon: next === undefined,
       orphans: this.#listsClaims && !hasListed ? undefined : orphans,
       sequenceOf: (priority) => Number(tails.kvs.find(({ key }) => key === tailKey(priority))?.version ?? 0n),
     };

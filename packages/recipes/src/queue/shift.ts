@@ -23,7 +23,20 @@ import { recipeError } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import { later, pause } from '../core/time.ts';
 import type { Consumer, Fate } from './consumer.ts';
-import { deadKey, type Entry, entryIn, keys, latenessMax, laterKey, moving, readyKey, rootOf, tailKey, valueKey } from './layout.ts';
+import {
+  deadKey,
+  type Entry,
+  entryIn,
+  keys,
+  latenessMax,
+  laterKey,
+  moving,
+  numberIn,
+  readyKey,
+  rootOf,
+  tailKey,
+  valueKey,
+} from './layout.ts';
 import { batchMax, Lookout, type Scene } from './scene.ts';
 
 /** End of an attempt, with the claim that it ends. */
@@ -47,6 +60,8 @@ interface Plan {
 }
 
 const restartMs = 1_000;
+/** Pause after a failed watch, which keeps a lasting cause from becoming a busy loop. */
+const rewatchMs = 50;
 
 /** Supplies a consumer with items, under one lease after the other. @param space - namespace of the queue */
 export async function serve(space: Namespace, consumer: Consumer): Promise<void> {
@@ -72,15 +87,17 @@ class Shift {
   readonly #lease: Lease;
   readonly #id: string;
   readonly #ownKey: string;
-  readonly #lookout: Lookout;
   readonly #lost = new AbortController();
   /** Keys of the claims, until they are settled. */
   readonly #claims = new Set<string>();
+  #lookout: Lookout;
   #finished: readonly Settlement[] = [];
   /** Key of the consumer as it was last written. */
   #own: KeyValue | undefined;
   #declared = { wants: 0, holds: 0 };
   #wake = (): void => undefined;
+  /** Undefined while the own key is not watched. */
+  #stopWatching: (() => void) | undefined;
 
   constructor(space: Namespace, consumer: Consumer, lease: Lease) {
     this.#space = space;
@@ -96,10 +113,10 @@ class Shift {
   /** Resolves when the consumer has closed and holds no item. Rejects when the lease is lost. */
   async work(): Promise<void> {
     const { signal } = this.#lease;
-    const undo = [onAbort(signal, () => this.#lose(signal.reason))];
+    const stopListening = onAbort(signal, () => this.#lose(signal.reason));
     try {
       let scene = await this.#write(this.#plan(undefined));
-      undo.push(this.#watchOwnKey(scene.revision));
+      this.#watchOwnKey(scene.revision);
       while (!this.#consumer.closing.aborted || this.#claims.size > 0) scene = await this.#next(scene);
     } catch (error) {
       const cause: unknown = this.#lost.signal.aborted ? this.#lost.signal.reason : error;
@@ -108,7 +125,8 @@ class Shift {
       this.#lose(cause);
       throw cause;
     } finally {
-      for (const step of undo) step();
+      stopListening();
+      this.#stopWatching?.();
     }
   }
 
@@ -129,14 +147,24 @@ class Shift {
   }
 
   async #next(scene: Scene): Promise<Scene> {
+    if (this.#stopWatching === undefined) return await this.#startOver();
     const plan = this.#plan(scene);
-    // Others take due entries along, but only the first in line makes a call for them.
-    const hasArrivals = plan.arrivals.length > 0 && scene.before === undefined;
+    // Only the first in line makes a call for due entries, unless they keep another from taking its share.
+    const hasArrivals = plan.arrivals.length > 0 && (scene.before === undefined || scene.head.entries.length > 0);
     if (plan.settlements.length + plan.takings.length > 0 || hasArrivals || this.#isOutdated()) return await this.#write(plan);
     if (scene.orphans === undefined || (this.#room() > 0 && !scene.head.isComplete)) return await this.#read(false);
-    const isDue = await this.#sleep(scene);
+    const isFar = await this.#sleep(scene);
     if (this.#consumer.closing.aborted && this.#claims.size === 0) return scene;
-    return await (this.#isOutdated() ? this.#write(this.#plan(undefined)) : this.#read(isDue));
+    return await (this.#isOutdated() ? this.#write(this.#plan(undefined)) : this.#read(isFar));
+  }
+
+  /** Checks the own key after a gap in its history. The store may have been restored, with older positions. */
+  async #startOver(): Promise<Scene> {
+    await pause(this.#space, rewatchMs, this.#lost.signal);
+    this.#lookout = new Lookout(this.#ownKey, () => this.#space.runtime.wall());
+    const scene = await this.#read(false);
+    this.#watchOwnKey(scene.revision);
+    return scene;
   }
 
   /** @param scene - undefined if it is too old to choose items from */
@@ -147,13 +175,16 @@ class Shift {
     }));
     const settlements = distinct([...this.#finished, ...orphans], ({ fate }) => fate.entry.id).slice(0, batchMax);
     let slot = 0;
-    const takings = (scene?.head.entries ?? []).slice(0, Math.min(batchMax, this.#room())).map((from): Taking => {
+    // An entry that is due is made ready before any of a lower priority is taken.
+    const urgent = Math.max(0, ...(scene?.due ?? []).map((kv) => entryIn(kv).priority));
+    const share = (scene?.head.entries ?? []).slice(0, Math.min(batchMax, this.#room())).filter((kv) => entryIn(kv).priority >= urgent);
+    const takings = share.map((from): Taking => {
       // Claims use the same few keys again, because each deleted key slows down the reads of its range.
       while (this.#claims.has(`${keys.claims}${this.#id}/${slot}`)) slot++;
       const entry = entryIn(from);
       return { from, claimKey: `${keys.claims}${this.#id}/${slot++}`, entry: { ...entry, attempts: entry.attempts + 1 } };
     });
-    return { settlements, takings, arrivals: scene === undefined ? [] : arrivalsOf(scene) };
+    return { settlements, takings, arrivals: scene === undefined ? [] : arrivalsOf(scene, this.#space.runtime.wall()) };
   }
 
   async #write({ settlements, takings, arrivals }: Plan): Promise<Scene> {
@@ -178,7 +209,7 @@ class Shift {
       .if(key(this.#ownKey).modRevision.equals(after))
       .then(...writes, ...reads)
       .else(...reads);
-    const result = await this.#persist((options) => request.commit(options));
+    const result = await this.#persist((options) => request.commit(options), takings.length);
     const responses: readonly unknown[] = result.responses;
     const scene = look.take(responses.slice(-look.reads.length) as ListResult[], result.revision);
     // If the condition has failed, an earlier copy of this request was applied, or the key is no longer ours.
@@ -187,8 +218,8 @@ class Shift {
     this.#declared = declared;
     this.#finished = this.#finished.filter((one) => !own.includes(one));
     for (const { claim } of own) this.#claims.delete(claim.key);
-    for (const [at, { fate }] of settlements.entries())
-      if (!result.succeeded || (responses[at] as { succeeded: boolean }).succeeded) this.#consumer.settled(fate);
+    for (const [at, one] of settlements.entries())
+      if (result.succeeded ? (responses[at] as { succeeded: boolean }).succeeded : own.includes(one)) this.#consumer.settled(one.fate);
     const found = responses.slice(-reads.length) as (KeyValue | undefined)[];
     for (const [at, { entry }] of takings.entries()) this.#begin(entry, found[2 * at], found[2 * at + 1]);
     return scene;
@@ -209,13 +240,24 @@ class Shift {
     this.#consumer.succeeded();
   }
 
-  /** Repeats a request until it is answered. Keeps the lease while the store refuses it, because finished items would be repeated. */
-  #persist<T>(call: Parameters<typeof retry<T>>[2]): Promise<T> {
+  /**
+   * Repeats a request until it is answered. Keeps the lease while the store refuses it, because finished items would be repeated,
+   * unless others wait behind this consumer in vain.
+   *
+   * @param takings - number of items that the request claims
+   */
+  #persist<T>(call: Parameters<typeof retry<T>>[2], takings = 0): Promise<T> {
     const consumer = this.#consumer;
+    const { runtime } = this.#space;
+    let refusedAt: number | undefined;
     return retry(this.#space, { signal: this.#lost.signal }, call, (error) => {
       if (isConclaveError(error, 'client-closed') || isConclaveError(error, 'lease-not-found')) return false;
       consumer.failed(error);
-      return !consumer.closing.aborted || (isRetryable(error) && this.#own !== undefined);
+      if (consumer.closing.aborted) return isRetryable(error) && this.#claims.size + takings > 0;
+      // A full store refuses the others too.
+      if (isRetryable(error, 'no-space') || this.#declared.wants === 0) return true;
+      refusedAt ??= runtime.monotonic();
+      return this.#claims.size > 0 && runtime.monotonic() - refusedAt < consumer.settings.ttlSeconds * 1_000;
     });
   }
 
@@ -233,16 +275,16 @@ class Shift {
 
   /**
    * Waits until a body ends, or until the consumer may have an item to take. Only the first in line watches the items; each of the
-   * others watches the one before it. Resolves with true if the time of a delayed entry has come.
+   * others watches the one before it. Resolves with true if the horizon has passed without a delayed entry.
    */
-  #sleep({ revision, before, nextDueMs }: Scene): Promise<boolean> {
+  #sleep({ revision, before, nextDueMs, isHorizon }: Scene): Promise<boolean> {
     const space = this.#space;
-    const start = (resolve: (isDue: boolean) => void, reject: (error: unknown) => void): (() => void) => {
+    const start = (resolve: (isFar: boolean) => void, reject: (error: unknown) => void): (() => void) => {
       const undo: (() => void)[] = [];
       const wake = (): void => resolve(false);
-      // The next read deals with the cause of a failed watch. The pause keeps a lasting cause from becoming a busy loop.
+      // The next read deals with the cause of a failed watch.
       const fail = (error: unknown): void =>
-        isRetryable(error, 'compacted') ? void undo.push(later(space.runtime, 50, wake)) : reject(error);
+        isRetryable(error, 'compacted') ? void undo.push(later(space.runtime, rewatchMs, wake)) : reject(error);
       const watch = (target: Target, ignore?: WatchOptions['ignore']): void => {
         const watching = space.watch(target, { startRevision: revision + 1n, ignore, endOnNewCluster: true });
         const subscription = watching.subscribe({ next: wake, error: fail, complete: wake });
@@ -253,7 +295,8 @@ class Shift {
       else if (this.#room() > 0) {
         watch(prefix(keys.waiting), 'delete');
         watch(prefix(keys.consumers), 'put');
-        if (Number.isFinite(nextDueMs)) undo.push(later(space.runtime, Math.ceil(nextDueMs - space.runtime.wall()), () => resolve(true)));
+        if (Number.isFinite(nextDueMs))
+          undo.push(later(space.runtime, Math.ceil(nextDueMs - space.runtime.wall()), () => resolve(isHorizon)));
       }
       return () => {
         for (const step of undo) step();
@@ -265,12 +308,16 @@ class Shift {
   }
 
   /** Notices a key that was deleted, or a lease that was revoked, sooner than the next renewal would. */
-  #watchOwnKey(revision: bigint): () => void {
-    const subscription = this.#space.watch(this.#ownKey, { startRevision: revision + 1n, onCompacted: 'relist' }).subscribe({
+  #watchOwnKey(revision: bigint): void {
+    const subscription = this.#space.watch(this.#ownKey, { startRevision: revision + 1n, endOnNewCluster: true }).subscribe({
       next: ({ type }) => type === 'delete' && this.#lose(),
-      error: (error: unknown) => this.#lose(error),
+      error: (error: unknown) => {
+        if (!isConclaveError(error, 'compacted')) return this.#lose(error);
+        this.#stopWatching = undefined;
+        this.#wake();
+      },
     });
-    return () => subscription.unsubscribe();
+    this.#stopWatching = () => subscription.unsubscribe();
   }
 }
 
@@ -282,13 +329,15 @@ function settling({ claim, fate }: Settlement, nowMs: number): Operation {
   return moving(claim, put(laterKey(id, fate.delayMs === 0 ? 0 : nowMs + fate.delayMs), JSON.stringify(fate.entry)));
 }
 
-function arrivalsOf({ due, sequenceOf }: Scene): Operation[] {
+function arrivalsOf({ due, sequenceOf }: Scene, nowMs: number): Operation[] {
   const entries = due.map((from) => ({ from, entry: entryIn(from) }));
   const moves = entries.map(({ from, entry }, rank) => {
     const sequence = sequenceOf(entry.priority);
     return txn()
       .if(key(tailKey(entry.priority)).version.lessThan(sequence + latenessMax))
-      .then(moving(from, put(readyKey(entry, { sequence, rank }), JSON.stringify(entry))));
+      .then(
+        moving(from, put(readyKey(entry, { sequence, rank }), JSON.stringify({ ...entry, readyMs: numberIn(from) || Math.floor(nowMs) }))),
+      );
   });
   return [...moves, ...[...new Set(entries.map(({ entry }) => entry.priority))].map((priority) => put(tailKey(priority), ''))];
 }
