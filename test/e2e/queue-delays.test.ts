@@ -11,8 +11,8 @@ test('an item that falls due does not make the store count all delayed items', a
   const run = <T>(work: Promise<T>): Promise<T> => runtime.run(work, { deadlineMs: 600_000 });
   const network = loopback({ runtime });
   let [fullCounts, done] = [0, 0];
-  const transport: Transport = (address, events) => {
-    const connection = network.transport(address, events);
+  const transport: Transport = (...args) => {
+    const connection = network.transport(...args);
     const unary = connection.unary.bind(connection);
     connection.unary = (path, request, options, onEnd) => {
       // The end of the range of all delayed entries.
