@@ -11,6 +11,8 @@
 //   npm run bench -- floods [--ms 20000]                               Conclave only: p99 of a client while others flood the server
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
+//   npm run bench -- locks [--rounds 5] [--ms 2000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
+//   npm run bench -- semaphore [--keys 1000,10000]                     Conclave only: hand-overs of a semaphore with that many waiters
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //   npm run bench -- shards                                            time, moves and calls when members of a group come and go
 //   npm run bench -- queue [--keys 10000,100000]                       a queue of that many items with 20 consumers, on each installed server
@@ -32,8 +34,10 @@ import { benchFlags } from './flags.ts';
 import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchLockList } from './lock-list.ts';
+import { benchLocks } from './locks.ts';
 import { benchPicks } from './picks.ts';
 import { benchQueue } from './queue.ts';
+import { benchSemaphore } from './semaphore.ts';
 import { benchServer } from './server.ts';
 import { benchShards } from './shards.ts';
 import { benchKeys, benchSingle } from './single.ts';
@@ -80,6 +84,8 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
+  locks: () => benchLocks({ ...compared, ms: Number(options.ms ?? 2000) }),
+  semaphore: () => benchSemaphore((options.keys ?? '1000,10000').split(',').map(Number)),
   'lock-list': () => benchLockList(compared.rounds),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
   shards: benchShards,
@@ -92,7 +98,7 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'lock-list', 'picks', 'shards', 'dashboard'].includes(what)) {
+if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'semaphore', 'lock-list', 'picks', 'shards', 'dashboard'].includes(what)) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );

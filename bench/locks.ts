@@ -1,0 +1,139 @@
+import { type ChildProcess, fork, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import { dirname } from 'node:path';
+import { createInterface } from 'node:readline';
+import { fileURLToPath } from 'node:url';
+import { type EtcdLine, freePort, launch, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
+import { cpuOf, median, spread } from './figures.ts';
+import type { LockOrder, LockOutcome, LockWay } from './lock-load.ts';
+
+type Store = 'ours' | 'etcd' | 'redis';
+
+interface Subject {
+  readonly name: string;
+  readonly way: LockWay;
+  readonly store: Store;
+  /** Whether callers of one name wait for each other. */
+  readonly canWait: boolean;
+}
+
+const subjects = [
+  { name: 'lock()', way: 'lock', store: 'ours', canWait: true },
+  { name: 'transaction and delete', way: 'calls', store: 'ours', canWait: false },
+  { name: 'two puts', way: 'puts', store: 'ours', canWait: false },
+  { name: 'lock() on etcd', way: 'lock', store: 'etcd', canWait: true },
+  { name: 'npm etcd3 on etcd', way: 'etcd3', store: 'etcd', canWait: false },
+  { name: 'redlock', way: 'redlock', store: 'redis', canWait: true },
+  { name: 'redis-semaphore', way: 'redis-semaphore', store: 'redis', canWait: true },
+] as const satisfies readonly Subject[];
+
+type SubjectName = (typeof subjects)[number]['name'];
+
+/** Ratio of the rates of two subjects, and the least that it must be. Without a floor it is only shown. */
+type Ratio = readonly [ours: SubjectName, theirs: SubjectName, floor?: number];
+
+const uncontended: readonly Ratio[] = [
+  ['lock()', 'transaction and delete', 0.75],
+  ['lock() on etcd', 'npm etcd3 on etcd', 1.5],
+  ['lock()', 'redlock'],
+];
+
+const rows: readonly (Omit<LockOrder, 'ms'> & { readonly title: string; readonly ratios: readonly Ratio[] })[] = [
+  { title: 'one caller', callers: 1, isContended: false, ratios: uncontended },
+  { title: '32 callers, each with its own name', callers: 32, isContended: false, ratios: uncontended },
+  { title: '16 callers on one name, 1 ms of work', callers: 16, isContended: true, ratios: [['lock()', 'redlock', 1]] },
+];
+
+/** Measures locks beside their bare calls, npm etcd3 and Redis, which flushes every write as the stores do. Fails below a floor. */
+export async function benchLocks({
+  rounds,
+  ms,
+  etcd,
+}: {
+  readonly rounds: number;
+  readonly ms: number;
+  readonly etcd: EtcdLine;
+}): Promise<object> {
+  await using redis = await launchRedis();
+  await using ours = await launchServer();
+  await using theirs = await launchEtcd({ version: etcd });
+  const stores: Readonly<Record<Store, RunningProcess>> = { ours, etcd: theirs, redis };
+  // Runs the built packages, as users do, instead of the sources.
+  const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
+  const script = fileURLToPath(new URL('./lock-load.ts', import.meta.url));
+  const loads = subjects.map((subject) => ({
+    ...subject,
+    child: fork(script, [subject.way, stores[subject.store].address], { execArgv }),
+  }));
+  const results: Record<string, object> = {};
+  try {
+    await Promise.all(loads.map(({ child }) => answerOf(child)));
+    for (const { child } of loads) await perform(child, { callers: 32, isContended: false, ms: 2_000 });
+    for (const { title, ratios, callers, isContended } of rows) {
+      const taking = loads.filter(({ canWait }) => canWait || !isContended);
+      const outcomes = new Map<SubjectName, (LockOutcome & { serverMicros: number })[]>(taking.map(({ name }) => [name, []]));
+      // The first round warms up.
+      for (let round = 0; round <= rounds; round++) {
+        for (const { name, child, store } of taking) {
+          const before = cpuOf(stores[store].pid) ?? 0;
+          const outcome = await perform(child, { callers, isContended, ms });
+          const serverMicros = (((cpuOf(stores[store].pid) ?? 0) - before) * 1_000) / (outcome.perSecond * ms);
+          if (round > 0) outcomes.get(name)?.push({ ...outcome, serverMicros });
+        }
+      }
+      const figures = (name: SubjectName, field: keyof LockOutcome | 'serverMicros'): number[] =>
+        outcomes.get(name)?.map((one) => one[field]) ?? [];
+      console.log(title);
+      for (const { name } of taking) {
+        const [rate, client, server] = (['perSecond', 'cpuMicros', 'serverMicros'] as const).map((field) =>
+          median(figures(name, field)).toFixed(0),
+        );
+        const wait = isContended ? `, longest wait ${median(figures(name, 'longestWaitMs')).toFixed(0)} ms` : '';
+        console.log(
+          `  ${name.padEnd(24)} ${rate?.padStart(6)} a second, CPU ${client} µs in the client and ${server} in the server${wait}`,
+        );
+      }
+      for (const [one, other, floor] of ratios) judge(`${one} / ${other}`, figures(one, 'perSecond'), figures(other, 'perSecond'), floor);
+      if (isContended) judge('longest wait, redlock / lock()', figures('redlock', 'longestWaitMs'), figures('lock()', 'longestWaitMs'), 10);
+      results[title] = Object.fromEntries(outcomes);
+    }
+  } finally {
+    for (const { child } of loads) child.kill();
+  }
+  return results;
+}
+
+function judge(title: string, ours: readonly number[], theirs: readonly number[], floor: number | undefined): void {
+  const ratio = spread(ours, theirs);
+  const isMissed = floor !== undefined && !(Number.parseFloat(ratio) >= floor);
+  if (isMissed) process.exitCode = 1;
+  console.log(`  ${title}: ${ratio}${floor === undefined ? '' : `, floor ${floor} ${isMissed ? 'MISSED' : 'met'}`}`);
+}
+
+function perform(child: ChildProcess, order: LockOrder): Promise<LockOutcome> {
+  child.send(order);
+  return answerOf(child) as Promise<LockOutcome>;
+}
+
+async function answerOf(child: ChildProcess): Promise<unknown> {
+  const ended = new AbortController();
+  const onExit = (): void => ended.abort(new Error('a client process has ended: see its error above'));
+  child.once('exit', onExit);
+  const [answer] = await once(child, 'message', { signal: ended.signal });
+  child.off('exit', onExit);
+  return answer;
+}
+
+function launchRedis(): Promise<RunningProcess> {
+  const { stdout, error } = spawnSync('redis-server', ['--version'], { encoding: 'utf8' });
+  if (error !== undefined) throw new Error('this benchmark needs Redis (on Debian: apt-get install redis-server)');
+  const durable = ['--appendonly', 'yes', '--appendfsync', 'always', '--save', ''];
+  return launch({
+    name: 'redis',
+    version: stdout,
+    choosePort: freePort,
+    command: (dataDir, port) => ['redis-server', '--bind', '127.0.0.1', '--port', `${port}`, '--dir', dirname(dataDir), ...durable],
+    ready: ({ stdout: log }) =>
+      new Promise((resolve) => log && createInterface(log).on('line', (line) => line.includes('Ready to accept') && resolve())),
+  });
+}
