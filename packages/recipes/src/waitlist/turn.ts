@@ -18,7 +18,7 @@ export interface Wait {
 
 /** Decides when a place has its turn. A turn must last: younger places can never take it away. */
 export interface TurnRule {
-  /** Returns the reads that `judge` needs. @param before - token of the place; undefined while it is being written */
+  /** Returns the reads that `judge` needs. @param before - token of the place; undefined if it has none yet */
   reads(queues: readonly string[], before: bigint | undefined): readonly ListOperation[];
   /** Returns undefined if it is the turn. @param found - keys of each read, without those of the place itself */
   judge(queues: readonly string[], found: readonly (readonly KeyValue[])[]): Wait | undefined;

@@ -1,0 +1,32 @@
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+
+const dist = join('packages', 'recipes', 'dist');
+
+/** Returns the source files in an entry of the built recipes, and in all that it imports. */
+function sourcesOf(entry: string): string[] {
+  const files = new Set([entry]);
+  for (const file of files)
+    for (const [, imported = ''] of readFileSync(join(dist, file), 'utf8').matchAll(/^(?:import|export) .*"\.\/(.+)";$/gm))
+      files.add(imported);
+  const maps = readdirSync(dist).filter((file) => file.endsWith('.js.map') && files.has(file.slice(0, -'.map'.length)));
+  return maps.flatMap((file) => JSON.parse(readFileSync(join(dist, file), 'utf8')).sources as string[]);
+}
+
+test('the main entry of the recipes loads nothing of the kit', () => {
+  const [main, kit] = [sourcesOf('index.js'), sourcesOf('kit.js')];
+  expect(main).toContain('../src/lock/lock.ts');
+  for (const part of ['semaphore/', 'lock/read-write', 'shards/', 'barrier/', 'counter/', 'rate-limit/', 'queue/']) {
+    const isInPart = (source: string): boolean => source.startsWith(`../src/${part}`);
+    expect([main.some(isInPart), kit.some(isInPart)], part).toEqual([false, true]);
+  }
+});
+
+test('no built package declares a variable with `using`, which Node 20 cannot parse', () => {
+  const folders = readdirSync('packages')
+    .filter((name) => name !== 'testkit')
+    .map((name) => join('packages', name, 'dist'));
+  const files = folders.flatMap((folder) => readdirSync(folder, { recursive: true }).map((file) => join(folder, `${file}`)));
+  expect(files.filter((file) => file.endsWith('.js') && /^\s*(await )?using \w+ =/m.test(readFileSync(file, 'utf8')))).toEqual([]);
+});
