@@ -42,8 +42,10 @@ async function bundle(dir) {
   const { rolldown } = await import('rolldown');
   // Other packages are external: every import that is not a path such as ./a, /a or C:\a.
   const bundled = await rolldown({ input: entriesOf(dir), platform: 'node', external: /^(?!\w:)[^./]/ });
+  // The entries of the recipes share different parts of their core, each of which would become a file.
+  const codeSplitting = { groups: [{ name: 'core', test: /recipes[\\/]src[\\/]core[\\/]/, minShareCount: 2 }] };
   // No hashes in file names, so that running processes still find the modules they load on demand.
-  const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js' });
+  const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js', codeSplitting });
   const written = new Set(output.map(({ fileName }) => join(fileName)));
   for (const file of readdirSync(join(dir, 'dist'), { recursive: true }))
     if (/\.js(\.map)?$/.test(file) && !written.has(file) && file !== 'page.js') rmSync(join(dir, 'dist', file));

@@ -103,7 +103,8 @@ class Simulation {
         );
       }
       for (const member of this.#outside) member.start();
-      await this.#phase('everybody', () => this.#servesAt(this.#world.members), recoveryMs);
+      // The recipes write several times as much, which a slow disk needs longer to catch up with.
+      await this.#phase('everybody', () => this.#servesAt(this.#world.members), (this.#check === undefined ? 1 : 4) * recoveryMs);
       await this.#finishCheck();
       if (findings.list.length === 0) await this.#drive(verdict.compareMembers());
       await time.advance(settlingMs);
