@@ -12,9 +12,9 @@ import {
 } from '@conclave/sdk';
 import { Following } from '../core/following.ts';
 import { later } from '../core/time.ts';
+import { GrantLedger, type Taker } from './grant-ledger.ts';
 import { type ItemList, itemListIn } from './item-list.ts';
 import { isDisputed, type Layout, movingValue, type Roster, type Seat } from './layout.ts';
-import { Ledger, type Taker } from './ledger.ts';
 import type { Troubles } from './troubles.ts';
 
 /** Items in one transaction. etcd allows 128 conditions and as many operations. */
@@ -41,7 +41,7 @@ export class Coordinator {
   readonly own: KeyValue;
   readonly #init: CoordinatorInit;
   readonly #following: Following;
-  #ledger = new Ledger();
+  #ledger = new GrantLedger();
   /** Revision of the last transaction whose grants are all in the ledger. Undefined while one is awaited. */
   #turn: { readonly revision: bigint } | undefined;
   /** Keys among the grants that were written by hand. */
@@ -115,7 +115,7 @@ export class Coordinator {
   #load(view: View): void {
     if (!isReadable(view)) return;
     const { turn } = this.#init.layout;
-    this.#ledger = new Ledger();
+    this.#ledger = new GrantLedger();
     this.#strays.clear();
     for (const kv of view.values()) if (kv.key !== turn) this.#note(kv.key, kv);
     this.#ledger.setTakers(this.#takers);

@@ -6,9 +6,9 @@ import { describeProcess, processOf } from '../core/identity.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { fixedLease } from '../core/offline.ts';
 import { Overdue } from '../core/overdue.ts';
+import { GroupMembership } from './group-membership.ts';
 import { type ItemList, type ShardItems, toItemList } from './item-list.ts';
 import { isDisputed, Layout, type ShardMember } from './layout.ts';
-import { Membership } from './membership.ts';
 import { Ownership, type OwnershipHost, type OwnershipInit, type ShardBody } from './ownership.ts';
 import { type ShardIssue, Troubles } from './troubles.ts';
 
@@ -53,7 +53,7 @@ export class ShardGroup implements AsyncDisposable {
   readonly id: string;
   readonly #init: ShardGroupInit;
   readonly #host: OwnershipHost;
-  readonly #membership: Membership | undefined;
+  readonly #membership: GroupMembership | undefined;
   /** Ownerships whose bodies have not ended, and the latest of them for each item. */
   readonly #running = new Set<Ownership>();
   readonly #latest = new Map<string, Ownership>();
@@ -84,7 +84,7 @@ export class ShardGroup implements AsyncDisposable {
     this.#host = { client, name, body, ttlSeconds, troubles: new Troubles(client, name, () => this.#notify()) };
     this.#dispute = new Overdue(runtime, () => runtime.log.warn({ code: 'CONCLAVE_SHARDS_DISAGREE' }, this.#describeDispute()));
     if (init.isFixed) return;
-    this.#membership = new Membership({
+    this.#membership = new GroupMembership({
       ...this.#host,
       layout: new Layout(name),
       settleMs,

@@ -6,9 +6,9 @@ import { cluster, type TestCluster } from '@conclave/testing';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
+import { GrantLedger } from './grant-ledger.ts';
 import { toItemList } from './item-list.ts';
 import type { Grant, Seat } from './layout.ts';
-import { Ledger } from './ledger.ts';
 
 const root = 'conclave/shards/1/tenants/';
 const untilAborted: ShardBody = ({ signal }) => signal.aborted || once(signal, 'abort');
@@ -175,7 +175,7 @@ scenario('evens the shares out again when a member has ended items that nobody l
 
 test('plans the moves once, and not again for each item that has moved', () => {
   const list = toItemList(100);
-  const ledger = new Ledger();
+  const ledger = new GrantLedger();
   const note = (item: string, isMoving: boolean): void => ledger.set(item, { item, isMoving, kv: { key: item, lease: 1n } } as Grant);
   for (const item of list.items) note(item, false);
   let lookups = 0;

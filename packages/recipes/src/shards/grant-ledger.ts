@@ -13,7 +13,7 @@ interface Share extends Taker {
 }
 
 /** Grants of a group, kept up to date key by key, and the decisions that follow from them. */
-export class Ledger {
+export class GrantLedger {
   readonly #byKey = new Map<string, Grant>();
   readonly #byItem = new Map<string, Grant>();
   /** Grants that are not moving, by the lease of their owner. */

@@ -15,7 +15,7 @@ export interface MembershipHost extends CoordinatorInit, Pick<HoldingsHost, 'own
 }
 
 /** Part of a member that uses the store: its session and record, the roster, and the roles that follow from the roster. */
-export class Membership {
+export class GroupMembership {
   readonly #host: MembershipHost;
   readonly #following: Following;
   #session: Session | undefined;
