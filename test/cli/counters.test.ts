@@ -27,6 +27,7 @@ onEveryTarget('conclave', (target) => {
     await refused('counters set tickets/sold 1.5 --yes', 2, 'not a whole number');
     await output('counters set tickets/sold --yes -- -3');
     expect(await sold.get()).toBe(-3);
+    await refused('counters set orders 5 --yes', 6, 'is a source of ids');
     await refused('counters raise orders 999 --yes', 6, 'would repeat');
     await output('counters raise orders 5000 --yes');
     expect(await (await ids(target.namespace, 'orders')).next()).toBe(5_001);
@@ -92,6 +93,7 @@ onEveryTarget('conclave', (target) => {
     const loaded = await latch(await processOn(target), 'loaded', { count: 1, ttlSeconds: 600 });
     await (await loaded.join('eu')).close();
     expect(await output('barriers')).toMatch(/loaded +latch +0 of 1 +1 missing, 1 lost/);
+    expect((await start('barriers count-down loaded ue --dry-run').ended).stderr).toContain('check the name. Not done yet: eu');
     await output('barriers count-down loaded eu --yes');
     await loaded.wait();
     expect(await output('barriers count-down loaded eu --yes')).toContain('done already');

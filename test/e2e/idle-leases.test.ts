@@ -79,6 +79,7 @@ test('with an idle lease, lock() still outlasts an outage that is longer than th
   const startedAt = store.runtime.monotonic();
   await expect(store.run(tryLock(client, 'b'))).rejects.toMatchObject({ code: 'unavailable' });
   expect(store.runtime.monotonic() - startedAt).toBeLessThan(7_000);
+  await expect(store.run(lock(client, 'c', { timeoutMs: 1_000 }))).rejects.toThrow('no server has answered');
   await store.advance(30_000);
   await store.restart(1);
   expect(await store.run(waiting)).toBe('ran');

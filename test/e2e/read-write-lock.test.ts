@@ -175,6 +175,9 @@ test('read and write locks need a body, refuse unknown options, and can be fixed
   await expect(readLock(undefined, 'a', { fixed: true }, undefined as never)).rejects.toThrow('readLock needs a function');
   await expect(writeLock(undefined, 'a', { timeout: 1 } as never, body)).rejects.toThrow('timeoutMs');
   await expect(readLock(undefined, 'a', body)).rejects.toThrow('must be the client');
+  const upgrade = (): Promise<string> => writeLock(undefined, 'a', { fixed: true }, body);
+  await expect(readLock(undefined, 'a', { fixed: true }, upgrade)).rejects.toMatchObject({ code: 'lock-nested' });
+  await expect(readLock(undefined, ['a'] as never, body)).rejects.toThrow('takes one name');
   expect(await readLock(undefined, 'a', { fixed: true }, body)).toBe('ran');
   expect(await writeLock(undefined, 'a', (held) => held.downgrade().then(body), { fixed: true })).toBe('ran');
   await expect(readLock(undefined, 'a', { fixed: 'taken' }, body)).rejects.toMatchObject({ code: 'lock-timeout' });

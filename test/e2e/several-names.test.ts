@@ -47,7 +47,7 @@ test('callers that name the same locks in opposite orders do not deadlock', asyn
 test.each([
   [['a', 'b', 'a/1'], 'the names a and a/1 cannot be locked together'],
   [Array.from({ length: 65 }, (_, at) => `${at}`), 'a lock takes 1 to 64 names, not 65'],
-  [[], 'a lock takes 1 to 64 names, not 0'],
+  [[], 'the list is empty'],
   [['a', undefined], 'needs a name'],
 ])('a lock refuses a bad list of names without a call: %#', async (names, message) => {
   await using rig = await notedCluster();

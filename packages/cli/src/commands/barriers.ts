@@ -16,6 +16,9 @@ const countDown: Command<{ name: string; participant: string }> = {
   async run({ name, participant }, cli) {
     const latch = (await readOne(name, cli)).barriers.find(({ kind }) => kind === 'latch');
     if (latch === undefined) throw new Failure('not-found', `"${name}" is a barrier, and only a latch can be counted down`);
+    const working = latch.participants.filter(({ state }) => state !== 'done').map((one) => one.participant);
+    if (working.length > 0 && !latch.participants.some((one) => one.participant === participant))
+      cli.terminal.warn(`"${participant}" has not joined this latch: check the name. Not done yet: ${working.join(', ')}`);
     const plan = [overview([latch]), `This counts "${participant}" as done. It cannot be undone.`];
     if (!(await cli.confirm('Count it down?', plan, { latch, participant }))) return;
     const changed = await (await cli.operations()).barriers.countDown(name, participant, cli.change);

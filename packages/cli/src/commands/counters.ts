@@ -1,7 +1,7 @@
 import type { CounterInfo } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, notFound } from '../failure.ts';
+import { assertPermitted, Failure, notFound } from '../failure.ts';
 import { outcome } from '../output/change.ts';
 import { table } from '../output/layout.ts';
 import { parseCount } from '../values.ts';
@@ -17,6 +17,8 @@ const set: Command<{ name: string; value: number }> = {
   options: changeOptions,
   async run({ name, value }, cli) {
     const old = await find('counters', name, cli);
+    if (old === undefined && (await find('ids', name, cli)) !== undefined)
+      throw new Failure('conflict', `"${name}" is a source of ids, not a counter`, '"conclave counters raise" changes those.');
     const plan =
       old === undefined
         ? `This creates the counter "${name}" with ${value}.`

@@ -5,7 +5,7 @@ import { Failure, notFound } from '../failure.ts';
 import { outcome } from '../output/change.ts';
 import { line, table, type View } from '../output/layout.ts';
 import { age, processName, type Text, tinted } from '../output/text.ts';
-import { parseCount, parseRevision } from '../values.ts';
+import { parseRevision } from '../values.ts';
 
 const named = { arguments: { '<name>': 'Name of the semaphore' }, complete: completeName };
 
@@ -17,7 +17,7 @@ const set: Command<{ name: string; limit: number }> = {
   ...named,
   arguments: {
     ...named.arguments,
-    '<limit>': { help: 'Maximum number of holders, from 0 to 1000', parse: (text) => (text === '0' ? 0 : parseCount(text)) },
+    '<limit>': { help: 'Maximum number of holders, from 0 to 1000', parse: parseHolders },
   },
   options: { ...reasonOption, ...dryRunOption },
   async run({ name, limit }, cli) {
@@ -82,6 +82,11 @@ export const semaphores: Command<{ name?: string }> = {
     });
   },
 };
+
+function parseHolders(text: string): number {
+  if (!/^\d{1,9}$/.test(text)) throw new Error(`"${text}" is not a whole number from 0 to 1000`);
+  return Number(text);
+}
 
 async function readOne(name: string, cli: Context): Promise<SemaphoreList> {
   const list = await (await cli.operations()).semaphores.list({ name, ...cli.request });

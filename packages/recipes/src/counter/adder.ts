@@ -36,7 +36,7 @@ export function add(client: Namespace, name: string, amount: number, limit: Requ
     (signal) => {
       const outcome = addition.isSent ? 'unknown' : 'not-applied';
       if (signal !== undefined) throw recipeError('cancelled', `adding to the counter "${name}" was cancelled`, signal.reason, outcome);
-      const message = `adding to the counter "${name}" took over ${limit.deadlineMs} ms: the store is slow, or too many processes add to it`;
+      const message = `adding to the counter "${name}" took over ${limit.deadlineMs} ms: the store is unreachable or slow, or too many processes add to it`;
       throw new ConclaveError({ code: 'deadline-exceeded', message, outcome });
     },
   );

@@ -118,7 +118,8 @@ export async function underFixedLock(name: string, token: bigint, body: (held: L
 function targetOf(client: Namespace | undefined, name: LockName): Parameters<typeof contend>[0] {
   if (!Array.isArray(name)) return { client, kind: lockKind, name: name as string };
   const names = new Set(Array.from(name as readonly string[], (one) => toName(one, lockKind.contest)));
-  if (names.size === 0 || names.size > namesMax)
+  if (names.size === 0) throw invalidArgument('a lock needs a name, but the list is empty');
+  if (names.size > namesMax)
     throw invalidArgument(`a lock takes 1 to ${namesMax} names, not ${names.size}: for more, lock one name that stands for all of them`);
   const queues = [...names];
   for (const outer of queues) {

@@ -150,6 +150,7 @@ async function run<Result>(
   const { options = {}, body } = optionsAndBody<ReadWriteOptions, WriteLockBody<Result>>(isRead ? readOptions : writeOptions, given, true);
   if (body === undefined)
     throw invalidArgument(`${mode}Lock needs a function to run while it is held${isRead ? '' : '; without one, use lock'}`);
+  if (Array.isArray(name)) throw invalidArgument(`${mode}Lock takes one name: only lock and tryLock take a list`);
   const target = isRead ? { client, name, kind: readKind, rule: afterWriters } : { client, name, kind: lockKind };
   const value = isRead ? readerValue(client?.runtime === undefined ? '' : askerFields(client)) : undefined;
   const { place, revision } = await contend(target, value, options);

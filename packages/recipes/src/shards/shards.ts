@@ -1,5 +1,6 @@
 import { KnownOptions, type Namespace } from '@conclave/sdk';
 import { assertClient, assertStart, rejectUnknownOptions, type StartOptions, startNames, toName } from '../core/arguments.ts';
+import { assertFixed } from '../core/call-options.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { offlineClient } from '../core/offline.ts';
@@ -95,5 +96,5 @@ function assertOptions(options: ShardsOptions): void {
     throw invalidArgument(`settleMs must be a finite number from 0, not ${String(settleMs)}`);
   if (value !== undefined && !(typeof value === 'string' && Buffer.byteLength(value) <= valueBytesMax))
     throw invalidArgument(`value must be a string of at most ${valueBytesMax} bytes`);
-  if (fixed !== undefined && typeof fixed !== 'boolean') throw invalidArgument(`fixed must be true or false, not ${String(fixed)}`);
+  assertFixed(fixed);
 }

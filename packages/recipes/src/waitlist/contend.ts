@@ -1,4 +1,5 @@
 import {
+  ConclaveError,
   Gate,
   get,
   isConclaveError,
@@ -93,10 +94,9 @@ type Wanted = Omit<Target, 'client'> & { readonly client: Namespace | undefined 
  * clients built on those packages contend for the same place.
  */
 export async function contend(wanted: Wanted, value: Value | undefined, options: ContendOptions & FixedTurnOptions): Promise<Won> {
-  const contender = await attempt(wanted, options, (named, scope) => {
-    if (named.kind.excludesItself) refuseNested(named.client, named.queues ?? [named.name]);
-    return new Contender(named, value, scope, false).enter(options);
-  });
+  const { client, kind, name, queues } = wanted;
+  if (kind.excludesItself) refuseNested(client, queues ?? [toName(name, kind.contest)]);
+  const contender = await attempt(wanted, options, (named, scope) => new Contender(named, value, scope, false).enter(options));
   if (contender === undefined)
     throw recipeError(wanted.kind.timeout, `could not get ${wanted.kind.noun} ${wanted.name}: it is fixed as taken`);
   return contender;
@@ -216,7 +216,7 @@ class Contender {
   }
 
   async #grant(ttlSeconds: number): Promise<Lease> {
-    const { client } = this.#target;
+    const { client, kind } = this.#target;
     let granted: Promise<Lease> | undefined;
     const grant = (): Promise<Lease> => {
       granted = client.lease.grant({ ttlSeconds, signal: this.#scope.signal });
@@ -228,7 +228,9 @@ class Contender {
     } catch (error) {
       // The scope may have ended just after the answer. If this fails, the lease expires.
       granted?.then((lease) => lease.revoke()).catch(() => undefined);
-      throw error;
+      if (!isConclaveError(error, kind.timeout)) throw error;
+      const { code, message, outcome, details } = error;
+      throw new ConclaveError({ code, outcome, details, message: `${message}: no server has answered in that time` });
     }
   }
 

@@ -18,10 +18,10 @@ export function runEnclosed<Result>(client: Namespace | undefined, held: Enclosi
 }
 
 /** @throws ConclaveError `lock-nested` if the caller runs in the body of a read or write lock with one of the names */
-export function refuseNested(client: Namespace, names: readonly string[]): void {
+export function refuseNested(client: Namespace | undefined, names: readonly string[]): void {
   for (let one = enclosing.getStore(); one !== undefined; one = one.outer) {
     const { name } = one.held;
-    if (one.client?.runtime !== client.runtime || !one.held.isHeld) continue;
+    if (one.client?.runtime !== client?.runtime || !one.held.isHeld) continue;
     const held = fullName(one.client, name);
     if (!names.some((wanted) => fullName(client, wanted) === held)) continue;
     const remedy = 'Take it after that body has ended, or take the write lock first and downgrade it';
@@ -35,6 +35,6 @@ function innermostHeld(one: Enclosing | undefined): Enclosing | undefined {
 }
 
 /** Returns the name with the prefix of its namespace, because two objects can stand for the same keys. */
-function fullName(client: Namespace, name: string): string {
-  return Buffer.concat([client.context?.prefix ?? new Uint8Array(), Buffer.from(name)]).toString('latin1');
+function fullName(client: Namespace | undefined, name: string): string {
+  return Buffer.concat([client?.context?.prefix ?? new Uint8Array(), Buffer.from(name)]).toString('latin1');
 }
