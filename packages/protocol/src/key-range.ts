@@ -36,7 +36,7 @@ export function prefixEnd(prefix: Uint8Array): Uint8Array {
   while (length > 0 && prefix[length - 1] === 0xff) length--;
   if (length === 0) return zeroByte.slice();
   // Not `prefix.slice`: that of a Buffer returns a view, and changing it would change the caller's prefix.
-  const end = new Uint8Array(prefix.subarray(0, length));
+  const end = new Uint8Array(length === prefix.length ? prefix : prefix.subarray(0, length));
   end[length - 1] = (end[length - 1] as number) + 1;
   return end;
 }

@@ -45,7 +45,9 @@ export class Liveness {
   readonly #runtime: Runtime;
   readonly #settings: KeepaliveSettings;
   /** Pending calls, with the tick at which each began. */
-  readonly #calls = new Map<AwaitedCall, number>();
+  #calls = new Map<AwaitedCall, number>();
+  /** Calls since the map was last copied. */
+  #addedCalls = 0;
   /** Number of ticks so far. */
   #ticks = 0;
   /** Open calls and streams. */
@@ -94,7 +96,7 @@ export class Liveness {
 
   /** Registers a call or stream. `call` is notified when its response takes long. */
   begin(isAwaited: boolean, call: AwaitedCall | undefined): void {
-    if (call !== undefined) this.#calls.set(call, this.#ticks);
+    if (call !== undefined) this.#remember(call);
     if (this.#inFlight++ === 0) this.#isActive = true;
     if (!isAwaited) {
       if (this.#tickTimer === undefined) this.#setTick();
@@ -108,6 +110,15 @@ export class Liveness {
     }
     // Calls with deadlines shorter than the silence would never trigger a ping from the timer.
     if (this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= awaitedSilenceMs) this.ping();
+  }
+
+  /** Copies the map now and then. V8 links each outgrown table to the next, which would keep ended calls until a full collection. */
+  #remember(call: AwaitedCall): void {
+    if (++this.#addedCalls > 256 + 8 * this.#calls.size) {
+      this.#addedCalls = 0;
+      this.#calls = new Map(this.#calls);
+    }
+    this.#calls.set(call, this.#ticks);
   }
 
   end(wasAwaited: boolean, heard: boolean, call: AwaitedCall | undefined): void {
@@ -179,6 +190,8 @@ export class Liveness {
     this.#ticks++;
     // Ordered by start.
     for (const [call, beganAt] of this.#calls) {
+      // The map may have been copied within this loop.
+      if (!this.#calls.has(call)) continue;
       if (this.#ticks - beganAt < slowTicks) break;
       call.onSlow();
     }

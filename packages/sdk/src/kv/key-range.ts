@@ -74,7 +74,7 @@ export function allKeys(): KeyRange {
  * share its memory.
  */
 function endOf(prefix: Uint8Array): Uint8Array {
-  return prefixEnd(new Uint8Array(prefix));
+  return prefixEnd(prefix);
 }
 
 function isKeyRange(target: Target): target is KeyRange {
