@@ -40,6 +40,8 @@ export interface RangeRequest extends KeySpan {
   /** Default: the latest. */
   readonly revision?: number;
   readonly limit?: number;
+  /** Leaves out younger keys, which still count. */
+  readonly maxCreateRevision?: number;
   readonly countOnly?: boolean;
   readonly keysOnly?: boolean;
   /** Reads the local state of the member, which may be stale. */

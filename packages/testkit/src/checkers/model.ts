@@ -243,9 +243,10 @@ export class EtcdModel {
 
   #range(request: RangeRequest, writing: Writing | undefined): RangeResponse {
     const all = this.#live(request, request.revision, writing);
-    const { limit = 0, sort } = request;
+    const { limit = 0, sort, maxCreateRevision = Number.POSITIVE_INFINITY } = request;
     if (request.countOnly === true) return { type: 'range', kvs: [], count: all.length, more: false };
-    const sorted = sort === undefined ? all : all.toSorted(orderOf(sort));
+    const passing = all.filter(({ createRevision }) => createRevision <= maxCreateRevision);
+    const sorted = sort === undefined ? passing : passing.toSorted(orderOf(sort));
     const isCut = limit > 0 && limit < sorted.length;
     const cut = isCut ? sorted.slice(0, limit) : sorted;
     const kvs = request.keysOnly === true ? cut.map((kv) => ({ ...kv, value: '' })) : cut;

@@ -78,7 +78,7 @@ const sortBy = {
 /** @throws NotRecordable */
 export function rangeOf(request: WireRangeRequest): RangeRequest {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision, sortTarget, sortOrder } = request;
-  if (minModRevision + maxModRevision + minCreateRevision + maxCreateRevision > 0) throw new NotRecordable('a range by revisions');
+  if (minModRevision + maxModRevision + minCreateRevision > 0) throw new NotRecordable('a range by revisions');
   const by = sortBy[sortTarget as keyof typeof sortBy];
   const isSorted = sortOrder !== SortOrder.NONE || sortTarget !== SortTarget.KEY;
   return {
@@ -86,6 +86,7 @@ export function rangeOf(request: WireRangeRequest): RangeRequest {
     ...spanOf(request),
     ...(request.revision > 0 && { revision: request.revision }),
     ...(request.limit > 0 && { limit: request.limit }),
+    ...(maxCreateRevision > 0 && { maxCreateRevision }),
     ...(request.countOnly && { countOnly: true }),
     ...(request.keysOnly && { keysOnly: true }),
     ...(request.serializable && { serializable: true }),
