@@ -11,6 +11,8 @@ export interface LockOrder {
   readonly callers: number;
   /** Whether all callers use one name, and work for 1 ms. */
   readonly isContended: boolean;
+  /** Whether each caller has a client of its own, as separate processes have. */
+  readonly isApart?: boolean;
   readonly ms: number;
 }
 
@@ -81,10 +83,12 @@ const ways: Readonly<Record<LockWay, (address: string) => Promise<Take>>> = {
   },
 };
 
-async function perform(take: Take, { callers, isContended, ms }: LockOrder): Promise<LockOutcome> {
+async function perform({ callers, isContended, isApart, ms }: LockOrder): Promise<LockOutcome> {
+  while (clients.length < (isApart ? callers : 1)) clients.push(await ways[way as LockWay](address));
   const [startedAt, cpuBefore] = [performance.now(), process.cpuUsage()];
   let [count, inTime, longestWaitMs] = [0, 0, 0];
   const call = async (_: unknown, at: number): Promise<void> => {
+    const take = clients[isApart ? at : 0] as Take;
     for (let askedAt = startedAt; askedAt < startedAt + ms; askedAt = performance.now()) {
       await take(isContended ? 'accounts/all' : `accounts/${at}`, async () => {
         longestWaitMs = Math.max(longestWaitMs, performance.now() - askedAt);
@@ -101,7 +105,7 @@ async function perform(take: Take, { callers, isContended, ms }: LockOrder): Pro
 }
 
 const [way, address = ''] = process.argv.slice(2);
-const take = await ways[way as LockWay](address);
-process.on('message', (order: LockOrder) => void perform(take, order).then((outcome) => process.send?.(outcome)));
+const clients: Take[] = [];
+process.on('message', (order: LockOrder) => void perform(order).then((outcome) => process.send?.(outcome)));
 process.on('disconnect', () => process.exit(0));
 process.send?.('ready');

@@ -42,6 +42,7 @@ const rows: readonly (Omit<LockOrder, 'ms'> & { readonly title: string; readonly
   { title: 'one caller', callers: 1, isContended: false, ratios: uncontended },
   { title: '32 callers, each with its own name', callers: 32, isContended: false, ratios: uncontended },
   { title: '16 callers on one name, 1 ms of work', callers: 16, isContended: true, ratios: [['lock()', 'redlock', 1]] },
+  { title: 'the same, each with its own client', callers: 16, isContended: true, isApart: true, ratios: [['lock()', 'redlock']] },
 ];
 
 /** Measures locks beside their bare calls, npm etcd3 and Redis, which flushes every write as the stores do. Fails below a floor. */
@@ -68,15 +69,16 @@ export async function benchLocks({
   const results: Record<string, object> = {};
   try {
     await Promise.all(loads.map(({ child }) => answerOf(child)));
-    for (const { child } of loads) await perform(child, { callers: 32, isContended: false, ms: 2_000 });
-    for (const { title, ratios, callers, isContended } of rows) {
+    for (const { child } of loads) await perform(child, { callers: 32, isContended: false, ms: 4_000 });
+    for (const { title, ratios, ...order } of rows) {
+      const { isContended, isApart } = order;
       const taking = loads.filter(({ canWait }) => canWait || !isContended);
       const outcomes = new Map<SubjectName, (LockOutcome & { serverMicros: number })[]>(taking.map(({ name }) => [name, []]));
       // The first round warms up.
       for (let round = 0; round <= rounds; round++) {
         for (const { name, child, store } of taking) {
           const before = cpuOf(stores[store].pid) ?? 0;
-          const outcome = await perform(child, { callers, isContended, ms });
+          const outcome = await perform(child, { ...order, ms });
           const serverMicros = (((cpuOf(stores[store].pid) ?? 0) - before) * 1_000) / (outcome.perSecond * ms);
           if (round > 0) outcomes.get(name)?.push({ ...outcome, serverMicros });
         }
@@ -94,7 +96,13 @@ export async function benchLocks({
         );
       }
       for (const [one, other, floor] of ratios) judge(`${one} / ${other}`, figures(one, 'perSecond'), figures(other, 'perSecond'), floor);
-      if (isContended) judge('longest wait, redlock / lock()', figures('redlock', 'longestWaitMs'), figures('lock()', 'longestWaitMs'), 10);
+      if (isContended)
+        judge(
+          'longest wait, redlock / lock()',
+          figures('redlock', 'longestWaitMs'),
+          figures('lock()', 'longestWaitMs'),
+          isApart ? undefined : 10,
+        );
       results[title] = Object.fromEntries(outcomes);
     }
   } finally {

@@ -11,7 +11,7 @@
 //   npm run bench -- floods [--ms 20000]                               Conclave only: p99 of a client while others flood the server
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
-//   npm run bench -- locks [--rounds 5] [--ms 2000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
+//   npm run bench -- locks [--rounds 9] [--ms 1000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
 //   npm run bench -- semaphore [--keys 1000,10000]                     Conclave only: hand-overs of a semaphore with that many waiters
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //   npm run bench -- shards                                            time, moves and calls when members of a group come and go
@@ -84,7 +84,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
-  locks: () => benchLocks({ ...compared, ms: Number(options.ms ?? 2000) }),
+  locks: () => benchLocks({ ...compared, rounds: Number(options.rounds ?? 9) }),
   semaphore: () => benchSemaphore((options.keys ?? '1000,10000').split(',').map(Number)),
   'lock-list': () => benchLockList(compared.rounds),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),

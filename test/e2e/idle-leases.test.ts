@@ -90,7 +90,7 @@ test.each(['request', 'release'])('a lease is revoked if the response to the %s 
   await using proxy = await TcpProxy.to(server.endpoints[0] ?? '');
   await using client = await connect({ endpoints: proxy.address, deadlineMs: 60_000 });
   const options = { ttlSeconds: 60 };
-  await lock(client, 'a', options, keyOf);
+  client.lease.putIdle(await client.lease.grant(options));
   if (lost === 'request') proxy.loseResponse();
   const held = await lock(client, 'a', options);
   if (lost === 'release') proxy.loseResponse();
@@ -144,15 +144,58 @@ test('a released lock stays released when its lease ends under a later lock', as
   expect([first.signal.reason.code, second.signal.reason.code]).toEqual(['lock-released', 'lock-lost']);
 });
 
-test('a hand-over costs a release and one read, however many wait', async () => {
+test.each([
+  ['one client', 1, 1],
+  ['two clients', 2, 2],
+])('a hand-over within %s costs a fixed number of calls, however many wait', async (_, clients, each) => {
   await using rig = await notedCluster();
   const { store, client, calls } = rig;
-  const first = await store.run(lock(client, 'a'));
-  const waiters = Array.from({ length: 50 }, () => lock(client, 'a', keyOf));
-  await store.advance(1_000);
+  // A second object for the same keys knows nothing of the first one's places.
+  const sides = [client.namespace('x/'), client.namespace('x/')];
+  const first = await store.run(lock(sides[0], 'a'));
+  const waiters: Promise<string>[] = [];
+  for (let at = 1; at <= 50; at++) {
+    waiters.push(lock(sides[at % clients], 'a', keyOf));
+    await store.advance(20);
+  }
   calls.length = 0;
   await store.run(Promise.all([first.release(), ...waiters]));
-  expect(calls).toHaveLength(1 + 2 * 50);
+  expect(calls).toHaveLength(1 + each * 50);
+});
+
+test('a waiter whose key was deleted gets no lock from the release of its predecessor in the same client', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const first = await store.run(lock(client, 'a'));
+  const [second, third] = [lock(client, 'a', keyOf).catch((error: unknown) => error), lock(client, 'a', keyOf)];
+  await store.advance(10);
+  const { kvs } = await store.run(other.list(prefix('a/'), { sort: { by: 'createRevision' } }));
+  await store.run(other.delete(kvs[1]?.key ?? '').then(() => first.release()));
+  expect(await store.run(Promise.allSettled([second, third]))).toMatchObject([{ value: { code: 'lock-lost' } }, { value: kvs[2]?.key }]);
+});
+
+test('a waiter gets the lock within 60 ms if its predecessor in the same client loses its key', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other } = rig;
+  const first = await store.run(lock(client, 'a'));
+  const second = lock(client, 'a', keyOf);
+  await store.advance(10);
+  const startedAt = store.runtime.monotonic();
+  await store.run(Promise.all([other.delete(first.key), second]));
+  expect(store.runtime.monotonic() - startedAt).toBeLessThan(60);
+});
+
+test('a client keeps the stacks of 100 locks a second, and still knows that it holds the others', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  const causeFor = (name: string): Promise<unknown> =>
+    store.run(lock(client, name, { timeoutMs: 100 })).catch(({ message, cause }) => [message.includes('holds it itself'), cause?.message]);
+  const all = await store.run(Promise.all(Array.from({ length: 101 }, (_, at) => lock(client, `a${at}`))));
+  const causes = [await causeFor('a0'), await causeFor(all.reduce((one, other) => (one.token > other.token ? one : other)).name)];
+  expect(causes).toEqual([
+    [true, 'lock a0 was taken here'],
+    [true, undefined],
+  ]);
 });
 
 test('no lease outlives its TTL after a timeout, a cancel, a failed body, a lost lock or a try', async () => {

@@ -37,8 +37,8 @@ const recipes = {
 const program = (address: string, take: string): string => `
   import { lock } from '@conclave/recipes';
   import * as kit from '@conclave/recipes/kit';
-  import { connect, put } from '@conclave/sdk';
-  const client = await connect({ endpoints: '${address}', log: false });
+  import { connect, put, retry } from '@conclave/sdk';
+  const client = await connect({ endpoints: '${address}', log: false, deadlineMs: 60_000 });
   const options = { ttlSeconds: 2 };
   let isToStop = false;
   process.stdin.on('data', () => (isToStop = true)).on('end', () => process.exit());
@@ -53,7 +53,7 @@ const program = (address: string, take: string): string => `
       process.kill(process.pid, 'SIGSTOP');
     }
     await new Promise((resolve) => setTimeout(resolve, 10));
-    const last = await write();
+    const last = await retry(client, {}, write);
     if (stops) say({ isGuardKept: last.succeeded });
     if (first.succeeded && last.succeeded) say({ mode, from: Number(first.revision), until: Number(last.revision) });
   }

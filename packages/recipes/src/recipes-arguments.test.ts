@@ -88,7 +88,8 @@ describe('recipes reject an invalid name', () => {
     await expect(lead(client, name, async () => {})).rejects.toMatchObject(refused);
     await expect(leader(client, name)).rejects.toMatchObject(refused);
     expect(() => observe(client, name)).toThrow(expect.objectContaining(refused));
-    expect(await client.lease.list()).toEqual(before);
+    // Idle leases of earlier tests may expire meanwhile.
+    expect(before).toEqual(expect.arrayContaining([...(await client.lease.list())]));
   });
 
   test('but accept a number, which equals its digits as a string', async () => {
@@ -120,9 +121,8 @@ test('the option lease must be a Lease, and null counts as undefined', async () 
     await expect(lock(client, mine, { lease: anything(lease) })).rejects.toMatchObject(refused);
   expect(await lock(client, mine, { lease: session.lease }, async () => 'done')).toBe('done');
   const nothing = { lease: anything<undefined>(null), signal: anything<undefined>(null), timeoutMs: anything<undefined>(null) };
-  const before = await client.lease.list();
   expect(await lock(client, mine, nothing, async () => 'done')).toBe('done');
-  expect(await client.lease.list()).toEqual(before);
+  expect(await isTaken()).toBe(false);
   expect(await client.get(mine, { signal: anything<undefined>(null) })).toBeUndefined();
 });
 

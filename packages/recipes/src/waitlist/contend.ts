@@ -7,6 +7,7 @@ import {
   type Lease,
   type ListResult,
   type Namespace,
+  type Operation,
   put,
   retry,
   type Session,
@@ -22,7 +23,19 @@ import { type Entry, enqueue, enterIfEmpty, leaseInUse } from './entry.ts';
 import { askerOf, logWaiting, warnOfStray, withHolder } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { refuseNested } from './nesting.ts';
-import { idleLeasesOf, isTransient, leave, type Place, placeOf, setAside, unwatchedMs, writeTo } from './place.ts';
+import {
+  idleLeasesOf,
+  isTransient,
+  leave,
+  noteEntered,
+  type Place,
+  placeOf,
+  predecessorOf,
+  type Reading,
+  setAside,
+  unwatchedMs,
+  writeTo,
+} from './place.ts';
 import { checked, Scope, type Target } from './scope.ts';
 import { claim, claimToken, disclaim, isClaimed } from './shared-lease.ts';
 import { beFirst, type TurnRule, type Wait, type Wake } from './turn.ts';
@@ -264,6 +277,7 @@ class Contender {
         if (!ownsLease && !claimToken(lease, entry.token)) throw leaseInUse(place);
         if (isReused) lease.assertHeld();
         place.token = entry.token;
+        noteEntered(place);
         if (isReused) scope.endWith(lease);
         const revision = await this.#waitForTurn(place, entry);
         if (revision !== undefined) return { place, revision };
@@ -304,19 +318,20 @@ class Contender {
     const { rule = beFirst } = this.#target;
     const gone = (): Error => recipeError(kind.lost, `the place in the queue for ${kind.noun} ${name} is gone`);
     let { found, revision } = entry;
+    let reading: Reading | undefined;
+    const reads = (): Operation[] => [...keys.map((own) => get(own)), ...rule.reads(queues, token)];
     for (; ; found = undefined) {
       if (found === undefined) {
-        const reads = [...keys.map((own) => get(own)), ...rule.reads(queues, token)];
-        const result = await persist(client, this.#scope, () =>
+        const read = (): Promise<Reading> =>
           client
             .txn()
-            .then(...reads)
-            .commit(),
-        );
-        const responses = result.responses as unknown as readonly (KeyValue | ListResult | undefined)[];
+            .then(...reads())
+            .commit();
+        const { responses, revision: readAt } = reading ?? (await persist(client, this.#scope, read));
         if (keys.some((_, at) => (responses[at] as KeyValue | undefined)?.createRevision !== token)) throw gone();
         found = (responses.slice(keys.length) as ListResult[]).map(({ kvs }) => kvs);
-        revision = result.revision;
+        revision = readAt;
+        reading = undefined;
       }
       const wait = rule.judge(queues, found);
       if (wait === undefined) break;
@@ -324,7 +339,7 @@ class Contender {
       if (this.#isOnce) return undefined;
       for (const [at, queue] of queues.entries()) warnOfStray(place, found[at] ?? [], queue);
       this.#blockedIn = wait.queue;
-      await untilWoken(place, this.#scope, wait, revision + 1n);
+      reading = await untilWoken(place, this.#scope, { ...wait, startRevision: revision + 1n, reads });
     }
     const value = rule.valueAtTurn?.();
     if (
@@ -341,10 +356,19 @@ class Contender {
   }
 }
 
-/** Waits for a change that the rule names, or for the deletion of an own key. */
-function untilWoken(place: Place, scope: Scope, { wakes, holder }: Wait, startRevision: bigint): Promise<void> {
+/**
+ * Waits for a change that the rule names, or for the deletion of an own key. Resolves with the results of `reads` if the release of
+ * a predecessor in this client has made them.
+ */
+function untilWoken(
+  place: Place,
+  scope: Scope,
+  wait: Wait & { readonly startRevision: bigint; reads(): Operation[] },
+): Promise<Reading | undefined> {
   const { client, kind, keys: own } = place;
-  return scope.wait((resolve, reject) => {
+  const { wakes, holder, startRevision } = wait;
+  return scope.wait<Reading | undefined>((wake, reject) => {
+    const resolve = (): void => wake(undefined);
     const onError = (error: unknown): void => {
       // The changes to watch for are compacted, or the store was restored. The next read shows the current state.
       if (isConclaveError(error, 'compacted')) resolve();
@@ -354,17 +378,23 @@ function untilWoken(place: Place, scope: Scope, { wakes, holder }: Wait, startRe
     const watch = ({ keys, onPut }: Wake) =>
       client
         .watch(keys, { startRevision, ignore: onPut ? undefined : 'put', endOnNewCluster: true })
-        .subscribe({ next: () => resolve(), error: onError, complete: resolve });
-    const subscriptions = wakes.map(watch);
-    const watchOwn = (): void => {
+        .subscribe({ next: () => predecessor?.successor?.isServed || resolve(), error: onError, complete: resolve });
+    const [only] = wakes;
+    const isPlain = wakes.length === 1 && own.length === 1 && only?.onPut === false;
+    const predecessor = isPlain && typeof only.keys === 'string' ? predecessorOf(place, only.keys) : undefined;
+    if (predecessor !== undefined) predecessor.successor = { reads: wait.reads(), isServed: false, wake };
+    const subscriptions = predecessor === undefined ? wakes.map(watch) : [];
+    const watchAll = (): void => {
+      if (predecessor !== undefined) subscriptions.push(...wakes.map(watch));
       subscriptions.push(...own.map((keys) => watch({ keys, onPut: false })));
       // Only the next contender logs this, so there is one line for each lock regardless of the number of waiters.
       if (holder !== undefined) timer = client.runtime.timer(quietMs, () => logWaiting(place, holder), { background: true });
     };
-    let timer = kind.isBrief ? client.runtime.timer(unwatchedMs, watchOwn, { background: true }) : undefined;
-    if (timer === undefined) watchOwn();
+    let timer = kind.isBrief ? client.runtime.timer(unwatchedMs, watchAll, { background: true }) : undefined;
+    if (timer === undefined) watchAll();
     return () => {
       timer?.cancel();
+      if (predecessor !== undefined) predecessor.successor = undefined;
       for (const subscription of subscriptions) subscription.unsubscribe();
     };
   });

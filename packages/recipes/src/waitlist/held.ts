@@ -2,7 +2,7 @@ import { getEventListeners, setMaxListeners } from 'node:events';
 import { type Comparison, ConclaveError, isConclaveError, onAbort, retry, type WorkSpan, withCaller } from '@conclave/sdk';
 import { beforeClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
-import { forgetTaken, noteTaken } from './holder.ts';
+import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { guardOf, leave, type Place, unwatchedMs } from './place.ts';
 import { disclaim } from './shared-lease.ts';
@@ -31,7 +31,7 @@ export class Held implements AsyncDisposable {
   #controller: AbortController | undefined;
   /** Reason why the place is not held; undefined while it is. */
   #end: ConclaveError | 'released' | undefined;
-  readonly #taken: Error;
+  readonly #taken: Error | undefined;
   /** Tells a closing client, which waits for it, that nothing is held. */
   readonly #letClose: () => void;
   readonly #span: WorkSpan | undefined;
@@ -49,7 +49,8 @@ export class Held implements AsyncDisposable {
   /** @internal @param revision at which the place was observed; undefined if the place is not in a store */
   constructor(place: Place, revision: bigint | undefined) {
     this.place = place;
-    this.#taken = noteTaken(place);
+    this.#taken = stackOf(place);
+    if (this.#taken !== undefined) noteTaken(place, this.#taken);
     this.name = place.name;
     this.key = place.key;
     const { client, kind, name } = place;
@@ -61,6 +62,7 @@ export class Held implements AsyncDisposable {
     this.#letClose = beforeClose(place.client, () => this.#onClose());
     const settle = (): void => {
       if (revision !== undefined && this.#end === undefined) for (const own of place.keys) this.#watch(own, revision + 1n);
+      noteTaken(place, this.#taken);
       this.#remindLater();
     };
     if (kind.isBrief) this.#timer = client.runtime.timer(unwatchedMs, settle, { background: true });
@@ -294,7 +296,8 @@ export class Held implements AsyncDisposable {
       return;
     }
     // A lease that was granted for this place has no other use, but would be renewed forever.
-    this.#release ??= (ownsLease ? this.place.lease.revoke() : leave(this.place).then(() => this.#disclaim()))
+    this.#release ??= leave(this.place, true)
+      .then(() => this.#disclaim())
       .catch((error: unknown) => {
         client.runtime.log.warn({ err: error, key: own }, `a lost ${kind.noun} could not be cleared; it ends with its lease`);
       })

@@ -7,12 +7,17 @@ import type { Target } from './scope.ts';
 const askMsMax = 1_000;
 
 /** Places held by this process, by key, with the location in the program where they were taken. */
-const takenHere = new Map<string, { readonly taken: Error; readonly client: Namespace }>();
+const takenHere = new Map<string, { readonly taken: Error | undefined; readonly client: Namespace }>();
+
+/** Number of places of a client whose stacks are kept, in each second. A stack costs as much as a call. */
+const capturesPerSecond = 100;
+const captures = new WeakMap<object, { readonly since: number; count: number }>();
 
 const lockStart = '{"kind":"lock"';
 const readerStart = `${lockStart},"mode":"read"`;
 /** Fields that name the process, as JSON. */
 const processFields = new WeakMap<Namespace, string>();
+let lastTime = { wall: Number.NaN, field: '' };
 
 /** Returns the value for the key of a lock: the process and the time of asking. Go's mutex ignores it. */
 export function askerOf(client: Namespace): string {
@@ -28,7 +33,10 @@ export function askerFields(client: Namespace): string {
     fields = process === undefined ? '' : `,${JSON.stringify(process).slice(1, -1)}`;
     processFields.set(client, fields);
   }
-  return fields === '' ? '' : `${fields},"askedAt":"${new Date(client.runtime.wall()).toISOString()}"`;
+  if (fields === '') return '';
+  const now = client.runtime.wall();
+  if (now !== lastTime.wall) lastTime = { wall: now, field: `,"askedAt":"${new Date(now).toISOString()}"` };
+  return fields + lastTime.field;
 }
 
 /** Returns the value for the key of a reader, or of a writer that has become one. */
@@ -53,15 +61,30 @@ export function askerIn(value: string, kind = 'lock'): { readonly process: Proce
   }
 }
 
-/** Records that this process holds the place. Call it where the async stack still contains the caller. */
-export function noteTaken({ client, kind, name, keys }: Place): Error {
+/** Returns an error with the stack of the caller, unless the client takes very many places. */
+export function stackOf({ client, kind, name }: Place): Error | undefined {
+  if (!mayCaptureStack(client.runtime)) return undefined;
   const { stackTraceLimit } = Error;
   // The lines of the program come after those of the recipes and of promise instrumentation.
   Error.stackTraceLimit = 2 * stackTraceLimit;
   const taken = new Error(`${kind.noun} ${name} was taken here`);
   Error.stackTraceLimit = stackTraceLimit;
-  for (const key of keys) takenHere.set(key, { taken, client });
   return taken;
+}
+
+/** Records that this process holds the place. */
+export function noteTaken({ client, keys }: Place, taken: Error | undefined): void {
+  for (const key of keys) takenHere.set(key, { taken, client });
+}
+
+function mayCaptureStack(runtime: Namespace['runtime']): boolean {
+  const now = runtime.monotonic();
+  let second = captures.get(runtime);
+  if (second === undefined || now - second.since >= 1_000) {
+    second = { since: now, count: 0 };
+    captures.set(runtime, second);
+  }
+  return ++second.count <= capturesPerSecond;
 }
 
 export function forgetTaken({ keys }: Place): void {
@@ -84,7 +107,7 @@ export async function withHolder(error: ConclaveError, place: Place, queue: stri
   const taken = takenHere.get(key)?.taken;
   const asker = askerIn(holder.value, place.kind.noun);
   const since = asker === undefined ? '' : `, by ${describeProcess(asker.process)}, which asked for it at ${asker.askedAt}`;
-  const who = `${taken === undefined ? 'it is held as' : 'this process holds it itself, as'} ${key}${since}`;
+  const who = `${takenHere.has(key) ? 'this process holds it itself, as' : 'it is held as'} ${key}${since}`;
   const stray = others.find(isStray);
   const text = `${message}: ${who}${stray === undefined ? '' : `; ${explainStray(queue, stray)}`}`;
   const init = {

@@ -8,6 +8,7 @@ import {
   type Lease,
   type LeaseClient,
   type Namespace,
+  type Operation,
   type PutOperation,
   retry,
 } from '@conclave/sdk';
@@ -36,12 +37,32 @@ export interface Place {
   token: bigint;
   /** Set if a request to create the keys may still be on its way. It would create them again for the next user of the lease. */
   isInDoubt: boolean;
+  successor: Successor | undefined;
 }
+
+/** Results of the reads of a waiting place, from one transaction. */
+export interface Reading {
+  readonly responses: readonly unknown[];
+  readonly revision: bigint;
+}
+
+/** Place of the same client that waits for this one. The release makes its reads, in the same transaction. */
+interface Successor {
+  readonly reads: readonly Operation[];
+  /** Set once a release is on its way with the reads. Its answer then wakes the place, although the event may come first. */
+  isServed: boolean;
+  /** Called when the place has left; without a reading if that was in another way. Later calls have no effect. */
+  wake(reading: Reading | undefined): void;
+}
+
+/** Latest places of each client that can have a successor. */
+const entered = new WeakMap<Namespace, Place[]>();
+const enteredMax = 256;
 
 export function placeOf({ client, kind, name, queues = [name] }: Target, lease: Lease, ownsLease: boolean): Place {
   const end = `/${kind.keyPart}${lease.id.toString(16)}`;
   const keys = queues.map((queue) => queue + end);
-  return { client, kind, name, queues, key: keys[0] as string, keys, lease, ownsLease, token: 0n, isInDoubt: false };
+  return { client, kind, name, queues, key: keys[0] as string, keys, lease, ownsLease, token: 0n, isInDoubt: false, successor: undefined };
 }
 
 /** Returns the methods for idle leases, which the client of an older SDK lacks. */
@@ -82,11 +103,37 @@ export function guardFailed(lease: Lease): ConclaveError {
   return new ConclaveError({ code: 'guard-failed', message, outcome: 'not-applied' });
 }
 
+/** Notes that the store has taken the place, so that a successor in this client needs no watch and no call of its own. */
+export function noteEntered(place: Place): void {
+  const { client, kind, ownsLease, keys } = place;
+  if (!kind.isBrief || !ownsLease || keys.length > 1) return;
+  const places = entered.get(client) ?? [];
+  if (places.push(place) === 1) entered.set(client, places);
+  if (places.length > enteredMax) places.shift();
+}
+
+/** Returns the place of the same client that has this key, if it is older and has not begun to leave. */
+export function predecessorOf({ client, token }: Place, key: string): Place | undefined {
+  const other = entered.get(client)?.findLast((one) => one.key === key);
+  return other !== undefined && other.token < token && other.successor === undefined ? other : undefined;
+}
+
 /** Leaves the queues. Returns false if the store has shown that a key was gone before. */
-export async function leave(place: Place): Promise<boolean> {
+export async function leave(place: Place, isLost = false): Promise<boolean> {
+  const places = entered.get(place.client);
+  const at = places?.indexOf(place) ?? -1;
+  if (at >= 0) places?.splice(at, 1);
+  try {
+    return await remove(place, isLost);
+  } finally {
+    place.successor?.wake(undefined);
+  }
+}
+
+async function remove(place: Place, isLost: boolean): Promise<boolean> {
   const { kind, lease, keys } = place;
   if (!place.ownsLease) return !(await Promise.all(keys.map((own) => removeKey({ ...place, key: own, keys: [own] })))).includes(false);
-  if (!kind.isBrief || place.token === 0n || lease.state !== 'held') return await lease.revoke().then(() => true);
+  if (isLost || !kind.isBrief || place.token === 0n || lease.state !== 'held') return await lease.revoke().then(() => true);
   const wasThere = await deleteKeys(place);
   if (wasThere === true && setAside(place)) return true;
   try {
@@ -100,19 +147,26 @@ export async function leave(place: Place): Promise<boolean> {
 
 /** Deletes the keys of a place, if all are still there. Resolves with undefined if no answer comes soon. */
 function deleteKeys(place: Place): Promise<boolean | undefined> {
-  const { client, keys } = place;
+  const { client, keys, successor } = place;
+  if (successor !== undefined) successor.isServed = true;
+  // Sorted, so that watchers get the same events as when the lease ends.
+  const operations: Operation[] = (keys.length === 1 ? keys : keys.toSorted()).map((own) => del(own));
   const removal = client
     .txn()
     .if(guardOf(place))
-    .then(...keys.map((own) => del(own)));
+    .then(...operations, ...(successor?.reads ?? []));
   return new Promise((resolve) => {
-    const timer = client.runtime.timer(deleteMsMax, () => resolve(undefined));
+    const timer = client.runtime.timer(deleteMsMax, () => end(undefined), { background: true });
     const end = (result: boolean | undefined): void => {
       timer.cancel();
+      successor?.wake(undefined);
       resolve(result);
     };
     removal.commit().then(
-      ({ succeeded }) => end(succeeded),
+      ({ succeeded, responses, revision }) => {
+        if (succeeded) successor?.wake({ responses: responses.slice(keys.length), revision });
+        end(succeeded);
+      },
       () => end(undefined),
     );
   });
@@ -126,7 +180,7 @@ export function setAside({ client, kind, lease, isInDoubt }: Place): boolean {
 /** Deletes the key of a place on a shared lease, if it still belongs to the place. Retries while the outcome is unknown. */
 function removeKey(place: Place): Promise<boolean> {
   const { client, lease } = place;
-  const remove = async (_: unknown, attempt: number): Promise<boolean> => {
+  const removeOnce = async (_: unknown, attempt: number): Promise<boolean> => {
     // The place was handed over with the lease, and now belongs to another process.
     if (lease.state === 'handed-over') return true;
     try {
@@ -138,7 +192,7 @@ function removeKey(place: Place): Promise<boolean> {
       return true;
     }
   };
-  return retry(client, {}, remove, isTransient);
+  return retry(client, {}, removeOnce, isTransient);
 }
 
 /** Whether a write to a place may succeed later: also when the session's own key is missing, which the session puts again. */

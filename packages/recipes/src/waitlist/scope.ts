@@ -93,12 +93,12 @@ export class Scope {
   }
 
   /** Resolves when `start` calls back. `start` returns a function that stops the wait. */
-  async wait(start: (resolve: () => void, reject: (error: unknown) => void) => () => void): Promise<void> {
+  async wait<Result = void>(start: (resolve: (result: Result) => void, reject: (error: unknown) => void) => () => void): Promise<Result> {
     this.throwIfEnded();
     let stop: (() => void) | undefined;
     try {
-      await this.race(
-        new Promise<void>((resolve, reject) => {
+      return await this.race(
+        new Promise<Result>((resolve, reject) => {
           stop = start(resolve, reject);
         }),
       );

@@ -141,7 +141,7 @@ export class LeaseRegistry implements LeaseHolder {
     if (idle.length >= idleMax || lease.ttlSeconds > idleTtlSecondsMax || lease.isIdle || lease.guards.length > 0) return false;
     if (lease.refusal !== undefined || lease.state !== 'held') return false;
     this.#keeper.forget(lease);
-    lease.setIdle(true);
+    lease.rest();
     // A lease that is reused for long could be in a backup, and would keep the keys alive that a restore brings back.
     if (!lease.wasRenewed) idle.push(lease);
     return true;
@@ -154,7 +154,7 @@ export class LeaseRegistry implements LeaseHolder {
       if (lease.ttlSeconds !== ttlSeconds) continue;
       idle.splice(at, 1);
       if (lease.state !== 'held' || !this.#keeper.resume(lease)) continue;
-      lease.setIdle(false);
+      lease.isIdle = false;
       return lease;
     }
     return undefined;

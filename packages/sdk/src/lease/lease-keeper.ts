@@ -20,6 +20,8 @@ interface Kept {
 export class LeaseKeeper {
   readonly #engine: Engine;
   readonly #kept = new Map<bigint, Kept>();
+  /** Reused leases before their first renewal. Most rest again by then, and would make a Map leave much garbage (see Occupants). */
+  readonly #resumed: Kept[] = [];
   /** Opened for the first renewal: most locks are released before they need one. */
   #stream: RenewalStream | undefined;
   /** Previous stream, open while responses on it are overdue. */
@@ -34,14 +36,14 @@ export class LeaseKeeper {
     engine.meter?.hold(this);
     // A restored store may lack a lease whose next renewal is hours away.
     engine.timeline.subscribe(() => {
-      for (const kept of [...this.#kept.values()]) if (!this.#refused.has(kept)) this.#renew(kept);
+      for (const kept of this.#all()) if (!this.#refused.has(kept)) this.#renew(kept);
     });
   }
 
   slackMs(): number | undefined {
     let least: number | undefined;
     // Reading the remaining time can end a lease, which removes it from the map.
-    for (const { lease } of [...this.#kept.values()]) {
+    for (const { lease } of this.#all()) {
       const leftMs = lease.remaining();
       if (least === undefined || leftMs < least) least = leftMs;
     }
@@ -62,12 +64,13 @@ export class LeaseKeeper {
     const dueMs = this.#intervalMs(lease) - lease.ageMs();
     if (dueMs <= 0) return false;
     const kept: Kept = { lease, timer: undefined };
-    this.#kept.set(lease.id, kept);
-    this.#schedule(kept, Math.ceil(dueMs));
+    this.#resumed.push(kept);
+    kept.timer = this.#engine.runtime.timer(Math.ceil(dueMs), () => this.#onTurn(this.#admit(kept)));
     return true;
   }
 
   forget(lease: Lease): void {
+    this.#takeResumed(lease)?.timer?.cancel();
     const kept = this.#kept.get(lease.id);
     if (kept?.lease !== lease) return;
     kept.timer?.cancel();
@@ -81,7 +84,30 @@ export class LeaseKeeper {
 
   /** Ends all leases as lost, because nothing renews them from now on. */
   close(): void {
-    for (const { lease } of [...this.#kept.values()]) lease.end('lost', 'the client was closed');
+    for (const { lease } of this.#all()) lease.end('lost', 'the client was closed');
+  }
+
+  #all(): Kept[] {
+    for (const kept of [...this.#resumed]) this.#admit(kept);
+    return [...this.#kept.values()];
+  }
+
+  /** Treats a resumed lease like any other from now on. */
+  #admit(kept: Kept): Kept {
+    if (this.#takeResumed(kept.lease) === undefined) return kept;
+    this.#kept.set(kept.lease.id, kept);
+    kept.lease.watchExpiry();
+    return kept;
+  }
+
+  #takeResumed(lease: Lease): Kept | undefined {
+    const resumed = this.#resumed;
+    const at = resumed.findIndex((one) => one.lease === lease);
+    if (at < 0) return undefined;
+    const kept = resumed[at];
+    resumed[at] = resumed.at(-1) as Kept;
+    resumed.pop();
+    return kept;
   }
 
   #isDue({ lease }: Kept): boolean {
@@ -94,9 +120,9 @@ export class LeaseKeeper {
     return Math.min(longTimerMs, (lease.ttlSeconds * 1_000) / 3);
   }
 
-  #schedule(kept: Kept, delayMs = this.#intervalMs(kept.lease)): void {
+  #schedule(kept: Kept): void {
     kept.timer?.cancel();
-    kept.timer = this.#engine.runtime.timer(delayMs, () => this.#onTurn(kept));
+    kept.timer = this.#engine.runtime.timer(this.#intervalMs(kept.lease), () => this.#onTurn(kept));
   }
 
   #onTurn(kept: Kept): void {
@@ -159,7 +185,7 @@ export class LeaseKeeper {
    * recently wait for their turn.
    */
   #renewDue(): void {
-    for (const kept of [...this.#kept.values()]) {
+    for (const kept of this.#all()) {
       if (!this.#refused.has(kept) && this.#isDue(kept)) this.#ask(kept);
     }
   }

@@ -207,11 +207,16 @@ export class Lease implements HeldLease, AsyncDisposable {
     return elapsedMs(this.#provenAt, now(this.#runtime));
   }
 
-  /** @internal Stops or restarts the timer, which keeps the process alive. */
-  setIdle(isIdle: boolean): void {
-    this.isIdle = isIdle;
-    if (isIdle) this.#timer?.cancel();
-    else this.#setTimer();
+  /** @internal Stops the timer, which keeps the process alive. */
+  rest(): void {
+    this.isIdle = true;
+    this.#timer?.cancel();
+    this.#timer = undefined;
+  }
+
+  /** @internal Starts the timer again after `rest`. It is not needed before the first renewal is due. */
+  watchExpiry(): void {
+    if (this.#timer === undefined && this.#state === 'held') this.#setTimer();
   }
 
   /** @internal */

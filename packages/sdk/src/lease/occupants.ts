@@ -6,6 +6,10 @@ const patienceMs = 2_000;
 
 interface Occupant {
   readonly giveBack: () => void;
+  /** Number of those that have entered before. */
+  readonly number: number;
+  /** Position in the list; -1 once it has left. */
+  at: number;
 }
 
 /**
@@ -14,7 +18,9 @@ interface Occupant {
  */
 export class Occupants {
   readonly #engine: Engine;
-  readonly #present = new Set<Occupant>();
+  /** Not a Set: V8 links each table of a busy one to the next, which keeps former entries through the collections of young objects. */
+  readonly #present: Occupant[] = [];
+  #entered = 0;
   #isClosing = false;
   #onEmpty: () => void = () => {};
 
@@ -24,12 +30,18 @@ export class Occupants {
 
   /** Adds a holder. Returns the function to call once it holds nothing. */
   enter(giveBack: () => void): () => void {
-    const occupant: Occupant = { giveBack };
-    this.#present.add(occupant);
+    const present = this.#present;
+    const occupant: Occupant = { giveBack, number: this.#entered++, at: present.length };
+    present.push(occupant);
     // Deferred, because the caller has not received the returned function yet.
     if (this.#isClosing) this.#engine.runtime.endOfTurn(giveBack);
     return () => {
-      if (this.#present.delete(occupant) && this.#present.size === 0) this.#onEmpty();
+      if (occupant.at < 0) return;
+      const last = present.pop() as Occupant;
+      if (last !== occupant) present[occupant.at] = last;
+      last.at = occupant.at;
+      occupant.at = -1;
+      if (present.length === 0) this.#onEmpty();
     };
   }
 
@@ -38,19 +50,19 @@ export class Occupants {
    * none.
    */
   dismiss(): Promise<void> | undefined {
-    if (this.#present.size === 0) return undefined;
+    if (this.#present.length === 0) return undefined;
     this.#isClosing = true;
     return waitUntil<void>(
       this.#engine,
       { deadlineMs: patienceMs },
       (resolve) => {
         this.#onEmpty = resolve;
-        for (const { giveBack } of [...this.#present]) giveBack();
+        for (const { giveBack } of this.#present.toSorted((one, other) => one.number - other.number)) giveBack();
         return undefined;
       },
       () => {
         this.#engine.runtime.log.warn(
-          { count: this.#present.size },
+          { count: this.#present.length },
           'the client closes before all locks were released; they are released when their leases expire',
         );
       },
