@@ -284,7 +284,7 @@ class Replayer {
     const leases = gone === undefined ? this.#model.leasesWithKeys() : lease === undefined ? [] : [lease];
     const shown = this.#timeline.firstShown(revision);
     for (const id of [...leases]) {
-      if (shown < (this.#leaseDeadlines.get(id) ?? Number.NEGATIVE_INFINITY) || (this.#leasesLastUsed.get(id) ?? 0) > revision) continue;
+      if (shown < (this.#leaseDeadlines.get(id) ?? Number.NEGATIVE_INFINITY) || (this.#leasesLastUsed.get(id) ?? 0) >= revision) continue;
       const evaluation = this.#model.evaluate({ type: 'leaseRevoke', id });
       if (evaluation.status === 'ok') offer({ type: 'expiry', lease: id }, evaluation.changes);
     }
