@@ -18,7 +18,7 @@ export async function benchSemaphore(sizes: readonly number[]): Promise<readonly
     };
     await using client = await connect({ endpoints: server.address, middleware: [count] });
     await using observer = await connect({ endpoints: server.address, deadlineMs: 60_000 });
-    let onPermit = (_: Permit): void => undefined;
+    let onPermit: (permit: Permit) => void = () => undefined;
     const permits: Permit[] = [];
     const startedAt = performance.now();
     for (let at = 0; at < limit + waiters; at++)

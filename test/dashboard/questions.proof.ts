@@ -1,5 +1,5 @@
 // Answers the questions of a person on call by clicks, on the demo shop of `conclave dev`.
-import { latch } from '@conclave/recipes/kit';
+import { latch, semaphore } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import type { Locator, Page } from 'playwright-core';
@@ -271,6 +271,27 @@ test('finds a key, shows its history, and undeletes another', async () => {
   await page.getByRole('button', { name: 'Restore revision' }).click();
   await confirm('Restore');
   expect((await client.get('shop/texts/en/returns'))?.value).toContain('14 days');
+});
+
+test('who has the permits? Raise the limit, take a permit away, and reset the limit', async () => {
+  const first = await semaphore(client, 'scans', { limit: 1, ttlSeconds: 600 });
+  const waiting = semaphore(client, 'scans', { limit: 1, ttlSeconds: 600 });
+  const { signal } = first;
+  await go('Semaphores');
+  await row('Semaphores', 'exports').waitFor();
+  await follow('scans');
+  await row('Holders and queue', 'waits in place 1').waitFor();
+  expect(await violationsOf(page)).toEqual([]);
+  await press('Set limit scans');
+  await dialog.getByLabel(/^Limit/).fill('2');
+  await confirm('Set the limit');
+  await using _second = await waiting;
+  await row('Holders and queue', 'holds').getByRole('button').click();
+  await confirm('Release the permit');
+  await expect.poll(() => signal.aborted, { timeout: 60_000 }).toBe(true);
+  await press('Reset limit scans');
+  await confirm('Reset the limit');
+  expect((await ops.semaphores.list({ name: 'scans' })).semaphores).toMatchObject([{ setLimit: null, holders: [{}] }]);
 });
 
 test('who is missing at this latch? Go on without it, and raise the ids', async () => {

@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { lead, lock } from '@conclave/recipes';
-import { readLock, semaphore, writeLock } from '@conclave/recipes/kit';
+import { readLock, semaphore } from '@conclave/recipes/kit';
 import { put } from '@conclave/sdk';
 import { type ShopProcess, ttlSeconds } from './fleet.ts';
 
@@ -15,7 +15,7 @@ export function recountStock({ client, name, say, repeat }: ShopProcess): void {
   );
 }
 
-/** Takes turns at leading. The leader updates the stock. */
+/** Takes turns at leading. The leader updates the stock, and fills two shelves. */
 export function restock({ client, name, say, pause, repeat }: ShopProcess): void {
   repeat(1_000, () =>
     lead(client, 'restocker', { value: name, ttlSeconds }, async (leadership) => {
@@ -23,16 +23,19 @@ export function restock({ client, name, say, pause, repeat }: ShopProcess): void
       for (let rounds = 3 + Math.floor(client.runtime.random() * 4); rounds > 0 && !signal.aborted; rounds--) {
         const stock = put('shop/stock/mug', `${20 + Math.floor(client.runtime.random() * 80)}`);
         await client.txn().if(leadership.guard).then(stock).commit();
-        await pause(10_000, signal);
+        await lock(client, ['shelves/mug', 'shelves/cup'], { ttlSeconds }, () => pause(3_000, signal));
+        await pause(7_000, signal);
       }
       if (signal.aborted && signal.reason.cause?.code !== 'client-closed') say(`${name} no longer leads restocker, and campaigns again.`);
     }),
   );
 }
 
-/** Exports the catalog under a read lock, at most two at a time in the whole shop. Now and then, a writer rebuilds it. */
+/**
+ * Exports the catalog under a read lock, at most two at a time in the whole shop. It has no writer: beside the queue for the
+ * recount, that would show as a further possible deadlock.
+ */
 export function exportCatalog({ client, pause, repeat }: ShopProcess): void {
-  const work = (ms: number) => (held: { readonly signal: AbortSignal }) => pause(ms * (0.5 + client.runtime.random()), held.signal);
-  repeat(500, () => semaphore(client, 'exports', { limit: 2, ttlSeconds }, () => readLock(client, 'catalog', { ttlSeconds }, work(4_000))));
-  repeat(60_000, () => pause(30_000).then(() => writeLock(client, 'catalog', { ttlSeconds }, work(1_000))));
+  const read = () => readLock(client, 'catalog', { ttlSeconds }, ({ signal }) => pause(2_000 + 4_000 * client.runtime.random(), signal));
+  repeat(500, () => semaphore(client, 'exports', { limit: 2, ttlSeconds }, read));
 }
