@@ -1,6 +1,7 @@
 // Keeps the page open while things go wrong, on our server and on etcd.
 import { rmSync } from 'node:fs';
 import { campaign, config, lock, once, register, rollout, schedule } from '@conclave/recipes';
+import { barrier, counter, ids, latch, queue, rateLimit, semaphore, shards } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchCluster, launchServer, testTargets } from '@conclave/testkit';
@@ -76,6 +77,20 @@ test.each(targets.slice(0, 2))('shows markup in every name and value as text, on
   await ops.config.set(markup, 'banner', markup, { reason: markup, force: true });
   await ops.config.set(markup, '<b id=injected>', 1, { force: true });
   await ops.flags.set(markup, markup, { ...rollout({ users: [markup], values: { on: markup, off: '' } }) }, { reason: markup });
+  const lasting = { ttlSeconds: 600 };
+  await semaphore(client, markup, { limit: 1, ...lasting });
+  const own = ({ signal }: { signal: AbortSignal }) =>
+    new Promise<void>((end) => (signal.aborted ? end() : signal.addEventListener('abort', () => end())));
+  await shards(client, markup, [markup], { value: markup, ...lasting }, own);
+  await barrier(client, markup, { parties: 2, participant: markup, ...lasting });
+  await (await latch(client, markup, { count: 2 })).countDown(markup);
+  await (await counter(client, markup)).add(1);
+  await (await ids(client, markup)).next();
+  await (await rateLimit(client, markup, { limit: 1, perMs: 1_000 })).take();
+  const items = await queue(client, markup);
+  await items.add(markup, { id: markup });
+  await items.consume({ maxAttempts: 1, ...lasting }, () => Promise.reject(new Error(markup)));
+  await eventually('the item is a dead letter', async () => (await items.counts()).dead === 1);
   await client.put(`${markup}/${markup}.`.replaceAll('<img', '<i'), markup);
   await client.put(new Uint8Array([0xff, 0x2f, 0xfe]), new Uint8Array([0xff]));
   await eventually('the job has failed', async () => (await ops.jobs.get(markup)).job.isFailing);
@@ -85,7 +100,7 @@ test.each(targets.slice(0, 2))('shows markup in every name and value as text, on
   const { page } = tab;
   const name = encodeURIComponent(markup);
   const details = [
-    ...['locks', 'jobs', 'services'].map((screen) => `${screen}?name=${name}`),
+    ...['locks', 'semaphores', 'shards', 'jobs', 'barriers', 'queues', 'services'].map((screen) => `${screen}?name=${name}`),
     `leaders?name=${name}!`,
     `settings?service=${name}`,
     `settings?service=${name}&path=banner`,

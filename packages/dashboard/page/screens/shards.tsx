@@ -6,12 +6,9 @@ import { Badge, Card, Empty, Heading, Loaded, Muted, Notice, Process } from '../
 import { linkTo, useParameter } from '../place.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
-const example = `import { once } from 'node:events';
-import { shards } from '@conclave/recipes/kit';
-await shards(client, 'tenants', ['acme', 'globex'], async ({ item, signal }) => {
-  // Work on the item until the signal aborts.
-  if (!signal.aborted) await once(signal, 'abort');
-});`;
+const example = `import { shards } from '@conclave/recipes/kit';
+// serve works on the item until the signal aborts.
+await shards(client, 'tenants', ['acme', 'globex'], ({ item, signal }) => serve(item, signal));`;
 
 export function Shards() {
   const name = useParameter('name');
