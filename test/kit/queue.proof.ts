@@ -48,12 +48,11 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
     };
     const faultOf = (at: number): string | undefined => ({ 10: 'SIGKILL', 40: 'SIGSTOP' })[at % 60];
     const isDone = async (): Promise<boolean> => {
-      // A paused process goes on once another has taken its item.
-      for (const [child, id] of paused) {
-        const { kvs } = await client.list(prefix(`begun/${id}/`));
-        if (paused.get(child) === id && kvs.some(({ key }) => !key.endsWith('/1'))) child.kill('SIGCONT');
-      }
+      const before = [...paused];
       const [now] = (await operations(client).queues.list()).queues;
+      // A paused process goes on once its lease has ended. All three may be paused, so it cannot wait for another to take its item.
+      for (const [child, id] of before)
+        if (paused.get(child) === id && now?.consumers.every(({ process }) => process?.pid !== child.pid)) child.kill('SIGCONT');
       return now?.consumers.length === 3 && now.waiting + now.delayed + now.running === 0;
     };
     try {
