@@ -88,7 +88,11 @@ export class Context implements Disposable {
   // ---- sending ----
 
   call<I, O>(method: MethodDescriptor<I, O, false, false>, request: Init<I>, options?: RawCallOptions): Promise<Answer<O>> {
-    return this.client.unary(method, request, options);
+    const send = (): Promise<Answer<O>> => this.client.unary(method, request, options);
+    if (this.server.address === undefined || !/\/Member(Add|Update|Remove|Promote)$/.test(method.path)) return send();
+    // etcd 3.4 answers a change of the members before its raft knows it as applied, and then drops the next one. A linearizable
+    // read needs a further round of raft. Our servers in this process get the changes without it.
+    return this.client.unary(methods.range, { key: bytes('any') }).then(send);
   }
 
   /** Sends a call that must succeed, and returns its response. */
