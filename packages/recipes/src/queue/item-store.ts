@@ -114,7 +114,7 @@ export class SharedStore implements ItemStore {
       if (existing?.count !== 0) return false;
       const countOnce = async (): Promise<Room> => this.#roomAfter(added) ?? (await this.#countRoom(rest()));
       const room = this.#roomAfter(added) ?? (await this.#counting.pass(countOnce, waiting));
-      // Whoever adds first creates the key, which leaves the room of the others as it is.
+      // A room that was counted before the key `added` existed stays valid when the first add creates that key.
       const isSameKey = room.createRevision === 0n ? [] : [key(keys.added).createRevision.equals(room.createRevision)];
       const hasRoom = [...isSameKey, key(keys.added).version.lessThan(room.version)];
       const sequence = Number(last?.version ?? 0n);
