@@ -4,7 +4,7 @@
 //   npm run bench -- [--rounds 5] [--ms 1000] [--only put]             one-member servers with our SDK, then our SDK and npm etcd3
 //   npm run bench -- cluster [--rounds 5] [--ms 1000] [--only put]     three members, requests to the leader and to a follower
 //   npm run bench -- server [--rounds 3] [--ms 3000] [--only put,get]  server load by h2load, and the SDK, in one table
-//   npm run bench -- keys [--ms 5000] [--keys 10000,1000000]           puts to random keys of a small and a large store
+//   npm run bench -- keys [--before COMMIT]                            random keys beside the newest etcd; checks the floors. See keys/main.ts
 //   npm run bench -- failover [--rounds 20]                            time without acknowledged writes after a kill of the leader
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
 //   npm run bench -- start [--rounds 5] [--keys 0,1000000]             Conclave only: time until a restarted server serves
@@ -33,6 +33,7 @@ import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
 import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
+import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLockList } from './lock-list.ts';
 import { benchLocks } from './locks.ts';
 import { benchPicks } from './picks.ts';
@@ -40,7 +41,7 @@ import { benchQueue } from './queue.ts';
 import { benchSemaphore } from './semaphore.ts';
 import { benchServer } from './server.ts';
 import { benchShards } from './shards.ts';
-import { benchKeys, benchSingle } from './single.ts';
+import { benchSingle } from './single.ts';
 import { benchStart } from './start.ts';
 import { benchViews } from './views.ts';
 import { workloadNames } from './workload.ts';
@@ -55,6 +56,7 @@ const { values: options, positionals } = parseArgs({
     heartbeat: { type: 'string', default: '100' },
     election: { type: 'string', default: '1000' },
     out: { type: 'string' },
+    ...keysOptions,
   },
 });
 const what = positionals[0] ?? 'single';
@@ -77,7 +79,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   single: () => benchSingle(compared),
   cluster: () => benchCluster(compared),
   server: () => benchServer({ ...compared, rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000) }),
-  keys: () => benchKeys({ ...compared, ms: Number(options.ms ?? 5000) }, (options.keys ?? '10000,1000000').split(',').map(Number)),
+  keys: () => benchKeys(options),
   queue: () => benchQueue((options.keys ?? '10000,100000').split(',').map(Number)),
   failover: () => benchFailover({ ...compared, rounds: Number(options.rounds ?? 20) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
@@ -98,7 +100,10 @@ if (bench === undefined) {
   process.exit(1);
 }
 const hasEtcd = etcdBinary(etcd, 'etcd') !== undefined;
-if (!hasEtcd && !['heartbeats', 'start', 'floods', 'flags', 'semaphore', 'lock-list', 'picks', 'shards', 'dashboard'].includes(what)) {
+if (
+  !hasEtcd &&
+  !['keys', 'heartbeats', 'start', 'floods', 'flags', 'semaphore', 'lock-list', 'picks', 'shards', 'dashboard'].includes(what)
+) {
   console.error(
     'This benchmark needs a real etcd: set ETCD_BIN_DIR to a folder that contains 3.5/etcd (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
   );
@@ -108,5 +113,8 @@ console.log(`${machine}; Conclave / other, median of the rounds; x: ratio, media
 const result = await bench();
 const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
-writeFileSync(out, `${JSON.stringify({ machine, ...(hasEtcd && { etcd: etcdVersion(etcd) }), options, result }, null, 2)}\n`);
+writeFileSync(
+  out,
+  `${JSON.stringify({ machine, ...(hasEtcd && what !== 'keys' && { etcd: etcdVersion(etcd) }), options, result }, null, 2)}\n`,
+);
 console.log(`\nwritten to ${out}`);

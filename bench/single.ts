@@ -1,10 +1,8 @@
-import { connect } from '@conclave/sdk';
 import { type EtcdLine, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
 import { cpuOf, median, spread } from './figures.ts';
-import { fill } from './fill.ts';
 import { type LoadName, startLoad } from './load-process.ts';
 import { warmUp, warmUpSingleCalls } from './warm-up.ts';
-import { isAsked, type Load, type Order, type Outcome, valueBytes, type WorkloadName } from './workload.ts';
+import { isAsked, type Load, type Order, type Outcome, type WorkloadName } from './workload.ts';
 
 export interface SingleOptions {
   readonly rounds: number;
@@ -60,29 +58,13 @@ export async function benchSingle(options: SingleOptions): Promise<readonly Row[
   return rows;
 }
 
-/** Compares puts to random keys of one-member servers, for each number of stored keys. */
-export async function benchKeys(options: SingleOptions, sizes: readonly number[]): Promise<readonly Row[]> {
-  const rows: Row[] = [];
-  for (const keys of sizes) {
-    await using conclave = await launchServer();
-    await using etcd = await launchEtcd({ version: options.etcd, flags: ['--quota-backend-bytes', '8589934592'] });
-    for (const { address } of [conclave, etcd]) {
-      await using client = await connect(address);
-      await fill(client, 'bench/', keys, valueBytes);
-    }
-    console.log(`# ${keys} keys: ${conclave.name} / ${etcd.name}, client: our SDK`);
-    rows.push(...(await compare(`${keys} keys`, [conclave, 'sdk'], [etcd, 'sdk'], [['put', [64]]], { ...options, keys })));
-  }
-  return rows;
-}
-
 /** Measures two pairs of server and load in turns, after a warm-up for each workload. */
 export async function compare(
   comparison: string,
   [ourServer, ourClient]: readonly [RunningProcess, LoadName],
   [theirServer, theirClient]: readonly [RunningProcess, LoadName],
   orders: Orders,
-  { rounds, ms, only, keys }: SingleOptions & Pick<Order, 'keys'>,
+  { rounds, ms, only }: SingleOptions,
 ): Promise<Row[]> {
   await using ourLoad = await startLoad(ourClient, ourServer.address);
   await using theirLoad = await startLoad(theirClient, theirServer.address);
@@ -93,16 +75,16 @@ export async function compare(
     if (!isAsked(only, workload)) continue;
     for (const side of [ours, theirs]) {
       await warmUp(async (sliceMs) => {
-        const { serverCpuUs, operations } = await measure(side, { workload, inFlight: Math.max(...list), ms: sliceMs, keys });
+        const { serverCpuUs, operations } = await measure(side, { workload, inFlight: Math.max(...list), ms: sliceMs });
         return serverCpuUs / operations;
       });
-      if (list.includes(1)) await warmUpSingleCalls((sliceMs) => measure(side, { workload, inFlight: 1, ms: sliceMs, keys }));
+      if (list.includes(1)) await warmUpSingleCalls((sliceMs) => measure(side, { workload, inFlight: 1, ms: sliceMs }));
     }
     for (const inFlight of list) {
       const row = { comparison, workload, inFlight, ours: [] as Measured[], theirs: [] as Measured[] };
       for (let round = 0; round < rounds; round += 1) {
         // Each side is first in every other round.
-        const order = { workload, inFlight, ms, keys };
+        const order = { workload, inFlight, ms };
         if (round % 2 === 0) row.ours.push(await measure(ours, order));
         row.theirs.push(await measure(theirs, order));
         if (round % 2 === 1) row.ours.push(await measure(ours, order));

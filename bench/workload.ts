@@ -9,8 +9,6 @@ export interface Order {
   /** Requests in flight. For watches: writers; for locks: contenders. */
   readonly inFlight: number;
   readonly ms: number;
-  /** Number of keys that a client library chooses from at random. Default: 10,000. */
-  readonly keys?: number | undefined;
 }
 
 export const workloadNames = ['put', 'get', 'get-serializable', 'txn', 'watch', 'lock', 'lock-handover', 'lease', 'range'] as const;
@@ -46,26 +44,21 @@ export interface Subject extends AsyncDisposable {
   readonly contendedPair: ((name: string) => Promise<void>) | undefined;
 }
 
-export const valueBytes = 256;
-const defaultKeys = 10_000;
+const valueBytes = 256;
+const keys = 10_000;
 const watchers = 100;
 
 export async function perform(subject: Subject, order: Order): Promise<Outcome> {
-  const { workload, inFlight, ms, keys = defaultKeys } = order;
+  const { workload, inFlight, ms } = order;
   if (workload === 'watch') return await fanOut(subject, inFlight, ms);
   const value = Buffer.alloc(valueBytes, 'v');
-  const run = operationOf(subject, workload, value, keys);
+  const run = operationOf(subject, workload, value);
   // Warms up code, connections and the server's caches.
   await drive(run, inFlight, Math.min(300, ms / 3));
   return await drive(run, inFlight, ms);
 }
 
-function operationOf(
-  subject: Subject,
-  workload: Exclude<WorkloadName, 'watch'>,
-  value: Buffer,
-  keys: number,
-): (worker: number) => Promise<unknown> {
+function operationOf(subject: Subject, workload: Exclude<WorkloadName, 'watch'>, value: Buffer): (worker: number) => Promise<unknown> {
   const key = (): string => `bench/${String(Math.floor(Math.random() * keys)).padStart(8, '0')}`;
   switch (workload) {
     case 'put':

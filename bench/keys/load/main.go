@@ -1,0 +1,307 @@
+// Load generator on etcd's own client. Arguments: number of keys, endpoints. Reads one order per line of stdin, and writes one
+// outcome per line of stdout, both as JSON.
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	keyPrefix    = "/registry/pods/"
+	valueBytes   = 256
+	objectPrefix = "/registry/nodes/"
+	objectBytes  = 2048
+	objects      = 6400
+	inFlight     = 64
+	putsPerTxn   = 128
+	rangeKeys    = 500
+	watchers     = 4
+	pace         = time.Millisecond
+	deadline     = 10 * time.Minute
+)
+
+// A load runs until it has reached both Count and Ms.
+type order struct {
+	Action string
+	Count  int64
+	Ms     int64
+	// Puts between two compactions. 0: none.
+	CompactEvery int64
+}
+
+type outcome struct {
+	Calls      int64   `json:"calls"`
+	Seconds    float64 `json:"seconds"`
+	P99Ms      float64 `json:"p99Ms"`
+	FileBytes  int64   `json:"fileBytes"`
+	InUseBytes int64   `json:"inUseBytes"`
+	Error      string  `json:"error,omitempty"`
+}
+
+var (
+	endpoints []string
+	client    *clientv3.Client
+	// The numbers in the names of the keys, ascending.
+	ids []uint64
+	// Counts the puts across orders, so that compaction keeps its rhythm.
+	puts atomic.Int64
+)
+
+func main() {
+	keys, err := strconv.Atoi(os.Args[1])
+	if err != nil {
+		log.Fatal(err)
+	}
+	endpoints = os.Args[2:]
+	for at := range int64(keys) {
+		ids = append(ids, idOf(at))
+	}
+	slices.Sort(ids)
+	orders, outcomes := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	for {
+		var next order
+		if orders.Decode(&next) != nil {
+			return
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), deadline)
+		result, err := perform(ctx, next)
+		cancel()
+		if err != nil {
+			result = outcome{Error: err.Error()}
+		}
+		if outcomes.Encode(result) != nil {
+			return
+		}
+	}
+}
+
+func perform(ctx context.Context, o order) (outcome, error) {
+	switch o.Action {
+	case "connect":
+		return outcome{}, connect(ctx)
+	case "fill":
+		return fill(ctx, keyPrefix, int64(len(ids)), valueBytes)
+	case "fill-objects":
+		return fill(ctx, objectPrefix, objects, objectBytes)
+	case "put":
+		return drive(ctx, o, func(ctx context.Context, _, _ int64) error { return put(ctx, o.CompactEvery) })
+	case "paced":
+		return paced(ctx, o)
+	case "get":
+		return drive(ctx, o, func(ctx context.Context, _, _ int64) error {
+			_, err := read(ctx, 1, randomKey())
+			return err
+		})
+	case "range":
+		// The range ends after its last key. With a limit instead, the servers would count all following keys.
+		return drive(ctx, o, func(ctx context.Context, _, _ int64) error {
+			from := rand.IntN(len(ids) - rangeKeys)
+			_, err := read(ctx, rangeKeys, name(keyPrefix, ids[from]), clientv3.WithRange(name(keyPrefix, ids[from+rangeKeys])))
+			return err
+		})
+	case "replace":
+		return replace(ctx, o)
+	case "compact":
+		// The put makes sure that the revision is not compacted yet.
+		last, err := client.Put(ctx, randomKey(), randomValue(valueBytes))
+		if err == nil {
+			_, err = client.Compact(ctx, last.Header.Revision, clientv3.WithCompactPhysical())
+		}
+		return outcome{}, err
+	case "defragment":
+		_, err := client.Defragment(ctx, endpoints[0])
+		return outcome{}, err
+	case "status":
+		status, err := client.Status(ctx, endpoints[0])
+		if err != nil {
+			return outcome{}, err
+		}
+		return outcome{FileBytes: status.DbSize, InUseBytes: status.DbSizeInUse}, nil
+	}
+	return outcome{}, fmt.Errorf("unknown action %q", o.Action)
+}
+
+// Scatters the numbers over 48 bits. Each step is reversible, so no two collide.
+func idOf(at int64) uint64 {
+	id := uint64(at)
+	for range 3 {
+		id = id * 0x9e3779b97f4b & (1<<48 - 1)
+		id ^= id >> 24
+	}
+	return id
+}
+
+func name(prefix string, id uint64) string { return fmt.Sprintf("%s%012x", prefix, id) }
+
+func randomKey() string { return name(keyPrefix, ids[rand.IntN(len(ids))]) }
+
+func randomValue(bytes int) string {
+	value := make([]byte, 0, bytes)
+	for len(value) < bytes {
+		value = binary.LittleEndian.AppendUint64(value, rand.Uint64())
+	}
+	return string(value)
+}
+
+func newClient() (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+}
+
+// Returns at the first linearizable answer. Polls the ports itself, because gRPC would wait a second after a refusal.
+func connect(ctx context.Context) (err error) {
+	if client != nil {
+		client.Close()
+	}
+	for _, endpoint := range endpoints {
+		for {
+			if socket, err := net.Dial("tcp", endpoint); err == nil {
+				socket.Close()
+				break
+			}
+			if ctx.Err() != nil {
+				return fmt.Errorf("nothing listens on %s", endpoint)
+			}
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
+	if client, err = newClient(); err == nil {
+		_, err = client.Get(ctx, randomKey())
+	}
+	return err
+}
+
+// Keeps inFlight calls open, and ends at the first error. The calls are numbered from 0.
+func drive(ctx context.Context, o order, call func(ctx context.Context, worker, number int64) error) (outcome, error) {
+	var started, done atomic.Int64
+	group, ctx := errgroup.WithContext(ctx)
+	start := time.Now()
+	for worker := range int64(inFlight) {
+		group.Go(func() error {
+			for {
+				number := started.Add(1) - 1
+				if number >= o.Count && time.Since(start).Milliseconds() >= o.Ms {
+					return nil
+				}
+				if err := call(ctx, worker, number); err != nil {
+					return err
+				}
+				done.Add(1)
+			}
+		})
+	}
+	err := group.Wait()
+	return outcome{Calls: done.Load(), Seconds: time.Since(start).Seconds()}, err
+}
+
+func fill(ctx context.Context, prefix string, keys int64, bytes int) (outcome, error) {
+	return drive(ctx, order{Count: (keys + putsPerTxn - 1) / putsPerTxn}, func(ctx context.Context, _, txn int64) error {
+		var ops []clientv3.Op
+		for at := txn * putsPerTxn; at < min(keys, (txn+1)*putsPerTxn); at++ {
+			ops = append(ops, clientv3.OpPut(name(prefix, idOf(at)), randomValue(bytes)))
+		}
+		_, err := client.Txn(ctx).Then(ops...).Commit()
+		return err
+	})
+}
+
+// Compacts as Kubernetes does: up to the revision of one interval ago, without waiting for the removal.
+func put(ctx context.Context, compactEvery int64) error {
+	answer, err := client.Put(ctx, randomKey(), randomValue(valueBytes))
+	if err == nil && compactEvery > 0 {
+		if count := puts.Add(1); count%compactEvery == 0 && count > compactEvery {
+			_, err = client.Compact(ctx, answer.Header.Revision-compactEvery)
+		}
+	}
+	return err
+}
+
+func read(ctx context.Context, expected int, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	answer, err := client.Get(ctx, key, options...)
+	if err == nil && len(answer.Kvs) != expected {
+		err = fmt.Errorf("read %d keys at %s instead of %d", len(answer.Kvs), key, expected)
+	}
+	return answer, err
+}
+
+// Open loop: a put starts when it is due, whether or not earlier ones are answered. Its time counts from its start,
+// because Go's timers are up to a millisecond late.
+func paced(ctx context.Context, o order) (outcome, error) {
+	took := make([]time.Duration, time.Duration(o.Ms)*time.Millisecond/pace)
+	group, ctx := errgroup.WithContext(ctx)
+	start := time.Now()
+	for at := range took {
+		time.Sleep(time.Until(start.Add(time.Duration(at) * pace)))
+		sent := time.Now()
+		group.Go(func() error {
+			err := put(ctx, 0)
+			took[at] = time.Since(sent)
+			return err
+		})
+	}
+	err := group.Wait()
+	slices.Sort(took)
+	return outcome{Calls: int64(len(took)), Seconds: time.Since(start).Seconds(), P99Ms: took[len(took)*99/100].Seconds() * 1000}, err
+}
+
+// Each worker has its own objects, so no comparison fails. The time ends when all watchers have all events.
+func replace(ctx context.Context, o order) (outcome, error) {
+	ctx, fail := context.WithCancelCause(ctx)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer fail(nil)
+	var events atomic.Int64
+	for range watchers {
+		watcher, err := newClient()
+		if err != nil {
+			return outcome{}, err
+		}
+		answers := watcher.Watch(ctx, objectPrefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+		<-answers
+		running.Go(func() {
+			defer watcher.Close()
+			for answer := range answers {
+				if slices.ContainsFunc(answer.Events, func(event *clientv3.Event) bool { return event.PrevKv == nil }) {
+					fail(errors.New("an event has no previous value"))
+				}
+				events.Add(int64(len(answer.Events)))
+			}
+			fail(errors.New("a watch has ended"))
+		})
+	}
+	start := time.Now()
+	result, err := drive(ctx, o, func(ctx context.Context, worker, _ int64) error {
+		key := name(objectPrefix, idOf(rand.Int64N(objects/inFlight)*inFlight+worker))
+		found, err := read(ctx, 1, key)
+		if err != nil {
+			return err
+		}
+		isUnchanged := clientv3.Compare(clientv3.ModRevision(key), "=", found.Kvs[0].ModRevision)
+		answer, err := client.Txn(ctx).If(isUnchanged).Then(clientv3.OpPut(key, randomValue(objectBytes))).Else(clientv3.OpGet(key)).Commit()
+		if err == nil && !answer.Succeeded {
+			err = fmt.Errorf("%s changed between its read and its replacement", key)
+		}
+		return err
+	})
+	for err == nil && ctx.Err() == nil && events.Load() < watchers*result.Calls {
+		time.Sleep(time.Millisecond)
+	}
+	result.Seconds = time.Since(start).Seconds()
+	return result, errors.Join(context.Cause(ctx), err)
+}

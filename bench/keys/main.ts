@@ -1,0 +1,161 @@
+// `npm run bench -- keys`: compares the server with etcd on random keys, through etcd's Go client, and exits with 1 if a floor is
+// missed. Needs Linux, Go, and a machine on which nothing else runs: the disk's counters include all processes.
+//
+//   --before 825d2c1           also measures an earlier commit
+//   --etcd PATH                default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that build.sh builds
+//   --subjects ours,etcd       of ours, before, etcd
+//   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000)
+//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, replace, memory, start
+//   --scale 0.05               multiplies the numbers of keys and puts; the puts then no longer fill whole cycles
+//   --rounds 7 --ms 1000       number and length of the short turns: gets, ranges, replace. Warm-ups last 4 turns, `paced` 15
+//   --passes 1                 number of the long turns: puts, paced, compaction, compacting, start
+//   --node-flags=--cpu-prof    Node's flags for this checkout's server, separated by spaces
+//   --dir .cache/bench         folder for the data dirs, on the disk to measure
+//   --keep DIR                 keeps a copy of the filled data dirs there, and starts from it if it exists
+import { mkdirSync } from 'node:fs';
+import { deviceOf } from './device.ts';
+import { measure, type RowName, rowNames } from './rows.ts';
+import { Store } from './store.ts';
+import { buildGo, cacheDir, earlierSubject, etcdSubject, ourSubject, type Subject } from './subjects.ts';
+import { type Goal, Table } from './table.ts';
+
+type OptionName = 'before' | 'etcd' | 'subjects' | 'scenes' | 'rows' | 'scale' | 'passes' | 'node-flags' | 'dir' | 'keep';
+
+const text = { type: 'string' } as const;
+export const keysOptions: Readonly<Record<OptionName, { readonly type: 'string' }>> = {
+  before: text,
+  etcd: text,
+  subjects: text,
+  scenes: text,
+  rows: text,
+  scale: text,
+  passes: text,
+  'node-flags': text,
+  dir: text,
+  keep: text,
+};
+
+type Options = Readonly<Partial<Record<OptionName | 'rounds' | 'ms', string>>>;
+
+interface Plan {
+  readonly members: number;
+  readonly keys: number;
+  readonly cycles: number;
+  readonly rows: readonly RowName[];
+  /** Goals by the title of a figure. */
+  readonly goals: Readonly<Record<string, Goal>>;
+}
+
+/** Puts in which our server writes all deferred index entries once. */
+const cyclePuts = 150_000;
+/** A range needs more than 500 keys. */
+const keysMin = 1_000;
+
+function putGoals(mode: string): Plan['goals'] {
+  return {
+    [`puts a second${mode}`]: { floor: 1.1, aim: 1.5, isMinimum: true },
+    [`CPU µs a put${mode}`]: { floor: 0.65, aim: 0.5 },
+    [`disk bytes a put${mode}`]: { floor: 3_000, aim: 1_600, isAbsolute: true },
+    [`disk requests a put${mode}`]: { floor: 0.4, aim: 0.15, isAbsolute: true },
+  };
+}
+
+const plans: Readonly<Record<'large' | 'small' | 'three', Plan>> = {
+  large: {
+    members: 1,
+    keys: 1_000_000,
+    cycles: 3,
+    rows: rowNames,
+    goals: {
+      ...putGoals(''),
+      ...putGoals(', compacting'),
+      'p99 of 1,000 paced puts a second, ms': { floor: 1.2, aim: 0.8 },
+      'CPU µs a removed version': { floor: 2, aim: 1 },
+      'gets a second': { floor: 2, aim: 3, isMinimum: true },
+      'ranges of 500 a second': { floor: 0.8, aim: 1.3, isMinimum: true },
+      'space in use after compaction, MB': { floor: 1.25, aim: 1 },
+      'file after defragmentation, MB': { floor: 1.25, aim: 1 },
+      'read and replace 2 KB, a second': { floor: 1.2, aim: 1.5, isMinimum: true },
+      'peak anonymous memory, MB': { floor: 1 },
+      'first answer after SIGKILL, ms': { floor: 3_000, isAbsolute: true },
+    },
+  },
+  small: { members: 1, keys: 10_000, cycles: 1, rows: ['compacting', 'gets', 'memory'], goals: {} },
+  three: {
+    members: 3,
+    keys: 100_000,
+    cycles: 1,
+    rows: ['puts', 'replace', 'memory'],
+    goals: {
+      'puts a second': { floor: 1.1, aim: 1.5, isMinimum: true },
+      'read and replace 2 KB, a second': { floor: 1, aim: 1.5, isMinimum: true },
+    },
+  },
+};
+
+export async function benchKeys(options: Options): Promise<unknown> {
+  const { dir = cacheDir, keep } = options;
+  const scale = positive(options, 'scale', 1);
+  const turns = {
+    rounds: positive(options, 'rounds', 7),
+    ms: Math.ceil(positive(options, 'ms', 1_000)),
+    passes: positive(options, 'passes', 1),
+  };
+  const asked = chosen(options, 'rows', rowNames);
+  const scenes = chosen(options, 'scenes', ['large', 'small', 'three'])
+    .map((name) => ({ ...plans[name], rows: plans[name].rows.filter((row) => asked.includes(row)) }))
+    .filter(({ rows }) => rows.some((row) => row !== 'memory'));
+  if (scenes.length === 0) refuse('the scenes have none of these rows. The scene large has all; memory needs another row as its load');
+  const subjects = subjectsOf(options);
+  const load = buildGo('load');
+  mkdirSync(dir, { recursive: true });
+  if (deviceOf(dir) === undefined) console.log(`${dir} is on no block device, so the disk's figures are missing. Choose another --dir.`);
+  // The stores end their processes and remove their data at the exit.
+  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
+  const table = new Table(subjects.map(({ name }) => name));
+  for (const { members, cycles, rows, goals, ...plan } of scenes) {
+    const keys = Math.max(keysMin, Math.round(plan.keys * scale));
+    const label = `${members > 1 ? `${members} members, ` : ''}${keys.toLocaleString('en-US')} keys`;
+    const record = ({ subject }: Store, figures: Readonly<Record<string, number>>): void => {
+      for (const [title, value] of Object.entries(figures)) {
+        table.add(subject.name, `${label}: ${title}`, { value, goal: goals[title] });
+        console.error(`${process.uptime().toFixed(0).padStart(4)} s  ${subject.name}, ${label}: ${title}: ${value.toFixed(2)}`);
+      }
+    };
+    const stores: Store[] = [];
+    for (const subject of subjects) stores.push(await Store.open(subject, { members, keys, load, dir, keep }));
+    await measure({ stores, rows, cycles, cyclePuts: Math.ceil(cyclePuts * scale), ...turns, record });
+    for (const store of stores) await store[Symbol.asyncDispose]();
+  }
+  console.log(`\n${table.toString()}`);
+  if (scale < 1) console.log(`\nAt --scale ${scale} the puts fill no whole cycles. The floors are meant for the full size.`);
+  if (table.hasMissedFloor) process.exitCode = 1;
+  return table.rows;
+}
+
+function subjectsOf(options: Options): readonly Subject[] {
+  const { before, etcd, 'node-flags': nodeFlags = '' } = options;
+  return chosen(options, 'subjects', ['before', 'ours', 'etcd']).flatMap((name) => {
+    if (name === 'ours') return ourSubject(nodeFlags.split(' ').filter(Boolean));
+    if (name === 'etcd') return etcdSubject(etcd);
+    if (before !== undefined) return earlierSubject(before);
+    return options.subjects === undefined ? [] : refuse('the subject before needs a commit: add --before COMMIT');
+  });
+}
+
+function chosen<Name extends string>(options: Options, option: OptionName, known: readonly Name[]): readonly Name[] {
+  const names: readonly string[] = options[option]?.split(',') ?? known;
+  const unknown = names.find((name) => !known.some((one) => one === name));
+  if (unknown !== undefined) refuse(`--${option} has no "${unknown}". Choose from ${known.join(', ')}`);
+  return known.filter((name) => names.includes(name));
+}
+
+function positive(options: Options, option: keyof Options, fallback: number): number {
+  const value = Number(options[option] ?? fallback);
+  return value > 0 ? value : refuse(`--${option} must be a number above 0, not "${options[option]}"`);
+}
+
+function refuse(message: string): never {
+  console.error(`${message}.`);
+  process.exit(2);
+}
