@@ -41,8 +41,8 @@ export const serverMutants: readonly Mutant[] = [
     edits: [
       server(
         'replica/lease-keeper',
-        'const deadline = Math.max(begin + ttlSeconds * 1000, earliest);',
-        'const deadline = Math.max(begin, earliest);',
+        'const deadline = Math.max(now + leftMs, earliest);',
+        'const deadline = Math.max(now + electionTimeoutMs, earliest);',
       ),
     ],
     finders: [simulated(40)],
@@ -64,6 +64,51 @@ export const serverMutants: readonly Mutant[] = [
     origin: 'etcd PR 20615: a lease is renewed while it is being revoked',
     edits: [server('replica/lease-keeper', '    if (countdown.deadline <= now) return this.#afterRevoke(countdown);\n', '')],
     finders: [unit('replica/lease-keeper')],
+  },
+  {
+    name: 'checkpoint-kept-through-renewal',
+    origin: 'etcd lessor: a renewal leaves the remaining TTL of a checkpoint, and the next leader ends the lease early',
+    edits: [server('replica/lease-keeper', 'this.#checkpoints.clear(countdown);', 'undefined as Promise<void> | undefined;')],
+    finders: [unit('member/lease-checkpoints')],
+  },
+  {
+    name: 'checkpoint-cleared-after-the-answer',
+    origin: 'a renewal is answered while the clearing of its checkpoint can still be lost',
+    edits: [server('replica/lease-keeper', 'return clearing.then(() => this.#restart(id));', 'clearing.catch(() => undefined);')],
+    finders: [unit('replica/lease-keeper')],
+  },
+  {
+    name: 'checkpoint-under-way-overlooked',
+    origin: 'a renewal looks only for checkpoints that are applied',
+    edits: [
+      server('replica/lease-checkpoints', '      this.#written.add(lease);\n      const', '      const'),
+      server('replica/lease-checkpoints', 'this.#retries.reset();', 'for (const lease of added) this.#written.add(lease);'),
+    ],
+    finders: [unit('member/lease-checkpoints'), unit('replica/lease-keeper')],
+  },
+  {
+    name: 'checkpoint-of-an-earlier-leader-overlooked',
+    origin: 'a new leader clears only its own checkpoints',
+    edits: [server('replica/lease-keeper', 'if (hasCheckpoint) checkpoints.inherit(countdown);', '')],
+    finders: [unit('member/lease-checkpoints')],
+  },
+  {
+    name: 'checkpoint-of-an-older-term',
+    origin: 'as etcd #15247: the checkpoint of a former leader shortens a lease that was renewed at its successor',
+    edits: [server('apply/lease-changes', "  if (isStale) throw refusal('leader-changed');\n", '')],
+    finders: [unit('apply/apply')],
+  },
+  {
+    name: 'checkpoint-of-a-reused-id',
+    origin: 'the checkpoint of a revoked lease shortens the next lease with its id',
+    edits: [server('lease/lease-table', ' || numberAt(row, 1) > appliedIndex', '')],
+    finders: [unit('apply/apply')],
+  },
+  {
+    name: 'checkpoint-kept-through-downgrade',
+    origin: 'a checkpoint outlasts the cluster version in which renewals clear it',
+    edits: [server('apply/apply', 'applier.#leases.dropCheckpoints();', '')],
+    finders: [unit('member/lease-checkpoints')],
   },
   {
     name: 'applied-index-in-its-own-commit',

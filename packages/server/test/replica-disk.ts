@@ -274,8 +274,14 @@ export class Machine implements StateMachine<string>, LeaseSource {
     this.#onRoom();
   }
 
-  forEach(visit: (id: bigint, ttlSeconds: number) => void): void {
-    for (const [id, ttl] of this.state.leases) visit(id, ttl);
+  readonly clockMs = 0;
+
+  allows(kind: string): boolean {
+    return kind !== 'leaseCheckpoint';
+  }
+
+  forEach(visit: (id: bigint, ttlSeconds: number, endsAtMs: number) => void): void {
+    for (const [id, ttl] of this.state.leases) visit(id, ttl, 0);
   }
 
   listen(listener: LeaseListener): void {

@@ -13,7 +13,10 @@ import type { Caller } from './route.ts';
 type ResponseTo<K extends RequestKind> = Extract<Applied, { readonly kind: K }>['response'];
 
 /** Requests of clients that change data. The others have functions of their own. */
-type WriteKind = Exclude<RequestKind, MembershipKind | 'memberPublish' | 'memberLimits' | 'clusterVersion' | 'diskAlarm'>;
+type WriteKind = Exclude<
+  RequestKind,
+  MembershipKind | 'memberPublish' | 'memberLimits' | 'clusterVersion' | 'diskAlarm' | 'leaseCheckpoint'
+>;
 
 /**
  * Puts a request through the log and returns the response. Rejects with the StatusError of a request that was refused.

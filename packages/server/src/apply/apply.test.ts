@@ -13,6 +13,7 @@ import {
 import type { Runtime } from '@conclave/wire';
 import { beforeEach, describe, expect, it } from 'vitest';
 import { type Decoded, decoded, joined } from '../../test/decoded-result.ts';
+import { encodeCheckpoint } from '../lease/checkpoint.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
@@ -39,6 +40,7 @@ let backend: MemoryBackend;
 let store: BufferedStore;
 let mvcc: Mvcc;
 let leases: LeaseTable;
+let members: MemberTable;
 let applier: Applier;
 let term: number;
 
@@ -52,7 +54,8 @@ function open(): void {
   });
   mvcc = new Mvcc(store);
   leases = new LeaseTable(store);
-  applier = new Applier({ store, mvcc, leases, members: new MemberTable(store) });
+  members = new MemberTable(store);
+  applier = new Applier({ store, mvcc, leases, members });
 }
 
 beforeEach(() => {
@@ -333,5 +336,37 @@ describe('the keys of a lease', () => {
     txn({ success: Array.from({ length: count }, (_, at) => putOf(`k${at}`, { lease: 1n })) });
     revoke(1n);
     expect([mvcc.revision, mvcc.countUpTo(bytes('k'), undefined, 1), leases.keysOf(1n)]).toEqual([3, 0, []]);
+  });
+});
+
+describe('a checkpoint of leases', () => {
+  const checkpoint = (appliedIndex: number, proposedIn = term): Applied =>
+    apply('leaseCheckpoint', encodeCheckpoint({ clockMs: 5, appliedIndex, leases: [{ id: -1n, endsAtMs: 9 }] }), proposedIn);
+  const stored = (): number[] => {
+    const instants = [leases.clockMs];
+    leases.forEach((_id, _ttlSeconds, endsAtMs) => void instants.push(endsAtMs));
+    return instants;
+  };
+
+  beforeEach(() => {
+    members.setClusterVersion({ version: '0.1.0', entryVersion: 4 });
+    grant(-1n);
+  });
+
+  it('is refused if it was proposed in an earlier term', () => {
+    term = 2;
+    expect(checkpoint(1, 1).kind).toBe('failed');
+    expect(stored()).toEqual([0, 0]);
+    checkpoint(1);
+    expect(stored()).toEqual([5, 9]);
+  });
+
+  it('skips a lease that was revoked, or granted again, while it was under way', () => {
+    revoke(-1n);
+    checkpoint(1);
+    expect(stored()).toEqual([5]);
+    grant(-1n);
+    checkpoint(1);
+    expect(stored()).toEqual([5, 0]);
   });
 });

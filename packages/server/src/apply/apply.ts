@@ -53,7 +53,7 @@ import {
   versionOf,
 } from './entry.ts';
 import { entryNeeds } from './entry-needs.ts';
-import { grantLease, revokeLease } from './lease-changes.ts';
+import { checkpointLeases, grantLease, revokeLease } from './lease-changes.ts';
 import { changeMembers, decideClusterVersion, type MembersChanged, publishMember } from './member-changes.ts';
 import { checkRevision, readTxn } from './read-txn.ts';
 import { hasPut, planTxn, stepsOf, type TxnPlan } from './txn-plan.ts';
@@ -71,6 +71,7 @@ export type Applied =
   | { readonly kind: 'compaction'; readonly response: CompactionResponse }
   | { readonly kind: 'leaseGrant'; readonly response: LeaseGrantResponse }
   | { readonly kind: 'leaseRevoke'; readonly response: LeaseRevokeResponse }
+  | { readonly kind: 'leaseCheckpoint'; readonly response: undefined }
   | { readonly kind: 'alarm'; readonly response: AlarmResponse }
   | { readonly kind: 'authChange'; readonly response: { header: ResponseHeader } }
   | { readonly kind: 'authLogin'; readonly response: { header: ResponseHeader } }
@@ -113,11 +114,16 @@ export class Applier {
     txn: (applier, { body }, _, isAwaited) => ({ kind: 'txn', response: applier.#txn(TxnRequest.decode(body), isAwaited) }),
     compaction: (applier, { body }) => ({ kind: 'compaction', response: applier.#compact(CompactionRequest.decode(body)) }),
     leaseGrant: (applier, { body }) => {
-      return { kind: 'leaseGrant', response: grantLease(applier.#leases, applier.#mvcc, LeaseGrantRequest.decode(body)) };
+      const index = applier.allows('leaseCheckpoint') ? applier.#appliedIndex : undefined;
+      return { kind: 'leaseGrant', response: grantLease(applier.#leases, applier.#mvcc, LeaseGrantRequest.decode(body), index) };
     },
     leaseRevoke: (applier, { body, term: proposedIn }, term) => {
       const request = LeaseRevokeRequest.decode(body);
       return { kind: 'leaseRevoke', response: revokeLease(applier.#leases, applier.#mvcc, request, proposedIn < term) };
+    },
+    leaseCheckpoint: (applier, { body, term: proposedIn }, term) => {
+      checkpointLeases(applier.#leases, body, proposedIn < term);
+      return { kind: 'leaseCheckpoint', response: undefined };
     },
     authChange: (applier, { body }) => {
       applyAuthChange(applier.auth, body);
@@ -131,6 +137,7 @@ export class Applier {
     diskAlarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body), true) }),
     downgrade: (applier) => {
       enableDowngrade(applier.#store, applier.#members);
+      applier.#leases.dropCheckpoints();
       return { kind: 'downgrade', response: DowngradeResponse.create({}) };
     },
     memberPublish: (applier, { body }) => publishMember(applier.#members, MemberPublication.decode(body)),

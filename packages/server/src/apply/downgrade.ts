@@ -24,7 +24,7 @@ export function checkDowngrade(store: Store, members: MemberTable): ClusterVersi
   const current = members.clusterVersion;
   if (isDowngrading(members)) throw refusal('downgrade-in-progress');
   if (current === undefined) throw refusal('cluster-version-unavailable');
-  if (current.entryVersion !== targetEntryVersion + 1) throw refusal('not-capable');
+  if (current.entryVersion <= targetEntryVersion) throw refusal('not-capable');
   const obstacle = obstacleIn(store, members);
   if (obstacle !== undefined) throw new StatusError(StatusCode.FAILED_PRECONDITION, `cannot downgrade: the previous release ${obstacle}`);
   return { ...current, entryVersion: targetEntryVersion };

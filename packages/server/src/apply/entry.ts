@@ -48,6 +48,7 @@ const kinds = {
   memberLimits: { number: 16, since: 3 },
   downgrade: { number: 17, since: 3 },
   diskAlarm: { number: 18, since: 3 },
+  leaseCheckpoint: { number: 19, since: 4 },
 } as const;
 
 /**
@@ -55,6 +56,7 @@ const kinds = {
  * the id that the receiving member has chosen; `memberPublish` has a MemberPublication. `auth/auth-changes.ts` describes
  * `authChange`; `authLogin` has the SHA-256 digest of a simple token.
  * `downgrade` has no message. `diskAlarm` has the AlarmRequest of a member whose disk is full.
+ * `lease/checkpoint.ts` describes `leaseCheckpoint`.
  */
 export type RequestKind = keyof typeof kinds;
 
@@ -62,7 +64,7 @@ export type RequestKind = keyof typeof kinds;
 export type MembershipKind = 'memberAdd' | 'memberPromote' | 'memberRemove' | 'memberUpdate';
 
 /** Entry version of this release: it can apply every kind up to this version. A release with new kinds raises it by one. */
-export const entryVersion = 3;
+export const entryVersion = 4;
 
 /** Entry version that may be proposed before the members have decided on a cluster version. */
 export const firstEntryVersion = 1;
@@ -84,7 +86,7 @@ export interface LoggedRequest {
   readonly epoch: number;
   /** 0 to 2^53-1. */
   readonly counter: number;
-  /** Raft term in which it was proposed. A lease revoke that is appended in a later term is refused. */
+  /** Raft term in which it was proposed. A revoke or checkpoint of leases that is appended in a later term is refused. */
   readonly term: number;
   /** User name; empty without authentication. */
   readonly user: string;

@@ -1,4 +1,5 @@
 import { type LeaseGrantRequest, LeaseGrantResponse, type LeaseRevokeRequest, LeaseRevokeResponse } from '@conclave/protocol';
+import { decodeCheckpoint } from '../lease/checkpoint.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import { refusal } from '../refusal.ts';
@@ -6,14 +7,17 @@ import { refusal } from '../refusal.ts';
 /** Maximum TTL in seconds, as in etcd. */
 export const maxLeaseTtlSeconds = 9_000_000_000;
 
-/** @throws StatusError `lease-ttl-too-large`, `lease-exists`, `lease-not-found` (id 0) */
-export function grantLease(leases: LeaseTable, mvcc: Mvcc, { id, ttl: asked }: LeaseGrantRequest): LeaseGrantResponse {
+/**
+ * @param index - as for {@link LeaseTable.grant}
+ * @throws StatusError `lease-ttl-too-large`, `lease-exists`, `lease-not-found` (id 0)
+ */
+export function grantLease(leases: LeaseTable, mvcc: Mvcc, { id, ttl: asked }: LeaseGrantRequest, index?: number): LeaseGrantResponse {
   // The member that received the request has chosen an id. 0 means no lease.
   if (id === 0n) throw refusal('lease-not-found');
   if (asked > maxLeaseTtlSeconds) throw refusal('lease-ttl-too-large');
   if (leases.has(id)) throw refusal('lease-exists');
   const ttl = Math.max(1, asked);
-  leases.grant(id, ttl);
+  leases.grant(id, ttl, index);
   return LeaseGrantResponse.create({ header: { revision: mvcc.revision }, id, ttl });
 }
 
@@ -30,6 +34,16 @@ export function revokeLease(leases: LeaseTable, mvcc: Mvcc, { id }: LeaseRevokeR
   leases.revoke(id, (key) => txn.deleteRange(key, noBytes));
   txn.end();
   return LeaseRevokeResponse.create({ header: { revision: txn.revision } });
+}
+
+/**
+ * Refuses a checkpoint from an earlier term: the next leader has acknowledged renewals without knowing of it.
+ *
+ * @throws StatusError `leader-changed`
+ */
+export function checkpointLeases(leases: LeaseTable, body: Uint8Array, isStale: boolean): void {
+  if (isStale) throw refusal('leader-changed');
+  leases.checkpoint(decodeCheckpoint(body));
 }
 
 const noBytes = new Uint8Array(0);

@@ -361,7 +361,7 @@ describe('the cluster version', () => {
     const joiner = new Machine(older);
     joiner.found('a');
     joiner.publish(a);
-    expect(() => joiner.decide('1.2.0', entryVersion)).toThrow('the cluster has entries up to version 3, this program knows 1');
+    expect(() => joiner.decide('1.2.0', entryVersion)).toThrow('the cluster has entries up to version 4, this program knows 1');
     expect(() => new Machine(older).apply('alarm', AlarmRequest.encode({}))).toThrow(EntryFormatError);
   });
 });

@@ -10,7 +10,7 @@ export interface UnsupportedFlags {
   readonly flags: Readonly<Record<string, Setting['type']>>;
 }
 
-const noLeaseCheckpoints = 'A new leader always starts every lease again with its full time to live.';
+const alwaysCheckpoints = 'Lease checkpoints are always on, and always stored.';
 const noCompactHashCheck = "The members' data are compared at the interval of --corrupt-check-time.";
 const noStopOnDefrag = 'The member serves clients while it defragments.';
 const noBbolt = 'The data is in LMDB, not in bbolt.';
@@ -35,7 +35,7 @@ export const unsupportedFlags: readonly UnsupportedFlags[] = [
   }),
   ignored(noStopOnDefrag, { 'experimental-stop-grpc-service-on-defrag': 'boolean' }),
   ignored(noCompactHashCheck, { 'experimental-compact-hash-check-enabled': 'boolean', '*compact-hash-check-time': 'duration' }),
-  ignored(noLeaseCheckpoints, {
+  ignored(alwaysCheckpoints, {
     'experimental-enable-lease-checkpoint': 'boolean',
     'experimental-enable-lease-checkpoint-persist': 'boolean',
   }),
@@ -129,8 +129,8 @@ export const unsupportedFlags: readonly UnsupportedFlags[] = [
 export const ignoredGates: ReadonlyMap<string, string> = new Map([
   ['CompactHashCheck', noCompactHashCheck],
   ['FastLeaseKeepAlive', 'There is one way to renew leases.'],
-  ['LeaseCheckpoint', noLeaseCheckpoints],
-  ['LeaseCheckpointPersist', noLeaseCheckpoints],
+  ['LeaseCheckpoint', alwaysCheckpoints],
+  ['LeaseCheckpointPersist', alwaysCheckpoints],
   ['PriorityRequest', 'Requests are served in the order of their arrival.'],
   ['SetMemberLocalAddr', 'The operating system chooses the local address of connections to other members.'],
   ['StopGRPCServiceOnDefrag', noStopOnDefrag],

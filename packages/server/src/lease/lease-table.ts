@@ -1,5 +1,6 @@
 import type { Row } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
+import type { Checkpoint } from './checkpoint.ts';
 
 /** Called during apply for each lease that is granted or revoked. Must not write. */
 export interface LeaseListener {
@@ -8,14 +9,15 @@ export interface LeaseListener {
 }
 
 /** The part of the table that the countdown of leases reads. */
-export type LeaseSource = Pick<LeaseTable, 'forEach' | 'listen'>;
+export type LeaseSource = Pick<LeaseTable, 'forEach' | 'listen' | 'clockMs'>;
 
 /**
- * The granted leases and their attached keys: a replicated table, the same on every member. Has the TTLs of leases, but not their
- * deadlines, which only the leader tracks.
+ * The granted leases and their attached keys: a replicated table, the same on every member. Has the TTLs of leases and their
+ * checkpoints, but not their deadlines, which only the leader tracks.
  *
- * Tables: `leases` (id → granted TTL) and `leaseKeys` (id and key → empty). A key is attached to at most one lease. Its KeyValue
- * has the id as well; `apply` keeps both consistent.
+ * Tables: `leases` (id → one to three u64: granted TTL, index of the grant, checkpoint), `leaseKeys` (id and key → empty) and, in
+ * `meta`, the lease clock. Below entry version 4 there is only the TTL, and no clock. A key is attached to at most one lease. Its
+ * KeyValue has the id as well; `apply` keeps both consistent.
  */
 export class LeaseTable {
   /** Counts for `/metrics`. */
@@ -46,11 +48,17 @@ export class LeaseTable {
     return row === undefined ? undefined : Number(view(row).getBigUint64(0));
   }
 
-  /** Calls `visit` for each lease, by ascending id as an unsigned number. `visit` must not write. */
-  forEach(visit: (id: bigint, ttlSeconds: number) => void): void {
+  /** The lease clock at the last {@link Checkpoint}. */
+  get clockMs(): number {
+    const row = this.#store.get('meta', clockRow);
+    return row === undefined ? 0 : numberAt(row, 0);
+  }
+
+  /** Calls `visit` for each lease, by ascending id as an unsigned number. `endsAtMs` is 0 without a checkpoint. `visit` must not write. */
+  forEach(visit: (id: bigint, ttlSeconds: number, endsAtMs: number) => void): void {
     for (const row of this.#store.scan('leases', lowest, undefined)) {
       const { id, ttlSeconds } = leaseOfRow(row);
-      visit(id, ttlSeconds);
+      visit(id, ttlSeconds, numberAt(row.value, 2));
     }
   }
 
@@ -88,12 +96,10 @@ export class LeaseTable {
 
   // ---- writes: apply only -----------------------------------------------------------------------------------------------------
 
-  /** Adds a lease, which must not exist. */
-  grant(id: bigint, ttlSeconds: number): void {
+  /** Adds a lease, which must not exist. `index` is that of its entry, if the cluster version has checkpoints. */
+  grant(id: bigint, ttlSeconds: number, index?: number): void {
     if (this.has(id)) throw new Error(`lease ${id} exists`);
-    const ttl = new Uint8Array(8);
-    view(ttl).setBigUint64(0, BigInt(ttlSeconds));
-    this.#store.put('leases', idBytes(id), ttl);
+    this.#store.put('leases', idBytes(id), index === undefined ? numberBytes(ttlSeconds) : numberBytes(ttlSeconds, index));
     this.counts.granted++;
     this.#keyCounts.set(id, 0);
     this.#listener?.granted(id, ttlSeconds);
@@ -114,6 +120,27 @@ export class LeaseTable {
     this.counts.revoked++;
     this.#keyCounts.delete(id);
     this.#listener?.revoked(id);
+  }
+
+  /** Moves the lease clock, and sets or clears checkpoints. Skips the leases that have ended since the leader decided. */
+  checkpoint({ clockMs, appliedIndex, leases }: Checkpoint): void {
+    this.#store.put('meta', clockRow, numberBytes(clockMs));
+    for (const { id, endsAtMs } of leases) {
+      const key = idBytes(id);
+      const row = this.#store.get('leases', key);
+      if (row === undefined || numberAt(row, 1) > appliedIndex) continue;
+      this.#store.put('leases', key, numberBytes(numberAt(row, 0), numberAt(row, 1), endsAtMs));
+    }
+  }
+
+  /** Returns the table to entry version 3. An older release would keep a checkpoint through renewals. */
+  dropCheckpoints(): void {
+    const longer: { readonly key: Uint8Array; readonly ttlSeconds: number }[] = [];
+    for (const { key, value } of this.#store.scan('leases', lowest, undefined)) {
+      if (value.length > 8) longer.push({ key: new Uint8Array(key), ttlSeconds: numberAt(value, 0) });
+    }
+    for (const { key, ttlSeconds } of longer) this.#store.put('leases', key, numberBytes(ttlSeconds));
+    this.#store.delete('meta', clockRow);
   }
 
   /** Attaches a key, which must not be attached to another lease. Copies it. */
@@ -142,6 +169,18 @@ const revokeBatchKeys = 1000;
 const idSize = 8;
 const lowest = new Uint8Array(idSize);
 const nothing = new Uint8Array(0);
+const clockRow = new TextEncoder().encode('leaseClock');
+
+function numberBytes(...numbers: readonly number[]): Uint8Array {
+  const bytes = new Uint8Array(8 * numbers.length);
+  for (const [at, number] of numbers.entries()) view(bytes).setBigUint64(8 * at, BigInt(number));
+  return bytes;
+}
+
+/** Returns 0 beyond the end of the row. */
+function numberAt(row: Uint8Array, position: number): number {
+  return row.length > 8 * position ? Number(view(row).getBigUint64(8 * position)) : 0;
+}
 
 function idBytes(id: bigint): Uint8Array {
   const bytes = new Uint8Array(idSize);

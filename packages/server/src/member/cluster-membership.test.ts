@@ -104,7 +104,7 @@ describe('a cluster', () => {
     // The older release can no longer start: it would fail at entries that it does not know.
     await world.stop('c');
     await expect(world.start(['c'], (name) => options(name, firstEntryVersion))).rejects.toThrow(
-      'the cluster has entries up to version 3, this program knows 1',
+      'the cluster has entries up to version 4, this program knows 1',
     );
   });
 
@@ -123,7 +123,7 @@ describe('a cluster', () => {
       await world.ask('a', KV.methods.put, { key: encoder.encode('a'), value: new Uint8Array(20_000) });
     await world.ask('a', memberAdd, { peerUrls: [urlOf('d')], isLearner: true });
     await expect(world.start(['d'], () => ({ snapshotCatchUpEntries, entryVersion: firstEntryVersion }))).rejects.toThrow(
-      'the cluster has entries up to version 3, this program knows 1',
+      'the cluster has entries up to version 4, this program knows 1',
     );
   });
 
@@ -204,7 +204,7 @@ describe('a downgrade', () => {
   const validate = { action: DowngradeRequest_DowngradeAction.VALIDATE, version: '3.6' };
   const enable = { ...validate, action: DowngradeRequest_DowngradeAction.ENABLE };
   const cancel = { action: DowngradeRequest_DowngradeAction.CANCEL };
-  const older = newestEntryVersion - 1;
+  const older = 2;
   const isEnabled = async (): Promise<boolean | undefined> => (await world.ask('a', status, {})).downgradeInfo?.enabled;
 
   async function restart(name: string, entryVersion: number): Promise<void> {

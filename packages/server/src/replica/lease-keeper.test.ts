@@ -2,14 +2,16 @@ import { VirtualRuntime } from '@conclave/testing';
 import fc from 'fast-check';
 import { describe, expect, it, vi } from 'vitest';
 import type { LeaseListener, LeaseSource } from '../lease/lease-table.ts';
+import type { CheckpointLog } from './lease-checkpoints.ts';
 import { DeadlineHeap, LeaseKeeper, minLeaseTtlSeconds } from './lease-keeper.ts';
 
 class Table implements LeaseSource {
   readonly leases: Map<bigint, number> = new Map();
+  readonly clockMs = 0;
   #listener: LeaseListener | undefined;
 
-  forEach(visit: (id: bigint, ttlSeconds: number) => void): void {
-    for (const [id, ttl] of this.leases) visit(id, ttl);
+  forEach(visit: (id: bigint, ttlSeconds: number, endsAtMs: number) => void): void {
+    for (const [id, ttl] of this.leases) visit(id, ttl, 0);
   }
   listen(listener: LeaseListener): void {
     this.#listener = listener;
@@ -39,7 +41,7 @@ interface Fixture {
   isLeader: boolean;
 }
 
-function setUp(): Fixture {
+function setUp(checkpoints: CheckpointLog = { isAllowed: () => false, propose: () => Promise.resolve() }): Fixture {
   const runtime = new VirtualRuntime();
   const table = new Table();
   const pending: { id: bigint; resolve: () => void; reject: (error: Error) => void }[] = [];
@@ -59,7 +61,7 @@ function setUp(): Fixture {
   const fixture: Fixture = {
     runtime,
     table,
-    keeper: new LeaseKeeper({ runtime, table, revoke, confirmLeadership, electionTimeoutMs: 1000 }),
+    keeper: new LeaseKeeper({ runtime, table, revoke, checkpoints, confirmLeadership, electionTimeoutMs: 1000 }),
     revokes: [],
     terms: [],
     revokeMs: 0,
@@ -105,10 +107,68 @@ describe('minimum lease TTL', () => {
   });
 });
 
+describe('checkpoints', () => {
+  /** Returns a leader whose entries stay under way until the test settles them. */
+  function leading(): Fixture & { readonly entries: { endsAtMs: number[]; apply(): void; fail(): void }[] } {
+    const entries: ReturnType<typeof leading>['entries'] = [];
+    const propose: CheckpointLog['propose'] = ({ leases }) =>
+      new Promise<void>((apply, reject) => {
+        entries.push({ endsAtMs: leases.map(({ endsAtMs }) => endsAtMs), apply, fail: () => reject(new Error('timed out')) });
+      });
+    const fixture = setUp({ isAllowed: () => true, propose });
+    fixture.keeper.promote(1, 0);
+    return { ...fixture, entries };
+  }
+
+  it.each(['apply', 'fail'] as const)('that are under way are cleared before any renewal is answered (%s)', async (outcome) => {
+    const { runtime, table, keeper, entries } = leading();
+    table.grant(1n, 10);
+    await runtime.advance(6000);
+    const first = track(keeper.renew(1n));
+    await runtime.advance(10);
+    entries[0]![outcome]();
+    await runtime.advance(10);
+    const second = track(keeper.renew(1n));
+    await runtime.advance(10);
+    expect(entries.map(({ endsAtMs }) => endsAtMs)).toEqual([[10_000], [0]]);
+    expect([first.state, second.state]).toEqual(['pending', 'pending']);
+    entries[1]!.apply();
+    await runtime.advance(0);
+    expect([first.state, second.state]).toEqual([10, 10]);
+  });
+
+  it('fail a renewal if the clearing fails or the term ends', async () => {
+    const { runtime, table, keeper, entries } = leading();
+    table.grant(1n, 10);
+    await runtime.advance(5600);
+    entries[0]!.apply();
+    const first = track(keeper.renew(1n));
+    await runtime.advance(10);
+    entries[1]!.fail();
+    await runtime.advance(10);
+    const second = track(keeper.renew(1n));
+    await runtime.advance(10);
+    keeper.demote();
+    await runtime.advance(0);
+    expect([first.state, second.state]).toEqual(['timed out', 'etcdserver: no leader']);
+  });
+
+  it('of 100,000 leases take 100 entries', async () => {
+    const { runtime, table, entries } = leading();
+    for (let id = 1n; id <= 100_000n; id++) table.grant(id, 10);
+    await runtime.advance(5500);
+    for (const { apply } of entries) {
+      apply();
+      await runtime.advance(1);
+    }
+    expect(entries.map(({ endsAtMs }) => endsAtMs.length)).toEqual(Array(100).fill(1000));
+  });
+});
+
 describe('lease expiry', () => {
   it('revokes a lease once, when its TTL has passed', async () => {
     const { runtime, table, keeper, revokes } = setUp();
-    keeper.promote(1);
+    keeper.promote(1, 0);
     table.grant(1n, 10);
     await runtime.advance(9999);
     expect([revokes, keeper.remainingSeconds(1n)]).toEqual([[], 0]);
@@ -120,10 +180,10 @@ describe('lease expiry', () => {
 
   it('revokes a lease in the term in which the member was promoted', async () => {
     const { runtime, table, keeper, terms } = setUp();
-    keeper.promote(3);
+    keeper.promote(3, 0);
     table.grant(7n, 10);
     await runtime.advance(10_000);
-    keeper.promote(5);
+    keeper.promote(5, 0);
     table.grant(8n, 10);
     await runtime.advance(10_000);
     expect(terms).toEqual([3, 5]);
@@ -138,12 +198,12 @@ describe('lease expiry', () => {
 
   it('restarts the TTL plus an election timeout when the member becomes leader', async () => {
     const { runtime, table, keeper, revokes } = setUp();
-    keeper.promote(1);
+    keeper.promote(1, 0);
     table.grant(1n, 10);
     await runtime.advance(9000);
     keeper.demote();
     await runtime.advance(9000);
-    keeper.promote(1);
+    keeper.promote(1, 0);
     expect(keeper.remainingSeconds(1n)).toBe(11);
     await runtime.advance(11_000);
     expect(revokes).toEqual([{ id: 1n, at: 29_000 }]);
@@ -152,7 +212,7 @@ describe('lease expiry', () => {
   it('spreads the deadlines of thousands of equal leases when the member becomes leader', async () => {
     const { runtime, table, keeper, revokes } = setUp();
     for (let id = 1n; id <= 3000n; id++) table.leases.set(id, id % 3n === 0n ? 7 : 5);
-    keeper.promote(1);
+    keeper.promote(1, 0);
     await runtime.advance(5999);
     expect(revokes).toEqual([]);
     await runtime.advance(10_000);
@@ -168,14 +228,14 @@ describe('lease expiry', () => {
   it('does not spread the deadlines of a hundred equal leases', async () => {
     const { runtime, table, keeper, revokes } = setUp();
     for (let id = 1n; id <= 100n; id++) table.leases.set(id, 5);
-    keeper.promote(1);
+    keeper.promote(1, 0);
     await runtime.advance(6200);
     expect(revokes).toHaveLength(100);
   });
 
   it('forgets a lease that a client revokes, and accepts a new lease with the same id', async () => {
     const { runtime, table, keeper, revokes } = setUp();
-    keeper.promote(1);
+    keeper.promote(1, 0);
     table.grant(1n, 10);
     table.revoke(1n);
     await runtime.advance(5000);
@@ -188,7 +248,7 @@ describe('lease expiry', () => {
 
   it('supports a TTL longer than the longest timer', async () => {
     const { runtime, table, keeper, revokes } = setUp();
-    keeper.promote(1);
+    keeper.promote(1, 0);
     table.grant(1n, 9_000_000_000);
     await runtime.advance(2 ** 31);
     expect([revokes, keeper.remainingSeconds(1n)]).toEqual([[], 9_000_000_000 - Math.ceil(2 ** 31 / 1000)]);
@@ -198,7 +258,7 @@ describe('lease expiry', () => {
 describe('lease renewal', () => {
   it('returns the TTL and restarts it', async () => {
     const { runtime, table, keeper, revokes } = setUp();
-    keeper.promote(1);
+    keeper.promote(1, 0);
     table.grant(1n, 10);
     await runtime.advance(6000);
     expect(await runtime.run(keeper.renew(1n))).toBe(10);
@@ -210,14 +270,14 @@ describe('lease renewal', () => {
 
   it('returns 0 for an unknown lease', async () => {
     const { runtime, keeper } = setUp();
-    keeper.promote(1);
+    keeper.promote(1, 0);
     expect(await runtime.run(keeper.renew(1n))).toBe(0);
   });
 
   it('returns 0 for an expired lease once the lease is revoked', async () => {
     const fixture = setUp();
     fixture.revokeMs = undefined;
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(1, 0);
     fixture.table.grant(1n, 10);
     await fixture.runtime.advance(10_000);
     const late = track(fixture.keeper.renew(1n));
@@ -229,7 +289,7 @@ describe('lease renewal', () => {
 
   it('rejects and does not extend the lease when leadership cannot be confirmed', async () => {
     const fixture = setUp();
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(1, 0);
     fixture.table.grant(1n, 10);
     await fixture.runtime.advance(6000);
     fixture.isLeader = false;
@@ -248,12 +308,12 @@ describe('lease renewal', () => {
   it('rejects while it waits for a revoke when leadership ends, even if the member leads again at once', async () => {
     const fixture = setUp();
     fixture.revokeMs = undefined;
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(1, 0);
     fixture.table.grant(1n, 10);
     await fixture.runtime.advance(10_000);
     const late = track(fixture.keeper.renew(1n));
     await fixture.runtime.advance(0);
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(2, 0);
     await fixture.runtime.advance(0);
     expect([late.state, fixture.keeper.remainingSeconds(1n)]).toEqual(['etcdserver: no leader', 11]);
   });
@@ -261,7 +321,7 @@ describe('lease renewal', () => {
 
 it('returns the remaining and the granted time of a lease while the member leads', async () => {
   const { runtime, table, keeper } = setUp();
-  keeper.promote(1);
+  keeper.promote(1, 0);
   table.grant(7n, 5);
   await runtime.advance(1500);
   expect(await keeper.remaining(7n)).toEqual({ remainingSeconds: 3, grantedSeconds: 5 });
@@ -274,7 +334,7 @@ describe('revokes of expired leases', () => {
   it('are limited to 16 at once and 1000 per second', async () => {
     const fixture = setUp();
     fixture.revokeMs = 3;
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(1, 0);
     for (let id = 1n; id <= 5000n; id++) fixture.table.grant(id, 5);
     await fixture.runtime.advance(12_000);
     expect(fixture.table.leases.size).toBe(0);
@@ -290,7 +350,7 @@ describe('revokes of expired leases', () => {
   it('wait while 16 are pending', async () => {
     const fixture = setUp();
     fixture.revokeMs = undefined;
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(1, 0);
     for (let id = 1n; id <= 40n; id++) fixture.table.grant(id, 5);
     await fixture.runtime.advance(20_000);
     expect(fixture.revokes).toHaveLength(16);
@@ -302,7 +362,7 @@ describe('revokes of expired leases', () => {
   it('are retried after one second when they fail', async () => {
     const fixture = setUp();
     fixture.revokeMs = undefined;
-    fixture.keeper.promote(1);
+    fixture.keeper.promote(1, 0);
     fixture.table.grant(1n, 5);
     await fixture.runtime.advance(5000);
     await fixture.settle('fail');
@@ -318,7 +378,7 @@ describe('revokes of expired leases', () => {
 it('frees the memory of leases that are revoked long before they expire', () => {
   const push = vi.spyOn(DeadlineHeap.prototype, 'push');
   const { keeper, table } = setUp();
-  keeper.promote(1);
+  keeper.promote(1, 0);
   for (let id = 1n; id <= 20_000n; id++) {
     table.grant(id, 86_400);
     if (id % 20n !== 0n) table.revoke(id);

@@ -2,12 +2,14 @@ import type { Runtime, Timer } from '@conclave/wire';
 import type { LeaseListener, LeaseSource } from '../lease/lease-table.ts';
 import { refusal } from '../refusal.ts';
 import { lastingMs } from '../retry-log.ts';
+import { type CheckpointLog, type CountedLease, checkpointPaceMs, LeaseCheckpoints } from './lease-checkpoints.ts';
 
 export interface LeaseKeeperOptions {
   readonly runtime: Runtime;
   readonly table: LeaseSource;
   /** Proposes a LeaseRevoke that is valid in this term only. Its result is ignored: `table` reports when the lease is gone. */
   readonly revoke: (id: bigint, term: number) => Promise<unknown>;
+  readonly checkpoints: CheckpointLog;
   /** Resolves once this member has confirmed that it leads and has applied every acknowledged write; rejects when it cannot. */
   readonly confirmLeadership: () => Promise<void>;
   readonly electionTimeoutMs: number;
@@ -33,11 +35,9 @@ export interface LeaseRemaining {
 }
 
 /** One lease on the leader. */
-interface Countdown extends Due {
-  readonly id: bigint;
-  readonly ttlSeconds: number;
-  /** Instant of expiry. A renewal moves it. */
-  deadline: number;
+interface Countdown extends Due, CountedLease {
+  /** Instant from which the lease needs a checkpoint. A renewal moves it. */
+  silentAt: number;
   /** Position in the heap: at most `deadline`, except during the pause after a failed revoke. A renewal does not move it. */
   dueAt: number;
   /** Renewals after the expiry. Called with true once the lease is revoked, or with false when this member stops leading. */
@@ -49,9 +49,14 @@ export function minLeaseTtlSeconds(electionTimeoutMs: number): number {
   return Math.ceil((1.5 * electionTimeoutMs) / 1000);
 }
 
+/** Returns the time without a renewal after which a lease gets a checkpoint. Clients renew after a third of the TTL, Go's up to 500 ms later. */
+function silenceMs(ttlSeconds: number): number {
+  return ttlSeconds * 500 + 500;
+}
+
 /**
  * Decides when leases expire. The replicated table holds each lease's TTL; its deadline exists in the leader's memory only, on its monotonic clock.
- * A new leader restarts every lease with its full TTL plus an election timeout, as it cannot know the last renewal (etcd does the same). An expired
+ * A new leader continues a lease from its checkpoint. Without one it cannot know the last renewal, and restarts the full TTL. An expired
  * lease is revoked through the log, like a client's revoke, so all members agree when it ended. A revoke proposed in an older term is refused by `Proposals` and by `apply`:
  * otherwise a leader that hung and was deposed would end live leases.
  */
@@ -69,6 +74,8 @@ export class LeaseKeeper implements LeaseListener {
   /** Earliest instant of the next revoke. Each revoke moves it ahead by `revokeSpacingMs`. */
   #pace = 0;
   #isPrimary = false;
+  /** Set while this member leads. */
+  #checkpoints: LeaseCheckpoints | undefined;
   /** Term in which this member leads. It may have ended before `demote` is called. */
   #term = 0;
   #timer: Timer | undefined;
@@ -87,16 +94,24 @@ export class LeaseKeeper implements LeaseListener {
   /**
    * Restarts the TTL of a lease. Resolves with the TTL in seconds, or with 0 for an unknown or expired lease. For an expired one it waits until the
    * lease is revoked, so that its keys are gone when the caller learns of the expiry. Rejects with `no-leader` when this member no longer leads,
-   * and as the read barrier does.
+   * and as the read barrier and proposals do.
    */
   async renew(id: bigint): Promise<number> {
     await this.#options.confirmLeadership();
-    if (!this.#isPrimary) throw refusal('no-leader');
+    return this.#restart(id);
+  }
+
+  #restart(id: bigint): number | Promise<number> {
+    if (this.#checkpoints === undefined) throw refusal('no-leader');
     const countdown = this.#countdowns.get(id);
     if (countdown === undefined) return 0;
     const now = this.#options.runtime.monotonic();
     if (countdown.deadline <= now) return this.#afterRevoke(countdown);
     countdown.deadline = now + countdown.ttlSeconds * 1000;
+    countdown.silentAt = now + silenceMs(countdown.ttlSeconds);
+    // The holder counts a full TTL from the answer, so the next leader must not find a checkpoint.
+    const clearing = this.#checkpoints.clear(countdown);
+    if (clearing !== undefined) return clearing.then(() => this.#restart(id));
     this.counts.renewed++;
     return countdown.ttlSeconds;
   }
@@ -130,23 +145,40 @@ export class LeaseKeeper implements LeaseListener {
     return this.#countdowns.get(id)?.deadline;
   }
 
-  /** Called when this member leads in `term` and has applied everything that earlier leaders committed. */
-  promote(term: number): void {
+  /**
+   * Called when this member leads in `term` and has applied everything that earlier leaders committed.
+   *
+   * @param lastLedMs - time for which this member knew the leader before; 0 if unknown
+   */
+  promote(term: number, lastLedMs: number): void {
+    // A second start within a term would overlook a checkpoint that is under way.
+    if (this.#isPrimary && term === this.#term) return;
     if (this.#isPrimary) this.demote();
     this.#isPrimary = true;
     this.#term = term;
     this.#pace = 0;
     const { runtime, table, electionTimeoutMs } = this.#options;
-    const leases: { readonly id: bigint; readonly ttlSeconds: number }[] = [];
-    table.forEach((id, ttlSeconds) => {
-      leases.push({ id, ttlSeconds });
+    const { clockMs } = table;
+    const checkpoints = new LeaseCheckpoints(runtime, this.#options.checkpoints, { term, clockMs });
+    this.#checkpoints = checkpoints;
+    const leases: { readonly id: bigint; readonly ttlSeconds: number; readonly leftMs: number; readonly hasCheckpoint: boolean }[] = [];
+    table.forEach((id, ttlSeconds, endsAtMs) => {
+      // The holder gets time to find this leader. It is not stored, so that it does not add up over many terms.
+      const fullMs = ttlSeconds * 1000 + electionTimeoutMs;
+      const leftMs = endsAtMs === 0 ? fullMs : Math.min(fullMs, endsAtMs - clockMs + 2 * electionTimeoutMs);
+      leases.push({ id, ttlSeconds, leftMs, hasCheckpoint: endsAtMs !== 0 });
     });
-    leases.sort((a, b) => a.ttlSeconds - b.ttlSeconds);
-    const begin = runtime.monotonic() + electionTimeoutMs;
-    let earliest = 0;
-    for (const { id, ttlSeconds } of leases) {
-      const deadline = Math.max(begin + ttlSeconds * 1000, earliest);
-      this.#add(id, ttlSeconds, deadline);
+    leases.sort((a, b) => a.leftMs - b.leftMs);
+    const now = runtime.monotonic();
+    let earliest = now;
+    for (const { id, ttlSeconds, leftMs, hasCheckpoint } of leases) {
+      const deadline = Math.max(now + leftMs, earliest);
+      const waitMs = electionTimeoutMs + silenceMs(ttlSeconds);
+      // If terms are too short to tell a silent holder from a healthy one, every lease gets a checkpoint. A follower notices the end
+      // of a term up to two election timeouts late.
+      const isHurried = lastLedMs < waitMs + checkpointPaceMs + 2 * electionTimeoutMs;
+      const countdown = this.#add(id, ttlSeconds, deadline, now + (isHurried ? checkpointPaceMs : waitMs));
+      if (hasCheckpoint) checkpoints.inherit(countdown);
       if (leases.length > pileSize) earliest = deadline + pileSpacingMs;
     }
     this.#arm();
@@ -155,6 +187,8 @@ export class LeaseKeeper implements LeaseListener {
   /** Called when this member stops leading, or stops. */
   demote(): void {
     this.#isPrimary = false;
+    this.#checkpoints?.end();
+    this.#checkpoints = undefined;
     this.#timer?.cancel();
     this.#timer = undefined;
     this.#timerDue = Number.POSITIVE_INFINITY;
@@ -168,7 +202,8 @@ export class LeaseKeeper implements LeaseListener {
 
   granted(id: bigint, ttlSeconds: number): void {
     if (!this.#isPrimary) return;
-    this.#add(id, ttlSeconds, this.#options.runtime.monotonic() + ttlSeconds * 1000);
+    const now = this.#options.runtime.monotonic();
+    this.#add(id, ttlSeconds, now + ttlSeconds * 1000, now + silenceMs(ttlSeconds));
     this.#arm();
   }
 
@@ -176,15 +211,17 @@ export class LeaseKeeper implements LeaseListener {
     const countdown = this.#countdowns.get(id);
     if (countdown === undefined) return;
     this.#countdowns.delete(id);
+    this.#checkpoints?.forget(countdown);
     // Countdowns of revoked leases stay in the heap until they are due, which may take long. Rebuild it when they are the majority.
     if (this.#heap.size > 2 * this.#countdowns.size + deadMax) this.#heap.retain((item) => this.#countdowns.get(item.id) === item);
     for (const wake of countdown.late) wake(true);
   }
 
-  #add(id: bigint, ttlSeconds: number, deadline: number): void {
-    const countdown: Countdown = { id, ttlSeconds, deadline, dueAt: deadline, late: [] };
+  #add(id: bigint, ttlSeconds: number, deadline: number, silentAt: number): Countdown {
+    const countdown: Countdown = { id, ttlSeconds, deadline, silentAt, dueAt: Math.min(silentAt, deadline), late: [] };
     this.#countdowns.set(id, countdown);
     this.#heap.push(countdown);
+    return countdown;
   }
 
   /** Sets the timer to the next deadline or revoke, if that is earlier than the timer's. */
@@ -205,12 +242,12 @@ export class LeaseKeeper implements LeaseListener {
   #onTimer(): void {
     this.#timer = undefined;
     this.#timerDue = Number.POSITIVE_INFINITY;
-    this.#collectExpired();
+    this.#collectDue();
     this.#revokeExpired();
     this.#arm();
   }
 
-  #collectExpired(): void {
+  #collectDue(): void {
     const now = this.#options.runtime.monotonic();
     for (let top = this.#heap.peek(); top !== undefined && top.dueAt <= now; top = this.#heap.peek()) {
       this.#heap.pop();
@@ -218,7 +255,9 @@ export class LeaseKeeper implements LeaseListener {
       if (top.deadline <= now) {
         this.#expired.push(top);
       } else {
-        top.dueAt = top.deadline; // Renewed since.
+        const isSilent = top.silentAt <= now;
+        if (isSilent) this.#checkpoints?.add(top);
+        top.dueAt = isSilent ? top.deadline : Math.min(top.silentAt, top.deadline);
         this.#heap.push(top);
       }
     }

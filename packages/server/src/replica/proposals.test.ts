@@ -62,7 +62,7 @@ it('times out a request on schedule when an urgent request has overtaken it', as
   raft.propose = () => ({ status: 'dropped', reason: 'noLeader' });
   proposals.enter(1 << 20);
   await runtime.advance(6000);
-  proposals.revokeExpired(1n, 1).catch(() => {});
+  proposals.proposeUrgent('leaseRevoke', new Uint8Array(0), 1).catch(() => {});
   raft.propose = accept;
   raft.isLeader = true;
   proposals.enter(1 << 20);
@@ -167,7 +167,7 @@ it('rejects an urgent request once its term is over', async () => {
   const { runtime, raft, proposals } = setUp();
   const endings: string[] = [];
   for (const term of [1, 2]) {
-    proposals.revokeExpired(1n, term).then(
+    proposals.proposeUrgent('leaseRevoke', new Uint8Array(0), term).then(
       () => endings.push('applied'),
       (error: Error) => endings.push(error.message),
     );

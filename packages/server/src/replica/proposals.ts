@@ -1,4 +1,4 @@
-import { LeaseRevokeRequest, type WireErrorKey } from '@conclave/protocol';
+import type { WireErrorKey } from '@conclave/protocol';
 import { type MemberId, noMember, type ProposalResult, type Raft } from '@conclave/raft';
 import { encodeEntry, type LoggedRequest, type MembershipKind, type RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
@@ -119,9 +119,9 @@ export class Proposals<R> {
     return this.#enqueue(newRequest(kind, body, options), change, (proposal) => this.#changes.push(proposal));
   }
 
-  /** Revokes an expired lease, ahead of client requests and in this term only: the next leader restarts the lease's TTL. */
-  revokeExpired(id: bigint, term: number): Promise<R> {
-    const request = newRequest('leaseRevoke', LeaseRevokeRequest.encode({ id }), {});
+  /** Queues a leader's decision about leases, ahead of client requests and in this term only: the next leader counts for itself. */
+  proposeUrgent(kind: RequestKind, body: Uint8Array, term: number): Promise<R> {
+    const request = newRequest(kind, body, {});
     return this.#enqueue(request, undefined, (proposal) => this.#urgent.push({ proposal, term }), true);
   }
 

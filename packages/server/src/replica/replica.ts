@@ -1,3 +1,4 @@
+import { LeaseRevokeRequest } from '@conclave/protocol';
 import {
   InvariantError,
   type MemberId,
@@ -10,6 +11,7 @@ import {
 } from '@conclave/raft';
 import type { MembershipKind, RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
+import { encodeCheckpoint } from '../lease/checkpoint.ts';
 import { refusal, refusalBeforeLog } from '../refusal.ts';
 import type { RecoveredLog } from '../storage/contract.ts';
 import type { PeerMethod } from '../transport/packet.ts';
@@ -77,6 +79,10 @@ export class Replica<R> {
   #ticksToLeave: number | undefined;
   #hasLeft = false;
   #leaderChanges = 0;
+  /** Instant of the last change of leader or term. */
+  #changedAt = 0;
+  /** Time for which this member knew the leader before the present one; 0 if it has known none since its start. */
+  #lastLedMs = 0;
   #lateHeartbeats = 0;
   #tickedAt = Number.POSITIVE_INFINITY;
   #stopped: Promise<void> | undefined;
@@ -116,7 +122,12 @@ export class Replica<R> {
     this.leases = new LeaseKeeper({
       runtime,
       table: leases,
-      revoke: (lease, term) => this.#proposals.revokeExpired(lease, term),
+      revoke: (lease, term) => this.#proposals.proposeUrgent('leaseRevoke', LeaseRevokeRequest.encode({ id: lease }), term),
+      checkpoints: {
+        isAllowed: () => options.stateMachine.allows?.('leaseCheckpoint') !== false,
+        propose: (checkpoint, term) =>
+          this.#proposals.proposeUrgent('leaseCheckpoint', encodeCheckpoint({ ...checkpoint, appliedIndex: this.appliedIndex }), term),
+      },
       confirmLeadership: () => this.#confirmLeadership(),
       electionTimeoutMs,
     });
@@ -393,6 +404,8 @@ export class Replica<R> {
     if (role === 'leader') this.#proposals.elected();
     if (leader === before.leader && term === before.term) return;
     if (leader !== 0n) this.#leaderChanges++;
+    if (before.leader !== 0n) this.#lastLedMs = runtime.monotonic() - this.#changedAt;
+    this.#changedAt = runtime.monotonic();
     // Pending responses may come from a leader that was deposed before the request: repeat the requests.
     this.#reads.leaderChanged();
     this.#messaging.calls.leaderChanged();
@@ -402,7 +415,7 @@ export class Replica<R> {
 
   /** Starts to expire leases: every grant and revoke of earlier leaders is applied. */
   #onTerm(term: number): void {
-    if (this.isLeader && term === this.term && !this.#isStopping) this.leases.promote(term);
+    if (this.isLeader && term === this.term && !this.#isStopping) this.leases.promote(term, this.#lastLedMs);
   }
 
   #onApplied(): void {

@@ -1,0 +1,189 @@
+import { AlarmRequest_AlarmAction, AlarmType, DowngradeRequest_DowngradeAction, KV, Lease, Maintenance } from '@conclave/protocol';
+import { SimulatedDisk } from '@conclave/testing/simulation';
+import { afterEach, beforeEach, describe, expect, it } from 'vitest';
+import { VirtualCluster } from '../../test/virtual-cluster.ts';
+import type { ServerOptions } from './server-options.ts';
+
+const three = ['a', 'b', 'c'];
+const ttlMs = 10_000;
+
+let world: VirtualCluster;
+beforeEach(() => {
+  world = new VirtualCluster();
+});
+afterEach(() => world.close());
+
+const now = (): number => world.runtime.monotonic();
+const start = (names: readonly string[], options: ServerOptions = {}): Promise<void> =>
+  world.start(names, (name) => ({ ...world.onDisk(name, new SimulatedDisk({ runtime: world.runtime, latencyMs: () => 5 })), ...options }));
+const grant = (id: bigint, ttl = ttlMs / 1000): Promise<unknown> => world.ask(world.leader, Lease.methods.leaseGrant, { id, ttl });
+const secondsLeft = async (id: bigint): Promise<number> => (await world.ask(world.leader, Lease.methods.leaseTimeToLive, { id })).ttl;
+const isAlive = async (id: bigint): Promise<boolean> => (await secondsLeft(id)) >= 0;
+const lastIndex = async (): Promise<number> => (await world.ask(world.leader, Maintenance.methods.status, {})).raftIndex;
+
+/** Resolves with the TTL that the renewal was answered with. */
+function renew(id: bigint, name = world.follower ?? world.leader): Promise<number> {
+  const { path, input, output } = Lease.methods.leaseKeepAlive;
+  const answer = new Promise<number>((resolve, reject) => {
+    const onMessage = (bytes: Uint8Array): void => {
+      resolve(output.decode(bytes).ttl);
+      stream.cancel();
+    };
+    const stream = world.network.transport(name).stream(path, {}, { onMessage, onEnd: ({ message }) => reject(new Error(message)) });
+    stream.write(input.encode({ id }));
+  });
+  return world.runtime.run(answer);
+}
+
+async function moveLeader(to = world.follower): Promise<void> {
+  await world.ask(world.leader, Maintenance.methods.moveLeader, { targetId: world.at(to).memberId });
+}
+
+async function restartLeader(): Promise<void> {
+  const { leader } = world;
+  await world.stop(leader);
+  await start([leader]);
+}
+
+/** Changes the leader every `termMs` until the lease has ended. Returns the time that this took; stops after ten TTLs. */
+async function timeToEnd(id: bigint, termMs: number, change: () => Promise<void>): Promise<number> {
+  const since = now();
+  for (let changedAt = since; now() - since < 10 * ttlMs && (await isAlive(id)); await world.runtime.advance(100)) {
+    if (now() - changedAt < termMs) continue;
+    await change();
+    changedAt = now();
+  }
+  return now() - since;
+}
+
+describe.each([
+  { changes: 'leadership moves', names: three, change: () => moveLeader() },
+  { changes: 'the leader restarts', names: three, change: restartLeader },
+  { changes: 'the only member restarts', names: ['a'], change: restartLeader },
+])('when $changes again and again', ({ names, change }) => {
+  beforeEach(async () => {
+    await start(names);
+    await world.runtime.advance(60_000);
+    await grant(1n);
+  });
+
+  it.each([1200, 3000, 7000])('a dead holder loses its lease, with terms of %d ms', async (termMs) => {
+    const lastedMs = await timeToEnd(1n, termMs, change);
+    expect(lastedMs).toBeGreaterThanOrEqual(ttlMs);
+    expect(lastedMs).toBeLessThan(2.5 * ttlMs);
+  });
+
+  it('a holder that renews at the last moment keeps its lease', async () => {
+    for (let round = 0; round < 6; round++) {
+      const renewedAt = now();
+      while (now() - renewedAt < ttlMs - 3000) {
+        await change();
+        await world.runtime.advance(2000);
+      }
+      await world.runtime.advance(renewedAt + ttlMs - 100 - now());
+      expect(await renew(1n)).toBe(10);
+    }
+  });
+});
+
+describe('a lease of 10 s', () => {
+  beforeEach(async () => {
+    await start(three, { snapshotCatchUpEntries: 1 });
+    await world.runtime.advance(60_000);
+  });
+
+  it('has a full TTL after a renewal at any moment around its checkpoint', async () => {
+    for (let silentMs = 5490; silentMs < 5520; silentMs += 2) {
+      const id = BigInt(silentMs);
+      await grant(id);
+      await world.runtime.advance(silentMs);
+      await renew(id, world.leader);
+      await moveLeader();
+      expect(await secondsLeft(id)).toBeGreaterThanOrEqual(10);
+      await world.runtime.advance(20_000);
+    }
+  });
+
+  it('causes no entries while it is renewed as by the client of Go, also after a change of leader', async () => {
+    await grant(1n);
+    const before = await lastIndex();
+    for (let round = 0; round < 20; round++) {
+      await world.runtime.advance(ttlMs / 3 + 500);
+      if (round === 10) await moveLeader();
+      await renew(1n);
+    }
+    expect(await lastIndex()).toBe(before + 1);
+  });
+
+  it('costs one entry for many leases that are left to expire', async () => {
+    for (let id = 1n; id <= 20n; id++) await grant(id);
+    const before = await lastIndex();
+    await world.runtime.advance(ttlMs - 1000);
+    expect((await lastIndex()) - before).toBeLessThanOrEqual(2);
+  });
+
+  it('loses no time while there is no leader, and leaves its holder time to find the next', async () => {
+    await grant(1n);
+    await world.runtime.advance(9000);
+    for (const name of three) await world.stop(name);
+    await world.runtime.advance(60_000);
+    await start(three);
+    expect(await secondsLeft(1n)).toBeLessThan(7);
+    await world.runtime.advance(2500);
+    expect(await renew(1n)).toBe(10);
+  });
+
+  it('keeps its checkpoint in a snapshot', async () => {
+    const { follower } = world;
+    await world.stop(follower);
+    await grant(1n, 100);
+    await world.runtime.advance(70_000);
+    for (let count = 0; count < 20; count++) await world.ask(world.leader, KV.methods.put, { key: Uint8Array.of(1) });
+    await world.runtime.advance(10_000);
+    await start([follower]);
+    await moveLeader(follower);
+    expect(await secondsLeft(1n)).toBeLessThan(55);
+  });
+
+  it('ends, or is renewed, under the alarm NOSPACE', async () => {
+    await grant(1n);
+    await grant(2n, 60);
+    const raise = { action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE, memberId: 1n };
+    await world.ask(world.leader, Maintenance.methods.alarm, raise);
+    expect(await timeToEnd(1n, 3000, moveLeader)).toBeLessThan(2.5 * ttlMs);
+    expect(await secondsLeft(2n)).toBeLessThan(55);
+    expect(await renew(2n)).toBe(60);
+  });
+
+  it('loses its checkpoint in a downgrade, after which renewals clear none', async () => {
+    await grant(1n);
+    await world.runtime.advance(8000);
+    await world.ask(world.leader, Maintenance.methods.downgrade, { action: DowngradeRequest_DowngradeAction.ENABLE, version: '3.6' });
+    const before = await lastIndex();
+    expect(await renew(1n)).toBe(10);
+    expect(await lastIndex()).toBe(before);
+    await moveLeader();
+    expect(await secondsLeft(1n)).toBeGreaterThanOrEqual(10);
+  });
+});
+
+it('writes few entries for an abandoned lease of an hour, and a new leader adds five minutes at most', async () => {
+  await start(['a'], { heartbeatMs: 1000, electionMs: 5000 });
+  await grant(1n, 3600);
+  const before = await lastIndex();
+  await world.runtime.advance(3_500_000);
+  expect((await lastIndex()) - before).toBeLessThan(10);
+  await restartLeader();
+  expect(await secondsLeft(1n)).toBeLessThan(100 + 310);
+});
+
+it('writes no checkpoint while a member runs the release before', async () => {
+  await world.start(three, (name) => (name === 'c' ? { entryVersion: 3 } : {}));
+  if (world.leader === 'c') await moveLeader();
+  await grant(1n);
+  await world.runtime.advance(1000);
+  const before = await lastIndex();
+  await world.runtime.advance(8000);
+  expect(await renew(1n)).toBe(10);
+  expect(await lastIndex()).toBe(before);
+});
