@@ -25,9 +25,9 @@ export const serverMutants: readonly Mutant[] = [
   },
   {
     name: 'cached-rows-outlive-their-change',
-    origin: 'a read returns cached rows that a commit has changed since',
-    edits: [server('storage/backend/buffered-store', "    this.#heads.committed(this.#flushing!.rows('head'));\n", '')],
-    finders: [unit('storage/backend/buffered-store'), simulated(40)],
+    origin: 'a read returns cached rows that have changed since',
+    edits: [server('mvcc/key-index', '    this.#cache.changed(key);\n', '')],
+    finders: [unit('mvcc/key-index'), simulated(40)],
   },
   {
     name: 'lease-revoke-of-an-older-term',

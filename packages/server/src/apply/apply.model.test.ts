@@ -326,7 +326,7 @@ class Member {
   }
 
   open(): void {
-    this.store = new BufferedStore({ backend: this.backend, runtime, fatal });
+    this.store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 8, cachedRowsMin: 1 } });
     this.mvcc = new Mvcc(this.store);
     this.leases = new LeaseTable(this.store);
     this.applier = new Applier({ store: this.store, mvcc: this.mvcc, leases: this.leases, members: new MemberTable(this.store) });
@@ -472,6 +472,8 @@ const command = fc.oneof(
   { weight: 4, arbitrary: range.map((r) => ({ do: 'range' as const, r })) },
   { weight: 1, arbitrary: fc.integer({ min: -12, max: 1 }).map((offset) => ({ do: 'events' as const, offset })) },
   { weight: 3, arbitrary: fc.integer({ min: 1, max: 3 }).map((rows) => ({ do: 'compactStep' as const, rows })) },
+  { weight: 1, arbitrary: fc.constantFrom(1 as const, 2 as const, 2 as const).map((format) => ({ do: 'format' as const, format })) },
+  { weight: 2, arbitrary: fc.constant({ do: 'indexStep' as const }) },
   {
     weight: 1,
     arbitrary: fc.constantFrom('flush' as const, 'hold' as const, 'release' as const, 'crash' as const).map((step) => ({ do: step })),
@@ -542,6 +544,10 @@ class Run {
       case 'compactStep':
         this.member.applier.compactStep(command.rows);
         return;
+      case 'format':
+        return this.member.applier.maintain(() => this.member.mvcc.index.setFormat(command.format, revision));
+      case 'indexStep':
+        return this.#indexStep();
       case 'flush':
         if (!this.member.backend.isHolding) await this.member.store.flush();
         return;
@@ -583,6 +589,14 @@ class Run {
     expect(this.member.mvcc.revision).toBe(revision);
     expect(this.member.mvcc.compactRevision).toBe(this.model.compacted);
     for (const group of this.member.events) expect(group).toEqual({ revision, events: this.model.events[revision] });
+  }
+
+  #indexStep(): void {
+    const { applier, mvcc } = this.member;
+    applier.maintain(() => {
+      mvcc.index.writeDeferred();
+      mvcc.index.convert(mvcc.isCompacted);
+    });
   }
 
   #checkEvents(start: number): void {
@@ -628,7 +642,8 @@ class Run {
   /** Checks that storage has only readable rows once compaction is finished. */
   async #checkCompacted(): Promise<void> {
     const hash = await this.other.mvcc.hashKv(0, patient);
-    while (!this.member.applier.compactStep(2));
+    this.member.mvcc.index.setFormat(1, this.model.revision);
+    while (!this.member.applier.compactStep(2) || this.member.mvcc.index.format === 2) this.#indexStep();
     expect(await this.member.mvcc.hashKv(0, patient)).toEqual(hash);
     const start = Math.max(0, this.model.compacted);
     const later = this.model.events.slice(start).flat().length;

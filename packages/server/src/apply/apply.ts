@@ -33,8 +33,9 @@ import { Permissions } from '../auth/permissions.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { ClusterMember, MemberTable } from '../membership/member-table.ts';
 import { EncodedResponse } from '../mvcc/encoded-response.ts';
-import { keyOf, leaseOf, valueIn } from '../mvcc/key-value.ts';
+import { leaseOf, valueIn } from '../mvcc/key-value.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
+import { batchBytes } from '../mvcc/range-read.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
 import type { WriteTxn } from '../mvcc/write-txn.ts';
 import { refusal } from '../refusal.ts';
@@ -303,6 +304,12 @@ export class Applier {
     return isDone;
   }
 
+  /** Runs work on the stored rows that changes no answer. It counts as part of the last entry, like {@link compactStep}. */
+  maintain(work: () => void): void {
+    work();
+    this.#store.applied(this.#appliedIndex);
+  }
+
   /** Whether all compacted rows are removed. */
   get isCompacted(): boolean {
     return this.#mvcc.isCompacted;
@@ -403,18 +410,27 @@ export class Applier {
     const value = request.ignoreValue && kept !== undefined ? valueIn(kept) : request.value;
     const lease = request.ignoreLease && kept !== undefined ? leaseOf(kept) : request.lease;
     const previous = txn.put(request.key, value, lease);
-    this.#moveLease(request.key, previous === undefined ? 0n : leaseOf(previous), lease);
+    this.#moveLease(request.key, previous?.lease ?? 0n, lease);
     // Decodes a copy: the bytes of the store are valid only until the end of the turn.
-    const prevKv = request.prevKv && previous !== undefined ? KeyValue.decode(new Uint8Array(previous)) : undefined;
+    const prevKv = request.prevKv && previous !== undefined ? KeyValue.decode(new Uint8Array(txn.kvOf(previous))) : undefined;
     return PutResponse.create({ header: { revision: txn.revision }, prevKv });
   }
 
   #deleteIn(txn: WriteTxn, request: DeleteRangeRequest, response: EncodedResponse): void {
     const fillCount = response.reserve();
-    const deleted = txn.deleteRange(request.key, request.rangeEnd, (kvs) => {
-      for (const kv of kvs) this.#moveLease(keyOf(kv), leaseOf(kv), 0n);
-      if (request.prevKv) response.take(kvs, prevKvsTag);
+    const kvs: Uint8Array[] = [];
+    let bytes = 0;
+    const deleted = txn.deleteRange(request.key, request.rangeEnd, (key, head) => {
+      this.#moveLease(key, head.lease, 0n);
+      if (!request.prevKv || response.isDropped) return;
+      const kv = txn.kvOf(head);
+      kvs.push(kv);
+      bytes += kv.length;
+      if (bytes < batchBytes) return;
+      response.take(kvs.splice(0), prevKvsTag);
+      bytes = 0;
     });
+    response.take(kvs, prevKvsTag);
     fillCount(DeleteRangeResponse.encode({ deleted }));
   }
 
@@ -500,7 +516,7 @@ export class Applier {
   }
 
   #checkKept(request: PutRequest): void {
-    if (keepsSomething(request) && this.#mvcc.get(request.key) === undefined) throw refusal('key-not-found');
+    if (keepsSomething(request) && this.#mvcc.index.head(request.key) === undefined) throw refusal('key-not-found');
   }
 
   #moveLease(key: Uint8Array, from: bigint, to: bigint): void {

@@ -1,7 +1,6 @@
 import { compareBytes, type DeleteRangeRequest, KeyRange, MemberLimits, type PutRequest, type RequestOp } from '@conclave/protocol';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { MemberTable } from '../membership/member-table.ts';
-import { leaseOf } from '../mvcc/key-value.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import { overLimit } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
@@ -83,8 +82,7 @@ export class DeleteLimit {
     if (max === Number.POSITIVE_INFINITY || puts.every(({ lease }) => leases.keyCount(lease) + puts.length <= max)) return;
     const counts = new Map<bigint, number>();
     for (const { key, lease } of puts) {
-      const kv = mvcc.get(key);
-      if (kv !== undefined && leaseOf(kv) === lease) continue;
+      if (mvcc.index.head(key)?.lease === lease) continue;
       const count = (counts.get(lease) ?? leases.keyCount(lease)) + 1;
       if (count > max) throw overLimit('too-many-lease-keys', `the limit is ${max}: use another lease, ${raiseIt}`);
       counts.set(lease, count);

@@ -1,9 +1,9 @@
 import { type AuthState, authRows, encodeRevision, namedKey } from '../auth/auth-rows.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { Compaction } from '../mvcc/compaction.ts';
-import { encodeKv, encodeTombstone, keyOf, leaseOf } from '../mvcc/key-value.ts';
+import { type DataFormat, KeyIndex } from '../mvcc/key-index.ts';
+import { encodeKv, encodeTombstone, keyOf } from '../mvcc/key-value.ts';
 import { neverCompacted, Revisions } from '../mvcc/revisions.ts';
-import { logKey, pastKey, pastValue } from '../mvcc/row.ts';
 import type { Store } from '../storage/backend/store.ts';
 import type { EtcdDatabase, HistoryRow } from './etcd-database.ts';
 
@@ -13,10 +13,13 @@ export interface ImportOptions {
   /** If it is above the last row of history, it also becomes the current revision. */
   readonly compactRevision: number;
   readonly auth: AuthState;
+  /** Default: 1. */
+  readonly format?: DataFormat;
 }
 
 /** Writes history, leases, users and roles into a store that has none. Resolves when they are durable. */
-export async function importState(database: EtcdDatabase, store: Store, { index, compactRevision, auth }: ImportOptions): Promise<void> {
+export async function importState(database: EtcdDatabase, store: Store, options: ImportOptions): Promise<void> {
+  const { index, compactRevision, auth, format = 1 } = options;
   const endBatch = async (): Promise<void> => {
     store.applied(index);
     if (store.isFull) await store.flush();
@@ -26,12 +29,25 @@ export async function importState(database: EtcdDatabase, store: Store, { index,
     for (const { id, ttlSeconds } of batch) leases.grant(id, ttlSeconds);
     await endBatch();
   }
+  const keys = new KeyIndex(store);
+  keys.setFormat(format, 0);
+  keys.convert(true);
+  let revision = 0;
   for await (const batch of database.history()) {
-    for (const row of batch) if (row.kv.key.length > 0) importRow(store, leases, row);
+    for (const row of batch) {
+      if (row.main > revision) keys.keepPace();
+      revision = row.main;
+      if (row.kv.key.length > 0) importRow(keys, leases, row);
+    }
+    await endBatch();
+  }
+  while (keys.watermark <= revision) {
+    keys.writeDeferred();
     await endBatch();
   }
   // etcd may have been in the middle of a compaction. The member removes what is left when it runs.
-  if (compactRevision !== neverCompacted) new Compaction(store, new Revisions(compactRevision, neverCompacted)).schedule(compactRevision);
+  if (compactRevision !== neverCompacted)
+    new Compaction(store, new Revisions(compactRevision, neverCompacted), keys).schedule(compactRevision);
   for (const { key, value } of authRows(auth)) store.put('meta', key, value);
   // A backup does not say when passwords were changed. Every older JWT must be void, or one that was revoked would work again.
   for (const { name } of auth.users) store.put('meta', namedKey('since', name), encodeRevision(auth.revision));
@@ -39,16 +55,14 @@ export async function importState(database: EtcdDatabase, store: Store, { index,
   await store.flush();
 }
 
-function importRow(store: Store, leases: LeaseTable, { main, sub, isDeletion, kv }: HistoryRow): void {
+function importRow(keys: KeyIndex, leases: LeaseTable, { main, sub, isDeletion, kv }: HistoryRow): void {
   const stored = isDeletion ? encodeTombstone(kv.key, main) : encodeKv(kv);
   const key = keyOf(stored);
-  const previous = store.get('head', key);
-  const previousLease = previous === undefined ? 0n : leaseOf(previous);
+  const previous = keys.head(key);
+  const previousLease = previous?.lease ?? 0n;
   if (previousLease !== 0n) leases.detach(previousLease, key);
   // An old version may name a lease that has ended since.
   if (kv.lease !== 0n && leases.has(kv.lease)) leases.attach(kv.lease, key);
-  if (isDeletion) store.delete('head', key);
-  else store.put('head', key, stored);
-  store.put('log', logKey(main, sub), stored);
-  store.put('past', pastKey(key, main), pastValue(sub, isDeletion));
+  const { createRevision, version, lease } = kv;
+  keys.add({ main, sub, key, kv: stored, createRevision, version: isDeletion ? 0 : version, lease }, previous);
 }

@@ -24,6 +24,7 @@ import { Compactor } from '../upkeep/compactor.ts';
 import { CorruptionCheck } from '../upkeep/corruption-check.ts';
 import { Defragmenter } from '../upkeep/defragmenter.ts';
 import { HistoryTrimmer } from '../upkeep/history-trimmer.ts';
+import { Indexer } from '../upkeep/indexer.ts';
 import { LimitPublisher } from '../upkeep/limit-publisher.ts';
 import { SpaceKeeper } from '../upkeep/space-keeper.ts';
 import { VersionKeeper } from '../upkeep/version-keeper.ts';
@@ -33,6 +34,7 @@ import type { MemberStorage } from './member-storage.ts';
 /** The parts of a member, without its storage and its listeners. */
 export interface RunningMember extends MeasuredMember {
   readonly versionKeeper: VersionKeeper;
+  readonly indexer: Indexer;
   /** Background jobs, started with the member. */
   readonly jobs: readonly { stop(): void }[];
   /** Compares the data with the other members. Rejects if another member has different data at the same revision. */
@@ -82,7 +84,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   }
   const tokens = await openTokens(runtime, applier.auth, settings);
   const passwords = new Passwords(runtime, settings.bcryptCost);
-  const compactor = new Compactor({ runtime, mvcc, applier, store, fatal });
+  const indexer = new Indexer({ runtime, mvcc, applier, store, fatal });
+  const compactor = new Compactor({ runtime, mvcc, applier, store, indexer, quotaBytes, fatal });
   const defragmenter = new Defragmenter({ runtime, store, compactor, room });
   await defragmenter.runAtStart(settings.bootstrapDefragThresholdMegabytes * 2 ** 20);
   const describe = () => ({ clusterId, members: members.list() });
@@ -128,11 +131,13 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   });
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
+  indexer.start({ hurryCompaction: () => compactor.hurry(), defragment: () => defragmenter.run() });
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
   const versionKeeper = new VersionKeeper({ runtime, members, store, replica });
   const budgetBytes = options.isInMemory ? Math.min(quotaBytes, heapShare * getHeapStatistics().heap_size_limit) : quotaBytes;
   const jobs = [
     passwords,
+    indexer,
     compactor,
     defragmenter,
     corruptionCheck,
@@ -183,9 +188,10 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     trafficWith: (id) => peers?.trafficWith?.(id),
     diskCounts: { log: log.counts, commits: store.commits },
     databaseSize: () => store.size(),
-    stateView: () => store.view(),
+    stateView: () => mvcc.index.view(store.view()),
     isOutOfRoom: () => room.isShort && room.mayWait,
     versionKeeper,
+    indexer,
     isDowngradeDurable: () => versionKeeper.isDowngradeDurable,
     defragment: () => defragmenter.run(),
     compactionDone: () => compactor.done(),

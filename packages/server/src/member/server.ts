@@ -237,6 +237,7 @@ class EmbeddedServer implements ConclaveServer {
     this.#member?.watches.close();
     this.#member?.leaderGuard.stop();
     await this.#member?.closePeers();
+    if (!this.#hasFailed) await this.#member?.indexer.close();
     if (this.#member === undefined) await this.#storage?.log.close();
     await this.#storage?.close();
   }

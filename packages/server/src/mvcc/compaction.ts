@@ -1,15 +1,19 @@
 import type { Row } from '../storage/backend/backend.ts';
 import type { Store } from '../storage/backend/store.ts';
+import { CompactionBatch, compactionStepBytes } from './compaction-batch.ts';
+import type { Tables } from './deferred-rows.ts';
+import type { KeyIndex } from './key-index.ts';
 import { fieldsOf, isTombstone, keyOf } from './key-value.ts';
 import { neverCompacted, type Revisions } from './revisions.ts';
 import { logKey, type Position, pastAfter, pastAt, pastMainOf, pastPrefix, pastSubOf, readLogKey } from './row.ts';
+import { isLiveAt } from './versions.ts';
 
 const ascii = new TextEncoder();
 const compactedRow = ascii.encode('compactRevision');
 const cursorRow = ascii.encode('compactCursor');
 
-// A step ends after this many bytes, whatever the number of rows, because a row may hold a value of a megabyte and more.
-const bytesPerStep = 1 << 20;
+/** Share of a step's rows that format 1 passes. Each of them takes a seek. */
+const seekShare = 1 / 10;
 
 /** A row of `log` that compaction passes. `version` is 0 for a deletion. */
 interface Passed extends Position {
@@ -25,24 +29,29 @@ interface Passed extends Position {
  * newer one at or before the compact revision has been passed, and a deletion once it is below that revision. Everything at the
  * compact revision itself stays, so that a watch can still start there.
  *
- * The cursor into `log` is stored in the same transaction as the deletions it accounts for. So a restart
- * continues correctly, whatever was lost.
+ * The cursor into `log` is stored no earlier than the deletions it accounts for. So a restart continues correctly, whatever was
+ * lost. Format 2 removes rows in large batches. Format 1 must be complete after every step, because an older release may continue
+ * from there, so it passes one row at a time.
  */
 export class Compaction {
   removedVersions = 0;
   readonly #store: Store;
   readonly #revisions: Revisions;
+  readonly #index: KeyIndex;
+  #batch: CompactionBatch | undefined;
   /** All rows of `log` before the cursor are finished. undefined when nothing is left to do. */
   #cursor: Uint8Array | undefined;
 
-  constructor(store: Store, revisions: Revisions) {
+  constructor(store: Store, revisions: Revisions, index: KeyIndex) {
     this.#store = store;
+    this.#index = index;
     this.#revisions = revisions;
     this.#cursor = Compaction.storedCursor(store);
   }
 
   /** Reads the cursor again after a snapshot has replaced history, and with it the progress of its compaction. */
   reload(): void {
+    this.#batch = undefined;
     this.#cursor = Compaction.storedCursor(this.#store);
   }
 
@@ -76,22 +85,46 @@ export class Compaction {
     this.#moveTo(logKey(cursorMain, 0));
   }
 
+  /** Revision below which all compacted rows are removed; infinite when nothing is left to do. */
+  get removedBelow(): number {
+    return this.#cursor === undefined ? Number.POSITIVE_INFINITY : readLogKey(this.#cursor).main;
+  }
+
   /**
-   * Processes at most `maxRows` rows of `log`. Returns true when nothing is left to do. Returns false without doing anything
-   * while a read in progress needs rows that would be removed.
+   * Reads or removes about `maxRows` rows. Returns true when nothing is left to do. Does nothing while a read in progress needs rows
+   * that would be removed, and at the watermark: a start reads the rows of `log` above it, and `head` may point to those that they replace.
    */
   step(maxRows: number): boolean {
     if (this.#cursor === undefined) return true;
     const target = this.#revisions.compacted;
     if (this.#revisions.isPinnedBelow(target)) return false;
-    const rows = this.#collect(this.#cursor, target, maxRows);
+    if (this.#index.format === 1) return this.#passRows(this.#cursor, target, Math.ceil(maxRows * seekShare));
+    const lastRevision = Math.min(target, this.#index.watermark);
+    if (this.#batch === undefined && lastRevision < this.removedBelow) return false;
+    this.#batch ??= new CompactionBatch(this.#store, { cursor: this.#cursor, lastRevision, target });
+    return this.#batch.step(maxRows) && this.#endBatch(this.#batch);
+  }
+
+  #endBatch({ endRevision, target, removedVersions }: CompactionBatch): boolean {
+    this.#batch = undefined;
+    this.removedVersions += removedVersions;
+    if (endRevision > target && target === this.#revisions.compacted) return this.#end();
+    // After a later compaction, the rows that the batch has kept at its target are checked again.
+    this.#moveTo(logKey(Math.min(endRevision, target), 0));
+    return false;
+  }
+
+  #end(): true {
+    this.#cursor = undefined;
+    this.#store.delete('meta', cursorRow);
+    return true;
+  }
+
+  #passRows(cursor: Uint8Array, target: number, maxRows: number): boolean {
+    const rows = this.#collect(cursor, target, maxRows);
     for (const row of rows) this.#pass(row, target);
     const last = rows.at(-1);
-    if (last === undefined) {
-      this.#cursor = undefined;
-      this.#store.delete('meta', cursorRow);
-      return true;
-    }
+    if (last === undefined) return this.#end();
     this.#moveTo(logKey(last.main, last.sub + 1));
     return false;
   }
@@ -104,7 +137,7 @@ export class Compaction {
       const version = isTombstone(value) ? 0 : fieldsOf(value).version;
       rows.push({ ...readLogKey(key), prefix: pastPrefix(keyOf(value)), version });
       bytes += value.length;
-      if (bytes >= bytesPerStep) break;
+      if (bytes >= compactionStepBytes) break;
     }
     return rows;
   }
@@ -146,16 +179,6 @@ export class Compaction {
  * Returns true if a row of `log` survives the compaction that was decided, even while that is in progress. The result depends
  * only on the logical state, so it is the same on every member.
  */
-export function survives(store: Pick<Store, 'scan'>, row: Row, compacted: number): boolean {
+export function survives(store: Tables, row: Row, compacted: number): boolean {
   return readLogKey(row.key).main >= compacted || isLiveAt(store, row, compacted);
-}
-
-/** Returns true if a read at `revision` returns this row of `log`, which must not be newer than that. */
-export function isLiveAt(store: Pick<Store, 'scan'>, { key, value }: Row, revision: number): boolean {
-  if (isTombstone(value)) return false;
-  const { main, sub } = readLogKey(key);
-  const prefix = pastPrefix(keyOf(value));
-  const [newest] = store.scan('past', pastAt(prefix, revision), pastAfter(prefix), { limit: 1 });
-  if (newest === undefined) throw new Error(`table past has no row for revision ${main} of table log`);
-  return pastMainOf(newest.key) === main && pastSubOf(newest.value) === sub;
 }

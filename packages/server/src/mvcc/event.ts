@@ -1,5 +1,6 @@
 import { Event_EventType } from '@conclave/protocol';
 import { createRevisionOf, isTombstone, keyOf, modRevisionOf } from './key-value.ts';
+import type { Version } from './versions.ts';
 
 /**
  * A change of one key, as watchers get it. `kv` is the event's KeyValue in wire form, ready to be copied into a response. It is
@@ -13,6 +14,8 @@ export interface KvEvent {
   readonly modRevision: number;
   /** True for a PUT that created the key. It has no previous KeyValue. */
   readonly isCreate: boolean;
+  /** The version that the key had at the revision before, if it is at hand. */
+  readonly replaced?: Version | undefined;
 }
 
 /** All changes of one revision, in the order of their sub-revisions. Never empty. */
@@ -25,6 +28,6 @@ export interface RevisionEvents {
 export function eventOf(kv: Uint8Array): KvEvent {
   const key = keyOf(kv);
   const modRevision = modRevisionOf(kv);
-  if (isTombstone(kv)) return { type: Event_EventType.DELETE, key, kv, modRevision, isCreate: false };
-  return { type: Event_EventType.PUT, key, kv, modRevision, isCreate: createRevisionOf(kv) === modRevision };
+  if (isTombstone(kv)) return { type: Event_EventType.DELETE, key, kv, modRevision, isCreate: false, replaced: undefined };
+  return { type: Event_EventType.PUT, key, kv, modRevision, isCreate: createRevisionOf(kv) === modRevision, replaced: undefined };
 }

@@ -1,13 +1,14 @@
 import type { HashKVResponse } from '@conclave/protocol';
 import type { Row } from '../storage/backend/backend.ts';
-import type { Store } from '../storage/backend/store.ts';
-import { type Compaction, isLiveAt, survives } from './compaction.ts';
+import { type Compaction, survives } from './compaction.ts';
 import { crc32c } from './crc32c.ts';
 import { etcdRow } from './etcd-row.ts';
+import type { KeyIndex } from './key-index.ts';
 import { keyOf } from './key-value.ts';
 import type { Revisions } from './revisions.ts';
 import { logKey, readLogKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
+import { isLiveAt } from './versions.ts';
 
 /** `etcd`: the checksum that etcd computes for the same history. `stored`: the checksum of members below entry version 3. */
 export type HashKind = 'etcd' | 'stored';
@@ -19,15 +20,15 @@ const filterSlots = 1 << 20;
 
 /** Computes a checksum of history. The compact revision is fixed at the start, and pinned until the end. */
 export class HashRead {
-  readonly #store: Store;
+  readonly #index: KeyIndex;
   readonly #revisions: Revisions;
   readonly #compaction: Compaction;
   readonly #revision: number;
   readonly #compacted: number;
   readonly #epoch: number;
 
-  constructor(store: Store, revisions: Revisions, compaction: Compaction, revision: number) {
-    this.#store = store;
+  constructor(index: KeyIndex, revisions: Revisions, compaction: Compaction, revision: number) {
+    this.#index = index;
     this.#revisions = revisions;
     this.#compaction = compaction;
     // As in etcd, a negative revision selects no rows.
@@ -49,7 +50,7 @@ export class HashRead {
   async #storedHash(slicer: Slicer): Promise<number> {
     let hash = 0;
     await this.#forEachRow(slicer, (row) => {
-      if (this.#compaction.isDone || survives(this.#store, row, this.#compacted)) hash = withRow(hash, row);
+      if (this.#compaction.isDone || survives(this.#index.tables, row, this.#compacted)) hash = withRow(hash, row);
     });
     return hash;
   }
@@ -64,18 +65,19 @@ export class HashRead {
     let withoutLiveKeys = this.#compacted > 0 ? emptyHash : undefined;
     await this.#forEachRow(slicer, (row) => {
       const isRecent = readLogKey(row.key).main > this.#compacted;
-      const isLive = (!isRecent || withoutLiveKeys !== undefined) && (isUntouched(row) || isLiveAt(this.#store, row, this.#revision));
+      const isLive =
+        (!isRecent || withoutLiveKeys !== undefined) && (isUntouched(row) || isLiveAt(this.#index.tables, row, this.#revision));
       if (isRecent || isLive) hash = withRow(hash, etcdRow(row));
       if (isLive) withoutLiveKeys = undefined;
       if (withoutLiveKeys === undefined) return;
-      if (isRecent || isLiveAt(this.#store, row, this.#compacted)) withoutLiveKeys = withRow(withoutLiveKeys, etcdRow(row));
+      if (isRecent || isLiveAt(this.#index.tables, row, this.#compacted)) withoutLiveKeys = withRow(withoutLiveKeys, etcdRow(row));
     });
     return withoutLiveKeys ?? hash;
   }
 
   /**
    * Returns a test for rows that are certainly live: a finished compaction has kept them, and their key has not changed since.
-   * This saves a seek in `past` for most rows. Changed keys are noted by their hash, so the test misses a few live rows.
+   * This saves a lookup for most rows. Changed keys are noted by their hash, so the test misses a few live rows.
    */
   async #untouchedFilter(slicer: Slicer): Promise<(row: Row) => boolean> {
     if (this.#compacted <= 0 || this.#revision < 0 || !this.#compaction.isDone) return () => false;
@@ -99,7 +101,7 @@ export class HashRead {
   /** Visits rows of `log` until the slice is spent. Returns the key of the next row, or undefined at the end. */
   #step(cursor: Uint8Array, slicer: Slicer, visit: (row: Row) => void): Uint8Array | undefined {
     this.#revisions.checkEpoch(this.#epoch);
-    for (const row of this.#store.scan('log', cursor, logKey(Math.max(0, this.#revision) + 1, 0))) {
+    for (const row of this.#index.tables.scan('log', cursor, logKey(Math.max(0, this.#revision) + 1, 0))) {
       if (slicer.isSpent()) return new Uint8Array(row.key);
       visit(row);
     }

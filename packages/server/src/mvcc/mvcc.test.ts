@@ -679,7 +679,12 @@ describe('mvcc keys and values', () => {
 it('deletes a bucket of long keys in one batch, because each scan into it would read all of it', () => {
   const txn = mvcc.begin();
   for (const start of ['a', 'b']) for (let at = 0; at < 200; at++) txn.put(bytes(start.repeat(2000) + at), bytes(''), 0n);
-  const batches: number[] = [];
-  txn.deleteRange(bytes('a'), bytes('c'), (kvs) => batches.push(kvs.length));
-  expect(batches).toEqual([200, 200]);
+  let scans = 0;
+  const scan = store.scan.bind(store);
+  store.scan = (...range) => {
+    scans++;
+    return scan(...range);
+  };
+  expect(txn.deleteRange(bytes('a'), bytes('c'))).toBe(400);
+  expect(scans).toBe(2);
 });

@@ -4,12 +4,14 @@ import type { Store } from '../storage/backend/store.ts';
 import { Compaction } from './compaction.ts';
 import { eventOf, type KvEvent, type RevisionEvents } from './event.ts';
 import { type HashKind, HashRead } from './hash-read.ts';
+import { KeyIndex } from './key-index.ts';
 import { RangeCounts } from './range-counts.ts';
 import { RangeParts } from './range-parts.ts';
-import { type KvSink, RangeRead, type RangeResult, versionAt } from './range-read.ts';
+import { type KvSink, RangeRead, type RangeResult } from './range-read.ts';
 import { Revisions } from './revisions.ts';
-import { logKey, pastPrefix, readLogKey } from './row.ts';
+import { logKey, readLogKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
+import { kvOf, type Version, versionAt } from './versions.ts';
 import { WriteTxn } from './write-txn.ts';
 
 /** A revision that is kept readable. */
@@ -47,6 +49,7 @@ export interface RangeOptions {
 export class Mvcc {
   /** Counts for `/metrics`. `creates` are the puts of new keys, `txns` the revisions with several changes. */
   readonly counts = { ranges: 0, puts: 0, creates: 0, deletes: 0, txns: 0 };
+  readonly index: KeyIndex;
   readonly #store: Store;
   readonly #revisions: Revisions;
   readonly #compaction: Compaction;
@@ -54,12 +57,13 @@ export class Mvcc {
   readonly #listeners = new Set<AppliedListener>();
   readonly #replacedListeners = new Set<(before: number) => void>();
 
-  /** Opens the history in the store. Reads a few rows only, whatever the size of the store. */
+  /** Opens the history in the store. After a crash, it reads the latest changes again; otherwise a few rows. */
   constructor(store: Store) {
     this.#store = store;
     const compacted = Compaction.storedRevision(store);
     this.#revisions = new Revisions(currentRevision(store), compacted);
-    this.#compaction = new Compaction(store, this.#revisions);
+    this.index = new KeyIndex(store);
+    this.#compaction = new Compaction(store, this.#revisions, this.index);
   }
 
   /**
@@ -79,6 +83,7 @@ export class Mvcc {
   reload(): void {
     const before = this.#revisions.current;
     this.#revisions.replace(currentRevision(this.#store), Compaction.storedRevision(this.#store));
+    this.index.reload();
     this.#compaction.reload();
     this.#counts.clear();
     for (const listener of this.#replacedListeners) listener(before);
@@ -98,7 +103,7 @@ export class Mvcc {
    */
   range(request: RangeRequest, slicer: Slicer, { pin, sink }: RangeOptions = {}): RangeResult | Promise<RangeResult> {
     const read = this.#open(request, pin, sink);
-    return read.step(slicer) ? this.#resultOf(read, request) : this.#finish(request, read, slicer);
+    return read.step(slicer) ? this.#resultOf(read) : this.#finish(read, slicer);
   }
 
   /** Like {@link range}, but never yields. For ranges within an applied txn, and for small ones. */
@@ -121,13 +126,16 @@ export class Mvcc {
   /** Counts the live keys from `start` to before `end`, but no more than `limit`. */
   countUpTo(start: Uint8Array, end: Uint8Array | undefined, limit: number): number {
     let count = 0;
-    for (const _ of this.#store.scan('head', start, end, { keysOnly: true, limit })) count++;
+    for (const { value } of this.index.heads({ start, end, reverse: false, keysOnly: true })) {
+      if (value !== undefined && ++count >= limit) break;
+    }
     return count;
   }
 
   /** Returns the live KeyValue of a key in wire form, a view of storage. undefined when the key does not exist. */
   get(key: Uint8Array): Uint8Array | undefined {
-    return this.#store.get('head', key);
+    const head = this.index.head(key);
+    return head && kvOf(this.#store, head);
   }
 
   /**
@@ -194,17 +202,20 @@ export class Mvcc {
   /**
    * Returns the KeyValue of a key at a revision in wire form, a view of storage. With `event.modRevision - 1`, this is the
    * KeyValue that an event replaced. Returns undefined when the key did not exist then, or when that revision is compacted.
+   *
+   * @param known - that version, if the caller has it
    */
-  kvAt(key: Uint8Array, revision: number): Uint8Array | undefined {
+  kvAt(key: Uint8Array, revision: number, known?: Version): Uint8Array | undefined {
     if (revision < 1 || revision < this.#revisions.compacted) return undefined;
-    return versionAt(this.#store, pastPrefix(key), revision);
+    const version = known ?? versionAt(this.index.tables, key, revision);
+    return version && kvOf(this.#store, version);
   }
 
   // ---- writes, for apply only -------------------------------------------------------------------------------------------------
 
   /** Starts the writes of an entry. Make them and end the txn without returning to the event loop. */
   begin(): WriteTxn {
-    return new WriteTxn(this.#store, this.#revisions, (changes) => this.#publish(changes));
+    return new WriteTxn(this.index, this.#revisions, (changes) => this.#publish(changes));
   }
 
   /**
@@ -232,10 +243,15 @@ export class Mvcc {
     return this.#compaction.isDone;
   }
 
+  /** Revision below which all compacted rows are removed; infinite when all are. */
+  get removedBelow(): number {
+    return this.#compaction.removedBelow;
+  }
+
   /**
-   * Removes some of the compacted rows, passing at most `maxRows` changes. Call it again, with pauses, until it returns true.
-   * While a read in progress needs these rows, it does nothing and returns false. Its writes become durable with the next
-   * `Store.applied`.
+   * Reads or removes about `maxRows` of the compacted rows. Call it again, with pauses, until it returns true. It does nothing and
+   * returns false while a read in progress needs these rows, or while they are above the watermark of the index. Its writes become
+   * durable with the next `Store.applied`.
    */
   compactStep(maxRows: number): boolean {
     return this.#compaction.step(maxRows);
@@ -254,23 +270,23 @@ export class Mvcc {
     slicer: Slicer,
     kind: HashKind = 'etcd',
   ): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
-    return new HashRead(this.#store, this.#revisions, this.#compaction, revision).run(slicer, kind);
+    return new HashRead(this.index, this.#revisions, this.#compaction, revision).run(slicer, kind);
   }
 
   #open(request: RangeRequest, pin: Pin | undefined, sink?: KvSink): RangeRead {
     this.counts.ranges++;
     if (pin !== undefined) this.#revisions.checkEpoch(pin.epoch);
     const revision = pin?.revision ?? this.#revisions.resolve(request.revision);
-    return new RangeRead(this.#store, this.#revisions, request, { revision, total: this.#counts.of(request, revision), sink });
+    return new RangeRead(this.index, this.#revisions, request, { revision, total: this.#counts.of(request, revision), sink });
   }
 
-  #resultOf(read: RangeRead, request: RangeRequest): RangeResult {
+  #resultOf(read: RangeRead): RangeResult {
     const { rest, revision } = read;
-    if (rest !== undefined) this.#counts.keep(rest, request, revision);
+    if (rest !== undefined) this.#counts.keep(rest, revision);
     return read.result();
   }
 
-  async #finish(request: RangeRequest, read: RangeRead, slicer: Slicer): Promise<RangeResult> {
+  async #finish(read: RangeRead, slicer: Slicer): Promise<RangeResult> {
     const unpin = this.#revisions.pin(read.revision);
     try {
       do {
@@ -278,7 +294,7 @@ export class Mvcc {
         await slicer.nextSlice();
       } while (!read.step(slicer));
       read.keep();
-      return this.#resultOf(read, request);
+      return this.#resultOf(read);
     } finally {
       unpin();
     }

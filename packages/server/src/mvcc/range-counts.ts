@@ -22,9 +22,9 @@ export class RangeCounts {
   }
 
   /** Remembers the number of keys that follow a page. */
-  keep({ start, count }: RangeRest, { rangeEnd }: RangeRequest, revision: number): void {
-    if (start.length > keyBytesMax || rangeEnd.length > keyBytesMax) return;
-    const id = idOf(start, rangeEnd, revision);
+  keep({ key, rangeEnd, count }: RangeRest, revision: number): void {
+    if (key.length > keyBytesMax || rangeEnd.length > keyBytesMax) return;
+    const id = idOf(key, rangeEnd, revision);
     this.#counts.delete(id);
     this.#counts.set(id, count);
     if (this.#counts.size > countsMax) for (const oldest of this.#counts.keys()) return void this.#counts.delete(oldest);

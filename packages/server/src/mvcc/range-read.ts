@@ -1,23 +1,11 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
-import type { Row } from '../storage/backend/backend.ts';
-import type { Store } from '../storage/backend/store.ts';
+import { successor } from '../storage/backend/bytes.ts';
+import type { KeyIndex } from './key-index.ts';
 import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
 import { KvSorter } from './kv-sorter.ts';
 import type { Revisions } from './revisions.ts';
-import {
-  isPastOf,
-  isPastTombstone,
-  keyOfPrefix,
-  logKey,
-  pastAfter,
-  pastAt,
-  pastMainOf,
-  pastPrefix,
-  pastPrefixOf,
-  pastStart,
-  pastSubOf,
-} from './row.ts';
 import type { Slicer } from './slicer.ts';
+import { kvOf, versionAt } from './versions.ts';
 
 /** The result of a range read. */
 export interface RangeResult {
@@ -53,9 +41,10 @@ export const batchBytes: number = 128 * 1024;
 // Bytes at which a part is complete even if it has fewer KeyValues than its reader expected.
 const partBytesMax = 16 * 1024 * 1024;
 
-/** The keys that a limit has cut off. Their range ends where that of the request does. */
+/** The keys that a limit has cut off, as the range of the request for the next page. */
 export interface RangeRest {
-  readonly start: Uint8Array;
+  readonly key: Uint8Array;
+  readonly rangeEnd: Uint8Array;
   readonly count: number;
 }
 
@@ -63,18 +52,16 @@ export interface RangeRest {
 const rowsPerCheck = 32;
 // Number of bytes that take about as long to read and copy as an ordinary row.
 const bytesPerRow = 8192;
-// Number of versions of one key to step over before seeking past them.
-const stepsBeforeSeek = 8;
 
 /**
  * Reads a range at one revision, however long the read takes.
  *
- * While the store is at that revision, rows come from `head`. Once the store has moved on, the read continues in `past` after the
- * last key seen; keys that were deleted since are still there. The caller keeps the revision pinned between steps.
+ * While the store is at that revision, rows come from `head`. Once the store has moved on, the read continues after the last
+ * key seen and also looks into `past`, where keys that were deleted since still are. The caller keeps the revision pinned between steps.
  */
 export class RangeRead {
   readonly revision: number;
-  readonly #store: Store;
+  readonly #index: KeyIndex;
   readonly #revisions: Revisions;
   readonly #epoch: number;
   readonly #request: RangeRequest;
@@ -100,8 +87,8 @@ export class RangeRead {
   /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
   #sorted: Iterator<Uint8Array, undefined> | undefined;
 
-  constructor(store: Store, revisions: Revisions, request: RangeRequest, { revision, total, sink }: ReadOptions) {
-    this.#store = store;
+  constructor(index: KeyIndex, revisions: Revisions, request: RangeRequest, { revision, total, sink }: ReadOptions) {
+    this.#index = index;
     this.#revisions = revisions;
     this.#epoch = revisions.epoch;
     this.#request = request;
@@ -122,7 +109,7 @@ export class RangeRead {
     if (this.#range.isEmpty()) return true;
     const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
     if (this.#sorted === undefined) {
-      const isAtEnd = this.revision === this.#revisions.current ? this.#stepHead(this.#range, pause) : this.#stepPast(this.#range, pause);
+      const isAtEnd = this.#scan(this.#range, pause);
       if (this.#endsEarly) return true;
       if (!isAtEnd || this.#sorter === undefined) return isAtEnd;
       this.#sorted = this.#sorter.sorted();
@@ -161,10 +148,11 @@ export class RangeRead {
 
   /** The keys that the limit has cut off, after the last step. undefined if there are none, or if they are not in key order. */
   get rest(): RangeRest | undefined {
-    const { limit } = this.#request;
+    const { key, rangeEnd, limit } = this.#request;
     if (this.#lastWanted === undefined || !isInOrder(this.#request) || this.#sink?.isDropped === true) return undefined;
     const count = (this.#total ?? this.#count) - limit;
-    return count > 0 ? { start: successor(this.#lastWanted), count } : undefined;
+    if (count <= 0) return undefined;
+    return isReversed(this.#request) ? { key, rangeEnd: this.#lastWanted, count } : { key: successor(this.#lastWanted), rangeEnd, count };
   }
 
   /** Returns the result, after the last step. */
@@ -177,51 +165,36 @@ export class RangeRead {
 
   #readKey(): boolean {
     const { key } = this.#request;
-    const isCurrent = this.revision === this.#revisions.current;
-    const kv = isCurrent ? this.#store.get('head', key) : versionAt(this.#store, pastPrefix(key), this.revision);
-    if (kv !== undefined) this.#take(kv);
+    const index = this.#index;
+    const version = this.revision === this.#revisions.current ? index.head(key) : versionAt(index.tables, key, this.revision);
+    if (version !== undefined) this.#take(this.#wanted > 0 ? kvOf(index.tables, version) : undefined);
     return true;
   }
 
-  #stepHead(range: KeyRange, pause: Pause): boolean {
+  /** Returns true at the end of the range, and false when it is time to pause. */
+  #scan(range: KeyRange, pause: Pause): boolean {
     // Keys that are only counted, above all those beyond a limit, are read without their values.
     for (;;) {
       const keysOnly = this.#wanted <= 0;
-      const start = this.#last === undefined ? range.start : successor(this.#last);
-      if (this.#scanHead(start, range.end, keysOnly, pause)) return true;
+      if (this.#scanRest(range, keysOnly, pause)) return true;
       if (keysOnly || this.#wanted > 0 || pause.isOver) return false;
     }
   }
 
   /** Returns true at the end of the range, and false when it is time to pause or to continue without values. */
-  #scanHead(start: Uint8Array, end: Uint8Array | undefined, keysOnly: boolean, pause: Pause): boolean {
-    for (const row of this.#store.scan('head', start, end, { keysOnly })) {
-      this.#take(row.value);
-      if (!pause.isDue(row.value.length) && (keysOnly || this.#wanted > 0)) continue;
-      this.#last = new Uint8Array(row.key);
+  #scanRest(range: KeyRange, keysOnly: boolean, pause: Pause): boolean {
+    const last = this.#last;
+    const reverse = isReversed(this.#request);
+    const start = last === undefined || reverse ? range.start : successor(last);
+    const scan = { start, end: last !== undefined && reverse ? last : range.end, reverse, keysOnly };
+    const rows = this.revision === this.#revisions.current ? this.#index.scan(scan) : this.#index.scanAt(scan, this.revision);
+    for (const { key, value } of rows) {
+      if (value !== undefined) this.#take(value);
+      if (!pause.isDue(value?.length ?? 0) && (keysOnly || this.#wanted > 0)) continue;
+      this.#last = new Uint8Array(key);
       return false;
     }
     return true;
-  }
-
-  #stepPast(range: KeyRange, pause: Pause): boolean {
-    const end = range.end === undefined ? undefined : pastStart(range.end);
-    let from: Uint8Array | undefined = this.#last === undefined ? pastStart(range.start) : pastAfter(pastPrefix(this.#last));
-    while (from !== undefined) {
-      const scan = new PastScan(this.#store, this.revision, pause);
-      if (!scan.run(from, end, (row) => this.#takePast(row))) {
-        this.#last = keyOfPrefix(scan.prefix);
-        return false;
-      }
-      from = scan.next;
-    }
-    return true;
-  }
-
-  #takePast(row: Row): number {
-    const kv = this.#wanted > 0 ? liveVersion(this.#store, row) : undefined;
-    this.#take(kv);
-    return kv?.length ?? 0;
   }
 
   #take(kv: Uint8Array | undefined): void {
@@ -280,65 +253,6 @@ class Pause {
   }
 }
 
-/** Scans rows of `past` in order, up to a place where seeking is cheaper than stepping. */
-class PastScan {
-  /** Prefix of the rows seen last. */
-  prefix: Uint8Array = new Uint8Array(0);
-  /** Start of the next scan; undefined when nothing is left. */
-  next: Uint8Array | undefined;
-  readonly #store: Store;
-  readonly #revision: number;
-  readonly #pause: Pause;
-
-  constructor(store: Store, revision: number, pause: Pause) {
-    this.#store = store;
-    this.#revision = revision;
-    this.#pause = pause;
-  }
-
-  /**
-   * Passes the row of each live key to `take`, which returns the number of bytes it read. Returns false when it paused;
-   * all rows of `prefix` are then done.
-   */
-  run(from: Uint8Array, end: Uint8Array | undefined, take: (row: Row) => number): boolean {
-    // True once the version at the revision was seen. Older versions of the key follow.
-    let isSettled = false;
-    let steps = 0;
-    for (const row of this.#store.scan('past', from, end)) {
-      if (!isPastOf(row.key, this.prefix)) {
-        this.prefix = pastPrefixOf(row.key);
-        isSettled = false;
-        steps = 0;
-      }
-      if (isSettled || pastMainOf(row.key) > this.#revision) {
-        if (++steps <= stepsBeforeSeek) continue;
-        this.next = isSettled ? pastAfter(this.prefix) : pastAt(this.prefix, this.#revision);
-        return true;
-      }
-      isSettled = true;
-      steps = 0;
-      const bytes = isPastTombstone(row.value) ? 0 : take(row);
-      if (this.#pause.isDue(bytes)) return false;
-    }
-    return true;
-  }
-}
-
-/** Returns the KeyValue of a key at a revision, or undefined when the key did not exist then. */
-export function versionAt(store: Store, prefix: Uint8Array, revision: number): Uint8Array | undefined {
-  for (const row of store.scan('past', pastAt(prefix, revision), pastAfter(prefix), { limit: 1 })) {
-    return isPastTombstone(row.value) ? undefined : liveVersion(store, row);
-  }
-  return undefined;
-}
-
-function liveVersion(store: Store, pastRow: Row): Uint8Array {
-  const main = pastMainOf(pastRow.key);
-  const kv = store.get('log', logKey(main, pastSubOf(pastRow.value)));
-  if (kv === undefined) throw new Error(`table log has no row at revision ${main}, which table past refers to`);
-  return kv;
-}
-
 /**
  * Returns the number of KeyValues to collect. With a sort target other than the key but no order, one more than the limit is
  * collected, sorted, and then cut.
@@ -350,13 +264,16 @@ function wantedOf(request: RangeRequest): number {
 }
 
 /**
- * Returns true if the limit cuts the range as it is scanned, by ascending key. With another order or a filter, the limit
- * cuts the sorted and filtered result.
+ * Returns true if the limit cuts the range as it is scanned, by key. With another order or a filter, the limit cuts the sorted and
+ * filtered result.
  */
 export function isCutEarly(request: RangeRequest): boolean {
-  const { sortOrder, sortTarget } = request;
-  const isAsScanned = sortOrder === RangeRequest_SortOrder.ASCEND && sortTarget === RangeRequest_SortTarget.KEY;
-  return (sortOrder === RangeRequest_SortOrder.NONE || isAsScanned) && !hasFilter(request);
+  return (request.sortOrder === RangeRequest_SortOrder.NONE || request.sortTarget === RangeRequest_SortTarget.KEY) && !hasFilter(request);
+}
+
+/** Returns true if the range is scanned from its end. */
+function isReversed(request: RangeRequest): boolean {
+  return request.sortOrder === RangeRequest_SortOrder.DESCEND && isInOrder(request);
 }
 
 function hasFilter(request: RangeRequest): boolean {
@@ -372,10 +289,4 @@ function passes(kv: Uint8Array, request: RangeRequest): boolean {
     (request.minCreateRevision === 0 || createRevision >= request.minCreateRevision) &&
     (request.maxCreateRevision === 0 || createRevision <= request.maxCreateRevision)
   );
-}
-
-function successor(key: Uint8Array): Uint8Array {
-  const next = new Uint8Array(key.length + 1);
-  next.set(key);
-  return next;
 }

@@ -1,25 +1,32 @@
 import { Event_EventType, KeyRange, type RangeRequest } from '@conclave/protocol';
 import { continuesBucket } from '../storage/backend/long-keys.ts';
-import type { Store } from '../storage/backend/store.ts';
 import type { KvEvent, RevisionEvents } from './event.ts';
-import { encodeKv, encodeTombstone, fieldsOf, keyOf } from './key-value.ts';
+import { type Head, readHead } from './head-row.ts';
+import type { KeyIndex } from './key-index.ts';
+import { encodeKv, encodeTombstone, keyOf } from './key-value.ts';
 import { batchBytes, type KvSink, RangeRead, type RangeResult } from './range-read.ts';
 import type { Revisions } from './revisions.ts';
-import { logKey, pastKey, pastValue } from './row.ts';
+import { kvOf } from './versions.ts';
+
+/** A key with its live version. */
+interface LiveKey {
+  readonly key: Uint8Array;
+  readonly head: Head;
+}
 
 /**
  * The writes of one entry. They create at most one new revision, and are numbered from 0 in the order they are made. Reads of the
  * same txn see them at once. There is no rollback: the caller must have checked before that nothing in the txn can fail.
  */
 export class WriteTxn {
-  readonly #store: Store;
+  readonly #index: KeyIndex;
   readonly #revisions: Revisions;
   readonly #ended: (changes: RevisionEvents) => void;
   readonly #events: KvEvent[] = [];
   #isOpen = true;
 
-  constructor(store: Store, revisions: Revisions, ended: (changes: RevisionEvents) => void) {
-    this.#store = store;
+  constructor(index: KeyIndex, revisions: Revisions, ended: (changes: RevisionEvents) => void) {
+    this.#index = index;
     this.#revisions = revisions;
     this.#ended = ended;
   }
@@ -31,42 +38,51 @@ export class WriteTxn {
 
   /** Returns the live KeyValue of a key, including writes of this txn. It is a view of storage. */
   get(key: Uint8Array): Uint8Array | undefined {
-    return this.#store.get('head', key);
+    const head = this.#index.head(key);
+    return head && this.kvOf(head);
+  }
+
+  /** Returns the KeyValue of a version that this txn has replaced. It is a view of storage. */
+  kvOf(head: Head): Uint8Array {
+    return kvOf(this.#index.tables, head);
   }
 
   /** Like `Mvcc.rangeSync`. With `revision` 0, it sees the writes of this txn. */
   range(request: RangeRequest, sink: KvSink): RangeResult {
-    const read = new RangeRead(this.#store, this.#revisions, request, { revision: this.#revisions.resolve(request.revision), sink });
+    const read = new RangeRead(this.#index, this.#revisions, request, { revision: this.#revisions.resolve(request.revision), sink });
     read.step();
     return read.result();
   }
 
-  /** Writes a key and returns its previous KeyValue, a view of storage. Key and value are copied. */
-  put(key: Uint8Array, value: Uint8Array, lease: bigint): Uint8Array | undefined {
+  /** Writes a key and returns its previous version. Key and value are copied. */
+  put(key: Uint8Array, value: Uint8Array, lease: bigint): Head | undefined {
     const main = this.#change();
-    const previous = this.#store.get('head', key);
-    const before = previous === undefined ? undefined : fieldsOf(previous);
-    const createRevision = before?.createRevision ?? main;
-    const kv = encodeKv({ key, value, createRevision, modRevision: main, version: (before?.version ?? 0) + 1, lease });
+    const previous = this.#index.head(key);
+    const createRevision = previous?.createRevision ?? main;
+    const version = (previous?.version ?? 0) + 1;
+    const kv = encodeKv({ key, value, createRevision, modRevision: main, version, lease });
     const owned = keyOf(kv);
-    this.#store.put('head', owned, kv);
-    this.#record(main, { type: Event_EventType.PUT, key: owned, kv, modRevision: main, isCreate: createRevision === main });
+    this.#index.add({ main, sub: this.#events.length, key: owned, kv, createRevision, version, lease }, previous);
+    const replaced = replacedBy(main, previous);
+    this.#events.push({ type: Event_EventType.PUT, key: owned, kv, modRevision: main, isCreate: createRevision === main, replaced });
     return previous;
   }
 
   /**
    * Deletes every key in the range, and returns their number. If no key matches, nothing changes.
    *
-   * @param onDeleted - receives the deleted KeyValues in key order, a batch at a time, as views of storage
+   * @param onDeleted - receives each deleted key, in order, with its last version. Their bytes are views of storage.
    */
-  deleteRange(key: Uint8Array, rangeEnd: Uint8Array, onDeleted?: (kvs: readonly Uint8Array[]) => void): number {
+  deleteRange(key: Uint8Array, rangeEnd: Uint8Array, onDeleted?: (key: Uint8Array, head: Head) => void): number {
     const range = KeyRange.fromWire(key, rangeEnd);
     let count = 0;
     for (let from = range.isEmpty() ? undefined : range.start; from !== undefined; ) {
-      const { kvs, next } = this.#liveBatch(range, from);
-      for (const kv of kvs) this.#delete(keyOf(kv));
-      onDeleted?.(kvs);
-      count += kvs.length;
+      const { keys, next } = this.#liveBatch(range, from);
+      for (const live of keys) {
+        this.#delete(live);
+        onDeleted?.(live.key, live.head);
+      }
+      count += keys.length;
       from = next;
     }
     return count;
@@ -78,31 +94,41 @@ export class WriteTxn {
     this.#isOpen = false;
     const changes = { revision: this.#revisions.current, events: this.#events };
     this.#ended(changes);
+    this.#index.keepPace();
     return changes;
   }
 
-  /** Returns the first KeyValues from a key on, and the key that follows them in the range. */
-  #liveBatch(range: KeyRange, from: Uint8Array): { readonly kvs: readonly Uint8Array[]; readonly next?: Uint8Array } {
+  /** Returns the first live keys from a key on, and the key that follows them in the range. */
+  #liveBatch(range: KeyRange, from: Uint8Array): { readonly keys: readonly LiveKey[]; readonly next?: Uint8Array } {
     if (range.isSingle) {
-      const kv = this.#store.get('head', range.key);
-      return { kvs: kv === undefined ? [] : [kv] };
+      const head = this.#index.head(range.key);
+      return { keys: head === undefined ? [] : [{ key: range.key, head }] };
     }
-    const kvs: Uint8Array[] = [];
+    const keys: LiveKey[] = [];
+    let last = from;
     let bytes = 0;
-    for (const { key, value } of this.#store.scan('head', from, range.end)) {
-      if (bytes >= batchBytes && !continuesBucket(keyOf(kvs.at(-1)!), key)) return { kvs, next: key };
-      kvs.push(value);
-      bytes += value.length;
+    for (const { key, value } of this.#index.heads({ start: from, end: range.end, reverse: false, keysOnly: false })) {
+      if (bytes >= batchBytes && !continuesBucket(last, key)) return { keys, next: key };
+      if (value !== undefined) keys.push({ key, head: readHead(value) });
+      last = key;
+      bytes += key.length + (value?.length ?? 0);
     }
-    return { kvs };
+    return { keys };
   }
 
-  #delete(key: Uint8Array): void {
+  #delete({ key, head }: LiveKey): void {
     const main = this.#change();
     const kv = encodeTombstone(key, main);
     const owned = keyOf(kv);
-    this.#store.delete('head', owned);
-    this.#record(main, { type: Event_EventType.DELETE, key: owned, kv, modRevision: main, isCreate: false });
+    this.#index.add({ main, sub: this.#events.length, key: owned, kv, createRevision: 0, version: 0, lease: 0n }, head);
+    this.#events.push({
+      type: Event_EventType.DELETE,
+      key: owned,
+      kv,
+      modRevision: main,
+      isCreate: false,
+      replaced: replacedBy(main, head),
+    });
   }
 
   /** Returns the revision of the next change. The first change of the txn starts a new revision. */
@@ -111,12 +137,9 @@ export class WriteTxn {
     if (this.#events.length === 0) this.#revisions.advance();
     return this.#revisions.current;
   }
+}
 
-  #record(main: number, event: KvEvent): void {
-    const sub = this.#events.length;
-    this.#store.put('log', logKey(main, sub), event.kv);
-    // A key that changes twice in one revision has two rows in `log`, but one here: reads at that revision see the last change.
-    this.#store.put('past', pastKey(event.key, main), pastValue(sub, event.type === Event_EventType.DELETE));
-    this.#events.push(event);
-  }
+/** Returns the previous version of a key, unless the same revision has written it. A KeyValue is left out: events may be many. */
+function replacedBy(main: number, previous: Head | undefined): Head | undefined {
+  return previous !== undefined && previous.main < main && previous.kv === undefined ? previous : undefined;
 }

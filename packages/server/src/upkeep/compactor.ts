@@ -1,87 +1,119 @@
-import { isError, type Runtime } from '@conclave/wire';
 import type { Applier } from '../apply/apply.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import type { Store } from '../storage/backend/store.ts';
-import type { Fatal } from '../storage/contract.ts';
+import type { Indexer } from './indexer.ts';
+import { PacedJob, type PacedJobOptions, stepPauseMs } from './paced-job.ts';
 
-export interface CompactorOptions {
-  readonly runtime: Runtime;
+export interface CompactorOptions extends PacedJobOptions {
   readonly mvcc: Mvcc;
-  readonly applier: Applier;
+  readonly applier: Pick<Applier, 'compactStep'>;
   readonly store: Store;
-  readonly fatal: Fatal;
+  readonly indexer: Pick<Indexer, 'hurry'>;
+  /** 0: none. */
+  readonly quotaBytes: number;
 }
 
-/** Rows removed at a time. A row takes up to 40 µs, so a step takes less than two milliseconds. */
-const rowsPerStep = 48;
-/** Milliseconds between steps. */
-const pauseMs = 1;
+/** The member counts as busy if it applies this many changes between two checks: a thousand a second. */
+const busyChanges = 50;
+const checkMs = 50;
+/** A busy member waits for more compacted rows until its database has grown by this share, or for this long. */
+const growthShare = 1 / 3;
+const waitMsMax = 60_000;
+/** Share of the quota from which it does not wait. */
+const urgentShare = 0.75;
+/** Rows that the removal handles for each change applied meanwhile, so that it outruns any load. */
+const rowsPerChange = 6;
+const stepsPerTurnMax = 8;
 
 /**
  * Removes compacted rows from storage in small steps, with time for requests between them. Progress is stored with the rows, so
  * the removal continues after a restart.
+ *
+ * Removing a few rows from each page of a large store costs as much as removing many. So a busy member collects the rows of several
+ * compactions for one round.
  */
 export class Compactor {
   readonly #options: CompactorOptions;
-  #isRunning = false;
-  #isStopped = false;
-  #waiting: (() => void)[] = [];
+  readonly #job: PacedJob;
+  /** The current round ends when the rows below this revision are removed. */
+  #roundEnd = 0;
+  /** Time and size of the database when the wait for the next round began. */
+  #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
+  #changes = 0;
+  #waiters: { readonly revision: number; readonly resolve: () => void }[] = [];
 
   constructor(options: CompactorOptions) {
     this.#options = options;
+    this.#job = new PacedJob(options, () => this.#step());
   }
 
   /** Starts the removal if there are compacted rows and it is not running. */
   wake(): void {
-    if (this.#isRunning || this.#isStopped || this.#options.mvcc.isCompacted) return;
-    this.#isRunning = true;
-    this.#pause();
+    if (!this.#options.mvcc.isCompacted) this.#job.wake(this.#waitingSince === undefined ? stepPauseMs : checkMs);
+  }
+
+  /** Removes the rows that are compacted now without waiting for more. */
+  hurry(): void {
+    const { compactRevision } = this.#options.mvcc;
+    this.#beginRound(compactRevision + 1);
+    this.#job.wake();
   }
 
   /** Resolves once all rows that were compacted before the call are removed, durably. */
   async done(): Promise<void> {
-    this.wake();
-    if (this.#isRunning) await new Promise<void>((resolve) => this.#waiting.push(resolve));
-    await this.#options.store.flush();
+    const { mvcc, store } = this.#options;
+    if (!mvcc.isCompacted) {
+      this.hurry();
+      await new Promise<void>((resolve) => this.#waiters.push({ revision: mvcc.compactRevision, resolve }));
+    }
+    await store.flush();
   }
 
   stop(): void {
-    this.#isStopped = true;
+    this.#job.stop();
   }
 
-  #pause(): void {
-    this.#options.runtime.timer(pauseMs, () => this.#turn(), { background: true });
+  #beginRound(end: number): void {
+    this.#roundEnd = Math.max(this.#roundEnd, end);
+    this.#waitingSince = undefined;
+    this.#options.indexer.hurry(end - 1);
   }
 
-  #turn(): void {
-    if (this.#isStopped) return;
-    try {
-      this.#step();
-    } catch (cause) {
-      this.#isStopped = true;
-      this.#report(isError(cause) ? cause : new Error(String(cause)));
+  #step(): number | undefined {
+    const { mvcc, applier } = this.#options;
+    const changes = mvcc.counts.puts + mvcc.counts.deletes - this.#changes;
+    this.#changes += changes;
+    if (!mvcc.isCompacted && mvcc.removedBelow >= this.#roundEnd) {
+      if (this.#waitsForMore(changes)) return checkMs;
+      // Ending at the watermark saves writing the deferred rows early, if most of the compacted rows are below it.
+      const { watermark } = mvcc.index;
+      const isMostlyIndexed = 2 * watermark >= mvcc.removedBelow + mvcc.compactRevision;
+      this.#beginRound(
+        Math.max(mvcc.removedBelow + 1, Math.min(isMostlyIndexed ? watermark : Number.POSITIVE_INFINITY, mvcc.compactRevision)),
+      );
     }
+    const { stepRows } = mvcc.index;
+    // A batch that began before the watermark is there would end at it, and another would have to pass the same pages.
+    let steps = mvcc.index.watermark < this.#roundEnd - 1 ? 0 : Math.min(stepsPerTurnMax, 1 + (rowsPerChange * changes) / stepRows);
+    for (; steps >= 1 && mvcc.removedBelow < this.#roundEnd; steps--) applier.compactStep(stepRows);
+    const waiters = this.#waiters;
+    this.#waiters = waiters.filter(({ revision }) => mvcc.removedBelow <= revision);
+    for (const waiter of waiters) if (!this.#waiters.includes(waiter)) waiter.resolve();
+    if (mvcc.removedBelow < this.#roundEnd) return stepPauseMs;
+    this.#roundEnd = 0;
+    this.#waitingSince = mvcc.isCompacted ? undefined : this.#now();
+    return mvcc.isCompacted ? undefined : checkMs;
   }
 
-  #step(): void {
-    const { applier } = this.#options;
-    if (applier.isFull) {
-      applier.onRoom(() => this.#pause());
-      return;
-    }
-    if (!applier.compactStep(rowsPerStep)) {
-      this.#pause();
-      return;
-    }
-    this.#isRunning = false;
-    for (const resolve of this.#waiting.splice(0)) resolve();
+  #now(): { readonly at: number; readonly bytes: number } {
+    return { at: this.#options.runtime.monotonic(), bytes: this.#options.store.size().inUse };
   }
 
-  #report(cause: Error): void {
-    try {
-      this.#options.fatal(cause);
-    } catch {
-      // `fatal` has reported the cause. It throws to unwind its callers, and this is the outermost one.
-    }
+  #waitsForMore(changes: number): boolean {
+    const { runtime, mvcc, store, quotaBytes } = this.#options;
+    const bytes = store.size().inUse;
+    if (mvcc.index.format === 1 || changes < busyChanges || (quotaBytes > 0 && bytes >= urgentShare * quotaBytes)) return false;
+    this.#waitingSince ??= this.#now();
+    return bytes < (1 + growthShare) * this.#waitingSince.bytes && runtime.monotonic() - this.#waitingSince.at < waitMsMax;
   }
 }

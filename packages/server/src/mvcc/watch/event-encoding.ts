@@ -47,8 +47,8 @@ export class EncodedEvent {
   }
 
   #encodeWithPrev(): Uint8Array {
-    const { key, isCreate, modRevision } = this.#event;
-    const prev = isCreate ? undefined : this.#source.kvAt(key, modRevision - 1);
+    const { key, isCreate, modRevision, replaced } = this.#event;
+    const prev = isCreate ? undefined : this.#source.kvAt(key, modRevision - 1, replaced);
     return prev === undefined ? this.field(false) : encodeEvent(this.#event, prev);
   }
 }

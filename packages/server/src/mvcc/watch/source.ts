@@ -1,4 +1,4 @@
-import type { RevisionEvents } from '../event.ts';
+import type { KvEvent, RevisionEvents } from '../event.ts';
 
 /** The part of the store that watches need. `Mvcc` implements it. */
 export interface WatchSource {
@@ -13,9 +13,9 @@ export interface WatchSource {
   eventsFrom(revision: number, bounds: { readonly maxRevisions: number; readonly maxBytes: number }): readonly RevisionEvents[];
   /**
    * Returns the stored KeyValue of `key` at `revision`; undefined when there was none, or when that
-   * revision is compacted. Bytes as above.
+   * revision is compacted. Bytes as above. `known` saves the search.
    */
-  kvAt(key: Uint8Array, revision: number): Uint8Array | undefined;
+  kvAt(key: Uint8Array, revision: number, known?: KvEvent['replaced']): Uint8Array | undefined;
   /** False while a snapshot replaces history. Nothing can be read until {@link onReplaced} calls back. */
   readonly isReadable: boolean;
   /**

@@ -79,7 +79,7 @@ export interface Change {
 /**
  * - `log`: revision (main, sub: 8 bytes big endian each) → KeyValue bytes or tombstone. For watch catch-up, hashing, compaction
  *   and export.
- * - `head`: key → live KeyValue. Reads at the current revision use this table and skip no old versions.
+ * - `head`: key → the live KeyValue, or its position in `log`. Reads at the current revision use this table and skip no old versions.
  * - `past`: key and inverted revision → position in `log`. Only for reads at an older revision.
  * - `leases`: lease id → granted TTL. `leaseKeys`: lease id and key → empty.
  * - `meta`: small rows by name: applied index and term, compaction, cluster version, auth.

@@ -51,7 +51,7 @@ class Life {
       this.causes.push(cause);
       throw new FatalError('fatal', { cause });
     };
-    this.store = new BufferedStore({ backend: this.backend, runtime: this.runtime, fatal, bounds: { cachedRowsMin: 1, ...bounds } });
+    this.store = new BufferedStore({ backend: this.backend, runtime: this.runtime, fatal, bounds });
   }
 
   async releaseOne(): Promise<void> {
@@ -364,32 +364,6 @@ describe('BufferedStore', () => {
     store.delete('head', at(0));
     expect(shown(store.scan('head', at(0), undefined, { limit: 2 }))).toEqual(['01 = 01', '02 = 02']);
     expect(reads).toBeLessThanOrEqual(4);
-  });
-
-  test('returns new rows from a cached range after a commit has changed it', async () => {
-    const life = new Life(new MemoryBackend());
-    const commit = async (index: number, rows: readonly (readonly [number, number | undefined])[]): Promise<void> => {
-      for (const [key, value] of rows) {
-        if (value === undefined) life.store.delete('head', at(key));
-        else life.store.put('head', at(key), at(value));
-      }
-      life.store.applied(index);
-      life.runtime.fire();
-      await life.releaseOne();
-    };
-    const read = (): string[] => shown(life.store.scan('head', at(1), undefined));
-    await commit(1, [
-      [1, 1],
-      [3, 3],
-      [5, 5],
-    ]);
-    for (let time = 0; time < 3; time++) expect(read()).toEqual(['01 = 01', '03 = 03', '05 = 05']);
-    await commit(2, [
-      [2, 2],
-      [3, undefined],
-      [5, 6],
-    ]);
-    for (let time = 0; time < 3; time++) expect(read()).toEqual(['01 = 01', '02 = 02', '05 = 06']);
   });
 
   test('flushes when it is closed', async () => {

@@ -6,7 +6,7 @@ import { isFullDisk } from '../disk-room.ts';
 import { type Backend, type BackendView, type Change, type Changes, type Row, type ScanOptions, type Table, tables } from './backend.ts';
 import { mergeLayers } from './merge-layers.ts';
 import { OrderedRows } from './ordered-rows.ts';
-import { RowCache, type RowCacheBounds } from './row-cache.ts';
+import type { RowCacheBounds } from './row-cache.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
 import type { Store } from './store.ts';
 
@@ -30,6 +30,11 @@ export interface StoreBounds extends RowCacheBounds {
   readonly flushBytes: number;
   /** Size of the filling generation at which the store is full, if the other is still being flushed. Bytes, default 16 MiB. */
   readonly generationBytesMax: number;
+  /**
+   * Number of small changes within which the deferred rows of the index of keys are written once. A start after a crash reads up to
+   * twice as many again. Default: an eighth of `flushBytes`, 262,144.
+   */
+  readonly deferredChanges?: number;
 }
 
 export const defaultBounds: StoreBounds = { flushDelayMs: 200, flushBytes: 2 << 20, generationBytesMax: 16 << 20 };
@@ -46,13 +51,11 @@ export class BufferedStore implements Store {
   readonly #backend: Backend;
   readonly #runtime: Runtime;
   readonly #fatal: Fatal;
-  readonly bounds: StoreBounds;
+  readonly bounds: StoreBounds & Store['bounds'];
   /** Durations of the commits, for `/metrics`. */
   readonly commits: Histogram = new Histogram();
   #filling: Generation = new Generation();
   #flushing: Generation | undefined;
-  /** Caches rows of the backend's table `head` that are scanned repeatedly. */
-  readonly #heads: RowCache;
   #durableIndex: number;
   #appliedIndex: number;
   /** True while an entry is being applied: rows were written that no call of `applied` covers yet. */
@@ -76,8 +79,8 @@ export class BufferedStore implements Store {
     this.#backend = options.backend;
     this.#runtime = options.runtime;
     this.#fatal = options.fatal;
-    this.bounds = { ...defaultBounds, ...options.bounds };
-    this.#heads = new RowCache(this.bounds);
+    const bounds = { ...defaultBounds, ...options.bounds };
+    this.bounds = { ...bounds, deferredChanges: bounds.deferredChanges ?? Math.ceil(bounds.flushBytes / 8) };
     this.#durableIndex = durableIndexOf(this.#backend);
     this.#appliedIndex = this.#durableIndex;
   }
@@ -103,11 +106,11 @@ export class BufferedStore implements Store {
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Iterable<Row> {
     this.#checkReadable(table);
     const newer = [this.#filling, this.#flushing].flatMap((generation) => (generation?.rows(table).size ? [generation.rows(table)] : []));
-    if (newer.length === 0) return this.#committedRows(table, start, end, options);
+    if (newer.length === 0) return this.#storedRows(this.#backend, table, start, end, options);
     const layers = newer.map((rows) => (options.reverse ? rows.descending(start, end) : rows.ascending(start, end)));
     // The limit does not apply to the backend, as any number of its rows may be deleted or replaced in newer layers.
     const { reverse = false, keysOnly = false } = options;
-    return mergeLayers([...layers, this.#committedRows(table, start, end, { reverse, keysOnly })], options);
+    return mergeLayers([...layers, this.#storedRows(this.#backend, table, start, end, { reverse, keysOnly })], options);
   }
 
   put(table: Table, key: Uint8Array, value: Uint8Array): void {
@@ -229,12 +232,6 @@ export class BufferedStore implements Store {
     }
   }
 
-  #committedRows(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions): Generator<Row, undefined> {
-    const { reverse = false, keysOnly = false, limit } = options;
-    if (table !== 'head' || reverse || keysOnly || limit !== undefined) return this.#storedRows(this.#backend, table, start, end, options);
-    return this.#heads.scan(start, end, (from, to) => this.#storedRows(this.#backend, table, from, to));
-  }
-
   *#storedRows(
     from: Pick<Backend, 'scan'>,
     table: Table,
@@ -280,7 +277,6 @@ export class BufferedStore implements Store {
     }
     this.#durableIndex = index;
     this.#appliedIndex = index;
-    this.#heads.clear();
     this.#rows = 'replaced';
     // The snapshot includes the changes that these callers wait for.
     for (const waiter of this.#fillingWaiters.splice(0)) waiter.resolve();
@@ -359,7 +355,6 @@ export class BufferedStore implements Store {
 
   #committed(index: number): void {
     this.#durableIndex = index;
-    this.#heads.committed(this.#flushing!.rows('head'));
     this.#flushing = undefined;
     const waiters = this.#flushingWaiters;
     this.#flushingWaiters = [];

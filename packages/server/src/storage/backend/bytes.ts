@@ -21,3 +21,10 @@ export function endOfPrefix(prefix: Uint8Array): Uint8Array | undefined {
   end[length - 1]!++;
   return end;
 }
+
+/** Returns the smallest byte string above `key`. */
+export function successor(key: Uint8Array): Uint8Array {
+  const next = new Uint8Array(key.length + 1);
+  next.set(key);
+  return next;
+}

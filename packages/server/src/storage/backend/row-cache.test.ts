@@ -2,7 +2,6 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { Row } from './backend.ts';
 import { compareBytes } from './bytes.ts';
-import { OrderedRows } from './ordered-rows.ts';
 import { RowCache } from './row-cache.ts';
 
 const keyCount = 2_000;
@@ -56,13 +55,11 @@ test('returns the rows of the table after any change, whatever the size of the c
       const cache = new RowCache({ cachedBytesMax, cachedRowsMin: 3 });
       for (const step of all) {
         if ('changes' in step) {
-          const committed = new OrderedRows();
           for (const [at, value] of step.changes) {
-            committed.set(keyAt(at), value === undefined ? undefined : Uint8Array.of(value));
+            cache.changed(keyAt(at));
             if (value === undefined) table.rows.delete(at);
             else table.rows.set(at, value);
           }
-          cache.committed(committed);
           continue;
         }
         const [start, end] = [keyAt(step.from), step.to === undefined ? undefined : keyAt(step.to)];
@@ -91,8 +88,6 @@ test('reads a table twice, and then only the parts that have changed', () => {
     return table.reads - before;
   };
   expect([readsOf(0), readsOf(0), readsOf(0), readsOf(100, 900)]).toEqual([1_000, 1_000, 0, 0]);
-  const changes = new OrderedRows();
-  changes.set(keyAt(300), Uint8Array.of(2));
-  cache.committed(changes);
+  cache.changed(keyAt(300));
   expect([readsOf(0), readsOf(0), readsOf(0)]).toEqual([256, 256, 0]);
 });

@@ -1,6 +1,5 @@
 import type { Row } from './backend.ts';
-import { compareBytes } from './bytes.ts';
-import type { OrderedRows } from './ordered-rows.ts';
+import { compareBytes, successor } from './bytes.ts';
 
 export interface RowCacheBounds {
   /** Approximate memory for cached rows. Bytes, default 16 MiB. */
@@ -26,7 +25,7 @@ const startsMax = 256;
 const startBytesMax = 1_024;
 
 /**
- * Caches committed rows of a table that are scanned repeatedly, for example by clients that poll a prefix. The engine takes
+ * Caches rows of a table that are scanned repeatedly, for example by clients that poll a prefix. The engine takes
  * microseconds for each row. A scan is cached only if another one has started at the same key recently, so a client that reads
  * the whole table once does not evict the rows of others.
  */
@@ -75,9 +74,14 @@ export class RowCache {
     }
   }
 
-  /** Drops the runs that a commit has changed. */
-  committed(changes: OrderedRows): void {
-    if (this.#runs.length > 0 && changes.size > 0) this.#keepOnly(({ start, end }) => changes.ascending(start, end).next().done === true);
+  /** Drops the run that has the row of this key, or would have it. */
+  changed(key: Uint8Array): void {
+    if (this.#runs.length === 0) return;
+    const at = this.#lastUpTo(key);
+    const run = this.#runs[at];
+    if (run === undefined || !isBelow(key, run.end)) return;
+    this.#runs.splice(at, 1);
+    this.#bytes -= run.bytes;
   }
 
   clear(): void {
@@ -188,10 +192,4 @@ function lowerBound(rows: readonly Row[], key: Uint8Array): number {
     else high = middle;
   }
   return low;
-}
-
-function successor(key: Uint8Array): Uint8Array {
-  const next = new Uint8Array(key.length + 1);
-  next.set(key);
-  return next;
 }

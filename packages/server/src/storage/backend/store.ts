@@ -1,4 +1,5 @@
 import type { Row, ScanOptions, Table } from './backend.ts';
+import type { RowCacheBounds } from './row-cache.ts';
 
 /**
  * The applied state as the layers above see it: applied changes that are not committed yet, merged over the backend. Writes are
@@ -9,6 +10,8 @@ import type { Row, ScanOptions, Table } from './backend.ts';
  * `isFull` tells apply to wait.
  */
 export interface Store {
+  /** Limits for the layers above. */
+  readonly bounds: RowCacheBounds & { readonly deferredChanges: number };
   get(table: Table, key: Uint8Array): Uint8Array | undefined;
   /**
    * Like `Backend.scan`, but lazy and over the merged layers. Consume the rows without returning to the event loop and

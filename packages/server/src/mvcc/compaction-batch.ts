@@ -1,0 +1,176 @@
+import type { Row, Table } from '../storage/backend/backend.ts';
+import { compareBytes, successor } from '../storage/backend/bytes.ts';
+import { PackedRows } from '../storage/backend/packed-rows.ts';
+import type { Store } from '../storage/backend/store.ts';
+import { isTombstone, keyOf } from './key-value.ts';
+import { isPastOf, logKey, pastAt, pastMainOf, pastPrefix, pastSubOf, readLogKey } from './row.ts';
+
+export interface BatchRange {
+  /** First row of `log` to pass. */
+  readonly cursor: Uint8Array;
+  /** Last revision that may be passed. Never above the watermark. */
+  readonly lastRevision: number;
+  /** The compact revision. */
+  readonly target: number;
+}
+
+const noBytes = new Uint8Array(0);
+/** Bytes after which a step ends, whatever the number of rows, because a row may hold a value of a megabyte and more. */
+export const compactionStepBytes: number = 1 << 20;
+/** Bytes of a key that count as one more row of a batch. */
+const keyBytesPerRow = 128;
+/** Rows of `past` to step over before seeking the next key. */
+const stepsBeforeSeek = 12;
+
+/**
+ * Removes the compacted versions that many whole revisions have replaced, in format 2. It finds all of them first, and then removes
+ * them in the order of each table, so that they share pages.
+ *
+ * A crash may leave any first part of the removals, and the batch is then repeated. So a row goes only after all rows that are found
+ * through it, or that it hides: replaced rows of `log`, then their rows of `past`, then deletions from `past`, and last from `log`.
+ */
+export class CompactionBatch {
+  readonly target: number;
+  /** The first revision that this batch does not pass. Final once {@link step} has returned true. */
+  endRevision: number;
+  removedVersions = 0;
+  readonly #store: Store;
+  /** Next row of `log` to read; undefined once all are read. */
+  #cursor: Uint8Array | undefined;
+  #rowsLeft: number;
+  #lastMain = -1;
+  /** By prefix in `past`: the row of `log` that changed the key last, and a byte that is 1 for a deletion. */
+  readonly #newest = new PackedRows();
+  /** Lowest row of `past` that was not passed yet. */
+  #pastCursor: Uint8Array = noBytes;
+  readonly #replacedLog = new PackedRows();
+  readonly #replacedPast = new PackedRows();
+  readonly #deletedPast = new PackedRows();
+  readonly #deletedLog = new PackedRows();
+  readonly #removals: readonly (readonly [Table, PackedRows])[] = [
+    ['log', this.#replacedLog],
+    ['past', this.#replacedPast],
+    ['past', this.#deletedPast],
+    ['log', this.#deletedLog],
+  ];
+
+  constructor(store: Store, { cursor, lastRevision, target }: BatchRange) {
+    this.#store = store;
+    this.#cursor = cursor;
+    this.#rowsLeft = 2 * store.bounds.deferredChanges;
+    this.endRevision = lastRevision + 1;
+    this.target = target;
+  }
+
+  /** Reads or removes about `maxRows` rows. Returns true when the batch is done. */
+  step(maxRows: number): boolean {
+    if (this.#cursor !== undefined) this.#cursor = this.#readLog(this.#cursor, maxRows);
+    else if (this.#newest.size > 0) this.#readPast(maxRows);
+    else return this.#remove(maxRows);
+    return false;
+  }
+
+  /** Notes the last change of each key. Returns the next row to read. */
+  #readLog(cursor: Uint8Array, maxRows: number): Uint8Array | undefined {
+    let [rows, bytes] = [0, 0];
+    const change = new Uint8Array(17);
+    for (const { key: position, value } of this.#store.scan('log', cursor, logKey(this.endRevision, 0))) {
+      const { main } = readLogKey(position);
+      if (this.#rowsLeft <= 0 && main > this.#lastMain) {
+        this.endRevision = main;
+        return undefined;
+      }
+      if (rows++ === maxRows || bytes >= compactionStepBytes) return new Uint8Array(position);
+      const key = keyOf(value);
+      change.set(position);
+      change[16] = isTombstone(value) ? 1 : 0;
+      const before = this.#newest.set(pastPrefix(key), change);
+      // Of several changes of a key in one revision, `past` names only the last.
+      if (before !== undefined && main < this.target && readLogKey(before).main === main)
+        this.#replacedLog.set(before.subarray(0, 16), noBytes);
+      this.#lastMain = main;
+      this.#rowsLeft -= 1 + key.length / keyBytesPerRow;
+      bytes += value.length;
+    }
+    return undefined;
+  }
+
+  /** Goes through `past` beside the keys, and notes the versions that are older than the last change of their key. */
+  #readPast(maxRows: number): void {
+    const past = new PastReader(this.#store);
+    let done = 0;
+    try {
+      for (const { key: prefix, value: change } of this.#newest.scan(noBytes, undefined)) {
+        if (past.work++ >= maxRows || !this.#noteOlder(past, prefix, readLogKey(change!).main, maxRows)) break;
+        const { main } = readLogKey(change!);
+        if (change![16] === 1 && main < this.target) {
+          this.#deletedPast.set(pastAt(prefix, main), noBytes);
+          this.#deletedLog.set(change!.subarray(0, 16), noBytes);
+        }
+        done++;
+      }
+    } finally {
+      past.close();
+    }
+    this.#newest.take(noBytes, undefined, done);
+  }
+
+  /** Notes the versions of a key before `main`. Returns false if the step has ended among them. */
+  #noteOlder(past: PastReader, prefix: Uint8Array, main: number, maxRows: number): boolean {
+    const older = pastAt(prefix, main - 1);
+    let row = past.seek(compareBytes(older, this.#pastCursor) < 0 ? this.#pastCursor : older);
+    for (; row !== undefined && isPastOf(row.key, prefix); row = past.next()) {
+      this.#replacedLog.set(logKey(pastMainOf(row.key), pastSubOf(row.value)), noBytes);
+      this.#replacedPast.set(row.key, noBytes);
+      if (past.work <= maxRows) continue;
+      this.#pastCursor = successor(row.key);
+      return false;
+    }
+    return true;
+  }
+
+  #remove(maxRows: number): boolean {
+    const removal = this.#removals.find(([, rows]) => rows.size > 0);
+    if (removal === undefined) return true;
+    const [table, rows] = removal;
+    for (const { key } of rows.take(noBytes, undefined, maxRows)) {
+      this.#store.delete(table, key);
+      if (table === 'log') this.removedVersions++;
+    }
+    return false;
+  }
+}
+
+/** Moves forward through `past`, within one turn. Steps to a row that is near, and seeks one that is far. */
+class PastReader {
+  /** Rows passed. */
+  work = 0;
+  readonly #store: Store;
+  #rows: Iterator<Row, undefined> | undefined;
+  #row: Row | undefined;
+
+  constructor(store: Store) {
+    this.#store = store;
+  }
+
+  /** Returns the first row at or after `key`. */
+  seek(key: Uint8Array): Row | undefined {
+    for (let steps = 0; this.#rows !== undefined && steps < stepsBeforeSeek; steps++) {
+      if (this.#row === undefined || compareBytes(this.#row.key, key) >= 0) return this.#row;
+      this.next();
+    }
+    this.close();
+    this.#rows = this.#store.scan('past', key, undefined)[Symbol.iterator]();
+    return this.next();
+  }
+
+  next(): Row | undefined {
+    this.work++;
+    this.#row = this.#rows!.next().value;
+    return this.#row;
+  }
+
+  close(): void {
+    this.#rows?.return?.();
+  }
+}

@@ -1,0 +1,310 @@
+import { RangeRequest, RangeRequest_SortOrder } from '@conclave/protocol';
+import type { Runtime } from '@conclave/wire';
+import fc from 'fast-check';
+import { describe, expect, it } from 'vitest';
+import type { Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
+import { BufferedStore } from '../storage/backend/buffered-store.ts';
+import { MemoryBackend } from '../storage/backend/memory.ts';
+import { survives } from './compaction.ts';
+import { storedWatermark } from './deferred-rows.ts';
+import { type DataFormat, storedFormat } from './key-index.ts';
+import { Mvcc } from './mvcc.ts';
+import type { Slicer } from './slicer.ts';
+
+const runtime: Runtime = {
+  monotonic: () => 0,
+  boot: () => 0,
+  wall: () => 0,
+  timer: () => ({ cancel() {} }),
+  endOfTurn() {},
+  random: () => 0,
+  log: { debug() {}, info() {}, warn() {}, error() {} },
+};
+const fatal = (cause: Error): never => {
+  throw cause;
+};
+const patient: Slicer = { isSpent: () => false, nextSlice: () => Promise.resolve() };
+const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, 'latin1'));
+const hex = (contents: Uint8Array): string => Buffer.from(contents).toString('hex');
+const noBytes = bytes('');
+const everything = { key: bytes('\0'), rangeEnd: bytes('\0') };
+
+/** Counts the rows that are read, and the pages of 64 adjacent keys that commits change in `head`. */
+class CountingBackend extends MemoryBackend {
+  rowsRead = 0;
+  headPages = 0;
+
+  override get(table: Table, key: Uint8Array): Uint8Array | undefined {
+    this.rowsRead++;
+    return super.get(table, key);
+  }
+
+  override *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Generator<Row, undefined> {
+    for (const row of super.scan(table, start, end, options)) {
+      this.rowsRead++;
+      yield row;
+    }
+  }
+
+  override commit(changes: Changes): Promise<void> {
+    const rows = [...changes.rows];
+    const heads = rows.filter(({ table }) => table === 'head');
+    this.headPages += new Set(heads.map(({ key }) => Number(Buffer.from(key).toString('latin1')) >> 6)).size;
+    return super.commit({ rows });
+  }
+}
+
+class Member {
+  readonly backend = new CountingBackend();
+  readonly #deferredChanges: number;
+  store!: BufferedStore;
+  mvcc!: Mvcc;
+
+  constructor(format: DataFormat, deferredChanges: number) {
+    this.#deferredChanges = deferredChanges;
+    this.#open();
+    this.mvcc.index.setFormat(format, 1);
+    this.mvcc.index.convert(true);
+  }
+
+  /** Applies changes in one revision: a value to put, or the end of a range to delete. */
+  write(...changes: readonly { readonly key: string; readonly value?: string; readonly end?: string }[]): void {
+    const txn = this.mvcc.begin();
+    for (const { key, value, end = '' } of changes) {
+      if (value === undefined) txn.deleteRange(bytes(key), bytes(end));
+      else txn.put(bytes(key), bytes(value), BigInt(-value.length % 3));
+    }
+    txn.end();
+  }
+
+  async commit(): Promise<void> {
+    this.store.applied(1);
+    await this.store.flush();
+  }
+
+  /** Loses what is only in memory: the deferred rows and a batch of compaction. */
+  async crash(): Promise<void> {
+    await this.commit();
+    this.#open();
+  }
+
+  /** Finishes all background work. */
+  settle(): void {
+    const { mvcc } = this;
+    for (let steps = 0; !mvcc.compactStep(5) || mvcc.index.convertsTo !== undefined || mvcc.index.watermark <= mvcc.revision; steps++) {
+      if (steps > 100_000) expect.fail('the background work does not end');
+      mvcc.index.writeDeferred();
+      mvcc.index.convert(mvcc.isCompacted);
+    }
+  }
+
+  read(init: object): string {
+    const { kvs, count, more } = this.mvcc.rangeSync(RangeRequest.create({ ...everything, ...init }));
+    return `${kvs.map(hex).join()} ${count} ${more}`;
+  }
+
+  rows(table: Table): string[] {
+    return Array.from(this.store.scan(table, noBytes, undefined), ({ key, value }) => `${hex(key)}=${hex(value)}`);
+  }
+
+  #open(): void {
+    const bounds = { deferredChanges: this.#deferredChanges, cachedRowsMin: 1, flushBytes: 1 << 30 };
+    this.store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds });
+    this.mvcc = new Mvcc(this.store);
+  }
+}
+
+describe('format 2, beside a member in format 1', () => {
+  const key = fc.oneof({ weight: 2, arbitrary: fc.constantFrom('a', 'a\0', 'a\0\0', 'ab', 'b', 'c', 'd', 'e', '\xff') }, fc.constant('c'));
+  const change = fc.oneof(
+    { weight: 4, arbitrary: fc.record({ key, value: fc.constantFrom('', 'v', 'vv') }) },
+    fc.record({ key }),
+    fc.record({ key, end: fc.constantFrom('', 'b', 'd', '\0') }),
+  );
+  const times = fc.integer({ min: 1, max: 12 });
+  const step = fc.oneof(
+    { weight: 8, arbitrary: fc.record({ changes: fc.array(change, { minLength: 1, maxLength: 3 }), times: fc.constantFrom(1, 1, 1, 10) }) },
+    { weight: 2, arbitrary: fc.record({ compactBehind: fc.nat(6) }) },
+    { weight: 4, arbitrary: fc.record({ work: fc.constantFrom('compact', 'compact', 'write', 'convert'), times }) },
+    { weight: 3, arbitrary: fc.constant({ crash: true }) },
+    fc.record({ format: fc.constantFrom<DataFormat>(1, 2, 2, 2) }),
+  );
+  type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
+
+  async function run(step: Step, member: Member, plain: Member): Promise<void> {
+    const { mvcc } = member;
+    if ('crash' in step) await member.crash();
+    if ('format' in step) mvcc.index.setFormat(step.format, mvcc.revision);
+    if ('compactBehind' in step && mvcc.revision - step.compactBehind > Math.max(0, mvcc.compactRevision)) {
+      for (const one of [member, plain]) one.mvcc.compact(mvcc.revision - step.compactBehind);
+    }
+    for (let time = 0; 'times' in step && time < step.times; time++) {
+      if ('changes' in step) for (const one of [member, plain]) one.write(...step.changes);
+      else if (step.work === 'compact') mvcc.compactStep(1 + (step.times % 4));
+      else if (step.work === 'write') mvcc.index.writeDeferred();
+      else mvcc.index.convert(mvcc.isCompacted);
+    }
+  }
+
+  async function compare(member: Member, plain: Member): Promise<void> {
+    const { revision, compactRevision } = plain.mvcc;
+    const oldest = Math.max(1, compactRevision);
+    const answers = async (one: Member): Promise<unknown[]> => [
+      one.mvcc.revision,
+      await one.mvcc.hashKv(0, patient),
+      await one.mvcc.hashKv(0, patient, 'stored'),
+      ...[oldest, (oldest + revision) >> 1, Math.max(oldest, revision - 1), revision].flatMap((at) => [
+        one.read({ revision: at }),
+        one.read({ revision: at, key: bytes('a\0'), rangeEnd: bytes('e'), limit: 2, sortOrder: RangeRequest_SortOrder.DESCEND }),
+        one.read({ revision: at, key: bytes('c'), rangeEnd: noBytes }),
+      ]),
+    ];
+    expect(await answers(member)).toEqual(await answers(plain));
+  }
+
+  it('gives the same answers after a crash at any step, and ends with the same rows in format 1', async () => {
+    await fc.assert(
+      fc.asyncProperty(fc.array(step, { minLength: 30, maxLength: 70 }), fc.constantFrom(2, 20, 1_500), async (steps, bound) => {
+        const [member, plain] = [new Member(2, bound), new Member(1, bound)];
+        for (const one of steps) {
+          await run(one, member, plain);
+          await compare(member, plain);
+        }
+        member.mvcc.index.setFormat(1, member.mvcc.revision);
+        for (const one of [member, plain]) one.settle();
+        for (const table of ['log', 'head', 'past'] as const) expect(member.rows(table)).toEqual(plain.rows(table));
+        expect(member.rows('meta').length).toBeLessThanOrEqual(2);
+        expect(storedFormat(member.store)).toBe(1);
+      }),
+      { numRuns: Number(process.env['CONCLAVE_MODEL_RUNS'] ?? 60), seed: 1 },
+    );
+  });
+
+  it('ends with the same rows after a crash at each step of a compaction', async () => {
+    const fill = (member: Member): void => {
+      for (const key of ['a', 'b', 'a', 'c', 'b', 'c', 'd']) member.write({ key, value: key });
+      member.write({ key: 'b', end: 'd' });
+      member.write({ key: 'a' }, { key: 'a', value: 'again' }, { key: 'c', value: 'again' });
+      member.settle();
+      member.write({ key: 'e', value: '' });
+      member.mvcc.compact(member.mvcc.revision);
+    };
+    const plain = new Member(1, 100);
+    fill(plain);
+    plain.settle();
+    for (let steps = 0, isDone = false; !isDone; steps++) {
+      const member = new Member(2, 100);
+      fill(member);
+      while (member.mvcc.index.watermark <= member.mvcc.revision) member.mvcc.index.writeDeferred();
+      for (let step = 0; step < steps; step++) isDone = member.mvcc.compactStep(1);
+      await member.crash();
+      await compare(member, plain);
+      member.mvcc.index.setFormat(1, member.mvcc.revision);
+      member.settle();
+      expect([member.rows('log'), member.rows('past')]).toEqual([plain.rows('log'), plain.rows('past')]);
+    }
+  });
+});
+
+describe('deferred rows', () => {
+  const numbered = (at: number): string => String(at).padStart(6, '0');
+
+  it('share the pages of `head`, where format 1 changes a page for almost every put', async () => {
+    const pagesOf = async (format: DataFormat): Promise<number> => {
+      const member = new Member(format, 2_000);
+      for (let put = 0; put < 8_000; put++) {
+        member.write({ key: numbered((put * 7_919) % 10_007), value: '' });
+        if (put % 20 === 0) await member.commit();
+      }
+      return member.backend.headPages;
+    };
+    expect(await pagesOf(1)).toBeGreaterThan(7_000);
+    expect(await pagesOf(2)).toBeLessThan(2_500);
+  });
+
+  it.each([
+    ['one key', (): string => 'hot'],
+    ['ascending keys', numbered],
+    ['descending keys', (at: number): string => numbered(999_999 - at)],
+    ['scattered keys', (at: number): string => numbered((at * 7_919) % 100_003)],
+  ])('stay within the bound under puts of %s, without any background work', (_, keyAt) => {
+    const member = new Member(2, 1_000);
+    let [rows, behind] = [0, 0];
+    for (let put = 0; put < 10_000; put++) {
+      member.write({ key: keyAt(put), value: '' });
+      rows = Math.max(rows, member.mvcc.index.deferredRows);
+      behind = Math.max(behind, member.mvcc.revision - storedWatermark(member.store)!);
+    }
+    expect(rows).toBeLessThan(1_000);
+    expect(behind).toBeLessThan(2_200);
+  });
+
+  it('are written when scans keep passing deleted keys', async () => {
+    const member = new Member(2, 100_000);
+    for (let at = 0; at < 3_000; at++) member.write({ key: numbered(at), value: '' });
+    member.settle();
+    await member.commit();
+    member.backend.rowsRead = 0;
+    for (let at = 0; at < 2_000; at++) {
+      for (const { value } of member.mvcc.index.scan({ start: noBytes, end: undefined, reverse: false, keysOnly: true })) if (value) break;
+      member.write({ key: numbered(at) });
+      if (at % 10 === 0) await member.commit();
+    }
+    expect(member.backend.rowsRead).toBeLessThan(2_000 * 100);
+  });
+
+  it('are part of a view, which stays as it was', async () => {
+    const member = new Member(2, 1_000);
+    for (const value of ['old', 'new']) member.write({ key: 'a', value });
+    member.mvcc.compact(3);
+    await member.commit();
+    const view = member.mvcc.index.view(member.store.view());
+    member.write({ key: 'a' });
+    member.settle();
+    expect(Array.from(view.scan('log', noBytes, undefined)).map((row) => survives(view, row, 3))).toEqual([false, true]);
+    expect(Array.from(view.scan('head', noBytes, undefined))).toHaveLength(1);
+  });
+
+  it('leave one row in `log` and a short one in `head` for a key without history', () => {
+    const member = new Member(1, 1_000);
+    for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(300) });
+    member.mvcc.index.setFormat(2, member.mvcc.revision);
+    member.write({ key: 'a', value: 'y'.repeat(300) });
+    member.mvcc.compact(member.mvcc.revision);
+    member.settle();
+    expect(member.rows('past')).toEqual([]);
+    expect(member.rows('head')).toEqual(['61=0104000202', '62=0103000001']);
+    expect(member.rows('log')).toHaveLength(2);
+  });
+});
+
+describe('ranges', () => {
+  it('come from memory when they are read repeatedly, until a key in them changes', async () => {
+    const member = new Member(2, 1_000);
+    for (const key of ['a', 'b', 'c']) member.write({ key, value: '' });
+    member.settle();
+    await member.commit();
+    const [before] = [member.read({}), member.read({})];
+    member.backend.rowsRead = 0;
+    expect([member.read({}), member.backend.rowsRead]).toEqual([before, 0]);
+    member.write({ key: 'b' });
+    member.settle();
+    expect(member.read({ countOnly: false })).toMatch(/ 2 false$/);
+  });
+
+  it('cost as much page by page backwards as forwards', async () => {
+    const member = new Member(2, 1_000);
+    for (let at = 0; at < 2_000; at++) member.write({ key: String(1_000 + at), value: '' });
+    member.settle();
+    await member.commit();
+    const { revision } = member.mvcc;
+    member.write({ key: 'later', value: '' });
+    member.backend.rowsRead = 0;
+    for (let end = 3_000; end > 1_000; end -= 50) {
+      const page = { key: bytes('1'), rangeEnd: bytes(String(end)), limit: 50, revision, sortOrder: RangeRequest_SortOrder.DESCEND };
+      const { kvs, count } = await member.mvcc.range(RangeRequest.create(page), patient);
+      expect([kvs.length, count]).toEqual([50, end - 1_000]);
+    }
+    expect(member.backend.rowsRead).toBeLessThan(4 * 2_000);
+  });
+});

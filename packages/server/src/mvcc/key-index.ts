@@ -1,0 +1,373 @@
+import type { BackendView, Row } from '../storage/backend/backend.ts';
+import { compareBytes } from '../storage/backend/bytes.ts';
+import { continuesBucket } from '../storage/backend/long-keys.ts';
+import type { LayerRow } from '../storage/backend/merge-layers.ts';
+import { RowCache } from '../storage/backend/row-cache.ts';
+import type { Store } from '../storage/backend/store.ts';
+import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
+import { encodePointer, type Head, isPointer, readHead, storedPointer } from './head-row.ts';
+import { isTombstone, keyOf } from './key-value.ts';
+import { logKey, type Position, pastKey, pastSubOf, pastValue, readLogKey } from './row.ts';
+import { type KeyScan, kvOf, scanAt } from './versions.ts';
+
+/** Layout of the tables `head` and `past`. DESIGN.md describes both. */
+export type DataFormat = 1 | 2;
+
+/** Returns the format of a state. It is 2 from the first row of that format until the last one is converted back. */
+export function storedFormat(state: Pick<Tables, 'get'>): DataFormat {
+  return storedWatermark(state) === undefined ? 1 : 2;
+}
+
+/** A put or a deletion, as a row of `log`. */
+export interface KeyChange extends Position {
+  readonly key: Uint8Array;
+  readonly kv: Uint8Array;
+  readonly createRevision: number;
+  /** 0 for a deletion. */
+  readonly version: number;
+  readonly lease: bigint;
+}
+
+/** A conversion of the stored rows of `head` to a format. `from` is the next key; undefined when all are converted. */
+interface Conversion {
+  readonly format: DataFormat;
+  readonly from: Uint8Array | undefined;
+}
+
+const conversionRow = new TextEncoder().encode('conversion');
+const lowestKey = new Uint8Array(0);
+const noBytes = new Uint8Array(0);
+/** Bytes of a key, and of a KeyValue, that weigh as much as a small change: in memory, and in the time of a start. */
+const keyBytesPerWeight = 128;
+const kvBytesPerWeight = 1024;
+/** Bytes of KeyValues after which a step of a conversion ends. */
+const stepBytes = 1 << 20;
+/** Deferred rows that a scan may pass before it asks for them to be written, if they are a quarter of its rows. */
+const crowdedRows = 64;
+
+/**
+ * Finds the versions of keys in `log`: keeps the tables `head` and `past`, in either format, and converts between the formats.
+ * No answer depends on the format, or on how many rows are deferred.
+ */
+export class KeyIndex {
+  /** Rows of `head` that were converted since the start. */
+  convertedRows = 0;
+  /** Rows that a step of background work handles. */
+  readonly stepRows: number;
+  readonly #store: Store;
+  /** The store's rows of `head` with their KeyValues, for ranges that are read repeatedly. */
+  readonly #cache: RowCache;
+  /** Undefined in format 1. */
+  #deferred: DeferredRows | undefined;
+  #conversion: Conversion | undefined;
+  #onWork: (() => void) | undefined;
+  /** Rows that the changes since the last {@link keepPace} may have added. */
+  #addedRows = 0;
+
+  /** Opens the index of a store. After a crash, this reads the rows of `log` above the watermark. */
+  constructor(store: Store) {
+    this.#store = store;
+    this.#cache = new RowCache(store.bounds);
+    this.stepRows = Math.ceil(store.bounds.deferredChanges / 512);
+    this.reload();
+  }
+
+  get format(): DataFormat {
+    return this.#deferred === undefined ? 1 : 2;
+  }
+
+  /** All tables, with the deferred rows. */
+  get tables(): Tables {
+    return this.#deferred ?? this.#store;
+  }
+
+  /** Revision up to which the store has all rows of the index; infinite if nothing is deferred. */
+  get watermark(): number {
+    return this.#deferred === undefined || this.#deferred.isEmpty ? Number.POSITIVE_INFINITY : this.#deferred.watermark;
+  }
+
+  get deferredRows(): number {
+    return this.#deferred?.size ?? 0;
+  }
+
+  /** Continues from the rows in the store, for example after a snapshot has replaced them. */
+  reload(): void {
+    const store = this.#store;
+    this.#cache.clear();
+    const row = store.get('meta', conversionRow);
+    this.#conversion = row && { format: row[0] as DataFormat, from: row.length > 1 ? new Uint8Array(row.subarray(2)) : undefined };
+    const watermark = storedWatermark(store);
+    this.#deferred = watermark === undefined ? undefined : this.#rebuilt(watermark);
+    this.#onWork?.();
+  }
+
+  /** Calls the listener when a first row is deferred, the index falls behind, or a conversion begins. At most one listener. */
+  onWork(listener: () => void): void {
+    this.#onWork = listener;
+  }
+
+  // ---- reads ------------------------------------------------------------------------------------------------------------------
+
+  head(key: Uint8Array): Head | undefined {
+    const row = this.tables.get('head', key);
+    return row && readHead(row);
+  }
+
+  /** Returns the rows of `head` as they are stored or deferred. Deleted keys may appear, without a value. */
+  heads(scan: KeyScan): Iterable<LayerRow> {
+    const { start, end, reverse, keysOnly } = scan;
+    return this.#withDeferred(this.#store.scan('head', start, end, { reverse, keysOnly }), scan, false);
+  }
+
+  /** Returns the live keys with their KeyValues. Deleted keys may appear, without a value, so that the reader can pause among them. */
+  scan(scan: KeyScan): Iterable<LayerRow> {
+    if (scan.keysOnly) return this.heads(scan);
+    const { start, end } = scan;
+    const stored = scan.reverse ? this.#stored(start, end, true) : this.#cache.scan(start, end, this.#stored);
+    return this.#withDeferred(stored, scan, true);
+  }
+
+  /** Like {@link scan}, at an older revision. */
+  scanAt(scan: KeyScan, revision: number): Iterable<LayerRow> {
+    return scanAt(this.tables, this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false }), scan, revision);
+  }
+
+  /** Adds the rows that are deferred now to a view of the store that was opened in this turn. */
+  view(view: BackendView): BackendView {
+    return this.#deferred === undefined ? view : { ...this.#deferred.over(view), close: () => view.close() };
+  }
+
+  // ---- writes -----------------------------------------------------------------------------------------------------------------
+
+  /** Adds a change to `log` and to the index. `previous` is the key's {@link head} before it. Keeps the bytes of the change. */
+  add(change: KeyChange, previous: Head | undefined): void {
+    const { main, sub, key, kv, version } = change;
+    this.#store.put('log', logKey(main, sub), kv);
+    const deferred = this.#deferred;
+    if (deferred === undefined) {
+      this.#storeHead(key, version === 0 ? undefined : kv);
+      // A key that changes twice in one revision has two rows in `log`, but one here: reads at that revision see the last change.
+      this.#store.put('past', pastKey(key, main), pastValue(sub, version === 0));
+      return;
+    }
+    const wasEmpty = deferred.isEmpty;
+    defer(deferred, change, previous);
+    this.#addedRows += 3;
+    if (wasEmpty) this.#onWork?.();
+  }
+
+  /** Writes deferred rows in proportion to the changes that were added. Must be called between two revisions. */
+  keepPace(): void {
+    const added = this.#addedRows;
+    this.#addedRows = 0;
+    const rows = Math.ceil(this.stepRows / 4);
+    if (this.#deferred === undefined || added === 0 || this.#deferred.debt < rows) return;
+    this.#deferred.write(Math.ceil(Math.min(this.#deferred.debt, rows + added, 2 * this.stepRows)));
+    if (this.isBehind) this.#onWork?.();
+  }
+
+  /** True if {@link writeDeferred} should be called although more changes may come. */
+  get isBehind(): boolean {
+    return (this.#deferred?.debt ?? 0) > 2 * this.stepRows;
+  }
+
+  /** Writes some deferred rows. Must be called between two revisions. */
+  writeDeferred(): void {
+    // Format 1 needs the KeyValues, which may be large.
+    this.#deferred?.write(this.#conversion?.format === 1 ? Math.ceil(this.stepRows / 32) : this.stepRows);
+  }
+
+  /**
+   * Begins to convert the rows to a format, unless they have it. `revision` is the current one. Format 2 applies at once, format 1
+   * when {@link convert} has finished.
+   */
+  setFormat(format: DataFormat, revision: number): void {
+    if (format === (this.#conversion?.format ?? this.format)) return;
+    if (this.#deferred === undefined) {
+      this.#deferred = this.#newDeferred(revision);
+      this.#deferred.storeWatermark(revision);
+    }
+    this.#setConversion({ format, from: lowestKey });
+    this.#onWork?.();
+  }
+
+  /** The format that the rows are being converted to; undefined if they have one format. */
+  get convertsTo(): DataFormat | undefined {
+    return this.#conversion?.format;
+  }
+
+  /**
+   * Takes a step of the conversion. Must be called between two revisions.
+   *
+   * @param isCompacted - whether all compacted rows are removed. Format 1 cannot continue a batch of format 2.
+   */
+  convert(isCompacted: boolean): void {
+    const conversion = this.#conversion;
+    const deferred = this.#deferred;
+    if (conversion === undefined || deferred === undefined) return;
+    const { format, from } = conversion;
+    if (from !== undefined) {
+      const next = this.#convertFrom(from, format, deferred);
+      this.#setConversion(next === undefined && format === 2 ? undefined : { format, from: next });
+      return;
+    }
+    this.writeDeferred();
+    if (!isCompacted || deferred.size > this.stepRows / 32) return;
+    deferred.end();
+    this.#deferred = undefined;
+    this.#setConversion(undefined);
+  }
+
+  /** Converts the stored rows of `head` from a key on, and returns the key at which to continue. */
+  #convertFrom(from: Uint8Array, format: DataFormat, deferred: DeferredRows): Uint8Array | undefined {
+    const store = this.#store;
+    const rows: { key: Uint8Array; head: Head }[] = [];
+    let next: Uint8Array | undefined;
+    let [last, passed, bytes] = [from, 0, 0];
+    for (const { key, value } of store.scan('head', from, undefined)) {
+      if ((passed++ >= this.stepRows / 4 || bytes >= stepBytes) && !continuesBucket(last, key)) {
+        next = new Uint8Array(key);
+        break;
+      }
+      last = key;
+      // A deferred change replaces the row anyway, and counts on the row of `past` that the stored version has.
+      if (isPointer(value) === (format === 2) || deferred.heads.get(key) !== undefined) continue;
+      const head = readHead(value);
+      const kv = kvOf(store, head);
+      bytes += kv.length;
+      rows.push({ key: new Uint8Array(key), head: format === 2 ? head : { ...head, kv } });
+    }
+    for (const { key, head } of rows) {
+      if (format === 1) this.#storeWhole(key, head);
+      else this.#storePointer(key, head);
+    }
+    this.convertedRows += rows.length;
+    return next;
+  }
+
+  /** Stores the live version of a key in format 1. */
+  #storeWhole(key: Uint8Array, head: Head): void {
+    this.#storeHead(key, new Uint8Array(kvOf(this.#store, head)));
+    this.#store.put('past', pastKey(key, head.main), pastValue(head.sub, false));
+  }
+
+  /** Replaces the rows that the live version of a key has in format 1. */
+  #storePointer(key: Uint8Array, head: Head): void {
+    const row = pastKey(key, head.main);
+    const past = this.#store.get('past', row);
+    if (past === undefined) throw new Error(`table past has no row for revision ${head.main} of table head`);
+    this.#storeHead(key, encodePointer({ ...head, sub: pastSubOf(past) }));
+    this.#store.delete('past', row);
+  }
+
+  #storeHead(key: Uint8Array, row: Uint8Array | undefined): void {
+    this.#cache.changed(key);
+    if (row === undefined) this.#store.delete('head', key);
+    else this.#store.put('head', key, row);
+  }
+
+  #setConversion(conversion: Conversion | undefined): void {
+    this.#conversion = conversion;
+    if (conversion === undefined) this.#store.delete('meta', conversionRow);
+    else if (conversion.from === undefined) this.#store.put('meta', conversionRow, Uint8Array.of(conversion.format));
+    else this.#store.put('meta', conversionRow, Buffer.concat([Uint8Array.of(conversion.format, 0), conversion.from]));
+  }
+
+  #newDeferred(watermark: number): DeferredRows {
+    return new DeferredRows(this.#store, watermark, (key, row) => {
+      if (row !== undefined && this.#conversion?.format === 1) this.#storeWhole(key, readHead(row));
+      else this.#storeHead(key, row && storedPointer(row));
+    });
+  }
+
+  /** Defers the changes above the watermark again, except those that a sweep has written. */
+  #rebuilt(watermark: number): DeferredRows {
+    const deferred = this.#newDeferred(watermark);
+    for (const { key: position, value: kv } of this.#store.scan('log', logKey(watermark + 1, 0), undefined)) {
+      const { main, sub } = readLogKey(position);
+      const key = keyOf(kv);
+      const row = deferred.heads.get(key);
+      const found = row === undefined ? this.#store.get('head', key) : (row ?? undefined);
+      const previous = found && readHead(found);
+      if (row === undefined && previous !== undefined && previous.main >= main) {
+        deferred.changed(main, weightOf(key, kv));
+        continue;
+      }
+      const { createRevision, version, lease } = isTombstone(kv) ? deletion : readHead(kv);
+      defer(deferred, { main, sub, key, kv, createRevision, version, lease }, previous);
+    }
+    deferred.catchUp();
+    return deferred;
+  }
+
+  /** Returns the store's rows of `head` with their KeyValues. */
+  readonly #stored = (start: Uint8Array, end: Uint8Array | undefined, reverse = false): Iterable<Row> => {
+    const rows = this.#store.scan('head', start, end, { reverse });
+    return this.#deferred === undefined ? rows : resolved(this.#store, rows);
+  };
+
+  #withDeferred(stored: Iterable<Row>, scan: KeyScan, withKvs: boolean): Iterable<LayerRow> {
+    return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, withKvs, this.#deferred);
+  }
+
+  *#merged(stored: Iterable<Row>, scan: KeyScan, withKvs: boolean, deferred: DeferredRows): Generator<LayerRow, undefined> {
+    const direction = scan.reverse ? -1 : 1;
+    const newer = deferred.heads.scan(scan.start, scan.end, scan.reverse);
+    let next = newer.next().value;
+    const first = next?.key ?? noBytes;
+    let [last, passed, others] = [first, 0, 0];
+    const take = (row: LayerRow): LayerRow => {
+      last = row.key;
+      passed++;
+      next = newer.next().value;
+      return withKvs && row.value !== undefined ? { key: row.key, value: kvOf(this.#store, readHead(row.value)) } : row;
+    };
+    try {
+      for (const row of stored) {
+        let order = -1;
+        while (order < 0 && next !== undefined) {
+          order = compareBytes(next.key, row.key) * direction;
+          if (order <= 0) yield take(next);
+        }
+        if (order === 0) continue;
+        others++;
+        yield row;
+      }
+      while (next !== undefined) yield take(next);
+    } finally {
+      // Deferred rows are not cached, and deleted ones are passed again by every scan of a queue or a lock.
+      if (passed >= Math.min(crowdedRows, this.stepRows) && 3 * passed >= others) {
+        deferred.hurry(scan.reverse ? last : first, scan.reverse ? first : last);
+        this.#onWork?.();
+      }
+    }
+  }
+}
+
+const deletion = { createRevision: 0, version: 0, lease: 0n };
+
+/** Adds the rows of format 2 for a change. The version that it replaces moves from `head` to `past`. */
+function defer(deferred: DeferredRows, change: KeyChange, previous: Head | undefined): void {
+  const { heads, pasts } = deferred;
+  const { main, sub, key, kv, version } = change;
+  if (previous !== undefined && previous.kv === undefined && previous.main < main) {
+    pasts.set(pastKey(key, previous.main), pastValue(previous.sub, false));
+  }
+  if (version === 0) {
+    pasts.set(pastKey(key, main), pastValue(sub, true));
+    if (previous === undefined || previous.isNew) heads.delete(key);
+    else heads.set(key, undefined);
+  } else {
+    const wasDeleted = previous === undefined && heads.get(key) === null;
+    heads.set(key, encodePointer(change, previous === undefined ? !wasDeleted : previous.isNew));
+  }
+  deferred.changed(main, weightOf(key, kv));
+}
+
+function weightOf(key: Uint8Array, kv: Uint8Array): number {
+  return 1 + key.length / keyBytesPerWeight + kv.length / kvBytesPerWeight;
+}
+
+function* resolved(store: Store, rows: Iterable<Row>): Generator<Row, undefined> {
+  for (const row of rows) yield isPointer(row.value) ? { key: row.key, value: kvOf(store, readHead(row.value)) } : row;
+}

@@ -1,0 +1,143 @@
+/**
+ * Finds the versions that keys had at an older revision. The live version of a key is in `head`, and all earlier ones and the
+ * deletions are in `past`. `past` may have the live version too; in format 1 it always does.
+ */
+
+import type { Row } from '../storage/backend/backend.ts';
+import { compareBytes } from '../storage/backend/bytes.ts';
+import type { LayerRow } from '../storage/backend/merge-layers.ts';
+import type { Tables } from './deferred-rows.ts';
+import { readHead } from './head-row.ts';
+import { isTombstone, keyOf } from './key-value.ts';
+import {
+  isPastOf,
+  isPastTombstone,
+  keyOfPrefix,
+  logKey,
+  type Position,
+  pastAfter,
+  pastAt,
+  pastMainOf,
+  pastPrefix,
+  pastPrefixOf,
+  pastStart,
+  pastSubOf,
+  readLogKey,
+} from './row.ts';
+
+/** Keys to scan: `start <= key < end`. */
+export interface KeyScan {
+  readonly start: Uint8Array;
+  readonly end: Uint8Array | undefined;
+  readonly reverse: boolean;
+  /** If true, the values only show whether a key exists. */
+  readonly keysOnly: boolean;
+}
+
+/** A version of a key: its place in `log`, or the KeyValue itself. */
+export interface Version extends Position {
+  readonly kv?: Uint8Array | undefined;
+}
+
+/** Number of versions of one key to step over before seeking past them. */
+const stepsBeforeSeek = 8;
+const noBytes = new Uint8Array(0);
+
+/** Returns the KeyValue of a version, a view of storage. */
+export function kvOf(tables: Pick<Tables, 'get'>, { main, sub, kv }: Version): Uint8Array {
+  const found = kv ?? tables.get('log', logKey(main, sub));
+  if (found === undefined) throw new Error(`table log has no row at revision ${main}, which the index of keys refers to`);
+  return found;
+}
+
+/** Returns the version of a key at a revision, or undefined when the key did not exist then. */
+export function versionAt(tables: Tables, key: Uint8Array, revision: number): Version | undefined {
+  const row = tables.get('head', key);
+  const head = row && readHead(row);
+  return head !== undefined && head.main <= revision ? head : pastVersionAt(tables, pastPrefix(key), revision);
+}
+
+/** Returns true if a read at `revision` returns this row of `log`, which must not be newer than that. */
+export function isLiveAt(tables: Tables, { key, value }: Row, revision: number): boolean {
+  if (isTombstone(value)) return false;
+  const { main, sub } = readLogKey(key);
+  const found = versionAt(tables, keyOf(value), revision);
+  if (found?.main !== main) return false;
+  return (found.kv === undefined ? found : pastVersionAt(tables, pastPrefix(keyOf(value)), main))?.sub === sub;
+}
+
+/**
+ * Returns the KeyValues that the keys of a scan had at a revision. Keys that did not exist then appear without a value, so that the
+ * reader can pause among them.
+ *
+ * @param heads - the rows of `head` for the same scan, with deleted ones
+ */
+export function* scanAt(tables: Tables, heads: Iterable<LayerRow>, scan: KeyScan, revision: number): Generator<LayerRow, undefined> {
+  const direction = scan.reverse ? -1 : 1;
+  const rowOf = (key: Uint8Array, version: Version | undefined): LayerRow => ({
+    key,
+    value: version && (scan.keysOnly ? noBytes : kvOf(tables, version)),
+  });
+  const pasts = pastVersions(tables, scan, revision);
+  try {
+    let past = pasts.next().value;
+    for (const { key, value } of heads) {
+      for (; past !== undefined && compareBytes(past.key, key) * direction < 0; past = pasts.next().value)
+        yield rowOf(past.key, past.version);
+      const head = value && readHead(value);
+      let version: Version | undefined = head !== undefined && head.main <= revision ? head : undefined;
+      if (past !== undefined && compareBytes(past.key, key) === 0) {
+        version ??= past.version;
+        past = pasts.next().value;
+      }
+      yield rowOf(key, version);
+    }
+    for (; past !== undefined; past = pasts.next().value) yield rowOf(past.key, past.version);
+  } finally {
+    pasts.return(undefined);
+  }
+}
+
+interface PastVersion {
+  readonly key: Uint8Array;
+  /** The newest version in `past` at or below the revision; undefined if there is none, or if it is a deletion. */
+  readonly version: Version | undefined;
+}
+
+/** Returns each key that has rows in `past`. Seeks past a key that has many. */
+function* pastVersions(tables: Tables, { start, end, reverse }: KeyScan, revision: number): Generator<PastVersion, undefined> {
+  let from = pastStart(start);
+  let to = end && pastStart(end);
+  for (let isSeeking = true; isSeeking; ) {
+    isSeeking = false;
+    let prefix: Uint8Array | undefined;
+    let newest: Row | undefined;
+    let steps = 0;
+    for (const row of tables.scan('past', from, to, { reverse })) {
+      if (prefix === undefined || !isPastOf(row.key, prefix)) {
+        if (prefix !== undefined) yield { key: keyOfPrefix(prefix), version: versionOf(newest) };
+        prefix = pastPrefixOf(row.key);
+        newest = undefined;
+        steps = 0;
+      }
+      // Ascending, the newest version comes first.
+      if (pastMainOf(row.key) <= revision && (reverse || newest === undefined)) newest = row;
+      isSeeking = ++steps > stepsBeforeSeek;
+      if (isSeeking) break;
+    }
+    if (prefix === undefined) return;
+    const isSettled = !isSeeking || (!reverse && newest !== undefined);
+    yield { key: keyOfPrefix(prefix), version: isSettled ? versionOf(newest) : pastVersionAt(tables, prefix, revision) };
+    if (reverse) to = prefix;
+    else from = pastAfter(prefix);
+  }
+}
+
+function pastVersionAt(tables: Tables, prefix: Uint8Array, revision: number): Version | undefined {
+  const [row] = tables.scan('past', pastAt(prefix, revision), pastAfter(prefix), { limit: 1 });
+  return versionOf(row);
+}
+
+function versionOf(row: Row | undefined): Version | undefined {
+  return row === undefined || isPastTombstone(row.value) ? undefined : { main: pastMainOf(row.key), sub: pastSubOf(row.value) };
+}

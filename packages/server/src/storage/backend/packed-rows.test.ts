@@ -1,0 +1,68 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import type { LayerRow } from './merge-layers.ts';
+import { PackedRows } from './packed-rows.ts';
+
+const bytes = (text: string): Uint8Array => Buffer.from(text, 'latin1');
+const shown = (rows: Iterable<LayerRow>): string[] =>
+  Array.from(rows, ({ key, value }) => `${Buffer.from(key).toString('latin1')}=${value?.join() ?? 'deleted'}`);
+/** Keys share prefixes, extend each other, and some are longer than a leaf's usual size. */
+const keyAt = (at: number): string => `${at % 7 === 0 ? '\xff' : 'shared/'}${at.toString(3)}${at % 97 === 0 ? 'x'.repeat(5_000) : ''}`;
+
+const position = fc.nat(1_500);
+const step = fc.record({
+  kind: fc.constantFrom('set', 'set', 'set', 'mark', 'delete', 'take'),
+  from: position,
+  to: fc.option(position, { nil: undefined }),
+  count: fc.integer({ min: 1, max: 400 }),
+  stride: fc.constantFrom(0, 1, 37),
+});
+
+test('behaves like a sorted map, and a copy keeps the rows that it had', () => {
+  fc.assert(
+    fc.property(fc.array(step, { minLength: 10, maxLength: 25 }), (steps) => {
+      const rows = new PackedRows();
+      const model = new Map<string, Uint8Array | undefined>();
+      const between = (start: string, end: string | undefined): LayerRow[] =>
+        [...model.keys()]
+          .filter((key) => key >= start && (end === undefined || key < end))
+          .sort()
+          .map((key) => ({ key: bytes(key), value: model.get(key) }));
+      for (const { kind, from, to, count, stride } of steps) {
+        const [copy, copied] = [rows.copy(), shown(between('', undefined))];
+        const [start, end] = [keyAt(from), to === undefined ? undefined : keyAt(to)];
+        const range = [bytes(start), end === undefined ? undefined : bytes(end)] as const;
+        if (kind === 'take') {
+          const taken = between(start, end).slice(0, count);
+          expect(shown(rows.take(...range, count))).toEqual(shown(taken));
+          for (const { key } of taken) model.delete(Buffer.from(key).toString('latin1'));
+        }
+        for (let at = 0; kind !== 'take' && at < count; at++) {
+          const key = keyAt((from + at * stride) % 1_500);
+          const value = kind === 'set' ? new Uint8Array(at % 5).fill(at) : undefined;
+          if (kind === 'delete') rows.delete(bytes(key));
+          else if (rows.set(bytes(key), value)?.join() !== model.get(key)?.join()) expect.fail(`wrong replaced value of ${key}`);
+          if (kind === 'delete') model.delete(key);
+          else model.set(key, value);
+        }
+        expect(rows.size).toBe(model.size);
+        expect(rows.get(bytes(start))).toEqual(model.has(start) ? (model.get(start) ?? null) : undefined);
+        expect(shown(rows.scan(...range))).toEqual(shown(between(start, end)));
+        expect(shown(rows.scan(...range, true))).toEqual(shown(between(start, end).reverse()));
+        expect(rows.keyAfter(range[0], count)?.join()).toBe(between(start, undefined)[count]?.key.join());
+        expect(rows.lastKey?.join()).toBe(between('', undefined).at(-1)?.key.join());
+        expect(shown(copy.scan(bytes(''), undefined))).toEqual(copied);
+      }
+    }),
+    { numRuns: 25, seed: 1 },
+  );
+});
+
+test('refuses to continue a scan after a write', () => {
+  const rows = new PackedRows();
+  for (const key of ['a', 'b']) rows.set(bytes(key), bytes(''));
+  const scan = rows.scan(bytes(''), undefined);
+  scan.next();
+  rows.delete(bytes('a'));
+  expect(() => scan.next()).toThrow('a scan was continued after a write');
+});

@@ -1,0 +1,276 @@
+import type { LayerRow } from './merge-layers.ts';
+
+/** Adjacent rows. A row in `data` is the length of its key (4 bytes) and of its value (1 byte), the key, and the value. */
+interface Leaf {
+  /** No row of this leaf is below this key, and none of an earlier leaf reaches it. Not used in the first leaf. */
+  readonly low: Uint8Array;
+  /** Rows in the order of their arrival. Written bytes never change, so views of them stay valid. */
+  data: Uint8Array;
+  used: number;
+  /** Offsets of the rows in `data`, in key order. */
+  readonly starts: Int32Array;
+  count: number;
+}
+
+const leafRowsMax = 128;
+const leafBytesMin = 1024;
+const headerBytes = 5;
+/** Stands in place of the value's length for a deleted row. */
+const deleted = 0xff;
+const noBytes = new Uint8Array(0);
+
+/**
+ * Many rows with values of at most 254 bytes, in key order. They are copied into leaves outside V8's heap: hundreds of thousands of
+ * strings, as `OrderedRows` would hold, make every garbage collection slow. Returned keys and values never change.
+ */
+export class PackedRows {
+  /** Invariant: no leaf is empty. */
+  #leaves: Leaf[] = [];
+  #size = 0;
+  /** Changes with every write. A scan that continued after one could skip or repeat rows, so it throws instead. */
+  #writes = 0;
+
+  get size(): number {
+    return this.#size;
+  }
+
+  get lastKey(): Uint8Array | undefined {
+    const leaf = this.#leaves.at(-1);
+    return leaf && rowAt(leaf, leaf.count - 1).key;
+  }
+
+  /** Returns the value; null for a row that is marked as deleted, and undefined if there is no row. */
+  get(key: Uint8Array): Uint8Array | null | undefined {
+    if (this.#size === 0) return undefined;
+    const leaf = this.#leaves[this.#leafOf(key)]!;
+    const position = search(leaf, key);
+    return position < 0 ? undefined : (valueAt(leaf.data, leaf.starts[position]!, key.length) ?? null);
+  }
+
+  /** Copies a row; without a value, it is marked as deleted. Returns the value that it replaces. */
+  set(key: Uint8Array, value: Uint8Array | undefined): Uint8Array | undefined {
+    if (value !== undefined && value.length >= deleted) throw new Error(`a value of ${value.length} bytes is too long for packed rows`);
+    if (this.#size === 0) this.#leaves = [newLeaf(noBytes, noBytes)];
+    this.#writes++;
+    const at = this.#leafOf(key);
+    const leaf = this.#leaves[at]!;
+    const found = search(leaf, key);
+    const start = append(leaf, key, value);
+    const { starts } = leaf;
+    if (found >= 0) {
+      const before = starts[found]!;
+      starts[found] = start;
+      return valueAt(leaf.data, before, key.length);
+    }
+    for (let position = leaf.count++; position > ~found; position--) starts[position] = starts[position - 1]!;
+    starts[~found] = start;
+    this.#size++;
+    if (leaf.count === leafRowsMax) this.#split(at, ~found);
+    return undefined;
+  }
+
+  /** Removes a row without leaving a mark. */
+  delete(key: Uint8Array): void {
+    if (this.#size === 0) return;
+    const at = this.#leafOf(key);
+    const position = search(this.#leaves[at]!, key);
+    if (position >= 0) this.#remove(at, position, position + 1);
+  }
+
+  /** Removes and returns the first rows with `start <= key < end`, at most `limit` of them. */
+  take(start: Uint8Array, end: Uint8Array | undefined, limit: number): LayerRow[] {
+    const rows: LayerRow[] = [];
+    for (let at = this.#leafOf(start); at < this.#leaves.length && rows.length < limit; ) {
+      const leaf = this.#leaves[at]!;
+      const from = lowerBound(leaf, start);
+      const bound = end === undefined ? leaf.count : lowerBound(leaf, end);
+      const to = Math.min(bound, from + limit - rows.length);
+      const isLast = bound < leaf.count;
+      for (let position = from; position < to; position++) rows.push(rowAt(leaf, position));
+      if (from < to) this.#remove(at, from, to);
+      if (isLast) break;
+      if (leaf.count > 0) at++;
+    }
+    return rows;
+  }
+
+  /** Returns the key that follows the first `rows` rows from `start` on; undefined if there are no more than these. */
+  keyAfter(start: Uint8Array, rows: number): Uint8Array | undefined {
+    if (this.#size === 0) return undefined;
+    let at = this.#leafOf(start);
+    let position = lowerBound(this.#leaves[at]!, start) + rows;
+    for (; at < this.#leaves.length; position -= this.#leaves[at++]!.count) {
+      if (position < this.#leaves[at]!.count) return rowAt(this.#leaves[at]!, position).key;
+    }
+    return undefined;
+  }
+
+  /** Returns rows with `start <= key < end`. Must not be continued after a write. */
+  *scan(start: Uint8Array, end: Uint8Array | undefined, reverse = false): Generator<LayerRow, undefined> {
+    if (this.#size === 0) return;
+    const writes = this.#writes;
+    const first = this.#leafOf(start);
+    const last = end === undefined ? this.#leaves.length - 1 : this.#leafOf(end);
+    for (let step = 0; step <= last - first; step++) {
+      const at = reverse ? last - step : first + step;
+      const leaf = this.#leaves[at]!;
+      const from = at === first ? lowerBound(leaf, start) : 0;
+      const to = at === last && end !== undefined ? lowerBound(leaf, end) : leaf.count;
+      for (let row = 0; row < to - from; row++) {
+        yield rowAt(leaf, reverse ? to - 1 - row : from + row);
+        if (this.#writes !== writes) throw new Error('a scan was continued after a write to its table');
+      }
+    }
+  }
+
+  /** Returns the rows as they are now, for reading only. It shares their bytes. */
+  copy(): Pick<PackedRows, 'size' | 'get' | 'scan'> {
+    const copy = new PackedRows();
+    copy.#leaves = this.#leaves.map(({ low, data, used, starts, count }) => ({ low, data, used, starts: starts.slice(), count }));
+    copy.#size = this.#size;
+    return copy;
+  }
+
+  #remove(at: number, from: number, to: number): void {
+    const leaf = this.#leaves[at]!;
+    leaf.starts.copyWithin(from, to, leaf.count);
+    leaf.count -= to - from;
+    this.#size -= to - from;
+    this.#writes++;
+    if (leaf.count === 0) this.#leaves.splice(at, 1);
+  }
+
+  #split(at: number, position: number): void {
+    const leaf = this.#leaves[at]!;
+    // Rows that arrive in ascending order leave full leaves behind instead of half empty ones.
+    const cut = position === leaf.count - 1 && at === this.#leaves.length - 1 ? position : leaf.count >> 1;
+    const upper = newLeaf(rowAt(leaf, cut).key.slice(), leaf.data);
+    upper.starts.set(leaf.starts.subarray(cut, leaf.count));
+    upper.count = leaf.count - cut;
+    leaf.count = cut;
+    repack(upper, 0);
+    this.#leaves.splice(at + 1, 0, upper);
+  }
+
+  /** Returns the position of the leaf that holds the key or would receive it. */
+  #leafOf(key: Uint8Array): number {
+    const leaves = this.#leaves;
+    let low = 1;
+    let high = leaves.length;
+    let sharedBelow = 0;
+    let sharedAbove = 0;
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      const other = leaves[middle]!.low;
+      const order = compareAt(key, other, 0, other.length, Math.min(sharedBelow, sharedAbove));
+      if (order === 0) return middle;
+      if (order > 0) {
+        low = middle + 1;
+        sharedBelow = order - 1;
+      } else {
+        high = middle;
+        sharedAbove = -order - 1;
+      }
+    }
+    return low - 1;
+  }
+}
+
+function newLeaf(low: Uint8Array, data: Uint8Array): Leaf {
+  return { low, data, used: data.length, starts: new Int32Array(leafRowsMax), count: 0 };
+}
+
+/**
+ * Compares `key` with the `length` bytes at `start`, of which the first `shared` are known to be equal. Returns 0 for equal keys.
+ * Otherwise the sign is the order, and the magnitude is one more than the number of leading bytes that they share.
+ */
+function compareAt(key: Uint8Array, data: Uint8Array, start: number, length: number, shared: number): number {
+  const common = Math.min(key.length, length);
+  for (let at = shared; at < common; at++) {
+    const difference = key[at]! - data[start + at]!;
+    if (difference !== 0) return difference > 0 ? at + 1 : -at - 1;
+  }
+  if (key.length === length) return 0;
+  return key.length > length ? common + 1 : -common - 1;
+}
+
+/** Returns the position of the key, or the bitwise complement of the position at which it would be inserted. */
+function search({ data, starts, count }: Leaf, key: Uint8Array): number {
+  let low = 0;
+  let high = count;
+  let sharedBelow = 0;
+  let sharedAbove = 0;
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    const start = starts[middle]!;
+    const order = compareAt(key, data, start + headerBytes, keyLengthAt(data, start), Math.min(sharedBelow, sharedAbove));
+    if (order === 0) return middle;
+    if (order > 0) {
+      low = middle + 1;
+      sharedBelow = order - 1;
+    } else {
+      high = middle;
+      sharedAbove = -order - 1;
+    }
+  }
+  return ~low;
+}
+
+function lowerBound(leaf: Leaf, key: Uint8Array): number {
+  const position = search(leaf, key);
+  return position < 0 ? ~position : position;
+}
+
+function keyLengthAt(data: Uint8Array, start: number): number {
+  return data[start]! | (data[start + 1]! << 8) | (data[start + 2]! << 16) | (data[start + 3]! << 24);
+}
+
+function sizeAt(data: Uint8Array, start: number): number {
+  const valueLength = data[start + 4]!;
+  return headerBytes + keyLengthAt(data, start) + (valueLength === deleted ? 0 : valueLength);
+}
+
+function valueAt(data: Uint8Array, start: number, keyLength: number): Uint8Array | undefined {
+  const length = data[start + 4]!;
+  const from = start + headerBytes + keyLength;
+  return length === deleted ? undefined : data.subarray(from, from + length);
+}
+
+function rowAt({ data, starts }: Leaf, position: number): LayerRow {
+  const start = starts[position]!;
+  const keyLength = keyLengthAt(data, start);
+  return { key: data.subarray(start + headerBytes, start + headerBytes + keyLength), value: valueAt(data, start, keyLength) };
+}
+
+/** Copies a row to the end of the leaf's bytes, and returns its offset. */
+function append(leaf: Leaf, key: Uint8Array, value: Uint8Array | undefined): number {
+  const size = headerBytes + key.length + (value?.length ?? 0);
+  if (leaf.used + size > leaf.data.length) repack(leaf, size);
+  const { data, used: start } = leaf;
+  data[start] = key.length;
+  data[start + 1] = key.length >>> 8;
+  data[start + 2] = key.length >>> 16;
+  data[start + 3] = key.length >>> 24;
+  data[start + 4] = value?.length ?? deleted;
+  data.set(key, start + headerBytes);
+  if (value !== undefined) for (let at = 0, to = start + size - value.length; at < value.length; at++) data[to++] = value[at]!;
+  leaf.used += size;
+  return start;
+}
+
+/** Moves the rows to new bytes, without those that were replaced or removed, and with room for as many again and `extra`. */
+function repack(leaf: Leaf, extra: number): void {
+  const { data, starts, count } = leaf;
+  let live = 0;
+  for (let position = 0; position < count; position++) live += sizeAt(data, starts[position]!);
+  const packed = new Uint8Array(Math.max(leafBytesMin, 2 * live + extra));
+  let to = 0;
+  for (let position = 0; position < count; position++) {
+    let from = starts[position]!;
+    const end = from + sizeAt(data, from);
+    starts[position] = to;
+    while (from < end) packed[to++] = data[from++]!;
+  }
+  leaf.data = packed;
+  leaf.used = to;
+}

@@ -1,0 +1,155 @@
+import type { Applier } from '../apply/apply.ts';
+import type { DataFormat } from '../mvcc/key-index.ts';
+import type { Mvcc } from '../mvcc/mvcc.ts';
+import { refusal } from '../refusal.ts';
+import type { BufferedStore } from '../storage/backend/buffered-store.ts';
+import { PacedJob, type PacedJobOptions, stepPauseMs } from './paced-job.ts';
+
+export interface IndexerOptions extends PacedJobOptions {
+  readonly mvcc: Mvcc;
+  readonly applier: Pick<Applier, 'maintain'>;
+  readonly store: BufferedStore;
+}
+
+/** The jobs that a conversion needs. */
+interface Neighbours {
+  /** Removes all compacted rows without delay. */
+  hurryCompaction(): void;
+  defragment(): Promise<void>;
+}
+
+interface Waiter {
+  readonly isDone: () => boolean;
+  readonly resolve: () => void;
+  readonly reject: (error: Error) => void;
+}
+
+/** Time without a write after which all deferred rows are written, as a multiple of the store's delay: 5 seconds by default. */
+const idleFlushDelays = 25;
+/** Converted keys from which the file is defragmented. Pointers leave the pages of `head` almost empty. */
+const defragmentedRowsMin = 10_000;
+
+/**
+ * Does the work on the index of keys that writes do not pay for themselves: writes deferred rows when the member is idle or somebody
+ * needs them, and converts the rows to another format.
+ */
+export class Indexer {
+  readonly #options: IndexerOptions;
+  readonly #job: PacedJob;
+  readonly #idleMs: number;
+  #neighbours: Neighbours | undefined;
+  /** The watermark has to reach this revision. */
+  #wantedRevision = 0;
+  /** The revision at the last check for writes, and the time of that check. */
+  #seen = { revision: -1, at: 0 };
+  #waiters: Waiter[] = [];
+  #wantedFormat: DataFormat | undefined;
+  #isStopped = false;
+
+  constructor(options: IndexerOptions) {
+    this.#options = options;
+    this.#job = new PacedJob(options, () => this.#step());
+    this.#idleMs = Math.max(stepPauseMs, idleFlushDelays * options.store.bounds.flushDelayMs);
+  }
+
+  start(neighbours: Neighbours): void {
+    const { index } = this.#options.mvcc;
+    this.#neighbours = neighbours;
+    index.onWork(() =>
+      this.#job.wake(index.isBehind || index.convertsTo !== undefined || this.#waiters.length > 0 ? stepPauseMs : this.#idleMs / 5),
+    );
+    this.#job.wake();
+  }
+
+  /** Writes the deferred rows up to a revision without delay. */
+  hurry(revision: number): void {
+    this.#wantedRevision = Math.max(this.#wantedRevision, revision);
+    this.#job.wake();
+  }
+
+  /** Resolves once the store has the rows that are deferred now. They are durable after its next flush. */
+  drain(): Promise<void> {
+    const { index, revision } = this.#options.mvcc;
+    if (index.watermark >= revision) return Promise.resolve();
+    this.hurry(revision);
+    return this.#until(() => index.watermark >= revision);
+  }
+
+  /**
+   * Converts the rows to a format. Resolves once the state is durably in it, or when another format is asked for before that. A
+   * conversion to format 2 goes on afterwards. A snapshot that arrives later brings its own format.
+   */
+  async setFormat(format: DataFormat): Promise<void> {
+    const { mvcc, store } = this.#options;
+    this.#wantedFormat = format;
+    await this.#until(() => this.#wantedFormat !== format || (mvcc.index.format === format && mvcc.index.convertsTo !== 1));
+    await store.flush();
+  }
+
+  /** Stops the job, and passes the deferred rows to the store, so that the next start has nothing to read again. */
+  async close(): Promise<void> {
+    const { runtime, mvcc, applier, store } = this.#options;
+    this.stop();
+    // The store's last commit takes them all. After a very large deletion they would not fit into memory.
+    if (store.isFull || mvcc.index.deferredRows > store.bounds.deferredChanges) return;
+    while (mvcc.index.watermark <= mvcc.revision) {
+      applier.maintain(() => mvcc.index.writeDeferred());
+      await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
+    }
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#job.stop();
+    for (const { reject } of this.#waiters.splice(0)) reject(refusal('server-stopped'));
+  }
+
+  #until(isDone: () => boolean): Promise<void> {
+    if (this.#isStopped) return Promise.reject(refusal('server-stopped'));
+    this.#job.wake();
+    return new Promise((resolve, reject) => this.#waiters.push({ isDone, resolve, reject }));
+  }
+
+  #step(): number | undefined {
+    const { mvcc, applier } = this.#options;
+    const { index } = mvcc;
+    const format = this.#waiters.length > 0 ? this.#wantedFormat : undefined;
+    if (format !== undefined && format !== (index.convertsTo ?? index.format))
+      applier.maintain(() => index.setFormat(format, mvcc.revision));
+    const isIdle = this.#isIdle();
+    const isDeferring = index.watermark <= mvcc.revision;
+    const isWriting = isDeferring && (isIdle || index.isBehind || index.watermark < this.#wantedRevision);
+    if (isWriting) applier.maintain(() => index.writeDeferred());
+    if (index.convertsTo !== undefined) this.#convert();
+    const waiters = this.#waiters;
+    this.#waiters = waiters.filter(({ isDone }) => !isDone());
+    for (const waiter of waiters) if (!this.#waiters.includes(waiter)) waiter.resolve();
+    if (this.#waiters.length === 0) this.#wantedFormat = undefined;
+    if (isWriting || index.convertsTo !== undefined) return stepPauseMs;
+    return isDeferring ? this.#idleMs / 5 : undefined;
+  }
+
+  #isIdle(): boolean {
+    const { runtime, mvcc } = this.#options;
+    const now = runtime.monotonic();
+    if (mvcc.revision !== this.#seen.revision) this.#seen = { revision: mvcc.revision, at: now };
+    return now - this.#seen.at >= this.#idleMs;
+  }
+
+  #convert(): void {
+    const { runtime, mvcc, applier } = this.#options;
+    const { index } = mvcc;
+    if (index.convertsTo === 1 && !mvcc.isCompacted) this.#neighbours?.hurryCompaction();
+    applier.maintain(() => index.convert(mvcc.isCompacted));
+    if (index.convertsTo !== undefined || index.convertedRows === 0) return;
+    const { format, convertedRows } = index;
+    index.convertedRows = 0;
+    runtime.log.info({ format, keys: convertedRows }, 'converted the index of keys');
+    if (format === 1 || convertedRows < defragmentedRowsMin) return;
+    this.#neighbours?.defragment().catch((err: unknown) => {
+      if (this.#isStopped) return;
+      const message = 'could not shrink the database after converting it; it works, but run "conclave defrag" when there is room';
+      runtime.log.warn({ code: 'CONCLAVE_UPKEEP_FAILING', err }, message);
+    });
+  }
+}
