@@ -111,6 +111,15 @@ export const memberSettings = {
       bytes === 0 ? undefined : outside('max-response-bytes', bytes, [responseBytesMin, responseBytesMax]),
     help: 'Maximum bytes of the response to a range, a deletion or a transaction. 0: a quarter of the memory, at most 2047 MiB.',
   },
+  /** Budget in bytes for all requests and responses together, at least 4 MiB. 0 (default): an eighth of the memory, at most 512 MiB. */
+  maxInFlightBytes: {
+    flag: 'max-in-flight-bytes',
+    type: 'count',
+    default: 0,
+    check: (bytes: number): Problem =>
+      bytes === 0 ? undefined : outside('max-in-flight-bytes', bytes, [4 * 2 ** 20, Number.MAX_SAFE_INTEGER]),
+    help: 'Budget for all requests and responses together. Beyond it, large reads wait. 0: an eighth of the memory, at most 512 MiB.',
+  },
   /**
    * Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts. 0 (default): as many as
    * fit into Node's heap.
@@ -692,11 +701,19 @@ export function quotaBytesOf({ quotaBackendBytes }: Pick<MemberSettings, 'quotaB
   return quotaBackendBytes === 0 ? defaultQuotaBytes : Math.max(0, quotaBackendBytes);
 }
 
-/** Returns the limit that {@link MemberSettings.maxResponseBytes} sets. The memory is that of the container, if it has less. */
+/** Returns the limit that {@link MemberSettings.maxResponseBytes} sets. */
 export function responseBytesOf({ maxResponseBytes }: Pick<MemberSettings, 'maxResponseBytes'>): number {
-  if (maxResponseBytes > 0) return maxResponseBytes;
-  const known = [totalmem(), process.constrainedMemory()].filter((bytes) => bytes > 0);
-  return Math.min(responseBytesMax, Math.floor(Math.min(...known) / 4));
+  return maxResponseBytes || Math.min(responseBytesMax, Math.floor(memoryBytes() / 4));
+}
+
+/** Returns the limit that {@link MemberSettings.maxInFlightBytes} sets. */
+export function inFlightBytesOf({ maxInFlightBytes }: Pick<MemberSettings, 'maxInFlightBytes'>): number {
+  return maxInFlightBytes || Math.min(512 * 2 ** 20, Math.floor(memoryBytes() / 8));
+}
+
+/** Returns the memory of the machine, or of the container if it has less. */
+function memoryBytes(): number {
+  return Math.min(...[totalmem(), process.constrainedMemory()].filter((bytes) => bytes > 0));
 }
 
 /** Bytes that a connection accepts beyond {@link MemberSettings.maxRequestBytes}. */

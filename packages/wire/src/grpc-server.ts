@@ -3,6 +3,7 @@ import type { Duplex } from 'node:stream';
 import { Metadata, Server, ServerCredentials, ServerInterceptingCall } from '@grpc/grpc-js';
 import { Admission } from './admission.ts';
 import type { Routes, ServerStream } from './call.ts';
+import { type CallMemory, countedBytes, type MemoryHolder } from './call-memory.ts';
 import { dispatch } from './dispatch.ts';
 import type { GrpcServer, GrpcServerOptions } from './grpc.ts';
 import {
@@ -42,6 +43,7 @@ const certificateNameKey = Symbol('certificateName');
 class GrpcJsServer implements GrpcServer {
   readonly runtime: Runtime;
   readonly maxReceiveBytes: number;
+  readonly memory: CallMemory | undefined;
   readonly #routes: Routes;
   readonly #server: Server;
   readonly #accept: (socket: Duplex) => void;
@@ -54,6 +56,7 @@ class GrpcJsServer implements GrpcServer {
   constructor(options: GrpcServerOptions) {
     this.runtime = options.runtime;
     this.maxReceiveBytes = options.maxReceiveBytes;
+    this.memory = options.memory;
     this.#routes = options.routes;
     this.#server = new Server({
       'grpc.max_receive_message_length': options.maxReceiveBytes,
@@ -216,7 +219,7 @@ const highWaterMark = 64 * 1024;
 /** Size from which on copying a message costs more than a second write. */
 const largeBytes = 256 * 1024;
 
-class GrpcServerStream implements ServerStream {
+class GrpcServerStream implements ServerStream, MemoryHolder {
   readonly path: string;
   readonly deadline: number;
   readonly http2: ServerHttp2Stream;
@@ -239,6 +242,11 @@ class GrpcServerStream implements ServerStream {
   #readOwed = false;
   #reading = false;
   #readAgain = false;
+  #hasRequest = false;
+  #receivedBytes = 0;
+  /** Bytes that the server's `memory` has counted. Created with the first. */
+  #counted: { request: number; response: number } | undefined;
+  #isFreed = false;
 
   constructor(server: GrpcJsServer, path: string, call: BaseCall) {
     this.path = path;
@@ -271,6 +279,12 @@ class GrpcServerStream implements ServerStream {
 
   get bufferedBytes(): number {
     return this.#bufferedBytes;
+  }
+
+  /** Counts the output of the whole connection: Node does not tell how much of one write is sent. */
+  get movedBytes(): number {
+    const { session } = this.http2;
+    return this.#receivedBytes + (session === undefined || session.destroyed ? 0 : session.socket.bytesWritten);
   }
 
   get signal(): AbortSignal {
@@ -312,6 +326,7 @@ class GrpcServerStream implements ServerStream {
     if (this.#ended || this.#cancelled) return false;
     const length = bytes.length + prefixLength;
     this.#bufferedBytes += length;
+    this.#count();
     this.#wantsDrain ||= this.#bufferedBytes >= highWaterMark;
     const message = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
     const sent = (): void => this.#written(length);
@@ -346,6 +361,7 @@ class GrpcServerStream implements ServerStream {
 
   receive(message: Buffer): void {
     if (this.#ended || this.#cancelled) return;
+    this.#hasRequest = true;
     this.#messageListener?.(message);
     if (this.#paused) this.#readOwed = true;
     else this.read();
@@ -355,6 +371,39 @@ class GrpcServerStream implements ServerStream {
     if (this.#ended || this.#cancelled) return;
     if (this.#assembler.isPartial) this.end(StatusCode.UNKNOWN, 'unexpected EOF');
     else this.#halfCloseListener?.();
+  }
+
+  evict(): void {
+    const status = this.#server.memory?.statusAt(this.#hasRequest ? 'open' : 'unserved');
+    this.#free();
+    // A status would wait behind the unread responses.
+    if (this.#bufferedBytes > 0 || this.#ended || status === undefined) {
+      this.http2.close(constants.NGHTTP2_CANCEL);
+      return;
+    }
+    for (const [name, value] of Object.entries(status.trailers)) this.setTrailer(name, value);
+    this.end(status.code, status.message);
+    this.#cancelled = true;
+    for (const listener of this.#cancelListeners) listener();
+  }
+
+  #count(): void {
+    const { memory } = this.#server;
+    const request = countedBytes(this.#assembler.partialBytes);
+    const response = countedBytes(this.#bufferedBytes);
+    if (memory === undefined || this.#isFreed || this.http2.destroyed || (this.#counted === undefined && request + response === 0)) return;
+    if (this.#counted === undefined) this.http2.once('close', () => this.#free());
+    const before = this.#counted;
+    this.#counted = { request, response };
+    if (response !== before?.response) memory.sending(this, response);
+    if (request !== before?.request && !memory.receiving(this, request)) this.evict();
+  }
+
+  #free(): void {
+    this.#isFreed = true;
+    this.#assembler.drop();
+    this.#server.memory?.receiving(this, 0);
+    this.#server.memory?.sending(this, 0);
   }
 
   /** Ends the call as grpc-js does for shorter timeouts. */
@@ -376,7 +425,10 @@ class GrpcServerStream implements ServerStream {
    * accept a damaged request.
    */
   #assemble(data: Buffer): Buffer[] {
+    if (this.#isFreed) return [];
     const messages = this.#assembler.write(data);
+    this.#receivedBytes += data.length;
+    this.#count();
     for (const message of messages) {
       const flag = message[0]!;
       if (flag === 0 || (flag === 1 && encodingOf(this.#call) !== 'identity')) continue;
@@ -406,6 +458,7 @@ class GrpcServerStream implements ServerStream {
 
   #written(length: number): void {
     this.#bufferedBytes -= length;
+    this.#count();
     if (!this.#wantsDrain || this.#bufferedBytes >= highWaterMark || this.#ended || this.#cancelled) return;
     this.#wantsDrain = false;
     this.#drainListener?.();

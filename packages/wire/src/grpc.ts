@@ -1,5 +1,6 @@
 import type { Duplex } from 'node:stream';
 import type { Routes } from './call.ts';
+import type { CallMemory } from './call-memory.ts';
 import type { HttpHandler } from './http-exchange.ts';
 import type { Runtime } from './runtime.ts';
 import type { TlsOptions } from './tls.ts';
@@ -40,6 +41,8 @@ export interface GrpcServerOptions {
   readonly onHttpRequest?: HttpHandler | undefined;
   /** While this returns false, calls are refused as not processed, so that clients repeat them elsewhere. Default: always true. */
   readonly takesCalls?: () => boolean;
+  /** Counts and limits the buffers of all calls. Default: only each connection has a limit. */
+  readonly memory?: CallMemory | undefined;
 }
 
 /**

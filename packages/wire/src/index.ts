@@ -16,6 +16,7 @@ export type {
   UnaryReply,
   UnaryRoute,
 } from './call.ts';
+export { type CallMemory, type CallStage, countedBytes, type MemoryHolder } from './call-memory.ts';
 export type { GrpcImplementation } from './grpc.ts';
 export type { HttpHandler, HttpRequest, HttpResponse } from './http-exchange.ts';
 export { KnownOptions } from './known-options.ts';

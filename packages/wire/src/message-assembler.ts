@@ -35,6 +35,11 @@ export class MessageAssembler {
     return whole;
   }
 
+  /** Frees the incomplete message. Nothing may be written afterwards. */
+  drop(): void {
+    this.#message = undefined;
+  }
+
   /** True if part of a message has arrived. A stream that ends now is incomplete. */
   get isPartial(): boolean {
     return this.#prefixFill > 0 || this.#message !== undefined;

@@ -6,9 +6,10 @@ import {
   type PutRequest,
   type PutResponse,
   type RangeRequest,
+  type RequestOp,
   type TxnRequest,
 } from '@conclave/protocol';
-import { isPromise } from '@conclave/wire';
+import { isPromise, type StatusError } from '@conclave/wire';
 import { checkDeleteRange, checkPut, checkRange, checkTxn, decodeTxn } from '../apply/check.ts';
 import { isReadOnlyTxn, isSerializableTxn } from '../apply/txn-plan.ts';
 import { EncodedResponse } from '../mvcc/encoded-response.ts';
@@ -19,10 +20,12 @@ import { afterBarrier } from './after-barrier.ts';
 import { CallSlicer, type Cancellable } from './call-slicer.ts';
 import { headerAt } from './header.ts';
 import type { ServedMember } from './member.ts';
+import { type Share, smallBytes } from './memory-budget.ts';
 import { propose } from './propose.ts';
 import { putCost, refuseWithoutSpace, txnCost } from './quota.ts';
 import { serveRangeStream } from './range-stream.ts';
 import type { Caller, Received, RouteBinder, ServiceRoutes } from './route.ts';
+import { isSorted, withinBudget } from './within-budget.ts';
 
 /** Size above which a denied txn is not validated, so that a caller without rights cannot block the member with it. */
 const maxDeniedTxnBytes = 16 * 1024;
@@ -59,34 +62,81 @@ export function serveRange(
   call: Cancellable,
 ): Uint8Array | Promise<Uint8Array> {
   checkRange(request);
-  const read = (): Uint8Array | Promise<Uint8Array> => {
-    member.access.checkRead(caller, request.key, request.rangeEnd);
-    return readRange(member, request, call);
-  };
+  const read = (): Uint8Array | Promise<Uint8Array> =>
+    withinBudget(member, {
+      call,
+      requestBytes: request.key.length + request.rangeEnd.length,
+      isSorted: isSorted(request),
+      attempt: (share, maxBytes) => {
+        member.access.checkRead(caller, request.key, request.rangeEnd);
+        return readRange(member, request, { call, share, maxBytes });
+      },
+    });
   return request.serializable ? read() : afterBarrier(member, read);
 }
 
-function readRange(member: ServedMember, request: RangeRequest, call: Cancellable): Uint8Array | Promise<Uint8Array> {
+interface Attempt {
+  readonly call: Cancellable;
+  readonly share: Share;
+  readonly maxBytes: number;
+}
+
+/** The response of a read, or undefined if it has to wait for memory. */
+type Attempted = Uint8Array | undefined | Promise<Uint8Array | undefined>;
+
+function readRange(member: ServedMember, request: RangeRequest, attempt: Attempt): Attempted {
   // The revision in the header is that of the moment the read began, even if writes come in between its slices.
   const { revision } = member.mvcc;
-  const slicer = new CallSlicer(member.runtime, call);
-  const sink = new EncodedResponse(member.limits.maxResponseBytes);
+  const slicer = new CallSlicer(member.runtime, attempt.call);
+  const sink = new EncodedResponse(attempt.maxBytes, attempt.share);
   const result = member.mvcc.range(request, slicer, { sink });
-  if (!isPromise(result) && sink.isEmpty) return encodeRangeResponse(headerAt(member, revision), result);
+  if (!isPromise(result) && sink.isEmpty) {
+    const bytes = encodeRangeResponse(headerAt(member, revision), result);
+    return attempt.share.growTo(bytes.length) ? bytes : undefined;
+  }
   sink.header = headerAt(member, revision);
-  const finish = (rest: RangeResult): Uint8Array | Promise<Uint8Array> => {
+  const finish = (rest: RangeResult): Attempted => {
     sink.endRange(rest);
-    return bytesOf(member, sink, call);
+    return bytesOfRead(member, sink, attempt);
   };
   return isPromise(result) ? result.then(finish) : finish(result);
 }
 
-/** @throws StatusError `response-too-large`, which says whether the request has written */
-function bytesOf(member: ServedMember, response: EncodedResponse, call: Cancellable): Uint8Array | Promise<Uint8Array> {
+/** @throws StatusError `response-too-large` */
+function bytesOfRead(member: ServedMember, response: EncodedResponse, { call, share }: Attempt): Attempted {
   if (!response.isDropped) return response.join(new CallSlicer(member.runtime, call));
-  const remedy = `the limit is ${response.maxBytes} bytes: ask for fewer keys at a time, or raise --max-response-bytes`;
-  if (!response.hasWritten) throw overLimit('response-too-large', remedy);
-  throw overLimit('response-too-large', `${remedy}. The request was applied, at revision ${response.header?.revision}`, 'applied');
+  if (share.isAdmitted || response.size > member.limits.maxResponseBytes) throw tooLarge(member, response);
+  return undefined;
+}
+
+/** @throws StatusError `response-too-large`, which says whether the request has written; `too-many-requests` if it has not */
+function bytesOfWrite(member: ServedMember, response: EncodedResponse, call: Cancellable): Uint8Array | Promise<Uint8Array> {
+  if (response.isDropped) throw tooLarge(member, response);
+  const slicer = new CallSlicer(member.runtime, call);
+  if (response.size <= smallBytes) return response.join(slicer);
+  const { budget } = member;
+  const share = budget.shareOfWrite(response.size);
+  if (share !== undefined) return joinWith(share, response, slicer);
+  if (!response.hasWritten) throw budget.statusAt('unserved');
+  const limit = `${budget.limitBytes} bytes for all requests and responses`;
+  throw lostResponse(`the limit is ${limit}: ask for fewer keys at a time, or raise --max-in-flight-bytes`, response);
+}
+
+async function joinWith(share: Share, response: EncodedResponse, slicer: CallSlicer): Promise<Uint8Array> {
+  try {
+    return await response.join(slicer);
+  } finally {
+    share.release();
+  }
+}
+
+function tooLarge({ limits }: ServedMember, response: EncodedResponse): StatusError {
+  const remedy = `the limit is ${limits.maxResponseBytes} bytes: ask for fewer keys at a time, or raise --max-response-bytes`;
+  return response.hasWritten ? lostResponse(remedy, response) : overLimit('response-too-large', remedy);
+}
+
+function lostResponse(remedy: string, { header }: EncodedResponse): StatusError {
+  return overLimit('response-too-large', `${remedy}. The request was applied, at revision ${header?.revision}`, 'applied');
 }
 
 function servePut(member: ServedMember, { request, bytes }: Received<PutRequest>, caller: Caller): Promise<PutResponse> {
@@ -102,7 +152,7 @@ function serveDeleteRange(
   call: Cancellable,
 ): Promise<Uint8Array> {
   checkDeleteRange(request);
-  return propose(member, 'deleteRange', bytes, caller).then((response) => bytesOf(member, response, call));
+  return propose(member, 'deleteRange', bytes, caller).then((response) => bytesOfWrite(member, response, call));
 }
 
 /** Keeps a txn that can only read out of the log. */
@@ -113,24 +163,36 @@ export function serveTxn(
   call: Cancellable,
 ): Promise<Uint8Array> {
   checkTxn(request, member.limits.maxTxnOps);
-  if (isReadOnlyTxn(request)) return serveReadTxn(member, request, caller, call);
+  if (isReadOnlyTxn(request)) return serveReadTxn(member, { request, bytes }, caller, call);
   const full = refuseWithoutSpace(member, txnCost(request));
   const applied = full === undefined ? propose(member, 'txn', bytes, caller) : full.then(() => propose(member, 'txn', bytes, caller));
-  return applied.then((response) => bytesOf(member, response, call));
+  return applied.then((response) => bytesOfWrite(member, response, call));
 }
 
 /**
  * Linearizes the txn unless all its reads are serializable. That is also true of a txn without reads: as in etcd, a member that
  * lags behind may answer a txn that has only conditions.
  */
-async function serveReadTxn(member: ServedMember, request: TxnRequest, caller: Caller, call: Cancellable): Promise<Uint8Array> {
-  const read = (): Promise<EncodedResponse> => {
-    member.access.check(caller, KV.methods.txn, request);
-    return member.applier.readTxn(request, new CallSlicer(member.runtime, call));
-  };
-  const response = await (isSerializableTxn(request) ? read() : afterBarrier(member, read));
-  response.header = headerAt(member, response.header?.revision ?? 0);
-  return bytesOf(member, response, call);
+async function serveReadTxn(
+  member: ServedMember,
+  { request, bytes }: Received<TxnRequest>,
+  caller: Caller,
+  call: Cancellable,
+): Promise<Uint8Array> {
+  const sorts = ({ requestRange }: RequestOp): boolean => requestRange !== undefined && isSorted(requestRange);
+  const read = (): Uint8Array | Promise<Uint8Array> =>
+    withinBudget<Uint8Array>(member, {
+      call,
+      requestBytes: bytes.length,
+      isSorted: request.success.some(sorts) || request.failure.some(sorts),
+      attempt: async (share, maxBytes) => {
+        member.access.check(caller, KV.methods.txn, request);
+        const response = await member.applier.readTxn(request, new CallSlicer(member.runtime, call), new EncodedResponse(maxBytes, share));
+        response.header = headerAt(member, response.header?.revision ?? 0);
+        return bytesOfRead(member, response, { call, share, maxBytes });
+      },
+    });
+  return isSerializableTxn(request) ? read() : afterBarrier(member, read);
 }
 
 async function serveCompact(

@@ -9,6 +9,7 @@ import type { WatchHub } from '../mvcc/watch/watch-hub.ts';
 import type { Replica } from '../replica/replica.ts';
 import type { Access } from './access.ts';
 import type { LeaderGuard } from './leader-guard.ts';
+import type { MemoryBudget } from './memory-budget.ts';
 
 /** The parts of the member that the services use. The services themselves keep no state between calls. */
 export interface ServedMember {
@@ -39,6 +40,7 @@ export interface ServedMember {
   readonly leases: Pick<LeaseTable, 'has' | 'ids' | 'keysOf' | 'ttlSeconds'>;
   readonly watches: Pick<WatchHub, 'open'>;
   readonly access: Access;
+  readonly budget: MemoryBudget;
   readonly passwords: Passwords;
   readonly leaderGuard: LeaderGuard;
   /** Functions that end the calls which wait for a lock or an election. A stopping member calls them instead of waiting. */

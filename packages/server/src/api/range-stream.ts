@@ -1,5 +1,5 @@
 import { type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget, type RangeStreamResponse } from '@conclave/protocol';
-import { isPromise } from '@conclave/wire';
+import { isPromise, type MemoryHolder } from '@conclave/wire';
 import { checkRange } from '../apply/check.ts';
 import type { RangePart, RangeParts } from '../mvcc/range-parts.ts';
 import type { KvSink } from '../mvcc/range-read.ts';
@@ -10,7 +10,9 @@ import { afterBarrier } from './after-barrier.ts';
 import { CallSlicer } from './call-slicer.ts';
 import { headerAt } from './header.ts';
 import type { ServedMember } from './member.ts';
-import type { ServedStream } from './route.ts';
+import { type Share, smallBytes } from './memory-budget.ts';
+import type { Caller, ServedStream } from './route.ts';
+import { withinBudget } from './within-budget.ts';
 
 const rangeResponseTag = 0x0a;
 
@@ -30,10 +32,7 @@ export function serveRangeStream(member: ServedMember, stream: ServedStream<Rang
     if (isAsked) return;
     isAsked = true;
     check(request);
-    const send = (): Promise<void> => {
-      member.access.checkRead(caller, request.key, request.rangeEnd);
-      return new RangeStreaming(member, stream, request).run();
-    };
+    const send = (): Promise<void> => new RangeStreaming(member, stream, request, caller).run();
     const sent = request.serializable ? send() : afterBarrier(member, send);
     Promise.resolve(sent).then(
       () => stream.end(),
@@ -53,64 +52,155 @@ function check(request: RangeRequest): void {
   }
 }
 
-class RangeStreaming {
+type Parts = Pick<RangeParts, 'next' | 'suspend' | 'close'>;
+
+class RangeStreaming implements MemoryHolder {
+  movedBytes = 0;
   readonly #member: ServedMember;
   readonly #stream: ServedStream<RangeRequest, RangeStreamResponse>;
   readonly #request: RangeRequest;
+  readonly #caller: Caller;
+  readonly #slicer: CallSlicer;
+  /** The memory for the chunk that is being read. */
+  #share: Share | undefined;
   #wake: () => void = () => {};
 
-  constructor(member: ServedMember, stream: ServedStream<RangeRequest, RangeStreamResponse>, request: RangeRequest) {
+  constructor(member: ServedMember, stream: ServedStream<RangeRequest, RangeStreamResponse>, request: RangeRequest, caller: Caller) {
     this.#member = member;
     this.#stream = stream;
     this.#request = request;
+    this.#caller = caller;
+    this.#slicer = new CallSlicer(member.runtime, stream);
     stream.onDrain(() => this.#wake());
     stream.onClosed(() => this.#wake());
   }
 
   async run(): Promise<void> {
-    const { mvcc, runtime, limits } = this.#member;
-    const { revision } = mvcc;
-    const slicer = new CallSlicer(runtime, this.#stream);
-    const parts =
-      this.#request.sortTarget === RangeRequest_SortTarget.KEY
-        ? mvcc.rangeParts(this.#request, slicer)
-        : await SortedParts.read(mvcc, this.#request, { slicer, maxBytes: limits.maxResponseBytes });
+    this.#checkAccess();
+    try {
+      await (this.#request.sortTarget === RangeRequest_SortTarget.KEY ? this.#sendInOrder() : this.#sendSorted());
+    } finally {
+      this.#share?.release();
+    }
+  }
+
+  evict(): void {
+    this.#stream.fail(this.#member.budget.statusAt('open'));
+  }
+
+  #checkAccess(): void {
+    this.#member.access.checkRead(this.#caller, this.#request.key, this.#request.rangeEnd);
+  }
+
+  get #requestBytes(): number {
+    return this.#request.key.length + this.#request.rangeEnd.length;
+  }
+
+  async #sendInOrder(): Promise<void> {
+    const { mvcc, budget } = this.#member;
+    const isBudgeted = this.#reserve() || !(await this.#isSmall());
+    if (isBudgeted && this.#share === undefined) this.#share = await budget.wait(this.#stream, this.#requestBytes);
+    this.#checkAccess();
+    await this.#send(mvcc.rangeParts(this.#request, this.#slicer), mvcc.revision, isBudgeted);
+  }
+
+  /** Holds the whole result while it is sent. So its chunks must not wait for memory. */
+  async #sendSorted(): Promise<void> {
+    const { mvcc, budget } = this.#member;
+    let { revision } = mvcc;
+    const parts = await withinBudget<SortedParts>(this.#member, {
+      call: this.#stream,
+      requestBytes: this.#requestBytes,
+      isSorted: true,
+      attempt: async (share, maxBytes) => {
+        this.#checkAccess();
+        revision = mvcc.revision;
+        const read = await SortedParts.read(mvcc, this.#request, { slicer: this.#slicer, maxBytes });
+        if (!read.isDropped) return read;
+        if (!share.isAdmitted) return undefined;
+        throw overLimit('response-too-large', `the limit is ${maxBytes} bytes: leave out the sort target, or raise --max-response-bytes`);
+      },
+    });
+    budget.sending(this, parts.bytes);
+    try {
+      await this.#send(parts, revision, false);
+    } finally {
+      budget.sending(this, 0);
+    }
+  }
+
+  async #send(parts: Parts, revision: number, isBudgeted: boolean): Promise<void> {
+    const { limits, budget } = this.#member;
     try {
       for (let maxKvs = firstChunkKvs; this.#stream.isOpen; ) {
-        const { kvs, end } = await parts.next(maxKvs);
-        const response = end === undefined ? encodeKvs(kvs) : encodeRangeResponse(headerAt(this.#member, revision), { kvs, ...end });
-        const room = this.#stream.write(wrap(response));
-        if (end !== undefined) return;
-        if (!room) await this.#drained(parts);
-        maxKvs = nextSize(maxKvs, response.length, limits.maxRequestBytes);
+        const { bytes, hasRoom, isLast } = await this.#sendChunk(parts, maxKvs, revision);
+        if (isLast) return;
+        if (!hasRoom) await this.#standing(parts, this.#drained());
+        if (isBudgeted && this.#stream.isOpen && !this.#reserve())
+          this.#share = await this.#standing(parts, budget.wait(this.#stream, this.#requestBytes));
+        maxKvs = nextSize(maxKvs, bytes, limits.maxRequestBytes);
       }
     } finally {
       parts.close();
     }
   }
 
-  #drained(parts: Pick<RangeParts, 'suspend'>): Promise<void> {
+  /** Is a function of its own, so that the chunk can be freed while the stream waits. */
+  async #sendChunk(parts: Parts, maxKvs: number, revision: number): Promise<{ bytes: number; hasRoom: boolean; isLast: boolean }> {
+    const { kvs, end } = await parts.next(maxKvs);
+    const response = end === undefined ? encodeKvs(kvs) : encodeRangeResponse(headerAt(this.#member, revision), { kvs, ...end });
+    const hasRoom = this.#stream.write(wrap(response));
+    this.movedBytes += response.length;
+    this.#share?.release();
+    this.#share = undefined;
+    return { bytes: response.length, hasRoom, isLast: end !== undefined };
+  }
+
+  /** Takes the memory for a chunk of the usual size, if it is free. */
+  #reserve(): boolean {
+    const share = this.#member.budget.share();
+    if (share.growTo(this.#member.limits.maxRequestBytes)) this.#share = share;
+    return this.#share !== undefined;
+  }
+
+  /** Reads the start of the range, to find out whether all of it is too small to wait for memory. */
+  async #isSmall(): Promise<boolean> {
+    const parts = this.#member.mvcc.rangeParts(this.#request, this.#slicer);
+    try {
+      for (let maxKvs = 1, bytes = 0; ; maxKvs *= 2) {
+        const { kvs, end } = await parts.next(maxKvs);
+        bytes += kvs.reduce((sum, kv) => sum + kv.length, 0);
+        if (bytes > smallBytes || end !== undefined) return bytes <= smallBytes;
+      }
+    } finally {
+      parts.close();
+    }
+  }
+
+  /** Waits for an event, and releases the revision if that takes long. */
+  #standing<T>(parts: Parts, event: Promise<T>): Promise<T> {
+    const timer = this.#member.runtime.timer(standstillMs, () => parts.suspend(), { background: true });
+    return event.finally(() => timer.cancel());
+  }
+
+  #drained(): Promise<void> {
     return new Promise((resolve) => {
-      if (!this.#stream.isOpen) return resolve();
-      const timer = this.#member.runtime.timer(standstillMs, () => parts.suspend(), { background: true });
-      this.#wake = () => {
-        timer.cancel();
-        resolve();
-      };
+      if (this.#stream.isOpen) this.#wake = resolve;
+      else resolve();
     });
   }
 }
 
 /** A range that is sorted by something other than its keys. It is read whole, like a Range, before its first part is known. */
-class SortedParts implements KvSink, Pick<RangeParts, 'next' | 'suspend' | 'close'> {
+class SortedParts implements KvSink, Parts {
   readonly maxBytes: number;
   isDropped = false;
   readonly #kvs: Uint8Array[] = [];
-  #bytes = 0;
+  bytes = 0;
   #sent = 0;
   #end: RangePart['end'];
 
-  /** @throws StatusError `response-too-large`, `compacted`, `future-revision` */
+  /** @throws StatusError `compacted`, `future-revision` */
   static async read(
     mvcc: ServedMember['mvcc'],
     request: RangeRequest,
@@ -122,8 +212,7 @@ class SortedParts implements KvSink, Pick<RangeParts, 'next' | 'suspend' | 'clos
     const { kvs, count, more } = isPromise(result) ? await result : result;
     sink.take(kvs);
     sink.#end = { count, more };
-    if (!sink.isDropped) return sink;
-    throw overLimit('response-too-large', `the limit is ${maxBytes} bytes: leave out the sort target, or raise --max-response-bytes`);
+    return sink;
   }
 
   private constructor(maxBytes: number) {
@@ -133,9 +222,9 @@ class SortedParts implements KvSink, Pick<RangeParts, 'next' | 'suspend' | 'clos
   take(kvs: readonly Uint8Array[]): void {
     for (const kv of kvs) {
       this.#kvs.push(new Uint8Array(kv));
-      this.#bytes += kv.length;
+      this.bytes += kv.length;
     }
-    if (this.#bytes > this.maxBytes) this.drop();
+    if (this.bytes > this.maxBytes) this.drop();
   }
 
   drop(): void {

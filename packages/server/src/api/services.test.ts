@@ -33,6 +33,7 @@ import { MemoryBackend } from '../storage/backend/memory.ts';
 import { Access } from './access.ts';
 import { LeaderGuard } from './leader-guard.ts';
 import type { ServedMember } from './member.ts';
+import { MemoryBudget } from './memory-budget.ts';
 import { createRoutes } from './routes.ts';
 
 // ---- a member in virtual time -------------------------------------------------------------------------------------------------
@@ -197,6 +198,7 @@ class World {
       leases,
       watches: { open: (write) => this.#openWatches(write) },
       access: new Access(applier, new SimpleTokens(runtime, applier.auth, 300_000), replica),
+      budget: new MemoryBudget(runtime, 2 ** 30),
       passwords: new Passwords(runtime, 4),
       waitingCalls: new Set(),
       leaderGuard: this.leaderGuard,

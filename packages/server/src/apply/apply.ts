@@ -288,8 +288,12 @@ export class Applier {
   }
 
   /** Evaluates a read-only txn without the log: see {@link readTxn}. */
-  readTxn(request: TxnRequest, slicer: Slicer): Promise<EncodedResponse> {
-    return readTxn(this.#mvcc, request, { slicer, maxBytes: this.#maxResponseBytes });
+  readTxn(
+    request: TxnRequest,
+    slicer: Slicer,
+    sink: EncodedResponse = new EncodedResponse(this.#maxResponseBytes),
+  ): Promise<EncodedResponse> {
+    return readTxn(this.#mvcc, request, { slicer, sink });
   }
 
   /**

@@ -1,5 +1,5 @@
 import { RangeRequest, type RequestOp, ResponseHeader, type TxnRequest } from '@conclave/protocol';
-import { EncodedResponse } from '../mvcc/encoded-response.ts';
+import type { EncodedResponse } from '../mvcc/encoded-response.ts';
 import type { Mvcc, Pin } from '../mvcc/mvcc.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
 import { refusal } from '../refusal.ts';
@@ -15,13 +15,12 @@ import { beginOperation, headerField, succeededField } from './txn-response.ts';
 export async function readTxn(
   mvcc: Mvcc,
   request: TxnRequest,
-  { slicer, maxBytes }: { readonly slicer: Slicer; readonly maxBytes: number },
+  { slicer, sink }: { readonly slicer: Slicer; readonly sink: EncodedResponse },
 ): Promise<EncodedResponse> {
   const pin = mvcc.pin(0);
   try {
     const succeeded = await allHold(mvcc, request, pin, slicer);
     const branch = succeeded ? request.success : request.failure;
-    const sink = new EncodedResponse(maxBytes);
     if (succeeded) sink.add(succeededField);
     for (const range of branch.map(onlyRange)) checkRevision(mvcc, range, pin.revision);
     for (const range of branch.map(onlyRange)) {

@@ -41,6 +41,7 @@ test('has the defaults of etcd', () => {
     maxRequestBytes: 1572864,
     maxTxnOps: 128,
     maxResponseBytes: 0,
+    maxInFlightBytes: 0,
     maxDeleteKeys: 0,
     maxWatchesPerStream: 1_000_000,
     watchProgressNotifyMs: 600_000,

@@ -1,7 +1,17 @@
 import type { Readable } from 'node:stream';
 import type { DescMethod } from '@bufbuild/protobuf';
 import { StatusCode } from '@conclave/protocol';
-import { type CallEnd, type CallOptions, type ClientStream, type Connection, type Runtime, StatusError } from '@conclave/wire';
+import {
+  type CallEnd,
+  type CallMemory,
+  type CallOptions,
+  type ClientStream,
+  type Connection,
+  countedBytes,
+  type MemoryHolder,
+  type Runtime,
+  StatusError,
+} from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import { jsonRequests } from './json-requests.ts';
 import { jsonResponse } from './json-response.ts';
@@ -14,6 +24,8 @@ export interface Exchange {
   /** Sends a part of a message. Returns a promise if the client has to read before the next part. */
   write(text: string, endsMessage: boolean): Promise<void> | undefined;
   end(status: CallStatus): void;
+  /** Ends the exchange in the middle of a message. */
+  abort(): void;
   /** Calls the listener when the exchange is over, or its client is gone. */
   onClose(listener: () => void): void;
 }
@@ -22,6 +34,7 @@ export interface GatewayHost {
   readonly runtime: Runtime;
   /** In-process connection to the routes that also serve gRPC. */
   readonly connection: Connection;
+  readonly memory: CallMemory;
   /** Maximum bytes of a request in protobuf. */
   readonly maxReceiveBytes: number;
 }
@@ -30,7 +43,8 @@ export interface GatewayHost {
 const bodyMs = 60_000;
 
 /** Relays one call between JSON and gRPC. Reads from each side only as fast as the other side takes the messages. */
-export class GatewayCall {
+export class GatewayCall implements MemoryHolder {
+  movedBytes = 0;
   readonly #host: GatewayHost;
   readonly #method: DescMethod;
   readonly #exchange: Exchange;
@@ -39,6 +53,10 @@ export class GatewayCall {
   #written: Promise<void> = Promise.resolve();
   #onRoom: (() => void) | undefined;
   #isEnded = false;
+  #isClosed = false;
+  /** Bytes of the request that is being received, and of the response that is being written. */
+  #requestBytes = 0;
+  #responseBytes = 0;
 
   constructor(host: GatewayHost, method: DescMethod, { exchange, ...options }: CallOptions & { readonly exchange: Exchange }) {
     this.#host = host;
@@ -51,13 +69,49 @@ export class GatewayCall {
       onDrain: () => this.#onRoom?.(),
       onEnd: (status) => this.#end(status),
     });
-    exchange.onClose(() => this.#stream.cancel());
+    exchange.onClose(() => this.#close());
     void this.#read();
+  }
+
+  evict(): void {
+    if (this.#responseBytes === 0) {
+      this.#end(this.#host.memory.statusAt(this.#method.methodKind === 'bidi_streaming' ? 'open' : 'unserved'));
+    } else {
+      this.#exchange.abort();
+    }
+    this.#close();
+  }
+
+  #close(): void {
+    this.#isClosed = true;
+    this.#stream.cancel();
+    this.#holdRequest(0);
+    this.#holdResponse(0);
+  }
+
+  /** Returns false if the request has no room. */
+  #holdRequest(bytes: number): boolean {
+    const isCounted = countedBytes(bytes) !== countedBytes(this.#requestBytes);
+    this.#requestBytes = bytes;
+    return !isCounted || this.#host.memory.receiving(this, countedBytes(bytes));
+  }
+
+  #holdResponse(bytes: number): void {
+    if (countedBytes(bytes) !== this.#responseBytes) this.#host.memory.sending(this, countedBytes(bytes));
+    this.#responseBytes = countedBytes(bytes);
+  }
+
+  async *#chunks(): AsyncGenerator<Uint8Array> {
+    for await (const chunk of this.#exchange.input.iterator({ destroyOnReturn: false }) as AsyncIterable<Uint8Array>) {
+      this.movedBytes += chunk.length;
+      if (this.#isClosed || !this.#holdRequest(this.#requestBytes + chunk.length)) throw this.#host.memory.statusAt('unserved');
+      yield chunk;
+    }
   }
 
   async #read(): Promise<void> {
     const { input } = this.#exchange;
-    const requests = jsonRequests(input.iterator({ destroyOnReturn: false }), this.#method.input, this.#host.maxReceiveBytes);
+    const requests = jsonRequests(this.#chunks(), this.#method.input, this.#host.maxReceiveBytes);
     try {
       if (this.#method.methodKind === 'bidi_streaming') await this.#forwardAll(requests);
       else this.#stream.write(await this.#firstOf(requests));
@@ -65,6 +119,7 @@ export class GatewayCall {
     } catch (error) {
       this.#fail(error);
     }
+    this.#holdRequest(0);
     // Discards the rest: many clients read the response only after they have sent everything.
     input.resume();
   }
@@ -72,6 +127,7 @@ export class GatewayCall {
   async #forwardAll(requests: AsyncIterable<Uint8Array>): Promise<void> {
     const slicer = new CallSlicer(this.#host.runtime, { isCancelled: false });
     for await (const request of requests) {
+      this.#holdRequest(0);
       if (slicer.isSpent()) await slicer.nextSlice();
       if (this.#isEnded) return;
       if (this.#stream.write(request)) continue;
@@ -95,15 +151,20 @@ export class GatewayCall {
 
   /** Writes a short response at once. Between the parts of a long one, other work gets its turn. */
   async #respond(bytes: Uint8Array): Promise<void> {
-    const parts = jsonResponse(this.#method.output, bytes, this.#method.methodKind !== 'unary');
+    const isStream = this.#method.methodKind !== 'unary';
+    const parts = jsonResponse(this.#method.output, bytes, isStream);
     this.#stream.pause();
-    for (;;) {
+    // A stream also holds the line of JSON, and its next message.
+    if (!this.#isClosed) this.#holdResponse(isStream ? 3 * bytes.length : bytes.length);
+    while (!this.#isClosed) {
       const { value, done = false } = parts.next();
+      this.movedBytes += value.length;
       const room = this.#exchange.write(value, done);
       if (room !== undefined) await room;
       if (done) break;
       await new Promise<void>((resolve) => this.#host.runtime.endOfTurn(resolve));
     }
+    this.#holdResponse(0);
     this.#stream.resume();
   }
 

@@ -128,6 +128,10 @@ class HttpExchange implements Exchange {
     input.on('end', finish).on('close', finish).resume();
   }
 
+  abort(): void {
+    this.#response.destroy();
+  }
+
   onClose(listener: () => void): void {
     this.#response.once('close', listener);
   }

@@ -2,6 +2,7 @@ import { createServer, IncomingMessage, type Server, type ServerResponse } from 
 import type { Socket } from 'node:net';
 import { StatusCode } from '@conclave/protocol';
 import {
+  type CallMemory,
   type HttpHandler,
   type HttpRequest,
   type HttpResponse,
@@ -25,6 +26,7 @@ export interface HttpServerOptions {
   readonly settings: MemberSettings;
   readonly routes: Routes;
   readonly metrics: Pick<Metrics, 'scrape' | 'variables' | 'versions'>;
+  readonly memory: CallMemory;
   readonly isServing: () => boolean;
   readonly isAuthEnabled: () => boolean;
 }
@@ -78,7 +80,7 @@ export class HttpServer {
   readonly #connections = new Map<Socket, HttpConnection>();
 
   constructor(options: HttpServerOptions) {
-    const { member, settings, routes, isServing } = options;
+    const { member, settings, routes, memory, isServing } = options;
     const { runtime } = member;
     this.#options = options;
     this.#runtime = runtime;
@@ -86,7 +88,12 @@ export class HttpServer {
     this.#guard = new BrowserGuard(settings);
     const network = loopback({ runtime, highWaterMark: 64 * 1024 });
     this.#gatewayCalls = network.serve('gateway', routes);
-    this.#gateway = { runtime, connection: network.transport('gateway'), maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes };
+    this.#gateway = {
+      runtime,
+      memory,
+      connection: network.transport('gateway'),
+      maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes,
+    };
     const requestClass = upgradingOnly((request) => this.#isWebSocket(request));
     this.#server = createServer({ ...serverOptions, IncomingMessage: requestClass }, (request, response) =>
       this.#inOrder(request, response, (visit) => this.#serveClient(visit)),

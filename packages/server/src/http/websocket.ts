@@ -54,6 +54,7 @@ function exchangeOn(socket: WebSocket, isStream: boolean): Exchange {
       if (status.code !== StatusCode.OK) socket.send(JSON.stringify(gatewayError(status, isStream).body));
       socket.close(1000);
     },
+    abort: () => socket.terminate(),
     onClose: (listener) => void socket.once('close', listener),
   };
 }

@@ -84,6 +84,7 @@ export class Listeners {
       settings,
       routes: this.#routes,
       metrics: this.#metrics,
+      memory: member.budget,
       isServing: () => this.#isServing,
       isAuthEnabled: () => member.applier.auth.isEnabled,
     });
@@ -112,6 +113,7 @@ export class Listeners {
     const server = await openGrpcServer(settings.grpc, {
       onHttpRequest,
       takesCalls,
+      memory: member.budget,
       runtime,
       routes: this.#routes,
       maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes,

@@ -4,6 +4,7 @@ import { Access } from '../api/access.ts';
 import { answerPromotions } from '../api/cluster.ts';
 import { headerAt } from '../api/header.ts';
 import { LeaderGuard } from '../api/leader-guard.ts';
+import { MemoryBudget } from '../api/memory-budget.ts';
 import { type Applied, Applier } from '../apply/apply.ts';
 import { isOlderThanMembers } from '../apply/founding.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
@@ -15,7 +16,7 @@ import type { MeasuredMember } from '../metrics/measured-member.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
 import { WatchHub } from '../mvcc/watch/watch-hub.ts';
 import { Replica } from '../replica/replica.ts';
-import { grpcOverheadBytes, type MemberSettings, quotaBytesOf, responseBytesOf } from '../settings.ts';
+import { grpcOverheadBytes, inFlightBytesOf, type MemberSettings, quotaBytesOf, responseBytesOf } from '../settings.ts';
 import type { Fatal } from '../storage/contract.ts';
 import type { PeerNetwork } from '../transport/network.ts';
 import type { Peers } from '../transport/packet.ts';
@@ -182,6 +183,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     memberTable: members,
     access: new Access(applier, tokens, replica),
     passwords,
+    budget: new MemoryBudget(runtime, inFlightBytesOf(settings)),
     waitingCalls: new Set(),
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),

@@ -53,7 +53,8 @@ export class Metrics {
     feature(this.#settings.initialCorruptCheck, { name: 'InitialCorruptCheck', stage: 'ALPHA' });
     const keys = this.#keys.read();
     if (keys !== undefined) page.gauge('etcd_debugging_mvcc_keys_total', 'Keys that exist.')(keys);
-    for (const report of [reportMember, reportRaft, reportDisk, reportKeys, reportWatches, reportLeases]) report(page, this.#member);
+    for (const report of [reportMember, reportRaft, reportDisk, reportKeys, reportWatches, reportLeases, reportBudget])
+      report(page, this.#member);
     this.#calls.report(page);
     this.#peers.report(page);
     return page.text;
@@ -170,6 +171,16 @@ function reportWatches(page: MetricsPage, { watches }: MeasuredMember): void {
   page.gauge('etcd_debugging_mvcc_slow_watcher_total', 'Watches that are behind and read history.')(behind);
   page.counter('etcd_debugging_mvcc_events_total', 'Events sent to watches.')(events);
   page.gauge('etcd_debugging_mvcc_pending_events_total', 'Responses with events that wait for slow clients.')(held);
+}
+
+function reportBudget(page: MetricsPage, { budget }: MeasuredMember): void {
+  const { queued, refused, evicted } = budget.counts;
+  page.gauge('conclave_in_flight_bytes', 'Bytes of large requests and responses in memory.')(budget.usedBytes);
+  page.gauge('conclave_in_flight_limit_bytes', 'Budget for requests and responses.')(budget.limitBytes);
+  page.gauge('conclave_in_flight_waiting_calls', 'Reads that wait for memory.')(budget.waitingCalls);
+  page.counter('conclave_in_flight_queued_total', 'Reads that joined the queue for memory.')(queued);
+  page.counter('conclave_in_flight_refused_total', 'Requests refused and responses of writes dropped for lack of memory.')(refused);
+  page.counter('conclave_in_flight_evicted_total', 'Calls of slow clients that were ended for their memory.')(evicted);
 }
 
 function reportLeases(page: MetricsPage, { leases, replica }: MeasuredMember): void {

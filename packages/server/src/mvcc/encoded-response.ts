@@ -10,6 +10,10 @@ const noBytes = new Uint8Array(0);
 /** Largest response that is joined without a pause. */
 const unslicedBytesMax = 1024 * 1024;
 
+interface ResponseMemory {
+  growTo(bytes: number): boolean;
+}
+
 /**
  * A response that is encoded while it is computed, because it may have any number of KeyValues. Its bytes are copies, and lie
  * outside V8's heap. Above `maxBytes` it drops them and takes no more. It never throws, so its limit cannot affect a write.
@@ -23,15 +27,25 @@ export class EncodedResponse implements KvSink {
   /** Undefined once dropped. */
   #parts: Uint8Array[] | undefined;
   #size = 0;
+  readonly #memory: ResponseMemory | undefined;
 
-  /** @param maxBytes - limit of the fields after the header; 0 for a response that nobody waits for */
-  constructor(maxBytes: number) {
+  /**
+   * @param maxBytes - limit of the fields after the header; 0 for a response that nobody waits for
+   * @param memory - asked whenever the response grows. The response is dropped if it refuses.
+   */
+  constructor(maxBytes: number, memory?: ResponseMemory) {
+    this.#memory = memory;
     this.maxBytes = maxBytes;
     this.#parts = maxBytes > 0 ? [] : undefined;
   }
 
   get isDropped(): boolean {
     return this.#parts === undefined;
+  }
+
+  /** Bytes of the fields after the header. */
+  get size(): number {
+    return this.#size;
   }
 
   get isEmpty(): boolean {
@@ -101,7 +115,7 @@ export class EncodedResponse implements KvSink {
 
   #grow(bytes: number): void {
     this.#size += bytes;
-    if (this.#size > this.maxBytes) this.drop();
+    if (this.#size > this.maxBytes || this.#memory?.growTo(this.#size) === false) this.drop();
   }
 }
 

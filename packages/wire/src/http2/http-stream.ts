@@ -1,5 +1,6 @@
 import type { Socket } from 'node:net';
 import { Readable, Writable } from 'node:stream';
+import type { CallMemory } from '../call-memory.ts';
 import type { HttpHandler, HttpRequest, HttpResponse } from '../http-exchange.ts';
 import type { Http2Connection, Multiplexed } from './connection.ts';
 import { ErrorCode, Flag, FrameType, frameHeaderLength, writeFrameHeader } from './frames.ts';
@@ -16,6 +17,7 @@ export interface HttpStreamOptions {
   readonly socket: Socket;
   readonly certificateName: string | undefined;
   readonly handle: HttpHandler;
+  readonly memory: CallMemory | undefined;
 }
 
 /** A request that is not gRPC, on the server. Its bodies are plain bytes, which its handler sees as Node streams. */
@@ -37,6 +39,7 @@ export class HttpStream extends Http2Stream {
     this.#options = options;
     this.headerBytes = options.headerBytes;
     this.open(connection, options.id);
+    this.countIn(options.memory);
     this.expectLength(options.contentLength);
   }
 

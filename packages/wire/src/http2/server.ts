@@ -2,6 +2,7 @@ import { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import { constants, gzipSync } from 'node:zlib';
 import type { Route, Routes, ServerStream, UnaryReply } from '../call.ts';
+import type { CallMemory } from '../call-memory.ts';
 import { dispatch, failureText } from '../dispatch.ts';
 import type { GrpcServer, GrpcServerOptions } from '../grpc.ts';
 import type { HttpHandler } from '../http-exchange.ts';
@@ -55,6 +56,7 @@ class Http2Server implements GrpcServer {
   readonly pingsApartMs: number;
   readonly onHttpRequest: HttpHandler | undefined;
   readonly takesCalls: () => boolean;
+  readonly memory: CallMemory | undefined;
   readonly settings: ConnectionSettings;
   readonly deadlines: Deadlines;
   closingReason: string | undefined;
@@ -72,6 +74,7 @@ class Http2Server implements GrpcServer {
     this.pingsApartMs = options.pingsApartMs ?? 5_000;
     this.onHttpRequest = options.onHttpRequest;
     this.takesCalls = options.takesCalls ?? (() => true);
+    this.memory = options.memory;
     this.deadlines = new Deadlines(options.runtime, true);
     this.settings = {
       announced: [
@@ -346,6 +349,7 @@ class ServerConnection extends Http2Connection<Request, Served> {
       socket: this.socket as Socket,
       certificateName,
       handle,
+      memory: this.server.memory,
     });
   }
 
@@ -468,6 +472,7 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
     this.#connection = connection;
     this.#request = request;
     this.open(connection, id);
+    this.countIn(connection.server.memory);
     this.expectLength(request.contentLength);
     this.deadline =
       request.timeoutMs === Number.POSITIVE_INFINITY ? Number.POSITIVE_INFINITY : connection.server.runtime.monotonic() + request.timeoutMs;
@@ -665,6 +670,16 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
 
   onDeadline(): void {
     if (!this.#isEnded && !this.#isCancelled) this.abort(StatusCode.DEADLINE_EXCEEDED, 'context deadline exceeded');
+  }
+
+  override evict(): void {
+    const isAnswered = !this.isStream && this.#isEnded && this.#code === StatusCode.OK;
+    const status = this.#connection.server.memory?.statusAt(
+      isAnswered ? 'answered' : this.isStream || this.#hasRequest ? 'open' : 'unserved',
+    );
+    if (status === undefined || this.#isCancelled) return;
+    for (const [name, value] of Object.entries(status.trailers)) this.setTrailer(name, value);
+    this.abort(status.code, status.message);
   }
 
   /** Ends the call at once, without its queued responses. Replaces a status that waits behind them. */

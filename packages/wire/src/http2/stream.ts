@@ -1,3 +1,4 @@
+import { type CallMemory, countedBytes, type MemoryHolder } from '../call-memory.ts';
 import { MessageAssembler, prefixLength } from '../message-assembler.ts';
 import { StatusCode } from '../status.ts';
 import type { Http2Connection, Multiplexed } from './connection.ts';
@@ -37,13 +38,15 @@ export interface StreamFailure {
  *
  * A paused stream keeps one message and at most one window of bytes. It never affects the window of the connection.
  */
-export abstract class Http2Stream implements Multiplexed {
+export abstract class Http2Stream implements Multiplexed, MemoryHolder {
   id = 0;
   sendWindow = 0;
   /** Set when the peer has ended its side. */
   isEndedByPeer = false;
   /** Time at which the stream was first seen waiting for its window. Undefined again with each frame from its queue. */
   stalledAt: number | undefined;
+  /** Bytes received, and bytes sent from the queue. */
+  movedBytes = 0;
   /** False if the data is plain bytes. Each piece is then delivered like a message. */
   protected readonly hasMessages: boolean = true;
   /** Undefined until {@link open}. Data sent earlier waits. */
@@ -76,6 +79,10 @@ export abstract class Http2Stream implements Multiplexed {
   #queuedBytes = 0;
   #wantsDrain = false;
   #wantsEnd = false;
+  /** Set on a server with a limit for all connections. */
+  #memory: CallMemory | undefined;
+  /** Bytes of the queue that `#memory` has counted. */
+  #countedBytes = 0;
 
   /** @param isRequest whether received messages are requests, which wait for {@link release}. */
   constructor(messageBytesMax: number, isRequest: boolean) {
@@ -99,6 +106,15 @@ export abstract class Http2Stream implements Multiplexed {
     if (this.#queue !== undefined || this.#wantsEnd) connection.wait(this);
   }
 
+  /** Reports the buffers of this stream from now on. */
+  protected countIn(memory: CallMemory | undefined): void {
+    this.#memory = memory;
+  }
+
+  evict(): void {
+    this.#connection?.failStream(this.id, ErrorCode.CANCEL);
+  }
+
   // ---- input ----
 
   protected abstract onMessageBytes(flag: number, bytes: Buffer): void;
@@ -112,6 +128,7 @@ export abstract class Http2Stream implements Multiplexed {
 
   receiveData(bytes: Buffer, start: number, end: number, size: number, endsStream: boolean): void {
     this.#receiveWindow -= size;
+    this.movedBytes += size;
     if (this.#receiveWindow < 0) {
       this.#connection?.failStream(this.id, ErrorCode.FLOW_CONTROL_ERROR);
       return;
@@ -200,7 +217,11 @@ export abstract class Http2Stream implements Multiplexed {
     if (!this.#isRequest || this.#connection === undefined) return;
     const bytes = (this.#assembler?.partialBytes ?? 0) + (this.#message?.length ?? 0) + (this.#unread?.end ?? 0);
     this.#connection.keptBytes += bytes - this.#keptBytes;
+    const isCounted = this.hasMessages && countedBytes(bytes) !== countedBytes(this.#keptBytes);
     this.#keptBytes = bytes;
+    if (!isCounted || this.#memory?.receiving(this, countedBytes(bytes)) !== false) return;
+    this.dropInbox();
+    this.evict();
   }
 
   #refuse(message: string): void {
@@ -287,7 +308,7 @@ export abstract class Http2Stream implements Multiplexed {
       return;
     }
     const connection = this.#connection;
-    if (this.#isPaused || connection === undefined) return;
+    if (this.#isPaused || connection === undefined || (this.#isRequest && this.#isDiscarding)) return;
     const { streamWindow } = connection;
     if (this.#receiveWindow > streamWindow / 2) return;
     connection.allowMore(this.id, streamWindow - this.#receiveWindow);
@@ -372,6 +393,14 @@ export abstract class Http2Stream implements Multiplexed {
     this.#wantsEnd = false;
     if (this.#connection !== undefined) this.#connection.queuedBytes -= this.#queuedBytes;
     this.#queuedBytes = 0;
+    this.#countQueued();
+  }
+
+  /** Includes the sent part of the first piece, which is freed as a whole. */
+  #countQueued(): void {
+    const bytes = this.#queue === undefined ? 0 : countedBytes(this.#queuedBytes + this.#bytesGone);
+    if (bytes !== this.#countedBytes) this.#memory?.sending(this, bytes);
+    this.#countedBytes = bytes;
   }
 
   /** Queues a message of which `gone` bytes, including the prefix, are sent. Returns false if the queue is long. */
@@ -393,6 +422,7 @@ export abstract class Http2Stream implements Multiplexed {
     if (isLarge) this.#queue.push({ bytes: viewOf(rest), end: rest.length });
     this.#queuedBytes += prefix + rest.length;
     if (this.#connection !== undefined) this.#connection.queuedBytes += prefix + rest.length;
+    this.#countQueued();
     this.#connection?.wait(this);
     this.#wantsDrain ||= this.#queuedBytes >= highWaterMark;
     return !this.#wantsDrain;
@@ -425,10 +455,12 @@ export abstract class Http2Stream implements Multiplexed {
     this.#queuedBytes -= length;
     connection.queuedBytes -= length;
     this.#bytesGone += length;
+    this.movedBytes += length;
     if (this.#bytesGone < piece.end) return;
     this.#bytesGone = 0;
     queue.shift();
     if (queue.length === 0) this.#queue = undefined;
+    this.#countQueued();
   }
 }
 
