@@ -53,10 +53,12 @@ export interface LoopbackOptions {
    * tests meet backpressure early.
    */
   readonly highWaterMark?: number;
+  /** Size above which a message is passed on without a copy. Neither side may then change it. Default: all are copied. */
+  readonly copiedBytesMax?: number;
 }
 
 export function loopback(options: LoopbackOptions): Loopback {
-  const net = new Net(options.runtime, options.highWaterMark ?? 16 * 1024);
+  const net = new Net(options);
   return {
     transport: (address) => new LoopbackConnection(net, address),
     serve: (address, routes) => new Server(net, address, routes),
@@ -67,10 +69,12 @@ export function loopback(options: LoopbackOptions): Loopback {
 class Net {
   readonly runtime: Runtime;
   readonly highWaterMark: number;
+  readonly copiedBytesMax: number;
   readonly servers = new Map<string, Server>();
   #queue: (() => void)[] = [];
 
-  constructor(runtime: Runtime, highWaterMark: number) {
+  constructor({ runtime, highWaterMark = 16 * 1024, copiedBytesMax = Number.POSITIVE_INFINITY }: LoopbackOptions) {
+    this.copiedBytesMax = copiedBytesMax;
     this.runtime = runtime;
     this.highWaterMark = highWaterMark;
   }
@@ -321,8 +325,8 @@ class LoopbackCall implements ClientStream {
     this.#net = net;
     this.#receiver = receiver;
     this.#forget = forget;
-    this.up = new Pipe(net.highWaterMark, () => receiver.onDrain?.());
-    this.down = new Pipe(net.highWaterMark, () => this.server.drained());
+    this.up = new Pipe(net, () => receiver.onDrain?.());
+    this.down = new Pipe(net, () => this.server.drained());
     this.down.onMessage = (bytes) => this.#receive(bytes);
     const deadline = options.deadline ?? Number.POSITIVE_INFINITY;
     this.server = new ServerSide(this, options.metadata, deadline);
@@ -521,7 +525,7 @@ class ServerSide implements ServerStream {
  */
 class Pipe {
   onMessage: (bytes: Uint8Array) => void = () => undefined;
-  readonly #highWaterMark: number;
+  readonly #net: Net;
   readonly #onDrain: () => void;
   readonly #queue: Uint8Array[] = [];
   #carry: ((step: () => void) => void) | undefined;
@@ -532,8 +536,8 @@ class Pipe {
   #scheduled = false;
   #stopped = false;
 
-  constructor(highWaterMark: number, onDrain: () => void) {
-    this.#highWaterMark = highWaterMark;
+  constructor(net: Net, onDrain: () => void) {
+    this.#net = net;
     this.#onDrain = onDrain;
   }
 
@@ -548,10 +552,10 @@ class Pipe {
 
   write(bytes: Uint8Array): boolean {
     if (this.#stopped || this.#onFinish !== undefined) return false;
-    this.#queue.push(new Uint8Array(bytes));
+    this.#queue.push(bytes.length > this.#net.copiedBytesMax ? bytes : new Uint8Array(bytes));
     this.#bufferedBytes += bytes.length;
     // Empty messages fill the queue too.
-    this.#wantsDrain ||= Math.max(this.#bufferedBytes, this.#queue.length) >= this.#highWaterMark;
+    this.#wantsDrain ||= Math.max(this.#bufferedBytes, this.#queue.length) >= this.#net.highWaterMark;
     this.#schedule();
     return !this.#wantsDrain;
   }

@@ -37,6 +37,7 @@ export interface GatewayHost {
   readonly memory: CallMemory;
   /** Maximum bytes of a request in protobuf. */
   readonly maxReceiveBytes: number;
+  readonly maxTxnOps: number;
 }
 
 /** Milliseconds within which the only request of a call must have arrived. */
@@ -71,6 +72,10 @@ export class GatewayCall implements MemoryHolder {
     });
     exchange.onClose(() => this.#close());
     void this.#read();
+  }
+
+  get isCancelled(): boolean {
+    return this.#isClosed;
   }
 
   evict(): void {
@@ -111,7 +116,8 @@ export class GatewayCall implements MemoryHolder {
 
   async #read(): Promise<void> {
     const { input } = this.#exchange;
-    const requests = jsonRequests(this.#chunks(), this.#method.input, this.#host.maxReceiveBytes);
+    const { runtime, maxReceiveBytes: bytesMax, maxTxnOps } = this.#host;
+    const requests = jsonRequests(this.#chunks(), this.#method.input, { bytesMax, maxTxnOps, slicer: new CallSlicer(runtime, this) });
     try {
       if (this.#method.methodKind === 'bidi_streaming') await this.#forwardAll(requests);
       else this.#stream.write(await this.#firstOf(requests));
@@ -125,10 +131,8 @@ export class GatewayCall implements MemoryHolder {
   }
 
   async #forwardAll(requests: AsyncIterable<Uint8Array>): Promise<void> {
-    const slicer = new CallSlicer(this.#host.runtime, { isCancelled: false });
     for await (const request of requests) {
       this.#holdRequest(0);
-      if (slicer.isSpent()) await slicer.nextSlice();
       if (this.#isEnded) return;
       if (this.#stream.write(request)) continue;
       await new Promise<void>((resolve) => {

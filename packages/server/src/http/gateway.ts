@@ -59,6 +59,8 @@ function metadataOf({ headers, socket: { remoteAddress, remotePort } }: HttpRequ
 
 /** Milliseconds for which an error over HTTP/2 waits for the rest of its request. */
 const uploadMs = 10_000;
+/** Length from which a line takes several chunks. Joining a longer one would block the event loop. */
+const chunkLengthMax = 32 * 1024 * 1024;
 
 /** Sends the responses of a stream as lines, each in one HTTP chunk: some clients parse chunks instead of lines. */
 class HttpExchange implements Exchange {
@@ -67,6 +69,7 @@ class HttpExchange implements Exchange {
   readonly #response: HttpResponse;
   readonly #isStream: boolean;
   #line: Buffer[] = [];
+  #lineLength = 0;
 
   constructor(runtime: Runtime, request: HttpRequest, response: HttpResponse, isStream: boolean) {
     this.#runtime = runtime;
@@ -79,7 +82,10 @@ class HttpExchange implements Exchange {
   write(text: string, endsMessage: boolean): Promise<void> | undefined {
     if (this.#isStream) {
       this.#line.push(Buffer.from(endsMessage ? `${text}\n` : text));
-      return endsMessage ? this.#send(Buffer.concat(this.#line.splice(0))) : undefined;
+      this.#lineLength += text.length;
+      if (!endsMessage && this.#lineLength < chunkLengthMax) return undefined;
+      this.#lineLength = 0;
+      return this.#send(Buffer.concat(this.#line.splice(0)));
     }
     if (!endsMessage) return this.#send(text);
     this.#response.end(text);

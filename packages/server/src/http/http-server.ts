@@ -86,13 +86,14 @@ export class HttpServer {
     this.#runtime = runtime;
     this.#health = new HealthChecks(member, isServing);
     this.#guard = new BrowserGuard(settings);
-    const network = loopback({ runtime, highWaterMark: 64 * 1024 });
+    const network = loopback({ runtime, highWaterMark: 64 * 1024, copiedBytesMax: 256 * 1024 });
     this.#gatewayCalls = network.serve('gateway', routes);
     this.#gateway = {
       runtime,
       memory,
       connection: network.transport('gateway'),
       maxReceiveBytes: settings.maxRequestBytes + grpcOverheadBytes,
+      maxTxnOps: settings.maxTxnOps,
     };
     const requestClass = upgradingOnly((request) => this.#isWebSocket(request));
     this.#server = createServer({ ...serverOptions, IncomingMessage: requestClass }, (request, response) =>

@@ -1,30 +1,43 @@
-import { type DescMessage, fromJsonString, ScalarType, toBinary } from '@bufbuild/protobuf';
+import { clearField, type DescField, type DescMessage, fromJson, type JsonValue, ScalarType, toBinary } from '@bufbuild/protobuf';
 import { StatusCode } from '@conclave/protocol';
 import { isError, StatusError } from '@conclave/wire';
+import type { Slicer } from '../mvcc/slicer.ts';
+import { putVarint, varintSize } from '../mvcc/varint.ts';
+import { JsonSplitter } from './json-splitter.ts';
 
-/** Maximum nesting of objects and arrays. Transactions nested as deep as the codec allows need 450 levels. */
-const depthMax = 512;
 /** Length of a request in JSON, as a multiple of its limit in protobuf: room for base64, names and indentation. */
 export const jsonFactor = 2;
-/** Divides the limit of a request's length into the limit of its values. Parsing a million `{}` would block the member. */
-const lengthPerValue = 16;
 /** Length at which an error message is cut: it may quote the request. */
 const messageLengthMax = 300;
 /** Maximum length of a string that holds an integer. `BigInt` takes seconds for millions of digits. */
 const integerLengthMax = 1_000;
+/** Bytes that are scanned between two checks of the slice. */
+const pieceBytes = 16 * 1024;
+const txnTypeName = 'etcdserverpb.TxnRequest';
+
+export interface JsonRequestOptions {
+  /** Maximum bytes of a request in protobuf. */
+  readonly bytesMax: number;
+  readonly maxTxnOps: number;
+  readonly slicer: Slicer;
+}
 
 /**
- * Reads a sequence of JSON objects, and yields each as a protobuf message of at most `bytesMax`. As in etcd, anything else after
- * an object ends the sequence.
+ * Reads a sequence of JSON objects, and yields each as a protobuf message. As in etcd, anything else after an object ends the
+ * sequence. Works in slices, except for one `JSON.parse` of each object.
  *
  * @throws StatusError INVALID_ARGUMENT, RESOURCE_EXHAUSTED
  */
-export async function* jsonRequests(input: AsyncIterable<Uint8Array>, type: DescMessage, bytesMax: number): AsyncGenerator<Uint8Array> {
+export async function* jsonRequests(
+  input: AsyncIterable<Uint8Array>,
+  type: DescMessage,
+  options: JsonRequestOptions,
+): AsyncGenerator<Uint8Array> {
   const decoder = new TextDecoder('utf-8', { fatal: true });
-  const splitter = new ObjectSplitter(jsonFactor * bytesMax);
+  const splitter = new JsonSplitter(jsonFactor * options.bytesMax, type.typeName === txnTypeName ? options.maxTxnOps : undefined);
   try {
-    for await (const chunk of input) {
-      for (const text of splitter.split(decoder.decode(chunk, { stream: true }))) yield encode(text, type, bytesMax);
+    for await (const piece of piecesOf(input, options.slicer)) {
+      for (const text of splitter.split(decoder.decode(piece, { stream: true }))) yield await encode(text, type, options);
       if (splitter.isOver) return;
     }
     if (splitter.isInObject) throw new Error('unexpected EOF');
@@ -34,99 +47,109 @@ export async function* jsonRequests(input: AsyncIterable<Uint8Array>, type: Desc
   }
 }
 
-function encode(text: string, type: DescMessage, bytesMax: number): Uint8Array {
-  if (text.length > integerLengthMax) checkIntegers(JSON.parse(text), type);
-  const bytes = toBinary(type, fromJsonString(type, quoteLongIntegers(text), { ignoreUnknownFields: true, recursionLimit: depthMax }));
-  if (bytes.length <= bytesMax) return bytes;
-  throw new StatusError(StatusCode.RESOURCE_EXHAUSTED, `grpc: received message larger than max (${bytes.length} vs. ${bytesMax})`);
+async function* piecesOf(input: AsyncIterable<Uint8Array>, slicer: Slicer): AsyncGenerator<Uint8Array> {
+  for await (const chunk of input) {
+    for (let at = 0; at < chunk.length; at += pieceBytes) {
+      yield chunk.subarray(at, at + pieceBytes);
+      if (slicer.isSpent()) await slicer.nextSlice();
+    }
+  }
+}
+
+async function encode(text: string, type: DescMessage, { bytesMax, slicer }: JsonRequestOptions): Promise<Uint8Array> {
+  const parts: Uint8Array[] = [];
+  const length = await addMessage(JSON.parse(await quoteLongIntegers(text, slicer)), type, { parts, slicer });
+  if (length <= bytesMax) return parts.length === 1 ? parts[0]! : Buffer.concat(parts, length);
+  throw new StatusError(StatusCode.RESOURCE_EXHAUSTED, `grpc: received message larger than max (${length} vs. ${bytesMax})`);
+}
+
+interface Output {
+  readonly parts: Uint8Array[];
+  readonly slicer: Slicer;
+}
+
+/** Encodes a message, and returns its length. Encodes the operations of a txn one by one, because protobuf-es cannot pause. */
+async function addMessage(json: JsonValue, type: DescMessage, output: Output): Promise<number> {
+  const { parts, slicer } = output;
+  const nested = takeNested(json, type);
+  checkIntegers(json, type);
+  const message = fromJson(type, json, { ignoreUnknownFields: true });
+  for (const { field } of nested) clearField(message, field);
+  const own = toBinary(type, message);
+  parts.push(own);
+  let length = own.length;
+  for (const { field, fieldType, values } of nested) {
+    for (const value of values) {
+      if (slicer.isSpent()) await slicer.nextSlice();
+      const at = parts.push(own) - 1;
+      const inner = await addMessage(value, fieldType, output);
+      const start = fieldStart(field, inner);
+      parts[at] = start;
+      length += start.length + inner;
+    }
+  }
+  return length;
+}
+
+interface Nested {
+  readonly field: DescField;
+  readonly fieldType: DescMessage;
+  readonly values: readonly JsonValue[];
+}
+
+/** Takes lists of messages and nested txns out of an object. Leaves empty ones, so that protobuf-es still finds conflicting fields. */
+function takeNested(json: JsonValue, type: DescMessage): Nested[] {
+  const nested: Nested[] = [];
+  if (!isObject(json)) return nested;
+  for (const field of type.fields) {
+    const name = Object.hasOwn(json, field.name) ? field.name : field.jsonName;
+    const [value, fieldType] = [json[name], field.message];
+    if (fieldType === undefined) continue;
+    if (field.fieldKind === 'list' && Array.isArray(value)) {
+      nested.push({ field, fieldType, values: value });
+      json[name] = [];
+    } else if (fieldType.typeName === txnTypeName && isObject(value)) {
+      nested.push({ field, fieldType, values: [value] });
+      json[name] = {};
+    }
+  }
+  return nested;
+}
+
+function isObject(json: JsonValue | undefined): json is Record<string, JsonValue> {
+  return typeof json === 'object' && json !== null && !Array.isArray(json);
+}
+
+function fieldStart({ number }: DescField, length: number): Uint8Array {
+  const tag = number * 8 + 2;
+  const bytes = new Uint8Array(varintSize(tag) + varintSize(length));
+  putVarint(bytes, putVarint(bytes, 0, tag), length);
+  return bytes;
 }
 
 /** Refuses overlong strings in 64-bit fields. Needs the type, because digits are also valid base64. */
-function checkIntegers(json: unknown, type: DescMessage): void {
-  if (typeof json !== 'object' || json === null) return;
-  for (const [name, value] of Object.entries(json)) {
-    const field = type.fields.find((each) => each.name === name || each.jsonName === name);
-    const isInteger = field?.scalar === ScalarType.INT64 || field?.scalar === ScalarType.UINT64;
-    if (isInteger && typeof value === 'string' && value.length > integerLengthMax) {
-      throw new Error(`${field.name} is too long for a 64-bit integer`);
+function checkIntegers(json: JsonValue | undefined, type: DescMessage): void {
+  if (!isObject(json)) return;
+  for (const field of type.fields) {
+    const isInteger = field.scalar === ScalarType.INT64 || field.scalar === ScalarType.UINT64;
+    for (const value of [json[field.name], field.jsonName === field.name ? undefined : json[field.jsonName]]) {
+      if (isInteger && typeof value === 'string' && value.length > integerLengthMax)
+        throw new Error(`${field.name} is too long for a 64-bit integer`);
+      if (field.message !== undefined) checkIntegers(value, field.message);
     }
-    if (field?.message !== undefined) for (const element of [value].flat()) checkIntegers(element, field.message);
   }
 }
 
 /** Turns integers that `JSON.parse` might round into strings. Clients in other languages send the ids of leases as numbers. */
-function quoteLongIntegers(text: string): string {
-  let isInString = false;
-  return text.replace(/\\.|"|(?<=[\s:,[])-?[1-9]\d{15,19}(?=[\s,\]}])/g, (found) => {
+async function quoteLongIntegers(text: string, slicer: Slicer): Promise<string> {
+  if (!/[\s:,[]-?[1-9]\d{15}/.test(text)) return text;
+  let [quoted, copied, isInString] = ['', 0, false];
+  for (const { 0: found, index } of text.matchAll(/\\.|"|(?<=[\s:,[])-?[1-9]\d{15,19}(?=[\s,\]}])/g)) {
+    if (slicer.isSpent()) await slicer.nextSlice();
     if (found === '"') isInString = !isInString;
-    return isInString || found.length <= 2 ? found : `"${found}"`;
-  });
-}
-
-/** Finds the ends of JSON objects in text that arrives in pieces. Leaves all other syntax to the parser. */
-class ObjectSplitter {
-  /** Set when an object was followed by something that starts no object. */
-  isOver = false;
-  readonly #lengthMax: number;
-  #text = '';
-  #depth = 0;
-  #values = 0;
-  #isInString = false;
-  #isEscaped = false;
-  #isFirst = true;
-
-  constructor(lengthMax: number) {
-    this.#lengthMax = lengthMax;
+    if (isInString || found.length <= 2) continue;
+    quoted += `${text.slice(copied, index)}"${found}"`;
+    copied = index + found.length;
   }
-
-  get isInObject(): boolean {
-    return this.#depth > 0;
-  }
-
-  *split(piece: string): Generator<string> {
-    for (let rest = piece; ; ) {
-      if (!this.isInObject) rest = rest.trimStart();
-      if (rest === '') return;
-      if (!this.isInObject && !rest.startsWith('{')) break;
-      const end = this.#scan(rest);
-      this.#keep(rest.slice(0, end));
-      rest = rest.slice(end);
-      if (this.isInObject) return;
-      yield this.#text;
-      this.#text = '';
-      this.#values = 0;
-      this.#isFirst = false;
-    }
-    if (this.#isFirst) throw new Error('the request must be a JSON object, such as {"key":"Zm9v"}');
-    this.isOver = true;
-  }
-
-  #keep(text: string): void {
-    this.#text += text;
-    const valuesMax = Math.floor(this.#lengthMax / lengthPerValue);
-    if (this.#text.length <= this.#lengthMax && this.#values <= valuesMax) return;
-    const limit = this.#values > valuesMax ? `${valuesMax} values` : `${this.#lengthMax} characters`;
-    const message = `the request has more than ${limit}: send less, or raise --max-request-bytes`;
-    throw new StatusError(StatusCode.RESOURCE_EXHAUSTED, message);
-  }
-
-  /** Returns the position after the current object, or the length of the text if the object goes on. */
-  #scan(text: string): number {
-    for (let at = 0; at < text.length; at++) {
-      const char = text[at];
-      if (this.#isEscaped) this.#isEscaped = false;
-      else if (char === '"') this.#isInString = !this.#isInString;
-      else if (this.#isInString) this.#isEscaped = char === '\\';
-      else this.#count(char);
-      if (this.#depth === 0) return at + 1;
-    }
-    return text.length;
-  }
-
-  #count(char: string | undefined): void {
-    const opens = char === '{' || char === '[';
-    if (opens || char === ',') this.#values++;
-    if (char === '}' || char === ']') this.#depth--;
-    if (opens && ++this.#depth > depthMax) throw new Error(`the request is nested more than ${depthMax} levels deep`);
-  }
+  return quoted + text.slice(copied);
 }
