@@ -1,4 +1,4 @@
-import { type Edit, type Finder, type Mutant, simulated } from './mutant.ts';
+import { type Edit, type Finder, type Mutant, simulated, simulatedWith } from './mutant.ts';
 
 const server = (file: string, find: string, replace: string): Edit => ({ file: `packages/server/src/${file}.ts`, find, replace });
 
@@ -69,7 +69,7 @@ export const serverMutants: readonly Mutant[] = [
     name: 'checkpoint-kept-through-renewal',
     origin: 'etcd lessor: a renewal leaves the remaining TTL of a checkpoint, and the next leader ends the lease early',
     edits: [server('replica/lease-keeper', 'this.#checkpoints.clear(countdown);', 'undefined as Promise<void> | undefined;')],
-    finders: [unit('member/lease-checkpoints')],
+    finders: [simulatedWith('late-holders', 40), unit('member/lease-checkpoints')],
   },
   {
     name: 'checkpoint-cleared-after-the-answer',

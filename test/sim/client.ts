@@ -2,7 +2,7 @@ import { type Client, connect, isConclaveError } from '@conclave/sdk';
 import type { Random } from '@conclave/testing';
 import { Machine } from '@conclave/testing/simulation';
 import { recordingTransport } from '@conclave/testkit';
-import type { Runtime } from '@conclave/wire';
+import type { Runtime, Transport } from '@conclave/wire';
 import { Contention } from './contention.ts';
 import { exponential, randomOf } from './plan.ts';
 import type { Activity, RecipeCheck } from './recipe-check.ts';
@@ -18,6 +18,8 @@ export interface ClientProcess {
   readonly number: number;
   readonly runtime: Runtime;
   readonly client: Client;
+  /** Makes calls without the SDK. They are recorded too. */
+  readonly transport: Transport;
   readonly random: Random;
   /** Returns false once the process was killed. */
   readonly isAlive: () => boolean;
@@ -80,7 +82,7 @@ export class SimulatedClient {
     // The names of the real process would make the size of requests differ between runs.
     const identity = { application: 'sim', host: 'sim', pid: 1 };
     connect({ endpoints, transport, runtime, lazy: true, deadlineMs: 3_000, identity }).then((client) => {
-      if (isAlive()) this.#begin(client, runtime, isAlive);
+      if (isAlive()) this.#begin({ client, transport, runtime, isAlive });
     }, this.#crashed);
   }
 
@@ -109,13 +111,14 @@ export class SimulatedClient {
     await this.#life?.process.client.close();
   }
 
-  #begin(client: Client, runtime: Runtime, isAlive: () => boolean): void {
+  #begin({ client, transport, runtime, isAlive }: Pick<ClientProcess, 'client' | 'transport' | 'runtime' | 'isAlive'>): void {
     const process: ClientProcess = {
       world: this.#world,
       name: this.name,
       number: this.#number,
       runtime,
       client,
+      transport,
       random: this.#random,
       isAlive,
       isPaused: () => this.machine.isPaused,

@@ -1,5 +1,6 @@
 import { barrierCheck, latchCheck } from './barrier.ts';
 import { counterCheck, idsCheck } from './counter.ts';
+import { lateHoldersCheck } from './late-holders.ts';
 import { QueueCheck } from './queue.ts';
 import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
@@ -7,7 +8,7 @@ import { ShardsCheck } from './shards.ts';
 import { readWriteCheck, semaphoreCheck, severalNamesCheck } from './turns.ts';
 import type { World } from './world.ts';
 
-/** Specifications of the recipes of the kit, by the name for `--recipe`. */
+/** Specifications of the recipes of the kit, and of holders that renew late, by the name for `--recipe`. */
 export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck>> = {
   'several-names': severalNamesCheck,
   'read-write': readWriteCheck,
@@ -19,4 +20,5 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   'rate-limit': rateLimitCheck,
   shards: (world) => new ShardsCheck(world),
   queue: (world) => new QueueCheck(world),
+  'late-holders': lateHoldersCheck,
 };
