@@ -56,7 +56,7 @@ export class DeferredRows implements Tables {
   /** Revision of the last change. */
   #revision: number;
   #sweep: Sweep | undefined;
-  /** Rows that the sweep has to write to keep its pace. */
+  /** Rows that the sweep has to write to keep its pace; negative if it is ahead. */
   #debt = 0;
   /** Spans in which scans have met many deferred rows. They are written first. */
   readonly #crowded: Span[] = [];
@@ -160,7 +160,7 @@ export class DeferredRows implements Tables {
     for (const { key, value } of pasts) this.#store.put('past', key, value!);
     const heads = this.heads.take(from, until, maxRows);
     for (const { key, value } of heads) this.#writeHead(key, value);
-    this.#debt = Math.max(0, Math.min(this.size, this.#debt - pasts.length - heads.length));
+    this.#debt = Math.max(-maxRows, Math.min(this.size, this.#debt - pasts.length - heads.length));
     span.from = until;
     return until === to;
   }

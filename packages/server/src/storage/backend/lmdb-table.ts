@@ -17,7 +17,7 @@ export class LmdbTable {
   #openScans = 0;
 
   /** @param name - the table and its file, for error messages */
-  constructor(name: string, store: Database<Buffer | undefined, Uint8Array>, digest: Digest, transaction?: Transaction) {
+  constructor(name: string, store: Database<Uint8Array | undefined, Uint8Array>, digest: Digest, transaction?: Transaction) {
     this.#name = name;
     this.#store = store as TransactionalReads;
     this.#digest = digest;
@@ -39,18 +39,13 @@ export class LmdbTable {
     return isLong(key) ? this.#getLong(key) : this.#getPlain(key);
   }
 
-  *scan(start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions): Generator<Row, undefined> {
-    let left = options.limit ?? Number.POSITIVE_INFINITY;
-    if (left <= 0 || end?.length === 0) return;
+  scan(start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions): Iterable<Row> {
+    const { limit = Number.POSITIVE_INFINITY } = options;
+    if (limit <= 0 || end?.length === 0) return [];
+    const rows = this.#inOrder(start, end, options);
     // Only a long bound can fall inside a bucket, where the stored range is too wide.
-    const from = isLong(start) ? start : undefined;
-    const to = end !== undefined && isLong(end) ? end : undefined;
-    for (const row of this.#inOrder(start, end, options)) {
-      if (from !== undefined && compareBytes(row.key, from) < 0) continue;
-      if (to !== undefined && compareBytes(row.key, to) >= 0) continue;
-      yield row;
-      if (--left === 0) return;
-    }
+    const isExact = !isLong(start) && (end === undefined || !isLong(end));
+    return isExact && limit === Number.POSITIVE_INFINITY ? rows : within(rows, start, end, limit);
   }
 
   stats(): TableStats {
@@ -65,67 +60,47 @@ export class LmdbTable {
   }
 
   #getLong(key: Uint8Array): Uint8Array | undefined {
-    const slot = filedKey(key, this.#digest);
-    const end = slot.slice();
+    const start = filedKey(key, this.#digest);
+    const end = start.slice();
     end[filedKeyBytes - 1] = 0xff;
-    for (const { stored } of this.#stored({ start: slot, end, inclusiveEnd: true })) {
-      const row = unfile(stored);
-      if (compareBytes(row.key, key) === 0) return row.value;
-    }
-    return undefined;
+    const slots = readingLmdb(() => [...this.#store.getRange({ start, end, inclusiveEnd: true, ...this.#within })]);
+    return slots.map(({ key: filed, value }) => unfile(value ?? this.#damaged(filed))).find((row) => compareBytes(row.key, key) === 0)
+      ?.value;
   }
 
   /** Returns the rows of the stored range in the order of their whole keys. */
   *#inOrder(start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions): Generator<Row, undefined> {
     const { reverse = false, keysOnly = false } = options;
     const range = storedRange(start, end, reverse);
-    let bucket: StoredRow[] = [];
-    for (const row of keysOnly ? this.#storedKeys(range) : this.#stored(range)) {
-      if (bucket.length > 0 && !(isFiled(row.key) && isSameBucket(row.key, bucket[0]!.key))) {
-        yield* sorted(bucket, reverse);
-        bucket = [];
-      }
-      if (isFiled(row.key)) bucket.push(row);
-      else yield { key: row.key, value: row.stored };
-    }
-    yield* sorted(bucket, reverse);
-  }
-
-  *#stored(range: RangeOptions): Generator<StoredRow, undefined> {
-    const rows = this.#store.getRange({ ...range, ...this.#within })[Symbol.iterator]();
+    Object.assign(range, this.#within);
+    const found = (keysOnly ? this.#store.getKeys(range) : this.#store.getRange(range))[Symbol.iterator]();
     this.#openScans++;
     try {
-      for (;;) {
-        const next = rows.next();
-        if (next.done) return;
-        const { key, value } = next.value;
-        yield { key, stored: value ?? this.#damaged(key) };
+      let bucket: StoredRow[] = [];
+      for (let next = found.next(); !next.done; next = found.next()) {
+        const row = next.value instanceof Uint8Array ? this.#keyOnly(next.value) : next.value;
+        const { key, value } = row;
+        if (value === undefined) this.#damaged(key);
+        if (bucket.length > 0 && !(isFiled(key) && isSameBucket(key, bucket[0]!.key))) {
+          yield* sorted(bucket, reverse);
+          bucket = [];
+        }
+        if (isFiled(key)) bucket.push({ key, stored: value });
+        else yield row as Row;
       }
+      if (bucket.length > 0) yield* sorted(bucket, reverse);
     } catch (cause) {
       throw asDamage(cause);
     } finally {
       this.#openScans--;
       // Releases the read transaction. Has no effect after the last row.
-      rows.return?.();
+      found.return?.();
     }
   }
 
-  /** Like {@link #stored}, but reads a value only if it holds a long key. */
-  *#storedKeys(range: RangeOptions): Generator<StoredRow, undefined> {
-    const keys = this.#store.getKeys({ ...range, ...this.#within })[Symbol.iterator]();
-    this.#openScans++;
-    try {
-      for (;;) {
-        const next = readingLmdb(() => keys.next());
-        if (next.done) return;
-        const key = next.value;
-        if (!isFiled(key)) yield { key, stored: noBytes };
-        else yield { key, stored: this.#getPlain(key) ?? this.#gone(key) };
-      }
-    } finally {
-      this.#openScans--;
-      keys.return?.();
-    }
+  /** Returns the row of a stored key. Reads its value only if that holds a long key. */
+  #keyOnly(key: Uint8Array): Row {
+    return { key, value: isFiled(key) ? (this.#getPlain(key) ?? this.#gone(key)) : noBytes };
   }
 
   #gone(key: Uint8Array): never {
@@ -142,16 +117,46 @@ export class LmdbTable {
  * Decodes a stored value in place of the engine, which would create a buffer for each. Returns undefined if the value does not
  * match its checksum. `bytes` is reused for the next read, and its `length` is not that of the memory behind it.
  */
-export function checkedValue(bytes: Uint8Array, size: number): Buffer | undefined {
+export function checkedValue(bytes: Uint8Array, size: number): Uint8Array | undefined {
   if (size < checksumBytes) return undefined;
-  const value = Buffer.allocUnsafe(size - checksumBytes);
-  value.set(new Uint8Array(bytes.buffer, bytes.byteOffset + checksumBytes, value.length));
-  const expected = (bytes[0]! | (bytes[1]! << 8) | (bytes[2]! << 16) | (bytes[3]! << 24)) >>> 0;
-  return crc32(value) === expected ? value : undefined;
+  const expected = bytes[0]! | (bytes[1]! << 8) | (bytes[2]! << 16) | (bytes[3]! << 24);
+  const value = copied(bytes, checksumBytes, size);
+  if (value.length > loopBytesMax) return (crc32(value) | 0) === expected ? value : undefined;
+  let sum = -1;
+  for (let at = 0; at < value.length; at++) sum = crcTable[(sum ^ value[at]!) & 0xff]! ^ (sum >>> 8);
+  return ~sum === expected ? value : undefined;
+}
+
+/** Copies bytes out of a buffer of the engine. Small copies share slabs, because a buffer for each costs more than reading it. */
+export function copied(bytes: Uint8Array, start: number, end: number): Uint8Array {
+  const length = end - start;
+  const isShared = length <= slabBytes / 8;
+  if (isShared && slabUsed + length > slabBytes) [slab, slabUsed] = [Buffer.allocUnsafeSlow(slabBytes).buffer, 0];
+  const copy = isShared ? new Uint8Array(slab, slabUsed, length) : new Uint8Array(Buffer.allocUnsafeSlow(length).buffer);
+  if (isShared) slabUsed += length;
+  if (length > loopBytesMax) copy.set(new Uint8Array(bytes.buffer, bytes.byteOffset + start, length));
+  else for (let at = 0; at < length; at++) copy[at] = bytes[start + at]!;
+  return copy;
+}
+
+const slabBytes = 32 << 10;
+let slab: ArrayBufferLike = new ArrayBuffer(0);
+let slabUsed = slabBytes + 1;
+/** Bytes up to which a loop is faster than a call into native code. */
+const loopBytesMax = 64;
+const crcTable = Int32Array.from({ length: 256 }, (_, byte) => ~crc32(Uint8Array.of(byte), 0xffffffff));
+
+function* within(rows: Iterable<Row>, start: Uint8Array, end: Uint8Array | undefined, limit: number): Generator<Row, undefined> {
+  let left = limit;
+  for (const row of rows) {
+    if (compareBytes(row.key, start) < 0 || (end !== undefined && compareBytes(row.key, end) >= 0)) continue;
+    yield row;
+    if (--left === 0) return;
+  }
 }
 
 /** The engine accepts a transaction in every read, but its types omit it in some. */
-type TransactionalReads = Database<Buffer | undefined, Uint8Array> & {
+type TransactionalReads = Database<Uint8Array | undefined, Uint8Array> & {
   getBinaryFast(key: Uint8Array, options: GetOptions): Buffer | undefined;
 };
 

@@ -159,7 +159,7 @@ test('shows a commit in the turn in which it resolves, even if that turn has rea
     };
     readOn();
     await committed;
-    expect(backend.get('head', key(1))).toEqual(Buffer.of(i));
+    expect(backend.get('head', key(1))).toEqual(Uint8Array.of(i));
   }
   await backend.close();
 });

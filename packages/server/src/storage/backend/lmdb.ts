@@ -7,7 +7,7 @@ import { isFullDisk, roomRetryMs, type ShortageListener } from '../disk-room.ts'
 import { type Backend, type BackendView, type Changes, type Row, type ScanOptions, type Table, tables } from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
 import { checkLmdbHeader } from './lmdb-header.ts';
-import { checkedValue, LmdbTable, readingLmdb } from './lmdb-table.ts';
+import { checkedValue, copied, LmdbTable, readingLmdb } from './lmdb-table.ts';
 import { type WriterData, type WriterReply, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { type Digest, filedKey, sha256 } from './long-keys.ts';
 
@@ -169,7 +169,7 @@ export class LmdbBackend implements Backend {
   #openTables(): void {
     try {
       for (const name of tables) {
-        const store = readingLmdb(() => this.#root.openDB<Buffer | undefined, Uint8Array>({ name, ...reading }));
+        const store = readingLmdb(() => this.#root.openDB<Uint8Array | undefined, Uint8Array>({ name, ...reading }));
         this.#tables.set(name, new LmdbTable(`${this.#file}: table ${name}`, store, this.#digest));
       }
     } catch (error) {
@@ -308,8 +308,17 @@ const encoder = {
   decode: checkedValue,
 };
 
+/** Stores keys as the encoding `binary` does, which would create a buffer for each key that it reads. */
+const keyEncoder = {
+  writeKey(key: Uint8Array, target: Uint8Array, start: number): number {
+    target.set(key, start);
+    return start + key.length;
+  },
+  readKey: copied,
+};
+
 /** The engine's types omit its option `encoder`. */
-const reading: DatabaseOptions = { ...encodings, encoder } as DatabaseOptions;
+const reading: DatabaseOptions = { encoding: 'binary', encoder, keyEncoder } as DatabaseOptions;
 
 /**
  * Rows are never written with other options. `overlappingSync` would resolve commits before they are durable, and

@@ -2,13 +2,11 @@ import type { LayerRow } from './merge-layers.ts';
 
 /** Adjacent rows. A row in `data` is the length of its key (4 bytes) and of its value (1 byte), the key, and the value. */
 interface Leaf {
-  /** No row of this leaf is below this key, and none of an earlier leaf reaches it. Not used in the first leaf. */
-  readonly low: Uint8Array;
   /** Rows in the order of their arrival. Written bytes never change, so views of them stay valid. */
   data: Uint8Array;
   used: number;
   /** Offsets of the rows in `data`, in key order. */
-  readonly starts: Int32Array;
+  starts: Int32Array;
   count: number;
 }
 
@@ -26,6 +24,8 @@ const noBytes = new Uint8Array(0);
 export class PackedRows {
   /** Invariant: no leaf is empty. */
   #leaves: Leaf[] = [];
+  /** For each leaf after the first, a key that none of its rows is below, and that no row of an earlier leaf reaches. */
+  #bounds = newLeaf(noBytes);
   #size = 0;
   /** Changes with every write. A scan that continued after one could skip or repeat rows, so it throws instead. */
   #writes = 0;
@@ -50,7 +50,7 @@ export class PackedRows {
   /** Copies a row; without a value, it is marked as deleted. Returns the value that it replaces. */
   set(key: Uint8Array, value: Uint8Array | undefined): Uint8Array | undefined {
     if (value !== undefined && value.length >= deleted) throw new Error(`a value of ${value.length} bytes is too long for packed rows`);
-    if (this.#size === 0) this.#leaves = [newLeaf(noBytes, noBytes)];
+    if (this.#size === 0) this.#leaves.push(newLeaf(noBytes));
     this.#writes++;
     const at = this.#leafOf(key);
     const leaf = this.#leaves[at]!;
@@ -62,8 +62,7 @@ export class PackedRows {
       starts[found] = start;
       return valueAt(leaf.data, before, key.length);
     }
-    for (let position = leaf.count++; position > ~found; position--) starts[position] = starts[position - 1]!;
-    starts[~found] = start;
+    insert(leaf, ~found, start);
     this.#size++;
     if (leaf.count === leafRowsMax) this.#split(at, ~found);
     return undefined;
@@ -126,7 +125,8 @@ export class PackedRows {
   /** Returns the rows as they are now, for reading only. It shares their bytes. */
   copy(): Pick<PackedRows, 'size' | 'get' | 'scan'> {
     const copy = new PackedRows();
-    copy.#leaves = this.#leaves.map(({ low, data, used, starts, count }) => ({ low, data, used, starts: starts.slice(), count }));
+    copy.#leaves = this.#leaves.map(copyOf);
+    copy.#bounds = copyOf(this.#bounds);
     copy.#size = this.#size;
     return copy;
   }
@@ -137,14 +137,17 @@ export class PackedRows {
     leaf.count -= to - from;
     this.#size -= to - from;
     this.#writes++;
-    if (leaf.count === 0) this.#leaves.splice(at, 1);
+    if (leaf.count > 0) return;
+    this.#leaves.splice(at, 1);
+    if (this.#bounds.count > 0) this.#bounds.starts.copyWithin(Math.max(0, at - 1), Math.max(1, at), this.#bounds.count--);
   }
 
   #split(at: number, position: number): void {
     const leaf = this.#leaves[at]!;
     // Rows that arrive in ascending order leave full leaves behind instead of half empty ones.
     const cut = position === leaf.count - 1 && at === this.#leaves.length - 1 ? position : leaf.count >> 1;
-    const upper = newLeaf(rowAt(leaf, cut).key.slice(), leaf.data);
+    insert(this.#bounds, at, append(this.#bounds, rowAt(leaf, cut).key, undefined));
+    const upper = newLeaf(leaf.data);
     upper.starts.set(leaf.starts.subarray(cut, leaf.count));
     upper.count = leaf.count - cut;
     leaf.count = cut;
@@ -154,30 +157,27 @@ export class PackedRows {
 
   /** Returns the position of the leaf that holds the key or would receive it. */
   #leafOf(key: Uint8Array): number {
-    const leaves = this.#leaves;
-    let low = 1;
-    let high = leaves.length;
-    let sharedBelow = 0;
-    let sharedAbove = 0;
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      const other = leaves[middle]!.low;
-      const order = compareAt(key, other, 0, other.length, Math.min(sharedBelow, sharedAbove));
-      if (order === 0) return middle;
-      if (order > 0) {
-        low = middle + 1;
-        sharedBelow = order - 1;
-      } else {
-        high = middle;
-        sharedAbove = -order - 1;
-      }
-    }
-    return low - 1;
+    const position = search(this.#bounds, key);
+    return position < 0 ? ~position : position + 1;
   }
 }
 
-function newLeaf(low: Uint8Array, data: Uint8Array): Leaf {
-  return { low, data, used: data.length, starts: new Int32Array(leafRowsMax), count: 0 };
+function newLeaf(data: Uint8Array): Leaf {
+  return { data, used: data.length, starts: new Int32Array(leafRowsMax), count: 0 };
+}
+
+function copyOf({ data, used, starts, count }: Leaf): Leaf {
+  return { data, used, starts: starts.slice(), count };
+}
+
+function insert(leaf: Leaf, position: number, start: number): void {
+  if (leaf.count === leaf.starts.length) {
+    const grown = new Int32Array(2 * leaf.count);
+    grown.set(leaf.starts);
+    leaf.starts = grown;
+  }
+  leaf.starts.copyWithin(position + 1, position, leaf.count++);
+  leaf.starts[position] = start;
 }
 
 /**
