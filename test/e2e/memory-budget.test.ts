@@ -95,6 +95,24 @@ describe.each(['built-in', 'grpc-js'] as const)('the memory budget on %s', (grpc
     expect(warnings).toEqual(['CONCLAVE_MEMORY_BUDGET']);
   });
 
+  test('a write that loses its unread response is never reported as not applied', async () => {
+    const write = TxnRequest.encode({ success: [{ requestRange: range }, { requestPut: { key: Buffer.from('count') } }] });
+    const streams = [unread('Txn', write), unread('Txn', write)];
+    const outcomes = streams.map(
+      (stream) =>
+        new Promise((resolve) => {
+          stream.on('trailers', (trailers) => resolve(trailers['conclave-outcome'])).on('close', () => resolve('reset'));
+        }),
+    );
+    await eventually(
+      'both have written',
+      async () => (await client.get('count'))?.version === 2n && (await metric('bytes')) > 1.9 * listBytes,
+    );
+    await client.list(large);
+    for (const stream of streams) stream.resume();
+    expect(await Promise.all(outcomes)).toEqual(Array(2).fill(grpc === 'built-in' ? 'applied' : 'reset'));
+  });
+
   test('a write is applied once although its response has no room, and its error says so', async () => {
     const write = TxnRequest.encode({ success: [{ requestRange: range }, { requestPut: { key: Buffer.from('count') } }] });
     for (let at = 0; at < 6; at++) unread('Txn', write);

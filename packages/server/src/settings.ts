@@ -147,6 +147,22 @@ export const memberSettings = {
     default: 600_000,
     help: 'Interval of progress notifications for idle watches that requested them. 0: the default.',
   },
+  /** Milliseconds from which a unary call is logged as slow. Default, and for 0: 300. */
+  warningUnaryRequestMs: {
+    flag: 'warning-unary-request-duration',
+    alias: 'experimental-warning-unary-request-duration',
+    type: 'duration',
+    default: 300,
+    help: 'Duration from which a request is logged as slow. 0: the default.',
+  },
+  /** Milliseconds from which applying a log entry is logged as slow. Default, and for 0: 100. */
+  warningApplyMs: {
+    flag: 'warning-apply-duration',
+    alias: 'experimental-warning-apply-duration',
+    type: 'duration',
+    default: 100,
+    help: 'Duration from which applying a log entry is logged as slow. 0: the default.',
+  },
   /** Serve the API as JSON over HTTP, below `/v3/`. Default true. */
   enableGrpcGateway: {
     flag: 'enable-grpc-gateway',

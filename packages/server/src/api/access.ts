@@ -69,6 +69,12 @@ export class Access {
     if (this.#table.isEnabled) this.#demand(caller, [{ kind: 'keys', use: 'read', range: KeyRange.fromWire(key, rangeEnd) }]);
   }
 
+  /** Returns the user that a call's token or certificate names, for the log. */
+  userOf(call: CallContext): string | undefined {
+    const token = tokenOf(call);
+    return (token === undefined ? this.#withoutToken(call) : this.tokens.identify(token))?.user || undefined;
+  }
+
   #demand(caller: Caller, needs: readonly Need[]): void {
     const denial = this.#permissions.denial(caller, needs);
     if (denial !== undefined) throw refusal(denial);

@@ -42,6 +42,8 @@ test('has the defaults of etcd', () => {
     maxTxnOps: 128,
     maxResponseBytes: 0,
     maxInFlightBytes: 0,
+    warningUnaryRequestMs: 300,
+    warningApplyMs: 100,
     maxDeleteKeys: 0,
     maxWatchesPerStream: 1_000_000,
     watchProgressNotifyMs: 600_000,

@@ -73,10 +73,6 @@ export const unsupportedFlags: readonly UnsupportedFlags[] = [
     'enable-log-rotation': 'boolean',
     'log-rotation-config-json': 'text',
   }),
-  ignored('Slow requests are not logged. See their durations at /metrics, with --metrics=extensive.', {
-    '*warning-apply-duration': 'duration',
-    '*warning-unary-request-duration': 'duration',
-  }),
   ignored("pprof profiles Go programs. Use 'NODE_OPTIONS=--inspect' instead.", { 'enable-pprof': 'boolean' }),
   ignored('The server sends no traces. The SDK can record a span for each call.', {
     '*enable-distributed-tracing': 'boolean',

@@ -116,6 +116,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     tickMs: settings.heartbeatMs,
     electionTicks: Math.floor(settings.electionMs / settings.heartbeatMs),
     preVote: settings.preVote,
+    slowApplyMs: settings.warningApplyMs,
     limits: {
       maxRequestBytes: settings.maxRequestBytes,
       catchUpEntries: settings.snapshotCatchUpEntries,

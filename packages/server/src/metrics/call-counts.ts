@@ -1,6 +1,28 @@
 import { StatusCode } from '@conclave/protocol';
-import type { Route, Runtime, ServerStream, UnaryReply } from '@conclave/wire';
+import type { CallContext, Route, Runtime, ServerStream, UnaryReply } from '@conclave/wire';
 import type { Histogram } from '../histogram.ts';
+import type { SlowCalls } from './slow-calls.ts';
+
+/** Names of the status codes in Go, by number. */
+export const codeNames: readonly string[] = [
+  'OK',
+  'Canceled',
+  'Unknown',
+  'InvalidArgument',
+  'DeadlineExceeded',
+  'NotFound',
+  'AlreadyExists',
+  'PermissionDenied',
+  'ResourceExhausted',
+  'FailedPrecondition',
+  'Aborted',
+  'OutOfRange',
+  'Unimplemented',
+  'Internal',
+  'Unavailable',
+  'DataLoss',
+  'Unauthenticated',
+];
 
 /** Counts the calls of one procedure. */
 export class CallCounts {
@@ -11,11 +33,12 @@ export class CallCounts {
   receivedBytes = 0;
   sentMessages = 0;
   sentBytes = 0;
+  readonly slowCalls: SlowCalls;
   readonly #runtime: Runtime;
-  /** Without an entry here, calls do not read the clock. */
   readonly #timed: { readonly histogram: Histogram; readonly isSuccess: boolean | undefined }[] = [];
 
-  constructor(runtime: Runtime) {
+  constructor(runtime: Runtime, slowCalls: SlowCalls) {
+    this.slowCalls = slowCalls;
     this.#runtime = runtime;
   }
 
@@ -31,7 +54,7 @@ export class CallCounts {
       kind: 'unary',
       handle: (request, call, reply) => {
         this.#received(request);
-        route.handle(request, call, new CountedReply(this, reply, this.#begin()));
+        route.handle(request, call, new CountedReply(this, { request, call, reply, startedAt: this.#begin() }));
       },
     };
   }
@@ -41,18 +64,19 @@ export class CallCounts {
     this.sentBytes += message.length;
   }
 
-  ended(code: number, startedAt: number): void {
+  /** Returns the duration of the call in milliseconds. */
+  ended(code: number, startedAt: number): number {
     this.handled[code]! += 1;
-    if (this.#timed.length === 0) return;
     const ms = this.#runtime.monotonic() - startedAt;
     for (const { histogram, isSuccess } of this.#timed) {
       if (isSuccess === undefined || isSuccess === (code === StatusCode.OK)) histogram.observe(ms);
     }
+    return ms;
   }
 
   #begin(): number {
     this.started++;
-    return this.#timed.length === 0 ? 0 : this.#runtime.monotonic();
+    return this.#runtime.monotonic();
   }
 
   #received(message: Uint8Array): void {
@@ -88,25 +112,38 @@ export class CallCounts {
   }
 }
 
+interface StartedCall {
+  readonly request: Uint8Array;
+  readonly call: CallContext;
+  readonly reply: UnaryReply;
+  readonly startedAt: number;
+}
+
 class CountedReply implements UnaryReply {
   readonly #counts: CallCounts;
-  readonly #reply: UnaryReply;
-  readonly #startedAt: number;
+  readonly #started: StartedCall;
 
-  constructor(counts: CallCounts, reply: UnaryReply, startedAt: number) {
+  constructor(counts: CallCounts, started: StartedCall) {
     this.#counts = counts;
-    this.#reply = reply;
-    this.#startedAt = startedAt;
+    this.#started = started;
   }
 
   send(response: Uint8Array): void {
-    this.#reply.send(response);
+    this.#started.reply.send(response);
     this.#counts.sent(response);
-    this.#counts.ended(StatusCode.OK, this.#startedAt);
+    this.#ended(StatusCode.OK, response.length);
   }
 
   fail(code: number, message: string): void {
-    this.#reply.fail(code, message);
-    this.#counts.ended(code, this.#startedAt);
+    this.#started.reply.fail(code, message);
+    this.#ended(code, 0);
+  }
+
+  #ended(code: number, responseBytes: number): void {
+    const { request, call, startedAt } = this.#started;
+    const { slowCalls } = this.#counts;
+    const durationMs = this.#counts.ended(code, startedAt);
+    if (durationMs > slowCalls.thresholdMs)
+      slowCalls.report({ call, request, responseBytes, status: codeNames[code] ?? String(code), durationMs });
   }
 }

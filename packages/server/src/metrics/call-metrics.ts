@@ -1,29 +1,9 @@
 import { KV, Lease, Maintenance, Watch } from '@conclave/protocol';
 import type { Route, Routes, Runtime } from '@conclave/wire';
 import { doubling, Histogram } from '../histogram.ts';
-import { CallCounts } from './call-counts.ts';
+import { CallCounts, codeNames } from './call-counts.ts';
 import type { Labels, MetricsPage } from './metrics-page.ts';
-
-/** Names of the status codes in Go, by number. */
-const codeNames = [
-  'OK',
-  'Canceled',
-  'Unknown',
-  'InvalidArgument',
-  'DeadlineExceeded',
-  'NotFound',
-  'AlreadyExists',
-  'PermissionDenied',
-  'ResourceExhausted',
-  'FailedPrecondition',
-  'Aborted',
-  'OutOfRange',
-  'Unimplemented',
-  'Internal',
-  'Unavailable',
-  'DataLoss',
-  'Unauthenticated',
-];
+import type { SlowCalls } from './slow-calls.ts';
 
 /** A histogram of the durations of calls, with etcd's buckets. */
 interface Timing {
@@ -68,10 +48,14 @@ export class CallMetrics {
   readonly #procedures = new Map<string, Procedure>();
   readonly #timed: (Timing & { readonly histogram: Histogram; readonly labels: Labels })[] = [];
 
-  constructor(runtime: Runtime, routes: Routes, isExtensive: boolean) {
+  constructor(
+    runtime: Runtime,
+    routes: Routes,
+    { isExtensive, slowCalls }: { readonly isExtensive: boolean; readonly slowCalls: SlowCalls },
+  ) {
     const counted = new Map<string, Route>();
     for (const [path, route] of routes) {
-      const procedure = { counts: new CallCounts(runtime), labels: labelsOf(path, route) };
+      const procedure = { counts: new CallCounts(runtime, slowCalls), labels: labelsOf(path, route) };
       this.#procedures.set(path, procedure);
       counted.set(path, procedure.counts.around(route));
       const timing = upkeepTimings.get(path);

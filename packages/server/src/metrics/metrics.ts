@@ -3,7 +3,7 @@ import type { Routes } from '@conclave/wire';
 import { descriptorLimitOf, processLimits } from '../api/connection-limit.ts';
 import { shownVersions } from '../api/downgrade.ts';
 import { Histogram } from '../histogram.ts';
-import type { MemberSettings } from '../settings.ts';
+import { type MemberSettings, memberSettings } from '../settings.ts';
 import { conclaveVersion } from '../version.ts';
 import { CallMetrics } from './call-metrics.ts';
 import { KeyCount } from './key-count.ts';
@@ -11,6 +11,7 @@ import type { MeasuredMember } from './measured-member.ts';
 import { MetricsPage } from './metrics-page.ts';
 import { PeerMetrics } from './peer-metrics.ts';
 import { ProcessMetrics } from './process-metrics.ts';
+import { SlowCalls } from './slow-calls.ts';
 
 /** Answers of `/health`. */
 export interface HealthCounts {
@@ -31,7 +32,8 @@ export class Metrics {
   constructor(member: MeasuredMember, settings: MemberSettings, routes: Routes) {
     this.#member = member;
     this.#settings = settings;
-    this.#calls = new CallMetrics(member.runtime, routes, settings.metrics === 'extensive');
+    const slowCalls = new SlowCalls(member, settings.warningUnaryRequestMs || memberSettings.warningUnaryRequestMs.default);
+    this.#calls = new CallMetrics(member.runtime, routes, { isExtensive: settings.metrics === 'extensive', slowCalls });
     this.#peers = new PeerMetrics(member);
     this.#process = new ProcessMetrics(member.runtime);
     this.#keys = new KeyCount(member);
@@ -133,7 +135,7 @@ function reportRaft(page: MetricsPage, { replica }: MeasuredMember): void {
   page.counter('etcd_server_proposals_failed_total', 'Proposals that timed out or were lost.')(proposals.failed);
   page.counter('etcd_server_slow_read_indexes_total', 'Requests for the read index repeated after 500 ms.')(reads.slow);
   page.counter('etcd_server_read_indexes_failed_total', 'Linearizable reads that timed out.')(reads.failed);
-  page.counter('etcd_server_slow_apply_total', 'Entries that took more than 100 ms to apply.')(applies.slow);
+  page.counter('etcd_server_slow_apply_total', 'Entries that took longer to apply than --warning-apply-duration.')(applies.slow);
   page.histogram('etcd_server_apply_duration_seconds', 'Time to apply an entry.')(applies.durations, { version: 'v3' });
   if (snapshots === undefined) return;
   page.histogram('etcd_snap_db_save_total_duration_seconds', "Time to receive the leader's snapshot.")(snapshots.saves);

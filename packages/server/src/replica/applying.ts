@@ -1,6 +1,7 @@
 import { type ConfState, decodeConfChange, type Entry, InvariantError, type MemberId, type SnapshotMeta } from '@conclave/raft';
 import { decodeEntry } from '../apply/entry.ts';
 import { doubling, Histogram } from '../histogram.ts';
+import { SlowLog } from '../slow-log.ts';
 import type { LogCompaction } from './log-compaction.ts';
 import type { ReplicaContext } from './options.ts';
 import type { Proposals } from './proposals.ts';
@@ -14,13 +15,16 @@ export interface ApplyEvents {
   readonly onApplied: () => void;
 }
 
-type ApplyContext<R> = Pick<ReplicaContext<R>, 'id' | 'runtime' | 'raft' | 'loop' | 'stateMachine' | 'onRestored' | 'onMembership'>;
+type ApplyContext<R> = Pick<
+  ReplicaContext<R>,
+  'id' | 'runtime' | 'raft' | 'loop' | 'stateMachine' | 'onRestored' | 'onMembership' | 'slowApplyMs'
+>;
 type Waiting<R> = Pick<Proposals<R>, 'termApplied' | 'applied' | 'isAwaited' | 'snapshotRestored'>;
 type Compaction = Pick<LogCompaction, 'applied' | 'compact'>;
 
 /** Longest time spent applying before the event loop gets a turn: timers and sockets must not be late. */
 const sliceMs = 2;
-/** Time from which applying an entry counts as slow, as in etcd. */
+/** Default time from which applying an entry counts as slow, as in etcd. */
 const slowMs = 100;
 
 /**
@@ -31,6 +35,7 @@ export class Applying<R> {
   /** Counts for `/metrics`. */
   readonly counts: { readonly durations: Histogram; slow: number } = { durations: new Histogram(doubling(0.0001, 20)), slow: 0 };
   readonly #context: ApplyContext<R>;
+  readonly #slowLog: SlowLog;
   readonly #proposals: Waiting<R>;
   readonly #compaction: Compaction;
   readonly #events: ApplyEvents;
@@ -41,6 +46,7 @@ export class Applying<R> {
 
   constructor(context: ApplyContext<R>, proposals: Waiting<R>, compaction: Compaction, events: ApplyEvents) {
     this.#context = context;
+    this.#slowLog = new SlowLog(context.runtime, 'slow apply');
     this.#proposals = proposals;
     this.#compaction = compaction;
     this.#events = events;
@@ -73,17 +79,18 @@ export class Applying<R> {
   }
 
   #applySlice(): void {
-    const { runtime, raft, stateMachine } = this.#context;
+    const { runtime, raft, stateMachine, slowApplyMs } = this.#context;
     const first = this.#next;
     let now = runtime.monotonic();
     const end = now + sliceMs;
     while (this.#next < this.#entries.length && !stateMachine.isFull && now < end) {
       const startedAt = now;
-      this.#apply(this.#entries[this.#next]!);
+      const entry = this.#entries[this.#next]!;
+      this.#apply(entry);
       this.#next += 1;
       now = runtime.monotonic();
       this.counts.durations.observe(now - startedAt);
-      if (now - startedAt > slowMs) this.counts.slow++;
+      if (now - startedAt > (slowApplyMs || slowMs)) this.#reportSlow(entry, now - startedAt);
     }
     const last = this.#entries[this.#next - 1];
     if (this.#next < this.#entries.length) this.#pause();
@@ -91,6 +98,14 @@ export class Applying<R> {
     raft.step({ type: 'storageApplyResponse', index: last!.index });
     this.#compaction.compact();
     this.#events.onApplied();
+  }
+
+  #reportSlow({ index, type, data }: Entry, durationMs: number): void {
+    this.counts.slow++;
+    this.#slowLog.report(durationMs, () => {
+      const request = type === 'confChange' || data.length === 0 ? undefined : decodeEntry(data);
+      return { index, kind: request?.kind ?? type, entryBytes: data.length, user: request?.user || undefined };
+    });
   }
 
   #pause(): void {

@@ -38,6 +38,8 @@ export interface ReplicaOptions<R> {
   readonly electionTicks?: number;
   /** Enables the pre-vote phase, etcd's `--pre-vote`. Default true. */
   readonly preVote?: boolean;
+  /** Milliseconds from which applying an entry is slow, etcd's `--warning-apply-duration`. Default, and for 0: 100. */
+  readonly slowApplyMs?: number;
   readonly limits?: Partial<ReplicaLimits>;
 }
 
