@@ -64,7 +64,7 @@ describe.each(['built-in', 'grpc-js'] as const)('the memory budget on %s', (grpc
     const kinds = [
       async () => (await client.list(large)).kvs.length,
       async () => (await client.list(large, { sort })).kvs.length,
-      async () => (await client.txn().then(list(large)).commit()).responses[0].kvs.length,
+      async () => (await client.txn().then(list(large)).commit()).responses[0]?.kvs.length,
       async () => JSON.parse((await ask(`${url}/v3/kv/range`, overHttp)).body).kvs.length,
       scanned,
     ];

@@ -1,5 +1,5 @@
 import { StatusCode, wireErrors } from '@conclave/protocol';
-import { type CallMemory, type CallStage, type MemoryHolder, type Runtime, StatusError, type Timer } from '@conclave/wire';
+import { type CallMemory, type CallStage, type MemoryHolder, type Runtime, StatusError } from '@conclave/wire';
 import { outcomeTrailer, refusalBeforeLog } from '../refusal.ts';
 import type { Cancellable } from './call-slicer.ts';
 
@@ -68,7 +68,7 @@ export class MemoryBudget implements CallMemory {
   #movedAt = Number.NEGATIVE_INFINITY;
   /** Whether a call was refused since the last tick. */
   #hasRefused = false;
-  #timer: Timer | undefined;
+  #isTickDue = false;
   #warnedAt = Number.NEGATIVE_INFINITY;
 
   constructor(runtime: Runtime, limitBytes: number) {
@@ -197,8 +197,10 @@ export class MemoryBudget implements CallMemory {
   }
 
   #changed(): void {
-    if (this.#queue.size > 0 || this.#hasRefused || this.usedBytes > this.limitBytes)
-      this.#timer ??= this.#runtime.timer(tickMs, () => this.#tick(), { background: true });
+    if (!this.#isTickDue && (this.#queue.size > 0 || this.#hasRefused || this.usedBytes > this.limitBytes)) {
+      this.#isTickDue = true;
+      this.#runtime.timer(tickMs, () => this.#tick(), { background: true });
+    }
     if (this.#queue.size === 0 || this.#isAdmissionDue || this.#hasAdmitted || !this.#admitsReads) return;
     this.#isAdmissionDue = true;
     // By the end of the turn, a transport has counted the response whose share was just released.
@@ -242,7 +244,7 @@ export class MemoryBudget implements CallMemory {
     const standsStill = this.#queue.size > 0 && now - this.#movedAt >= tickMs && !this.#admitsReads;
     if (standsStill || this.#hasRefused || this.#usedBesidesLargest() > this.limitBytes) this.#evictSlow();
     this.#hasRefused = false;
-    this.#timer = undefined;
+    this.#isTickDue = false;
     this.#changed();
   }
 

@@ -78,12 +78,9 @@ export class GatewayCall implements MemoryHolder {
     return this.#isClosed;
   }
 
+  /** Sends no status: only closing the input frees a request that is half read. */
   evict(): void {
-    if (this.#responseBytes === 0) {
-      this.#end(this.#host.memory.statusAt(this.#method.methodKind === 'bidi_streaming' ? 'open' : 'unserved'));
-    } else {
-      this.#exchange.abort();
-    }
+    this.#exchange.abort();
     this.#close();
   }
 

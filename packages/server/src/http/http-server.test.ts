@@ -6,6 +6,7 @@ import { AlarmRequest, AlarmRequest_AlarmAction, AlarmType } from '@conclave/pro
 import { StatusError, systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { Listener } from '../api/listener.ts';
+import { MemoryBudget } from '../api/memory-budget.ts';
 import { AlarmTable } from '../apply/alarm-table.ts';
 import { defaultSettings } from '../settings.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
@@ -59,6 +60,7 @@ beforeEach(async () => {
     settings: defaultSettings,
     routes: new Map(),
     metrics,
+    memory: new MemoryBudget(member.runtime, 2 ** 30),
     isServing: () => isServing,
     isAuthEnabled: () => false,
   });

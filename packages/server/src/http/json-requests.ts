@@ -1,8 +1,8 @@
 import { clearField, type DescField, type DescMessage, fromJson, type JsonValue, ScalarType, toBinary } from '@bufbuild/protobuf';
+import { BinaryWriter, WireType } from '@bufbuild/protobuf/wire';
 import { StatusCode } from '@conclave/protocol';
 import { isError, StatusError } from '@conclave/wire';
-import type { Slicer } from '../mvcc/slicer.ts';
-import { putVarint, varintSize } from '../mvcc/varint.ts';
+import type { CallSlicer } from '../api/call-slicer.ts';
 import { JsonSplitter } from './json-splitter.ts';
 
 /** Length of a request in JSON, as a multiple of its limit in protobuf: room for base64, names and indentation. */
@@ -14,6 +14,8 @@ const integerLengthMax = 1_000;
 /** Bytes that are scanned between two checks of the slice. */
 const pieceBytes = 16 * 1024;
 const txnTypeName = 'etcdserverpb.TxnRequest';
+
+type Slicer = Pick<CallSlicer, 'isSpent' | 'nextSlice'>;
 
 export interface JsonRequestOptions {
   /** Maximum bytes of a request in protobuf. */
@@ -83,7 +85,7 @@ async function addMessage(json: JsonValue, type: DescMessage, output: Output): P
       if (slicer.isSpent()) await slicer.nextSlice();
       const at = parts.push(own) - 1;
       const inner = await addMessage(value, fieldType, output);
-      const start = fieldStart(field, inner);
+      const start = new BinaryWriter().tag(field.number, WireType.LengthDelimited).uint32(inner).finish();
       parts[at] = start;
       length += start.length + inner;
     }
@@ -118,13 +120,6 @@ function takeNested(json: JsonValue, type: DescMessage): Nested[] {
 
 function isObject(json: JsonValue | undefined): json is Record<string, JsonValue> {
   return typeof json === 'object' && json !== null && !Array.isArray(json);
-}
-
-function fieldStart({ number }: DescField, length: number): Uint8Array {
-  const tag = number * 8 + 2;
-  const bytes = new Uint8Array(varintSize(tag) + varintSize(length));
-  putVarint(bytes, putVarint(bytes, 0, tag), length);
-  return bytes;
 }
 
 /** Refuses overlong strings in 64-bit fields. Needs the type, because digits are also valid base64. */
