@@ -43,6 +43,7 @@ test('refuses invalid values of the HTTP flags', async () => {
 test.each([
   ['long', `{"key":"${'A'.repeat(4_200_000)}`, 429, '--max-request-bytes'],
   ['wide', `{"other":[${'{},'.repeat(140_000)}`, 429, '262144 values'],
+  ['full of names', `{${Array.from({ length: 1001 }, (_, at) => `"${at}":0`).join()}`, 400, '1000 fields'],
   ['deep', `{"other":${'['.repeat(600)}`, 400, '512 levels'],
 ])('the gateway refuses a request that is too %s before its end', async (_, start, status, reason) => {
   const endless = request(`${url}/v3/kv/put`, { method: 'POST' });

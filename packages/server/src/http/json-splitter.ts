@@ -8,6 +8,8 @@ const depthMax = 512;
 const lengthPerValue = 16;
 /** Length above which a name cannot be that of a field, even with escapes. */
 const nameLengthMax = 256;
+/** Maximum fields of an object. No message has twenty, and V8 is slow with objects that have very many. */
+const fieldsMax = 1_000;
 
 /** An open object or array. */
 interface Level {
@@ -126,7 +128,8 @@ export class JsonSplitter {
     this.#values++;
     this.#expectsName = level.names !== undefined;
     level.name = '';
-    if (level.role === 'operations' && ++level.commas >= (this.#maxTxnOps ?? 0)) throw refusal('too-many-operations');
+    if (++level.commas >= fieldsMax && this.#expectsName) throw new Error(`an object of the request has more than ${fieldsMax} fields`);
+    if (level.role === 'operations' && level.commas >= (this.#maxTxnOps ?? 0)) throw refusal('too-many-operations');
   }
 }
 
