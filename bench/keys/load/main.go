@@ -266,13 +266,19 @@ func replace(ctx context.Context, o order) (outcome, error) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer fail(nil)
+	// A follower that lags would start a watch without a revision too early.
+	now, err := client.Get(ctx, objectPrefix)
+	if err != nil {
+		return outcome{}, err
+	}
+	from := clientv3.WithRev(now.Header.Revision + 1)
 	var events atomic.Int64
 	for range watchers {
 		watcher, err := newClient()
 		if err != nil {
 			return outcome{}, err
 		}
-		answers := watcher.Watch(ctx, objectPrefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+		answers := watcher.Watch(ctx, objectPrefix, from, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 		<-answers
 		running.Go(func() {
 			defer watcher.Close()
