@@ -64,7 +64,7 @@ module.exports = {
     room('backup', 'auth/', 'mvcc/', 'lease/', 'storage/'),
     room('tls'),
     room('transport', 'tls/'),
-    room('replica', 'apply/', 'lease/lease-table\\.ts', 'storage/contract\\.ts', 'transport/packet\\.ts'),
+    room('replica', 'apply/', 'lease/', 'storage/contract\\.ts', 'transport/packet\\.ts'),
     room('api', 'backup/', 'tls/', 'login/', 'auth/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'membership/'),
     room('metrics', 'api/', 'replica/', 'apply/', 'mvcc/', 'lease/', 'storage/contract\\.ts', 'transport/packet\\.ts', 'version\\.ts'),
     room('http', 'metrics/', 'api/'),

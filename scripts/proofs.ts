@@ -83,7 +83,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     {
       name: 'upgrade',
       args: [...onSources, 'test/upgrade/main.ts'],
-      whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', '07f0b86', 'bc72502'],
+      whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', 'e1cadc5+825d2c1', '07f0b86', 'bc72502', '825d2c1'],
     },
     { name: 'fleets of two releases', args: [vitest, ...proofs, 'test/upgrade'] },
     { name: 'interop', args: [vitest, ...proofs, 'test/interop'] },

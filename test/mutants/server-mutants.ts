@@ -107,8 +107,38 @@ export const serverMutants: readonly Mutant[] = [
   {
     name: 'checkpoint-kept-through-downgrade',
     origin: 'a checkpoint outlasts the cluster version in which renewals clear it',
-    edits: [server('apply/apply', 'applier.#leases.dropCheckpoints();', '')],
+    edits: [server('apply/apply', 'this.#leases.dropCheckpoints();', '')],
     finders: [unit('member/lease-checkpoints')],
+  },
+  {
+    name: 'format-raised-after-the-rows',
+    origin: 'rows of a new format are committed while FORMAT still admits an older release',
+    edits: [
+      server('upkeep/format-keeper', '        if (format === 2) await mark.raise();\n', ''),
+      server('upkeep/format-keeper', 'if (format === 1) await mark.lower();', 'await (format === 1 ? mark.lower() : mark.raise());'),
+    ],
+    finders: [unit('member/data-format'), simulatedWith('format-changes', 10)],
+  },
+  {
+    name: 'format-not-raised-for-a-snapshot',
+    origin: 'a member installs rows of a new format while its FORMAT admits an older release',
+    edits: [server('member/member-storage', 'if (storedFormat(meta) === 2) await formatMark.raise();', '')],
+    finders: [unit('member/data-format')],
+  },
+  {
+    name: 'format-2-sent-during-a-downgrade',
+    origin: 'a snapshot has rows that its receiver, an older release, would misread',
+    edits: [
+      server('upkeep/format-keeper', 'if (index.format === 2 && this.#dueFormat() === 1) await this.settled();', ''),
+      server('member/member-storage', 'storedFormat(state) > allowed', 'false'),
+    ],
+    finders: [unit('member/data-format')],
+  },
+  {
+    name: 'format-reported-before-the-conversion',
+    origin: 'a member reports that it is ready for an older release while it has rows of format 2',
+    edits: [server('upkeep/format-keeper', '    await this.#converting;\n', '')],
+    finders: [unit('member/data-format')],
   },
   {
     name: 'applied-index-in-its-own-commit',

@@ -1,6 +1,7 @@
 import { type ConclaveServer, MemberRemovedError, startServer } from '@conclave/server';
 import type { Random } from '@conclave/testing';
 import { type DiskOperation, Machine, SimulatedBackend, SimulatedDisk } from '@conclave/testing/simulation';
+import { storedFormat } from '../../packages/server/src/mvcc/key-index.ts';
 import type { Findings } from './findings.ts';
 import { between, type Plan, randomOf } from './plan.ts';
 import type { World } from './world.ts';
@@ -37,6 +38,8 @@ export class Member {
   readonly #random: Random;
   #membership: Membership;
   #generation = 0;
+  /** Stands for the file FORMAT. */
+  #format = 1;
   #release: 'old' | 'new';
   #isWanted = false;
   #hasDiskFault = false;
@@ -122,6 +125,7 @@ export class Member {
   replace(membership: Membership): void {
     this.#end('power', 0);
     this.state.wipe();
+    this.#format = 1;
     this.disk = this.#emptyDisk();
     this.#membership = membership;
     this.#generation += 1;
@@ -159,6 +163,11 @@ export class Member {
     const runtime = this.machine.boot();
     const isCurrent = (): boolean => this.machine.process === runtime;
     this.state.crash();
+    const setFormat = async (format: number): Promise<void> => {
+      this.#checkFormat();
+      if (isCurrent()) this.#format = format;
+      this.#checkFormat();
+    };
     startServer({
       name: this.name,
       runtime,
@@ -168,7 +177,7 @@ export class Member {
       initialCluster: this.#membership.initialCluster,
       initialClusterState: this.#membership.state,
       dataDir: '/data',
-      storage: { disk: this.disk.mount(), backend: () => this.state.mount(), ...this.#plan.storage },
+      storage: { disk: this.disk.mount(), backend: () => this.state.mount(), setFormat, ...this.#plan.storage },
       ...this.#plan.settings,
       ...(quota !== undefined && { quotaBackendBytes: quota }),
       ...(this.#release === 'old' && { entryVersion: 1 }),
@@ -214,6 +223,7 @@ export class Member {
     this.server = undefined;
     this.machine.kill();
     this.state.crash();
+    this.#checkFormat();
     if (kind === 'process') this.disk.killProcess();
     else this.disk.cutPower(this.#random);
     const { time } = this.#world;
@@ -221,6 +231,11 @@ export class Member {
     time.timer(downMs, () => {
       if (time.monotonic() >= this.#restartAt) this.#start();
     });
+  }
+
+  #checkFormat(): void {
+    if (storedFormat(this.state.committed) <= this.#format) return;
+    this.#findings.add('format-too-low', `${this.name} has rows of format 2, and FORMAT would let an older release open them`);
   }
 
   #latency({ kind }: DiskOperation): number {

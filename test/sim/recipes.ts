@@ -1,5 +1,6 @@
 import { barrierCheck, latchCheck } from './barrier.ts';
 import { counterCheck, idsCheck } from './counter.ts';
+import { formatChangesCheck } from './format-changes.ts';
 import { lateHoldersCheck } from './late-holders.ts';
 import { QueueCheck } from './queue.ts';
 import { rateLimitCheck } from './rate-limit.ts';
@@ -8,7 +9,7 @@ import { ShardsCheck } from './shards.ts';
 import { readWriteCheck, semaphoreCheck, severalNamesCheck } from './turns.ts';
 import type { World } from './world.ts';
 
-/** Specifications of the recipes of the kit, and of holders that renew late, by the name for `--recipe`. */
+/** Specifications of the recipes of the kit, and other workloads, by the name for `--recipe`. */
 export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck>> = {
   'several-names': severalNamesCheck,
   'read-write': readWriteCheck,
@@ -21,4 +22,5 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   shards: (world) => new ShardsCheck(world),
   queue: (world) => new QueueCheck(world),
   'late-holders': lateHoldersCheck,
+  'format-changes': formatChangesCheck,
 };

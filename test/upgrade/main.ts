@@ -1,22 +1,71 @@
-// `npm run upgrade -- [COMMIT...]`: upgrades the data and a loaded cluster of earlier commits to this checkout, and downgrades the
-// cluster again.
+// `npm run upgrade -- [COMMIT...]`: upgrades the data and a loaded cluster of earlier commits to this checkout, and downgrades
+// both again. With `COMMIT+OTHER`, the third member begins with the release OTHER.
 import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { buffer } from 'node:stream/consumers';
 import { setTimeout as pause } from 'node:timers/promises';
 import { AlarmRequest_AlarmAction, AlarmType, allKeys, Cluster, KV, Lease, Maintenance } from '@conclave/protocol';
 import { type Client, connect } from '@conclave/sdk';
-import { type Answer, type ClusterMember, eventually, launchCluster, type ProcessCluster, serverScript } from '@conclave/testkit';
+import { startServer } from '@conclave/server';
+import {
+  type Answer,
+  type ClusterMember,
+  eventually,
+  launchCluster,
+  type ProcessCluster,
+  ScratchDir,
+  serverScript,
+} from '@conclave/testkit';
 import { Load } from './load.ts';
 import { buildRelease, entryVersionIn, type Release } from './release.ts';
 
-/** The first commit whose data must stay readable. */
-const oldest = '25cf86d';
+/** The first commit whose data must stay readable, and the releases of the entry version before this one. */
+const sample = ['25cf86d', 'e1cadc5+825d2c1'];
 const current: Release = { name: 'this checkout', script: serverScript(), entryVersion: entryVersionIn() };
 const patienceMs = 60_000;
 const catchUpEntries = 20;
 const compareMs = 300;
 
-function say(line: string): void {
-  process.stdout.write(`${line}\n`);
+const format1 = '3.7.0-format1';
+
+function say({ name }: Pick<Release, 'name'>, line: string): void {
+  process.stdout.write(`${name}: ${line}\n`);
+}
+
+/** Runs `conclave-server` until it ends, and resolves with its exit code and output. */
+function run({ script }: Release, ...args: readonly string[]): Promise<string> {
+  return new Promise((resolve) => {
+    execFile(process.execPath, [script, ...args], { timeout: patienceMs }, (error, out, err) =>
+      resolve(`${error?.code ?? 0} ${out}${err}`),
+    );
+  });
+}
+
+async function untilFormat2({ name, dataDir }: ClusterMember): Promise<void> {
+  await eventually(`${name} has format 2`, () => readFileSync(join(dataDir, 'FORMAT'), 'utf8').endsWith('2\n'), patienceMs);
+}
+
+/** Checks that an older release refuses the data of a stopped member. */
+async function checkRefused(old: Release, { dataDir }: ClusterMember): Promise<void> {
+  const anyPort = 'http://127.0.0.1:0';
+  const urls = ['listen-client-urls', 'advertise-client-urls', 'listen-peer-urls'].map((flag) => `--${flag}=${anyPort}`);
+  assert.match(await run(old, `--data-dir=${dataDir}`, ...urls), /^1 .*has format 2/s);
+}
+
+async function backupOf({ endpoint }: ClusterMember): Promise<Buffer> {
+  await using client = await connect({ endpoints: endpoint, deadlineMs: patienceMs });
+  return await buffer(client.maintenance.at(endpoint).snapshot());
+}
+
+/** Restores a backup or a data dir with this checkout, and returns a backup of the result. */
+async function restored(source: string, dataDir: string): Promise<Buffer> {
+  assert.match(await run(current, 'restore', source, `--data-dir=${dataDir}`), /^0 /);
+  assert.equal(readFileSync(join(dataDir, 'FORMAT'), 'utf8'), 'conclave data format 2\n');
+  await using server = await startServer({ dataDir });
+  await using client = await connect({ endpoints: server.name, transport: server.transport });
+  return await buffer(client.maintenance.at(server.name).snapshot());
 }
 
 async function ok<O>(call: Promise<Answer<O>>): Promise<O> {
@@ -25,7 +74,10 @@ async function ok<O>(call: Promise<Answer<O>>): Promise<O> {
   return response;
 }
 
-/** Writes data with the old release, ends it by `end`, and compares all that a client can read before and after the upgrade. */
+/**
+ * Writes data with the old release, ends it by `end`, and compares all that a client can read before and after the upgrade,
+ * and after the way back. Backups must stay equal, byte for byte.
+ */
 async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
   let release = old;
   await using alone = await launchCluster({ kind: 'conclave', size: 1, member: () => ({ script: () => release.script }) });
@@ -53,15 +105,36 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
     return seen;
   };
   const before = await everything();
+  // Older releases have no backups, another hash, and no command that leads back to them.
+  const isRecent = old.entryVersion === 3;
+  const sums = async (): Promise<unknown[]> => [(await ok(call(Maintenance.methods.hashKv, {}))).hash, await backupOf(member)];
+  const oldSums = isRecent ? await sums() : undefined;
   await member[end]();
+  using scratch = new ScratchDir('upgrade');
+  const fromDataDir = await restored(member.dataDir, join(scratch.path, 'from-data-dir'));
   release = current;
   await member.restart();
+  await untilFormat2(member);
+  assert.ok(fromDataDir.equals(await backupOf(member)), 'the restored data dir differs');
   assert.deepEqual(await everything(), before);
   await ok(call(Maintenance.methods.defragment, {}));
   assert.deepEqual(await everything(), before);
+  if (oldSums !== undefined) {
+    assert.deepEqual(await sums(), oldSums);
+    const file = join(scratch.path, 'backup.db');
+    writeFileSync(file, oldSums[1] as Buffer);
+    assert.match(await run(current, 'verify', file), /^0 /);
+    assert.deepEqual(await restored(file, join(scratch.path, 'from-backup')), oldSums[1]);
+    await member[end]();
+    await checkRefused(old, member);
+    assert.match(await run(current, 'downgrade', member.dataDir), /^0 /);
+    release = old;
+    await member.restart();
+    assert.deepEqual([await everything(), await sums()], [before, oldSums]);
+  }
   await ok(call(Maintenance.methods.alarm, { ...alarm, action: AlarmRequest_AlarmAction.DEACTIVATE }));
   await ok(call(KV.methods.put, { key: keys[0]!, lease: id }));
-  say(`  after a ${end}, its data opens with equal keys, history, leases, members and alarms`);
+  say(old, `after a ${end}, its data opens with equal keys, history, leases, members and alarms${isRecent ? ', and returns' : ''}`);
 }
 
 /** A cluster of three whose members change their releases under load. */
@@ -79,10 +152,11 @@ class Rollout {
     this.load = new Load(client);
   }
 
-  /** Restarts a member with a release, at once. */
-  replace(member: ClusterMember, release: Release, end: 'stop' | 'kill' = 'stop'): Promise<void> {
+  /** Restarts a member with a release, after `meanwhile` has worked on its data. */
+  replace(member: ClusterMember, release: Release, end: 'stop' | 'kill' = 'stop', meanwhile?: () => Promise<void>): Promise<void> {
     return this.load.during(async () => {
       await member[end]();
+      await meanwhile?.();
       await this.#start(member, release);
     });
   }
@@ -102,7 +176,7 @@ class Rollout {
       }
       assert.fail(`${member.name} received no snapshot from ${sender.name}`);
     });
-    say(`  a snapshot went from ${this.#releases.get(sender.name)?.name} to ${release.name}`);
+    say(this.#releases.get(sender.name)!, `a snapshot went to ${release.name}`);
   }
 
   /** Lets a leader compare the members' data, compacted at a deletion, where the releases' sums could differ most easily. */
@@ -148,8 +222,8 @@ class Rollout {
   }
 }
 
-async function upgradeCluster(old: Release): Promise<void> {
-  const releases = new Map(['m1', 'm2', 'm3'].map((name) => [name, old]));
+async function upgradeCluster(old: Release, third: Release): Promise<void> {
+  const releases = new Map(['m1', 'm2', 'm3'].map((name) => [name, name === 'm3' ? third : old]));
   await using cluster = await launchCluster({
     kind: 'conclave',
     flags: [`--snapshot-catchup-entries=${catchUpEntries}`, `--corrupt-check-time=${compareMs}ms`, '--experimental-initial-corrupt-check'],
@@ -164,8 +238,12 @@ async function upgradeCluster(old: Release): Promise<void> {
     await rollout.compareUnder(b);
     await rollout.replaceBySnapshot(b, old, a);
     await rollout.compareUnder(a);
+    if (third !== old) {
+      await rollout.replaceBySnapshot(c, third, a);
+      await rollout.replaceBySnapshot(a, current, c);
+    }
     await rollout.replace(b, current);
-    if (isOlder) {
+    if (old.entryVersion < 3) {
       await using ofNew = await connect({ endpoints: a.endpoint, deadlineMs: patienceMs });
       await assert.rejects(ofNew.users.add('ann', { password: 'secret' }), { code: 'not-capable' });
     }
@@ -175,39 +253,47 @@ async function upgradeCluster(old: Release): Promise<void> {
     assert.deepEqual(await client.users.list(), ['ann']);
     await rollout.compareUnder(a);
     await rollout.checkWrites();
-    say('  three members upgraded without an alarm, and a user was added');
+    for (const member of cluster.members) await untilFormat2(member);
+    say(old, 'three members upgraded without an alarm, and a user was added');
 
     if (isOlder) {
       await ok(a.call(Maintenance.methods.defragment, {}, patienceMs));
-      await client.maintenance.enableDowngrade('3.6');
+      await rollout.replace(b, current, 'stop', async () => {
+        await checkRefused(old, b);
+        assert.match(await run(current, 'downgrade', b.dataDir), /^1 .*must agree/);
+      });
+      const target = old.entryVersion === 3 ? format1 : '3.6.0';
+      await client.maintenance.enableDowngrade(target);
       for (const member of cluster.members) {
-        await eventually(`${member.name} is ready`, async () => (await member.status())?.storageVersion === '3.6.0', patienceMs);
+        await eventually(`${member.name} is ready`, async () => (await member.status())?.storageVersion === target, patienceMs);
       }
-      await rollout.replace(b, old, 'kill');
-      await rollout.replaceBySnapshot(c, old, a);
+      await rollout.replace(b, old, 'kill', async () => assert.match(await run(current, 'downgrade', b.dataDir), /^0 /));
+      await rollout.replaceBySnapshot(c, third, a);
       await rollout.compareUnder(a);
-      await rollout.replace(a, old);
+      await rollout.replace(a, old, 'kill');
       await rollout.compareUnder(b);
       await rollout.checkWrites();
-      say('  three members downgraded again');
+      say(old, 'three members downgraded again');
     }
   } catch (error) {
-    for (const { name, output } of cluster.members) say(`--- ${name}, ${releases.get(name)?.name}\n${output.slice(-2000)}`);
+    for (const { name, output } of cluster.members) say(old, `--- ${name}, ${releases.get(name)?.name}\n${output.slice(-2000)}`);
     throw error;
   }
   const { reads, writes, failedWrites } = rollout.load;
-  say(`  ${reads} reads, none failed or stale; ${writes} acknowledged writes, none lost; ${failedWrites} of unknown outcome`);
+  say(old, `${reads} reads, none failed or stale; ${writes} acknowledged writes, none lost; ${failedWrites} of unknown outcome`);
 }
 
-const commits = process.argv.slice(2);
-for (const commit of commits.length > 0 ? commits : [oldest]) {
-  const old = await buildRelease(commit);
-  if (old === undefined) {
-    say(`skipped: the history of this checkout lacks ${commit}. In a shallow clone, run git fetch --unshallow.`);
-    continue;
+async function prove(commits: string): Promise<void> {
+  const [old, third] = await Promise.all(commits.split('+').map(buildRelease));
+  if (old === undefined || (third === undefined && commits.includes('+'))) {
+    say({ name: commits }, 'skipped: the history of this checkout lacks it. In a shallow clone, run git fetch --unshallow.');
+    return;
   }
-  say(`from ${commit}:`);
   await openData(old, 'stop');
   await openData(old, 'kill');
-  await upgradeCluster(old);
+  await upgradeCluster(old, third ?? old);
 }
+
+// Two at a time: most of the time is spent waiting.
+const waiting = process.argv.length > 2 ? process.argv.slice(2) : sample;
+while (waiting.length > 0) await Promise.all(waiting.splice(0, 2).map(prove));

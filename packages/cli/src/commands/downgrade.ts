@@ -7,7 +7,9 @@ import { Failure } from '../failure.ts';
 export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
   name: 'downgrade',
   summary: 'Prepare the cluster for the release before, or cancel that',
-  details: ['Take a backup first. For conclave-server, 3.6 stands for its releases without TLS and users. etcd 3.4 has no downgrade.'],
+  details: [
+    'Take a backup first. For conclave-server, 3.6 stands for its releases without TLS and users, and 3.7.0-format1 for those of data format 1. etcd 3.4 has no downgrade.',
+  ],
   examples: [
     ['Check whether a downgrade is possible', 'conclave members downgrade 3.6 --dry-run'],
     ['End a downgrade early', 'conclave members downgrade --cancel'],
@@ -42,7 +44,8 @@ async function begin(version: string, cli: Context): Promise<void> {
       error.outcome === 'unknown' ? await maintenance.validateDowngrade(version, cli.request).catch((now) => now.code) : undefined;
     if (check !== 'downgrade-in-progress') throw error;
   });
-  const minor = version.split('.', 2).join('.');
+  // A version with a suffix has the minor version of the members.
+  const reported = version.includes('-format') ? version : `${version.split('.', 2).join('.')}.`;
   for (const member of members) {
     const late = new Failure(
       'failed',
@@ -54,7 +57,7 @@ async function begin(version: string, cli: Context): Promise<void> {
       async () => {
         if (member.address === null) throw late;
         const { storageVersion } = await maintenance.at(member.address).status(cli.request);
-        if (storageVersion?.startsWith(`${minor}.`) === false) throw late;
+        if (storageVersion?.startsWith(reported) === false) throw late;
       },
     );
   }

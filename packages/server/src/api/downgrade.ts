@@ -8,6 +8,7 @@ import {
   StatusCode,
 } from '@conclave/protocol';
 import { StatusError } from '@conclave/wire';
+import { lastFormat1Version } from '../apply/entry.ts';
 import { isDowngrading, isMarked, unmarked } from '../membership/downgrade-mark.ts';
 import type { ClusterMember } from '../membership/member-table.ts';
 import { refusal } from '../refusal.ts';
@@ -16,8 +17,11 @@ import type { ServedMember } from './member.ts';
 import { propose, settleClusterVersion } from './propose.ts';
 import type { Caller } from './route.ts';
 
-/** Clients know only etcd's version numbers, so the minor version before ours stands for the previous release of Conclave. */
+/** Clients know only etcd's version numbers, so the minor version before ours stands for the releases of entry version 2. */
 const targetVersion = `${minorOf(etcdClusterVersion, 1)}.0`;
+
+/** Stands for the releases of entry version 3. As a prerelease, it lies between the two versions. */
+export const format1Target: string = `${etcdClusterVersion}-format1`;
 
 /** A cancellation waits this many times this many milliseconds for the members to publish their versions again. */
 const polls = 100;
@@ -33,10 +37,12 @@ export interface ShownVersions {
 /** Returns the versions for Status and `/version`. */
 export function shownVersions(member: Pick<ServedMember, 'memberTable' | 'isDowngradeDurable'>): ShownVersions {
   const enabled = isDowngrading(member.memberTable);
+  const keepsMinor = member.memberTable.list().some((each) => isMarked(each) && each.entryVersion === lastFormat1Version);
+  const target = keepsMinor ? format1Target : targetVersion;
   return {
-    cluster: enabled ? targetVersion : etcdClusterVersion,
-    storage: enabled && member.isDowngradeDurable() ? targetVersion : etcdClusterVersion,
-    downgradeInfo: { enabled, targetVersion: enabled ? targetVersion : '' },
+    cluster: enabled && !keepsMinor ? targetVersion : etcdClusterVersion,
+    storage: enabled && member.isDowngradeDurable() ? target : etcdClusterVersion,
+    downgradeInfo: { enabled, targetVersion: enabled ? target : '' },
   };
 }
 
@@ -55,9 +61,10 @@ export async function serveDowngrade(
   if (action === Action.CANCEL) {
     await cancel(member);
   } else {
-    if (wanted !== minorOf(cluster, 1)) throw refusal('downgrade-version-invalid');
-    member.applier.checkDowngrade();
-    if (action === Action.ENABLE) await propose(member, 'downgrade', new Uint8Array(0), caller);
+    const kind = version === format1Target ? 'formatDowngrade' : 'downgrade';
+    if (kind === 'downgrade' && wanted !== minorOf(cluster, 1)) throw refusal('downgrade-version-invalid');
+    member.applier.checkDowngrade(kind);
+    if (action === Action.ENABLE) await propose(member, kind, new Uint8Array(0), caller);
   }
   return { header: headerNow(member), version: minorOf(cluster) };
 }

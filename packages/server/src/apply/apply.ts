@@ -43,7 +43,7 @@ import type { Store } from '../storage/backend/store.ts';
 import { AlarmTable } from './alarm-table.ts';
 import { holds, RangeCondition } from './compare.ts';
 import { DeleteLimit } from './delete-limit.ts';
-import { checkDowngrade, enableDowngrade } from './downgrade.ts';
+import { checkDowngrade, type DowngradeKind, enableDowngrade } from './downgrade.ts';
 import {
   EntryFormatError,
   entryVersion,
@@ -78,6 +78,7 @@ export type Applied =
   | { readonly kind: 'authLogin'; readonly response: { header: ResponseHeader } }
   | MembersChanged
   | { readonly kind: 'downgrade'; readonly response: DowngradeResponse }
+  | { readonly kind: 'formatDowngrade'; readonly response: DowngradeResponse }
   | { readonly kind: 'failed'; readonly error: StatusError };
 
 export interface ApplierOptions {
@@ -136,11 +137,8 @@ export class Applier {
       return { kind: 'authLogin', response: { header: ResponseHeader.create({ revision: applier.#mvcc.revision }) } };
     },
     diskAlarm: (applier, { body }) => ({ kind: 'alarm', response: applier.#alarm(AlarmRequest.decode(body), true) }),
-    downgrade: (applier) => {
-      enableDowngrade(applier.#store, applier.#members);
-      applier.#leases.dropCheckpoints();
-      return { kind: 'downgrade', response: DowngradeResponse.create({}) };
-    },
+    downgrade: (applier) => applier.#downgrade('downgrade'),
+    formatDowngrade: (applier) => applier.#downgrade('formatDowngrade'),
     memberPublish: (applier, { body }) => publishMember(applier.#members, MemberPublication.decode(body)),
     memberLimits: (applier, { member, body }) => {
       const limits = MemberLimits.decode(body);
@@ -260,9 +258,9 @@ export class Applier {
     return versionOf(kind) <= Math.min(this.#members.clusterVersion?.entryVersion ?? firstEntryVersion, this.#entryVersion);
   }
 
-  /** Checks that the previous release could run this cluster. @throws StatusError as {@link checkDowngrade} */
-  checkDowngrade(): void {
-    checkDowngrade(this.#store, this.#members);
+  /** Checks that the older release could run this cluster. @throws StatusError as {@link checkDowngrade} */
+  checkDowngrade(kind: DowngradeKind): void {
+    checkDowngrade(this.#store, this.#members, kind);
   }
 
   /** Whether a key was put since the start, and since an alarm was last raised or cleared. */
@@ -373,6 +371,12 @@ export class Applier {
     const applied = decideClusterVersion(this.#members, version);
     this.#checkKnown();
     return applied;
+  }
+
+  #downgrade(kind: DowngradeKind): Applied {
+    enableDowngrade(this.#store, this.#members, kind);
+    this.#leases.dropCheckpoints();
+    return { kind, response: DowngradeResponse.create({}) };
   }
 
   #checkKnown(): void {

@@ -7,25 +7,26 @@ import { currentRevision } from '../mvcc/mvcc.ts';
 import { logKey } from '../mvcc/row.ts';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
+import { lastFormat1Version } from './entry.ts';
+
+export type DowngradeKind = 'downgrade' | 'formatDowngrade';
+
+/** Entry version that each kind of downgrade leads to. {@link obstacleIn} lists what the releases of version 2 lack. */
+const targets: Readonly<Record<DowngradeKind, number>> = { downgrade: 2, formatDowngrade: lastFormat1Version };
 
 /**
- * Entry version that a downgrade leads to. {@link obstacleIn} lists what its release lacks. A downgrade to another version needs
- * its own list, and its own kind of entry.
- */
-const targetEntryVersion = 2;
-
-/**
- * Returns the cluster version after a downgrade, if the release before could run this cluster.
+ * Returns the cluster version after a downgrade, if the older release could run this cluster.
  *
  * @throws StatusError `downgrade-in-progress`, `cluster-version-unavailable`, `not-capable` (an upgrade has not ended), or
  * FAILED_PRECONDITION with the obstacle
  */
-export function checkDowngrade(store: Store, members: MemberTable): ClusterVersion {
+export function checkDowngrade(store: Store, members: MemberTable, kind: DowngradeKind): ClusterVersion {
+  const targetEntryVersion = targets[kind];
   const current = members.clusterVersion;
   if (isDowngrading(members)) throw refusal('downgrade-in-progress');
   if (current === undefined) throw refusal('cluster-version-unavailable');
   if (current.entryVersion <= targetEntryVersion) throw refusal('not-capable');
-  const obstacle = obstacleIn(store, members);
+  const obstacle = kind === 'downgrade' ? obstacleIn(store, members) : undefined;
   if (obstacle !== undefined) throw new StatusError(StatusCode.FAILED_PRECONDITION, `cannot downgrade: the previous release ${obstacle}`);
   return { ...current, entryVersion: targetEntryVersion };
 }
@@ -35,9 +36,9 @@ export function checkDowngrade(store: Store, members: MemberTable): ClusterVersi
  *
  * @throws as {@link checkDowngrade}
  */
-export function enableDowngrade(store: Store, members: MemberTable): void {
-  members.setClusterVersion(checkDowngrade(store, members));
-  for (const member of members.list()) members.change(member.id, marked(member, targetEntryVersion));
+export function enableDowngrade(store: Store, members: MemberTable, kind: DowngradeKind): void {
+  members.setClusterVersion(checkDowngrade(store, members, kind));
+  for (const member of members.list()) members.change(member.id, marked(member, targets[kind]));
 }
 
 function obstacleIn(store: Store, members: MemberTable): string | undefined {

@@ -49,13 +49,14 @@ const kinds = {
   downgrade: { number: 17, since: 3 },
   diskAlarm: { number: 18, since: 3 },
   leaseCheckpoint: { number: 19, since: 4 },
+  formatDowngrade: { number: 20, since: 4 },
 } as const;
 
 /**
  * Determines the type of the request message: a PutRequest for `put`, and so on. `memberAdd` has a MemberAddition, which includes
  * the id that the receiving member has chosen; `memberPublish` has a MemberPublication. `auth/auth-changes.ts` describes
  * `authChange`; `authLogin` has the SHA-256 digest of a simple token.
- * `downgrade` has no message. `diskAlarm` has the AlarmRequest of a member whose disk is full.
+ * `downgrade` and `formatDowngrade` have no message. `diskAlarm` has the AlarmRequest of a member whose disk is full.
  * `lease/checkpoint.ts` describes `leaseCheckpoint`.
  */
 export type RequestKind = keyof typeof kinds;
@@ -68,6 +69,14 @@ export const entryVersion = 4;
 
 /** Entry version that may be proposed before the members have decided on a cluster version. */
 export const firstEntryVersion = 1;
+
+/** Highest entry version whose releases know only data format 1. */
+export const lastFormat1Version = 3;
+
+/** Returns the data format of a cluster whose members all support this entry version. */
+export function formatAt(version: number): 1 | 2 {
+  return version > lastFormat1Version ? 2 : 1;
+}
 
 /** Returns the entry version that introduced a kind. */
 export function versionOf(kind: RequestKind): number {

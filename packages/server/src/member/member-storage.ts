@@ -1,8 +1,10 @@
 import { dirname, join } from 'node:path';
 import type { Runtime } from '@conclave/wire';
 import { storedTerm } from '../apply/apply.ts';
-import { confStateFrom, lowestId } from '../membership/member-table.ts';
+import { formatAt } from '../apply/entry.ts';
+import { confStateFrom, lowestId, storedClusterVersion } from '../membership/member-table.ts';
 import { Compaction } from '../mvcc/compaction.ts';
+import { type DataFormat, storedFormat } from '../mvcc/key-index.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import type { Backend, Changes } from '../storage/backend/backend.ts';
 import { BufferedStore, defaultBounds, durableIndexOf, type StoreBounds } from '../storage/backend/buffered-store.ts';
@@ -12,12 +14,13 @@ import type { Fatal, LocalMemory, Log, RecoveredLog, Snapshots } from '../storag
 import { openDataDir } from '../storage/data-dir.ts';
 import type { Disk } from '../storage/disk.ts';
 import { DiskRoom, type ShortageListener } from '../storage/disk-room.ts';
+import { FormatMark } from '../storage/format-mark.ts';
 import { countStart, StoredLocalMemory } from '../storage/local-memory.ts';
 import { NodeDisk } from '../storage/node-disk.ts';
 import { type Restoration, restorationUnderWay, restoreState, type Summarize } from '../storage/snapshot/restore.ts';
 import { SnapshotFiles } from '../storage/snapshot/snapshot-files.ts';
 import { SnapshotMemory } from '../storage/snapshot/snapshot-memory.ts';
-import { StateSnapshots } from '../storage/snapshot/state-snapshots.ts';
+import { StateSnapshots, type StateSnapshotsOptions } from '../storage/snapshot/state-snapshots.ts';
 import { SnapshotCorruptionError, StorageError } from '../storage/storage-error.ts';
 import { MemoryLog } from '../storage/wal/memory-log.ts';
 import { type OpenedWal, openWal, type RecoveredWal } from '../storage/wal/open.ts';
@@ -42,6 +45,8 @@ export interface MemberStorageOptions {
 export interface StoragePorts {
   /** Disk of the log. `dataDir` is then a path on this disk, and is not locked. */
   readonly disk?: Disk;
+  /** Stands for the file FORMAT on that disk. */
+  readonly setFormat?: (format: DataFormat) => Promise<void>;
   /** Returns the backend to use. `usual` creates the default one. */
   readonly backend?: (usual: () => Backend) => Backend;
   /** Limits of the applied data that waits to be written to the backend, in bytes and time. */
@@ -59,6 +64,7 @@ export interface MemberStorage {
   readonly snapshots: Snapshots;
   readonly memory: LocalMemory;
   readonly room: DiskRoom;
+  readonly formatMark: FormatMark;
   /** Adapts to a change of the members: see {@link MemberStorageOptions.hasPeers}. */
   setHasPeers(hasPeers: boolean): void;
   /** Stops waiting for space on a full disk. A write that waits for it then fails, which ends the member. */
@@ -79,7 +85,8 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
   const identity = await options.founder();
   const { clusterId } = identity;
   const storage = new SnapshotMemory(clusterId);
-  const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage, summarize, batchBytes: batchBytesOf(options) });
+  const formatMark = new FormatMark(noFile, () => hasOnlyFormat1(store));
+  const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage, ...snapshotRules(options, formatMark) });
   return {
     identity,
     log: new MemoryLog(),
@@ -88,6 +95,7 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
     snapshots,
     memory: new StoredLocalMemory(store, incarnation),
     room: new DiskRoom(runtime, 'memory'),
+    formatMark,
     setHasPeers: () => undefined,
     giveUpRoom: () => undefined,
     async close() {
@@ -99,7 +107,10 @@ async function inMemory(options: MemberStorageOptions): Promise<MemberStorage> {
 
 async function onDisk(options: MemberStorageOptions, path: string): Promise<MemberStorage> {
   const { ports, runtime } = options;
-  const place = ports.disk === undefined ? await ownedPlace(path, runtime, options.hasPeers ?? false) : await portPlace(path, ports.disk);
+  const place =
+    ports.disk === undefined
+      ? await ownedPlace(path, runtime, options.hasPeers ?? false)
+      : await portPlace(path, ports.disk, ports.setFormat);
   const fatal: Fatal = (cause) => {
     place.poison();
     return options.fatal(cause);
@@ -133,18 +144,21 @@ async function openInPlace(options: MemberStorageOptions, place: Place, backend:
   try {
     const { identity, snapshot } = recovered;
     const { clusterId } = identity;
-    const batchBytes = batchBytesOf(options);
+    const formatMark: FormatMark = new FormatMark(place.setFormat, () => hasOnlyFormat1(store));
+    const rules = snapshotRules(options, formatMark);
     const files = await SnapshotFiles.open(disk, snapshotPath, clusterId, appliedIndex, snapshot);
     if (restoration !== undefined) checkRestorable(restoration, snapshot, files);
     if (snapshot !== undefined) {
       runtime.log.warn({ index: snapshot.index }, 'restoring a snapshot that was received before the last shutdown');
       const commit = (changes: Changes): Promise<void> => backend.commit(changes);
-      await restoreState({ storage: files, point: snapshot, clusterId, backend, commit, summarize, batchBytes });
+      await restoreState({ storage: files, point: snapshot, clusterId, backend, commit, ...rules });
       await files.removeUpTo(snapshot.index);
     }
+    // An older release may have installed a snapshot before it found that it cannot run it.
+    if (storedFormat(backend) === 2) await formatMark.raise();
     const store = openStore(options, backend);
     backend.waitForRoom?.(true);
-    const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage: files, summarize, batchBytes });
+    const snapshots = new StateSnapshots({ runtime, clusterId, store, backend, storage: files, ...rules });
     return {
       identity,
       log: wal,
@@ -153,11 +167,13 @@ async function openInPlace(options: MemberStorageOptions, place: Place, backend:
       snapshots,
       memory: new StoredLocalMemory(store, incarnation),
       room,
+      formatMark,
       setHasPeers: (hasPeers) => place.setHasPeers(hasPeers),
       giveUpRoom: () => backend.waitForRoom?.(false),
       async close() {
         await snapshots.close();
         await store.close();
+        await formatMark.idle();
       },
     };
   } catch (error) {
@@ -175,10 +191,30 @@ function checkRestorable({ index, from }: Restoration, snapshot: RecoveredWal['s
   throw new SnapshotCorruptionError(files.describe({ index, term: 0 }), 0, index, reason);
 }
 
-/** Returns the bytes that the restoration of a snapshot commits at a time: as many as apply does. */
-function batchBytesOf({ ports }: MemberStorageOptions): number {
-  return ports.bounds?.flushBytes ?? defaultBounds.flushBytes;
+function snapshotRules(
+  { ports }: MemberStorageOptions,
+  formatMark: FormatMark,
+): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'beforeSend' | 'beforeInstall'> {
+  return {
+    summarize,
+    // As many as apply commits at a time.
+    batchBytes: ports.bounds?.flushBytes ?? defaultBounds.flushBytes,
+    beforeSend(state) {
+      const allowed = formatAt(storedClusterVersion(state)?.entryVersion ?? 0);
+      if (storedFormat(state) > allowed) throw new Error('a downgrade has begun, and the rows are not converted yet');
+    },
+    async beforeInstall(meta) {
+      if (storedFormat(meta) === 2) await formatMark.raise();
+    },
+  };
 }
+
+/** A snapshot that is being installed may have either format. */
+function hasOnlyFormat1(store: BufferedStore): boolean {
+  return store.isReadable && storedFormat(store) === 1;
+}
+
+const noFile = (): Promise<void> => Promise.resolve();
 
 const summarize: Summarize = (state) => ({
   term: storedTerm(state),
@@ -194,6 +230,7 @@ interface Place {
   readonly statePath: string;
   readonly snapshotPath: string;
   setHasPeers(hasPeers: boolean): void;
+  readonly setFormat: (format: DataFormat) => Promise<void>;
   poison(): void;
   close(): Promise<void>;
 }
@@ -207,6 +244,7 @@ async function ownedPlace(path: string, runtime: Runtime, hasPeers: boolean): Pr
     statePath: dataDir.statePath,
     snapshotPath: dataDir.snapshotPath,
     setHasPeers: (now) => disk.setFlush(flushMode(now)),
+    setFormat: (format) => dataDir.setFormat(format),
     poison: () => dataDir.poison(),
     async close() {
       await disk.close();
@@ -221,7 +259,7 @@ function flushMode(hasPeers: boolean): 'inline' | 'worker' {
 }
 
 /** Opens a directory on the disk of a test. */
-async function portPlace(path: string, disk: Disk): Promise<Place> {
+async function portPlace(path: string, disk: Disk, setFormat: Place['setFormat'] = noFile): Promise<Place> {
   await disk.makeDir(path);
   // Otherwise a power failure could remove the directory with all its files.
   await disk.syncDir(dirname(path));
@@ -231,6 +269,7 @@ async function portPlace(path: string, disk: Disk): Promise<Place> {
     statePath: join(path, 'state'),
     snapshotPath: join(path, 'snap'),
     setHasPeers: () => undefined,
+    setFormat,
     poison: () => undefined,
     close: () => Promise.resolve(),
   };

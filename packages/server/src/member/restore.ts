@@ -1,23 +1,17 @@
-import { decodeConfChange, type Entry, noMember } from '@conclave/raft';
+import { noMember } from '@conclave/raft';
 import { KnownOptions, type Runtime, systemRuntime } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
-import { Applier } from '../apply/apply.ts';
-import { decodeEntry } from '../apply/entry.ts';
 import { BackupError } from '../backup/backup-error.ts';
 import { withBackupFile } from '../backup/backup-file.ts';
 import { EtcdDatabase } from '../backup/etcd-database.ts';
 import { exportState } from '../backup/export-state.ts';
 import { importState } from '../backup/import-state.ts';
 import { copyDataDir, createDataDir, isDataDir } from '../backup/new-data-dir.ts';
-import { LeaseTable } from '../lease/lease-table.ts';
 import { type Founders, foundersOf } from '../membership/founders.ts';
 import { restoredClusterIdOf } from '../membership/ids.ts';
-import { MemberTable } from '../membership/member-table.ts';
-import { Mvcc } from '../mvcc/mvcc.ts';
 import { checkPath } from '../settings.ts';
-import type { Store } from '../storage/backend/store.ts';
-import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
 import { firstStartOf, type ServerOptions } from './server-options.ts';
+import { StoppedMember, withStorage } from './stopped-member.ts';
 
 /** Options of {@link verifyBackup}. */
 export interface VerifyOptions extends Pick<ServerOptions, 'runtime'> {
@@ -54,7 +48,7 @@ export interface RestoredMember {
   /** Equal on members that were restored from the same backup, with the same cluster, token and bump. */
   readonly clusterId: bigint;
   readonly revision: number;
-  /** Bytes that count towards the quota. Data of etcd takes about twice its space there. */
+  /** Bytes that count towards the quota. */
   readonly sizeBytes: number;
   /** Smallest `quotaBackendBytes` to start the member with: it leaves more than half of the quota free. */
   readonly neededQuotaBytes: number;
@@ -115,7 +109,9 @@ export async function restoreBackup(source: string, options: RestoreOptions): Pr
     await copyDataDir(source, scratchDir);
     const founder = () => Promise.reject(new BackupError('backup-foreign', `${source} has no data: no member has ever run in it`));
     return withStorage({ runtime, dataDir: scratchDir, founder }, async ({ store, recovered }) => {
-      await applyAll(store, recovered.entries);
+      const member = new StoppedMember(store);
+      // Also beyond the commit index: a write may be acknowledged before that index is stored.
+      for (const entry of recovered.entries) await member.apply(entry);
       return write(new EtcdDatabase(source, exportState(store, slicer)));
     });
   });
@@ -125,10 +121,10 @@ export async function restoreBackup(source: string, options: RestoreOptions): Pr
 const start = { index: 1, term: 1 } as const;
 
 /**
- * A restored cluster begins at this version, so that users can log in before all members have started. It also keeps out older
- * releases, which would ignore the users.
+ * A restored cluster begins at this version, so that users can log in before all members have started, and so that the data has
+ * format 2 from the start. It also keeps out older releases.
  */
-const restoredVersion = { version: '0.1.0', entryVersion: 3 } as const;
+const restoredVersion = { version: '0.1.0', entryVersion: 4 } as const;
 
 /** A bump leaves half of all revisions for later writes. */
 const bumpedRevisionMax = 2 ** 52;
@@ -150,58 +146,20 @@ async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders,
   }
   const compactRevision = bumpRevision > 0 ? revision : summary.compactRevision;
   const identity = { ...founders.identity, clusterId: restoredClusterIdOf(founders.identity.clusterId, summary.hash, revision) };
-  const sizeBytes = await withStorage({ runtime, dataDir, founder: () => Promise.resolve(identity) }, async ({ store, log }) => {
-    const hardState = { term: start.term, vote: noMember, commit: start.index };
-    await new Promise<void>((resolve) => log.append({ snapshot: start, entries: [], hardState }, resolve));
-    const members = new MemberTable(store);
-    for (const member of founders.members) members.add(member);
-    members.setClusterVersion(restoredVersion);
-    applierOf(store).applyEmpty(start.index, start.term);
-    await importState(database, store, { index: start.index, compactRevision, auth: summary.auth });
-    await store.flush();
-    return store.size().inUse;
-  });
+  const sizeBytes = await withStorage(
+    { runtime, dataDir, founder: () => Promise.resolve(identity) },
+    async ({ store, log, formatMark }) => {
+      await formatMark.raise();
+      const hardState = { term: start.term, vote: noMember, commit: start.index };
+      await new Promise<void>((resolve) => log.append({ snapshot: start, entries: [], hardState }, resolve));
+      const { members, applier } = new StoppedMember(store);
+      for (const member of founders.members) members.add(member);
+      members.setClusterVersion(restoredVersion);
+      applier.applyEmpty(start.index, start.term);
+      await importState(database, store, { index: start.index, compactRevision, auth: summary.auth, format: 2 });
+      await store.flush();
+      return store.size().inUse;
+    },
+  );
   return { ...identity, revision, sizeBytes, neededQuotaBytes: (Math.ceil((2 * sizeBytes) / mib) + 1) * mib };
-}
-
-/** Applies the rest of a log, also beyond its commit index: a write may be acknowledged before that index is stored. */
-async function applyAll(store: Store, entries: readonly Entry[]): Promise<void> {
-  const applier = applierOf(store);
-  for (const { index, term, type, data } of entries) {
-    if (type === 'confChange') {
-      const change = decodeConfChange(data);
-      applier.applyMembership(index, term, change, decodeEntry(change.context));
-    } else if (data.length > 0) {
-      applier.apply(index, term, decodeEntry(data), false);
-    } else {
-      applier.applyEmpty(index, term);
-    }
-    if (store.isFull) await store.flush();
-  }
-}
-
-function applierOf(store: Store): Applier {
-  return new Applier({ store, mvcc: new Mvcc(store), leases: new LeaseTable(store), members: new MemberTable(store) });
-}
-
-/** Keeps a member's storage open during `use`. Rejects when the disk fails or is full. */
-async function withStorage<T>(
-  options: Pick<MemberStorageOptions, 'runtime' | 'dataDir' | 'founder'>,
-  use: (storage: MemberStorage) => Promise<T>,
-): Promise<T> {
-  let fail: (cause: Error) => void = () => undefined;
-  const fatal = (cause: Error): never => {
-    fail(cause);
-    throw cause;
-  };
-  const storage = await openMemberStorage({ ...options, fatal, ports: {} });
-  try {
-    storage.giveUpRoom();
-    return await new Promise<T>((resolve, reject) => {
-      fail = reject;
-      use(storage).then(resolve, reject);
-    });
-  } finally {
-    await storage.log.close().finally(() => storage.close());
-  }
 }

@@ -24,6 +24,7 @@ import { AutoCompactor } from '../upkeep/auto-compactor.ts';
 import { Compactor } from '../upkeep/compactor.ts';
 import { CorruptionCheck } from '../upkeep/corruption-check.ts';
 import { Defragmenter } from '../upkeep/defragmenter.ts';
+import { FormatKeeper } from '../upkeep/format-keeper.ts';
 import { HistoryTrimmer } from '../upkeep/history-trimmer.ts';
 import { Indexer } from '../upkeep/indexer.ts';
 import { LimitPublisher } from '../upkeep/limit-publisher.ts';
@@ -100,6 +101,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   room.waitWhile(() => isNeeded(members, memberId, isConnected));
   members.listen(tellPeers);
   tellPeers();
+  const formatKeeper = new FormatKeeper({ runtime, members, index: mvcc.index, indexer, mark: storage.formatMark });
   const replica = new Replica<Applied>({
     runtime,
     id: memberId,
@@ -108,7 +110,11 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     stateMachine: applier,
     leases,
     fatal,
-    snapshots,
+    snapshots: {
+      open: () => formatKeeper.prepareSnapshot().then(() => snapshots.open()),
+      receive: (snapshot, id) => snapshots.receive(snapshot, id),
+      restore: (snapshot) => snapshots.restore(snapshot),
+    },
     memory,
     isRemoved: (id) => members.isRemoved(id),
     onRemoved,
@@ -135,10 +141,11 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   compactor.wake();
   indexer.start({ hurryCompaction: () => compactor.hurry(), defragment: () => defragmenter.run() });
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
-  const versionKeeper = new VersionKeeper({ runtime, members, store, replica });
+  const versionKeeper = new VersionKeeper({ runtime, members, store, formatKeeper, replica });
   const budgetBytes = options.isInMemory ? Math.min(quotaBytes, heapShare * getHeapStatistics().heap_size_limit) : quotaBytes;
   const jobs = [
     passwords,
+    formatKeeper,
     indexer,
     compactor,
     defragmenter,

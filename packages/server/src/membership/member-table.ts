@@ -125,9 +125,13 @@ export class MemberTable {
     this.#list = members;
     this.#members = new Map(members.map((member) => [member.id, member]));
     this.#removed = new Set(records.filter((record) => record.isRemoved).map(({ id }) => id));
-    const version = this.#store.get('meta', clusterVersionRow);
-    this.#clusterVersion = version === undefined ? undefined : ClusterVersion.decode(new Uint8Array(version));
+    this.#clusterVersion = storedClusterVersion(this.#store);
   }
+}
+
+export function storedClusterVersion(state: Pick<Store, 'get'>): ClusterVersion | undefined {
+  const row = state.get('meta', clusterVersionRow);
+  return row === undefined ? undefined : ClusterVersion.decode(new Uint8Array(row));
 }
 
 /** Returns voters and learners by ascending id from the rows of the table `members`, which must be in the order of their keys. */

@@ -83,7 +83,7 @@ describe('data dir', () => {
 
   test('refuses a newer or unknown format, and leaves it unchanged', async () => {
     await (await openDataDir(path)).close();
-    fs.writeFileSync(join(path, 'FORMAT'), 'conclave data format 2\n');
+    fs.writeFileSync(join(path, 'FORMAT'), 'conclave data format 3\n');
     await expect(openDataDir(path)).rejects.toMatchObject({ code: 'format-newer' });
     fs.writeFileSync(join(path, 'FORMAT'), 'something');
     await expect(openDataDir(path)).rejects.toMatchObject({ code: 'format-unknown' });

@@ -9,7 +9,7 @@ import { StorageError } from './storage-error.ts';
  * The folder of a member on disk, owned by this process until it is closed.
  *
  * ```
- * FORMAT         version of this layout
+ * FORMAT         version of this layout and of the rows in the backend
  * LOCK           empty; locked while a process uses the folder, like FORMAT
  * member/wal/    the log
  * member/state/  the backend
@@ -24,6 +24,8 @@ export interface DataDir {
   readonly snapshotPath: string;
   /** Path of the backend. The folder exists, and only its owner can access it. */
   readonly statePath: string;
+  /** Writes FORMAT, durably. A new folder has format 1. */
+  setFormat(format: number): Promise<void>;
   /**
    * Closes the folder to this process for good, after a fatal error: what the process would read may be in the page cache only.
    * Another process may open the folder once this one has closed it or ended.
@@ -38,7 +40,8 @@ const privateModes = { FORMAT: 0o600, LOCK: 0o600, member: 0o700 };
 /** Begins the name of the folder in which a restore works. */
 export const stagingPrefix = 'unfinished-restore-';
 
-const format = 1;
+const newestFormat = 2;
+const formatText = (format: number): string => `conclave data format ${format}\n`;
 const formatPattern = /^conclave data format (\d+)\n$/;
 
 /**
@@ -111,6 +114,7 @@ export async function lockForReading(path: string): Promise<Pick<DataDir, 'close
 
 class OwnedDataDir implements DataDir {
   readonly path: string;
+  /** LOCK and FORMAT. */
   readonly #locks: readonly fs.promises.FileHandle[];
   #isClosed = false;
 
@@ -129,6 +133,13 @@ class OwnedDataDir implements DataDir {
 
   get statePath(): string {
     return join(this.path, 'member', 'state');
+  }
+
+  /** Writes in place: a new file would not be locked. A single byte changes, so a crash leaves the old number or the new one. */
+  async setFormat(format: number): Promise<void> {
+    const file = this.#locks[1]!;
+    await file.write(formatText(format), 0);
+    await syncFile(file);
   }
 
   poison(): void {
@@ -225,7 +236,7 @@ async function warnOfSurroundings(path: string, log: Logger): Promise<void> {
   if (others.length > 0) log.warn({ path, files: others.slice(0, 10) }, 'the data dir contains other files, which are left alone');
 }
 
-/** Makes a folder a data dir of the current format. Refuses a folder that has a member's data and no FORMAT. */
+/** Makes a folder a data dir, unless it is one. Refuses a folder that has a member's data and no FORMAT. */
 async function checkFormat(path: string): Promise<void> {
   const file = join(path, 'FORMAT');
   const text = await fs.promises.readFile(file, 'utf8').catch((error: NodeJS.ErrnoException) => {
@@ -238,10 +249,10 @@ async function checkFormat(path: string): Promise<void> {
   }
   const found = Number(formatPattern.exec(text)?.[1]);
   if (Number.isNaN(found)) throw new StorageError('format-unknown', `${file} has unknown content`);
-  if (found > format) {
+  if (found > newestFormat) {
     throw new StorageError(
       'format-newer',
-      `data dir ${path} has format ${found}, but this version of Conclave supports only formats up to ${format}: use a newer version`,
+      `data dir ${path} has format ${found}, but this version of Conclave supports only formats up to ${newestFormat}: use a newer version`,
     );
   }
 }
@@ -268,7 +279,7 @@ async function writeFormat(path: string, file: string): Promise<void> {
   await fs.promises.rm(unfinished, { force: true });
   const handle = await fs.promises.open(unfinished, 'wx', 0o600);
   try {
-    await handle.writeFile(`conclave data format ${format}\n`);
+    await handle.writeFile(formatText(1));
     await syncFile(handle);
   } finally {
     await handle.close();

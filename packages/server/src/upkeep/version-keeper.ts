@@ -7,11 +7,13 @@ import type { MemberTable } from '../membership/member-table.ts';
 import type { Replica } from '../replica/replica.ts';
 import { RetryLog } from '../retry-log.ts';
 import type { Store } from '../storage/backend/store.ts';
+import type { FormatKeeper } from './format-keeper.ts';
 
 export interface VersionKeeperOptions {
   readonly runtime: Runtime;
   readonly members: MemberTable;
   readonly store: Pick<Store, 'flush'>;
+  readonly formatKeeper: Pick<FormatKeeper, 'settled'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose'>;
 }
 
@@ -43,10 +45,10 @@ export class VersionKeeper {
     this.#decideRetries = new RetryLog(options.runtime, 'could not decide the cluster version; retrying');
     options.members.listen(() => this.#checkSoon());
     this.#arm();
-    if (isDowngrading(options.members)) this.#downgrade = { isDurable: true };
+    void this.#flushDowngrade();
   }
 
-  /** Whether the previous release can open this member's data: it would not replay the entries before the downgrade. */
+  /** Whether the previous release can open this member's data: it has format 1, and that release would not replay the entries before the downgrade. */
   get isDowngradeDurable(): boolean {
     return this.#downgrade?.isDurable === true;
   }
@@ -88,15 +90,18 @@ export class VersionKeeper {
   }
 
   async #flushDowngrade(): Promise<void> {
-    const { members, store } = this.#options;
+    const { members, store, formatKeeper } = this.#options;
     if (this.#downgrade !== undefined || !isDowngrading(members)) return;
     const downgrade = { isDurable: false };
     this.#downgrade = downgrade;
-    // The store reports a failed commit itself, and ends the member.
-    downgrade.isDurable = await store.flush().then(
-      () => true,
-      () => false,
-    );
+    // Either fails only when the member ends. The store reports a failed commit itself.
+    downgrade.isDurable = await formatKeeper
+      .settled()
+      .then(() => store.flush())
+      .then(
+        () => true,
+        () => false,
+      );
   }
 
   async #publish(): Promise<void> {

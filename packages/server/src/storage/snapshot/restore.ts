@@ -17,6 +17,8 @@ export interface RestoreOptions {
   readonly backend: Pick<Backend, 'get' | 'scan'>;
   readonly commit: (changes: Changes) => Promise<void>;
   readonly summarize: Summarize;
+  /** Called with the snapshot's table `meta` before anything is changed. */
+  readonly beforeInstall: (meta: Pick<Backend, 'get'>) => Promise<void>;
   /** Rows are committed whenever this many bytes have accumulated. */
   readonly batchBytes: number;
 }
@@ -31,7 +33,12 @@ export interface RestoreOptions {
  */
 export async function restoreState(options: RestoreOptions): Promise<void> {
   const { storage, point, clusterId, backend, commit, summarize, batchBytes } = options;
-  const { header } = await read(storage, point, clusterId, async () => {});
+  const meta = new Map<string, Uint8Array | undefined>();
+  const nameOf = (key: Uint8Array): string => Buffer.from(key).toString('latin1');
+  const { header } = await read(storage, point, clusterId, async (rows) => {
+    for (const { table, key, value } of rows) if (table === 'meta') meta.set(nameOf(key), value && new Uint8Array(value));
+  });
+  await options.beforeInstall({ get: (_table, key) => meta.get(nameOf(key)) });
   const from = restorationUnderWay(backend)?.from ?? durableIndexOf(backend);
   const mark: Change = { table: 'meta', key: restorationKey, value: encodeRestoration({ from, ...point }) };
   await commit({ isReplacement: true, rows: [mark] });

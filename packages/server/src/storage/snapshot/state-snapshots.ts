@@ -3,11 +3,11 @@ import type { Runtime } from '@conclave/wire';
 import type { Backend, BackendView } from '../backend/backend.ts';
 import { type BufferedStore, durableIndexOf } from '../backend/buffered-store.ts';
 import type { SnapshotReader, Snapshots, SnapshotWriter } from '../contract.ts';
-import { restoreState, type Summarize } from './restore.ts';
+import { type RestoreOptions, restoreState, type Summarize } from './restore.ts';
 import type { SnapshotPoint, SnapshotStorage, StoredSnapshotWriter } from './snapshot-storage.ts';
 import { StateReader } from './state-reader.ts';
 
-export interface StateSnapshotsOptions {
+export interface StateSnapshotsOptions extends Pick<RestoreOptions, 'beforeInstall'> {
   readonly runtime: Runtime;
   readonly clusterId: bigint;
   readonly store: BufferedStore;
@@ -16,6 +16,8 @@ export interface StateSnapshotsOptions {
   /** Keeps the received snapshots. */
   readonly storage: SnapshotStorage;
   readonly summarize: Summarize;
+  /** Throws if a receiver might misread this state. */
+  readonly beforeSend: (state: BackendView) => void;
   /** Rows of a snapshot are committed whenever this many bytes have accumulated. */
   readonly batchBytes: number;
 }
@@ -40,6 +42,7 @@ export class StateSnapshots implements Snapshots {
     await store.flush();
     const view = store.committed();
     try {
+      this.#options.beforeSend(view);
       const header = { ...this.#summaryOf(view), clusterId };
       return new StateReader({ view, header, runtime, id: Math.floor(runtime.random() * 2 ** 32) });
     } catch (error) {

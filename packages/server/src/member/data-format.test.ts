@@ -1,0 +1,185 @@
+import { DowngradeRequest_DowngradeAction as Action, KV, Maintenance } from '@conclave/protocol';
+import { afterEach, beforeEach, describe, expect, it } from 'vitest';
+import { VirtualCluster } from '../../test/virtual-cluster.ts';
+import { isPointer } from '../mvcc/head-row.ts';
+import { storedFormat } from '../mvcc/key-index.ts';
+import type { Changes } from '../storage/backend/backend.ts';
+import { MemoryBackend } from '../storage/backend/memory.ts';
+import type { ServerOptions } from './server-options.ts';
+
+/** A backend with its file FORMAT. Checks after every durable step, and so for a crash at any moment, that FORMAT covers the rows. */
+class MarkedBackend extends MemoryBackend {
+  mark = 1;
+  isMarkWritable = true;
+  commitMs = 0;
+  violations = 0;
+  /** Formats of the snapshots that were installed. */
+  readonly installed: number[] = [];
+  #isInstalling = false;
+
+  get rowFormat(): number {
+    return [...this.scan('head', new Uint8Array(0), undefined)].some(({ value }) => isPointer(value)) ? 2 : storedFormat(this);
+  }
+
+  override async commit(changes: Changes): Promise<void> {
+    if (this.commitMs > 0) await new Promise<void>((resolve) => world.runtime.timer(this.commitMs, resolve));
+    await super.commit(changes);
+    this.#check();
+    const isInstalling = this.get('meta', Buffer.from('restoration')) !== undefined;
+    if (this.#isInstalling && !isInstalling) this.installed.push(this.rowFormat);
+    this.#isInstalling = isInstalling;
+  }
+
+  async setFormat(format: number): Promise<void> {
+    await new Promise<void>((resolve) => world.runtime.timer(20, resolve));
+    if (!this.isMarkWritable) throw new Error('the disk fails');
+    this.mark = format;
+    this.#check();
+  }
+
+  #check(): void {
+    if (this.rowFormat > this.mark) this.violations++;
+  }
+}
+
+const names = ['a', 'b', 'c'];
+const keys = 40;
+const format1 = '3.7.0-format1';
+const { downgrade, status, hashKv } = Maintenance.methods;
+
+let world: VirtualCluster;
+let backends: Record<string, MarkedBackend>;
+beforeEach(() => {
+  world = new VirtualCluster();
+  backends = Object.fromEntries(names.map((name) => [name, new MarkedBackend()]));
+});
+afterEach(async () => {
+  await world.close();
+  expect(names.map((name) => backends[name]!.violations)).toEqual([0, 0, 0]);
+});
+
+/** The small bounds make a conversion take a step and a commit for each key. */
+function start(started: readonly string[], entryVersion = 4): Promise<void> {
+  return world.start(started, (name): ServerOptions => {
+    const { dataDir, storage } = world.onDisk(name);
+    const backend = backends[name]!;
+    const ports = { backend: () => backend, setFormat: (format: number) => backend.setFormat(format) };
+    const bounds = { flushBytes: 1, generationBytesMax: 1, deferredChanges: 512 };
+    return { dataDir: dataDir!, entryVersion, snapshotCatchUpEntries: 1, storage: { ...storage, ...ports, bounds } };
+  });
+}
+
+async function restart(name: string, entryVersion = 4): Promise<void> {
+  await world.stop(name);
+  await start([name], entryVersion);
+}
+
+async function write(): Promise<void> {
+  for (let key = 0; key < keys; key++)
+    await world.ask(world.leader, KV.methods.put, { key: Uint8Array.of(1, key), value: new Uint8Array(300).fill(key) });
+}
+
+/** Returns FORMAT and the format of the rows for each member, once all have come to rest with the same data. */
+async function formats(): Promise<string> {
+  await world.runtime.advance(7000);
+  const hashes = new Set<number>();
+  for (const name of names) {
+    hashes.add((await world.ask(name, hashKv, {})).hash);
+    const { kvs } = await world.ask(name, KV.methods.range, { key: Uint8Array.of(1), rangeEnd: Uint8Array.of(2) });
+    expect(kvs.map(({ value }) => value[299])).toEqual([...Array(keys).keys()]);
+  }
+  expect(hashes.size).toBe(1);
+  return names.map((name) => `${backends[name]!.mark}/${backends[name]!.rowFormat}`).join(' ');
+}
+
+async function untilReady(name: string, version: string): Promise<void> {
+  for (let waitedMs = 0; (await world.ask(name, status, {})).storageVersion !== version; waitedMs++) {
+    expect(waitedMs).toBeLessThan(10_000);
+    await world.runtime.advance(1);
+  }
+  expect([backends[name]!.mark, backends[name]!.rowFormat]).toEqual([1, 1]);
+}
+
+describe('an upgrade', () => {
+  beforeEach(async () => {
+    await start(names, 3);
+    await write();
+    await restart('a');
+    await restart('b');
+  });
+
+  it('raises the format only when all members run this release', async () => {
+    expect(await formats()).toBe('1/1 1/1 1/1');
+    await restart('c');
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+
+  it('converts no rows while FORMAT cannot be written', async () => {
+    backends['a']!.isMarkWritable = false;
+    await restart('c');
+    expect(await formats()).toBe('1/1 2/2 2/2');
+    backends['a']!.isMarkWritable = true;
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+
+  it('raises FORMAT of a member before it installs a snapshot of format 2', async () => {
+    await world.stop('a');
+    await restart('c');
+    await write();
+    await world.runtime.advance(1000);
+    await start(['a']);
+    expect(backends['a']!.installed).toEqual([2]);
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+});
+
+describe.each([
+  { version: '3.6.0', entryVersion: 2 },
+  { version: format1, entryVersion: 3 },
+])('a downgrade to $version', ({ version, entryVersion }) => {
+  const enable = (): Promise<unknown> => world.ask(world.leader, downgrade, { action: Action.ENABLE, version });
+
+  beforeEach(async () => {
+    await start(names);
+    await write();
+    await world.runtime.advance(7000);
+  });
+
+  it('is reported when the data has format 1, and ends with the last older member', async () => {
+    await enable();
+    for (const name of names) await untilReady(name, version);
+    expect((await world.ask('a', status, {})).downgradeInfo).toEqual({ enabled: true, targetVersion: version });
+    for (const name of names) await restart(name, entryVersion);
+    expect(await formats()).toBe('1/1 1/1 1/1');
+    expect((await world.ask('a', status, {})).downgradeInfo?.enabled).toBe(false);
+  });
+
+  it('continues after a restart in the middle of the conversion', async () => {
+    const { follower } = world;
+    await enable();
+    await world.runtime.advance(10);
+    await world.stop(follower);
+    expect(backends[follower]!.rowFormat).toBe(2);
+    await start([follower]);
+    await untilReady(follower, version);
+  });
+
+  it('sends a snapshot only when its rows are converted', async () => {
+    const { follower } = world;
+    await world.stop(follower);
+    await write();
+    await world.runtime.advance(7000);
+    backends[world.leader]!.commitMs = 100;
+    await enable();
+    await start([follower]);
+    expect(backends[follower]!.installed).toEqual([1]);
+    await untilReady(follower, version);
+  });
+
+  it.each([10, 1000])('returns to format 2 if it is cancelled after %d ms', async (afterMs) => {
+    await enable();
+    await world.runtime.advance(afterMs);
+    await world.ask('a', downgrade, { action: Action.CANCEL });
+    expect(await formats()).toBe('2/2 2/2 2/2');
+  });
+});
