@@ -1,7 +1,9 @@
+import { RangeRequest, RangeRequest_SortOrder } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import type { MemoryHolder } from '@conclave/wire';
 import { beforeEach, expect, test } from 'vitest';
 import { MemoryBudget, type Share } from './memory-budget.ts';
+import { isSorted } from './within-budget.ts';
 
 const mib = 2 ** 20;
 let runtime: VirtualRuntime;
@@ -65,15 +67,40 @@ test('ends the calls of slow clients only while others wait, and keeps those of 
 });
 
 test('refuses waiting calls once the queue has stood still for 30 s', async () => {
-  const steady = new Reader(1_000 * mib);
+  const steady = [new Reader(1_000 * mib), new Reader(1_000 * mib)];
   const waiting = new Waiting();
   for (let second = 0; second < 31; second++) {
     expect(waiting.error === undefined).toBe(second < 30);
-    steady.movedBytes += mib;
+    for (const reader of steady) reader.movedBytes += mib;
     await runtime.advance(1_000);
   }
   expect(waiting.error).toMatchObject({ code: 14, trailers: { 'conclave-outcome': 'not-applied' } });
-  expect([steady.isEvicted, budget.waitingCalls]).toEqual([false, 0]);
+  expect([budget.counts.evicted, budget.waitingCalls]).toEqual([0, 0]);
+});
+
+test('spares a slow client that holds little, such as that of a backup', async () => {
+  const [backup, stalled, steady] = [new Reader(100_000), new Reader(50 * mib), new Reader(40 * mib)] as const;
+  new Waiting();
+  for (let second = 0; second < 8; second++) {
+    steady.movedBytes += mib;
+    await runtime.advance(1_000);
+  }
+  expect([backup.isEvicted, stalled.isEvicted]).toEqual([false, true]);
+});
+
+test('one huge response, sent or still being read, stops neither other reads nor the responses of writes', async () => {
+  const reader = new Reader(1_000 * mib);
+  const waiting = new Waiting();
+  await runtime.advance(0);
+  reader.evict();
+  expect(waiting.share?.growTo(1_000 * mib)).toBe(true);
+  expect(budget.shareOfWrite(mib)).toBeDefined();
+});
+
+test('counts a range with a revision filter as sorted, and a descending one as not', () => {
+  const range = { key: Uint8Array.of(1), rangeEnd: Uint8Array.of(2) };
+  const ranges = [{ minModRevision: 1 }, { sortOrder: RangeRequest_SortOrder.DESCEND }];
+  expect(ranges.map((init) => isSorted(RangeRequest.create({ ...range, ...init })))).toEqual([true, false]);
 });
 
 test('one huge response leaves room for requests and for the responses of writes', () => {

@@ -63,6 +63,8 @@ export class MemoryBudget implements CallMemory {
   #responseBytes = 0;
   #readers = 0;
   #hasAdmitted = false;
+  /** Size of the admitted read's share. */
+  #admittedBytes = 0;
   #isAdmissionDue = false;
   /** Time of the last admission. */
   #movedAt = Number.NEGATIVE_INFINITY;
@@ -130,10 +132,10 @@ export class MemoryBudget implements CallMemory {
   }
 
   /** For {@link ReadShare}. */
-  resize(from: number, to: number, endsAdmission: boolean): void {
+  resize(from: number, to: number, isAdmitted: boolean): void {
     this.#responseBytes += to - from;
     this.#readers += Number(to > 0) - Number(from > 0);
-    if (endsAdmission) this.#hasAdmitted = false;
+    if (isAdmitted) [this.#admittedBytes, this.#hasAdmitted] = [to, to > 0];
     this.#changed();
   }
 
@@ -191,9 +193,10 @@ export class MemoryBudget implements CallMemory {
 
   // ---- the queue --------------------------------------------------------------------------------------------------------------
 
-  /** Reads keep a quarter too, so that requests cannot starve them. */
+  /** Reads keep a quarter too, so that requests cannot starve them. Neither can the client of one huge response. */
   get #admitsReads(): boolean {
-    return this.usedBytes < (this.limitBytes * 3) / 4 || this.#responseBytes < this.limitBytes / 4;
+    const quarter = this.limitBytes / 4;
+    return this.usedBytes < 3 * quarter || this.#responseBytes < quarter || this.#usedBesidesLargest() < quarter;
   }
 
   #changed(): void {
@@ -248,11 +251,13 @@ export class MemoryBudget implements CallMemory {
     this.#changed();
   }
 
-  /** Ends the calls of slow clients, the largest first, until a quarter of the budget is in use. */
+  /** Ends the calls of slow clients, the largest first, until a quarter of the budget is in use. Spares a few small ones. */
   #evictSlow(): void {
     const slow = [...this.#holdings].filter(([, { ticksLeft }]) => ticksLeft === 0);
-    for (const [holder] of slow.sort(([, a], [, b]) => sizeOf(b) - sizeOf(a))) {
-      if (this.usedBytes <= this.limitBytes / 4) return;
+    let slowBytes = slow.reduce((sum, [, holding]) => sum + sizeOf(holding), 0);
+    for (const [holder, holding] of slow.sort(([, a], [, b]) => sizeOf(b) - sizeOf(a))) {
+      if (this.usedBytes <= this.limitBytes / 4 || (sizeOf(holding) <= smallBytes && slowBytes <= this.limitBytes / 4)) return;
+      slowBytes -= sizeOf(holding);
       this.counts.evicted++;
       this.#warn();
       holder.evict();
@@ -260,7 +265,7 @@ export class MemoryBudget implements CallMemory {
   }
 
   #usedBesidesLargest(): number {
-    let largest = 0;
+    let largest = this.#admittedBytes;
     for (const holding of this.#holdings.values()) largest = Math.max(largest, sizeOf(holding));
     return this.usedBytes - largest;
   }
@@ -309,7 +314,7 @@ class ReadShare implements Share {
   }
 
   force(bytes: number): void {
-    this.#budget.resize(this.#bytes, bytes, false);
+    this.#budget.resize(this.#bytes, bytes, this.isAdmitted);
     this.#bytes = bytes;
   }
 

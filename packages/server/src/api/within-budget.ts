@@ -1,5 +1,6 @@
-import { type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import type { RangeRequest } from '@conclave/protocol';
 import { isPromise } from '@conclave/wire';
+import { isInOrder } from '../mvcc/range-read.ts';
 import type { Cancellable } from './call-slicer.ts';
 import type { ServedMember } from './member.ts';
 import { type Share, smallBytes } from './memory-budget.ts';
@@ -26,9 +27,9 @@ export function withinBudget<T>(member: ServedMember, read: BudgetedRead<T>): T 
   return isPromise(result) ? result.then((found) => found ?? inTurn(member, read)) : (result ?? inTurn(member, read));
 }
 
-/** Returns whether a range may have to be collected before its first key is known. */
-export function isSorted({ rangeEnd, sortOrder, sortTarget }: RangeRequest): boolean {
-  return rangeEnd.length > 0 && (sortTarget !== RangeRequest_SortTarget.KEY || sortOrder === RangeRequest_SortOrder.DESCEND);
+/** Returns whether a range is collected before its first key is known: it is sorted, or filtered by revision. */
+export function isSorted(request: RangeRequest): boolean {
+  return request.rangeEnd.length > 0 && !isInOrder(request);
 }
 
 async function inTurn<T>(member: ServedMember, read: BudgetedRead<T>): Promise<T> {

@@ -214,7 +214,7 @@ export class RangeRead {
 }
 
 /** Returns true if the scan finds exactly the KeyValues of the response, in their order. */
-function isInOrder(request: RangeRequest): boolean {
+export function isInOrder(request: RangeRequest): boolean {
   return isCutEarly(request) && request.sortTarget === RangeRequest_SortTarget.KEY;
 }
 

@@ -78,7 +78,7 @@ export class LmdbTable {
     try {
       let bucket: StoredRow[] = [];
       for (let next = found.next(); !next.done; next = found.next()) {
-        const row = next.value instanceof Uint8Array ? this.#keyOnly(next.value) : next.value;
+        const row = ArrayBuffer.isView(next.value) ? this.#keyOnly(next.value) : next.value;
         const { key, value } = row;
         if (value === undefined) this.#damaged(key);
         if (bucket.length > 0 && !(isFiled(key) && isSameBucket(key, bucket[0]!.key))) {
