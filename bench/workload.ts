@@ -112,7 +112,7 @@ async function fanOut(subject: Subject, writers: number, ms: number): Promise<Ou
   const value = Buffer.alloc(valueBytes, 'v');
   const startedAt = performance.now();
   const cpuBefore = process.cpuUsage();
-  const puts = await drive(() => subject.put(`bench-watch/${Math.floor(Math.random() * keyCount)}`, value), writers, ms);
+  const puts = await drive(() => subject.put(`bench-watch/${Math.floor(Math.random() * keys)}`, value), writers, ms);
   const deadline = performance.now() + 20_000;
   while (events < puts.operations * watchers && performance.now() < deadline) await new Promise((resolve) => setTimeout(resolve, 2));
   const result = outcome(events, startedAt, cpuBefore, [puts.p50Ms, puts.p99Ms]);
