@@ -102,12 +102,14 @@ export class Compaction {
     const lastRevision = Math.min(target, this.#index.watermark);
     if (this.#batch === undefined && lastRevision < this.removedBelow) return false;
     this.#batch ??= new CompactionBatch(this.#store, { cursor: this.#cursor, lastRevision, target });
-    return this.#batch.step(maxRows) && this.#endBatch(this.#batch);
+    const before = this.#batch.removedVersions;
+    const isAtEnd = this.#batch.step(maxRows);
+    this.removedVersions += this.#batch.removedVersions - before;
+    return isAtEnd && this.#endBatch(this.#batch);
   }
 
-  #endBatch({ endRevision, target, removedVersions }: CompactionBatch): boolean {
+  #endBatch({ endRevision, target }: CompactionBatch): boolean {
     this.#batch = undefined;
-    this.removedVersions += removedVersions;
     if (endRevision > target && target === this.#revisions.compacted) return this.#end();
     // After a later compaction, the rows that the batch has kept at its target are checked again.
     this.#moveTo(logKey(Math.min(endRevision, target), 0));

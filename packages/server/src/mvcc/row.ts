@@ -13,9 +13,8 @@ export interface Position {
 
 const positionSize = 16;
 
-/** Returns the key of a row in `log`: main and sub, 8 bytes big endian each. */
-export function logKey(main: number, sub: number): Uint8Array {
-  const bytes = new Uint8Array(positionSize);
+/** Returns the key of a row in `log`: main and sub, 8 bytes big endian each. Overwrites `bytes` if they are given. */
+export function logKey(main: number, sub: number, bytes: Uint8Array = new Uint8Array(positionSize)): Uint8Array {
   put64(bytes, 0, main);
   put64(bytes, 8, sub);
   return bytes;

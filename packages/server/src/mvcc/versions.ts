@@ -41,11 +41,13 @@ export interface Version extends Position {
 
 /** Number of versions of one key to step over before seeking past them. */
 const stepsBeforeSeek = 8;
+/** Reused for each read of `log`. */
+const wantedRow = logKey(0, 0);
 const noBytes = new Uint8Array(0);
 
 /** Returns the KeyValue of a version, a view of storage. */
 export function kvOf(tables: Pick<Tables, 'get'>, { main, sub, kv }: Version): Uint8Array {
-  const found = kv ?? tables.get('log', logKey(main, sub));
+  const found = kv ?? tables.get('log', logKey(main, sub, wantedRow));
   if (found === undefined) throw new Error(`table log has no row at revision ${main}, which the index of keys refers to`);
   return found;
 }

@@ -24,6 +24,9 @@ const urgentShare = 0.75;
 /** Rows that the removal handles for each change applied meanwhile, so that it outruns any load. */
 const rowsPerChange = 6;
 const stepsPerTurnMax = 8;
+/** Steps of removals that one commit takes. They rewrite thousands of pages, and the log's flushes wait for the same disk. */
+const stepsPerCommit = 12;
+const commitCheckMs = 5;
 
 /**
  * Removes compacted rows from storage in small steps, with time for requests between them. Progress is stored with the rows, so
@@ -40,6 +43,8 @@ export class Compactor {
   /** Time and size of the database when the wait for the next round began. */
   #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
   #changes = 0;
+  /** The last commit that this job has asked for, with the number of versions that were removed until then. */
+  #commit = { versions: 0, isDone: true };
   #waiters: { readonly revision: number; readonly resolve: () => void }[] = [];
 
   constructor(options: CompactorOptions) {
@@ -93,6 +98,7 @@ export class Compactor {
       );
     }
     const { stepRows } = mvcc.index;
+    if (mvcc.compactedVersions - this.#commit.versions >= stepsPerCommit * stepRows && !this.#beginCommit()) return commitCheckMs;
     // A batch that began before the watermark is there would end at it, and another would have to pass the same pages.
     let steps = mvcc.index.watermark < this.#roundEnd - 1 ? 0 : Math.min(stepsPerTurnMax, 1 + (rowsPerChange * changes) / stepRows);
     for (; steps >= 1 && mvcc.removedBelow < this.#roundEnd; steps--) applier.compactStep(stepRows);
@@ -103,6 +109,20 @@ export class Compactor {
     this.#roundEnd = 0;
     this.#waitingSince = mvcc.isCompacted ? undefined : this.#now();
     return mvcc.isCompacted ? undefined : checkMs;
+  }
+
+  /** Returns false if the last commit is still in progress. */
+  #beginCommit(): boolean {
+    const { mvcc, store } = this.#options;
+    if (!this.#commit.isDone) return false;
+    const commit = { versions: mvcc.compactedVersions, isDone: false };
+    this.#commit = commit;
+    // The store reports a failed commit itself, and ends the member.
+    store.flush().then(
+      () => Object.assign(commit, { isDone: true }),
+      () => undefined,
+    );
+    return true;
   }
 
   #now(): { readonly at: number; readonly bytes: number } {

@@ -26,7 +26,7 @@ export class OrderedRows {
 
   /** Returns undefined when there is neither a row nor a mark that it was deleted. */
   get(key: Uint8Array): Pick<LayerRow, 'value'> | undefined {
-    if (this.#size === 0) return undefined;
+    if (this.#size === 0 || isBelow(key, this.#firsts[0]!)) return undefined;
     const text = textOf(key);
     const { texts, values } = this.#chunks[this.#chunkOf(text)]!;
     const position = lowerBound(texts, text);
@@ -146,6 +146,12 @@ const chunkRowsMax = 64;
  * in bytes realistic for tiny rows.
  */
 const rowOverheadBytes = 200;
+
+/** Compares without making a text of the key. Most reads of `log` are of rows that are older than all in memory. */
+function isBelow(key: Uint8Array, text: string): boolean {
+  for (let at = 0; at < key.length && at < text.length; at++) if (key[at] !== text.charCodeAt(at)) return key[at]! < text.charCodeAt(at);
+  return key.length < text.length;
+}
 
 function textOf(key: Uint8Array): string {
   return Buffer.prototype.latin1Slice.call(key, 0, key.length);
