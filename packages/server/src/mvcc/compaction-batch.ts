@@ -85,14 +85,21 @@ export class CompactionBatch {
       change.set(position);
       change[16] = isTombstone(value) ? 1 : 0;
       const before = this.#newest.set(pastPrefix(key), change);
-      // Of several changes of a key in one revision, `past` names only the last.
-      if (before !== undefined && main < this.target && readLogKey(before).main === main)
-        this.#replacedLog.set(before.subarray(0, 16), noBytes);
+      if (before !== undefined && this.#mayLackPast(before, main)) this.#replacedLog.set(before.subarray(0, 16), noBytes);
       this.#lastMain = main;
       this.#rowsLeft -= 1 + key.length / keyBytesPerRow;
       bytes += value.length;
     }
     return undefined;
+  }
+
+  /**
+   * Returns true if a change that one at `main` replaces is compacted, and may have no row in `past`. Of several changes of a key in one
+   * revision, `past` names only the last. And a crash may have ended a shorter batch between the two rows of a deletion.
+   */
+  #mayLackPast(change: Uint8Array, main: number): boolean {
+    const replaced = readLogKey(change).main;
+    return replaced < this.target && (replaced === main || change[16] === 1);
   }
 
   /** Goes through `past` beside the keys, and notes the versions that are older than the last change of their key. */

@@ -206,6 +206,24 @@ describe('format 2, beside a member in format 1', () => {
   });
 });
 
+describe('a batch of compaction that is repeated after a crash', () => {
+  it('removes a deletion whose row of `past` is gone, although it now reaches a later put of the key', async () => {
+    for (let steps = 0, isDone = false; !isDone; steps++) {
+      const member = new Member(2, 100);
+      for (const change of [{ key: 'a', value: '' }, { key: 'a' }, { key: 'b', value: '' }]) member.write(change);
+      member.settle();
+      member.mvcc.compact(4);
+      for (let step = 0; step < steps; step++) isDone = member.mvcc.compactStep(1);
+      await member.crash();
+      member.write({ key: 'a', value: 'again' });
+      while (member.mvcc.index.watermark <= member.mvcc.revision) member.mvcc.index.writeDeferred();
+      member.mvcc.compact(5);
+      member.settle();
+      expect(member.rows('log'), `crash after ${steps} steps`).toHaveLength(2);
+    }
+  });
+});
+
 describe('deferred rows', () => {
   const numbered = (at: number): string => String(at).padStart(6, '0');
 
