@@ -53,7 +53,7 @@ export const serverMutants: readonly Mutant[] = [
     edits: [
       server(
         'replica/lease-keeper',
-        'async renew(id: bigint): Promise<number> {\n    await this.#options.confirmLeadership();',
+        'async renew(id: bigint): Promise<number> {\n    await this.#options.confirmLeadership(id);',
         'async renew(id: bigint): Promise<number> {',
       ),
     ],

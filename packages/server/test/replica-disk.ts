@@ -210,7 +210,7 @@ export class Machine implements StateMachine<string>, LeaseSource {
     return this.state.confState;
   }
 
-  apply(index: number, term: number, { kind, body, term: proposedIn }: LoggedRequest): string {
+  begin(index: number, term: number, { kind, body, term: proposedIn }: LoggedRequest): string {
     this.#move(index, term, {});
     const { puts, leases } = this.state;
     if (kind === 'put') {

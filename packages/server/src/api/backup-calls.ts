@@ -4,7 +4,7 @@ import { type CallContext, StatusError } from '@conclave/wire';
 import type { Buckets } from '../backup/bolt-format.ts';
 import { type BoltImage, boltImage } from '../backup/bolt-writer.ts';
 import { sumBuckets } from '../backup/etcd-schema.ts';
-import { exportState } from '../backup/export-state.ts';
+import { exportState, type StateView } from '../backup/export-state.ts';
 import { refusal } from '../refusal.ts';
 import { CallSlicer } from './call-slicer.ts';
 import { headerNow } from './header.ts';
@@ -72,13 +72,14 @@ export class BackupCalls {
 
   async #withBuckets<T>(call: Pick<CallContext, 'isCancelled'>, use: (buckets: Buckets) => Promise<T>): Promise<T> {
     if (this.#views === viewsMax) throw refusal('too-many-requests');
-    const view = this.#member.stateView();
     this.#views++;
+    let view: StateView | undefined;
     try {
+      view = await this.#member.applier.betweenEntries(() => this.#member.stateView());
       return await use(exportState(view, new CallSlicer(this.#member.runtime, call)));
     } finally {
       this.#views--;
-      view.close();
+      view?.close();
     }
   }
 

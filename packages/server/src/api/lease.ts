@@ -9,6 +9,7 @@ import {
 import type { Runtime } from '@conclave/wire';
 import { maxLeaseTtlSeconds } from '../apply/lease-changes.ts';
 import { refusal } from '../refusal.ts';
+import type { LeaseRemaining } from '../replica/lease-keeper.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { headerNow } from './header.ts';
 import { serveKeepAlive } from './keep-alive.ts';
@@ -44,6 +45,16 @@ async function timeToLive(member: ServedMember, { id, keys }: LeaseTimeToLiveReq
   const remaining = await member.replica.leaseRemaining(id);
   // Waits until all keys that the leader saw attached are applied here.
   if (keys && remaining !== undefined) await afterBarrier(member, () => undefined);
+  const answer = (): LeaseTimeToLiveResponse => timeToLiveNow(member, { id, keys }, caller, remaining);
+  return keys ? member.applier.betweenEntries(answer) : answer();
+}
+
+function timeToLiveNow(
+  member: ServedMember,
+  { id, keys }: LeaseTimeToLiveRequest,
+  caller: Caller,
+  remaining: LeaseRemaining | undefined,
+): LeaseTimeToLiveResponse {
   member.access.check(caller, Lease.methods.leaseTimeToLive, { id, keys });
   const header = headerNow(member);
   const grantedTtl = member.leases.ttlSeconds(id) ?? remaining?.grantedSeconds;

@@ -36,7 +36,7 @@ export interface ServedMember {
     | 'onCall'
   >;
   readonly mvcc: Pick<Mvcc, 'revision' | 'range' | 'rangeParts' | 'hashKv'>;
-  readonly applier: Pick<Applier, 'readTxn' | 'alarms' | 'allows' | 'auth' | 'permissions' | 'checkDowngrade'>;
+  readonly applier: Pick<Applier, 'readTxn' | 'betweenEntries' | 'alarms' | 'allows' | 'auth' | 'permissions' | 'checkDowngrade'>;
   readonly leases: Pick<LeaseTable, 'has' | 'ids' | 'keysOf' | 'ttlSeconds'>;
   readonly watches: Pick<WatchHub, 'open'>;
   readonly access: Access;

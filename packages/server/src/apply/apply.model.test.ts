@@ -35,6 +35,7 @@ import { MemoryBackend } from '../storage/backend/memory.ts';
 import { type Applied, Applier } from './apply.ts';
 import { checkTxn } from './check.ts';
 import type { LoggedRequest, RequestKind } from './entry.ts';
+import { LongEntry } from './state-machine.ts';
 
 // ---- the model ----------------------------------------------------------------------------------------------------------------
 
@@ -331,7 +332,11 @@ class Member {
     this.leases = new LeaseTable(this.store);
     this.applier = new Applier({ store: this.store, mvcc: this.mvcc, leases: this.leases, members: new MemberTable(this.store) });
     for (let index = this.applier.appliedIndex; index < this.log.length; index++) this.#applyAt(index);
-    this.mvcc.onApplied(({ revision, events }) => this.events.push({ revision, events: events.map(plainEvent) }));
+    const parts: object[] = [];
+    this.mvcc.onApplied(({ revision, events, nextSub }) => {
+      parts.push(...events.map(plainEvent));
+      if (nextSub === undefined) this.events.push({ revision, events: parts.splice(0) });
+    });
   }
 
   crash(): void {
@@ -346,7 +351,22 @@ class Member {
 
   #applyAt(index: number): Applied {
     const { term, request } = this.log[index]!;
-    return this.applier.apply(index + 1, term, request);
+    const before = this.#visible();
+    const applied = this.applier.begin(index + 1, term, request, true);
+    if (!(applied instanceof LongEntry)) return applied;
+    for (;;) {
+      expect(this.#visible()).toEqual(before);
+      const step = applied.step();
+      if (step.done) return step.value;
+    }
+  }
+
+  /** Returns what readers outside an entry see. */
+  #visible(): object {
+    const { mvcc, applier } = this;
+    const keys = plainRange(mvcc.rangeSync(RangeRequest.create({ key: Uint8Array.of(0), rangeEnd: Uint8Array.of(0) })));
+    const newest = mvcc.eventsFrom(mvcc.revision, { maxRevisions: 2, maxBytes: 1 << 20 }).map(({ revision }) => revision);
+    return { keys, newest, revision: mvcc.revision, index: applier.appliedIndex, term: applier.appliedTerm, leases: this.leases.ids() };
   }
 }
 

@@ -18,6 +18,7 @@ import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
+import { finish } from '../mvcc/steps.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { type Applied, Applier } from './apply.ts';
@@ -335,7 +336,7 @@ describe('the keys of a lease', () => {
     grant(1n);
     txn({ success: Array.from({ length: count }, (_, at) => putOf(`k${at}`, { lease: 1n })) });
     revoke(1n);
-    expect([mvcc.revision, mvcc.countUpTo(bytes('k'), undefined, 1), leases.keysOf(1n)]).toEqual([3, 0, []]);
+    expect([mvcc.revision, finish(mvcc.countUpTo(bytes('k'), undefined, 1)), leases.keysOf(1n)]).toEqual([3, 0, []]);
   });
 });
 

@@ -33,10 +33,12 @@ import { Permissions } from '../auth/permissions.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { ClusterMember, MemberTable } from '../membership/member-table.ts';
 import { EncodedResponse } from '../mvcc/encoded-response.ts';
+import type { Head } from '../mvcc/head-row.ts';
 import { leaseOf, valueIn } from '../mvcc/key-value.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import { batchBytes } from '../mvcc/range-read.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
+import { readWork, type Steps } from '../mvcc/steps.ts';
 import type { WriteTxn } from '../mvcc/write-txn.ts';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
@@ -57,6 +59,7 @@ import { entryNeeds } from './entry-needs.ts';
 import { checkpointLeases, grantLease, revokeLease } from './lease-changes.ts';
 import { changeMembers, decideClusterVersion, type MembersChanged, publishMember } from './member-changes.ts';
 import { checkRevision, readTxn } from './read-txn.ts';
+import { LongEntry } from './state-machine.ts';
 import { hasPut, planTxn, stepsOf, type TxnPlan } from './txn-plan.ts';
 import { beginOperation, headerField, prevKvsTag, succeededField } from './txn-response.ts';
 
@@ -96,7 +99,7 @@ export interface ApplierOptions {
 type NormalKind = Exclude<RequestKind, MembershipKind>;
 
 /** Applies a request. `term` is the term of its entry; `request.term`, in which it was proposed, may be earlier. */
-type Handler = (applier: Applier, request: LoggedRequest, term: number, isAwaited: boolean) => Applied;
+type Handler = (applier: Applier, request: LoggedRequest, term: number, isAwaited: boolean) => Applied | Steps<Applied>;
 
 /**
  * The state machine: applies the entries of the log. Every member computes the same results from them, refusals included.
@@ -109,20 +112,14 @@ export class Applier {
   /** By kind of request. Changes of the members are applied by {@link changeMembers}. */
   static readonly #handlers: Readonly<Record<NormalKind, Handler>> = {
     put: (applier, { body }) => ({ kind: 'put', response: applier.#put(PutRequest.decode(body)) }),
-    deleteRange: (applier, { body }, _, isAwaited) => ({
-      kind: 'deleteRange',
-      response: applier.#deleteRange(DeleteRangeRequest.decode(body), isAwaited),
-    }),
-    txn: (applier, { body }, _, isAwaited) => ({ kind: 'txn', response: applier.#txn(TxnRequest.decode(body), isAwaited) }),
+    deleteRange: (applier, { body }, _, isAwaited) => applier.#deleteRange(DeleteRangeRequest.decode(body), isAwaited),
+    txn: (applier, { body }, _, isAwaited) => applier.#txn(TxnRequest.decode(body), isAwaited),
     compaction: (applier, { body }) => ({ kind: 'compaction', response: applier.#compact(CompactionRequest.decode(body)) }),
     leaseGrant: (applier, { body }) => {
       const index = applier.allows('leaseCheckpoint') ? applier.#appliedIndex : undefined;
       return { kind: 'leaseGrant', response: grantLease(applier.#leases, applier.#mvcc, LeaseGrantRequest.decode(body), index) };
     },
-    leaseRevoke: (applier, { body, term: proposedIn }, term) => {
-      const request = LeaseRevokeRequest.decode(body);
-      return { kind: 'leaseRevoke', response: revokeLease(applier.#leases, applier.#mvcc, request, proposedIn < term) };
-    },
+    leaseRevoke: (applier, { body, term: proposedIn }, term) => applier.#revoke(LeaseRevokeRequest.decode(body), proposedIn < term),
     leaseCheckpoint: (applier, { body, term: proposedIn }, term) => {
       checkpointLeases(applier.#leases, body, proposedIn < term);
       return { kind: 'leaseCheckpoint', response: undefined };
@@ -165,6 +162,8 @@ export class Applier {
   #putsAtAlarm = 0;
   #appliedIndex: number;
   #appliedTerm: number;
+  /** Set while a long entry is open: the term of the entry before it. */
+  #termBefore: number | undefined;
 
   /** Continues from the state in the store. */
   constructor(options: ApplierOptions) {
@@ -185,12 +184,12 @@ export class Applier {
 
   /** Index of the last entry applied; 0 before the first. */
   get appliedIndex(): number {
-    return this.#appliedIndex;
+    return this.#termBefore === undefined ? this.#appliedIndex : this.#appliedIndex - 1;
   }
 
   /** Term of the entry at `appliedIndex`. */
   get appliedTerm(): number {
-    return this.#appliedTerm;
+    return this.#termBefore ?? this.#appliedTerm;
   }
 
   /** Index up to which the applied state survives a crash without the log. */
@@ -209,15 +208,54 @@ export class Applier {
   }
 
   /**
-   * Applies the entry at `index`, appended in `term`. Each call must have the next index.
+   * Applies the entry at `index`, appended in `term`, or the first step of a long one. Each call must have the next index.
    *
    * @param isAwaited - whether a caller waits for the result. If not, txns and deletions build no response.
    */
-  apply(index: number, term: number, request: LoggedRequest, isAwaited = true): Applied {
+  begin(index: number, term: number, request: LoggedRequest, isAwaited: boolean): Applied | LongEntry<Applied> {
+    const termBefore = this.#appliedTerm;
     this.#begin(index, term);
-    const applied = this.#evaluate(request, term, isAwaited, undefined);
-    this.#store.applied(index);
-    return applied;
+    const work = this.#evaluate(request, term, isAwaited, undefined);
+    if ('kind' in work) {
+      this.#store.applied(index);
+      return work;
+    }
+    const first = this.#step(work);
+    if (first.done) return first.value;
+    this.#termBefore = termBefore;
+    this.#store.keepEntryOpen();
+    return new LongEntry(() => this.#step(work));
+  }
+
+  /** Like {@link begin}, but applies a long entry without a pause. For a state that no member is serving. */
+  apply(index: number, term: number, request: LoggedRequest, isAwaited = true): Applied {
+    const applied = this.begin(index, term, request, isAwaited);
+    if (!(applied instanceof LongEntry)) return applied;
+    for (;;) {
+      const step = applied.step();
+      if (step.done) return step.value;
+    }
+  }
+
+  /** Calls `read` while no long entry is open. For reads of rows that have no history, such as the keys of a lease. */
+  async betweenEntries<T>(read: () => T): Promise<T> {
+    while (this.#store.isEntryOpen) await new Promise<void>((resolve) => this.#store.onEntryEnd(resolve));
+    return read();
+  }
+
+  #step(work: Steps<Applied>): IteratorResult<undefined, Applied> {
+    const before = this.#mvcc.revision;
+    this.#mvcc.pace.reset();
+    let step: IteratorResult<undefined, Applied>;
+    try {
+      step = work.next();
+    } catch (error) {
+      step = { done: true, value: this.#refused(error, before) };
+    }
+    if (!step.done) return step;
+    this.#termBefore = undefined;
+    this.#store.applied(this.#appliedIndex);
+    return step;
   }
 
   /** Applies an entry without a request: only advances the applied index and term. */
@@ -240,6 +278,7 @@ export class Applier {
   ): { readonly result: Applied; readonly isAccepted: boolean } {
     this.#begin(index, term);
     const result = this.#evaluate(request, term, true, change);
+    if (!('kind' in result)) throw new Error('a change of the members takes several steps');
     this.#store.applied(index);
     return { result, isAccepted: result.kind !== 'failed' };
   }
@@ -301,6 +340,7 @@ export class Applier {
    * @returns whether nothing is left
    */
   compactStep(maxRows: number): boolean {
+    this.#checkBetweenEntries();
     const isDone = this.#mvcc.compactStep(maxRows);
     this.#store.applied(this.#appliedIndex);
     return isDone;
@@ -308,6 +348,7 @@ export class Applier {
 
   /** Runs work on the stored rows that changes no answer. It counts as part of the last entry, like {@link compactStep}. */
   maintain(work: () => void): void {
+    this.#checkBetweenEntries();
     work();
     this.#store.applied(this.#appliedIndex);
   }
@@ -322,7 +363,12 @@ export class Applier {
     this.#onCompaction = listener;
   }
 
+  #checkBetweenEntries(): void {
+    if (this.#termBefore !== undefined) throw new Error(`entry ${this.#appliedIndex} is still being applied`);
+  }
+
   #begin(index: number, term: number): void {
+    this.#checkBetweenEntries();
     if (index !== this.#appliedIndex + 1) throw new Error(`entry ${index} after entry ${this.#appliedIndex}`);
     if (term < this.#appliedTerm) throw new Error(`entry ${index} of term ${term} after term ${this.#appliedTerm}`);
     this.#appliedIndex = index;
@@ -331,7 +377,7 @@ export class Applier {
     this.#store.put('meta', termRow, termBytes(term));
   }
 
-  #evaluate(request: LoggedRequest, term: number, isAwaited: boolean, change: ConfChange | undefined): Applied {
+  #evaluate(request: LoggedRequest, term: number, isAwaited: boolean, change: ConfChange | undefined): Applied | Steps<Applied> {
     const { kind } = request;
     const since = versionOf(kind);
     if (since > this.#entryVersion) throw new EntryFormatError(`entry has kind ${kind}, which this program does not know`);
@@ -347,10 +393,16 @@ export class Applier {
       this.#refuseAlarmed(kind);
       return handler(this, request, term, isAwaited);
     } catch (error) {
-      if (!(error instanceof StatusError)) throw error;
-      if (this.#mvcc.revision !== before) throw new Error('an entry was refused after it had written', { cause: error });
-      return { kind: 'failed', error };
+      return this.#refused(error, before);
     }
+  }
+
+  /** Returns the result for a refusal, and throws any other error again. `before` is the revision before the entry. */
+  #refused(error: unknown, before: number): Applied {
+    if (!(error instanceof StatusError)) throw error;
+    if (this.#mvcc.revision !== before || this.#mvcc.isWriting)
+      throw new Error('an entry was refused after it had written', { cause: error });
+    return { kind: 'failed', error };
   }
 
   // ---- alarms and versions ----------------------------------------------------------------------------------------------------
@@ -397,19 +449,21 @@ export class Applier {
     return response;
   }
 
-  #deleteRange(request: DeleteRangeRequest, isAwaited: boolean): EncodedResponse {
-    this.deleteLimit.checkDeletions([request]);
-    return this.#write(isAwaited, (txn, response) => this.#deleteIn(txn, request, response));
+  *#deleteRange(request: DeleteRangeRequest, isAwaited: boolean): Steps<Applied> {
+    yield* this.deleteLimit.checkDeletions([request]);
+    const response = this.#newResponse(isAwaited);
+    const txn = this.#mvcc.begin();
+    yield* this.#deleteIn(txn, request, response);
+    return { kind: 'deleteRange', response: ended(txn, response) };
   }
 
-  /** Makes the writes of a request whose response may be large. They are the same whether or not the response is dropped. */
-  #write(isAwaited: boolean, run: (txn: WriteTxn, response: EncodedResponse) => void): EncodedResponse {
-    const response = new EncodedResponse(isAwaited ? this.#maxResponseBytes : 0);
-    const txn = this.#mvcc.begin();
-    run(txn, response);
-    response.hasWritten = txn.end().events.length > 0;
-    response.header = ResponseHeader.create({ revision: txn.revision });
-    return response;
+  *#revoke(request: LeaseRevokeRequest, isOfEarlierTerm: boolean): Steps<Applied> {
+    return { kind: 'leaseRevoke', response: yield* revokeLease(this.#leases, this.#mvcc, request, isOfEarlierTerm) };
+  }
+
+  /** Returns a response that may grow large. The writes of a request are the same whether or not it is dropped. */
+  #newResponse(isAwaited: boolean): EncodedResponse {
+    return new EncodedResponse(isAwaited ? this.#maxResponseBytes : 0);
   }
 
   #putIn(txn: WriteTxn, request: PutRequest): PutResponse {
@@ -424,21 +478,32 @@ export class Applier {
     return PutResponse.create({ header: { revision: txn.revision }, prevKv });
   }
 
-  #deleteIn(txn: WriteTxn, request: DeleteRangeRequest, response: EncodedResponse): void {
+  *#deleteIn(txn: WriteTxn, request: DeleteRangeRequest, response: EncodedResponse): Steps<void> {
     const fillCount = response.reserve();
+    const range = KeyRange.fromWire(request.key, request.rangeEnd);
     const kvs: Uint8Array[] = [];
     let bytes = 0;
-    const deleted = txn.deleteRange(request.key, request.rangeEnd, (key, head) => {
+    let deleted = 0;
+    const take = (): void => {
+      response.take(kvs.splice(0), prevKvsTag);
+      bytes = 0;
+    };
+    const onDeleted = (key: Uint8Array, head: Head): void => {
+      deleted++;
       this.#moveLease(key, head.lease, 0n);
       if (!request.prevKv || response.isDropped) return;
       const kv = txn.kvOf(head);
       kvs.push(kv);
       bytes += kv.length;
-      if (bytes < batchBytes) return;
-      response.take(kvs.splice(0), prevKvsTag);
-      bytes = 0;
-    });
-    response.take(kvs, prevKvsTag);
+      if (bytes >= batchBytes) take();
+    };
+    for (let from = range.isEmpty() ? undefined : range.start; from !== undefined; ) {
+      from = txn.deleteBatch(range, from, onDeleted);
+      take();
+      if (from === undefined || !this.#mvcc.pace.isSpent) continue;
+      txn.publishPart();
+      yield;
+    }
     fillCount(DeleteRangeResponse.encode({ deleted }));
   }
 
@@ -450,21 +515,27 @@ export class Applier {
 
   // ---- txns -------------------------------------------------------------------------------------------------------------------
 
-  #txn(request: TxnRequest, isAwaited: boolean): EncodedResponse {
+  *#txn(request: TxnRequest, isAwaited: boolean): Steps<Applied> {
     if (this.alarms.has(AlarmType.NOSPACE) && hasPut(request)) throw refusal('no-space');
-    const plan = planTxn(request, (compare) => this.#holds(compare));
+    const plan = yield* planTxn(request, (compare) => this.#holds(compare));
     const steps = stepsOf(plan);
     this.#checkSteps(steps);
-    this.deleteLimit.checkTxn(steps);
-    return this.#write(isAwaited, (txn, response) => this.#run(txn, plan, response));
+    yield* this.deleteLimit.checkTxn(steps);
+    const response = this.#newResponse(isAwaited);
+    const txn = this.#mvcc.begin();
+    yield* this.#run(txn, plan, response);
+    return { kind: 'txn', response: ended(txn, response) };
   }
 
-  #holds(compare: Compare): boolean {
+  *#holdsInRange(compare: Compare): Steps<boolean> {
     const { key, rangeEnd } = compare;
-    if (rangeEnd.length > 0) {
-      const condition = new RangeCondition(compare);
-      return condition.holdsAfter(this.#mvcc.rangeSync(RangeRequest.create({ key, rangeEnd }), condition));
-    }
+    const condition = new RangeCondition(compare);
+    return condition.holdsAfter(yield* this.#mvcc.rangeInSteps(RangeRequest.create({ key, rangeEnd }), condition));
+  }
+
+  #holds(compare: Compare): boolean | Steps<boolean> {
+    const { key, rangeEnd } = compare;
+    if (rangeEnd.length > 0) return this.#holdsInRange(compare);
     const kv = this.#mvcc.get(key);
     return holds(compare, kv === undefined ? [] : [kv]);
   }
@@ -485,28 +556,33 @@ export class Applier {
   }
 
   /** Runs the operations of the chosen branch. The headers of nested responses stay empty. */
-  #run(txn: WriteTxn, plan: TxnPlan, response: EncodedResponse): void {
+  *#run(txn: WriteTxn, plan: TxnPlan, response: EncodedResponse): Steps<void> {
     if (plan.succeeded) response.add(succeededField);
     for (const { request, txn: nested } of plan.operations) {
-      if (nested === undefined) {
-        this.#runStep(txn, request, response);
-        continue;
+      if (this.#mvcc.pace.isSpent) {
+        txn.publishPart();
+        yield;
       }
-      const end = beginOperation(response, 'txn');
-      response.add(headerField(0));
-      this.#run(txn, nested, response);
-      end();
+      if (request.requestPut !== undefined) {
+        const responsePut = this.#putIn(txn, request.requestPut);
+        if (!response.isDropped) response.add(TxnResponse.encode({ responses: [{ responsePut }] }));
+      } else if (nested === undefined) {
+        yield* this.#runOnRange(txn, request, response);
+      } else {
+        const end = beginOperation(response, 'txn');
+        response.add(headerField(0));
+        yield* this.#run(txn, nested, response);
+        end();
+      }
     }
   }
 
-  #runStep(txn: WriteTxn, { requestPut, requestDeleteRange, requestRange }: RequestOp, response: EncodedResponse): void {
-    if (requestPut !== undefined) {
-      const responsePut = this.#putIn(txn, requestPut);
-      if (!response.isDropped) response.add(TxnResponse.encode({ responses: [{ responsePut }] }));
-    } else if (requestDeleteRange !== undefined) {
+  *#runOnRange(txn: WriteTxn, { requestDeleteRange, requestRange }: RequestOp, response: EncodedResponse): Steps<void> {
+    this.#mvcc.pace.spend(readWork);
+    if (requestDeleteRange !== undefined) {
       const end = beginOperation(response, 'deleteRange');
       const fillHeader = response.reserve();
-      this.#deleteIn(txn, requestDeleteRange, response);
+      yield* this.#deleteIn(txn, requestDeleteRange, response);
       fillHeader(headerField(txn.revision));
       end();
     } else if (requestRange === undefined) {
@@ -514,7 +590,7 @@ export class Applier {
     } else if (!response.isDropped) {
       const end = beginOperation(response, 'range');
       response.add(headerField(txn.revision));
-      response.endRange(txn.range(requestRange, response));
+      response.endRange(yield* txn.range(requestRange, response));
       end();
     }
   }
@@ -532,6 +608,14 @@ export class Applier {
     if (from !== 0n) this.#leases.detach(from, key);
     if (to !== 0n) this.#leases.attach(to, key);
   }
+}
+
+/** Ends a txn, and completes its response. */
+function ended(txn: WriteTxn, response: EncodedResponse): EncodedResponse {
+  txn.end();
+  response.hasWritten = txn.hasWritten;
+  response.header = ResponseHeader.create({ revision: txn.revision });
+  return response;
 }
 
 /** Refused while the alarm CORRUPT is raised. */

@@ -2,6 +2,7 @@ import { compareBytes, type DeleteRangeRequest, KeyRange, MemberLimits, type Put
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
+import type { Steps } from '../mvcc/steps.ts';
 import { overLimit } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { versionOf } from './entry.ts';
@@ -48,19 +49,19 @@ export class DeleteLimit {
   }
 
   /** @throws StatusError `too-many-deletions`, `too-many-lease-keys` */
-  checkTxn(steps: readonly RequestOp[]): void {
+  *checkTxn(steps: readonly RequestOp[]): Steps<void> {
     const deletions: DeleteRangeRequest[] = [];
     const attachments: PutRequest[] = [];
     for (const { requestDeleteRange, requestPut } of steps) {
       if (requestDeleteRange !== undefined) deletions.push(requestDeleteRange);
       if (requestPut !== undefined && requestPut.lease !== 0n) attachments.push(requestPut);
     }
-    this.checkDeletions(deletions);
+    if (deletions.length > 0) yield* this.checkDeletions(deletions);
     this.checkAttachments(attachments);
   }
 
   /** @throws StatusError `too-many-deletions` */
-  checkDeletions(deletions: readonly DeleteRangeRequest[]): void {
+  *checkDeletions(deletions: readonly DeleteRangeRequest[]): Steps<void> {
     const max = this.#maxKeys;
     if (max === Number.POSITIVE_INFINITY || (deletions.length <= max && deletions.every(({ rangeEnd }) => rangeEnd.length === 0))) return;
     const ranges = deletions.map(({ key, rangeEnd }) => KeyRange.fromWire(key, rangeEnd)).filter((range) => !range.isEmpty());
@@ -68,7 +69,7 @@ export class DeleteLimit {
     let countedTo: Uint8Array = new Uint8Array(0);
     for (const { start, end } of ranges.sort((a, b) => compareBytes(a.start, b.start))) {
       if (end !== undefined && compareBytes(end, countedTo) <= 0) continue;
-      count += this.#state.mvcc.countUpTo(compareBytes(start, countedTo) < 0 ? countedTo : start, end, max + 1 - count);
+      count += yield* this.#state.mvcc.countUpTo(compareBytes(start, countedTo) < 0 ? countedTo : start, end, max + 1 - count);
       if (count > max) throw overLimit('too-many-deletions', `the limit is ${max}: delete smaller ranges, ${raiseIt}`);
       if (end === undefined) return;
       countedTo = end;

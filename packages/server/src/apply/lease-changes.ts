@@ -2,6 +2,7 @@ import { type LeaseGrantRequest, LeaseGrantResponse, type LeaseRevokeRequest, Le
 import { decodeCheckpoint } from '../lease/checkpoint.ts';
 import type { LeaseTable } from '../lease/lease-table.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
+import type { Steps } from '../mvcc/steps.ts';
 import { refusal } from '../refusal.ts';
 
 /** Maximum TTL in seconds, as in etcd. */
@@ -27,11 +28,22 @@ export function grantLease(leases: LeaseTable, mvcc: Mvcc, { id, ttl: asked }: L
  *
  * @throws StatusError `leader-changed`, `lease-not-found`
  */
-export function revokeLease(leases: LeaseTable, mvcc: Mvcc, { id }: LeaseRevokeRequest, isOfEarlierTerm: boolean): LeaseRevokeResponse {
+export function* revokeLease(
+  leases: LeaseTable,
+  mvcc: Mvcc,
+  { id }: LeaseRevokeRequest,
+  isOfEarlierTerm: boolean,
+): Steps<LeaseRevokeResponse> {
   if (isOfEarlierTerm) throw refusal('leader-changed');
   if (!leases.has(id)) throw refusal('lease-not-found');
   const txn = mvcc.begin();
-  leases.revoke(id, (key) => txn.deleteRange(key, noBytes));
+  const deleteKey = (key: Uint8Array): void => void txn.deleteRange(key, noBytes);
+  for (let from: Uint8Array | undefined = noBytes; ; yield) {
+    from = leases.detachBatch(id, { from, maxKeys: mvcc.pace.rows }, deleteKey);
+    if (from === undefined) break;
+    txn.publishPart();
+  }
+  leases.revoke(id);
   txn.end();
   return LeaseRevokeResponse.create({ header: { revision: txn.revision } });
 }

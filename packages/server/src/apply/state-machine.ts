@@ -1,6 +1,16 @@
 import type { ConfChange, ConfState } from '@conclave/raft';
 import type { LoggedRequest, RequestKind } from './entry.ts';
 
+/** An entry that takes more than one turn of the event loop. Until it has ended, readers see the state before it. */
+export class LongEntry<R> {
+  /** Does a few milliseconds of the work. The last step applies the entry and returns its result. */
+  readonly step: () => IteratorResult<undefined, R>;
+
+  constructor(step: () => IteratorResult<undefined, R>) {
+    this.step = step;
+  }
+}
+
 /**
  * The applied state, computed from the log alone and therefore the same on every member.
  *
@@ -17,8 +27,9 @@ export interface StateMachine<R> {
   /**
    * Applies a request. `term` is the term in which the entry was appended, `request.term` the one in which it was proposed.
    * `isAwaited` is false if no caller on this member waits for the result: reads that only the result needs may then be left out.
+   * A {@link LongEntry} must be run to its end before the next entry, and before a snapshot replaces the state.
    */
-  apply(index: number, term: number, request: LoggedRequest, isAwaited: boolean): R;
+  begin(index: number, term: number, request: LoggedRequest, isAwaited: boolean): R | LongEntry<R>;
   /** Applies an entry without a request, the first of a new leader: only advances the applied index and term. */
   applyEmpty(index: number, term: number): void;
   /**

@@ -1,4 +1,5 @@
 import type { Compare, RequestOp, TxnRequest } from '@conclave/protocol';
+import type { Steps } from '../mvcc/steps.ts';
 
 /** The chosen branch of a txn, with the plans of the txns nested in it. */
 export interface TxnPlan {
@@ -17,13 +18,17 @@ interface PlannedOperation {
  * Chooses the branches of a txn and its nested txns before anything is written: all conditions refer to the state before the txn.
  * Stops at the first condition that does not hold.
  */
-export function planTxn(request: TxnRequest, holds: (compare: Compare) => boolean): TxnPlan {
-  const succeeded = request.compare.every(holds);
-  const branch = succeeded ? request.success : request.failure;
-  const operations = branch.map((operation) => ({
-    request: operation,
-    txn: operation.requestTxn && planTxn(operation.requestTxn, holds),
-  }));
+export function* planTxn(request: TxnRequest, holds: (compare: Compare) => boolean | Steps<boolean>): Steps<TxnPlan> {
+  let succeeded = true;
+  for (const compare of request.compare) {
+    const verdict = holds(compare);
+    succeeded = typeof verdict === 'boolean' ? verdict : yield* verdict;
+    if (!succeeded) break;
+  }
+  const operations: PlannedOperation[] = [];
+  for (const operation of succeeded ? request.success : request.failure) {
+    operations.push({ request: operation, txn: operation.requestTxn && (yield* planTxn(operation.requestTxn, holds)) });
+  }
   return { succeeded, operations };
 }
 

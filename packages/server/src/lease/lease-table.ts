@@ -8,6 +8,11 @@ export interface LeaseListener {
   revoked(id: bigint): void;
 }
 
+interface KeyBatch {
+  readonly from: Uint8Array;
+  readonly maxKeys: number;
+}
+
 /** The part of the table that the countdown of leases reads. */
 export type LeaseSource = Pick<LeaseTable, 'forEach' | 'listen' | 'clockMs'>;
 
@@ -105,17 +110,23 @@ export class LeaseTable {
     this.#listener?.granted(id, ttlSeconds);
   }
 
-  /** Removes a lease and its list of attached keys. `deleteKey` is called for each of them, in bytewise order. */
-  revoke(id: bigint, deleteKey: (key: Uint8Array) => void): void {
-    const end = after(idBytes(id));
-    for (let from: Uint8Array | undefined = idBytes(id); from !== undefined; ) {
-      const rows: Row[] = [...this.#store.scan('leaseKeys', from, end, { limit: revokeBatchKeys })];
-      for (const { key } of rows) {
-        deleteKey(key.subarray(idSize));
-        this.#store.delete('leaseKeys', key);
-      }
-      from = rows[revokeBatchKeys - 1]?.key;
+  /**
+   * Detaches up to `maxKeys` keys of a lease from the key `from` on, and calls `deleteKey` for each, in bytewise order. Returns the key
+   * at which to continue, if any.
+   */
+  detachBatch(id: bigint, { from, maxKeys }: KeyBatch, deleteKey: (key: Uint8Array) => void): Uint8Array | undefined {
+    const rows = [...this.#store.scanWithDeleted('leaseKeys', rowKey(id, from), after(idBytes(id)), { limit: maxKeys + 1 })];
+    const next = rows.length > maxKeys ? new Uint8Array(rows.pop()!.key.subarray(idSize)) : undefined;
+    for (const { key, value } of rows) {
+      if (value === undefined) continue;
+      deleteKey(key.subarray(idSize));
+      this.#store.delete('leaseKeys', key);
     }
+    return next;
+  }
+
+  /** Removes a lease whose keys are all detached. */
+  revoke(id: bigint): void {
     this.#store.delete('leases', idBytes(id));
     this.counts.revoked++;
     this.#keyCounts.delete(id);
@@ -165,7 +176,6 @@ export function leaseOfRow({ key, value }: Row): { readonly id: bigint; readonly
   return { id: view(key).getBigInt64(0), ttlSeconds: Number(view(value).getBigUint64(0)) };
 }
 
-const revokeBatchKeys = 1000;
 const idSize = 8;
 const lowest = new Uint8Array(idSize);
 const nothing = new Uint8Array(0);

@@ -18,10 +18,12 @@ export interface KvEvent {
   readonly replaced?: Version | undefined;
 }
 
-/** All changes of one revision, in the order of their sub-revisions. Never empty. */
+/** Changes of one revision, in the order of their sub-revisions. A large revision comes in several parts. Never empty. */
 export interface RevisionEvents {
   readonly revision: number;
   readonly events: readonly KvEvent[];
+  /** Set if more parts follow: the sub-revision at which the next one begins. */
+  readonly nextSub?: number | undefined;
 }
 
 /** Returns the event for a row of `log`. */

@@ -1,4 +1,4 @@
-import type { BackendView, Row } from '../storage/backend/backend.ts';
+import type { BackendView } from '../storage/backend/backend.ts';
 import { compareBytes } from '../storage/backend/bytes.ts';
 import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
@@ -116,7 +116,7 @@ export class KeyIndex {
   /** Returns the rows of `head` as they are stored or deferred. Deleted keys may appear, without a value. */
   heads(scan: KeyScan): Iterable<LayerRow> {
     const { start, end, reverse, keysOnly } = scan;
-    return this.#withDeferred(this.#store.scan('head', start, end, { reverse, keysOnly }), scan, false);
+    return this.#withDeferred(this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly }), scan, false);
   }
 
   /** Returns the live keys with their KeyValues. Deleted keys may appear, without a value, so that the reader can pause among them. */
@@ -301,16 +301,16 @@ export class KeyIndex {
   }
 
   /** Returns the store's rows of `head` with their KeyValues. */
-  readonly #stored = (start: Uint8Array, end: Uint8Array | undefined, reverse = false): Iterable<Row> => {
-    const rows = this.#store.scan('head', start, end, { reverse });
+  readonly #stored = (start: Uint8Array, end: Uint8Array | undefined, reverse = false): Iterable<LayerRow> => {
+    const rows = this.#store.scanWithDeleted('head', start, end, { reverse });
     return this.#deferred === undefined ? rows : resolved(this.#store, rows);
   };
 
-  #withDeferred(stored: Iterable<Row>, scan: KeyScan, withKvs: boolean): Iterable<LayerRow> {
+  #withDeferred(stored: Iterable<LayerRow>, scan: KeyScan, withKvs: boolean): Iterable<LayerRow> {
     return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, withKvs, this.#deferred);
   }
 
-  *#merged(stored: Iterable<Row>, scan: KeyScan, withKvs: boolean, deferred: DeferredRows): Generator<LayerRow, undefined> {
+  *#merged(stored: Iterable<LayerRow>, scan: KeyScan, withKvs: boolean, deferred: DeferredRows): Generator<LayerRow, undefined> {
     const direction = scan.reverse ? -1 : 1;
     const newer = deferred.heads.scan(scan.start, scan.end, scan.reverse);
     let next = newer.next().value;
@@ -368,6 +368,7 @@ function weightOf(key: Uint8Array, kv: Uint8Array): number {
   return 1 + key.length / keyBytesPerWeight + kv.length / kvBytesPerWeight;
 }
 
-function* resolved(store: Store, rows: Iterable<Row>): Generator<Row, undefined> {
-  for (const row of rows) yield isPointer(row.value) ? { key: row.key, value: kvOf(store, readHead(row.value)) } : row;
+function* resolved(store: Store, rows: Iterable<LayerRow>): Generator<LayerRow, undefined> {
+  for (const row of rows)
+    yield row.value !== undefined && isPointer(row.value) ? { key: row.key, value: kvOf(store, readHead(row.value)) } : row;
 }

@@ -1,5 +1,6 @@
 import { Event_EventType, type HashKVResponse, type RangeRequest } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
+import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { Compaction } from './compaction.ts';
 import { eventOf, type KvEvent, type RevisionEvents } from './event.ts';
@@ -11,6 +12,7 @@ import { type KvSink, RangeRead, type RangeResult } from './range-read.ts';
 import { Revisions } from './revisions.ts';
 import { logKey, readLogKey } from './row.ts';
 import type { Slicer } from './slicer.ts';
+import { Pace, readWork, type Steps } from './steps.ts';
 import { kvOf, type Version, versionAt } from './versions.ts';
 import { WriteTxn } from './write-txn.ts';
 
@@ -28,6 +30,8 @@ export interface CatchUpBounds {
   readonly maxRevisions: number;
   /** Bytes of KeyValues. */
   readonly maxBytes: number;
+  /** If set, the first revision begins at this sub-revision, and a large revision is returned in parts. */
+  readonly fromSub?: number;
 }
 
 export interface RangeOptions {
@@ -50,12 +54,15 @@ export class Mvcc {
   /** Counts for `/metrics`. `creates` are the puts of new keys, `txns` the revisions with several changes. */
   readonly counts = { ranges: 0, puts: 0, creates: 0, deletes: 0, txns: 0 };
   readonly index: KeyIndex;
+  /** The work of the entry that is being applied. */
+  readonly pace: Pace;
   readonly #store: Store;
   readonly #revisions: Revisions;
   readonly #compaction: Compaction;
   readonly #counts = new RangeCounts();
   readonly #listeners = new Set<AppliedListener>();
   readonly #replacedListeners = new Set<(before: number) => void>();
+  #hasPublishedPart = false;
 
   /** Opens the history in the store. After a crash, it reads the latest changes again; otherwise a few rows. */
   constructor(store: Store) {
@@ -63,6 +70,7 @@ export class Mvcc {
     const compacted = Compaction.storedRevision(store);
     this.#revisions = new Revisions(currentRevision(store), compacted);
     this.index = new KeyIndex(store);
+    this.pace = new Pace(this.index.stepRows);
     this.#compaction = new Compaction(store, this.#revisions, this.index);
   }
 
@@ -72,6 +80,11 @@ export class Mvcc {
    */
   get revision(): number {
     return this.#revisions.current;
+  }
+
+  /** True from the first write of a txn until its end. */
+  get isWriting(): boolean {
+    return this.#revisions.written !== this.#revisions.current;
   }
 
   /** Reads below this revision are refused with `compacted`; reads at it still work. -1 when nothing was ever compacted. */
@@ -106,11 +119,16 @@ export class Mvcc {
     return read.step(slicer) ? this.#resultOf(read) : this.#finish(read, slicer);
   }
 
-  /** Like {@link range}, but never yields. For ranges within an applied txn, and for small ones. */
+  /** Like {@link range}, but never yields. For small ranges. */
   rangeSync(request: RangeRequest, sink?: KvSink): RangeResult {
     const read = this.#open(request, undefined, sink);
     read.step();
     return read.result();
+  }
+
+  /** Like {@link range}, for the entry that is being applied. */
+  rangeInSteps(request: RangeRequest, sink: KvSink): Steps<RangeResult> {
+    return this.#open(request, undefined, sink).inSteps(this.pace);
   }
 
   /**
@@ -123,16 +141,27 @@ export class Mvcc {
     return new RangeParts(this.#open(request, undefined), slicer, this.#revisions);
   }
 
-  /** Counts the live keys from `start` to before `end`, but no more than `limit`. */
-  countUpTo(start: Uint8Array, end: Uint8Array | undefined, limit: number): number {
+  /** Counts the live keys from `start` to before `end`, but no more than `limit`. For the entry that is being applied. */
+  *countUpTo(start: Uint8Array, end: Uint8Array | undefined, limit: number): Steps<number> {
     let count = 0;
-    for (const { value } of this.index.heads({ start, end, reverse: false, keysOnly: true })) {
-      if (value !== undefined && ++count >= limit) break;
+    for (let from: Uint8Array | undefined = start; ; yield) {
+      let last: Uint8Array | undefined;
+      const rows = this.index.heads({ start: from, end, reverse: false, keysOnly: true });
+      from = undefined;
+      for (const { key, value } of rows) {
+        if (this.pace.isSpent && last !== undefined && !continuesBucket(last, key)) {
+          from = new Uint8Array(key);
+          break;
+        }
+        if (value !== undefined && ++count >= limit) break;
+        this.pace.spend(readWork);
+        last = key;
+      }
+      if (from === undefined) return count;
     }
-    return count;
   }
 
-  /** Returns the live KeyValue of a key in wire form, a view of storage. undefined when the key does not exist. */
+  /** Returns the live KeyValue of a key in wire form, a view of storage; undefined if there is none. Sees the writes of an open txn. */
   get(key: Uint8Array): Uint8Array | undefined {
     const head = this.index.head(key);
     return head && kvOf(this.#store, head);
@@ -153,7 +182,8 @@ export class Mvcc {
 
   /**
    * Calls `listener` at the end of every txn that wrote something, with all its events. `revision` is the new one by then, but
-   * the entry is not marked as applied yet. The listener must not write. Returns a function that unsubscribes it.
+   * the entry is not marked as applied yet. A long txn reports parts before that. The listener must not write.
+   * Returns a function that unsubscribes it.
    */
   onApplied(listener: AppliedListener): () => void {
     this.#listeners.add(listener);
@@ -183,16 +213,22 @@ export class Mvcc {
    */
   eventsFrom(startRevision: number, bounds: CatchUpBounds): readonly RevisionEvents[] {
     if (startRevision < this.#revisions.compacted) throw refusal('compacted');
-    const groups: { revision: number; events: KvEvent[] }[] = [];
+    const groups: { revision: number; events: KvEvent[]; nextSub?: number }[] = [];
+    const partEvents = bounds.fromSub === undefined ? Number.POSITIVE_INFINITY : this.pace.rows;
+    const start = logKey(Math.max(0, startRevision), bounds.fromSub ?? 0);
+    if (startRevision > this.revision) return groups;
     let bytes = 0;
-    for (const { key, value } of this.#store.scan('log', logKey(Math.max(0, startRevision), 0), undefined)) {
-      const { main } = readLogKey(key);
+    for (const { key, value } of this.#store.scan('log', start, logKey(this.revision + 1, 0))) {
+      const { main, sub } = readLogKey(key);
       const group = groups.at(-1);
-      if (group?.revision === main) {
-        group.events.push(eventOf(value));
-      } else {
+      if (group?.revision !== main) {
         if (groups.length >= bounds.maxRevisions || bytes >= bounds.maxBytes) break;
         groups.push({ revision: main, events: [eventOf(value)] });
+      } else if (group.events.length < partEvents) {
+        group.events.push(eventOf(value));
+      } else {
+        group.nextSub = sub;
+        break;
       }
       bytes += value.length;
     }
@@ -213,9 +249,9 @@ export class Mvcc {
 
   // ---- writes, for apply only -------------------------------------------------------------------------------------------------
 
-  /** Starts the writes of an entry. Make them and end the txn without returning to the event loop. */
+  /** Starts the writes of an entry. Other readers see none of them until the txn ends. */
   begin(): WriteTxn {
-    return new WriteTxn(this.index, this.#revisions, (changes) => this.#publish(changes));
+    return new WriteTxn(this.index, this.#revisions, this.pace, (changes) => this.#publish(changes));
   }
 
   /**
@@ -302,7 +338,8 @@ export class Mvcc {
 
   #publish(changes: RevisionEvents): void {
     if (changes.events.length === 0) return;
-    if (changes.events.length > 1) this.counts.txns++;
+    if (changes.nextSub === undefined && (changes.events.length > 1 || this.#hasPublishedPart)) this.counts.txns++;
+    this.#hasPublishedPart = changes.nextSub !== undefined;
     for (const { type, isCreate } of changes.events) {
       if (type === Event_EventType.DELETE) this.counts.deletes++;
       else this.counts.puts++;

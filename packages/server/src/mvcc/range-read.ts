@@ -5,6 +5,7 @@ import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value
 import { KvSorter } from './kv-sorter.ts';
 import type { Revisions } from './revisions.ts';
 import type { Slicer } from './slicer.ts';
+import { type Pace, readWork, type Steps } from './steps.ts';
 import { kvOf, versionAt } from './versions.ts';
 
 /** The result of a range read. */
@@ -103,7 +104,7 @@ export class RangeRead {
   /**
    * Continues reading. Returns true at the end of the range, and false when the slice is spent or `room` KeyValues are collected.
    */
-  step(slicer?: Slicer, room?: number): boolean {
+  step(slicer?: Pick<Slicer, 'isSpent'>, room?: number): boolean {
     this.#revisions.checkEpoch(this.#epoch);
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;
@@ -119,6 +120,19 @@ export class RangeRead {
       if (pause.isDue(kv.length)) return this.#endsEarly;
     }
     return true;
+  }
+
+  /** Reads to the end as part of an entry. That needs no pin: nothing is compacted while an entry is open. */
+  *inSteps(pace: Pace): Steps<RangeResult> {
+    const isSpent = (): boolean => {
+      pace.spend(rowsPerCheck * readWork);
+      return pace.isSpent;
+    };
+    while (!this.step({ isSpent })) {
+      this.keep();
+      yield;
+    }
+    return this.result();
   }
 
   /** True when the sink wants no more, or everything requested was found and the remaining keys need not be counted. */
@@ -166,7 +180,7 @@ export class RangeRead {
   #readKey(): boolean {
     const { key } = this.#request;
     const index = this.#index;
-    const version = this.revision === this.#revisions.current ? index.head(key) : versionAt(index.tables, key, this.revision);
+    const version = this.revision === this.#revisions.written ? index.head(key) : versionAt(index.tables, key, this.revision);
     if (version !== undefined) this.#take(this.#wanted > 0 ? kvOf(index.tables, version) : undefined);
     return true;
   }
@@ -187,7 +201,7 @@ export class RangeRead {
     const reverse = isReversed(this.#request);
     const start = last === undefined || reverse ? range.start : successor(last);
     const scan = { start, end: last !== undefined && reverse ? last : range.end, reverse, keysOnly };
-    const rows = this.revision === this.#revisions.current ? this.#index.scan(scan) : this.#index.scanAt(scan, this.revision);
+    const rows = this.revision === this.#revisions.written ? this.#index.scan(scan) : this.#index.scanAt(scan, this.revision);
     for (const { key, value } of rows) {
       if (value !== undefined) this.#take(value);
       if (!pause.isDue(value?.length ?? 0) && (keysOnly || this.#wanted > 0)) continue;
@@ -226,12 +240,12 @@ function asRequested(kvs: Uint8Array[], { keysOnly, sortTarget }: RangeRequest):
 
 /** Decides when a read has to pause. */
 class Pause {
-  readonly #slicer: Slicer | undefined;
+  readonly #slicer: Pick<Slicer, 'isSpent'> | undefined;
   readonly #isFull: () => boolean;
   /** Work since the last check of the slice, in rows. */
   #work = 0;
 
-  constructor(slicer: Slicer | undefined, isFull: () => boolean) {
+  constructor(slicer: Pick<Slicer, 'isSpent'> | undefined, isFull: () => boolean) {
     this.#slicer = slicer;
     this.#isFull = isFull;
   }

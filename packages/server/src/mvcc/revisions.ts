@@ -10,6 +10,7 @@ export const neverCompacted = -1;
  */
 export class Revisions {
   #current: number;
+  #written: number;
   #compacted: number;
   /** Number of times that a snapshot has replaced history. */
   #epoch = 0;
@@ -18,13 +19,19 @@ export class Revisions {
 
   constructor(current: number, compacted: number) {
     this.#current = current;
+    this.#written = current;
     this.#compacted = compacted;
     checkBounds(current, compacted);
   }
 
-  /** Revision of the last write; 1 in a new store. */
+  /** Revision of the last txn that has ended; 1 in a new store. */
   get current(): number {
     return this.#current;
+  }
+
+  /** Revision that the rows of `head` show: one above {@link current} from the first write of a txn until its end. */
+  get written(): number {
+    return this.#written;
   }
 
   /** Reads below this revision are refused; {@link neverCompacted} when none are. */
@@ -51,13 +58,19 @@ export class Revisions {
       );
     }
     this.#current = current;
+    this.#written = current;
     this.#compacted = compacted;
     this.#epoch++;
   }
 
+  /** Begins the next revision. Only its txn sees it until {@link publish}. */
   advance(): void {
     if (this.#current >= Number.MAX_SAFE_INTEGER) throw new Error('the revision is beyond 2^53-1');
-    this.#current++;
+    this.#written = this.#current + 1;
+  }
+
+  publish(): void {
+    this.#current = this.#written;
   }
 
   compact(revision: number): void {

@@ -72,6 +72,7 @@ export class AppendQueue<R> {
       this.#done(write);
     };
     this.#restored = this.#restored
+      .then(() => this.#applying.entryEnded())
       .then(() => snapshots.restore(snapshot))
       .then(
         () => loop.run(inPlace),

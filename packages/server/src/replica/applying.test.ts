@@ -22,7 +22,7 @@ it('drops queued entries when a snapshot arrives, and applies the entries after 
     context as never,
     { termApplied: () => {} } as never,
     { applied: () => {}, compact: () => {} },
-    { onTerm: () => {}, onSelfRemoved: () => {}, onApplied: () => {} },
+    { onTerm: () => {}, onSelfRemoved: () => {}, onApplied: () => {}, onBacklog: () => {} },
   );
   applying.push(entries(1, 2));
   stateMachine.isFull = true;

@@ -1,7 +1,9 @@
 import { type ConfState, decodeConfChange, type Entry, InvariantError, type MemberId, type SnapshotMeta } from '@conclave/raft';
-import { decodeEntry } from '../apply/entry.ts';
+import { decodeEntry, type LoggedRequest } from '../apply/entry.ts';
+import { LongEntry } from '../apply/state-machine.ts';
 import { doubling, Histogram } from '../histogram.ts';
 import { SlowLog } from '../slow-log.ts';
+import { LeaseBacklog } from './lease-backlog.ts';
 import type { LogCompaction } from './log-compaction.ts';
 import type { ReplicaContext } from './options.ts';
 import type { Proposals } from './proposals.ts';
@@ -13,6 +15,8 @@ export interface ApplyEvents {
   readonly onSelfRemoved: () => void;
   /** Called once after each slice of entries, and after a restore. */
   readonly onApplied: () => void;
+  /** Called when the {@link LeaseBacklog} has learned of more entries. */
+  readonly onBacklog: () => void;
 }
 
 type ApplyContext<R> = Pick<
@@ -22,6 +26,16 @@ type ApplyContext<R> = Pick<
 type Waiting<R> = Pick<Proposals<R>, 'termApplied' | 'applied' | 'isAwaited' | 'snapshotRestored'>;
 type Compaction = Pick<LogCompaction, 'applied' | 'compact'>;
 
+/** A long entry that has begun. */
+interface OpenEntry<R> {
+  readonly entry: Entry;
+  readonly request: LoggedRequest;
+  readonly work: LongEntry<R>;
+  readonly startedAt: number;
+  /** Called at its end. */
+  readonly waiters: (() => void)[];
+}
+
 /** Longest time spent applying before the event loop gets a turn: timers and sockets must not be late. */
 const sliceMs = 2;
 /** Default time from which applying an entry counts as slow, as in etcd. */
@@ -29,11 +43,13 @@ const slowMs = 100;
 
 /**
  * Applies committed entries to the state machine, in order, and answers the callers that wait for them here. Works in slices, and only while the
- * state machine has room. The first slice runs at once, so that a few entries cost no turn of the event loop.
+ * state machine has room. The first slice runs at once, so that a few entries cost no turn of the event loop. A long entry takes
+ * one step in each turn.
  */
 export class Applying<R> {
   /** Counts for `/metrics`. */
   readonly counts: { readonly durations: Histogram; slow: number } = { durations: new Histogram(doubling(0.0001, 20)), slow: 0 };
+  readonly backlog: LeaseBacklog = new LeaseBacklog();
   readonly #context: ApplyContext<R>;
   readonly #slowLog: SlowLog;
   readonly #proposals: Waiting<R>;
@@ -43,6 +59,10 @@ export class Applying<R> {
   #next = 0;
   /** Set while a later turn, or room in the state machine, is awaited. */
   #isPaused = false;
+  /** It stays at `#next` until it ends, unless a snapshot covers it. */
+  #open: OpenEntry<R> | undefined;
+  /** Instant at which the last step of the open entry began. */
+  #steppedAt = 0;
 
   constructor(context: ApplyContext<R>, proposals: Waiting<R>, compaction: Compaction, events: ApplyEvents) {
     this.#context = context;
@@ -55,13 +75,27 @@ export class Applying<R> {
   push(entries: readonly Entry[]): void {
     this.#entries = this.#next === this.#entries.length ? entries : [...this.#entries.slice(this.#next), ...entries];
     this.#next = 0;
-    if (!this.#isPaused) this.#applySlice();
+    if (this.#isPaused) this.#readBacklog();
+    else this.#applySlice();
   }
 
-  /** Drops the entries that wait: a snapshot covers them. */
+  /** Drops the entries that wait: a snapshot covers them. An open entry goes on: the store cannot take back its rows. */
   clear(): void {
     this.#entries = [];
     this.#next = 0;
+    this.backlog.clear();
+  }
+
+  /** Returns undefined unless a long entry is open. Then resolves at its end, a turn before the next entry begins, or at {@link abandon}. */
+  entryEnded(): Promise<void> | undefined {
+    const open = this.#open;
+    return open && new Promise((resolve) => open.waiters.push(resolve));
+  }
+
+  /** Gives up an open entry, because the member has failed. The store never commits its rows. */
+  abandon(): void {
+    for (const resolve of this.#open?.waiters.splice(0) ?? []) resolve();
+    this.#open = undefined;
   }
 
   /** Reloads the state machine after a snapshot was restored. */
@@ -79,25 +113,60 @@ export class Applying<R> {
   }
 
   #applySlice(): void {
-    const { runtime, raft, stateMachine, slowApplyMs } = this.#context;
+    const { runtime, stateMachine } = this.#context;
     const first = this.#next;
     let now = runtime.monotonic();
     const end = now + sliceMs;
     while (this.#next < this.#entries.length && !stateMachine.isFull && now < end) {
       const startedAt = now;
       const entry = this.#entries[this.#next]!;
-      this.#apply(entry);
+      this.#apply(entry, startedAt);
+      this.#steppedAt = startedAt;
+      if (this.#open !== undefined) break;
       this.#next += 1;
       now = runtime.monotonic();
-      this.counts.durations.observe(now - startedAt);
-      if (now - startedAt > (slowApplyMs || slowMs)) this.#reportSlow(entry, now - startedAt);
+      this.#measure(entry, now - startedAt);
     }
     const last = this.#entries[this.#next - 1];
     if (this.#next < this.#entries.length) this.#pause();
-    if (this.#next === first) return;
-    raft.step({ type: 'storageApplyResponse', index: last!.index });
+    else if (!this.backlog.isEmpty) this.backlog.clear();
+    if (this.#next > first) this.#report(last!.index);
+    this.#readBacklog();
+  }
+
+  #continue({ entry, request, work, startedAt, waiters }: OpenEntry<R>): void {
+    this.#steppedAt = this.#context.runtime.monotonic();
+    const step = work.step();
+    if (step.done) this.#open = undefined;
+    // Also after the last step: whoever has waited for the end gets a turn.
+    this.#pause();
+    if (!step.done) return;
+    this.#proposals.applied(request, step.value);
+    this.#measure(entry, this.#context.runtime.monotonic() - startedAt);
+    for (const resolve of waiters) resolve();
+    // A snapshot covers the entry, and raft has moved on.
+    if (this.#entries[this.#next] !== entry) return;
+    this.#next += 1;
+    this.#report(entry.index);
+  }
+
+  #report(index: number): void {
+    this.#context.raft.step({ type: 'storageApplyResponse', index });
     this.#compaction.compact();
     this.#events.onApplied();
+  }
+
+  /** Reads ahead from the moment that applying is held up until it has caught up. */
+  #readBacklog(): void {
+    if (this.#next === this.#entries.length) return;
+    if (this.backlog.isEmpty && this.#open === undefined && !this.#context.stateMachine.isFull) return;
+    this.backlog.read(this.#entries, this.#next);
+    this.#events.onBacklog();
+  }
+
+  #measure(entry: Entry, durationMs: number): void {
+    this.counts.durations.observe(durationMs);
+    if (durationMs > (this.#context.slowApplyMs || slowMs)) this.#reportSlow(entry, durationMs);
   }
 
   #reportSlow({ index, type, data }: Entry, durationMs: number): void {
@@ -114,14 +183,17 @@ export class Applying<R> {
     const resume = (): void => {
       loop.run(() => {
         this.#isPaused = false;
-        this.#applySlice();
+        if (this.#open === undefined) this.#applySlice();
+        else this.#continue(this.#open);
       });
     };
-    if (stateMachine.isFull) stateMachine.onRoom(resume);
+    if (stateMachine.isFull && this.#open === undefined) stateMachine.onRoom(resume);
+    // Virtual time stands still during a step. Without a timer, no message would ever meet an open entry there.
+    else if (this.#open !== undefined && runtime.monotonic() === this.#steppedAt) runtime.timer(1, resume);
     else runtime.endOfTurn(resume);
   }
 
-  #apply(entry: Entry): void {
+  #apply(entry: Entry, startedAt: number): void {
     const { stateMachine } = this.#context;
     const { index, term, data, type } = entry;
     this.#proposals.termApplied(term);
@@ -130,7 +202,9 @@ export class Applying<R> {
       this.#applyMembership(entry);
     } else if (data.length > 0) {
       const request = decodeEntry(data);
-      this.#proposals.applied(request, stateMachine.apply(index, term, request, this.#proposals.isAwaited(request)));
+      const result = stateMachine.begin(index, term, request, this.#proposals.isAwaited(request));
+      if (result instanceof LongEntry) this.#open = { entry, request, work: result, startedAt, waiters: [] };
+      else this.#proposals.applied(request, result);
     } else {
       stateMachine.applyEmpty(index, term);
       this.#events.onTerm(term);

@@ -7,7 +7,7 @@ import { RetryLog } from '../retry-log.ts';
 export interface CheckpointLog {
   /** Tells whether the cluster version has checkpoints. If not, the table has none. */
   isAllowed(): boolean;
-  /** Proposes an entry that is valid in this term only, and resolves once it is applied or the cluster version has refused it. */
+  /** Proposes an entry that is valid in this term only, and resolves once it is committed, at the latest when it is applied. */
   propose(checkpoint: Omit<Checkpoint, 'appliedIndex'>, term: number): Promise<unknown>;
 }
 
@@ -46,7 +46,7 @@ export class LeaseCheckpoints {
   readonly #offsetMs: number;
   /** Silent leases for the next entry. */
   readonly #due: Set<CountedLease> = new Set();
-  /** Leases that may have a checkpoint: from its proposal until its clearing is applied. */
+  /** Leases that may have a checkpoint: from its proposal until its clearing is committed. */
   readonly #written: Set<CountedLease> = new Set();
   /** Leases whose renewals wait, including those of the entry under way. */
   readonly #clearings: Map<CountedLease, Clearing> = new Map();
@@ -79,7 +79,7 @@ export class LeaseCheckpoints {
     this.#arm();
   }
 
-  /** Returns undefined if the lease certainly has no checkpoint. Otherwise clears it, and resolves once that is applied. */
+  /** Returns undefined if the lease certainly has no checkpoint. Otherwise clears it, and resolves once that is committed. */
   clear(lease: CountedLease): Promise<void> | undefined {
     this.#due.delete(lease);
     if (!this.#written.has(lease)) return undefined;

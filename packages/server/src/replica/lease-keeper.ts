@@ -10,8 +10,11 @@ export interface LeaseKeeperOptions {
   /** Proposes a LeaseRevoke that is valid in this term only. Its result is ignored: `table` reports when the lease is gone. */
   readonly revoke: (id: bigint, term: number) => Promise<unknown>;
   readonly checkpoints: CheckpointLog;
-  /** Resolves once this member has confirmed that it leads and has applied every acknowledged write; rejects when it cannot. */
-  readonly confirmLeadership: () => Promise<void>;
+  /**
+   * Resolves once this member has confirmed that it leads and has applied every acknowledged write; rejects when it cannot. With a
+   * lease, only the writes that grant or revoke it are certainly applied.
+   */
+  readonly confirmLeadership: (lease?: bigint) => Promise<void>;
   readonly electionTimeoutMs: number;
 }
 
@@ -97,7 +100,7 @@ export class LeaseKeeper implements LeaseListener {
    * and as the read barrier and proposals do.
    */
   async renew(id: bigint): Promise<number> {
-    await this.#options.confirmLeadership();
+    await this.#options.confirmLeadership(id);
     return this.#restart(id);
   }
 
@@ -131,6 +134,11 @@ export class LeaseKeeper implements LeaseListener {
     const remainingSeconds = this.remainingSeconds(id);
     if (remainingSeconds === undefined) return undefined;
     return { remainingSeconds, grantedSeconds: this.#countdowns.get(id)!.ttlSeconds };
+  }
+
+  /** Returns true if this member counts the lease down as the leader of `term`. */
+  isCounting(id: bigint, term: number): boolean {
+    return term === this.#term && this.#countdowns.has(id);
   }
 
   /** Remaining seconds by this member's own count; undefined unless it leads. */

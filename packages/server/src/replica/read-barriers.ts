@@ -6,8 +6,12 @@ import type { ReplicaContext } from './options.ts';
 /** Called without an error when reads may go ahead. */
 export type BarrierDone = (error: StatusError | undefined) => void;
 
+/** Returns true if a read need not wait until the confirmed index is applied. */
+export type MayPass = (index: number) => boolean;
+
 interface Waiter {
   readonly done: BarrierDone;
+  readonly mayPass: MayPass | undefined;
   /** Instant at which the read fails with a timeout. */
   readonly expiresAt: number;
 }
@@ -42,6 +46,8 @@ export class ReadBarriers {
   #asked: Asked[] = [];
   /** By index, ascending: later requests confirm no lower index. */
   #confirmed: Confirmed[] = [];
+  /** Like `#confirmed`, for the reads that may pass earlier. */
+  #passing: Confirmed[] = [];
   #lastContext = 0;
   #lastAskedAt = Number.NEGATIVE_INFINITY;
   /** Responses up to this context came from an earlier leader and are ignored. */
@@ -53,17 +59,17 @@ export class ReadBarriers {
   }
 
   /** Adds a read to this turn's request. */
-  gather(done: BarrierDone): void {
-    this.#gathered.push(this.#waiter(done));
+  gather(done: BarrierDone, mayPass?: MayPass): void {
+    this.#gathered.push(this.#waiter(done, mayPass));
   }
 
   /** Adds a read whose index is known. */
-  await(index: number, done: BarrierDone): void {
-    this.#confirm(index, [this.#waiter(done)]);
+  await(index: number, done: BarrierDone, mayPass?: MayPass): void {
+    this.#confirm(index, [this.#waiter(done, mayPass)]);
   }
 
-  #waiter(done: BarrierDone): Waiter {
-    return { done, expiresAt: this.#context.runtime.monotonic() + this.#context.requestTimeoutMs };
+  #waiter(done: BarrierDone, mayPass: MayPass | undefined): Waiter {
+    return { done, mayPass, expiresAt: this.#context.runtime.monotonic() + this.#context.requestTimeoutMs };
   }
 
   /** Sends the ReadIndex request for the gathered reads, or repeats the last one. Without a leader the reads stay gathered. */
@@ -89,18 +95,35 @@ export class ReadBarriers {
     for (const { waiters } of this.#asked.splice(0, answered)) this.#confirm(index, waiters);
   }
 
-  #confirm(index: number, waiters: readonly Waiter[]): void {
+  #confirm(index: number, all: readonly Waiter[]): void {
+    let waiters = all;
+    if (all.some(({ mayPass }) => mayPass !== undefined)) {
+      this.#passing.push({ index, waiters: all.filter(({ mayPass }) => mayPass !== undefined) });
+      waiters = all.filter(({ mayPass }) => mayPass === undefined);
+    }
     const last = this.#confirmed.at(-1);
     if (last !== undefined && last.index >= index) last.waiters.push(...waiters);
     else this.#confirmed.push({ index, waiters: [...waiters] });
   }
 
-  /** Releases the reads that `index` covers, once it is applied. */
+  /** Releases the reads that `index` covers, once it is applied, and those that may pass. */
   applied(index: number): void {
+    if (this.#passing.length > 0) this.#releasePassing(index);
     let ready = 0;
     while (ready < this.#confirmed.length && this.#confirmed[ready]!.index <= index) ready += 1;
     if (ready === 0) return;
     for (const { waiters } of this.#confirmed.splice(0, ready)) this.#finish(waiters, undefined);
+  }
+
+  #releasePassing(appliedIndex: number): void {
+    const ready: Waiter[] = [];
+    for (const batch of this.#passing) {
+      const waiting: Waiter[] = [];
+      for (const waiter of batch.waiters) (batch.index <= appliedIndex || waiter.mayPass!(batch.index) ? ready : waiting).push(waiter);
+      batch.waiters = waiting;
+    }
+    this.#passing = this.#passing.filter(({ waiters }) => waiters.length > 0);
+    this.#finish(ready, undefined);
   }
 
   /** Marks a request without a response for repetition, unless a newer one was sent. */
@@ -121,7 +144,8 @@ export class ReadBarriers {
     this.#gathered = this.#expireAmong(this.#gathered, 'request-timeout');
     for (const asked of this.#asked) asked.waiters = this.#expireAmong(asked.waiters, 'request-timeout');
     this.#asked = this.#asked.filter(({ waiters }) => waiters.length > 0);
-    for (const confirmed of this.#confirmed) confirmed.waiters = this.#expireAmong(confirmed.waiters, 'request-timeout-applied-index');
+    for (const confirmed of [...this.#confirmed, ...this.#passing])
+      confirmed.waiters = this.#expireAmong(confirmed.waiters, 'request-timeout-applied-index');
   }
 
   #expireAmong(waiters: Waiter[], key: WireErrorKey): Waiter[] {
@@ -135,10 +159,11 @@ export class ReadBarriers {
 
   /** Fails all reads, as the member stops. */
   abandon(): void {
-    const waiters = [this.#gathered, ...[...this.#asked, ...this.#confirmed].map((batch) => batch.waiters)].flat();
+    const waiters = [this.#gathered, ...[...this.#asked, ...this.#confirmed, ...this.#passing].map((batch) => batch.waiters)].flat();
     this.#gathered = [];
     this.#asked = [];
     this.#confirmed = [];
+    this.#passing = [];
     this.#finish(waiters, refusal('server-stopped'));
   }
 

@@ -76,7 +76,7 @@ class FakeMachine implements StateMachine<string>, LeaseSource {
     this.#spend = spend;
   }
 
-  apply(index: number, term: number, request: LoggedRequest, isAwaited: boolean): string {
+  begin(index: number, term: number, request: LoggedRequest, isAwaited: boolean): string {
     this.#begin(index, term);
     this.#spend(this.costMs);
     const name = Buffer.from(request.body).toString();

@@ -26,7 +26,7 @@ import { defaultLimits, type MembershipChange, type ProposeOptions, type Replica
 import type { CallHandler } from './peer-calls.ts';
 import { PeerMessaging } from './peer-messaging.ts';
 import { Proposals } from './proposals.ts';
-import { type BarrierDone, ReadBarriers } from './read-barriers.ts';
+import { type BarrierDone, type MayPass, ReadBarriers } from './read-barriers.ts';
 import type { SnapshotReceiver } from './snapshot-receiver.ts';
 import { Ticker } from './ticker.ts';
 
@@ -116,6 +116,7 @@ export class Replica<R> {
       onTerm: (term) => this.#onTerm(term),
       onSelfRemoved: () => this.#removed(),
       onApplied: () => this.#onApplied(),
+      onBacklog: () => this.#releaseReads(),
     });
     this.#appends = new AppendQueue(context, this.#applying, (message) => this.#messaging.send([message]));
     this.#transfer = new LeadershipTransfer(context);
@@ -125,10 +126,15 @@ export class Replica<R> {
       revoke: (lease, term) => this.#proposals.proposeUrgent('leaseRevoke', LeaseRevokeRequest.encode({ id: lease }), term),
       checkpoints: {
         isAllowed: () => options.stateMachine.allows?.('leaseCheckpoint') !== false,
-        propose: (checkpoint, term) =>
-          this.#proposals.proposeUrgent('leaseCheckpoint', encodeCheckpoint({ ...checkpoint, appliedIndex: this.appliedIndex }), term),
+        propose: (checkpoint, term) => {
+          const body = encodeCheckpoint({ ...checkpoint, appliedIndex: this.appliedIndex });
+          return Promise.race([
+            this.#applying.backlog.whenCommitted(body, term),
+            this.#proposals.proposeUrgent('leaseCheckpoint', body, term),
+          ]);
+        },
       },
-      confirmLeadership: () => this.#confirmLeadership(),
+      confirmLeadership: (lease) => this.#confirmLeadership(lease),
       electionTimeoutMs,
     });
     this.#leaderCalls = new LeaderCalls(context, calls, this.leases);
@@ -227,30 +233,40 @@ export class Replica<R> {
    * cluster of one, `done` may be called before this method returns.
    */
   readBarrier(done: BarrierDone): void {
+    this.#barrier(done, undefined);
+  }
+
+  #barrier(done: BarrierDone, mayPass: MayPass | undefined): void {
     if (this.#loop.hasEnded) {
       done(refusal('server-stopped'));
       return;
     }
     const index = this.#raft.soleReadIndex;
     if (index === undefined) {
-      this.#reads.gather(done);
+      this.#reads.gather(done, mayPass);
       this.#loop.queueTurn();
-    } else if (this.appliedIndex >= index) {
+    } else if (this.appliedIndex >= index || mayPass?.(index) === true) {
       done(undefined);
     } else {
-      this.#reads.await(index, done);
+      this.#reads.await(index, done, mayPass);
     }
   }
 
   /** Confirms leadership by a read barrier: within a turn, raft may know that it was deposed before the replica does. */
-  #confirmLeadership(): Promise<void> {
+  #confirmLeadership(lease: bigint | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
-      this.readBarrier((error) => {
+      const done: BarrierDone = (error) => {
         if (error !== undefined) reject(error);
         else if (this.isLeader) resolve();
         else reject(refusal('no-leader'));
-      });
+      };
+      this.#barrier(done, lease === undefined ? undefined : (index) => this.#outlives(lease, index));
     });
+  }
+
+  /** Returns true if a lease exists now, and certainly still does when the entries up to `index` are applied. */
+  #outlives(lease: bigint, index: number): boolean {
+    return this.#applying.backlog.spares(lease, index) && this.leases.isCounting(lease, this.term);
   }
 
   /**
@@ -313,6 +329,8 @@ export class Replica<R> {
       await Promise.race([grace, this.handOver().then(() => this.#idle())]);
       endGrace();
     }
+    // The store could not commit the entries before an open one either.
+    for (let end = this.#applying.entryEnded(); end !== undefined; end = this.#applying.entryEnded()) await end;
     this.#loop.end();
     await this.#appends.restored;
     await this.#context.log.close();
@@ -342,6 +360,7 @@ export class Replica<R> {
   #end(): void {
     this.#ticker.stop();
     this.leases.demote();
+    this.#applying.abandon();
     this.#proposals.abandon();
     this.#reads.abandon();
     this.#messaging.end();

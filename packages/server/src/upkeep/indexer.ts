@@ -91,7 +91,7 @@ export class Indexer {
     const { runtime, mvcc, applier, store } = this.#options;
     this.stop();
     // The store's last commit takes them all. After a very large deletion they would not fit into memory.
-    if (store.isFull || mvcc.index.deferredRows > store.bounds.deferredChanges) return;
+    if (store.isFull || store.isEntryOpen || mvcc.index.deferredRows > store.bounds.deferredChanges) return;
     while (mvcc.index.watermark <= mvcc.revision) {
       applier.maintain(() => mvcc.index.writeDeferred());
       await new Promise<void>((resolve) => runtime.endOfTurn(resolve));

@@ -4,7 +4,7 @@ import type { Fatal } from '../storage/contract.ts';
 
 export interface PacedJobOptions {
   readonly runtime: Runtime;
-  readonly store: Pick<Store, 'isFull' | 'onRoom'>;
+  readonly store: Pick<Store, 'isFull' | 'onRoom' | 'isEntryOpen' | 'onEntryEnd'>;
   readonly fatal: Fatal;
 }
 
@@ -40,7 +40,14 @@ export class PacedJob {
   }
 
   #turn(): void {
-    const { store, fatal } = this.#options;
+    const { runtime, store, fatal } = this.#options;
+    if (this.#isStopped) return;
+    if (store.isEntryOpen) {
+      this.#pauseMs = 0;
+      // Without a pause, or a row of long entries would leave the job no turn.
+      store.onEntryEnd(() => runtime.endOfTurn(() => this.#turn()));
+      return;
+    }
     if (store.isFull) {
       this.#pauseMs = 0;
       store.onRoom(() => {

@@ -2,6 +2,7 @@ import type { Runtime } from '@conclave/wire';
 import type { RevisionEvents } from '../event.ts';
 import { deliver } from './delivery.ts';
 import { EncodedEvent } from './event-encoding.ts';
+import { RevisionParts } from './revision-parts.ts';
 import type { WatchSource } from './source.ts';
 import { keyString, type Subscription, type Watcher } from './watcher.ts';
 import { WatcherIndex } from './watcher-index.ts';
@@ -42,6 +43,9 @@ interface HistoryRead {
   readonly end: number;
   /** The next revision to read. */
   next: number;
+  /** Sub-revision at which it continues, if parts of it were read. */
+  nextSub: number;
+  readonly parts: RevisionParts;
   /** Size of the events found so far. */
   bytes: number;
 }
@@ -81,6 +85,7 @@ export class CatchUp {
     watcher.state = 'ended';
     this.#watchers.delete(watcher);
     this.#index.delete(watcher);
+    if (this.#watchers.size === 0) this.#current = undefined;
   }
 
   /** Continues the sweep in a separate turn of the event loop. Also called when a stream has drained. */
@@ -144,26 +149,31 @@ export class CatchUp {
     const watchers = ahead.length > 0 ? ahead : ready;
     // No watcher needs anything below the lowest of them.
     const next = watchers.reduce((low, watcher) => Math.min(low, watcher.next), Number.MAX_SAFE_INTEGER);
-    return { watchers: new Set(watchers), dirty: [], end: next + maxReadRevisions, next, bytes: 0 };
+    const parts = new RevisionParts(this.#options.fragmentBytes);
+    return { watchers: new Set(watchers), dirty: [], end: next + maxReadRevisions, next, nextSub: 0, parts, bytes: 0 };
   }
 
   /** Reads and matches one slice of history. Returns true when there is enough to send, or nothing more to read. */
   #continue(read: HistoryRead): boolean {
     const { source, runtime } = this.#options;
     const deadline = runtime.monotonic() + maxSliceMs;
-    while (read.next < read.end && read.bytes < maxReadBytes) {
-      // Compacted since the last slice. The watchers get what was found, and the next read cancels them.
+    while (read.parts.isOpen || (read.next < read.end && read.bytes < maxReadBytes)) {
+      // Compacted since the last slice. The watchers get the whole revisions that were found, and the next read cancels them.
       if (read.next < source.compactRevision) return true;
       const found = source.eventsFrom(read.next, {
         maxRevisions: Math.min(maxStepRevisions, read.end - read.next),
         maxBytes: maxStepBytes,
+        fromSub: read.nextSub,
       });
       if (found.length === 0) {
         read.next = source.revision + 1;
         return true;
       }
       for (const changes of found) read.bytes += this.#match(changes, read);
-      read.next = found.at(-1)!.revision + 1;
+      const { revision, nextSub } = found.at(-1)!;
+      read.next = nextSub === undefined ? revision + 1 : revision;
+      read.nextSub = nextSub ?? 0;
+      if (nextSub !== undefined) return false;
       if (runtime.monotonic() >= deadline) return read.next > source.revision;
     }
     return true;
@@ -173,16 +183,20 @@ export class CatchUp {
    * Adds the events of a revision to the subscriptions that want them and have a watcher in this read.
    * Returns the size of these events.
    */
-  #match({ revision, events }: RevisionEvents, { watchers, dirty }: HistoryRead): number {
+  #match({ revision, events, nextSub }: RevisionEvents, { watchers, dirty, parts }: HistoryRead): number {
+    const isPart = nextSub !== undefined;
+    if (!isPart && parts.isOpen) parts.release((subscription) => dirty.push(subscription));
     let bytes = 0;
     for (const event of events) {
       const encoded = new EncodedEvent(event, this.#options.source);
       this.#index.match(keyString(event.key), (subscription) => {
         if (!subscription.wants(encoded) || !isNeeded(subscription, watchers, revision)) return;
         bytes += encoded.field(subscription.form.prevKv).length;
-        if (subscription.push(encoded)) dirty.push(subscription);
+        if (isPart) parts.add(subscription, encoded);
+        else if (subscription.push(encoded)) dirty.push(subscription);
       });
     }
+    if (isPart) parts.endPart();
     return bytes;
   }
 

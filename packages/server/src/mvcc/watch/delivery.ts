@@ -1,9 +1,9 @@
-import { type EncodedEvent, encodeBodies, type ResponseBody } from './event-encoding.ts';
+import { type EventBlock, encodeBodies, type ResponseBody } from './event-encoding.ts';
 import type { Subscription, Watcher } from './watcher.ts';
 
 /** One delivery of events to the watchers of a subscription. */
 export interface Delivery {
-  readonly events: readonly EncodedEvent[];
+  readonly events: readonly EventBlock[];
   /** Size from which the next revision starts a new response. With 0, each revision has a separate response. */
   readonly batchBytes: number;
   /** Returns the header with the given revision, encoded as the first field of a response. */
@@ -29,7 +29,7 @@ export function deliver(subscription: Subscription, delivery: Delivery): number 
   return sent;
 }
 
-function deliverBatch(subscription: Subscription, batch: readonly EncodedEvent[], delivery: Delivery): number {
+function deliverBatch(subscription: Subscription, batch: readonly EventBlock[], delivery: Delivery): number {
   const first = batch[0]!.revision;
   const last = batch.at(-1)!.revision;
   let shared: ResponseBody[] | undefined;
@@ -47,7 +47,7 @@ function deliverBatch(subscription: Subscription, batch: readonly EncodedEvent[]
     }
     if (watcher.outlet.deliver(watcher, bodies)) {
       watcher.isActive = true;
-      sent += wanted.length;
+      for (const { count } of wanted) sent += count;
     } else {
       delivery.refused(watcher, Math.max(first, watcher.next));
     }
@@ -55,7 +55,7 @@ function deliverBatch(subscription: Subscription, batch: readonly EncodedEvent[]
   return sent;
 }
 
-function bodiesOf(subscription: Subscription, batch: readonly EncodedEvent[], delivery: Delivery): ResponseBody[] {
+function bodiesOf(subscription: Subscription, batch: readonly EventBlock[], delivery: Delivery): ResponseBody[] {
   const { prevKv, fragment } = subscription.form;
   const header = delivery.header(batch.at(-1)!.revision);
   const fields = batch.map((event) => event.field(prevKv));
@@ -63,7 +63,7 @@ function bodiesOf(subscription: Subscription, batch: readonly EncodedEvent[], de
 }
 
 /** Splits events between revisions only, so that all events of a revision are in one response. */
-function* batches({ events, batchBytes }: Delivery, prevKv: boolean): Generator<readonly EncodedEvent[]> {
+function* batches({ events, batchBytes }: Delivery, prevKv: boolean): Generator<readonly EventBlock[]> {
   let start = 0;
   let size = 0;
   for (let at = 0; at < events.length; at++) {

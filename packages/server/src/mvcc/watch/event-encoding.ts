@@ -15,8 +15,37 @@ const typeTag = 0x08;
 const kvTag = 0x12;
 const prevKvTag = 0x1a;
 
+/** Events of one revision that are never split: a single one, or several in one piece of memory. */
+export interface EventBlock {
+  readonly revision: number;
+  readonly count: number;
+  /** Returns the events as `events` fields of a WatchResponse. */
+  field(withPrev: boolean): Uint8Array;
+}
+
+/** Joins events of one revision, in one form, into blocks of up to `maxBytes`. A large revision then keeps no object for each event. */
+export function packEvents(events: readonly EncodedEvent[], withPrev: boolean, maxBytes: number): EventBlock[] {
+  const blocks: EventBlock[] = [];
+  for (let at = 0; at < events.length; ) {
+    const { revision } = events[at]!;
+    const fields: Uint8Array[] = [];
+    for (let size = 0; at < events.length; at++) {
+      const field = events[at]!.field(withPrev);
+      size += field.length;
+      if (size > maxBytes && fields.length > 0) break;
+      fields.push(field);
+    }
+    blocks.push(blockOf(revision, fields.length, concat(fields)));
+  }
+  return blocks;
+}
+
+function blockOf(revision: number, count: number, bytes: Uint8Array): EventBlock {
+  return { revision, count, field: () => bytes };
+}
+
 /** An event that is encoded at most twice: with and without its previous KeyValue. */
-export class EncodedEvent {
+export class EncodedEvent implements EventBlock {
   readonly revision: number;
   readonly #event: KvEvent;
   readonly #source: WatchSource;
@@ -27,6 +56,10 @@ export class EncodedEvent {
     this.revision = event.modRevision;
     this.#event = event;
     this.#source = source;
+  }
+
+  get count(): number {
+    return 1;
   }
 
   get type(): number {

@@ -9,8 +9,12 @@ export interface WatchSource {
   /**
    * Returns history from `revision` on, oldest first, in whole revisions, until a bound is reached; at least one revision if
    * there is any. The bytes are valid until the caller returns to the event loop. `revision` must not be below `compactRevision`.
+   * The last revision may be only a part: pass its `nextSub` as `fromSub` to continue.
    */
-  eventsFrom(revision: number, bounds: { readonly maxRevisions: number; readonly maxBytes: number }): readonly RevisionEvents[];
+  eventsFrom(
+    revision: number,
+    bounds: { readonly maxRevisions: number; readonly maxBytes: number; readonly fromSub: number },
+  ): readonly RevisionEvents[];
   /**
    * Returns the stored KeyValue of `key` at `revision`; undefined when there was none, or when that
    * revision is compacted. Bytes as above. `known` saves the search.
@@ -24,7 +28,8 @@ export interface WatchSource {
    */
   onReplaced(listener: (before: number) => void): () => void;
   /**
-   * Calls `listener` with every revision that is written, once it is the current one. Returns a function that unsubscribes it.
+   * Calls `listener` with every revision that is written, once it is the current one. Parts of a large one come before that.
+   * Returns a function that unsubscribes it.
    */
   onApplied(listener: (changes: RevisionEvents) => void): () => void;
 }

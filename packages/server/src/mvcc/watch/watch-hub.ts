@@ -4,6 +4,7 @@ import type { RevisionEvents } from '../event.ts';
 import { CatchUp } from './catch-up.ts';
 import { deliver } from './delivery.ts';
 import { EncodedEvent } from './event-encoding.ts';
+import { RevisionParts } from './revision-parts.ts';
 import type { WatchSource } from './source.ts';
 import { WatchStream } from './watch-stream.ts';
 import { keyString, type Subscription, type Watcher } from './watcher.ts';
@@ -50,6 +51,9 @@ export class WatchHub {
   readonly #maxHeldBytes: number;
   readonly #live = new WatcherIndex();
   readonly #catchUp: CatchUp;
+  readonly #parts: RevisionParts;
+  /** Watchers that became live after the first part of the open revision. */
+  readonly #late = new Set<Watcher>();
   readonly #streams = new Set<WatchStream>();
   readonly #unsubscribe: readonly (() => void)[];
   /** Subscriptions with events to deliver, in the order of their first event. */
@@ -63,6 +67,7 @@ export class WatchHub {
     this.#fragmentBytes = options.fragmentBytes ?? 2 * 1024 * 1024;
     this.#progressIntervalMs = Math.max(minProgressIntervalMs, options.progressIntervalMs || defaultProgressIntervalMs);
     this.#maxHeldBytes = options.maxHeldBytes ?? 1024 * 1024;
+    this.#parts = new RevisionParts(this.#fragmentBytes);
     this.#catchUp = new CatchUp({
       source: this.#source,
       runtime: this.#runtime,
@@ -115,15 +120,33 @@ export class WatchHub {
    * Matches the events of a revision. They are sent at the end of the turn, with each revision in a separate
    * response, as clients of etcd expect.
    */
-  #applied({ events }: RevisionEvents): void {
-    if (this.#live.size === 0) return;
+  #applied({ revision, events, nextSub }: RevisionEvents): void {
+    const isPart = nextSub !== undefined;
+    if (!isPart && this.#parts.isOpen) this.#endParts(revision);
+    if (this.#live.size > 0) this.#match(events, isPart);
+    if (isPart) this.#parts.endPart();
+  }
+
+  /** Releases the earlier parts of a revision. Watchers that have missed some of them read it from history. */
+  #endParts(revision: number): void {
+    for (const watcher of this.#late) {
+      if (watcher.state !== 'live' || watcher.next > revision) continue;
+      this.#live.delete(watcher);
+      this.#catchUp.add(watcher);
+    }
+    this.#late.clear();
+    this.#parts.release((subscription) => this.#markDirty(subscription));
+  }
+
+  #match(events: RevisionEvents['events'], isPart: boolean): void {
     for (const event of events) {
       const encoded = new EncodedEvent(event, this.#source);
       this.#live.match(keyString(event.key), (subscription) => {
         if (!subscription.wants(encoded)) return;
         // Encoded now, because the previous value may be compacted before the delivery.
         encoded.field(subscription.form.prevKv);
-        if (subscription.push(encoded)) this.#markDirty(subscription);
+        if (isPart) this.#parts.add(subscription, encoded);
+        else if (subscription.push(encoded)) this.#markDirty(subscription);
       });
     }
   }
@@ -174,6 +197,7 @@ export class WatchHub {
   #join(watcher: Watcher): void {
     watcher.state = 'live';
     this.#live.add(watcher);
+    if (this.#parts.isOpen) this.#late.add(watcher);
   }
 
   #remove(watcher: Watcher): void {

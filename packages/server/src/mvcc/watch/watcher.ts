@@ -1,5 +1,5 @@
 import { Event_EventType, KeyRange, type WatchCreateRequest, WatchCreateRequest_FilterType } from '@conclave/protocol';
-import { type EncodedEvent, encodeWatchId } from './event-encoding.ts';
+import { type EncodedEvent, type EventBlock, encodeWatchId } from './event-encoding.ts';
 import type { Outlet } from './outlet.ts';
 
 /**
@@ -60,7 +60,7 @@ export class Subscription {
   readonly keys: WatchedKeys;
   readonly form: WatchForm;
   readonly watchers: Set<Watcher> = new Set();
-  #batch: EncodedEvent[] = [];
+  #batch: EventBlock[] = [];
 
   constructor(keys: WatchedKeys, form: WatchForm) {
     this.keys = keys;
@@ -72,12 +72,12 @@ export class Subscription {
   }
 
   /** Adds an event to the batch. Returns true if the batch was empty before. */
-  push(event: EncodedEvent): boolean {
+  push(event: EventBlock): boolean {
     return this.#batch.push(event) === 1;
   }
 
   /** Returns the batch and starts an empty one. */
-  take(): readonly EncodedEvent[] {
+  take(): readonly EventBlock[] {
     const batch = this.#batch;
     this.#batch = [];
     return batch;

@@ -4,7 +4,7 @@ import { Histogram } from '../../histogram.ts';
 import type { Fatal } from '../contract.ts';
 import { isFullDisk } from '../disk-room.ts';
 import { type Backend, type BackendView, type Change, type Changes, type Row, type ScanOptions, type Table, tables } from './backend.ts';
-import { mergeLayers } from './merge-layers.ts';
+import { type LayerRow, merge, mergeLayers } from './merge-layers.ts';
 import { OrderedRows } from './ordered-rows.ts';
 import type { RowCacheBounds } from './row-cache.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
@@ -60,6 +60,8 @@ export class BufferedStore implements Store {
   #appliedIndex: number;
   /** True while an entry is being applied: rows were written that no call of `applied` covers yet. */
   #isMidEntry = false;
+  /** Set while an entry is open across turns of the event loop. */
+  #entryListeners: (() => void)[] | undefined;
   /** True when something was applied that is not part of a flush yet: rows, or the index alone. */
   #isDirty = false;
   #isFailed = false;
@@ -104,13 +106,21 @@ export class BufferedStore implements Store {
   }
 
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Iterable<Row> {
+    return this.#scan(table, start, end, options, false) as Iterable<Row>;
+  }
+
+  scanWithDeleted(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Iterable<LayerRow> {
+    return this.#scan(table, start, end, options, true);
+  }
+
+  #scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions, withDeleted: boolean): Iterable<LayerRow> {
     this.#checkReadable(table);
     const newer = [this.#filling, this.#flushing].flatMap((generation) => (generation?.rows(table).size ? [generation.rows(table)] : []));
     if (newer.length === 0) return this.#storedRows(this.#backend, table, start, end, options);
     const layers = newer.map((rows) => (options.reverse ? rows.descending(start, end) : rows.ascending(start, end)));
     // The limit does not apply to the backend, as any number of its rows may be deleted or replaced in newer layers.
     const { reverse = false, keysOnly = false } = options;
-    return mergeLayers([...layers, this.#storedRows(this.#backend, table, start, end, { reverse, keysOnly })], options);
+    return merge([...layers, this.#storedRows(this.#backend, table, start, end, { reverse, keysOnly })], options, withDeleted);
   }
 
   put(table: Table, key: Uint8Array, value: Uint8Array): void {
@@ -128,6 +138,23 @@ export class BufferedStore implements Store {
     this.#isMidEntry = false;
     this.#isDirty = true;
     this.#flushSoon();
+    const listeners = this.#entryListeners;
+    if (listeners === undefined) return;
+    this.#entryListeners = undefined;
+    for (const listener of listeners) listener();
+  }
+
+  keepEntryOpen(): void {
+    this.#entryListeners ??= [];
+  }
+
+  get isEntryOpen(): boolean {
+    return this.#entryListeners !== undefined;
+  }
+
+  onEntryEnd(listener: () => void): void {
+    if (this.#entryListeners === undefined) throw new Error('no entry is open');
+    this.#entryListeners.push(listener);
   }
 
   onRoom(listener: () => void): void {

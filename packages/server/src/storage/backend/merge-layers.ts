@@ -8,7 +8,12 @@ export interface LayerRow {
 }
 
 /** Merges layers, given newest first. Reads no more than one row ahead in each. */
-export function* mergeLayers(layers: readonly Iterator<LayerRow>[], options: ScanOptions): Generator<Row, undefined> {
+export function mergeLayers(layers: readonly Iterator<LayerRow>[], options: ScanOptions): Generator<Row, undefined> {
+  return merge(layers, options, false) as Generator<Row, undefined>;
+}
+
+/** Like {@link mergeLayers}. With `withDeleted`, deleted rows appear without a value. */
+export function* merge(layers: readonly Iterator<LayerRow>[], options: ScanOptions, withDeleted: boolean): Generator<LayerRow, undefined> {
   const direction = options.reverse ? -1 : 1;
   let left = options.limit ?? Number.POSITIVE_INFINITY;
   try {
@@ -24,7 +29,7 @@ export function* mergeLayers(layers: readonly Iterator<LayerRow>[], options: Sca
         const head = heads[i];
         if (head !== undefined && (head === newest || compareBytes(head.key, key) === 0)) heads[i] = advance(layers[i]!);
       }
-      if (value === undefined) continue;
+      if (value === undefined && !withDeleted) continue;
       left--;
       yield { key, value };
     }

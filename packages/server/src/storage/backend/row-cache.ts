@@ -1,5 +1,6 @@
 import type { Row } from './backend.ts';
 import { compareBytes, successor } from './bytes.ts';
+import type { LayerRow } from './merge-layers.ts';
 
 export interface RowCacheBounds {
   /** Approximate memory for cached rows. Bytes, default 16 MiB. */
@@ -46,13 +47,13 @@ export class RowCache {
 
   /**
    * Returns rows with `start <= key < end`, calling `read` for those that are not cached. Consume them
-   * within one turn of the event loop.
+   * within one turn of the event loop. Deleted rows, which have no value, are passed on and not cached.
    */
   *scan(
     start: Uint8Array,
     end: Uint8Array | undefined,
-    read: (start: Uint8Array, end: Uint8Array | undefined) => Iterable<Row>,
-  ): Generator<Row, undefined> {
+    read: (start: Uint8Array, end: Uint8Array | undefined) => Iterable<LayerRow>,
+  ): Generator<LayerRow, undefined> {
     for (let from = start; ; ) {
       const at = this.#lastUpTo(from);
       const run = this.#runs[at];
@@ -91,8 +92,8 @@ export class RowCache {
   *#read(
     start: Uint8Array,
     end: Uint8Array | undefined,
-    read: (start: Uint8Array, end: Uint8Array | undefined) => Iterable<Row>,
-  ): Generator<Row, undefined> {
+    read: (start: Uint8Array, end: Uint8Array | undefined) => Iterable<LayerRow>,
+  ): Generator<LayerRow, undefined> {
     if (!this.#isAskedAgain(start)) {
       yield* read(start, end);
       return;
@@ -102,7 +103,7 @@ export class RowCache {
     let isAtEnd = false;
     try {
       for (const row of read(start, end)) {
-        rows.push(row);
+        if (row.value !== undefined) rows.push(row as Row);
         yield row;
         if (rows.length < rowsMax) continue;
         const next = successor(row.key);

@@ -1,4 +1,5 @@
 import type { Row, ScanOptions, Table } from './backend.ts';
+import type { LayerRow } from './merge-layers.ts';
 import type { RowCacheBounds } from './row-cache.ts';
 
 /**
@@ -19,6 +20,8 @@ export interface Store {
    * their keys are written after the scan.
    */
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<Row>;
+  /** Like {@link scan}. Rows whose deletion is not committed yet appear without a value, so that the reader can pause among them. */
+  scanWithDeleted(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<LayerRow>;
   /** Keeps key and value without copying them, so the arrays must not change afterwards. */
   put(table: Table, key: Uint8Array, value: Uint8Array): void;
   delete(table: Table, key: Uint8Array): void;
@@ -27,6 +30,12 @@ export interface Store {
    * entries only, so the applied index and the data it produced commit in the same transaction.
    */
   applied(index: number): void;
+  /** Marks that the current entry continues in a later turn of the event loop. Until {@link applied}, only that entry may write. */
+  keepEntryOpen(): void;
+  /** True from {@link keepEntryOpen} until {@link applied}. The rows may show half an entry then. */
+  readonly isEntryOpen: boolean;
+  /** Calls `listener` once, when the open entry ends. It must not write. */
+  onEntryEnd(listener: () => void): void;
   /**
    * The highest index whose changes are durable in the backend. The log may be released up to this index. Right after opening, it
    * is the index to continue from; 0 for a new store.

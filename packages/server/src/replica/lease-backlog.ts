@@ -1,0 +1,52 @@
+import { LeaseRevokeRequest } from '@conclave/protocol';
+import type { Entry } from '@conclave/raft';
+import { decodeEntry } from '../apply/entry.ts';
+import { compareBytes } from '../storage/backend/bytes.ts';
+
+/**
+ * Knows what the committed entries that wait behind a long entry, or for a full store, will do to leases. Renewals then need not wait
+ * for them: see "Leases" in DESIGN.md.
+ */
+export class LeaseBacklog {
+  /** Every entry that is not applied, up to this index, was read. 0 while applying is not held up. */
+  #index = 0;
+  readonly #revoked: Set<bigint> = new Set();
+  #checkpoint: { readonly body: Uint8Array; readonly term: number; readonly resolve: () => void } | undefined;
+
+  get isEmpty(): boolean {
+    return this.#index === 0;
+  }
+
+  /** Reads the committed entries that are not applied: those from position `first` on. */
+  read(entries: readonly Entry[], first: number): void {
+    const known = this.#index + 1 - (entries[first]?.index ?? 0);
+    for (let at = first + Math.max(0, known); at < entries.length; at++) this.#add(entries[at]!);
+  }
+
+  clear(): void {
+    this.#index = 0;
+    this.#revoked.clear();
+  }
+
+  /** Returns true if it is certain that no entry up to `index` that is still to be applied ends the lease. */
+  spares(id: bigint, index: number): boolean {
+    return index <= this.#index && !this.#revoked.has(id);
+  }
+
+  /** Resolves if this checkpoint is found among the entries. Replaces the last call: one checkpoint is under way at a time. */
+  whenCommitted(body: Uint8Array, term: number): Promise<void> {
+    return new Promise((resolve) => {
+      this.#checkpoint = { body, term, resolve };
+    });
+  }
+
+  #add({ index, term, type, data }: Entry): void {
+    this.#index = index;
+    if (type === 'confChange' || data.length === 0) return;
+    const { kind, body, term: proposedIn } = decodeEntry(data);
+    if (kind === 'leaseRevoke') this.#revoked.add(LeaseRevokeRequest.decode(body).id);
+    const awaited = this.#checkpoint;
+    if (kind !== 'leaseCheckpoint' || awaited?.term !== term || proposedIn !== term) return;
+    if (compareBytes(body, awaited.body) === 0) awaited.resolve();
+  }
+}
