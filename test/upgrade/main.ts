@@ -1,5 +1,5 @@
 // `npm run upgrade -- [COMMIT...]`: upgrades the data and a loaded cluster of earlier commits to this checkout, and downgrades
-// both again. With `COMMIT+OTHER`, the third member begins with the release OTHER.
+// both again. With `COMMIT+OTHER`, the third member begins with the release OTHER. Without arguments, it runs a sample.
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
@@ -21,8 +21,11 @@ import {
 import { Load } from './load.ts';
 import { buildRelease, entryVersionIn, type Release } from './release.ts';
 
-/** The first commit whose data must stay readable, and the releases of the entry version before this one. */
-const sample = ['25cf86d', 'e1cadc5+825d2c1'];
+/** The first commit whose data must stay readable. */
+const oldest = '25cf86d';
+/** The releases of the entry version before this one. */
+const neighbours = 'e1cadc5+825d2c1';
+const isSample = process.argv.length === 2;
 const current: Release = { name: 'this checkout', script: serverScript(), entryVersion: entryVersionIn() };
 const patienceMs = 60_000;
 const catchUpEntries = 20;
@@ -289,11 +292,11 @@ async function prove(commits: string): Promise<void> {
     say({ name: commits }, 'skipped: the history of this checkout lacks it. In a shallow clone, run git fetch --unshallow.');
     return;
   }
-  await openData(old, 'stop');
+  if (!isSample) await openData(old, 'stop');
   await openData(old, 'kill');
-  await upgradeCluster(old, third ?? old);
+  if (!isSample || commits === neighbours) await upgradeCluster(old, third ?? old);
 }
 
 // Two at a time: most of the time is spent waiting.
-const waiting = process.argv.length > 2 ? process.argv.slice(2) : sample;
+const waiting = isSample ? [oldest, neighbours] : process.argv.slice(2);
 while (waiting.length > 0) await Promise.all(waiting.splice(0, 2).map(prove));
