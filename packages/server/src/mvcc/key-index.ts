@@ -350,11 +350,12 @@ const deletion = { createRevision: 0, version: 0, lease: 0n };
 function defer(deferred: DeferredRows, change: KeyChange, previous: Head | undefined): void {
   const { heads, pasts } = deferred;
   const { main, sub, key, kv, version } = change;
+  // The newer row first, so that the rows of a deleted range ascend.
+  if (version === 0) pasts.set(pastKey(key, main), pastValue(sub, true));
   if (previous !== undefined && previous.kv === undefined && previous.main < main) {
     pasts.set(pastKey(key, previous.main), pastValue(previous.sub, false));
   }
   if (version === 0) {
-    pasts.set(pastKey(key, main), pastValue(sub, true));
     if (previous === undefined || previous.isNew) heads.delete(key);
     else heads.set(key, undefined);
   } else {

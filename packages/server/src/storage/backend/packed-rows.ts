@@ -29,6 +29,11 @@ export class PackedRows {
   #size = 0;
   /** Changes with every write. A scan that continued after one could skip or repeat rows, so it throws instead. */
   #writes = 0;
+  /** Leaf and position behind the row that was added last. Only a hint: other writes do not update it. */
+  #nextAt = 0;
+  #nextPosition = 0;
+  /** True if that row followed the one before it, as those of a deleted range do. The hint is tried only then. */
+  #isAscending = false;
 
   get size(): number {
     return this.#size;
@@ -52,9 +57,13 @@ export class PackedRows {
     if (value !== undefined && value.length >= deleted) throw new Error(`a value of ${value.length} bytes is too long for packed rows`);
     if (this.#size === 0) this.#leaves.push(newLeaf(noBytes));
     this.#writes++;
-    const at = this.#leafOf(key);
+    const isNext = this.#isAscending && this.#isNext(key);
+    const at = isNext ? this.#nextAt : this.#leafOf(key);
     const leaf = this.#leaves[at]!;
-    const found = search(leaf, key);
+    const found = isNext ? ~this.#nextPosition : search(leaf, key);
+    this.#isAscending = at === this.#nextAt && ~found === this.#nextPosition;
+    this.#nextAt = at;
+    this.#nextPosition = ~found + 1;
     const start = append(leaf, key, value);
     const { starts } = leaf;
     if (found >= 0) {
@@ -151,8 +160,19 @@ export class PackedRows {
     upper.starts.set(leaf.starts.subarray(cut, leaf.count));
     upper.count = leaf.count - cut;
     leaf.count = cut;
-    repack(upper, 0);
+    // A leaf that is being appended to will grow as large as the one before it.
+    repack(upper, upper.count === 1 ? leaf.used : 0);
     this.#leaves.splice(at + 1, 0, upper);
+  }
+
+  /** Returns true if the key is new, and belongs at the hint. */
+  #isNext(key: Uint8Array): boolean {
+    const at = this.#nextAt;
+    const position = this.#nextPosition;
+    const leaf = this.#leaves[at];
+    if (leaf === undefined || position < 1 || position > leaf.count || compareWithRow(key, leaf, position - 1) <= 0) return false;
+    if (position < leaf.count) return compareWithRow(key, leaf, position) < 0;
+    return at === this.#leaves.length - 1 || compareWithRow(key, this.#bounds, at) < 0;
   }
 
   /** Returns the position of the leaf that holds the key or would receive it. */
@@ -176,7 +196,8 @@ function insert(leaf: Leaf, position: number, start: number): void {
     grown.set(leaf.starts);
     leaf.starts = grown;
   }
-  leaf.starts.copyWithin(position + 1, position, leaf.count++);
+  if (position < leaf.count) leaf.starts.copyWithin(position + 1, position, leaf.count);
+  leaf.count++;
   leaf.starts[position] = start;
 }
 
@@ -214,6 +235,11 @@ function search({ data, starts, count }: Leaf, key: Uint8Array): number {
     }
   }
   return ~low;
+}
+
+function compareWithRow(key: Uint8Array, { data, starts }: Leaf, position: number): number {
+  const start = starts[position]!;
+  return compareAt(key, data, start + headerBytes, keyLengthAt(data, start), 0);
 }
 
 function lowerBound(leaf: Leaf, key: Uint8Array): number {
