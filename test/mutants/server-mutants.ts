@@ -66,6 +66,44 @@ export const serverMutants: readonly Mutant[] = [
     finders: [unit('replica/lease-keeper')],
   },
   {
+    name: 'renewal-passes-its-revoke',
+    origin: 'planted: behind a long entry, a lease is renewed although its revoke is committed',
+    edits: [server('replica/lease-backlog', ' && !this.#revoked.has(id)', ' && id !== 0n')],
+    finders: [unit('member/large-deletion', 'a renewal waits')],
+  },
+  {
+    name: 'long-entry-seen-half-done',
+    origin: 'planted: a read between two steps of a deletion takes the live keys',
+    edits: [
+      server(
+        'mvcc/range-read',
+        'const rows = this.revision === this.#revisions.written',
+        'const rows = this.revision >= this.#revisions.current',
+      ),
+    ],
+    finders: [unit('member/large-deletion', 'vanish in one revision'), unit('apply/apply.model')],
+  },
+  {
+    name: 'watcher-misses-the-start-of-a-long-entry',
+    origin: 'planted: a watcher that begins between two steps of a deletion gets only the rest',
+    edits: [server('mvcc/watch/watch-hub', '    if (this.#parts.isOpen) this.#late.add(watcher);\n', '')],
+    finders: [unit('member/large-deletion', 'reach watchers')],
+  },
+  {
+    name: 'snapshot-in-a-long-entry',
+    origin: 'planted: a snapshot replaces the state between two steps of an entry',
+    edits: [server('replica/append-queue', '      .then(() => this.#applying.entryEnded())\n', '')],
+    finders: [unit('member/large-deletion', 'before a snapshot')],
+  },
+  {
+    name: 'long-run-of-deleted-rows-without-a-pause',
+    origin: 'counting a range of a million keys that were just deleted was a turn of a second',
+    edits: [
+      server('storage/backend/merge-layers', 'value === undefined && !withDeleted', 'value === undefined && (!withDeleted || left > 0)'),
+    ],
+    finders: [unit('mvcc/mvcc', 'just emptied')],
+  },
+  {
     name: 'checkpoint-kept-through-renewal',
     origin: 'etcd lessor: a renewal leaves the remaining TTL of a checkpoint, and the next leader ends the lease early',
     edits: [server('replica/lease-keeper', 'this.#checkpoints.clear(countdown);', 'undefined as Promise<void> | undefined;')],

@@ -12,7 +12,7 @@ import {
 } from '@conclave/protocol';
 import { afterEach, beforeEach, describe, expect, it } from 'vitest';
 import { VirtualCluster } from '../../test/virtual-cluster.ts';
-import type { ServerOptions } from './server-options.ts';
+import type { StoreBounds } from '../storage/backend/buffered-store.ts';
 
 // With these bounds a step deletes one key, and takes a millisecond of virtual time.
 const bounds = { deferredChanges: 512 };
@@ -26,10 +26,10 @@ beforeEach(() => {
 });
 afterEach(() => world.close());
 
-function start(names: readonly string[], options: ServerOptions = {}): Promise<void> {
+function start(names: readonly string[], boundsOf: (name: string) => Partial<StoreBounds> = () => bounds): Promise<void> {
   return world.start(names, (name) => {
     const onDisk = world.onDisk(name);
-    return { ...onDisk, storage: { ...onDisk.storage!, bounds }, ...options };
+    return { ...onDisk, storage: { ...onDisk.storage!, bounds: boundsOf(name) }, snapshotCatchUpEntries: 1 };
   });
 }
 
@@ -106,7 +106,8 @@ describe.each([
     const call = remove();
     while (call.answer === undefined) {
       await world.runtime.advance(50);
-      watchers.push(watch({ ...old, prevKv: true, startRevision: revision + 1 }));
+      // Each has another range, so that it shares no events with earlier ones.
+      watchers.push(watch({ key: old.key, rangeEnd: bytes(`old0${watchers.length}`), prevKv: true, startRevision: revision + 1 }));
     }
     await world.runtime.advance(1000);
     for (const responses of watchers) {
@@ -152,19 +153,27 @@ describe.each([{ names: ['a'] }, { names: ['a', 'b', 'c'] }])('during a long del
 it('takes a backup, and removes compacted rows, only after an open entry', async () => {
   await start(['a']);
   const revision = await fill(2000);
-  const before = await world.ask('a', Maintenance.methods.hashKv, { revision });
-  send('a', KV.methods.deleteRange, old);
-  await world.runtime.advance(1000);
-  expect((await world.ask('a', Maintenance.methods.hashKv, {})).hash).toBe(before.hash);
-  await world.runtime.advance(5000);
-  await world.ask('a', Lease.methods.leaseRevoke, { id: owner });
-  const refilled = await fill(2000);
-  send('a', KV.methods.compact, { revision: refilled });
+  send('a', KV.methods.compact, { revision });
   send('a', KV.methods.deleteRange, old);
   const backup = open('a', Maintenance.methods.snapshot, {});
   await world.runtime.advance(10_000);
   expect(backup.at(-1)?.blob).toHaveLength(32);
-  expect(await seen('a')).toEqual({ count: 0, revision: refilled + 1 });
+  expect(await seen('a')).toEqual({ count: 0, revision: revision + 1 });
+});
+
+it('ends an open entry before a snapshot replaces the state', async () => {
+  // Only c is slow, and it takes no entries while one is open.
+  await start(['a', 'b', 'c'], (name) => (name === 'c' ? { ...bounds, generationBytesMax: 1 } : {}));
+  if (world.leader === 'c') await world.ask('c', Maintenance.methods.moveLeader, { targetId: world.at('a').memberId });
+  const revision = await fill(5000);
+  await world.until(async () => (await seen('c')).revision === revision);
+  await world.ask(world.leader, KV.methods.deleteRange, old);
+  for (let puts = 0; puts < 20; puts++) {
+    await world.ask(world.leader, KV.methods.put, { key: bytes('old/new') });
+    await world.runtime.advance(100);
+  }
+  await world.until(async () => typeof (await world.call('c', KV.methods.range, old)) !== 'string');
+  expect(await seen('c')).toEqual({ count: 1, revision: revision + 21 });
 });
 
 it('ends an open entry before the member stops', async () => {

@@ -127,6 +127,20 @@ const events = (start: number): string[] =>
     .eventsFrom(start, { maxRevisions: 1000, maxBytes: 1 << 20 })
     .flatMap((group) => group.events.map((event) => `${group.revision} ${event.type === 0 ? 'put' : 'delete'} ${text(event.key)}`));
 
+describe('a range that was just emptied', () => {
+  it.each([{ countOnly: true }, { countOnly: false }])('is read in slices, with %o', async (init) => {
+    for (let at = 0; at < 320; at++) put(`k${at}`);
+    await store.flush();
+    remove('k', 'l');
+    let pauses = 0;
+    const { count } = await mvcc.range(
+      rangeOf(init),
+      interrupted(() => void pauses++),
+    );
+    expect([count, pauses]).toEqual([0, 10]);
+  });
+});
+
 describe('mvcc revisions', () => {
   it('start at 1 and increase with every txn that writes', () => {
     expect([mvcc.revision, mvcc.compactRevision]).toEqual([1, -1]);

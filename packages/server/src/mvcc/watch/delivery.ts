@@ -33,6 +33,7 @@ function deliverBatch(subscription: Subscription, batch: readonly EventBlock[], 
   const first = batch[0]!.revision;
   const last = batch.at(-1)!.revision;
   let shared: ResponseBody[] | undefined;
+  const count = countOf(batch);
   let sent = 0;
   for (const watcher of subscription.watchers) {
     if (!delivery.accepts(watcher) || watcher.next > last) continue;
@@ -47,12 +48,18 @@ function deliverBatch(subscription: Subscription, batch: readonly EventBlock[], 
     }
     if (watcher.outlet.deliver(watcher, bodies)) {
       watcher.isActive = true;
-      for (const { count } of wanted) sent += count;
+      sent += wanted === batch ? count : countOf(wanted);
     } else {
       delivery.refused(watcher, Math.max(first, watcher.next));
     }
   }
   return sent;
+}
+
+function countOf(blocks: readonly EventBlock[]): number {
+  let events = 0;
+  for (const { count } of blocks) events += count;
+  return events;
 }
 
 function bodiesOf(subscription: Subscription, batch: readonly EventBlock[], delivery: Delivery): ResponseBody[] {
