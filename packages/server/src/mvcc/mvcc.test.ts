@@ -694,8 +694,8 @@ it('deletes a bucket of long keys in one batch, because each scan into it would 
   const txn = mvcc.begin();
   for (const start of ['a', 'b']) for (let at = 0; at < 200; at++) txn.put(bytes(start.repeat(2000) + at), bytes(''), 0n);
   let scans = 0;
-  const scan = store.scan.bind(store);
-  store.scan = (...range) => {
+  const scan = store.scanWithDeleted.bind(store);
+  store.scanWithDeleted = (...range) => {
     scans++;
     return scan(...range);
   };
