@@ -18,6 +18,7 @@ export {
   type Change,
   type Changes,
   type Row,
+  type RowCount,
   type ScanOptions,
   type Table,
   tables,

@@ -34,6 +34,10 @@ export function isPointer(row: Uint8Array): boolean {
   return row[0] === pointerMarker || row[0] === newPointerMarker;
 }
 
+export function isNewPointer(row: Uint8Array): boolean {
+  return row[0] === newPointerMarker;
+}
+
 export function encodePointer({ main, sub, createRevision, version, lease }: Omit<Head, 'kv' | 'isNew'>, isNew = false): Uint8Array {
   const age = main - createRevision;
   const row = allocate(1 + varintSize(main) + varintSize(sub) + varintSize(age) + varintSize(version) + (lease === 0n ? 0 : leaseBytes));
@@ -68,7 +72,7 @@ export function readHead(row: Uint8Array): Head {
     for (let at = 0; at < leaseBytes; at++) leaseView.setUint8(at, row[cursor + at]!);
     lease = leaseView.getBigInt64(0);
   }
-  return { main, sub, createRevision, version, lease, kv: undefined, isNew: row[0] === newPointerMarker };
+  return { main, sub, createRevision, version, lease, kv: undefined, isNew: isNewPointer(row) };
 }
 
 /** Offset of the next varint in the row that {@link readHead} is reading. */

@@ -155,6 +155,7 @@ describe('format 2, beside a member in format 1', () => {
       await one.mvcc.hashKv(0, patient, 'stored'),
       ...[oldest, (oldest + revision) >> 1, Math.max(oldest, revision - 1), revision].flatMap((at) => [
         one.read({ revision: at }),
+        one.read({ revision: at, countOnly: true }),
         one.read({ revision: at, key: bytes('a\0'), rangeEnd: bytes('e'), limit: 2, sortOrder: RangeRequest_SortOrder.DESCEND }),
         one.read({ revision: at, key: bytes('c'), rangeEnd: noBytes }),
       ]),
@@ -308,6 +309,29 @@ describe('ranges', () => {
     member.write({ key: 'b' });
     member.settle();
     expect(member.read({ countOnly: false })).toMatch(/ 2 false$/);
+  });
+
+  it('are counted without reading their keys, whether these are committed, in the store or deferred', async () => {
+    const member = new Member(2, 50_000);
+    const keyAt = (at: number): string => String(10_000 + at);
+    for (let at = 0; at < 6_000; at += 2) member.write({ key: keyAt(at), value: '' });
+    member.settle();
+    await member.commit();
+    for (const offset of [0, 100]) {
+      member.settle();
+      for (let at = offset; at < 6_000; at += 200) {
+        member.write(
+          { key: keyAt(at) },
+          { key: keyAt(at + 1), value: '' },
+          { key: keyAt(at + 2), value: '' },
+          { key: keyAt(at + 3), value: '' },
+        );
+      }
+    }
+    member.backend.rowsRead = 0;
+    expect(member.read({ countOnly: true })).toBe(' 3060 false');
+    expect(member.read({ limit: 1, sortOrder: RangeRequest_SortOrder.DESCEND, key: bytes(keyAt(3_000)) })).toMatch(/ 1530 true$/);
+    expect(member.backend.rowsRead).toBeLessThan(500);
   });
 
   it('cost as much page by page backwards as forwards', async () => {

@@ -1,11 +1,11 @@
-import type { BackendView } from '../storage/backend/backend.ts';
+import type { BackendView, RowCount } from '../storage/backend/backend.ts';
 import { compareBytes } from '../storage/backend/bytes.ts';
 import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
 import { RowCache } from '../storage/backend/row-cache.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
-import { encodePointer, type Head, isPointer, readHead, storedPointer } from './head-row.ts';
+import { encodePointer, type Head, isNewPointer, isPointer, readHead, storedPointer } from './head-row.ts';
 import { isTombstone, keyOf } from './key-value.ts';
 import { logKey, type Position, pastKey, pastSubOf, pastValue, readLogKey } from './row.ts';
 import { type KeyScan, kvOf, scanAt } from './versions.ts';
@@ -125,6 +125,20 @@ export class KeyIndex {
     const { start, end } = scan;
     const stored = scan.reverse ? this.#stored(start, end, true) : this.#cache.scan(start, end, this.#stored);
     return this.#withDeferred(stored, scan, true);
+  }
+
+  /** Counts the live keys in a first part of a range, without reading them. Returns undefined if they have to be scanned. */
+  count(start: Uint8Array, end: Uint8Array | undefined): RowCount | undefined {
+    const limit = 4 * this.stepRows;
+    const heads = this.#deferred?.heads;
+    const after = heads?.keyAfter(start, limit);
+    const isCut = after !== undefined && (end === undefined || compareBytes(after, end) < 0);
+    const stored = this.#store.countRange('head', start, isCut ? after : end, limit);
+    if (stored === undefined || heads === undefined) return stored;
+    const next = stored.next ?? (isCut ? after : undefined);
+    let { count } = stored;
+    for (const { value } of heads.scan(start, next ?? end)) count += value === undefined ? -1 : Number(isNewPointer(value));
+    return { count, next };
   }
 
   /** Like {@link scan}, at an older revision. */

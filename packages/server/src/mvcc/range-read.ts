@@ -74,8 +74,11 @@ export class RangeRead {
   /** KeyValues before this position are copies, not views of storage. */
   #owned = 0;
   #count = 0;
-  /** The last key seen. The next step continues after it. */
-  #last: Uint8Array | undefined;
+  /** The part of the range that is not read yet. */
+  #start: Uint8Array;
+  #end: Uint8Array | undefined;
+  /** Keys to scan before the index is asked to count the rest. Its smallest step costs as much as scanning these. */
+  #keysBeforeCount: number;
   /** Number of keys in the range, if it is known. Otherwise the range has to be read to its end. */
   readonly #total: number | undefined;
   /** The last key within the limit. */
@@ -94,6 +97,9 @@ export class RangeRead {
     this.#epoch = revisions.epoch;
     this.#request = request;
     this.#range = request.rangeEnd.length === 0 ? undefined : KeyRange.fromWire(request.key, request.rangeEnd);
+    this.#start = this.#range?.start ?? request.key;
+    this.#end = this.#range?.end;
+    this.#keysBeforeCount = Math.ceil(index.stepRows / 4);
     this.revision = revision;
     this.#total = total;
     this.#wanted = wantedOf(request);
@@ -110,7 +116,7 @@ export class RangeRead {
     if (this.#range.isEmpty()) return true;
     const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
     if (this.#sorted === undefined) {
-      const isAtEnd = this.#scan(this.#range, pause);
+      const isAtEnd = this.#scan(pause);
       if (this.#endsEarly) return true;
       if (!isAtEnd || this.#sorter === undefined) return isAtEnd;
       this.#sorted = this.#sorter.sorted();
@@ -186,29 +192,45 @@ export class RangeRead {
   }
 
   /** Returns true at the end of the range, and false when it is time to pause. */
-  #scan(range: KeyRange, pause: Pause): boolean {
-    // Keys that are only counted, above all those beyond a limit, are read without their values.
+  #scan(pause: Pause): boolean {
+    // Keys that are only counted, above all those beyond a limit, are read without their values. If they are many, they are not read at all.
     for (;;) {
       const keysOnly = this.#wanted <= 0;
-      if (this.#scanRest(range, keysOnly, pause)) return true;
-      if (keysOnly || this.#wanted > 0 || pause.isOver) return false;
+      if (this.#scanRest(keysOnly, pause)) return true;
+      if (keysOnly && !pause.isOver && this.#countRest(pause)) return true;
+      if (pause.isOver) return false;
     }
   }
 
-  /** Returns true at the end of the range, and false when it is time to pause or to continue without values. */
-  #scanRest(range: KeyRange, keysOnly: boolean, pause: Pause): boolean {
-    const last = this.#last;
+  /** Returns true at the end of the range, and false when it is time to pause, or to continue in a cheaper way. */
+  #scanRest(keysOnly: boolean, pause: Pause): boolean {
     const reverse = isReversed(this.#request);
-    const start = last === undefined || reverse ? range.start : successor(last);
-    const scan = { start, end: last !== undefined && reverse ? last : range.end, reverse, keysOnly };
-    const rows = this.revision === this.#revisions.written ? this.#index.scan(scan) : this.#index.scanAt(scan, this.revision);
-    for (const { key, value } of rows) {
+    const scan = { start: this.#start, end: this.#end, reverse, keysOnly };
+    const isLatest = this.revision === this.#revisions.written;
+    let left = keysOnly && isLatest ? this.#keysBeforeCount : Number.POSITIVE_INFINITY;
+    for (const { key, value } of isLatest ? this.#index.scan(scan) : this.#index.scanAt(scan, this.revision)) {
       if (value !== undefined) this.#take(value);
-      if (!pause.isDue(value?.length ?? 0) && (keysOnly || this.#wanted > 0)) continue;
-      this.#last = new Uint8Array(key);
+      if (!pause.isDue(value?.length ?? 0) && (keysOnly ? --left > 0 : this.#wanted > 0)) continue;
+      if (reverse) this.#end = new Uint8Array(key);
+      else this.#start = successor(key);
       return false;
     }
     return true;
+  }
+
+  /** Returns true at the end of the range, and false when it is time to pause, or to scan. */
+  #countRest(pause: Pause): boolean {
+    do {
+      const part = this.#index.count(this.#start, this.#end);
+      if (part === undefined) {
+        this.#keysBeforeCount *= 4;
+        return false;
+      }
+      this.#count += part.count;
+      if (part.next === undefined) return true;
+      this.#start = new Uint8Array(part.next);
+    } while (!pause.isDue(rowsPerCheck * bytesPerRow));
+    return false;
   }
 
   #take(kv: Uint8Array | undefined): void {

@@ -163,6 +163,10 @@ describe.each<[string, Subject]>([
           const options = limit === undefined ? { reverse } : { reverse, limit };
           const expected = model.scan(table, start, end, reverse, limit);
           expect(shown(backend.scan(table, start, end, options))).toEqual(shown(expected));
+          const [all, most] = [model.scan(table, start, end, false, undefined), 1 + (limit ?? 2)];
+          const counted = backend.countRange?.(table, start, end, most);
+          if (counted !== undefined)
+            expect([counted.count, counted.next?.join()]).toEqual([Math.min(most, all.length), all[most]?.key.join()]);
           const keys = Array.from(backend.scan(table, start, end, { ...options, keysOnly: true }), ({ key }) =>
             Buffer.from(key).toString('hex'),
           );

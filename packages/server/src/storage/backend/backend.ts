@@ -18,6 +18,10 @@ export interface Backend {
   /** Returns the number of rows in the table, without reading them if the engine can. */
   count(table: Table): number;
   /**
+   * Counts the rows with `start <= key < end`, up to `limit`, faster than a scan. Returns undefined if it cannot do that for these keys.
+   */
+  countRange?(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined;
+  /**
    * Commits all changes in one transaction. Resolves once it is durable and visible to reads. Only one commit may be in progress.
    * A rejection is fatal for the member. A change without a `value` deletes the row. Changes are applied in the given
    * order; the last one of a key wins.
@@ -56,6 +60,12 @@ export interface ScanOptions {
    * Returns keys only: values may be empty, and are not checked. Counting this way costs a quarter of reading. Default: false.
    */
   readonly keysOnly?: boolean;
+}
+
+export interface RowCount {
+  readonly count: number;
+  /** The key after the counted part of the range; undefined if that is the whole range. */
+  readonly next: Uint8Array | undefined;
 }
 
 export interface Row {

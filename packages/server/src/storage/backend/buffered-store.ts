@@ -3,7 +3,17 @@ import { isError, type Runtime, StatusError, type Timer } from '@conclave/wire';
 import { Histogram } from '../../histogram.ts';
 import type { Fatal } from '../contract.ts';
 import { isFullDisk } from '../disk-room.ts';
-import { type Backend, type BackendView, type Change, type Changes, type Row, type ScanOptions, type Table, tables } from './backend.ts';
+import {
+  type Backend,
+  type BackendView,
+  type Change,
+  type Changes,
+  type Row,
+  type RowCount,
+  type ScanOptions,
+  type Table,
+  tables,
+} from './backend.ts';
 import { type LayerRow, merge, mergeLayers } from './merge-layers.ts';
 import { OrderedRows } from './ordered-rows.ts';
 import type { RowCacheBounds } from './row-cache.ts';
@@ -121,6 +131,28 @@ export class BufferedStore implements Store {
     // The limit does not apply to the backend, as any number of its rows may be deleted or replaced in newer layers.
     const { reverse = false, keysOnly = false } = options;
     return merge([...layers, this.#storedRows(this.#backend, table, start, end, { reverse, keysOnly })], options, withDeleted);
+  }
+
+  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
+    this.#checkReadable(table);
+    try {
+      const stored = this.#backend.countRange?.(table, start, end, limit);
+      if (stored === undefined) return undefined;
+      const { next } = stored;
+      let { count } = stored;
+      let changes = 0;
+      const layers = [this.#filling, this.#flushing].flatMap((generation) =>
+        generation === undefined ? [] : [generation.rows(table).ascending(start, next ?? end)],
+      );
+      for (const { key, value } of merge(layers, {}, true)) {
+        // Each change costs a read.
+        if (changes++ > limit / 8) return undefined;
+        count += Number(value !== undefined) - Number(this.#backend.get(table, key) !== undefined);
+      }
+      return { count, next };
+    } catch (error) {
+      return this.#readFailed(error);
+    }
   }
 
   put(table: Table, key: Uint8Array, value: Uint8Array): void {

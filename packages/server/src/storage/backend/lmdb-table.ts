@@ -1,7 +1,7 @@
 import { crc32 } from 'node:zlib';
 import { isError } from '@conclave/wire';
 import type { Database, GetOptions, RangeOptions, Transaction } from 'lmdb';
-import type { Row, ScanOptions } from './backend.ts';
+import type { Row, RowCount, ScanOptions } from './backend.ts';
 import { compareBytes, endOfPrefix } from './bytes.ts';
 import { checksumBytes } from './lmdb-writer.ts';
 import { type Digest, filedKey, filedKeyBytes, isFiled, isLong, isSameBucket, plainKeyBytesMax, unfile } from './long-keys.ts';
@@ -46,6 +46,16 @@ export class LmdbTable {
     // Only a long bound can fall inside a bucket, where the stored range is too wide.
     const isExact = !isLong(start) && (end === undefined || !isLong(end));
     return isExact && limit === Number.POSITIVE_INFINITY ? rows : within(rows, start, end, limit);
+  }
+
+  /** Lets the engine step over the rows, which is twenty times as fast as reading their keys. Cannot begin or end within a bucket. */
+  count(start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
+    if (isLong(start) || (end !== undefined && (isLong(end) || end.length === 0))) return undefined;
+    return readingLmdb(() => {
+      const [next] = this.#store.getKeys(Object.assign(storedRange(start, end, false), this.#within, { offset: limit, limit: 1 }));
+      if (next !== undefined) return isFiled(next) ? undefined : { count: limit, next };
+      return { count: this.#store.getKeysCount(Object.assign(storedRange(start, end, false), this.#within)), next };
+    });
   }
 
   stats(): TableStats {

@@ -4,7 +4,7 @@ import { Worker } from 'node:worker_threads';
 import type { Runtime, Timer } from '@conclave/wire';
 import { type DatabaseOptions, open, type RootDatabase, type RootDatabaseOptions } from 'lmdb';
 import { isFullDisk, roomRetryMs, type ShortageListener } from '../disk-room.ts';
-import { type Backend, type BackendView, type Changes, type Row, type ScanOptions, type Table, tables } from './backend.ts';
+import { type Backend, type BackendView, type Changes, type Row, type RowCount, type ScanOptions, type Table, tables } from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
 import { checkLmdbHeader } from './lmdb-header.ts';
 import { checkedValue, copied, LmdbTable, readingLmdb } from './lmdb-table.ts';
@@ -78,6 +78,10 @@ export class LmdbBackend implements Backend {
 
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Iterable<Row> {
     return this.#table(table).scan(start, end, options);
+  }
+
+  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
+    return this.#table(table).count(start, end, limit);
   }
 
   count(table: Table): number {

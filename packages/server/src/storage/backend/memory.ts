@@ -1,4 +1,14 @@
-import { type Backend, type BackendView, type Changes, checkKey, type Row, type ScanOptions, type Table, tables } from './backend.ts';
+import {
+  type Backend,
+  type BackendView,
+  type Changes,
+  checkKey,
+  type Row,
+  type RowCount,
+  type ScanOptions,
+  type Table,
+  tables,
+} from './backend.ts';
 import { mergeLayers } from './merge-layers.ts';
 import { OrderedRows } from './ordered-rows.ts';
 
@@ -22,6 +32,12 @@ export class MemoryBackend implements Backend {
       yield { key, value: value! };
       if (--left === 0) return;
     }
+  }
+
+  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
+    let count = 0;
+    for (const { key } of this.#rows(table).ascending(start, end)) if (count++ === limit) return { count: limit, next: key };
+    return { count, next: undefined };
   }
 
   count(table: Table): number {

@@ -2,7 +2,7 @@ import { rmSync } from 'node:fs';
 import { type FileHandle, open, rename, rm, statfs, truncate } from 'node:fs/promises';
 import { join } from 'node:path';
 import { syncFile } from '../node-disk.ts';
-import type { Backend, BackendView, Changes, Row, ScanOptions, Table } from './backend.ts';
+import type { Backend, BackendView, Changes, Row, RowCount, ScanOptions, Table } from './backend.ts';
 import { createUnflushed, LmdbBackend, type LmdbBackendOptions, syncFolder } from './lmdb.ts';
 import { RollingCopy } from './rolling-copy.ts';
 
@@ -57,6 +57,10 @@ export class ShrinkableBackend implements Backend {
 
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<Row> {
     return this.#current.scan(table, start, end, options);
+  }
+
+  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
+    return this.#current.countRange(table, start, end, limit);
   }
 
   count(table: Table): number {

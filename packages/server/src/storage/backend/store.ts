@@ -1,4 +1,4 @@
-import type { Row, ScanOptions, Table } from './backend.ts';
+import type { Row, RowCount, ScanOptions, Table } from './backend.ts';
 import type { LayerRow } from './merge-layers.ts';
 import type { RowCacheBounds } from './row-cache.ts';
 
@@ -22,6 +22,8 @@ export interface Store {
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<Row>;
   /** Like {@link scan}. Rows whose deletion is not committed yet appear without a value, so that the reader can pause among them. */
   scanWithDeleted(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<LayerRow>;
+  /** Like `Backend.countRange`, over the merged layers. The count may be above or below `limit`. */
+  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined;
   /** Keeps key and value without copying them, so the arrays must not change afterwards. */
   put(table: Table, key: Uint8Array, value: Uint8Array): void;
   delete(table: Table, key: Uint8Array): void;
