@@ -258,6 +258,17 @@ describe('deferred rows', () => {
     expect(behind).toBeLessThan(2_200);
   });
 
+  it('do not keep a member from returning to format 1 under steady writes', () => {
+    const member = new Member(2, 262_144);
+    let put = 0;
+    for (let step = 0; member.mvcc.index.format === 2; step++) {
+      expect(step).toBeLessThan(200);
+      for (const end = put + 64; put < end; put++) member.write({ key: numbered((put * 7_919) % 1_009), value: '' });
+      if (step >= 10) member.mvcc.index.setFormat(1, member.mvcc.revision);
+      member.mvcc.index.convert(true);
+    }
+  });
+
   it('are written when scans keep passing deleted keys', async () => {
     const member = new Member(2, 100_000);
     for (let at = 0; at < 3_000; at++) member.write({ key: numbered(at), value: '' });

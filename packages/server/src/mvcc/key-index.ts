@@ -175,8 +175,11 @@ export class KeyIndex {
     const added = this.#addedRows;
     this.#addedRows = 0;
     const rows = Math.ceil(this.stepRows / 4);
-    if (this.#deferred === undefined || added === 0 || this.#deferred.debt < rows) return;
-    this.#deferred.write(Math.ceil(Math.min(this.#deferred.debt, rows + added, 2 * this.stepRows)));
+    if (this.#deferred === undefined || added === 0) return;
+    // The way back to format 1 ends only when next to nothing is deferred.
+    const debt = this.#conversion?.format === 1 ? rows + added : this.#deferred.debt;
+    if (debt < rows) return;
+    this.#deferred.write(Math.ceil(Math.min(debt, rows + added, 2 * this.stepRows)));
     if (this.isBehind) this.#onWork?.();
   }
 

@@ -265,7 +265,7 @@ export class LeaseKeeper implements LeaseListener {
       } else {
         const isSilent = top.silentAt <= now;
         if (isSilent) this.#checkpoints?.add(top);
-        top.dueAt = isSilent ? top.deadline : Math.min(top.silentAt, top.deadline);
+        top.dueAt = Math.min(isSilent ? now + silenceMs(top.ttlSeconds) : top.silentAt, top.deadline);
         this.#heap.push(top);
       }
     }

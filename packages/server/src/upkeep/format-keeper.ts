@@ -11,7 +11,7 @@ export interface FormatKeeperOptions {
   readonly runtime: Runtime;
   readonly members: Pick<MemberTable, 'clusterVersion' | 'listen'>;
   readonly index: Pick<KeyIndex, 'format' | 'convertsTo'>;
-  readonly indexer: Pick<Indexer, 'setFormat' | 'drain'>;
+  readonly indexer: Pick<Indexer, 'setFormat' | 'abandonUnless' | 'drain'>;
   readonly mark: FormatMark;
 }
 
@@ -64,7 +64,10 @@ export class FormatKeeper {
   }
 
   #check(): void {
-    if (this.#converting === undefined) this.#converting = this.#convert();
+    const { members, indexer } = this.#options;
+    // A cancelled downgrade must not grow the database any further.
+    if (members.clusterVersion !== undefined) indexer.abandonUnless(formatAt(members.clusterVersion.entryVersion));
+    this.#converting ??= this.#convert();
   }
 
   async #convert(): Promise<void> {

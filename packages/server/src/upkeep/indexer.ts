@@ -86,6 +86,11 @@ export class Indexer {
     await store.flush();
   }
 
+  /** Resolves a {@link setFormat} that waits for another format than this. */
+  abandonUnless(format: DataFormat): void {
+    if (this.#wantedFormat !== format) this.#wantedFormat = undefined;
+  }
+
   /** Stops the job, and passes the deferred rows to the store, so that the next start has nothing to read again. */
   async close(): Promise<void> {
     const { runtime, mvcc, applier, store } = this.#options;
