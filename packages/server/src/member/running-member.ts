@@ -87,7 +87,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   const tokens = await openTokens(runtime, applier.auth, settings);
   const passwords = new Passwords(runtime, settings.bcryptCost);
   const indexer = new Indexer({ runtime, mvcc, applier, store, fatal });
-  const compactor = new Compactor({ runtime, mvcc, applier, store, indexer, quotaBytes, fatal });
+  const compactor = new Compactor({ runtime, mvcc, applier, store, indexer, room, quotaBytes, fatal });
   const defragmenter = new Defragmenter({ runtime, store, compactor, room });
   await defragmenter.runAtStart(settings.bootstrapDefragThresholdMegabytes * 2 ** 20);
   const describe = () => ({ clusterId, members: members.list() });

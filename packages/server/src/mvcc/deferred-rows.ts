@@ -29,6 +29,9 @@ const pace = 2.5;
 /** Rows that an overdue sweep writes for each change on top of that. More than any change adds. */
 const overdueRows = 8;
 const crowdedSpansMax = 16;
+/** Bytes after which a write ends, whatever the number of rows, and the rows between two checks of that. */
+const writeBytes = 4 << 20;
+const partRows = 32;
 
 /** Returns the watermark of a state; undefined in format 1, which defers nothing. */
 export function storedWatermark(state: Pick<Tables, 'get'>): number | undefined {
@@ -50,7 +53,7 @@ export class DeferredRows implements Tables {
   readonly heads: PackedRows = new PackedRows();
   readonly pasts: PackedRows = new PackedRows();
   readonly #store: Store;
-  readonly #writeHead: (key: Uint8Array, row: Uint8Array | undefined) => void;
+  readonly #writeHead: (key: Uint8Array, row: Uint8Array | undefined) => number;
   readonly #bound: number;
   #watermark: number;
   /** Revision of the last change. */
@@ -58,11 +61,13 @@ export class DeferredRows implements Tables {
   #sweep: Sweep | undefined;
   /** Rows that the sweep has to write to keep its pace; negative if it is ahead. */
   #debt = 0;
+  /** Weight of the changes since rows were last written. */
+  #unpaidWeight = 0;
   /** Spans in which scans have met many deferred rows. They are written first. */
   readonly #crowded: Span[] = [];
 
-  /** @param writeHead - stores a row of `head`, or deletes it */
-  constructor(store: Store, watermark: number, writeHead: (key: Uint8Array, row: Uint8Array | undefined) => void) {
+  /** @param writeHead - stores a row of `head`, or deletes it, and returns the bytes of its value */
+  constructor(store: Store, watermark: number, writeHead: (key: Uint8Array, row: Uint8Array | undefined) => number) {
     this.#store = store;
     this.#writeHead = writeHead;
     this.#bound = store.bounds.deferredChanges;
@@ -88,6 +93,11 @@ export class DeferredRows implements Tables {
     return this.#crowded.length > 0 ? Number.POSITIVE_INFINITY : this.#debt;
   }
 
+  /** True if even a small debt should be paid, because the changes are large. */
+  get isHeavy(): boolean {
+    return this.#unpaidWeight > this.#bound / 16;
+  }
+
   get(table: Table, key: Uint8Array): Uint8Array | undefined {
     return getOver(this, this.#store, table, key);
   }
@@ -108,6 +118,7 @@ export class DeferredRows implements Tables {
   /** Counts a change whose rows were added. `weight` is 1 for a small one, and more for one that takes more memory or time to read. */
   changed(revision: number, weight: number): void {
     this.#revision = revision;
+    this.#unpaidWeight += weight;
     if (this.#sweep !== undefined) this.#sweep.weight += weight;
     const isOverdue = (this.#sweep?.weight ?? 0) > this.#bound;
     const { size } = this;
@@ -151,18 +162,31 @@ export class DeferredRows implements Tables {
 
   /** Writes the first rows of a span, and returns true if these were all. */
   #writeSpan(span: Span, maxRows: number): boolean {
+    this.#unpaidWeight = 0;
+    const { size } = this;
+    for (let [left, bytes] = [maxRows, 0]; left > 0 && bytes < writeBytes && span.from !== span.to; left -= partRows) {
+      bytes += this.#writePart(span, Math.min(left, partRows));
+    }
+    this.#debt = Math.max(-maxRows, Math.min(this.size, this.#debt - (size - this.size)));
+    return span.from === span.to;
+  }
+
+  /** Writes up to `maxRows` rows of each table, moves the start of the span, and returns their bytes. */
+  #writePart(span: Span, maxRows: number): number {
     const { from, to } = span;
     const after = this.heads.keyAfter(from, maxRows);
     let until = after !== undefined && compareBytes(after, to) < 0 ? after : to;
     const pasts = this.pasts.take(pastStart(from), pastStart(until), maxRows);
     // The last of these keys may have more rows in `past`, so its row of `head` has to wait.
     if (pasts.length === maxRows) until = keyOfPrefix(pastPrefixOf(pasts.at(-1)!.key));
-    for (const { key, value } of pasts) this.#store.put('past', key, value!);
-    const heads = this.heads.take(from, until, maxRows);
-    for (const { key, value } of heads) this.#writeHead(key, value);
-    this.#debt = Math.max(-maxRows, Math.min(this.size, this.#debt - pasts.length - heads.length));
+    let bytes = 0;
+    for (const { key, value } of pasts) {
+      this.#store.put('past', key, value!);
+      bytes += key.length;
+    }
+    for (const { key, value } of this.heads.take(from, until, maxRows)) bytes += key.length + this.#writeHead(key, value);
     span.from = until;
-    return until === to;
+    return bytes;
   }
 
   #lastKey(): Uint8Array {

@@ -258,6 +258,21 @@ describe('deferred rows', () => {
     expect(behind).toBeLessThan(2_200);
   });
 
+  it('are few if their keys are very long', () => {
+    const member = new Member(2, 262_144);
+    for (let put = 0; put < 100; put++) member.write({ key: numbered((put * 37) % 101).repeat(100_000), value: '' });
+    expect(member.mvcc.index.deferredRows).toBeLessThan(40);
+  });
+
+  it('are written at once when they hide a large value from a scan', () => {
+    const member = new Member(2, 262_144);
+    for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(500_000) });
+    member.settle();
+    member.write({ key: 'a' });
+    member.read({ limit: 1 });
+    expect(member.mvcc.index.isBehind).toBe(true);
+  });
+
   it('do not keep a member from returning to format 1 under steady writes', () => {
     const member = new Member(2, 262_144);
     let put = 0;

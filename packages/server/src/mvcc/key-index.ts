@@ -44,6 +44,8 @@ const kvBytesPerWeight = 1024;
 const stepBytes = 1 << 20;
 /** Deferred rows that a scan may pass before it asks for them to be written, if they are a quarter of its rows. */
 const crowdedRows = 64;
+/** Bytes of a stored KeyValue that count as one more such row if a deferred row hides it, because they were read in vain. */
+const hiddenBytesPerRow = 4096;
 
 /**
  * Finds the versions of keys in `log`: keeps the tables `head` and `past`, in either format, and converts between the formats.
@@ -143,7 +145,9 @@ export class KeyIndex {
 
   /** Like {@link scan}, at an older revision. */
   scanAt(scan: KeyScan, revision: number): Iterable<LayerRow> {
-    return scanAt(this.tables, this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false }), scan, revision);
+    // In format 1, `past` has every version.
+    const heads = this.format === 1 ? [] : this.heads({ start: scan.start, end: scan.end, reverse: scan.reverse, keysOnly: false });
+    return scanAt(this.tables, heads, scan, revision);
   }
 
   /** Adds the rows that are deferred now to a view of the store that was opened in this turn. */
@@ -178,7 +182,7 @@ export class KeyIndex {
     if (this.#deferred === undefined || added === 0) return;
     // The way back to format 1 ends only when next to nothing is deferred.
     const debt = this.#conversion?.format === 1 ? rows + added : this.#deferred.debt;
-    if (debt < rows) return;
+    if (debt < (this.#deferred.isHeavy ? 1 : rows)) return;
     this.#deferred.write(Math.ceil(Math.min(debt, rows + added, 2 * this.stepRows)));
     if (this.isBehind) this.#onWork?.();
   }
@@ -190,8 +194,7 @@ export class KeyIndex {
 
   /** Writes some deferred rows. Must be called between two revisions. */
   writeDeferred(): void {
-    // Format 1 needs the KeyValues, which may be large.
-    this.#deferred?.write(this.#conversion?.format === 1 ? Math.ceil(this.stepRows / 32) : this.stepRows);
+    this.#deferred?.write(this.stepRows);
   }
 
   /**
@@ -262,10 +265,10 @@ export class KeyIndex {
     return next;
   }
 
-  /** Stores the live version of a key in format 1. */
-  #storeWhole(key: Uint8Array, head: Head): void {
-    this.#storeHead(key, new Uint8Array(kvOf(this.#store, head)));
+  /** Stores the live version of a key in format 1, and returns its bytes. */
+  #storeWhole(key: Uint8Array, head: Head): number {
     this.#store.put('past', pastKey(key, head.main), pastValue(head.sub, false));
+    return this.#storeHead(key, new Uint8Array(kvOf(this.#store, head)));
   }
 
   /** Replaces the rows that the live version of a key has in format 1. */
@@ -277,10 +280,11 @@ export class KeyIndex {
     this.#store.delete('past', row);
   }
 
-  #storeHead(key: Uint8Array, row: Uint8Array | undefined): void {
+  #storeHead(key: Uint8Array, row: Uint8Array | undefined): number {
     this.#cache.changed(key);
     if (row === undefined) this.#store.delete('head', key);
     else this.#store.put('head', key, row);
+    return row?.length ?? 0;
   }
 
   #setConversion(conversion: Conversion | undefined): void {
@@ -292,8 +296,8 @@ export class KeyIndex {
 
   #newDeferred(watermark: number): DeferredRows {
     return new DeferredRows(this.#store, watermark, (key, row) => {
-      if (row !== undefined && this.#conversion?.format === 1) this.#storeWhole(key, readHead(row));
-      else this.#storeHead(key, row && storedPointer(row));
+      if (row !== undefined && this.#conversion?.format === 1) return this.#storeWhole(key, readHead(row));
+      return this.#storeHead(key, row && storedPointer(row));
     });
   }
 
@@ -346,7 +350,10 @@ export class KeyIndex {
           order = compareBytes(next.key, row.key) * direction;
           if (order <= 0) yield take(next);
         }
-        if (order === 0) continue;
+        if (order === 0) {
+          passed += Math.floor((row.value?.length ?? 0) / hiddenBytesPerRow);
+          continue;
+        }
         others++;
         yield row;
       }

@@ -1,6 +1,7 @@
 import type { Applier } from '../apply/apply.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import type { Store } from '../storage/backend/store.ts';
+import type { DiskRoom } from '../storage/disk-room.ts';
 import type { Indexer } from './indexer.ts';
 import { PacedJob, type PacedJobOptions, stepPauseMs } from './paced-job.ts';
 
@@ -9,6 +10,7 @@ export interface CompactorOptions extends PacedJobOptions {
   readonly applier: Pick<Applier, 'compactStep'>;
   readonly store: Store;
   readonly indexer: Pick<Indexer, 'hurry'>;
+  readonly room: Pick<DiskRoom, 'isShort'>;
   /** 0: none. */
   readonly quotaBytes: number;
 }
@@ -130,9 +132,10 @@ export class Compactor {
   }
 
   #waitsForMore(changes: number): boolean {
-    const { runtime, mvcc, store, quotaBytes } = this.#options;
+    const { runtime, mvcc, store, room, quotaBytes } = this.#options;
     const bytes = store.size().inUse;
-    if (mvcc.index.format === 1 || changes < busyChanges || (quotaBytes > 0 && bytes >= urgentShare * quotaBytes)) return false;
+    const needsSpace = room.isShort || (quotaBytes > 0 && bytes >= urgentShare * quotaBytes);
+    if (mvcc.index.format === 1 || changes < busyChanges || needsSpace) return false;
     this.#waitingSince ??= this.#now();
     return bytes < (1 + growthShare) * this.#waitingSince.bytes && runtime.monotonic() - this.#waitingSince.at < waitMsMax;
   }

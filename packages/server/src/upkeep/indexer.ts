@@ -95,8 +95,9 @@ export class Indexer {
   async close(): Promise<void> {
     const { runtime, mvcc, applier, store } = this.#options;
     this.stop();
-    // The store's last commit takes them all. After a very large deletion they would not fit into memory.
-    if (store.isFull || store.isEntryOpen || mvcc.index.deferredRows > store.bounds.deferredChanges) return;
+    // The store's last commit takes them all. After a very large deletion, or with their values for format 1, they may not fit into memory.
+    const isTooLarge = mvcc.index.deferredRows > store.bounds.deferredChanges || mvcc.index.convertsTo === 1;
+    if (store.isFull || store.isEntryOpen || isTooLarge) return;
     while (mvcc.index.watermark <= mvcc.revision) {
       applier.maintain(() => mvcc.index.writeDeferred());
       await new Promise<void>((resolve) => runtime.endOfTurn(resolve));

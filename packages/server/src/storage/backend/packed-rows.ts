@@ -13,6 +13,8 @@ interface Leaf {
 const leafRowsMax = 128;
 const leafBytesMin = 1024;
 const headerBytes = 5;
+/** Bytes up to which a loop copies faster than a call into native code. */
+const loopBytesMax = 64;
 /** Stands in place of the value's length for a deleted row. */
 const deleted = 0xff;
 const noBytes = new Uint8Array(0);
@@ -295,7 +297,10 @@ function repack(leaf: Leaf, extra: number): void {
     let from = starts[position]!;
     const end = from + sizeAt(data, from);
     starts[position] = to;
-    while (from < end) packed[to++] = data[from++]!;
+    if (end - from > loopBytesMax) {
+      packed.set(data.subarray(from, end), to);
+      to += end - from;
+    } else while (from < end) packed[to++] = data[from++]!;
   }
   leaf.data = packed;
   leaf.used = to;
