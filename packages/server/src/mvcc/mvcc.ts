@@ -279,6 +279,11 @@ export class Mvcc {
     return this.#compaction.isDone;
   }
 
+  /** True while a read in progress needs compacted rows. */
+  get isCompactionHeld(): boolean {
+    return this.#revisions.isPinnedBelow(this.#revisions.compacted);
+  }
+
   /** Revision below which all compacted rows are removed; infinite when all are. */
   get removedBelow(): number {
     return this.#compaction.removedBelow;

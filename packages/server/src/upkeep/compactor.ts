@@ -90,6 +90,8 @@ export class Compactor {
     const { mvcc, applier } = this.#options;
     const changes = mvcc.counts.puts + mvcc.counts.deletes - this.#changes;
     this.#changes += changes;
+    // A snapshot may have ended the round.
+    this.#resolveWaiters();
     if (!mvcc.isCompacted && mvcc.removedBelow >= this.#roundEnd) {
       if (this.#waitsForMore(changes)) return checkMs;
       // Ending at the watermark saves writing the deferred rows early, if most of the compacted rows are below it.
@@ -99,14 +101,13 @@ export class Compactor {
         Math.max(mvcc.removedBelow + 1, Math.min(isMostlyIndexed ? watermark : Number.POSITIVE_INFINITY, mvcc.compactRevision)),
       );
     }
+    if (!mvcc.isCompacted && mvcc.isCompactionHeld) return changes === 0 ? checkMs : stepPauseMs;
     const { stepRows } = mvcc.index;
     if (mvcc.compactedVersions - this.#commit.versions >= stepsPerCommit * stepRows && !this.#beginCommit()) return commitCheckMs;
     // A batch that began before the watermark is there would end at it, and another would have to pass the same pages.
     let steps = mvcc.index.watermark < this.#roundEnd - 1 ? 0 : Math.min(stepsPerTurnMax, 1 + (rowsPerChange * changes) / stepRows);
     for (; steps >= 1 && mvcc.removedBelow < this.#roundEnd; steps--) applier.compactStep(stepRows);
-    const waiters = this.#waiters;
-    this.#waiters = waiters.filter(({ revision }) => mvcc.removedBelow <= revision);
-    for (const waiter of waiters) if (!this.#waiters.includes(waiter)) waiter.resolve();
+    this.#resolveWaiters();
     if (mvcc.removedBelow < this.#roundEnd) return stepPauseMs;
     this.#roundEnd = 0;
     this.#waitingSince = mvcc.isCompacted ? undefined : this.#now();
@@ -125,6 +126,13 @@ export class Compactor {
       () => undefined,
     );
     return true;
+  }
+
+  #resolveWaiters(): void {
+    const { removedBelow } = this.#options.mvcc;
+    const waiters = this.#waiters;
+    this.#waiters = waiters.filter(({ revision }) => removedBelow <= revision);
+    for (const { revision, resolve } of waiters) if (removedBelow > revision) resolve();
   }
 
   #now(): { readonly at: number; readonly bytes: number } {

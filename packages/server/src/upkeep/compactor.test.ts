@@ -1,0 +1,279 @@
+import { Maintenance } from '@conclave/protocol';
+import { VirtualRuntime } from '@conclave/testing';
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
+import { checkIndex, stagesOf } from '../../test/index-check.ts';
+import { WatchedMember } from '../../test/watched-member.ts';
+import { StoppedMember } from '../member/stopped-member.ts';
+import { Compaction } from '../mvcc/compaction.ts';
+import { tables } from '../storage/backend/backend.ts';
+import { BufferedStore } from '../storage/backend/buffered-store.ts';
+import { MemoryBackend } from '../storage/backend/memory.ts';
+import { Compactor } from './compactor.ts';
+import { Indexer } from './indexer.ts';
+
+describe('a member', () => {
+  const keys = 60;
+  let member: WatchedMember;
+  beforeEach(() => {
+    member = new WatchedMember();
+  });
+  afterEach(async () => {
+    await member.world.close();
+    checkIndex(member.backend);
+  });
+
+  /** Applies 1,200 changes a second. */
+  async function load(ms: number): Promise<void> {
+    for (const end = member.world.runtime.monotonic() + ms; member.world.runtime.monotonic() < end; ) {
+      await member.put(keys);
+      await member.advance(50);
+    }
+  }
+
+  /** Starts a member that looks large, and leaves it busy with a compaction that it has not begun to remove. */
+  async function collect(): Promise<void> {
+    member.backend.extraBytes = 100e6;
+    await member.start({}, { quotaBackendBytes: 170e6 });
+    await load(500);
+    await member.compact();
+    await load(1_000);
+    expect(isRemoved()).toBe(false);
+  }
+
+  const isRemoved = (): boolean => Compaction.storedCursor(member.backend) === undefined;
+
+  it('removes compacted rows at once while it has few writes', async () => {
+    await member.start();
+    for (let times = 0; times < 5; times++) await member.put(keys);
+    await member.compact();
+    await member.advance(500);
+    expect(member.backend.count('log')).toBe(keys);
+  });
+
+  it('collects compactions while it is busy, and removes them when the load ends', async () => {
+    await collect();
+    await member.compact();
+    await member.advance(500);
+    expect(member.backend.count('log')).toBe(keys);
+  });
+
+  it('collects until its database has grown by a third', async () => {
+    member.backend.extraBytes = 100e6;
+    await member.start();
+    await load(500);
+    await member.compact();
+    for (const [bytes, isExpected] of [
+      [100e6, false],
+      [130e6, false],
+      [135e6, true],
+    ] as const) {
+      member.backend.extraBytes = bytes;
+      await load(700);
+      expect(isRemoved()).toBe(isExpected);
+    }
+  });
+
+  it('does not collect near its quota', async () => {
+    await collect();
+    member.backend.extraBytes = 128e6;
+    await load(700);
+    expect(isRemoved()).toBe(true);
+  });
+
+  it.each([
+    ['a physical compaction', () => member.compact(true)],
+    ['a defragmentation', () => member.world.ask('a', Maintenance.methods.defragment, {})],
+  ])('does not let %s wait for more', async (_, call) => {
+    await collect();
+    const { runtime } = member.world;
+    const startedAt = runtime.monotonic();
+    await call();
+    expect(isRemoved()).toBe(true);
+    // The next check of the load would come later.
+    expect(runtime.monotonic() - startedAt).toBeLessThan(45);
+  });
+
+  it.each([3, 100])('keeps up with steady load and a compaction every %d ms', async (everyMs) => {
+    await member.start({ deferredChanges: 32_000, flushDelayMs: 10 });
+    let rowsMax = 0;
+    for (let ms = 1; ms <= 1_200; ms++) {
+      await member.put(5, (ms * 35) % 200);
+      if (ms % everyMs === 0) await member.compact();
+      await member.advance(1);
+      rowsMax = Math.max(rowsMax, member.backend.count('log'));
+    }
+    // 6,000 rows were written.
+    expect(rowsMax).toBeLessThan(2_000);
+  });
+});
+
+/** The two jobs on a store, for states that no request can hold a member in. */
+class Jobs {
+  readonly backend = new MemoryBackend();
+  readonly store: BufferedStore;
+  readonly state: StoppedMember;
+  readonly indexer: Indexer;
+  readonly compactor: Compactor;
+
+  constructor(runtime: VirtualRuntime) {
+    const fatal = (cause: Error): never => {
+      failures.push(cause);
+      throw cause;
+    };
+    const store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 500, cachedRowsMin: 1 } });
+    this.store = store;
+    this.state = new StoppedMember(store);
+    const { mvcc, applier } = this.state;
+    this.indexer = new Indexer({ runtime, mvcc, applier, store, fatal });
+    this.compactor = new Compactor({
+      runtime,
+      mvcc,
+      applier,
+      store,
+      indexer: this.indexer,
+      room: { isShort: false },
+      quotaBytes: 0,
+      fatal,
+    });
+    applier.onCompaction(() => this.compactor.wake());
+    applier.maintain(() => mvcc.index.setFormat(2, mvcc.revision));
+    this.indexer.start({ hurryCompaction: () => this.compactor.hurry(), defragment: () => Promise.resolve() });
+  }
+
+  /** Writes revisions that each put six keys. */
+  write(revisions: number): void {
+    const { mvcc, applier } = this.state;
+    for (let left = revisions; left > 0; left--) {
+      applier.maintain(() => {
+        const txn = mvcc.begin();
+        for (let at = 0; at < 6; at++) txn.put(Uint8Array.of(1, (mvcc.revision % 3) + at), Uint8Array.of(at), 0n);
+        txn.end();
+      });
+    }
+  }
+
+  compact(): void {
+    const { mvcc, applier } = this.state;
+    applier.maintain(() => mvcc.compact(mvcc.revision));
+    this.compactor.wake();
+  }
+
+  /** Replaces the state by a snapshot of another. */
+  async install({ store }: Jobs): Promise<void> {
+    const rows = tables.flatMap((table) =>
+      Array.from(store.scan(table, new Uint8Array(0), undefined), ({ key, value }) => ({ table, key, value })),
+    );
+    await this.store.replace(0, (commit) => commit({ rows, isReplacement: true }));
+    this.state.applier.reload();
+  }
+}
+
+const failures: Error[] = [];
+afterEach(() => expect(failures.splice(0)).toEqual([]));
+
+describe('a busy member', () => {
+  it('collects compactions for a minute at most', async () => {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime);
+    const { mvcc } = jobs.state;
+    vi.spyOn(jobs.backend, 'size').mockReturnValue({ total: 1e6, inUse: 1e6 });
+    jobs.write(3);
+    jobs.compact();
+    while (!mvcc.isCompacted && runtime.monotonic() < 70_000) {
+      mvcc.counts.puts += 60;
+      await runtime.advance(50);
+    }
+    expect(Math.floor(runtime.monotonic() / 1_000)).toBe(60);
+  });
+});
+
+describe('a long read below the compact revision', () => {
+  it('holds the removal up without fast timers or commits', async () => {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime);
+    jobs.write(3);
+    const pin = jobs.state.mvcc.pin(2);
+    jobs.compact();
+    await runtime.advance(1_000);
+    const [timer, commit] = [vi.spyOn(runtime, 'timer'), vi.spyOn(jobs.backend, 'commit')];
+    await runtime.advance(1_000);
+    expect(timer.mock.calls.length).toBeLessThan(30);
+    expect([commit.mock.calls.length, jobs.state.mvcc.isCompacted]).toEqual([0, false]);
+    pin.release();
+    await runtime.advance(200);
+    expect(jobs.state.mvcc.isCompacted).toBe(true);
+  });
+});
+
+describe('a snapshot that replaces the state', () => {
+  /** Returns a member that is ahead, with deferred rows, and with compacted rows left above the receiver's compact revision. */
+  async function sender(): Promise<Jobs> {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime);
+    jobs.write(8);
+    jobs.compact();
+    await runtime.advance(1_000);
+    jobs.write(2);
+    jobs.compact();
+    jobs.write(1);
+    return jobs;
+  }
+
+  it.each([
+    ['a round of compaction', (jobs: Jobs) => jobs.compactor.done()],
+    ['a drain', (jobs: Jobs) => jobs.indexer.drain()],
+    ['a conversion', (jobs: Jobs) => jobs.indexer.setFormat(1)],
+  ])('at any step of %s lets it end, with a right index', async (_, begin) => {
+    const ahead = await sender();
+    for (let ms = 0, isLate = false; !isLate; ms += 2) {
+      const runtime = new VirtualRuntime();
+      const jobs = new Jobs(runtime);
+      jobs.write(4);
+      jobs.compact();
+      let isDone = false;
+      const work = begin(jobs).then(() => {
+        isDone = true;
+      });
+      await runtime.advance(ms);
+      isLate = isDone;
+      await runtime.run(jobs.install(ahead));
+      await runtime.run(work, { deadlineMs: 1_000 });
+      await runtime.advance(8_000);
+      expect([stagesOf(jobs.backend), jobs.state.mvcc.isCompacted, jobs.state.mvcc.revision]).toEqual([[], true, 12]);
+      checkIndex(jobs.backend);
+    }
+  });
+
+  it('ends a physical compaction that it contains, also on a busy member', async () => {
+    const ahead = await sender();
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime);
+    vi.spyOn(jobs.backend, 'size').mockReturnValue({ total: 1e6, inUse: 1e6 });
+    jobs.write(4);
+    jobs.compact();
+    let isDone = false;
+    void jobs.compactor.done().then(() => {
+      isDone = true;
+    });
+    await runtime.run(jobs.install(ahead));
+    for (let times = 0; times < 10; times++) {
+      jobs.write(10);
+      await runtime.advance(50);
+    }
+    expect(isDone).toBe(true);
+  });
+
+  it('drops the rows that were cached', async () => {
+    const runtime = new VirtualRuntime();
+    const [jobs, ahead] = [new Jobs(runtime), new Jobs(runtime)];
+    jobs.write(3);
+    ahead.write(6);
+    await runtime.advance(8_000);
+    const read = ({ state }: Jobs): unknown[] => [
+      ...state.mvcc.index.scan({ start: Uint8Array.of(1), end: undefined, reverse: false, keysOnly: false }),
+    ];
+    for (let times = 0; times < 3; times++) read(jobs);
+    await runtime.run(jobs.install(ahead));
+    expect(read(jobs)).toEqual(read(ahead));
+  });
+});

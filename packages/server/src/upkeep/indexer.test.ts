@@ -1,0 +1,135 @@
+import { DowngradeRequest_DowngradeAction as Action, Maintenance } from '@conclave/protocol';
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
+import { Crossings, checkIndex, indexStages, stagesOf } from '../../test/index-check.ts';
+import { WatchedMember } from '../../test/watched-member.ts';
+import { storedFormat } from '../mvcc/key-index.ts';
+
+let member: WatchedMember;
+beforeEach(() => {
+  member = new WatchedMember();
+});
+afterEach(async () => {
+  await member.world.close();
+  checkIndex(member.backend);
+});
+
+const downgrade = (action: Action): Promise<unknown> =>
+  member.world.ask('a', Maintenance.methods.downgrade, { action, version: '3.7.0-format1' });
+
+describe('deferred rows', () => {
+  it('wait while writes go on, and are written after five idle seconds', async () => {
+    await member.start();
+    for (let second = 0; second < 10; second++) {
+      await member.put(10, 10 * second);
+      await member.advance(1_000);
+    }
+    await member.advance(3_000);
+    expect(member.backend.count('head')).toBe(0);
+    await member.advance(4_000);
+    expect([member.backend.count('head'), stagesOf(member.backend)]).toEqual([100, []]);
+  });
+
+  it('are written at shutdown, so that the next start reads no history', async () => {
+    await member.start();
+    for (let times = 0; times < 10; times++) await member.put(100, 50 * times);
+    await member.world.stop('a');
+    expect(stagesOf(member.backend)).toEqual([]);
+    member.backend.logRowsRead = 0;
+    await member.start();
+    expect(member.backend.logRowsRead).toBeLessThan(10);
+  });
+
+  it('leave no fast timers once they are written and compacted', async () => {
+    await member.start();
+    for (let times = 0; times < 3; times++) await member.put(100);
+    await member.compact();
+    await member.put(100);
+    await member.advance(100);
+    const timer = vi.spyOn(member.world.runtime, 'timer');
+    await member.advance(20_000);
+    expect(timer.mock.calls.filter(([delayMs]) => delayMs < 100).length).toBeLessThan(10);
+  });
+});
+
+describe('background work in small steps', () => {
+  const eachStep = { flushBytes: 1, flushDelayMs: 100, deferredChanges: 40 };
+
+  async function churn(round: number): Promise<void> {
+    await member.put(5, (round * 7) % 20);
+    await member.delete(2, (round * 3) % 20);
+    if (round % 4 === 3) await member.compact();
+    await member.advance(10);
+  }
+
+  it('leaves a right index for a crash after each step of a sweep, a batch and both conversions', async () => {
+    await member.start(eachStep);
+    const crossings = new Crossings();
+    const errors: unknown[] = [];
+    member.backend.onCommit = () => {
+      for (const stage of stagesOf(member.backend)) crossings.add(stage);
+      try {
+        checkIndex(member.backend);
+      } catch (error) {
+        errors.push(error);
+      }
+    };
+    for (const [action, format] of [
+      [Action.ENABLE, 1],
+      [Action.CANCEL, 2],
+    ] as const) {
+      for (let round = 0; round < 8; round++) await churn(round);
+      await downgrade(action);
+      for (let round = 0; round < 4; round++) await churn(round);
+      await member.advance(3_000);
+      expect([storedFormat(member.backend), stagesOf(member.backend)]).toEqual([format, []]);
+    }
+    expect(errors.slice(0, 1)).toEqual([]);
+    for (const stage of indexStages) expect(crossings.counts[stage], stage).toBeGreaterThan(10);
+  });
+
+  it('ends the conversion back under more writes than its own steps take', async () => {
+    await member.start({ deferredChanges: 4_000, flushDelayMs: 10 });
+    await member.put(20);
+    expect(storedFormat(member.backend)).toBe(2);
+    await downgrade(Action.ENABLE);
+    for (let ms = 0; ms < 100; ms++) {
+      for (let times = 0; times < 3; times++) await member.put(5, (ms * 15 + 5 * times) % 40);
+      await member.advance(1);
+    }
+    expect(storedFormat(member.backend)).toBe(1);
+  });
+
+  it('pauses while the disk is full, and ends when there is room', async () => {
+    await member.start({ ...eachStep, generationBytesMax: 1 });
+    for (let round = 0; round < 8; round++) await churn(round);
+    await downgrade(Action.ENABLE);
+    let makeRoom = (): void => {};
+    member.backend.room = new Promise((resolve) => {
+      makeRoom = resolve;
+    });
+    await member.advance(100);
+    const timer = vi.spyOn(member.world.runtime, 'timer');
+    await member.advance(1_000);
+    const fastTimers = timer.mock.calls.filter(([delayMs]) => delayMs <= 1).length;
+    const format = storedFormat(member.backend);
+    makeRoom();
+    expect([fastTimers, format]).toEqual([0, 2]);
+    await member.advance(3_000);
+    expect(storedFormat(member.backend)).toBe(1);
+  });
+
+  it('does not show in a backup', async () => {
+    await member.start({ ...eachStep, deferredChanges: 4_000 });
+    for (let round = 0; round < 3; round++) await member.put(100, 20 * round);
+    await member.delete(30, 10);
+    await member.put(5);
+    await member.compact();
+    const backups = new Set([await member.backup()]);
+    await member.world.runtime.runUntil(() => stagesOf(member.backend).includes('half a batch'));
+    backups.add(await member.backup());
+    await member.advance(10_000);
+    expect(stagesOf(member.backend)).toEqual([]);
+    backups.add(await member.backup());
+    expect(backups.size).toBe(1);
+  });
+});
