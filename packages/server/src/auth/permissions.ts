@@ -5,7 +5,7 @@ import type { Need } from './rules.ts';
 /** The part of the lease table that permissions depend on. */
 interface AttachedKeys {
   ids(): bigint[];
-  firstKey(id: bigint, from: Uint8Array): Uint8Array | undefined;
+  firstKey(id: bigint, from: Uint8Array, isAsGood: (key: Uint8Array) => boolean): Uint8Array | undefined;
 }
 
 /** Judges the needs of requests by the applied users, roles and leases. */
@@ -46,7 +46,9 @@ export class Permissions {
       case 'lease': {
         const granted = this.#table.grantsOf(account, stage)[need.use];
         const ids = need.id === 'all' ? this.#leases.ids() : [need.id];
-        return ids.every((id) => granted.coversKeys((from) => this.#leases.firstKey(id, from)));
+        // A granted key cannot change the verdict, whether or not it is attached.
+        const isGranted = (key: Uint8Array): boolean => granted.contains(key);
+        return ids.every((id) => granted.coversKeys((from) => this.#leases.firstKey(id, from, isGranted)));
       }
     }
   }

@@ -36,6 +36,10 @@ export class RangeUnion {
     return true;
   }
 
+  contains(key: Uint8Array): boolean {
+    return this.#around(key) !== undefined;
+  }
+
   #around(key: Uint8Array): Interval | undefined {
     let low = 0;
     for (let high = this.#intervals.length; low < high; ) {

@@ -77,10 +77,17 @@ export class LeaseTable {
     return Array.from(this.#store.scan('leaseKeys', start, after(start)), (row) => new Uint8Array(row.key.subarray(idSize)));
   }
 
-  /** Returns the lowest key attached to a lease that is not below `from`. Its bytes are valid during this turn. */
-  firstKey(id: bigint, from: Uint8Array): Uint8Array | undefined {
-    const [row] = this.#store.scan('leaseKeys', rowKey(id, from), after(idBytes(id)), { limit: 1 });
-    return row?.key.subarray(idSize);
+  /**
+   * Returns the lowest key attached to a lease that is not below `from`. Its bytes are valid during this turn.
+   *
+   * @param isAsGood - accepts a lower key that was just detached in its place. A million of those may come first.
+   */
+  firstKey(id: bigint, from: Uint8Array, isAsGood: (key: Uint8Array) => boolean): Uint8Array | undefined {
+    for (const row of this.#store.scanWithDeleted('leaseKeys', rowKey(id, from), after(idBytes(id)))) {
+      const key = row.key.subarray(idSize);
+      if (row.value !== undefined || isAsGood(key)) return key;
+    }
+    return undefined;
   }
 
   /** Returns the number of keys attached to an existing lease. */
