@@ -38,7 +38,7 @@ import { leaseOf, valueIn } from '../mvcc/key-value.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
 import { batchBytes } from '../mvcc/range-read.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
-import { readWork, type Steps } from '../mvcc/steps.ts';
+import { finish, readWork, type Steps } from '../mvcc/steps.ts';
 import type { WriteTxn } from '../mvcc/write-txn.ts';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
@@ -230,11 +230,7 @@ export class Applier {
   /** Like {@link begin}, but applies a long entry without a pause. For a state that no member is serving. */
   apply(index: number, term: number, request: LoggedRequest, isAwaited = true): Applied {
     const applied = this.begin(index, term, request, isAwaited);
-    if (!(applied instanceof LongEntry)) return applied;
-    for (;;) {
-      const step = applied.step();
-      if (step.done) return step.value;
-    }
+    return applied instanceof LongEntry ? finish({ next: applied.step }) : applied;
   }
 
   /** Calls `read` while no long entry is open. For reads of rows that have no history, such as the keys of a lease. */

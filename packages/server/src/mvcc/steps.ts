@@ -2,7 +2,7 @@
 export type Steps<T> = Generator<undefined, T, undefined>;
 
 /** Runs all steps without a pause. */
-export function finish<T>(steps: Steps<T>): T {
+export function finish<T>(steps: Pick<Steps<T>, 'next'>): T {
   for (;;) {
     const step = steps.next();
     if (step.done) return step.value;
