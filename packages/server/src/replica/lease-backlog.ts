@@ -1,7 +1,6 @@
-import { LeaseRevokeRequest } from '@conclave/protocol';
+import { compareBytes, LeaseRevokeRequest } from '@conclave/protocol';
 import type { Entry } from '@conclave/raft';
 import { decodeEntry } from '../apply/entry.ts';
-import { compareBytes } from '../storage/backend/bytes.ts';
 
 /**
  * Knows what the committed entries that wait behind a long entry, or for a full store, will do to leases. Renewals then need not wait
