@@ -77,8 +77,8 @@ export const serverMutants: readonly Mutant[] = [
     edits: [
       server(
         'mvcc/range-read',
-        'const rows = this.revision === this.#revisions.written',
-        'const rows = this.revision >= this.#revisions.current',
+        'const isLatest = this.revision === this.#revisions.written',
+        'const isLatest = this.revision >= this.#revisions.current',
       ),
     ],
     finders: [unit('member/large-deletion', 'vanish in one revision'), unit('apply/apply.model')],
