@@ -6,10 +6,12 @@ const seeds = Number(process.env['SEEDS'] ?? 10);
 const first = Number(process.env['SEED'] ?? 1);
 const faultyMs = Number(process.env['FAULTY_MS'] ?? 15_000);
 const recipe = process.env['RECIPE'];
+/** Aimed crashes change the runs, and the other mutants' numbers of seeds were measured without them. */
+const without = process.env['AIMED'] === undefined ? (['aimedCrash'] as const) : [];
 
 test('simulated clusters pass all checks', async () => {
   for (let seed = first; seed < first + seeds; seed++) {
-    const { result } = await runSeed(seed, { faultyMs, ...(recipe !== undefined && { recipe }) }, false);
+    const { result } = await runSeed(seed, { faultyMs, without, ...(recipe !== undefined && { recipe }) }, false);
     const finding = result.findings[0];
     if (finding !== undefined) throw new Error(`SEED=${seed}: ${showFinding(finding)}`);
   }

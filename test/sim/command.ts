@@ -14,6 +14,7 @@ import { execFileSync, fork } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { type History, historyLines, showFinding } from '@conclave/testkit';
+import { Crossings } from '../../packages/server/test/index-check.ts';
 import { drawPlan, optionalFaults, type PlanLimits } from './plan.ts';
 import { recipeChecks } from './recipes.ts';
 import { runSeed, runSeeds, type SeedOutcome, type SeedsOptions } from './run-seeds.ts';
@@ -150,14 +151,24 @@ function beWorker(limits: PlanLimits): void {
   tell('ready');
 }
 
+/** Returns the crossings without which a run is invalid. Few seeds, or a reduced plan, may miss any. */
+function wantedCrossings(seeds: number, { recipe, ...reductions }: PlanLimits): string[] {
+  if (seeds < 20 || Object.keys(reductions).length > 0) return [];
+  if (recipe === 'format-changes') return ['crash with conversion to 1', 'crash with conversion to 2'];
+  if (recipe !== undefined) return [];
+  return ['crash with deferred rows', 'crash with half a batch', 'crash with conversion to 2', 'snapshot with deferred rows'];
+}
+
 async function many(limits: PlanLimits): Promise<boolean> {
   const [from, count, jobs] = [numberOf(flags.from), numberOf(flags.seeds), numberOf(flags.jobs)];
   const failed: SeedOutcome[] = [];
   let [seeds, simulatedMs, cpuMs, operations] = [0, 0, 0, 0];
   /** Totals of the clusters of three, for which the speed is reported. */
   const ofThree = { simulatedMs: 0, cpuMs: 0 };
+  const crossings = new Crossings();
   const onSeed = (outcome: SeedOutcome): void => {
     seeds += 1;
+    for (const [what, times] of Object.entries(outcome.result.crossings)) crossings.add(what, times);
     simulatedMs += outcome.result.simulatedMs;
     cpuMs += outcome.cpuMs;
     operations += outcome.result.operations;
@@ -179,9 +190,12 @@ async function many(limits: PlanLimits): Promise<boolean> {
     `${limits.recipe ?? 'locks and elections'}, ${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
   );
   if (ofThree.cpuMs > 0) out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}`);
+  out(`unfinished work on the index: ${crossings}`);
+  const missing = crossings.missing(wantedCrossings(seeds, limits));
+  for (const what of missing) out(`invalid: no ${what}`);
   const first = failed.toSorted((a, b) => a.seed - b.seed)[0];
   if (first !== undefined) await report(first, limits);
-  return failed.length === 0;
+  return failed.length === 0 && missing.length === 0;
 }
 
 const recipes = flags.recipe === 'all' ? Object.keys(recipeChecks) : flags.recipe?.split(',');

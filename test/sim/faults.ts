@@ -17,7 +17,6 @@ export class Faults {
   readonly #undo = new Set<() => void>();
   readonly #counts = new Map<FaultKind, number>();
   #replacement: Replacement | undefined;
-  #isHealed = false;
 
   constructor(world: World, clients: readonly SimulatedClient[], admin: Admin) {
     this.#world = world;
@@ -55,13 +54,14 @@ export class Faults {
 
   start(): void {
     const { plan, time } = this.#world;
+    this.#world.isFaulty = true;
     for (const kind of faultKinds) {
       const meanMs = plan.faults[kind];
       if (meanMs === undefined) continue;
       const random = randomOf(plan.seed, `fault ${kind}`);
       const next = (): void => {
         time.timer(exponential(random, meanMs), () => {
-          if (this.#isHealed) return;
+          if (!this.#world.isFaulty) return;
           this.#counts.set(kind, (this.#counts.get(kind) ?? 0) + 1);
           this.#strikes[kind](random);
           next();
@@ -73,7 +73,7 @@ export class Faults {
 
   /** Ends all active faults, and injects no new ones. */
   heal(): void {
-    this.#isHealed = true;
+    this.#world.isFaulty = false;
     for (const undo of this.#undo) undo();
     this.#world.calm();
   }

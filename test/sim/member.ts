@@ -3,6 +3,7 @@ import type { Random } from '@conclave/testing';
 import { type DiskOperation, Machine, SimulatedBackend, SimulatedDisk } from '@conclave/testing/simulation';
 import { storedFormat } from '../../packages/server/src/mvcc/key-index.ts';
 import type { Findings } from './findings.ts';
+import { IndexWatch } from './index-watch.ts';
 import { between, type Plan, randomOf } from './plan.ts';
 import type { World } from './world.ts';
 
@@ -36,6 +37,7 @@ export class Member {
   readonly #plan: Plan;
   readonly #findings: Findings;
   readonly #random: Random;
+  readonly #index: IndexWatch;
   #membership: Membership;
   #generation = 0;
   /** Stands for the file FORMAT. */
@@ -68,9 +70,11 @@ export class Member {
       onTimer: () => trace.note(number, time.monotonic()),
     });
     this.disk = this.#emptyDisk();
+    this.#index = new IndexWatch(name, world);
     this.state = new SimulatedBackend(this.machine, {
       random: randomOf(plan.seed, `backend ${name}`),
       commitMs: () => between(this.#random, plan.disk.commitMs) + this.diskSlowness,
+      onCommit: () => this.#onCommit(),
     });
   }
 
@@ -140,6 +144,15 @@ export class Member {
     const { server } = this;
     if (server === undefined) this.machine.kill();
     else await server.close();
+    this.#index.check(this.state.committed, 'stop');
+  }
+
+  #onCommit(): void {
+    if (!this.#index.committed(this.state.committed)) return;
+    const { process } = this.machine;
+    this.#world.time.timer(0, () => {
+      if (this.machine.process === process) this.crash(this.#random.pick(['process', 'power']), 1 + this.#random.below(300));
+    });
   }
 
   #emptyDisk(): SimulatedDisk {
@@ -224,6 +237,7 @@ export class Member {
     this.machine.kill();
     this.state.crash();
     this.#checkFormat();
+    this.#index.check(this.state.committed, 'crash');
     if (kind === 'process') this.disk.killProcess();
     else this.disk.cutPower(this.#random);
     const { time } = this.#world;

@@ -33,6 +33,8 @@ export interface Plan {
   readonly faults: Readonly<Partial<Record<FaultKind, number>>>;
   /** Share of the clients' transactions that end without an answer, and reach the server late, at once or never. */
   readonly unansweredShare: number;
+  /** Crashes members in the middle of a compaction or a conversion, and gives them a small bound for deferred rows. */
+  readonly aimsCrashes: boolean;
   /** Recipe of the kit that the clients use. Undefined: locks and elections. */
   readonly recipe: string | undefined;
   readonly network: { readonly loss: number; readonly duplication: number; readonly delayMs: readonly [number, number] };
@@ -48,6 +50,7 @@ export interface Plan {
       readonly flushBytes: number;
       readonly generationBytesMax: number;
       readonly cachedRowsMin: number;
+      readonly deferredChanges?: number;
     };
   };
   readonly settings: {
@@ -75,7 +78,7 @@ export interface Plan {
 }
 
 /** Faults that a run can leave out: those that strike, and those that last for the whole phase with faults. */
-export const optionalFaults = [...faultKinds, 'network', 'clockSkew', 'unanswered'] as const;
+export const optionalFaults = [...faultKinds, 'network', 'clockSkew', 'unanswered', 'aimedCrash'] as const;
 
 /** Reductions of a plan, for shorter runs, and the choice of a recipe. */
 export interface PlanLimits {
@@ -117,6 +120,8 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
   const sharesTurns = random.chance(0.7);
   const isCompacting = random.chance(0.2);
   const segmentFirst = random.pick([16, 32, 64, 256]) * 1024;
+  const aimed = randomOf(seed, 'aimed crashes');
+  const aimsCrashes = aimed.chance(0.6) && limits.without?.includes('aimedCrash') !== true;
   return {
     seed,
     members: limits.members ?? members,
@@ -126,6 +131,7 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
     faultyMs: limits.faultyMs ?? faultyMsDefault,
     faults,
     unansweredShare: limits.without?.includes('unanswered') === true ? 0 : randomOf(seed, 'unanswered').pick([0, 0, 0.02, 0.15]),
+    aimsCrashes,
     recipe: limits.recipe,
     network: {
       loss: isLossy && hasNoise ? loss : 0,
@@ -143,6 +149,8 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
         generationBytesMax: random.pick([4 * 1024, 64 * 1024, 16 * 1024 * 1024]),
         // The ranges in a simulation are short.
         cachedRowsMin: 1,
+        // Otherwise it follows from `flushBytes`: 1, 512, or more than a run has changes.
+        ...(aimsCrashes && { deferredChanges: aimed.pick([8, 64, 600, 4_000]) }),
       },
     },
     settings: {

@@ -21,6 +21,8 @@ export interface RunResult {
   readonly operations: number;
   readonly answered: number;
   readonly summary: string;
+  /** Number of crashes and snapshots by the work on the index of keys that they left unfinished. */
+  readonly crossings: Readonly<Record<string, number>>;
 }
 
 export interface RunOptions {
@@ -127,6 +129,7 @@ class Simulation {
       operations: history.operations.length,
       answered,
       summary: this.#summary(),
+      crossings: this.#world.crossings.counts,
     };
   }
 

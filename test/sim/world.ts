@@ -1,6 +1,7 @@
 import { VirtualRuntime } from '@conclave/testing';
 import { type LinkState, type Machine, SimulatedCalls, SimulatedPeers } from '@conclave/testing/simulation';
 import { HistoryRecorder } from '@conclave/testkit';
+import { Crossings } from '../../packages/server/test/index-check.ts';
 import { Findings } from './findings.ts';
 import { Member, peerUrlOf } from './member.ts';
 import { type Plan, randomOf } from './plan.ts';
@@ -21,6 +22,10 @@ export class World {
   readonly members: readonly Member[];
   /** Outcomes of writes as reported by the SDK. */
   readonly claims: Claim[] = [];
+  /** Unfinished work on the index of keys that crashes and snapshots have met. */
+  readonly crossings: Crossings = new Crossings();
+  /** True during the phase with faults. */
+  isFaulty = false;
   /** Highest fencing token of each protected resource. */
   readonly #fences = new Map<string, number>();
   #lastValue = 0;

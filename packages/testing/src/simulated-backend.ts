@@ -8,6 +8,8 @@ export interface SimulatedBackendOptions {
   readonly commitMs: () => number;
   /** Called when a commit completes. If it returns an error, the commit fails with it. */
   readonly fault?: () => Error | undefined;
+  /** Called after each commit, when `committed` shows it. */
+  readonly onCommit?: () => void;
 }
 
 /**
@@ -97,6 +99,7 @@ class Mount implements Backend {
         const failure = this.#options.fault?.();
         if (failure !== undefined) reject(failure);
         else this.#committed.commit(changes).then(resolve, reject);
+        if (failure === undefined) this.#options.onCommit?.();
       });
     });
   }
