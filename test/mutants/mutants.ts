@@ -1,6 +1,7 @@
 import { barrierMutants } from './barrier-mutants.ts';
 import { clientMutants } from './client-mutants.ts';
 import { counterMutants } from './counter-mutants.ts';
+import { indexMutants } from './index-mutants.ts';
 import type { Mutant } from './mutant.ts';
 import { queueMutants } from './queue-mutants.ts';
 import { raftMutants } from './raft-mutants.ts';
@@ -11,6 +12,7 @@ import { shardsMutants } from './shards-mutants.ts';
 export const mutants: readonly Mutant[] = [
   ...raftMutants,
   ...serverMutants,
+  ...indexMutants,
   ...clientMutants,
   ...barrierMutants,
   ...counterMutants,

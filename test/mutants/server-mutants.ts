@@ -1,8 +1,8 @@
 import { type Edit, type Finder, type Mutant, simulated, simulatedWith } from './mutant.ts';
 
-const server = (file: string, find: string, replace: string): Edit => ({ file: `packages/server/src/${file}.ts`, find, replace });
+export const server = (file: string, find: string, replace: string): Edit => ({ file: `packages/server/src/${file}.ts`, find, replace });
 
-const unit = (file: string, test?: string): Finder => ({
+export const unit = (file: string, test?: string): Finder => ({
   file: `packages/server/src/${file}.test.ts`,
   ...(test !== undefined && { test }),
 });

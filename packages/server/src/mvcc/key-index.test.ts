@@ -298,6 +298,26 @@ describe('deferred rows', () => {
     expect(member.backend.rowsRead).toBeLessThan(2_000 * 100);
   });
 
+  it('hold up compaction until they are written', () => {
+    const member = new Member(2, 100_000);
+    for (const value of ['old', 'new']) member.write({ key: 'a', value });
+    member.mvcc.compact(3);
+    for (let step = 0; step < 10; step++) expect(member.mvcc.compactStep(10)).toBe(false);
+    member.settle();
+    expect(member.rows('log')).toHaveLength(1);
+  });
+
+  it('are all written on the way back to format 1, also those that came behind the last sweep', () => {
+    const member = new Member(2, 100_000);
+    const { index } = member.mvcc;
+    for (let at = 1; at <= 300; at++) member.write({ key: numbered(at), value: '' });
+    index.writeDeferred();
+    member.write({ key: numbered(0), value: '' });
+    index.setFormat(1, member.mvcc.revision);
+    while (index.convertsTo !== undefined) index.convert(true);
+    expect(member.rows('head')).toHaveLength(301);
+  });
+
   it('are part of a view, which stays as it was', async () => {
     const member = new Member(2, 1_000);
     for (const value of ['old', 'new']) member.write({ key: 'a', value });

@@ -140,13 +140,13 @@ class Jobs {
     this.indexer.start({ hurryCompaction: () => this.compactor.hurry(), defragment: () => Promise.resolve() });
   }
 
-  /** Writes revisions that each put six keys. */
-  write(revisions: number): void {
+  /** Writes revisions that each put six keys with this first byte. */
+  write(revisions: number, prefix = 1): void {
     const { mvcc, applier } = this.state;
     for (let left = revisions; left > 0; left--) {
       applier.maintain(() => {
         const txn = mvcc.begin();
-        for (let at = 0; at < 6; at++) txn.put(Uint8Array.of(1, (mvcc.revision % 3) + at), Uint8Array.of(at), 0n);
+        for (let at = 0; at < 6; at++) txn.put(Uint8Array.of(prefix, (mvcc.revision % 3) + at), Uint8Array.of(at), 0n);
         txn.end();
       });
     }
@@ -242,6 +242,24 @@ describe('a snapshot that replaces the state', () => {
       expect([stagesOf(jobs.backend), jobs.state.mvcc.isCompacted, jobs.state.mvcc.revision]).toEqual([[], true, 12]);
       checkIndex(jobs.backend);
     }
+  });
+
+  it('ends the batch in progress, because its sender may have removed less', async () => {
+    const runtime = new VirtualRuntime();
+    const [jobs, behind] = [new Jobs(runtime), new Jobs(new VirtualRuntime())];
+    for (const one of [behind, jobs]) {
+      one.write(3, 2);
+      one.write(1);
+      one.compact();
+      await runtime.advance(1_000);
+      one.write(4);
+      one.compact();
+    }
+    const { compactedVersions } = jobs.state.mvcc;
+    await runtime.runUntil(() => jobs.state.mvcc.compactedVersions > compactedVersions);
+    await runtime.run(jobs.install(behind));
+    await runtime.advance(8_000);
+    checkIndex(jobs.backend);
   });
 
   it('ends a physical compaction that it contains, also on a busy member', async () => {

@@ -1,0 +1,167 @@
+import { type Finder, type Mutant, simulated } from './mutant.ts';
+import { server, unit } from './server-mutants.ts';
+
+const model = unit('mvcc/key-index');
+const eachStep = unit('upkeep/indexer', 'a crash after each step');
+const snapshots = unit('upkeep/compactor', 'a snapshot that replaces');
+/** Simulation with crashes in the middle of batches and conversions. */
+const aimed = (seeds: number): Finder => ({ ...simulated(seeds), environment: { AIMED: '1' } });
+
+/** Bugs in the index of keys: its deferred rows, its batches of compaction and its conversions. */
+export const indexMutants: readonly Mutant[] = [
+  {
+    name: 'index-compacted-above-watermark',
+    origin: 'a batch passes changes whose rows are still deferred',
+    edits: [server('mvcc/compaction', 'Math.min(target, this.#index.watermark)', 'target')],
+    finders: [unit('mvcc/key-index', 'hold up compaction'), model],
+  },
+  {
+    name: 'index-cursor-moves-early',
+    origin: 'the cursor is stored when a batch begins, so a crash leaves its rows for ever',
+    edits: [
+      server(
+        'mvcc/compaction',
+        '    return isAtEnd &&',
+        "    this.#store.put('meta', cursorRow, logKey(Math.min(this.#batch.endRevision, target), 0));\n    return isAtEnd &&",
+      ),
+    ],
+    finders: [eachStep, aimed(20)],
+  },
+  {
+    name: 'index-past-removed-before-log',
+    origin: 'a batch removes the rows through which a repeated batch would find the others',
+    edits: [
+      server(
+        'mvcc/compaction-batch',
+        "    ['log', this.#replacedLog],\n    ['past', this.#replacedPast],\n",
+        "    ['past', this.#replacedPast],\n    ['log', this.#replacedLog],\n",
+      ),
+    ],
+    finders: [eachStep],
+  },
+  {
+    name: 'index-deletion-removed-first',
+    origin: 'a batch removes a deletion before the versions that it hides',
+    edits: [
+      server(
+        'mvcc/compaction-batch',
+        "    ['past', this.#replacedPast],\n    ['past', this.#deletedPast],\n",
+        "    ['past', this.#deletedPast],\n    ['past', this.#replacedPast],\n",
+      ),
+    ],
+    finders: [model],
+  },
+  {
+    name: 'index-repeated-batch-misses-deletion',
+    origin: 'a repeated batch looks for a replaced deletion only in `past`, where the first has removed it',
+    edits: [server('mvcc/compaction-batch', '(replaced === main || change[16] === 1)', 'replaced === main')],
+    finders: [unit('mvcc/key-index', 'repeated after a crash')],
+  },
+  {
+    name: 'index-head-before-past',
+    origin: "a sweep writes a key's row of `head` while some of its rows of `past` still wait",
+    edits: [server('mvcc/deferred-rows', 'this.heads.take(from, until, maxRows)', 'this.heads.take(from, successor(until), maxRows)')],
+    finders: [eachStep, aimed(20)],
+  },
+  {
+    name: 'index-watermark-too-early',
+    origin: 'the watermark is stored before the sweep has ended',
+    edits: [
+      server(
+        'mvcc/deferred-rows',
+        '    if (!this.#writeSpan(this.#sweep, maxRows)) return;',
+        "    this.#store.put('meta', watermarkRow, logKey(this.#sweep.revision, 0));\n    if (!this.#writeSpan(this.#sweep, maxRows)) return;",
+      ),
+    ],
+    finders: [eachStep, aimed(20)],
+  },
+  {
+    name: 'index-watermark-too-high',
+    origin: 'the watermark covers changes that came behind the sweep',
+    edits: [server('mvcc/deferred-rows', 'this.size === 0 ? this.#revision : this.#sweep.revision', 'this.#revision')],
+    finders: [eachStep, aimed(20)],
+  },
+  {
+    name: 'index-rebuild-skips-deletions',
+    origin: 'a start defers only the puts again',
+    edits: [
+      server('mvcc/key-index', '      const key = keyOf(kv);\n', '      if (isTombstone(kv)) continue;\n      const key = keyOf(kv);\n'),
+    ],
+    finders: [eachStep, aimed(20)],
+  },
+  {
+    name: 'index-rebuild-over-newer-head',
+    origin: 'a start repeats a change although the stored row of `head` is newer',
+    edits: [
+      server('mvcc/key-index', 'previous.main >= main) {', 'previous.main < 0) {'),
+      server('mvcc/key-index', 'previous.main < main) {', 'previous.main !== main) {'),
+    ],
+    finders: [eachStep, aimed(20)],
+  },
+  {
+    name: 'index-receiver-keeps-deferred-rows',
+    origin: 'the deferred rows of the old state stay over a snapshot',
+    edits: [server('mvcc/key-index', 'undefined : this.#rebuilt(watermark);', 'undefined : (this.#deferred ?? this.#rebuilt(watermark));')],
+    finders: [snapshots, aimed(20)],
+  },
+  {
+    name: 'index-receiver-keeps-batch',
+    origin: 'a batch of the old state goes on in a snapshot',
+    edits: [server('mvcc/compaction', '  reload(): void {\n    this.#batch = undefined;\n', '  reload(): void {\n')],
+    finders: [snapshots],
+  },
+  {
+    name: 'index-receiver-keeps-cache',
+    origin: 'cached rows of the old state are read after a snapshot',
+    edits: [server('mvcc/key-index', '    this.#cache.clear();\n', '')],
+    finders: [snapshots],
+  },
+  {
+    name: 'index-view-without-deferred-rows',
+    origin: 'a view shows only the stored rows of the index',
+    edits: [server('mvcc/key-index', '{ ...this.#deferred.over(view), close: () => view.close() }', 'view')],
+    finders: [unit('mvcc/key-index', 'part of a view')],
+  },
+  {
+    name: 'index-backup-without-deferred-rows',
+    origin: 'a backup decides by the stored index alone which compacted rows survive',
+    edits: [server('member/running-member', 'mvcc.index.view(store.view())', 'store.view()')],
+    finders: [unit('upkeep/indexer', 'in a backup')],
+  },
+  {
+    name: 'index-count-without-deferred-rows',
+    origin: 'keys are counted in the stored table `head` alone',
+    edits: [
+      server(
+        'mvcc/key-index',
+        "return this.#withDeferred(this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly }), scan, false);",
+        "const rows = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly });\nreturn keysOnly ? rows : this.#withDeferred(rows, scan, false);",
+      ),
+    ],
+    finders: [eachStep],
+  },
+  {
+    name: 'index-format-1-never-reached',
+    origin: 'writes defer rows faster than the conversion back stores them',
+    edits: [server('mvcc/key-index', 'this.#conversion?.format === 1 ? rows + added : this.#deferred.debt', 'this.#deferred.debt')],
+    finders: [unit('mvcc/key-index', 'under steady writes')],
+  },
+  {
+    name: 'index-format-1-amid-batch',
+    origin: 'the conversion back ends in the middle of a batch, which format 1 cannot continue',
+    edits: [server('mvcc/key-index', 'if (!isCompacted || deferred.size', 'if (deferred.size')],
+    finders: [model],
+  },
+  {
+    name: 'index-format-1-with-deferred-rows',
+    origin: 'the conversion back ends, and drops the rows that are still deferred',
+    edits: [server('mvcc/deferred-rows', '    while (!this.isEmpty) this.write(Number.POSITIVE_INFINITY);\n', '')],
+    finders: [unit('mvcc/key-index', 'back to format 1')],
+  },
+  {
+    name: 'index-not-written-at-shutdown',
+    origin: 'a clean start has to read the latest changes again',
+    edits: [server('member/server', '    if (!this.#hasFailed) await this.#member?.indexer.close();\n', '')],
+    finders: [unit('upkeep/indexer', 'at shutdown')],
+  },
+];
