@@ -24,7 +24,7 @@ export class RenewalStream {
   readonly #listener: RenewalListener;
   readonly #stream: PersistentStream;
   /**
-   * Time at which the unanswered renewal of each lease was sent, oldest first, because the server answers in order. The entry
+   * Time at which the unanswered renewal of each lease was sent, oldest first, because a refusal is for the oldest. The entry
    * remains when a lease is dropped: if the lease is added again, the old response must not count for a later renewal.
    */
   readonly #asked = new Map<bigint, Instant>();

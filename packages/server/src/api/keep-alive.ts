@@ -5,14 +5,18 @@ import type { ServedStream } from './route.ts';
 
 /** A keep-alive request in progress. */
 interface Renewal {
+  /** Undefined if the call is denied or the renewal has failed, which ends the stream. */
+  id: bigint | undefined;
   /** Sends the reply. Set once the renewal has succeeded or failed. */
   settle: (() => void) | undefined;
 }
 
 /** Maximum of renewals in progress on a stream. At this number, the server stops reading from it. */
 const maxInFlight = 1000;
+/** Time for which a renewal may hold up the replies for other leases, for example while its own lease is being revoked. */
+const overtakeMs = 250;
 
-/** Replies to each request, in order. Renews leases concurrently: on the leader, renewals share a round of heartbeats. */
+/** Replies to each request, in order unless one has to wait. Renews leases concurrently: on the leader, renewals share a round of heartbeats. */
 export function serveKeepAlive(member: ServedMember, stream: ServedStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>): void {
   new KeepAliveCall(member, stream);
 }
@@ -20,7 +24,8 @@ export function serveKeepAlive(member: ServedMember, stream: ServedStream<LeaseK
 class KeepAliveCall {
   readonly #member: ServedMember;
   readonly #stream: ServedStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>;
-  readonly #renewals: Renewal[] = [];
+  #renewals: Renewal[] = [];
+  #isOvertakingDue = false;
   #isHalfClosed = false;
   #isFull = false;
 
@@ -30,7 +35,7 @@ class KeepAliveCall {
     stream.onMessage((request) => this.#renew(request));
     // Fails after the replies to earlier requests, so that the client can tell which lease was refused.
     stream.onDenied((error) => {
-      this.#renewals.push({ settle: () => stream.fail(error) });
+      this.#renewals.push({ id: undefined, settle: () => stream.fail(error) });
       this.#settle();
     });
     stream.onDrain(() => {
@@ -46,7 +51,7 @@ class KeepAliveCall {
   #renew({ id }: LeaseKeepAliveRequest): void {
     // Created before the renewal: the reply must not claim that the lease lived at a later revision.
     const header = headerNow(this.#member);
-    const renewal: Renewal = { settle: undefined };
+    const renewal: Renewal = { id, settle: undefined };
     this.#renewals.push(renewal);
     this.#regulate();
     this.#member.replica.renewLease(id).then(
@@ -55,6 +60,7 @@ class KeepAliveCall {
         this.#settle();
       },
       (error: unknown) => {
+        renewal.id = undefined;
         renewal.settle = () => this.#stream.fail(error);
         this.#settle();
       },
@@ -65,11 +71,34 @@ class KeepAliveCall {
     if (!this.#stream.write(response)) this.#isFull = true;
   }
 
+  /** Sends the replies that are ready, except behind a failure or behind another for the same lease. */
+  #overtake(): void {
+    const waiting = new Set<bigint | undefined>();
+    this.#renewals = this.#renewals.filter(({ id, settle }) => {
+      if (id === undefined || settle === undefined || waiting.has(id) || waiting.has(undefined)) return waiting.add(id);
+      if (this.#stream.isOpen) settle();
+      return false;
+    });
+    if (this.#stream.isOpen) this.#regulate();
+  }
+
+  /** Lets later replies overtake the first renewal if it is still waiting after `overtakeMs`. */
+  #watch(first: Renewal): void {
+    this.#isOvertakingDue = true;
+    const check = (): void => {
+      this.#isOvertakingDue = false;
+      if (this.#renewals[0] === first) this.#overtake();
+      else this.#settle();
+    };
+    this.#member.runtime.timer(overtakeMs, check, { background: true });
+  }
+
   #settle(): void {
     let done = 0;
     while (this.#stream.isOpen && this.#renewals[done]?.settle !== undefined) this.#renewals[done++]!.settle?.();
     this.#renewals.splice(0, done);
     if (!this.#stream.isOpen) return;
+    if (done === 0 && !this.#isOvertakingDue && this.#renewals.some(({ settle }) => settle !== undefined)) this.#watch(this.#renewals[0]!);
     if (this.#isHalfClosed && this.#renewals.length === 0) this.#stream.end();
     else this.#regulate();
   }

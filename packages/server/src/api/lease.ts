@@ -57,7 +57,8 @@ function timeToLiveNow(
 ): LeaseTimeToLiveResponse {
   member.access.check(caller, Lease.methods.leaseTimeToLive, { id, keys });
   const header = headerNow(member);
-  const grantedTtl = member.leases.ttlSeconds(id) ?? remaining?.grantedSeconds;
+  // With keys, a barrier has applied the grant, so a lease that is missing here was revoked since.
+  const grantedTtl = member.leases.ttlSeconds(id) ?? (keys ? undefined : remaining?.grantedSeconds);
   const ttl = remaining?.remainingSeconds;
   if (grantedTtl === undefined || ttl === undefined) return { header, id, ttl: -1, grantedTtl: 0, keys: [] };
   return { header, id, ttl, grantedTtl, keys: keys ? member.leases.keysOf(id) : [] };

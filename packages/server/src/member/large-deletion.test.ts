@@ -58,11 +58,11 @@ function send<I, O>(name: string, method: MethodDescriptor<I, O>, request: Init<
   return call;
 }
 
-function open<I, O>(name: string, { path, input, output }: MethodDescriptor<I, O>, request: Init<I>): O[] {
+function open<I, O>(name: string, { path, input, output }: MethodDescriptor<I, O>, ...requests: readonly Init<I>[]): O[] {
   const responses: O[] = [];
   const onMessage = (message: Uint8Array): void => void responses.push(output.decode(new Uint8Array(message)));
   const stream = world.network.transport(name).stream(path, {}, { onMessage, onEnd: () => undefined });
-  stream.write(input.encode(request));
+  for (const request of requests) stream.write(input.encode(request));
   return responses;
 }
 
@@ -135,6 +135,28 @@ describe.each([{ names: ['a'] }, { names: ['a', 'b', 'c'] }])('during a long del
       expect(answers).toMatchObject([{ ttl: 3 }]);
     }
     expect(renewals * (pauseMs + 100)).toBeGreaterThan(4000);
+  });
+
+  it('the renewal of a lease that is being revoked does not hold up others on its stream', async () => {
+    await world.ask(world.leader, Lease.methods.leaseGrant, { id: 1n, ttl: 60 });
+    send(world.leader, Lease.methods.leaseRevoke, { id: owner });
+    await world.runtime.advance(100);
+    const answers = open(world.leader, Lease.methods.leaseKeepAlive, { id: owner }, { id: 1n }, { id: owner });
+    await world.runtime.advance(500);
+    expect(answers).toMatchObject([{ id: 1n, ttl: 60 }]);
+    await world.runtime.advance(6000);
+    expect(answers.map(({ ttl }) => ttl)).toEqual([60, 0, 0]);
+  });
+
+  it('a lease that expires behind its own revoke does not end the next lease with its id', async () => {
+    await world.ask(world.leader, Lease.methods.leaseGrant, { id: 1n, ttl: 2 });
+    send(world.leader, KV.methods.deleteRange, old);
+    await world.runtime.advance(100);
+    send(world.leader, Lease.methods.leaseRevoke, { id: 1n });
+    await world.runtime.advance(100);
+    send(world.leader, Lease.methods.leaseGrant, { id: 1n, ttl: 60 });
+    await world.runtime.advance(6500);
+    expect(await world.ask(world.leader, Lease.methods.leaseTimeToLive, { id: 1n })).toMatchObject({ grantedTtl: 60 });
   });
 
   it('a renewal waits for a revoke or a grant of its lease that is committed before it', async () => {

@@ -54,6 +54,8 @@ export class Mvcc {
   /** Counts for `/metrics`. `creates` are the puts of new keys, `txns` the revisions with several changes. */
   readonly counts = { ranges: 0, puts: 0, creates: 0, deletes: 0, txns: 0 };
   readonly index: KeyIndex;
+  /** Counts of the revision that is being written. They join {@link counts} when it becomes the current one. */
+  readonly #openCounts = { puts: 0, creates: 0, deletes: 0 };
   /** The work of the entry that is being applied. */
   readonly pace: Pace;
   readonly #store: Store;
@@ -345,10 +347,17 @@ export class Mvcc {
     if (changes.events.length === 0) return;
     if (changes.nextSub === undefined && (changes.events.length > 1 || this.#hasPublishedPart)) this.counts.txns++;
     this.#hasPublishedPart = changes.nextSub !== undefined;
+    const open = this.#openCounts;
     for (const { type, isCreate } of changes.events) {
-      if (type === Event_EventType.DELETE) this.counts.deletes++;
-      else this.counts.puts++;
-      if (isCreate) this.counts.creates++;
+      if (type === Event_EventType.DELETE) open.deletes++;
+      else open.puts++;
+      if (isCreate) open.creates++;
+    }
+    if (changes.nextSub === undefined) {
+      this.counts.deletes += open.deletes;
+      this.counts.puts += open.puts;
+      this.counts.creates += open.creates;
+      open.deletes = open.puts = open.creates = 0;
     }
     for (const listener of this.#listeners) listener(changes);
   }

@@ -9,7 +9,8 @@ import { decodeEntry } from '../apply/entry.ts';
 export class LeaseBacklog {
   /** Every entry that is not applied, up to this index, was read. 0 while applying is not held up. */
   #index = 0;
-  readonly #revoked: Set<bigint> = new Set();
+  /** Index of the last revoke by lease, ascending. */
+  readonly #revoked: Map<bigint, number> = new Map();
   #checkpoint: { readonly body: Uint8Array; readonly term: number; readonly resolve: () => void } | undefined;
 
   get isEmpty(): boolean {
@@ -18,6 +19,10 @@ export class LeaseBacklog {
 
   /** Reads the committed entries that are not applied: those from position `first` on. */
   read(entries: readonly Entry[], first: number): void {
+    for (const [id, index] of this.#revoked) {
+      if (index >= (entries[first]?.index ?? Number.POSITIVE_INFINITY)) break;
+      this.#revoked.delete(id);
+    }
     const known = this.#index + 1 - (entries[first]?.index ?? 0);
     for (let at = first + Math.max(0, known); at < entries.length; at++) this.#add(entries[at]!);
   }
@@ -32,6 +37,11 @@ export class LeaseBacklog {
     return index <= this.#index && !this.#revoked.has(id);
   }
 
+  /** Returns true if a revoke of the lease is among the entries. */
+  revokes(id: bigint): boolean {
+    return this.#revoked.has(id);
+  }
+
   /** Resolves if this checkpoint is found among the entries. Replaces the last call: one checkpoint is under way at a time. */
   whenCommitted(body: Uint8Array, term: number): Promise<void> {
     return new Promise((resolve) => {
@@ -43,7 +53,11 @@ export class LeaseBacklog {
     this.#index = index;
     if (type === 'confChange' || data.length === 0) return;
     const { kind, body, term: proposedIn } = decodeEntry(data);
-    if (kind === 'leaseRevoke') this.#revoked.add(LeaseRevokeRequest.decode(body).id);
+    if (kind === 'leaseRevoke') {
+      const { id } = LeaseRevokeRequest.decode(body);
+      this.#revoked.delete(id);
+      this.#revoked.set(id, index);
+    }
     const awaited = this.#checkpoint;
     if (kind !== 'leaseCheckpoint' || awaited?.term !== term || proposedIn !== term) return;
     if (compareBytes(body, awaited.body) === 0) awaited.resolve();

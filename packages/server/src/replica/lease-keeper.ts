@@ -9,6 +9,8 @@ export interface LeaseKeeperOptions {
   readonly table: LeaseSource;
   /** Proposes a LeaseRevoke that is valid in this term only. Its result is ignored: `table` reports when the lease is gone. */
   readonly revoke: (id: bigint, term: number) => Promise<unknown>;
+  /** Tells whether a revoke of the lease is committed, but not applied. Another one could end a lease that gets the same id meanwhile. */
+  readonly isRevoking?: (id: bigint) => boolean;
   readonly checkpoints: CheckpointLog;
   /**
    * Resolves once this member has confirmed that it leads and has applied every acknowledged write; rejects when it cannot. With a
@@ -287,7 +289,12 @@ export class LeaseKeeper implements LeaseListener {
   }
 
   #revoke(countdown: Countdown): void {
-    const { runtime, revoke } = this.#options;
+    const { runtime, revoke, isRevoking } = this.#options;
+    if (isRevoking?.(countdown.id) === true) {
+      countdown.dueAt = runtime.monotonic() + retryMs;
+      this.#heap.push(countdown);
+      return;
+    }
     this.#inFlight += 1;
     const settled = (): void => {
       this.#inFlight -= 1;

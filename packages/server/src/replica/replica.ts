@@ -124,6 +124,7 @@ export class Replica<R> {
       runtime,
       table: leases,
       revoke: (lease, term) => this.#proposals.proposeUrgent('leaseRevoke', LeaseRevokeRequest.encode({ id: lease }), term),
+      isRevoking: (lease) => this.#applying.backlog.revokes(lease),
       checkpoints: {
         isAllowed: () => options.stateMachine.allows?.('leaseCheckpoint') !== false,
         propose: (checkpoint, term) => {

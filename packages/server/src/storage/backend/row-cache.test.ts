@@ -2,6 +2,7 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { Row } from './backend.ts';
 import { compareBytes } from './bytes.ts';
+import type { LayerRow } from './merge-layers.ts';
 import { RowCache } from './row-cache.ts';
 
 const keyCount = 2_000;
@@ -31,7 +32,7 @@ class Table {
   }
 }
 
-const shown = ({ key, value }: Row): string => `${Buffer.from(key).toString('hex')}=${value[0]}`;
+const shown = ({ key, value }: LayerRow): string => `${Buffer.from(key).toString('hex')}=${value?.[0]}`;
 const position = fc.nat(keyCount);
 const steps = fc.array(
   fc.oneof(
