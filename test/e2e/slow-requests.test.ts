@@ -77,6 +77,7 @@ test('ten slow requests in 10 s are logged, and the others counted', async () =>
   for (let at = 0; at < 15; at++) await client.put('a', '');
   const summary = await eventually('a summary', () => lines.find(({ leftOut }) => leftOut !== undefined));
   expect(summary['leftOut']).toBeGreaterThan(0);
+  expect(summary['longest']).toMatchObject({ method: KV.methods.put.path });
   expect(linesOf(KV.methods.put).length + Number(summary['leftOut'])).toBe(25);
 });
 

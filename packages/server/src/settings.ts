@@ -118,7 +118,7 @@ export const memberSettings = {
     default: 0,
     check: (bytes: number): Problem =>
       bytes === 0 ? undefined : outside('max-in-flight-bytes', bytes, [4 * 2 ** 20, Number.MAX_SAFE_INTEGER]),
-    help: 'Budget for all requests and responses together. Beyond it, large reads wait. 0: an eighth of the memory, at most 512 MiB.',
+    help: 'Budget for all requests and responses, at least 4 MiB. Beyond it, large reads wait. 0: an eighth of the memory, at most 512 MiB.',
   },
   /**
    * Maximum keys that a request deletes, and that a lease holds. The lowest value of all members counts. 0 (default): as many as

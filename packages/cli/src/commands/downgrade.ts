@@ -4,6 +4,9 @@ import { type Command, confirmOptions } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
 
+const nextStep =
+  'Wait until "conclave status" shows the target as the STORAGE of every member. Then restart one at a time with the older release.';
+
 export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
   name: 'downgrade',
   summary: 'Prepare the cluster for the release before, or cancel that',
@@ -11,10 +14,10 @@ export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
     'Take a backup first. For conclave-server, 3.6 stands for its releases without TLS and users, and 3.7.0-format1 for those of data format 1. etcd 3.4 has no downgrade.',
   ],
   examples: [
-    ['Check whether a downgrade is possible', 'conclave members downgrade 3.6 --dry-run'],
+    ['Check whether a downgrade is possible', 'conclave members downgrade 3.7.0-format1 --dry-run'],
     ['End a downgrade early', 'conclave members downgrade --cancel'],
   ],
-  arguments: { '[version]': 'Version to go back to, such as 3.6' },
+  arguments: { '[version]': 'Version to go back to, such as 3.7.0-format1' },
   options: { '--cancel': 'End a downgrade that has begun', ...confirmOptions },
   async run({ version, cancel = false }, cli) {
     if ((version === undefined) !== cancel) throw new Failure('usage', 'pass either a version or --cancel');
@@ -23,10 +26,23 @@ export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
     } catch (error) {
       const { code = '', message } = error as { code?: string; message: string };
       if (code === 'unimplemented') throw new Failure('failed', 'this store has no downgrade, which came with etcd 3.5');
+      const reason = message.replace(/^etcdserver: /, '');
+      if (code === 'not-capable') {
+        throw new Failure(
+          'failed',
+          `${reason}: the cluster still runs as the older release, because not every member has started with the newer one`,
+          'It needs no downgrade to this version: restart the upgraded members with the older release, one at a time.',
+        );
+      }
+      if (code === 'downgrade-in-progress') {
+        throw new Failure('failed', reason, nextStep, 'To end it early, run "conclave members downgrade --cancel".');
+      }
       if (!code.startsWith('downgrade-version')) throw error;
       throw new Failure(
         'usage',
-        `${message.replace(/^etcdserver: /, '')}: name the minor version before that of the members, which "conclave status" shows`,
+        reason,
+        'For conclave-server, name 3.7.0-format1 for its releases of data format 1, or 3.6 for the older ones without TLS and users.',
+        'For etcd, name the minor version before that of the members, which "conclave status" shows.',
       );
     }
   },
@@ -50,6 +66,7 @@ async function begin(version: string, cli: Context): Promise<void> {
     const late = new Failure(
       'failed',
       `the downgrade has begun, but ${nameOf(member)} has not confirmed it: do not give it the older release yet`,
+      nextStep,
     );
     await patiently(
       cli,
@@ -61,11 +78,23 @@ async function begin(version: string, cli: Context): Promise<void> {
       },
     );
   }
-  cli.show({ from, version }, `The downgrade has begun. Restart one member at a time with the release of ${version}.`);
+  const hasConverted = members.every(({ storageVersion }) => storageVersion !== null);
+  cli.show(
+    { from, version },
+    `The downgrade has begun${hasConverted ? ', and every member has converted its data' : ''}. Restart one member at a time with the release of ${version}.`,
+  );
 }
 
 async function end(cli: Context): Promise<void> {
   const { maintenance } = await cli.connect();
   if (!(await cli.confirm('Cancel the downgrade?', 'This ends the downgrade. Members of the older release can no longer join.'))) return;
-  cli.show({ version: await maintenance.cancelDowngrade(cli.request) }, 'The downgrade is cancelled.');
+  // The cancellation succeeds without a downgrade too. Members before 3.6 do not tell whether there is one.
+  const { members } = await readMembers(cli);
+  const wasIdle =
+    members.some(({ role, storageVersion }) => role === 'leader' && storageVersion !== null) &&
+    members.every(({ downgradeVersion }) => downgradeVersion === null);
+  cli.show(
+    { version: await maintenance.cancelDowngrade(cli.request) },
+    wasIdle ? 'No downgrade was in progress.' : 'The downgrade is cancelled.',
+  );
 }

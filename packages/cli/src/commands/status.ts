@@ -39,9 +39,19 @@ export const status: Command = {
 function view(cluster: ClusterStatus): View {
   const { health, members, clusterId, revision, compactRevision, quotaBytes } = cluster;
   const history = compactRevision === '0' ? ', never compacted' : compactRevision === null ? '' : `, history from ${compactRevision}`;
+  // A member of the older release knows no target with a format, and names a lower one.
+  const target = members
+    .flatMap(({ downgradeVersion }) => downgradeVersion ?? [])
+    .sort()
+    .at(-1);
   return [
     paragraph([tinted(verdicts[health].tone, health), `: ${reasonOf(cluster)}`]),
-    members.length > 0 && ['', table(['MEMBER', 'ROLE', 'ADDRESS', 'VERSION', 'LAG', 'SIZE', 'LATENCY'], members.map(rowOf))],
+    target !== undefined &&
+      paragraph([
+        tinted('warn', `A downgrade to ${target} is in progress.`),
+        ' A member is ready for the older release once its STORAGE shows that version.',
+      ]),
+    members.length > 0 && ['', table(['MEMBER', 'ROLE', 'ADDRESS', 'VERSION', 'STORAGE', 'LAG', 'SIZE', 'LATENCY'], members.map(rowOf))],
     members.some(({ error }) => error !== null) && '',
     members.map((member) => member.error !== null && paragraph([tinted('bad', `${nameOf(member)}: `), member.error])),
     clusterId !== null && [
@@ -79,12 +89,13 @@ export function roleOf({ role, isStarted, isReachable, isConnected }: MemberInfo
 }
 
 function rowOf(member: MemberInfo): Text[] {
-  const { address, clientUrls, version, lag, sizeBytes, latencyMs } = member;
+  const { address, clientUrls, version, storageVersion, lag, sizeBytes, latencyMs } = member;
   return [
     nameOf(member),
     roleOf(member),
     address ?? clientUrls[0]?.replace(/^https?:\/\//, '') ?? null,
     version,
+    storageVersion,
     lag,
     sizeBytes === null ? null : size(sizeBytes),
     // A piped --watch would otherwise print every member again with each answer.

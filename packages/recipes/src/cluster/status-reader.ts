@@ -185,6 +185,8 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
     clientUrls,
     peerUrls,
     version: status?.version ?? null,
+    storageVersion: status?.storageVersion ?? null,
+    downgradeVersion: status?.downgradeVersion ?? null,
     revision: status?.revision.toString() ?? null,
     term: status?.raftTerm.toString() ?? null,
     leader: status?.leader?.toString(16) ?? null,

@@ -18,6 +18,7 @@ export function examineCluster(status: ClusterStatus): Examination {
   const facts = [counted(members.length, 'member')];
   if (outage === 'no-leader') facts.push('no leader');
   else if (leader !== null) facts.push(`led by ${leading === undefined ? leader : nameOf(leading)}`);
+  if (members.some(({ downgradeVersion }) => downgradeVersion !== null)) facts.push('a downgrade is in progress');
   if (members.some((member) => member.quotaBytes === null && quotaOf(member) !== null)) facts.push('quota unknown, 2 GiB assumed');
   return {
     faults: [

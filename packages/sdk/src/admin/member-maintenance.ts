@@ -18,6 +18,8 @@ export interface MemberStatus {
   readonly version: string;
   /** Version of the storage format; undefined before 3.6. */
   readonly storageVersion: string | undefined;
+  /** Target of the downgrade in progress; undefined without one, and before 3.6. */
+  readonly downgradeVersion?: string | undefined;
   /** Size of the data on disk. */
   readonly dbSizeBytes: number;
   /** Part of that size that is in use. Defragmentation frees the rest. */
@@ -195,6 +197,7 @@ const statusProcedure = read(status, (response): MemberStatus => {
     revision: BigInt(header?.revision ?? 0),
     version: response.version,
     storageVersion: storageVersion === '' ? undefined : storageVersion,
+    downgradeVersion: response.downgradeInfo?.enabled === true ? response.downgradeInfo.targetVersion : undefined,
     dbSizeBytes: response.dbSize,
     dbSizeInUseBytes: response.dbSizeInUse,
     dbSizeQuotaBytes: dbSizeQuota === 0 ? undefined : dbSizeQuota,

@@ -53,7 +53,7 @@ const commands = {
   verify: { flags: Object.values(verifyFlags), help: 'Checks a backup, and prints its hash, revision, total keys and total size.' },
   downgrade: {
     flags: [],
-    help: 'Returns the data directory of a stopped member to format 1, which older releases open.\nFILE is that directory. The members of a larger cluster must have agreed to a downgrade before.',
+    help: 'Returns the data directory of a stopped member to format 1, which older releases open.\nDATA_DIR is that directory. The members of a larger cluster must have agreed to a downgrade before.',
   },
 } as const;
 
@@ -93,7 +93,11 @@ export function parseBackupCommand(name: CommandName, argv: readonly string[]): 
   const given = readArguments(flags, ['help', 'h'], rest);
   if (given.switches.size > 0) return { kind: 'help' };
   const [file] = files;
-  if (file === undefined || files.length > 1) throw new UsageError(2, `${name} needs exactly one file, got ${files.join(', ') || 'none'}`);
+  if (file === undefined || files.length > 1)
+    throw new UsageError(
+      2,
+      `${name} needs exactly one ${name === 'downgrade' ? 'data directory' : 'file'}, got ${files.join(', ') || 'none'}`,
+    );
   if (name === 'downgrade') return { kind: name, file };
   return name === 'restore'
     ? { kind: name, file, options: restoreOptionsOf(given) }
@@ -122,7 +126,7 @@ function restoreOptionsOf(given: Pick<GivenFlags, 'values'>): RestoreOptions {
 
 async function run(name: CommandName, command: BackupCommand): Promise<string> {
   if (command.kind === 'help') {
-    return `Usage: conclave-server ${name} FILE [flags]\n\n${commands[name].help}\n\n${flagsHelp(commands[name].flags)}`;
+    return `Usage: conclave-server ${name} ${name === 'downgrade' ? 'DATA_DIR' : 'FILE'} [flags]\n\n${commands[name].help}\n\n${flagsHelp(commands[name].flags)}`;
   }
   if (command.kind === 'downgrade') {
     const size = sizeText(await downgradeDataDir(command.file));

@@ -131,7 +131,10 @@ describe('an environment variable', () => {
   });
 
   test('with an invalid value is refused with exit code 1', () => {
-    expect(refusal([], { ETCD_HEARTBEAT_INTERVAL: 'abc' })).toEqual([1, 'invalid value "abc" for ETCD_HEARTBEAT_INTERVAL: parse error']);
+    expect(refusal([], { ETCD_HEARTBEAT_INTERVAL: 'abc' })).toEqual([
+      1,
+      'invalid value "abc" for ETCD_HEARTBEAT_INTERVAL: parse error; expected a whole number of at least 0, without a unit',
+    ]);
   });
 });
 
@@ -210,8 +213,14 @@ describe('refuses with the exit code and error of etcd:', () => {
     [['--initial-cluster-state', 'wrong'], 2, 'invalid value "wrong" for flag -initial-cluster-state: invalid value'],
   ];
   test.each(cases)('%j', (argv, exitCode, message) => {
-    expect(refusal(argv)).toEqual([exitCode, message]);
+    const [code, text] = refusal(argv);
+    expect([code, text.replace(/(?<=parse error); expected .*/, '')]).toEqual([exitCode, message]);
   });
+});
+
+test('a parse error names the expected form', () => {
+  expect(refusal(['--max-in-flight-bytes=64MiB'])[1]).toMatch(/parse error; expected a whole number.* without a unit/);
+  expect(refusal(['--warning-unary-request-duration=300'])[1]).toMatch(/parse error; expected a duration .* 300ms/);
 });
 
 test('parses --initial-cluster; without it, a member founds a cluster with its peer URLs', () => {

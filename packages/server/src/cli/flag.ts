@@ -88,6 +88,13 @@ export function readArguments(
   return { values, switches: on };
 }
 
+/** Follows the error of etcd, which does not say what it expects. */
+const forms: Readonly<Partial<Record<Setting['type'], string>>> = {
+  count: 'a whole number of at least 0, without a unit',
+  integer: 'a whole number without a unit',
+  duration: 'a duration with a unit, such as 300ms, 5s or 1h30m',
+};
+
 /** @throws UsageError that names the text and `where` it stands */
 export function parseValue({ type, values }: Setting, text: string, exitCode: 1 | 2, where: string): unknown {
   try {
@@ -96,7 +103,9 @@ export function parseValue({ type, values }: Setting, text: string, exitCode: 1 
     if (!values.includes(text.toLowerCase())) throw new Error('invalid value');
     return text.toLowerCase();
   } catch (error) {
-    throw new UsageError(exitCode, `invalid value ${JSON.stringify(text)} for ${where}: ${isError(error) ? error.message : String(error)}`);
+    const reason = isError(error) ? error.message : String(error);
+    const advice = forms[type] === undefined || values !== undefined ? '' : `; expected ${forms[type]}`;
+    throw new UsageError(exitCode, `invalid value ${JSON.stringify(text)} for ${where}: ${reason}${advice}`);
   }
 }
 

@@ -59,6 +59,18 @@ test('refuses a folder that is no data dir, and creates nothing', async () => {
   expect(existsSync(path)).toBe(false);
 });
 
+test('says what is wrong with the argument', async () => {
+  const dataDir = join(dir.path, 'running');
+  await using _server = await startServer({ dataDir });
+  writeFileSync(join(dir.path, 'file'), '');
+  expect((await downgrade(dataDir)).text).toContain('stop the member first');
+  expect((await downgrade(join(dataDir, 'member'))).text).toContain(`Pass ${dataDir}\n`);
+  expect((await downgrade(join(dir.path, 'file'))).text).toContain('it is a file');
+  expect((await downgrade(join(dir.path, 'missing'))).text).toContain('it does not exist');
+  expect((await runBackupCommand('downgrade', [])).text).toContain('exactly one data directory');
+  expect((await downgrade('--help')).text).toContain('downgrade DATA_DIR');
+});
+
 test('a start raises FORMAT above rows of format 2', async () => {
   const dataDir = join(dir.path, 'marked');
   await read(dataDir, 4);

@@ -1,5 +1,6 @@
+import { existsSync, statSync } from 'node:fs';
 import { stat } from 'node:fs/promises';
-import { join } from 'node:path';
+import { dirname, join, resolve } from 'node:path';
 import { ClusterVersion, MemberPublication } from '@conclave/protocol';
 import type { Entry } from '@conclave/raft';
 import { type Runtime, systemRuntime } from '@conclave/wire';
@@ -19,7 +20,7 @@ import { StoppedMember, withStorage } from './stopped-member.ts';
  * not agreed to the downgrade
  */
 export async function downgradeDataDir(dataDir: string, runtime: Runtime = systemRuntime()): Promise<number> {
-  if (!isDataDir(dataDir)) throw new StorageError('format-unknown', `${dataDir} is not a data dir: it has no file FORMAT`);
+  if (!isDataDir(dataDir)) throw new StorageError('format-unknown', `${dataDir} is not a data dir: ${whyNoDataDir(dataDir)}`);
   await checkOwner(dataDir);
   const founder = () => Promise.reject(new StorageError('data-dir-unusable', `${dataDir} has no data: no member has ever run in it`));
   return await withStorage({ runtime, dataDir, founder }, async (storage) => {
@@ -38,7 +39,17 @@ export async function downgradeDataDir(dataDir: string, runtime: Runtime = syste
     await store.flush();
     await formatMark.lower();
     return store.size().inUse;
+  }).catch((error: unknown) => {
+    if (!(error instanceof StorageError) || error.code !== 'data-dir-locked') throw error;
+    throw new StorageError(error.code, `${error.message}: stop the member first`);
   });
+}
+
+function whyNoDataDir(path: string): string {
+  if (!existsSync(path)) return 'it does not exist, or this user may not see it. Pass the --data-dir of the member';
+  const parent = dirname(resolve(path));
+  if (isDataDir(parent)) return `it is a part of one. Pass ${parent}`;
+  return `${statSync(path).isDirectory() ? 'it has no file FORMAT' : 'it is a file'}. Pass the --data-dir of the member`;
 }
 
 /** Opening the log adds a file, which the server could not read if it belonged to another user. */

@@ -90,10 +90,11 @@ export class VersionKeeper {
   }
 
   async #flushDowngrade(): Promise<void> {
-    const { members, store, formatKeeper } = this.#options;
+    const { members, store, formatKeeper, runtime } = this.#options;
     if (this.#downgrade !== undefined || !isDowngrading(members)) return;
     const downgrade = { isDurable: false };
     this.#downgrade = downgrade;
+    runtime.log.info({}, 'a downgrade is in progress; preparing the data for the older release');
     // Either fails only when the member ends. The store reports a failed commit itself.
     downgrade.isDurable = await formatKeeper
       .settled()
@@ -102,6 +103,7 @@ export class VersionKeeper {
         () => true,
         () => false,
       );
+    if (downgrade.isDurable && this.#downgrade === downgrade) runtime.log.info({}, 'the data is ready for the older release');
   }
 
   async #publish(): Promise<void> {
