@@ -49,6 +49,7 @@ const repeating = [
 const nemesisSample = [
   'kill-leader',
   'kill-all',
+  'index-work',
   'pause-leader',
   'leader-cut',
   'deaf-leader',

@@ -3,9 +3,13 @@ import { join } from 'node:path';
 import { type Client, connect, isConclaveError, prefix, put } from '@conclave/sdk';
 import { launchServer, proofSize, type RunningProcess, within } from '@conclave/testkit';
 import { describe, expect, it } from 'vitest';
+import { Crossings, indexStages } from '../../packages/server/test/index-check.ts';
+import { checkStoredIndex, smallBounds } from './stored-index.ts';
 
 const rounds = proofSize(50, 200);
 const writers = 8;
+/** Keys that only make a conversion take many steps. */
+const ballastKeys = 400;
 /** Names that appear in the folder of the state when a defragmentation begins, and when it replaces the files. */
 const moments = ['defragment', 'data.mdb', 'lock.mdb'];
 
@@ -21,13 +25,17 @@ interface Ledger {
 
 describe('a server that is killed under load', () => {
   it(`keeps all acknowledged writes and its revision over ${rounds} kills`, async () => {
-    await using server = await launchServer();
+    await using server = await launchServer({ environment: smallBounds({ flushDelayMs: 5 }) });
+    const crossings = new Crossings();
     const ledgers = Array.from({ length: writers }, (): Ledger => ({ acknowledged: 0, revision: 0n, sent: 0 }));
     let highest = 0n;
     let acknowledgements = 0;
     let restartMs = 0;
-    for (let round = 0; round < rounds; round++) {
+    let round = 0;
+    // Goes on until the kills have met each kind of unfinished work on the index of keys.
+    for (; round < rounds || (round < 4 * rounds && crossings.missing(indexStages).length > 0); round++) {
       const client = await connect({ endpoints: server.address });
+      if (round === 0) await Promise.all(Array.from({ length: ballastKeys }, (_, at) => client.put(`ballast/${at}`, 'x')));
       const before = ledgers.map(({ acknowledged }) => acknowledged);
       const load = ledgers.map((ledger, at) => write(client, `kill/${at}`, ledger));
       // Kills the server during writes, after a different number of acknowledgements in each round.
@@ -36,9 +44,11 @@ describe('a server that is killed under load', () => {
         await new Promise((resolve) => setImmediate(resolve));
       }
       if (round % 5 === 4) await defragmentUntil(server, client, moments[round % moments.length]!);
+      else await beginIndexWork(client, round);
       await server.kill();
       await client.close();
       await Promise.all(load);
+      await checkStoredIndex(server.dataDir, crossings);
       const startedAt = performance.now();
       await server.restart();
       restartMs += performance.now() - startedAt;
@@ -47,11 +57,21 @@ describe('a server that is killed under load', () => {
       highest = await check(server, ledgers, highest, round);
     }
     console.log(
-      `${rounds} kills, ${acknowledgements} acknowledged writes, none lost; ready after ${(restartMs / rounds).toFixed(0)} ms on average`,
+      `${round} kills, ${acknowledgements} acknowledged writes, none lost; ready after ${(restartMs / round).toFixed(0)} ms on average`,
     );
+    console.log(`kills that met unfinished work on the index: ${crossings}`);
+    expect(crossings.missing(indexStages)).toEqual([]);
     expect(acknowledgements).toBeGreaterThan(rounds * 20);
   });
 });
+
+/** Starts a conversion in either direction or a compaction, and resolves at some moment of it. */
+async function beginIndexWork(client: Client, round: number): Promise<void> {
+  if (round % 5 === 0) await client.maintenance.enableDowngrade('3.7.0-format1');
+  else if (round % 5 === 1) await client.maintenance.cancelDowngrade();
+  else await client.compact((await client.list(prefix('kill/'))).revision);
+  await new Promise((resolve) => setTimeout(resolve, (round * 53) % (round % 5 < 2 ? 100 : 150)));
+}
 
 /** Starts a defragmentation, and resolves at the moment in which it creates or replaces this name. */
 async function defragmentUntil(server: RunningProcess, client: Client, name: string): Promise<void> {

@@ -1,4 +1,5 @@
 import { eventually, launchCluster, type ProcessCluster, within } from '@conclave/testkit';
+import { checkStoredIndex, smallBounds } from '../crash/stored-index.ts';
 import { judge, keepLogs } from './judge.ts';
 import type { Measurement, Prepared, Scenario } from './scenario.ts';
 import { Workload } from './workload.ts';
@@ -40,7 +41,11 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
   let before = 0;
   try {
     const { kind, heartbeatMs, electionMs } = options;
-    await using cluster = await launchCluster({ kind, size: scenario.size, heartbeatMs, electionMs, ...prepared.cluster });
+    const member = (name: string) => {
+      const own = prepared.cluster?.member?.(name);
+      return { ...own, environment: { ...smallBounds(scenario.bounds), ...own?.environment } };
+    };
+    await using cluster = await launchCluster({ kind, size: scenario.size, heartbeatMs, electionMs, ...prepared.cluster, member });
     try {
       await workload.start(cluster.endpoints);
       await warmUp(workload);
@@ -57,6 +62,7 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
       await recovered(workload, cluster);
       const { history, settledRevision } = await workload.finish();
       problems.push(...(await judge({ name: scenario.name, cluster, history, settledRevision, mayEnd: scenario.mayEnd })));
+      if (kind === 'conclave') await checkIndexes(cluster);
     } catch (error) {
       problems.push(shownError(error));
     } finally {
@@ -70,6 +76,12 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
   }
   const { ok, failed } = workload.tally;
   return { scenario: scenario.name, seconds: (performance.now() - startedAt) / 1000, problems, notes, before, after: ok - before, failed };
+}
+
+/** Kills the members, and checks the index of keys in their files. */
+async function checkIndexes({ members }: ProcessCluster): Promise<void> {
+  await Promise.all(members.map((member) => member.kill()));
+  for (const { dataDir } of members) await checkStoredIndex(dataDir);
 }
 
 export async function runMeasurement(measurement: Measurement, options: Omit<RunOptions, 'kind' | 'rounds'>): Promise<Report> {

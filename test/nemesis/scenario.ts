@@ -1,3 +1,4 @@
+import type { StoreBounds } from '@conclave/server';
 import type { ClusterMember, ClusterOptions, ProcessCluster } from '@conclave/testkit';
 import type { Workload, WorkloadOptions } from './workload.ts';
 
@@ -27,6 +28,8 @@ export interface Scenario {
   /** Allows members to fail by themselves. */
   readonly mayEnd?: boolean;
   readonly workload?: WorkloadOptions;
+  /** Bounds of the members' stores, beside the small one for deferred rows. */
+  readonly bounds?: Partial<StoreBounds>;
   /** Called before each run. The result is disposed of after the cluster. */
   prepare?(): Prepared;
   /** Called under load. Must end all its faults and restart all members before it returns. */

@@ -1,5 +1,7 @@
-import { Maintenance } from '@conclave/protocol';
+import { DowngradeRequest_DowngradeAction as Action, KV, Maintenance, StatusCode } from '@conclave/protocol';
 import { type RawClient, within } from '@conclave/testkit';
+import type { Crossings } from '../../packages/server/test/index-check.ts';
+import { checkStoredIndex } from '../crash/stored-index.ts';
 import type { CrashDisk, ImageStore } from './crash-disk.ts';
 import { type Bounds, Ledger } from './ledger.ts';
 import { RecycledSegments, type Subject } from './subject.ts';
@@ -16,6 +18,8 @@ interface Image {
 export interface LaneOptions {
   readonly store: ImageStore;
   readonly subject: (dir: string) => Subject;
+  /** Counts the unfinished work on the index of keys in the images. */
+  readonly crossings: Crossings;
   /** Called before each image is checked. Returns false to end the lane. */
   readonly goOn: (stage: Stage) => boolean;
 }
@@ -130,10 +134,12 @@ export class Lane implements AsyncDisposable {
 
   async #load(images: Image[]): Promise<void> {
     const clients = this.#subject.clients();
+    if (this.#lives % 2 === 0) await this.#writeBallast(clients[0]!);
     const load = this.#ledger.write(clients);
     // The result is awaited below. Until then, a rejection must not count as unhandled.
     load.catch(() => {});
     const defragmenting = this.#lives % 4 === 1 ? clients.map((client) => this.#defragment(client)) : [];
+    const converting = this.#lives % 2 === 0 ? [this.#convert(clients[0]!)] : [];
     for (let cut = 0; cut < cutsPerLife; cut++) {
       if (cut % 2 === 1) this.#subject.disturb();
       // The first cut follows the first step, when the log has little more than the entries of the start.
@@ -142,17 +148,34 @@ export class Lane implements AsyncDisposable {
       // Half of the cuts follow an acknowledgement immediately, the others come at a random time.
       if (cut > 0 && Math.random() < 0.5) await pause(Math.random() * 20);
       images.push(await this.#cut('load'));
-      this.#segments.look(this.#subject.logs);
+      this.#segments.look(this.#subject.dataDirs);
     }
     this.#ledger.stop();
     await this.#subject.kill();
-    await within('the writers end after the kill', Promise.all([load, ...defragmenting]), 60_000);
+    await within('the writers end after the kill', Promise.all([load, ...defragmenting, ...converting]), 60_000);
     for (const { connection } of clients) connection.close();
   }
 
   /** Defragments a member again and again, until it is killed. */
   async #defragment(client: RawClient): Promise<void> {
     while ((await client.unary(Maintenance.methods.defragment, {})).code === 0) this.#defragmentations++;
+  }
+
+  /** Writes two versions of so many keys that a compaction and a conversion take several commits. Nothing depends on the answers. */
+  async #writeBallast(client: RawClient): Promise<void> {
+    for (let txn = 0; txn < 20; txn++) {
+      const success = Array.from({ length: 128 }, (_, at) => ({ requestPut: { key: Buffer.from(`~ballast/${txn % 10}/${at}`) } }));
+      await client.unary(KV.methods.txn, { success });
+    }
+  }
+
+  /** Begins and cancels downgrades, so that the members convert their data in both directions, until the member is killed. */
+  async #convert(client: RawClient): Promise<void> {
+    for (let action: number = Action.ENABLE; ; action = action === Action.ENABLE ? Action.CANCEL : Action.ENABLE) {
+      const { code } = await client.unary(Maintenance.methods.downgrade, { action, version: '3.7.0-format1' });
+      if (code === StatusCode.UNAVAILABLE) return;
+      await pause(Math.random() * 400);
+    }
   }
 
   async #seenAfterKill(): Promise<Bounds> {
@@ -171,6 +194,7 @@ export class Lane implements AsyncDisposable {
       await this.#subject.kill();
       this.#disk.mount(image.path);
       this.#segments.forget();
+      if (image.stage !== 'first start') for (const dir of this.#subject.dataDirs) await checkStoredIndex(dir, this.#options.crossings);
       // Some restarts have a power cut as well. Images of such cuts are checked without further ones.
       if (image.stage === 'load' && Math.random() < 0.25) await this.#startAndCut('restart', more, image.bounds);
       else await this.#start();

@@ -30,7 +30,7 @@ export interface Bounds {
 }
 
 const historyKept = 150;
-const compactEvery = 200;
+const compactEvery = 40;
 const failuresMax = 400;
 
 /** Runs the writers, records their acknowledgements, and checks the store against them after power cuts. */

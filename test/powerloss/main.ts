@@ -4,6 +4,8 @@ import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { ProcessFaults } from '@conclave/testkit';
+import { Crossings, indexStages } from '../../packages/server/test/index-check.ts';
+import { smallBounds } from '../crash/stored-index.ts';
 import { ImageStore, whyNot } from './crash-disk.ts';
 import { Lane, Loss, type Stage } from './lane.ts';
 import { Cluster, LoneServer, type Subject } from './subject.ts';
@@ -37,6 +39,7 @@ interface Plan {
 interface Coverage {
   readonly recycled: number;
   readonly hasInstalled: boolean;
+  readonly crossings: Crossings;
 }
 
 /** Checks `images` power cuts, and prints a summary. @throws Loss */
@@ -49,7 +52,8 @@ async function prove(store: ImageStore, { what, images, lanes: laneCount, subjec
     stages.set(stage, (stages.get(stage) ?? 0) + 1);
     return true;
   };
-  const lanes = Array.from({ length: laneCount }, () => new Lane({ store, subject, goOn }));
+  const crossings = new Crossings();
+  const lanes = Array.from({ length: laneCount }, () => new Lane({ store, subject, crossings, goOn }));
   try {
     await Promise.all(lanes.map((lane) => lane.run()));
   } finally {
@@ -64,7 +68,8 @@ async function prove(store: ImageStore, { what, images, lanes: laneCount, subjec
   const recycled = sum(({ report }) => report.recycled);
   const hasInstalled = lanes.some(({ report }) => report.hasInstalled);
   say(`  ${recycled} log segments were reused${hasInstalled ? ', and members received snapshots' : ''}`);
-  return { recycled, hasInstalled };
+  say(`  unfinished work on the index of keys: ${crossings}`);
+  return { recycled, hasInstalled, crossings };
 }
 
 /** Checks that this test detects data loss, with a server whose log flushes do nothing. */
@@ -108,7 +113,7 @@ async function main(): Promise<void> {
   // its own.
   using faults = new ProcessFaults();
   faults.set([{ on: 'sync', path: '/state/', action: 'delay', ms: stateFlushMs }]);
-  const { environment } = faults;
+  const environment = { ...faults.environment, ...smallBounds({ flushDelayMs: 20 }) };
   try {
     const alone = await prove(store, {
       what: 'one member',
@@ -117,6 +122,8 @@ async function main(): Promise<void> {
       subject: (dir) => new LoneServer({ dir, environment }),
     });
     if (images >= enoughImages && alone.recycled === 0) throw new Error('invalid: no log segment was reused');
+    const missing = alone.crossings.missing(indexStages);
+    if (images >= enoughImages && missing.length > 0) throw new Error(`invalid: no power cut met ${missing.join(' or ')}`);
     if (ofClusters === 0) return;
     faults.set([{ on: 'sync', path: '/state/', action: 'delay', ms: stateFlushInClusterMs }]);
     const together = await prove(store, {

@@ -26,20 +26,19 @@ export interface Subject extends AsyncDisposable {
   clients(): readonly RawClient[];
   /** Waits until all members hold the same data. @throws after a timeout */
   checkMembersAgree(): Promise<void>;
-  /** Log folders of the members. */
-  readonly logs: readonly string[];
+  readonly dataDirs: readonly string[];
   /** Last output of each member. */
   readonly lastOutput: string;
 }
 
 export class LoneServer implements Subject {
-  readonly logs: readonly string[];
+  readonly dataDirs: readonly string[];
   readonly #options: SubjectOptions;
   #server: RunningProcess | undefined;
 
   constructor(options: SubjectOptions) {
     this.#options = options;
-    this.logs = [join(options.dir, 'data/member/wal')];
+    this.dataDirs = [join(options.dir, 'data')];
   }
 
   async start(): Promise<void> {
@@ -81,7 +80,7 @@ const times = { heartbeatMs: 50, electionMs: 500 };
 const shortLog = ['--snapshot-count', '20', '--snapshot-catchup-entries', '5'];
 
 export class Cluster implements Subject {
-  readonly logs: readonly string[];
+  readonly dataDirs: readonly string[];
   readonly #options: SubjectOptions;
   readonly #size: number;
   #cluster: ProcessCluster | undefined;
@@ -90,7 +89,7 @@ export class Cluster implements Subject {
   constructor(size: number, options: SubjectOptions) {
     this.#options = options;
     this.#size = size;
-    this.logs = Array.from({ length: size }, (_, at) => join(options.dir, `m${at + 1}/member/wal`));
+    this.dataDirs = Array.from({ length: size }, (_, at) => join(options.dir, `m${at + 1}`));
   }
 
   async start(): Promise<void> {
@@ -160,8 +159,8 @@ export class RecycledSegments {
   readonly #names = new Map<string, string>();
   count = 0;
 
-  look(logs: readonly string[]): void {
-    for (const dir of logs) {
+  look(dataDirs: readonly string[]): void {
+    for (const dir of dataDirs.map((dataDir) => join(dataDir, 'member/wal'))) {
       if (!existsSync(dir)) continue;
       for (const name of readdirSync(dir)) {
         const inode = `${dir}/${statSync(join(dir, name), { throwIfNoEntry: false })?.ino}`;

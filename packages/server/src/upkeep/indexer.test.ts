@@ -13,7 +13,7 @@ afterEach(async () => {
   checkIndex(member.backend);
 });
 
-const downgrade = (action: Action): Promise<unknown> =>
+const downgrade = (action: number): Promise<unknown> =>
   member.world.ask('a', Maintenance.methods.downgrade, { action, version: '3.7.0-format1' });
 
 describe('deferred rows', () => {
