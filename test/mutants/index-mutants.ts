@@ -144,7 +144,7 @@ export const indexMutants: readonly Mutant[] = [
     name: 'index-format-1-never-reached',
     origin: 'writes defer rows faster than the conversion back stores them',
     edits: [server('mvcc/key-index', 'this.#conversion?.format === 1 ? rows + added : this.#deferred.debt', 'this.#deferred.debt')],
-    finders: [unit('mvcc/key-index', 'under steady writes')],
+    finders: [unit('upkeep/indexer', 'under more writes')],
   },
   {
     name: 'index-format-1-amid-batch',

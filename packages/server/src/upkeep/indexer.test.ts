@@ -87,6 +87,18 @@ describe('background work in small steps', () => {
     for (const stage of indexStages) expect(crossings.counts[stage], stage).toBeGreaterThan(10);
   });
 
+  it('ends the conversion back under more writes than its own steps take', async () => {
+    await member.start({ deferredChanges: 4_000, flushDelayMs: 10 });
+    await member.put(20);
+    expect(storedFormat(member.backend)).toBe(2);
+    await downgrade(Action.ENABLE);
+    for (let ms = 0; ms < 100; ms++) {
+      for (let times = 0; times < 3; times++) await member.put(5, (ms * 15 + 5 * times) % 40);
+      await member.advance(1);
+    }
+    expect(storedFormat(member.backend)).toBe(1);
+  });
+
   it('pauses while the disk is full, and ends when there is room', async () => {
     await member.start({ ...eachStep, generationBytesMax: 1 });
     for (let round = 0; round < 8; round++) await churn(round);
