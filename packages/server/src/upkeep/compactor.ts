@@ -26,7 +26,7 @@ const urgentShare = 0.75;
 /** Rows that the removal handles for each change applied meanwhile, so that it outruns any load. */
 const rowsPerChange = 6;
 const stepsPerTurnMax = 8;
-/** Steps of removals that one commit takes. They rewrite thousands of pages, and the log's flushes wait for the same disk. */
+/** Steps of removals that one commit takes, besides two rows for each change. They rewrite thousands of pages, and the log's flushes wait for the same disk. */
 const stepsPerCommit = 12;
 const commitCheckMs = 5;
 
@@ -45,8 +45,8 @@ export class Compactor {
   /** Time and size of the database when the wait for the next round began. */
   #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
   #changes = 0;
-  /** The last commit that this job has asked for, with the number of versions that were removed until then. */
-  #commit = { versions: 0, isDone: true };
+  /** The last commit that this job has asked for, with the numbers of removed versions and of changes until then. */
+  #commit = { versions: 0, changes: 0, isDone: true };
   #waiters: { readonly revision: number; readonly resolve: () => void }[] = [];
 
   constructor(options: CompactorOptions) {
@@ -103,7 +103,11 @@ export class Compactor {
     }
     if (!mvcc.isCompacted && mvcc.isCompactionHeld) return changes === 0 ? checkMs : stepPauseMs;
     const { stepRows } = mvcc.index;
-    if (mvcc.compactedVersions - this.#commit.versions >= stepsPerCommit * stepRows && !this.#beginCommit()) return commitCheckMs;
+    if (
+      mvcc.compactedVersions - this.#commit.versions >= stepsPerCommit * stepRows + 2 * (this.#changes - this.#commit.changes) &&
+      !this.#beginCommit()
+    )
+      return commitCheckMs;
     // A batch that began before the watermark is there would end at it, and another would have to pass the same pages.
     let steps = mvcc.index.watermark < this.#roundEnd - 1 ? 0 : Math.min(stepsPerTurnMax, 1 + (rowsPerChange * changes) / stepRows);
     for (; steps >= 1 && mvcc.removedBelow < this.#roundEnd; steps--) applier.compactStep(stepRows);
@@ -118,7 +122,7 @@ export class Compactor {
   #beginCommit(): boolean {
     const { mvcc, store } = this.#options;
     if (!this.#commit.isDone) return false;
-    const commit = { versions: mvcc.compactedVersions, isDone: false };
+    const commit = { versions: mvcc.compactedVersions, changes: this.#changes, isDone: false };
     this.#commit = commit;
     // The store reports a failed commit itself, and ends the member.
     store.flush().then(
