@@ -84,14 +84,16 @@ async function putsThenCompaction(scene: Scene, store: Store): Promise<void> {
   }
 }
 
-/** Our server removes compacted versions in batches of 5/3 cycles. The warm-up passes one batch, and the window holds whole ones. */
+/**
+ * Our server removes compacted versions in batches of about four cycles. The warm-up passes one, and the window holds two. etcd would
+ * fall behind for minutes with more frequent compactions, because each of them passes all its keys.
+ */
 async function putsWhileCompacting(scene: Scene, store: Store): Promise<void> {
   const { cyclePuts, cycles, ms } = scene;
-  const compactEvery = Math.ceil(cyclePuts / 6);
-  const batchPuts = 10 * compactEvery;
+  const compactEvery = Math.ceil((2 * cyclePuts) / 3);
   if (store.replacedVersions > 0) await store.perform({ action: 'compact' });
-  await store.perform({ action: 'put', count: batchPuts + 2 * compactEvery, ms: warmUpTurns * ms, compactEvery });
-  await puts(scene, store, { action: 'put', count: Math.ceil((cycles * cyclePuts) / batchPuts) * batchPuts, compactEvery });
+  await store.perform({ action: 'put', count: 2 * cycles * compactEvery, ms: warmUpTurns * ms, compactEvery });
+  await puts(scene, store, { action: 'put', count: 4 * cycles * compactEvery, compactEvery });
   // Shows a compaction that falls behind the puts.
   scene.record(store, { 'space in use, compacting, MB': (await store.perform({ action: 'status' })).inUseBytes / 1e6 });
   await store.perform({ action: 'compact' });

@@ -57,7 +57,7 @@ export class CompactionBatch {
   constructor(store: Store, { cursor, lastRevision, target }: BatchRange) {
     this.#store = store;
     this.#cursor = cursor;
-    this.#rowsLeft = 2 * store.bounds.deferredChanges;
+    this.#rowsLeft = 3 * store.bounds.deferredChanges;
     this.endRevision = lastRevision + 1;
     this.target = target;
   }

@@ -42,6 +42,8 @@ export class Compactor {
   readonly #job: PacedJob;
   /** The current round ends when the rows below this revision are removed. */
   #roundEnd = 0;
+  /** The rows below this revision are removed without waiting. */
+  #hurriedEnd = 0;
   /** Time and size of the database when the wait for the next round began. */
   #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
   #changes = 0;
@@ -62,7 +64,8 @@ export class Compactor {
   /** Removes the rows that are compacted now without waiting for more. */
   hurry(): void {
     const { compactRevision } = this.#options.mvcc;
-    this.#beginRound(compactRevision + 1);
+    this.#hurriedEnd = compactRevision + 1;
+    this.#beginRound(this.#hurriedEnd);
     this.#job.wake();
   }
 
@@ -87,30 +90,19 @@ export class Compactor {
   }
 
   #step(): number | undefined {
-    const { mvcc, applier } = this.#options;
+    const { mvcc } = this.#options;
     const changes = mvcc.counts.puts + mvcc.counts.deletes - this.#changes;
     this.#changes += changes;
     // A snapshot may have ended the round.
     this.#resolveWaiters();
     if (!mvcc.isCompacted && mvcc.removedBelow >= this.#roundEnd) {
       if (this.#waitsForMore(changes)) return checkMs;
-      // Ending at the watermark saves writing the deferred rows early, if most of the compacted rows are below it.
-      const { watermark } = mvcc.index;
-      const isMostlyIndexed = 2 * watermark >= mvcc.removedBelow + mvcc.compactRevision;
-      this.#beginRound(
-        Math.max(mvcc.removedBelow + 1, Math.min(isMostlyIndexed ? watermark : Number.POSITIVE_INFINITY, mvcc.compactRevision)),
-      );
+      this.#beginRound(this.#nextRoundEnd());
     }
     if (!mvcc.isCompacted && mvcc.isCompactionHeld) return changes === 0 ? checkMs : stepPauseMs;
-    const { stepRows } = mvcc.index;
-    if (
-      mvcc.compactedVersions - this.#commit.versions >= stepsPerCommit * stepRows + 2 * (this.#changes - this.#commit.changes) &&
-      !this.#beginCommit()
-    )
-      return commitCheckMs;
+    if (!this.#fitsIntoCommit()) return commitCheckMs;
     // A batch that began before the watermark is there would end at it, and another would have to pass the same pages.
-    let steps = mvcc.index.watermark < this.#roundEnd - 1 ? 0 : Math.min(stepsPerTurnMax, 1 + (rowsPerChange * changes) / stepRows);
-    for (; steps >= 1 && mvcc.removedBelow < this.#roundEnd; steps--) applier.compactStep(stepRows);
+    if (mvcc.index.watermark >= this.#roundEnd - 1) this.#remove(changes);
     this.#resolveWaiters();
     if (mvcc.removedBelow < this.#roundEnd) return stepPauseMs;
     this.#roundEnd = 0;
@@ -118,9 +110,29 @@ export class Compactor {
     return mvcc.isCompacted ? undefined : checkMs;
   }
 
-  /** Returns false if the last commit is still in progress. */
-  #beginCommit(): boolean {
+  /** Ends the round at the watermark if most of the compacted rows are below it, which saves writing the deferred rows early. */
+  #nextRoundEnd(): number {
+    const { index, removedBelow, compactRevision } = this.#options.mvcc;
+    const isMostlyIndexed = 2 * index.watermark >= removedBelow + compactRevision;
+    return Math.max(removedBelow + 1, isMostlyIndexed ? Math.min(index.watermark, compactRevision) : compactRevision);
+  }
+
+  #remove(changes: number): void {
+    const { mvcc, applier } = this.#options;
+    const { stepRows } = mvcc.index;
+    const before = mvcc.removedBelow;
+    const steps = Math.min(stepsPerTurnMax, Math.floor(1 + (rowsPerChange * changes) / stepRows));
+    for (let step = 0; step < steps && mvcc.removedBelow === before && before < this.#roundEnd; step++) applier.compactStep(stepRows);
+    // A small rest after a batch is left to the next round.
+    const after = mvcc.removedBelow;
+    if (2 * (this.#roundEnd - after) < after - before) this.#roundEnd = this.#hurriedEnd;
+  }
+
+  /** Asks for a commit if enough rows were removed for one. Returns false if the last is still in progress. */
+  #fitsIntoCommit(): boolean {
     const { mvcc, store } = this.#options;
+    const versionsMax = stepsPerCommit * mvcc.index.stepRows + 2 * (this.#changes - this.#commit.changes);
+    if (mvcc.compactedVersions - this.#commit.versions < versionsMax) return true;
     if (!this.#commit.isDone) return false;
     const commit = { versions: mvcc.compactedVersions, changes: this.#changes, isDone: false };
     this.#commit = commit;

@@ -150,6 +150,79 @@ export function writerProgram(): void {
     },
   };
 
+  /**
+   * Fills the pages of `log` again. Compaction removes rows from all of them, and the engine merges a page only when it is three
+   * quarters empty. So a commit that deletes rows there also deletes some of their neighbours, and puts them back.
+   */
+  const refill = {
+    table: data.tables.indexOf('log'),
+    /** Rows that may be moved. Each deleted row adds 2.5, which keeps the pages about two thirds full. */
+    credit: 0,
+
+    /** Returns the committed rows to move, in order: runs of some hundred that begin at a deleted row. */
+    neighbours(): { readonly key: Uint8Array; readonly stored: Uint8Array }[] {
+      const deleted: string[] = [];
+      const written: [ArrayBuffer, number, number][] = [];
+      rows.forEach(({ buffer, view }, at, storedAt) => {
+        if (view.getUint8(at) !== refill.table) return;
+        if (view.getUint8(at + 1) === 1) deleted.push(Buffer.from(buffer, at + 8, storedAt - at - 8).toString('latin1'));
+        else written.push([buffer, at + 8, storedAt - at - 8]);
+      });
+      if (deleted.length === 0) return [];
+      const changed = new Set([...deleted, ...written.map((key) => Buffer.from(...key).toString('latin1'))]);
+      const store = stores[refill.table]!;
+      const end = Buffer.from(deleted.sort().at(-1)!, 'latin1');
+      const moved: { key: Uint8Array; stored: Uint8Array }[] = [];
+      let passed = '';
+      root.resetReadTxn();
+      for (const start of deleted) {
+        refill.credit = Math.min(512, refill.credit + 2.5);
+        if (refill.credit < 256 || start <= passed) continue;
+        passed = '\u0100';
+        for (const key of store.getKeys({ start: Buffer.from(start, 'latin1'), end })) {
+          const text = Buffer.prototype.latin1Slice.call(key, 0, key.length);
+          if (changed.has(text)) continue;
+          const stored = store.getBinary(key)!;
+          // A large value has its own pages.
+          if (stored.length < 1900 && key.length < 64) moved.push({ key, stored });
+          refill.credit -= 1 + stored.length / 4096;
+          if (refill.credit > 0) continue;
+          passed = text;
+          break;
+        }
+      }
+      return moved;
+    },
+
+    /** Adds the moves to the commit, unless the disk is nearly full. */
+    add(): void {
+      if (isReplacement) return;
+      const moved = refill.neighbours();
+      if (moved.length === 0) return;
+      const { bavail, bsize } = fs.statfsSync(data.path);
+      if (bavail * bsize < 1 << 30) return;
+      const buffer = new ArrayBuffer(moved.reduce((sum, { key, stored }) => sum + 2 * (8 + key.length) + stored.length, 0));
+      const [bytes, view] = [new Uint8Array(buffer), new DataView(buffer)];
+      let at = 0;
+      // Rows that are put in order leave half-empty pages behind. So five of eight go first, and the others fill those pages.
+      for (const pass of ['delete', 'first', 'others']) {
+        for (const [position, { key, stored }] of moved.entries()) {
+          if (pass !== 'delete' && (pass === 'first') !== (position * 5) % 8 < 5) continue;
+          const length = pass === 'delete' ? 0 : stored.length;
+          bytes[at] = refill.table;
+          // The flag 8 keeps the stored checksum: a damaged row must not get a valid one.
+          bytes[at + 1] = pass === 'delete' ? 1 : 8;
+          view.setUint16(at + 2, key.length, true);
+          view.setUint32(at + 4, length, true);
+          bytes.set(key, at + 8);
+          if (length > 0) bytes.set(stored, at + 8 + key.length);
+          at += 8 + key.length + length;
+        }
+      }
+      chunks.push({ buffer, view, length: at });
+    },
+  };
+
   const room = {
     handle: fs.openSync(file, 'r+'),
     shortage: undefined as Shortage | undefined,
@@ -299,7 +372,7 @@ export function writerProgram(): void {
       const skipFlag = 4;
       rows.forEach(({ buffer, view }, at, storedAt, end) => {
         const flags = view.getUint8(at + 1);
-        if (!(flags & 1)) view.setUint32(storedAt, crc32(new Uint8Array(buffer, storedAt + 4, end - storedAt - 4)), true);
+        if (!(flags & (1 | 8))) view.setUint32(storedAt, crc32(new Uint8Array(buffer, storedAt + 4, end - storedAt - 4)), true);
         if (!(flags & 2)) return;
         const bytes = Buffer.from(buffer);
         const isPlaced = rows.place(view.getUint8(at), flags, bytes.subarray(at + 8, storedAt), bytes.subarray(storedAt, end));
@@ -346,7 +419,9 @@ export function writerProgram(): void {
     } else {
       chunks.push({ buffer: request.chunk, view: new DataView(request.chunk), length: request.chunk.byteLength });
       writer.state = request.isLast ? 'waiting' : 'filling';
-      if (request.isLast) writer.writeIfRoom();
+      if (!request.isLast) return;
+      refill.add();
+      writer.writeIfRoom();
     }
   });
 }

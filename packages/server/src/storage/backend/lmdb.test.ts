@@ -8,6 +8,7 @@ import {
   readFileSync,
   readSync,
   rmSync,
+  statfsSync,
   statSync,
   truncateSync,
   writeFileSync,
@@ -295,6 +296,29 @@ test('keeps freed pages from being reused only while a view is open', async () =
   expect(await rewrite(20)).toBeLessThan(1.1 * after);
   await backend.close();
 });
+
+test.skipIf(statfsSync(tmpdir()).bavail * statfsSync(tmpdir()).bsize < 2 ** 31).each([2, 10])(
+  'keeps the pages of log well filled when one row in %d is replaced again and again',
+  async (share) => {
+    const random = new Random(share);
+    const rowAt = (number: number): Change => ({ table: 'log', key: key(number), value: new Uint8Array(300).fill(number) });
+    let live = Array.from({ length: 10_000 }, (_, number) => number);
+    const backend = openBackend();
+    await backend.commit({ rows: live.map(rowAt) });
+    const full = backend.size().inUse;
+    for (let round = 0; round < 2 * share; round++) {
+      const removed = new Set(live.filter(() => random.chance(1 / share)));
+      const added = Array.from(removed, (_, at) => 10_000 * (round + 1) + at);
+      const deletions = Array.from(removed, (number): Change => ({ table: 'log', key: key(number), value: undefined }));
+      await backend.commit({ rows: [...deletions, ...added.map(rowAt)] });
+      live = [...live.filter((number) => !removed.has(number)), ...added];
+    }
+    const stored = Array.from(backend.scan('log', emptyKey, undefined), (row) => `${row.key.join()} ${row.value[299]}`);
+    expect(stored).toEqual(live.map((number) => `${key(number).join()} ${number % 256}`));
+    expect(backend.size().inUse / full).toBeLessThan(1.55);
+    await backend.close();
+  },
+);
 
 test('closes open views when it is closed', async () => {
   const backend = openBackend();

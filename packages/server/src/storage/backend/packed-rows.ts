@@ -286,12 +286,12 @@ function append(leaf: Leaf, key: Uint8Array, value: Uint8Array | undefined): num
   return start;
 }
 
-/** Moves the rows to new bytes, without those that were replaced or removed, and with room for as many again and `extra`. */
+/** Moves the rows to new bytes, without those that were replaced or removed, and with room for half as many again and `extra`. */
 function repack(leaf: Leaf, extra: number): void {
   const { data, starts, count } = leaf;
   let live = 0;
   for (let position = 0; position < count; position++) live += sizeAt(data, starts[position]!);
-  const packed = new Uint8Array(Math.max(leafBytesMin, 2 * live + extra));
+  const packed = new Uint8Array(Math.max(leafBytesMin, live + (live >> 1) + extra));
   let to = 0;
   for (let position = 0; position < count; position++) {
     let from = starts[position]!;
