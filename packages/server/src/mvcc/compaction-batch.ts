@@ -2,8 +2,8 @@ import type { Row, Table } from '../storage/backend/backend.ts';
 import { compareBytes, successor } from '../storage/backend/bytes.ts';
 import { PackedRows } from '../storage/backend/packed-rows.ts';
 import type { Store } from '../storage/backend/store.ts';
-import { isTombstone, keyOf } from './key-value.ts';
-import { isPastOf, logKey, pastAt, pastMainOf, pastPrefix, pastSubOf, readLogKey } from './row.ts';
+import { fieldsOf } from './key-value.ts';
+import { isPastOf, isPastTombstone, logKey, type Position, pastAt, pastMainOf, pastPrefix, pastSubOf, readLogKey } from './row.ts';
 
 export interface BatchRange {
   /** First row of `log` to pass. */
@@ -14,7 +14,15 @@ export interface BatchRange {
   readonly target: number;
 }
 
+interface Change extends Position {
+  /** The key, as its rows in `past` begin. */
+  readonly prefix: Uint8Array;
+  readonly isDeletion: boolean;
+}
+
 const noBytes = new Uint8Array(0);
+/** Reused for each row of `#newest`. */
+const changeRow = new Uint8Array(17);
 /** Bytes after which a step ends, whatever the number of rows, because a row may hold a value of a megabyte and more. */
 export const compactionStepBytes: number = 1 << 20;
 /** Bytes of a key that count as one more row of a batch. */
@@ -39,6 +47,11 @@ export class CompactionBatch {
   #cursor: Uint8Array | undefined;
   #rowsLeft: number;
   #lastMain = -1;
+  /**
+   * The keys that revision `#lastMain` has created so far. They replace nothing, so they are left out, unless the revision has other
+   * changes too, and may have changed a key twice. Undefined from the first such change on.
+   */
+  #creations: Change[] | undefined;
   /** By prefix in `past`: the row of `log` that changed the key last, and a byte that is 1 for a deletion. */
   readonly #newest = new PackedRows();
   /** Lowest row of `past` that was not passed yet. */
@@ -73,24 +86,38 @@ export class CompactionBatch {
   /** Notes the last change of each key. Returns the next row to read. */
   #readLog(cursor: Uint8Array, maxRows: number): Uint8Array | undefined {
     let [rows, bytes] = [0, 0];
-    const change = new Uint8Array(17);
     for (const { key: position, value } of this.#store.scan('log', cursor, logKey(this.endRevision, 0))) {
-      const { main } = readLogKey(position);
+      const { main, sub } = readLogKey(position);
       if (this.#rowsLeft <= 0 && main > this.#lastMain) {
         this.endRevision = main;
         return undefined;
       }
       if (rows++ === maxRows || bytes >= compactionStepBytes) return new Uint8Array(position);
-      const key = keyOf(value);
-      change.set(position);
-      change[16] = isTombstone(value) ? 1 : 0;
-      const before = this.#newest.set(pastPrefix(key), change);
-      if (before !== undefined && this.#mayLackPast(before, main)) this.#replacedLog.set(before.subarray(0, 16), noBytes);
+      if (main > this.#lastMain) this.#creations = [];
       this.#lastMain = main;
-      this.#rowsLeft -= 1 + key.length / keyBytesPerRow;
+      const { keyStart, keyEnd, version } = fieldsOf(value);
+      const change = { prefix: pastPrefix(value.subarray(keyStart, keyEnd)), main, sub, isDeletion: version === 0 };
+      if (version === 1 && this.#creations !== undefined) this.#creations.push(change);
+      else {
+        for (const creation of this.#creations ?? []) this.#note(creation);
+        this.#creations = undefined;
+        this.#note(change);
+      }
       bytes += value.length;
     }
     return undefined;
+  }
+
+  #note({ prefix, main, sub, isDeletion }: Change): void {
+    logKey(main, sub, changeRow)[16] = Number(isDeletion);
+    const before = this.#newest.set(prefix, changeRow);
+    if (before !== undefined && this.#mayLackPast(before, main)) this.#logRowsOf(before[16] === 1).set(before.subarray(0, 16), noBytes);
+    this.#rowsLeft -= 1 + prefix.length / keyBytesPerRow;
+  }
+
+  /** A deletion leaves `log` last even if the key was created again, because a repeated batch finds the key only through it. */
+  #logRowsOf(isDeletion: boolean): PackedRows {
+    return isDeletion ? this.#deletedLog : this.#replacedLog;
   }
 
   /**
@@ -127,7 +154,7 @@ export class CompactionBatch {
     const older = pastAt(prefix, main - 1);
     let row = past.seek(compareBytes(older, this.#pastCursor) < 0 ? this.#pastCursor : older);
     for (; row !== undefined && isPastOf(row.key, prefix); row = past.next()) {
-      this.#replacedLog.set(logKey(pastMainOf(row.key), pastSubOf(row.value)), noBytes);
+      this.#logRowsOf(isPastTombstone(row.value)).set(logKey(pastMainOf(row.key), pastSubOf(row.value)), noBytes);
       this.#replacedPast.set(row.key, noBytes);
       if (past.work <= maxRows) continue;
       this.#pastCursor = successor(row.key);

@@ -160,7 +160,7 @@ export function writerProgram(): void {
     credit: 0,
 
     /** Returns the committed rows to move, in order: runs of some hundred that begin at a deleted row. */
-    neighbours(): { readonly key: Uint8Array; readonly stored: Uint8Array }[] {
+    neighbours(): { readonly key: string; readonly stored: Uint8Array }[] {
       const deleted: string[] = [];
       const written: [ArrayBuffer, number, number][] = [];
       rows.forEach(({ buffer, view }, at, storedAt) => {
@@ -172,7 +172,7 @@ export function writerProgram(): void {
       const changed = new Set([...deleted, ...written.map((key) => Buffer.from(...key).toString('latin1'))]);
       const store = stores[refill.table]!;
       const end = Buffer.from(deleted.sort().at(-1)!, 'latin1');
-      const moved: { key: Uint8Array; stored: Uint8Array }[] = [];
+      const moved: { key: string; stored: Uint8Array }[] = [];
       let passed = '';
       root.resetReadTxn();
       for (const start of deleted) {
@@ -182,9 +182,9 @@ export function writerProgram(): void {
         for (const key of store.getKeys({ start: Buffer.from(start, 'latin1'), end })) {
           const text = Buffer.prototype.latin1Slice.call(key, 0, key.length);
           if (changed.has(text)) continue;
-          const stored = store.getBinary(key)!;
+          const stored = store.getBinaryFast(key)!;
           // A large value has its own pages.
-          if (stored.length < 1900 && key.length < 64) moved.push({ key, stored });
+          if (stored.length < 1900 && key.length < 64) moved.push({ key: text, stored: Buffer.from(stored.subarray(0, stored.length)) });
           refill.credit -= 1 + stored.length / 4096;
           if (refill.credit > 0) continue;
           passed = text;
@@ -202,11 +202,12 @@ export function writerProgram(): void {
       const { bavail, bsize } = fs.statfsSync(data.path);
       if (bavail * bsize < 1 << 30) return;
       const buffer = new ArrayBuffer(moved.reduce((sum, { key, stored }) => sum + 2 * (8 + key.length) + stored.length, 0));
-      const [bytes, view] = [new Uint8Array(buffer), new DataView(buffer)];
+      const [bytes, view] = [Buffer.from(buffer), new DataView(buffer)];
       let at = 0;
       // Rows that are put in order leave half-empty pages behind. So five of eight go first, and the others fill those pages.
       for (const pass of ['delete', 'first', 'others']) {
-        for (const [position, { key, stored }] of moved.entries()) {
+        for (let position = 0; position < moved.length; position++) {
+          const { key, stored } = moved[position]!;
           if (pass !== 'delete' && (pass === 'first') !== (position * 5) % 8 < 5) continue;
           const length = pass === 'delete' ? 0 : stored.length;
           bytes[at] = refill.table;
@@ -214,7 +215,7 @@ export function writerProgram(): void {
           bytes[at + 1] = pass === 'delete' ? 1 : 8;
           view.setUint16(at + 2, key.length, true);
           view.setUint32(at + 4, length, true);
-          bytes.set(key, at + 8);
+          bytes.write(key, at + 8, 'latin1');
           if (length > 0) bytes.set(stored, at + 8 + key.length);
           at += 8 + key.length + length;
         }
