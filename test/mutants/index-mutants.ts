@@ -49,7 +49,7 @@ export const indexMutants: readonly Mutant[] = [
         "    ['past', this.#deletedPast],\n    ['past', this.#replacedPast],\n",
       ),
     ],
-    finders: [model],
+    finders: [unit('mvcc/key-index', 'at each step of a compaction')],
   },
   {
     name: 'index-repeated-batch-misses-deletion',

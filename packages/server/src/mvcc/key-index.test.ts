@@ -189,6 +189,7 @@ describe('format 2, beside a member in format 1', () => {
       member.settle();
       member.write({ key: 'e', value: '' });
       member.mvcc.compact(member.mvcc.revision);
+      member.write({ key: 'f', value: '' });
     };
     const plain = new Member(1, 100);
     fill(plain);
@@ -216,9 +217,9 @@ describe('a batch of compaction that is repeated after a crash', () => {
       member.mvcc.compact(4);
       for (let step = 0; step < steps; step++) isDone = member.mvcc.compactStep(1);
       await member.crash();
-      member.write({ key: 'a', value: 'again' });
+      for (const value of ['again', 'and again']) member.write({ key: 'a', value });
       while (member.mvcc.index.watermark <= member.mvcc.revision) member.mvcc.index.writeDeferred();
-      member.mvcc.compact(5);
+      member.mvcc.compact(6);
       member.settle();
       expect(member.rows('log'), `crash after ${steps} steps`).toHaveLength(2);
     }

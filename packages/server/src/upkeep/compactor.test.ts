@@ -57,15 +57,15 @@ describe('a member', () => {
     expect(member.backend.count('log')).toBe(keys);
   });
 
-  it('collects until its database has grown by a third', async () => {
+  it('collects until its database has grown by half', async () => {
     member.backend.extraBytes = 100e6;
     await member.start();
     await load(500);
     await member.compact();
     for (const [bytes, isExpected] of [
       [100e6, false],
-      [130e6, false],
-      [135e6, true],
+      [145e6, false],
+      [155e6, true],
     ] as const) {
       member.backend.extraBytes = bytes;
       await load(700);
@@ -103,7 +103,7 @@ describe('a member', () => {
       rowsMax = Math.max(rowsMax, member.backend.count('log'));
     }
     // 6,000 rows were written.
-    expect(rowsMax).toBeLessThan(2_000);
+    expect(rowsMax).toBeLessThan(3_000);
   });
 });
 

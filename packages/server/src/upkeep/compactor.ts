@@ -18,8 +18,10 @@ export interface CompactorOptions extends PacedJobOptions {
 /** The member counts as busy if it applies this many changes between two checks: a thousand a second. */
 const busyChanges = 50;
 const checkMs = 50;
+/** Checks in a row that end a wait if they find the member not busy. A single one may only have met a slow flush. */
+const quietChecksMin = 5;
 /** A busy member waits for more compacted rows until its database has grown by this share, or for this long. */
-const growthShare = 1 / 3;
+const growthShare = 1 / 2;
 const waitMsMax = 60_000;
 /** Share of the quota from which it does not wait. */
 const urgentShare = 0.75;
@@ -47,6 +49,7 @@ export class Compactor {
   /** Time and size of the database when the wait for the next round began. */
   #waitingSince: { readonly at: number; readonly bytes: number } | undefined;
   #changes = 0;
+  #quietChecks = 0;
   /** The last commit that this job has asked for, with the numbers of removed versions and of changes until then. */
   #commit = { versions: 0, changes: 0, isDone: true };
   #waiters: { readonly revision: number; readonly resolve: () => void }[] = [];
@@ -159,8 +162,12 @@ export class Compactor {
     const { runtime, mvcc, store, room, quotaBytes } = this.#options;
     const bytes = store.size().inUse;
     const needsSpace = room.isShort || (quotaBytes > 0 && bytes >= urgentShare * quotaBytes);
-    if (mvcc.index.format === 1 || changes < busyChanges || needsSpace) return false;
-    this.#waitingSince ??= this.#now();
+    this.#quietChecks = changes < busyChanges ? this.#quietChecks + 1 : 0;
+    const isQuiet = this.#quietChecks >= (this.#waitingSince === undefined ? 1 : quietChecksMin);
+    if (mvcc.index.format === 1 || isQuiet || needsSpace) return false;
+    // The size falls with the commits that follow a round.
+    const since = this.#waitingSince ?? this.#now();
+    this.#waitingSince = { at: since.at, bytes: Math.min(since.bytes, bytes) };
     return bytes < (1 + growthShare) * this.#waitingSince.bytes && runtime.monotonic() - this.#waitingSince.at < waitMsMax;
   }
 }
