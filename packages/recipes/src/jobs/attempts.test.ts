@@ -353,11 +353,13 @@ test('with lazy, a schedule starts at once while the store is away, and runs whe
 
 test('with fixed, retries, time limits, pauses and manual runs need no store', async () => {
   const calls: RunInfo[] = [];
-  const options = { fixed: [new Date(0)], retries: 2, retryDelayMs: 3_600_000, timeLimitMs: 1 };
-  await using job = await schedule(undefined, 'job', atMinuteOne, options, (held, _, info) => {
+  const options = { fixed: [new Date(0)], retries: 2, retryDelayMs: 3_600_000 };
+  await using job = await schedule(undefined, 'job', atMinuteOne, options, (_held, _dueAt, info) => {
     calls.push(info);
-    return info.isManual || info.attempt === 3 || (info.attempt === 1 ? fail() : aborted(held));
+    return info.isManual || info.attempt === 3 || fail();
   });
+  await using slow = await schedule(undefined, 'slow', atMinuteOne, { fixed: [new Date(0)], timeLimitMs: 1 }, (held) => aborted(held));
+  expect(await slow.runs()).toMatchObject([{ result: 'timed-out' }]);
   await job.pause({ by: 'ada' });
   await job.run({ dueAt: new Date(5) });
   expect([calls.map(({ attempt }) => attempt), job.state.pause?.by]).toEqual([[1, 2, 3, 1], 'ada']);

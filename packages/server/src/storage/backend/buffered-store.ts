@@ -42,7 +42,7 @@ export interface StoreBounds extends RowCacheBounds {
   readonly generationBytesMax: number;
   /**
    * Number of small changes within which the deferred rows of the index of keys are written once. A start after a crash reads up to
-   * twice as many again. Default: an eighth of `flushBytes`, 262,144.
+   * twice as many again. Default: an eighth of `flushBytes`, which is 262,144, but at least 2,048.
    */
   readonly deferredChanges?: number;
 }
@@ -92,7 +92,7 @@ export class BufferedStore implements Store {
     this.#runtime = options.runtime;
     this.#fatal = options.fatal;
     const bounds = { ...defaultBounds, ...options.bounds };
-    this.bounds = { ...bounds, deferredChanges: bounds.deferredChanges ?? Math.ceil(bounds.flushBytes / 8) };
+    this.bounds = { ...bounds, deferredChanges: Math.max(1, bounds.deferredChanges ?? Math.max(2048, Math.ceil(bounds.flushBytes / 8))) };
     this.#durableIndex = durableIndexOf(this.#backend);
     this.#appliedIndex = this.#durableIndex;
   }
