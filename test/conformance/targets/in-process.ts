@@ -23,9 +23,10 @@ export const stalledTarget: Target = {
 };
 
 /** Server that commits every entry separately, and applies the next one only after the commit. */
+// Background work keeps its usual steps. With small ones, each a commit, a physical compaction of all earlier cases takes too long.
 export const commitPerEntryTarget: Target = {
   ...ours('in process, commit an entry'),
-  start: (settings) => startOnDisk(settings, { bounds: commitPerEntry }),
+  start: (settings) => startOnDisk(settings, { bounds: { ...commitPerEntry, deferredChanges: 262_144 } }),
 };
 
 function ours(name: string): Omit<Target, 'start'> {

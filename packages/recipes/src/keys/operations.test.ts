@@ -110,7 +110,9 @@ onEveryTarget('operations on keys', (target) => {
     await expect(keys.undelete('sop')).rejects.toMatchObject({ code: 'invalid-argument' });
     expect((await keys.deleted('')).keys).toEqual([]);
     await keys.restore('soup', first.revision);
-    expect(values(await keys.history('soup'))).toEqual(['leek', '/w==', 'deleted', '/w==', 'leek']);
+    // etcd 3.4 cannot tell when its history has ended, so a slow one may seem to have none.
+    const all = async () => values(await keys.history('soup'));
+    await expect.poll(all, { timeout: 20_000 }).toEqual(['leek', '/w==', 'deleted', '/w==', 'leek']);
     expect(values(await keys.history('soup', { sinceCreation: true }))).toEqual(['leek', '/w==']);
     expect(await keys.history('soup', { limit: 3 })).toMatchObject({ hasMore: true, isCompacted: false });
     await expect(keys.put('soup', 'pea', { ifRevision: first.revision })).rejects.toMatchObject({ code: 'conflict' });
