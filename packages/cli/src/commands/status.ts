@@ -89,7 +89,7 @@ export function roleOf({ role, isStarted, isReachable, isConnected }: MemberInfo
 }
 
 function rowOf(member: MemberInfo): Text[] {
-  const { address, clientUrls, version, storageVersion, lag, sizeBytes, latencyMs } = member;
+  const { address, clientUrls, version, storageVersion = null, lag, sizeBytes, latencyMs } = member;
   return [
     nameOf(member),
     roleOf(member),

@@ -20,9 +20,9 @@ export interface MemberInfo {
   readonly peerUrls: readonly string[];
   readonly version: string | null;
   /** Version of its data; null before 3.6. In a downgrade, it becomes the target once the older release can open the data. */
-  readonly storageVersion: string | null;
+  readonly storageVersion?: string | null;
   /** Target of the downgrade in progress. Null without one, and before 3.6. */
-  readonly downgradeVersion: string | null;
+  readonly downgradeVersion?: string | null;
   readonly revision: string | null;
   readonly term: string | null;
   /** Id of the leader that it follows. */

@@ -28,7 +28,10 @@ const urgentShare = 0.75;
 /** Rows that the removal handles for each change applied meanwhile, so that it outruns any load. */
 const rowsPerChange = 6;
 const stepsPerTurnMax = 8;
-/** Steps of removals that one commit takes, besides two rows for each change. They rewrite thousands of pages, and the log's flushes wait for the same disk. */
+/**
+ * Steps of removals that one commit takes, besides two rows for each change. A larger commit would delay the flushes of the
+ * write-ahead log, which use the same disk.
+ */
 const stepsPerCommit = 12;
 const commitCheckMs = 5;
 

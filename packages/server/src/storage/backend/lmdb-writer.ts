@@ -178,6 +178,7 @@ export function writerProgram(): void {
       for (const start of deleted) {
         refill.credit = Math.min(512, refill.credit + 2.5);
         if (refill.credit < 256 || start <= passed) continue;
+        // Above every key, in case the run reaches the end.
         passed = '\u0100';
         for (const key of store.getKeys({ start: Buffer.from(start, 'latin1'), end })) {
           const text = Buffer.prototype.latin1Slice.call(key, 0, key.length);
