@@ -15,7 +15,7 @@ const real = { clearTimeout, setImmediate, setTimeout, now: Date.now, monotonic:
 export function systemRuntime(log: Logger = warningLog(real)): Runtime {
   return {
     monotonic: real.monotonic,
-    boot: bootClock(),
+    boot,
     wall: real.now,
     timer: systemTimer,
     endOfTurn: (callback) => void real.setImmediate(callback),
@@ -55,6 +55,9 @@ export function bootClock(
     return now + bootOffset;
   };
 }
+
+/** Shared by all runtimes of the process, so that many clients do not each read the uptime. */
+const boot = bootClock();
 
 const longestDelayMs = 2 ** 31 - 1;
 

@@ -5,6 +5,8 @@ const chunkBytes = 64 * 1024;
 /** Sent buffers for reuse by any connection, so that an idle connection holds none. */
 const spare: Buffer[] = [];
 const spareMax = 64;
+/** Size of a first buffer when none is spare, as when thousands of connections send a short message in the same turn. */
+const smallBytes = 512;
 
 const none: Buffer = Buffer.alloc(0);
 
@@ -41,11 +43,7 @@ export class Output {
    * @returns the position in {@link bytes}.
    */
   take(length: number): number {
-    if (this.#end + length > this.bytes.length) {
-      if (this.#end > 0) this.#full.push(this.bytes.subarray(0, this.#end));
-      this.bytes = spare.pop() ?? Buffer.allocUnsafeSlow(chunkBytes);
-      this.#end = 0;
-    }
+    if (this.#end + length > this.bytes.length) this.#makeRoom(length);
     const at = this.#end;
     this.#end += length;
     return at;
@@ -69,13 +67,29 @@ export class Output {
     socket.uncork();
   }
 
+  #makeRoom(length: number): void {
+    const { bytes } = this;
+    if (bytes === none && length <= smallBytes && spare.length === 0) {
+      this.bytes = Buffer.allocUnsafeSlow(smallBytes);
+      return;
+    }
+    this.bytes = spare.pop() ?? Buffer.allocUnsafeSlow(chunkBytes);
+    if (this.#end + length <= chunkBytes) {
+      bytes.copy(this.bytes, 0, 0, this.#end);
+      return;
+    }
+    this.#full.push(bytes.subarray(0, this.#end));
+    this.#end = 0;
+  }
+
   #write(chunk: Buffer): void {
     this.#underWay += chunk.length;
+    const isWhole = chunk.buffer.byteLength === chunkBytes;
     this.#socket.write(chunk, (error) => {
       this.#underWay -= chunk.length;
       // After an error the system may still use the buffer. So may the reader of a stream within the process.
       if (error != null) return;
-      if (spare.length < spareMax && this.#socket instanceof Socket) spare.push(Buffer.from(chunk.buffer));
+      if (isWhole && spare.length < spareMax && this.#socket instanceof Socket) spare.push(Buffer.from(chunk.buffer));
       this.#onWritten();
     });
   }
