@@ -70,7 +70,7 @@ module.exports = {
     room('lease', 'storage/'),
     room('membership', 'storage/'),
     room('auth', 'storage/'),
-    room('login', 'auth/'),
+    room('login', 'auth/', 'storage/'),
     room('apply', 'auth/', 'mvcc/', 'lease/', 'membership/', 'storage/'),
     room('backup', 'auth/', 'mvcc/', 'lease/', 'storage/'),
     room('tls'),

@@ -26,10 +26,10 @@ interface Grants {
   readonly write: RangeUnion;
 }
 
-/** Called during apply. Must not write or throw. */
+/** Called during apply. Must not throw, or write other tables than `local`. */
 interface AuthListener {
-  /** Called after each change, and after a snapshot replaced the table. */
-  changed?(): void;
+  /** Called after each change, and after a snapshot replaced the table. `hasSkipped` is set if that has skipped changes. */
+  changed?(hasSkipped: boolean): void;
   loggedIn?(identity: Identity, tokenDigest: Uint8Array): void;
 }
 
@@ -92,6 +92,7 @@ export class AuthTable {
   /** Reads the table again after a snapshot replaced the store. */
   reload(): void {
     const { isEnabled, revision, users, roles } = readAuthState(this.#store);
+    const hasSkipped = revision !== this.#revision;
     this.#isEnabled = isEnabled;
     this.#revision = revision;
     this.#users.clear();
@@ -101,7 +102,7 @@ export class AuthTable {
       const since = decodeRevision(this.#store.get('meta', namedKey('since', user.name)));
       this.#users.set(decoder.decode(user.name), { ...user, since });
     }
-    this.#changed();
+    this.#changed(hasSkipped);
   }
 
   // ---- writes: apply only -----------------------------------------------------------------------------------------------------
@@ -148,7 +149,7 @@ export class AuthTable {
     this.#advance();
   }
 
-  /** Passes a simple token on to the listeners. Tokens are not stored. */
+  /** Passes a simple token on to the listeners. Tokens are not part of this table. */
   logIn({ user, authRevision }: Identity, tokenDigest: Uint8Array): void {
     for (const listener of this.#listeners) listener.loggedIn?.({ user, authRevision }, tokenDigest);
   }
@@ -164,10 +165,10 @@ export class AuthTable {
     this.#changed();
   }
 
-  #changed(): void {
+  #changed(hasSkipped = false): void {
     this.#grants.request.clear();
     this.#grants.apply.clear();
-    for (const listener of this.#listeners) listener.changed?.();
+    for (const listener of this.#listeners) listener.changed?.(hasSkipped);
   }
 
   /**

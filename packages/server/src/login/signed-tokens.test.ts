@@ -5,7 +5,6 @@ import { inspect } from 'node:util';
 import { VirtualRuntime } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
-import type { AuthTable } from '../auth/auth-table.ts';
 import { startServer } from '../member/server.ts';
 import { defaultSettings } from '../settings.ts';
 import { openTokens } from './open-tokens.ts';
@@ -88,7 +87,7 @@ async function withChangingKeys() {
   const older = createSecretKey(randomBytes(32));
   const newer = createSecretKey(randomBytes(32));
   const keys = { signing: older, verifying: [newer, older] };
-  const tokens = await openTokens(time, {} as AuthTable, defaultSettings, () => ({ ...keys }));
+  const tokens = await openTokens(time, {} as Parameters<typeof openTokens>[1], defaultSettings, () => ({ ...keys }));
   const issue = () => tokens.issue({ user: 'ann', authRevision: 7 }, () => Promise.resolve());
   return { time, newer, keys, tokens, issue };
 }

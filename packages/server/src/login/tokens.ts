@@ -9,6 +9,7 @@ export interface Tokens {
   identify(token: string): Identity | undefined;
   /** Examines a token that {@link identify} does not know. Resolves with true if it does from now on. */
   verify?(token: string): Promise<boolean>;
+  stop?(): void;
 }
 
 /** The keys of JWTs. */
@@ -21,10 +22,13 @@ export interface TokenKeys {
 /** Maximum of tokens that a member remembers. */
 const maxTokens = 100_000;
 
-/** Makes room for a token: deletes tokens from the start of the map while they have expired or are too many. */
-export function dropOldTokens(tokens: Map<string, { readonly expiresAt: number }>, now: number): void {
+/** Makes room for a token: deletes tokens from the start of the map while they have expired or are too many. Returns their keys. */
+export function dropOldTokens(tokens: Map<string, { readonly expiresAt: number }>, now: number): string[] {
+  const dropped: string[] = [];
   for (const [key, { expiresAt }] of tokens) {
-    if (expiresAt > now && tokens.size < maxTokens) return;
+    if (expiresAt > now && tokens.size < maxTokens) break;
     tokens.delete(key);
+    dropped.push(key);
   }
+  return dropped;
 }

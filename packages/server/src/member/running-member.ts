@@ -90,7 +90,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   if (isOlderThanMembers(members, applier.appliedIndex, recovered.entries)) {
     applier.adopt(newMember(memberId, options.name, options.peerUrls));
   }
-  const tokens = await openTokens(runtime, applier.auth, settings, options.tokenKeys);
+  const tokens = await openTokens(runtime, { table: applier.auth, store }, settings, options.tokenKeys);
   const passwords = new Passwords(runtime, settings.bcryptCost);
   const indexer = new Indexer({ runtime, mvcc, applier, store, fatal });
   const compactor = new Compactor({ runtime, mvcc, applier, store, indexer, room, quotaBytes, fatal });
@@ -156,6 +156,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   };
   const jobs = [
     passwords,
+    { stop: () => tokens.stop?.() },
     formatKeeper,
     indexer,
     compactor,

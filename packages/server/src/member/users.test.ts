@@ -326,6 +326,38 @@ test('users survive a restart, and neither the data dir nor the log has a passwo
   expect([await ann.error(m.put, { key }), await ann.error(m.put, { key: granted.rangeEnd })]).toEqual(['', denied]);
 });
 
+describe('after a restart, a simple token', () => {
+  const ttlMs = 300_000;
+
+  /** Returns the error of a put with a token from before the restart. */
+  async function errorAfter(downMs: number, before: (root: Caller) => Promise<unknown> = async () => {}): Promise<string> {
+    using dir = new ScratchDir('tokens');
+    const runtime = systemRuntime(logTo([]));
+    const options = { runtime, dataDir: dir.path, bcryptCost: 4 };
+    await using first = await startServer(options);
+    const nobody = new Caller(first, runtime);
+    await nobody.secure();
+    const ann = await nobody.as('ann');
+    await before(await nobody.as('root'));
+    await first.close();
+    await using second = await startServer({ ...options, runtime: { ...runtime, wall: () => runtime.wall() + downMs } });
+    return await ann.at(second).error(m.put, { key });
+  }
+
+  test('is still valid', async () => {
+    expect(await errorAfter(1_000)).toBe('');
+  });
+
+  test('has expired if the member was down for its time to live, or the clock was set back', async () => {
+    expect([await errorAfter(ttlMs + 1_000), await errorAfter(-ttlMs)]).toEqual([invalid, invalid]);
+  });
+
+  test('stays invalid if the password was changed, or authentication was disabled', async () => {
+    expect(await errorAfter(0, (root) => root.ok(m.userChangePassword, { name: 'ann', password: 'another' }))).toBe(invalid);
+    expect(await errorAfter(0, (root) => root.ok(m.authDisable, {}).then(() => root.ok(m.authEnable, {})))).toBe(invalid);
+  });
+});
+
 test('an empty --auth-token turns logins by password off', async () => {
   await using server = await startServer({ authToken: '', bcryptCost: 4 });
   const nobody = new Caller(server, systemRuntime());
