@@ -212,7 +212,7 @@ describe('lease expiry', () => {
   it('spreads the deadlines of thousands of equal leases when the member becomes leader', async () => {
     const { runtime, table, keeper, revokes } = setUp();
     for (let id = 1n; id <= 3000n; id++) table.leases.set(id, id % 3n === 0n ? 7 : 5);
-    keeper.promote(1, 0);
+    keeper.promote(1, 60_000);
     await runtime.advance(5999);
     expect(revokes).toEqual([]);
     await runtime.advance(10_000);
@@ -223,6 +223,16 @@ describe('lease expiry', () => {
     expect(most).toBeLessThan(800);
     // Leases with the shorter TTL expire first.
     expect(revokes.findIndex(({ id }) => id % 3n === 0n)).toBeGreaterThanOrEqual(2000);
+  });
+
+  it('gives thousands of holders three more seconds to return after all members were down', async () => {
+    const { runtime, table, keeper, revokes } = setUp();
+    for (let id = 1n; id <= 1001n; id++) table.leases.set(id, 10);
+    keeper.promote(1, 0);
+    await runtime.advance(13_999);
+    expect(revokes).toEqual([]);
+    await runtime.advance(1500);
+    expect(revokes).toHaveLength(1001);
   });
 
   it('does not spread the deadlines of a hundred equal leases', async () => {

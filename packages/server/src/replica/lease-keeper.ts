@@ -27,6 +27,9 @@ const revokeSpacingMs = 1;
 /** Number of leases above which a new leader spreads equal deadlines, so that fewer expire per second than can be revoked. */
 const pileSize = 1000;
 const pileSpacingMs = 1000 / 750;
+/** Further time for the holders of such a number after all members were down, as a part of the TTL and at most. Each must reconnect. */
+const returnPart = 0.3;
+const returnMsMax = 3000;
 /** Number of revoked leases that may stay in the heap before it is rebuilt. */
 const deadMax = 500;
 /** Pause after a failed revoke. */
@@ -171,13 +174,15 @@ export class LeaseKeeper implements LeaseListener {
     const { clockMs } = table;
     const checkpoints = new LeaseCheckpoints(runtime, this.#options.checkpoints, { term, clockMs });
     this.#checkpoints = checkpoints;
-    const leases: { readonly id: bigint; readonly ttlSeconds: number; readonly leftMs: number; readonly hasCheckpoint: boolean }[] = [];
+    const leases: { readonly id: bigint; readonly ttlSeconds: number; leftMs: number; readonly hasCheckpoint: boolean }[] = [];
     table.forEach((id, ttlSeconds, endsAtMs) => {
       // The holder gets time to find this leader. It is not stored, so that it does not add up over many terms.
       const fullMs = ttlSeconds * 1000 + electionTimeoutMs;
       const leftMs = endsAtMs === 0 ? fullMs : Math.min(fullMs, endsAtMs - clockMs + 2 * electionTimeoutMs);
       leases.push({ id, ttlSeconds, leftMs, hasCheckpoint: endsAtMs !== 0 });
     });
+    if (lastLedMs === 0 && leases.length > pileSize)
+      for (const lease of leases) if (!lease.hasCheckpoint) lease.leftMs += Math.min(returnMsMax, returnPart * lease.ttlSeconds * 1000);
     leases.sort((a, b) => a.leftMs - b.leftMs);
     const now = runtime.monotonic();
     let earliest = now;
