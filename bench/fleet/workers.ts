@@ -26,7 +26,11 @@ export class Workers implements AsyncDisposable {
   /** Resolves when the processes have loaded their packages. The clients start on an order. */
   static async launch({ script, processes, nodeFlags, clients, atOnce, ...shared }: WorkersOptions): Promise<Workers> {
     // Runs the built packages, as users do, instead of the sources.
-    const execArgv = [...process.execArgv.filter((flag) => !flag.startsWith('--conditions')), '--max-old-space-size=4096', ...nodeFlags];
+    const execArgv = [
+      ...process.execArgv.filter((flag) => !/^--(conditions|enable-source-maps)/.test(flag)),
+      '--max-old-space-size=4096',
+      ...nodeFlags,
+    ];
     const children = Array.from({ length: processes }, (_, at) => {
       const share: Share = {
         ...shared,

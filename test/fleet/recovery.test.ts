@@ -112,3 +112,21 @@ test('a member serves thousands of watches and lists that arrive at once', async
   await store.advance(1_000);
   expect(events).toBe(3_000);
 });
+
+test('a client sends the renewals of its leases together', async () => {
+  await using store = await cluster({ size: 1, delayMs: [1, 1] });
+  const client = await store.client();
+  const leases = [];
+  for (const pauseMs of [700, 1_100, 900]) {
+    await store.advance(pauseMs);
+    leases.push(await store.run(client.lease.grant({ ttlSeconds: 10 })));
+  }
+  let leastMs = Number.POSITIVE_INFINITY;
+  for (let step = 0; step < 300; step++) {
+    await store.advance(100);
+    leastMs = Math.min(leastMs, ...leases.map((lease) => lease.remaining()));
+  }
+  expect(new Set(leases.map((lease) => Math.round(lease.remaining()))).size).toBe(1);
+  // No renewal came later than after a third of the TTL.
+  expect(leastMs).toBeGreaterThan(6_050);
+});

@@ -19,6 +19,11 @@ const keepAliveMs = 2 ** 31 - 1;
 /** Number of streams on one endpoint from which further ones are spread over all. */
 const homeStreamsMax = 16;
 
+/** Longest wait before a spare connection. */
+const spareMsMax = 30_000;
+/** Time within which a connection is made to a member that is not crowded. */
+const uncrowdedMs = 250;
+
 /** Called once, when any endpoint is ready. */
 export interface Waiter {
   onReady(): void;
@@ -72,6 +77,10 @@ export class Balancer {
   #turn = 0;
   /** Endpoint of the streams. */
   #home: Endpoint | undefined;
+  /** Random part of the longest wait before a spare connection. */
+  #sparePart: number | undefined;
+  /** Set when a stream had to return to the endpoint that it left. */
+  #lacksChoice = false;
   #isClosed = false;
 
   constructor(
@@ -90,7 +99,8 @@ export class Balancer {
       onChange: (address, state, failure) => owner.journal.change(address, state, failure),
       onState: () => this.#onState(),
       onSuspicion: () => this.#select(),
-      mayConnect: () => this.#mayConnect(),
+      mayConnect: (endpoint, lateMs) => this.#mayConnect(endpoint, lateMs),
+      isCongested: () => this.recovery.isCongested,
       onProbe: (endpoint, done) => owner.onProbe(endpoint, done),
     };
     this.#open = (address) => new Endpoint(address, transport, runtime, settings, listener);
@@ -139,6 +149,7 @@ export class Balancer {
       return isSecond && avoid === undefined ? this.pick(home) : home;
     }
     const others = this.#ready.filter((endpoint) => endpoint !== avoid);
+    this.#lacksChoice = others.length === 0 && this.#ready.length > 0 && !this.recovery.isUnderWay;
     this.#home = others.length > 1 ? others[Math.floor(this.#runtime.random() * others.length)] : (others[0] ?? this.#ready[0]);
     return this.#home;
   }
@@ -237,9 +248,26 @@ export class Balancer {
   }
 
   /** Lets a client that returns from an outage make one handshake at a time, and only one until its leases are renewed. */
-  #mayConnect(): boolean {
-    if (this.#ready.length > 0) return !this.recovery.needsOneConnection;
-    return !this.recovery.isUnderWay || !this.#endpoints.some((endpoint) => endpoint.isRetrying);
+  #mayConnect(endpoint: Endpoint, lateMs: number): boolean {
+    const isLate = this.recovery.noteDelay(lateMs);
+    if (this.#ready.length > 0) return !this.recovery.needsOneConnection && this.#isSpareDue(endpoint, isLate);
+    // In a congested process, an attempt takes long although its member is well.
+    if (this.recovery.isCongested) return !this.#endpoints.some(({ hasTurn }) => hasTurn);
+    return !this.recovery.isUnderWay || !this.#endpoints.some(({ isRetrying }) => isRetrying);
+  }
+
+  /**
+   * Spreads the connections that a client can do without, if an earlier one was slow to come. That is the sign of a fleet, whose
+   * handshakes would otherwise all reach a member in the second after its start.
+   */
+  #isSpareDue({ failedAt }: Endpoint, isLate: boolean): boolean {
+    const { recovery } = this;
+    if (this.#lacksChoice || recovery.needsAnotherConnection) return true;
+    const waitedMs = this.#runtime.monotonic() - Math.max(failedAt, recovery.endedAt);
+    if (isLate) return waitedMs >= spareMsMax;
+    if (this.#endpoints.every(({ connectMs }) => connectMs < uncrowdedMs) || this.#ready.every(({ isSuspect }) => isSuspect)) return true;
+    this.#sparePart ??= this.#runtime.random();
+    return waitedMs >= this.#sparePart * spareMsMax;
   }
 
   #retire(): void {

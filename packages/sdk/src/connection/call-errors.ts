@@ -11,6 +11,11 @@ export function heldBack(): ConclaveError<'deadline-exceeded'> {
   });
 }
 
+export function congested(): ConclaveError<'deadline-exceeded'> {
+  const message = 'the event loop is too slow to recover from an outage in time: give this process more CPU, or fewer clients';
+  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
+}
+
 export function stale(seen: number): ConclaveError<'stale'> {
   const message = `no member answered in time that has reached revision ${seen}, which this client has seen`;
   return new ConclaveError({ code: 'stale', message, outcome: 'not-applied' });

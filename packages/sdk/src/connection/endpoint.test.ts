@@ -48,6 +48,59 @@ describe('reconnecting', () => {
   });
 });
 
+describe('a process whose event loop lags after an outage', () => {
+  /** Returns a client whose members were down for three seconds, and now accept connections without answering. */
+  async function returning() {
+    await preload();
+    const time = new VirtualRuntime();
+    const machine = new Machine(time, { name: 'app' });
+    const script = new ScriptedTransport(time);
+    const options = {
+      endpoints: ['a:1', 'b:1', 'c:1'],
+      runtime: machine.boot(),
+      transport: script.transport,
+      log: false,
+      lazy: true,
+    } as const;
+    const client = await connect(options);
+    await time.advance(2_000);
+    script.reach = () => false;
+    script.cut();
+    await time.advance(3_000);
+    const lag = async (): Promise<void> => {
+      machine.pause();
+      await time.advance(1_500);
+      machine.resume();
+      await time.advance(1);
+    };
+    return { time, script, client, lag };
+  }
+
+  test('makes one attempt at a time', async () => {
+    const { script, client, lag } = await returning();
+    for (let turn = 0; turn < 2; turn++) await lag();
+    let attempts = 0;
+    script.reach = () => {
+      attempts++;
+      return 'silent';
+    };
+    for (let turn = 0; turn < 4; turn++) await lag();
+    expect(attempts).toBe(1);
+    await client.close();
+  });
+
+  test('is not kept from the other members by one that stays silent', async () => {
+    const { time, script, client, lag } = await returning();
+    script.reach = (address) => address === 'a:1' && 'silent';
+    for (let turn = 0; turn < 3; turn++) await lag();
+    await time.advance(20_000);
+    script.reach = (address) => (address === 'a:1' ? 'silent' : true);
+    await time.advance(2_000);
+    expect(client.state.endpoints.some(({ state }) => state === 'ready')).toBe(true);
+    await client.close();
+  });
+});
+
 test('does not count a suspended process towards the connect timeout', async () => {
   await preload();
   const time = new VirtualRuntime();

@@ -31,8 +31,10 @@ export interface EndpointListener {
   onState(): void;
   /** Called when `isSuspect` has changed. */
   onSuspicion(): void;
-  /** Returns false if the next attempt to connect should be left out. */
-  mayConnect(): boolean;
+  /** Returns false if the next attempt to connect should be left out. Its timer has fired `lateMs` late. */
+  mayConnect(endpoint: Endpoint, lateMs: number): boolean;
+  /** Returns whether this process is too slow to judge its peers by the usual timeouts. */
+  isCongested(): boolean;
   /** Sends a request that only a healthy member can answer. */
   onProbe(endpoint: Endpoint, done: (isHealthy: boolean) => void): void;
 }
@@ -71,7 +73,10 @@ export class Endpoint implements Peer {
   /** Start of the present attempt, if it follows a quick failure. */
   #retriedAt: number | undefined;
   #attemptedAt = 0;
+  #connectMs = 0;
+  #failedAt = 0;
   #hasFailedQuickly = false;
+  #hasTurn = false;
   #retryTimer: Timer | undefined;
   #connectTimer: Timer | undefined;
 
@@ -97,6 +102,10 @@ export class Endpoint implements Peer {
 
   get isClosed(): boolean {
     return this.#isClosed;
+  }
+
+  get isCongested(): boolean {
+    return this.#listener.isCongested();
   }
 
   /** Counts the connections that became ready. */
@@ -128,6 +137,21 @@ export class Endpoint implements Peer {
   /** Whether the last attempt to connect failed. False after an established connection was lost, until the next attempt ends. */
   get isUnreachable(): boolean {
     return this.#isUnreachable;
+  }
+
+  /** Duration of the attempt that made the last connection. */
+  get connectMs(): number {
+    return this.#connectMs;
+  }
+
+  /** Instant of the last failure, on `runtime.monotonic()`. */
+  get failedAt(): number {
+    return this.#failedAt;
+  }
+
+  /** Whether an attempt that the listener has allowed is under way. Attempts that follow a timeout do not count: they never pause. */
+  get hasTurn(): boolean {
+    return this.#hasTurn;
   }
 
   /** Whether an attempt after a quick failure is under way, and is still likely to succeed. */
@@ -238,6 +262,7 @@ export class Endpoint implements Peer {
     else this.#endAttempt();
     if (state === 'ready') {
       this.#connectionNumber++;
+      this.#connectMs = this.#runtime.monotonic() - this.#attemptedAt;
       this.#backoff.reset();
       this.#liveness.renew();
       this.#failure = undefined;
@@ -253,6 +278,7 @@ export class Endpoint implements Peer {
       return;
     }
     if (state === 'failed') {
+      this.#failedAt = this.#runtime.monotonic();
       this.#isUnreachable = this.#isAttempt;
       this.#hasFailedQuickly = this.#isAttempt && this.#runtime.monotonic() - this.#attemptedAt < quickMs;
       this.#isAttempt = true;
@@ -270,16 +296,19 @@ export class Endpoint implements Peer {
 
   #connectLater(): void {
     this.#retryTimer?.cancel();
+    const pauseMs = this.#backoff.next();
+    const dueAt = this.#runtime.monotonic() + pauseMs;
     const connect = (): void => {
       this.#retryTimer = undefined;
-      if (!this.#listener.mayConnect()) {
+      if (!this.#listener.mayConnect(this, this.#runtime.monotonic() - dueAt)) {
         this.#connectLater();
         return;
       }
+      this.#hasTurn = true;
       if (this.#hasFailedQuickly) this.#retriedAt = this.#runtime.monotonic();
       this.#connection.connect();
     };
-    this.#retryTimer = this.#runtime.timer(this.#backoff.next(), connect, { background: true });
+    this.#retryTimer = this.#runtime.timer(pauseMs, connect, { background: true });
   }
 
   #setConnectTimer(): void {
@@ -291,6 +320,7 @@ export class Endpoint implements Peer {
   }
 
   #endAttempt(): void {
+    this.#hasTurn = false;
     this.#retriedAt = undefined;
     this.#connectTimer?.cancel();
     this.#connectTimer = undefined;

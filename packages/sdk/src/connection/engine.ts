@@ -17,6 +17,7 @@ import type { Middleware } from './middleware.ts';
 import { PasswordLogin } from './password-login.ts';
 import { askCluster, probe } from './probe.ts';
 import type { CallHost, Closable, Procedure, RequestOptions } from './procedure.ts';
+import { Ticks } from './ticks.ts';
 import { Timeline } from './timeline.ts';
 import { anonymous, type TokenSource } from './token.ts';
 import { UnaryCall } from './unary-call.ts';
@@ -46,7 +47,7 @@ const memberCallMs = 5_000;
 /** Shared by all parts of a client: endpoints, clock, and the making of calls. Its interface uses callbacks. */
 export class Engine implements CallHost {
   readonly runtime: Runtime;
-  readonly createdAt: number;
+  readonly ticks: Ticks;
   readonly isSecure: boolean;
   readonly state: ObservableState<ClientStatus>;
   readonly balancer: Balancer;
@@ -72,7 +73,7 @@ export class Engine implements CallHost {
 
   constructor(options: EngineOptions) {
     this.runtime = options.runtime;
-    this.createdAt = options.runtime.monotonic();
+    this.ticks = new Ticks(options.runtime);
     this.isSecure = options.isSecure;
     this.middleware = options.middleware?.length === 0 ? undefined : options.middleware;
     this.meter = options.meter;

@@ -8,7 +8,7 @@ const slowTicks = 2;
 const pingFloorMs = 6_000;
 /** Silence after which a write does not rely on the connection. Firewalls and load balancers forget one after a few minutes. */
 const dormantMs = 60_000;
-/** Least timeout of a ping during a costly call. A member that hashes passwords for a fleet takes seconds to answer. */
+/** Least timeout of a ping during a costly call, or a congested recovery. A member that hashes passwords for a fleet takes seconds to answer. */
 const patientPingMs = 15_000;
 const slowdownMax = 1_024;
 
@@ -37,6 +37,7 @@ export interface Peer {
   readonly connection: Connection;
   readonly state: ConnectionState;
   readonly isClosed: boolean;
+  readonly isCongested: boolean;
   /** Called when a ping is sent. */
   onPing(): void;
   /** Called when a ping is answered or has timed out, unless the connection was replaced before. */
@@ -167,7 +168,7 @@ export class Liveness {
     this.#heardSincePing = false;
     const pinged = this.#peer.connection;
     this.#peer.onPing();
-    const leastMs = [...this.#calls.keys()].some((call) => call.isCostly) ? patientPingMs : 0;
+    const leastMs = this.#peer.isCongested || [...this.#calls.keys()].some((call) => call.isCostly) ? patientPingMs : 0;
     pinged.ping(Math.max(leastMs, this.#settings.keepaliveTimeoutMs), (isAnswered) => this.#onPong(pinged, isAnswered));
   }
 

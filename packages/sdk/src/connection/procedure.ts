@@ -24,6 +24,8 @@ export interface Procedure<Request, Response, Context, Result> {
   readonly isAnonymous?: boolean;
   /** Whether a repeat costs the server so much that a late answer to a ping must not end the call. Default: false. */
   readonly isCostly?: boolean;
+  /** Whether the call waits while a congested process recovers from an outage. Default: false. */
+  readonly isDeferred?: boolean;
   /** Called just before each attempt. A procedure that has this is never hedged. */
   readonly onSend?: (context: Context, endpoint: Endpoint) => void;
   /** Called when a failed attempt is to be repeated. Returns the least pause before that, in milliseconds. */

@@ -7,18 +7,35 @@ const loginMs = 15_000;
 /** Longest random wait after that renewal, as a multiple of the time that it took. */
 const spreadFactor = 4;
 const spreadMsMax = 8_000;
+/** Longest step of a wait, and the delay of a timer from which the process counts as congested. */
+export const stepMs = 250;
+/** Longest further wait of a congested process, as a multiple of the longest delay of a timer, and in milliseconds. */
+const congestionFactor = 8;
+const congestionMsMax = 16_000;
+/** Time from the first connection after which late steps count too. */
+const patienceMs = 45_000;
 
 /**
  * Orders the work of a client after no endpoint could be reached. A whole fleet returns at that moment, and its leases have only
  * seconds left. So they are renewed first, over the first connection. Other work waits for a random time, which grows with the time
  * that the renewal took: it is milliseconds on an idle store, and seconds on a crowded one.
+ *
+ * The clients of a fleet may also share a process or its cores. So each wait runs in steps, which do not count while the event
+ * loop is congested.
  */
 export class Recovery {
   readonly #runtime: Runtime;
   readonly #waiters = new Set<() => void>();
   #stage: 'over' | 'outage' | 'connected' | 'renewing' | 'spreading' = 'over';
   #connectedAt = 0;
-  #hasFailed = false;
+  #endedAt = 0;
+  /** Failure of the first renewal. */
+  #failure: 'ended' | 'overdue' | undefined;
+  /** Longest delay of a timer since the outage began. */
+  #lateMs = 0;
+  /** Number of times that the event loop was blocked since then, and the end of the last. A single stall is no congestion. */
+  #stalls = 0;
+  #stalledUntil = 0;
   #timer: Timer | undefined;
 
   constructor(runtime: Runtime) {
@@ -30,9 +47,26 @@ export class Recovery {
     return this.#stage !== 'over';
   }
 
+  /** Instant at which the last recovery ended, on `runtime.monotonic()`. */
+  get endedAt(): number {
+    return this.#endedAt;
+  }
+
+  /** Whether this process cannot keep up with its recovery, so that nobody may get a new lease yet. */
+  get isCongested(): boolean {
+    return this.#stalls > 1;
+  }
+
+  /** Whether the first connection has not done its job. A congested process is patient with a member that is only slow. */
+  get needsAnotherConnection(): boolean {
+    if (this.#failure === undefined || !this.isUnderWay) return false;
+    return this.#failure === 'ended' || !this.isCongested || this.#runtime.monotonic() - this.#connectedAt >= loginMs;
+  }
+
   /** Whether further connections can wait, because the first one is expected to do its job. */
   get needsOneConnection(): boolean {
-    if (this.#stage === 'over' || this.#stage === 'outage' || this.#hasFailed) return false;
+    if (this.#stage === 'over' || this.#stage === 'outage' || this.needsAnotherConnection) return false;
+    if (this.isCongested) return true;
     return this.#stage !== 'renewing' || this.#runtime.monotonic() - this.#connectedAt < renewalMs;
   }
 
@@ -47,10 +81,21 @@ export class Recovery {
     return () => void this.#waiters.delete(done);
   }
 
+  /** Called by a timer with the time by which it has fired late. Returns whether that is a sign of congestion. */
+  noteDelay(lateMs: number): boolean {
+    if (lateMs <= stepMs) return false;
+    if (!this.isUnderWay) return true;
+    const now = this.#runtime.monotonic();
+    if (now - this.#stalledUntil > stepMs) this.#stalls++;
+    this.#stalledUntil = now;
+    this.#lateMs = Math.max(this.#lateMs, lateMs);
+    return true;
+  }
+
   onOutage(): void {
     this.#timer?.cancel();
     this.#stage = 'outage';
-    this.#hasFailed = false;
+    this.#failure = undefined;
     // They wait for an endpoint instead, which keeps the process alive.
     this.#wake();
   }
@@ -80,22 +125,26 @@ export class Recovery {
     if (this.#stage !== 'renewing') return;
     this.#stage = 'spreading';
     const tookMs = this.#runtime.monotonic() - this.#connectedAt;
-    this.#after(this.#runtime.random() * Math.min(spreadMsMax, spreadFactor * tookMs), () => this.end());
+    const congestionMs = this.isCongested ? Math.min(congestionMsMax, congestionFactor * this.#lateMs) : 0;
+    this.#after(this.#runtime.random() * (Math.min(spreadMsMax, spreadFactor * tookMs) + congestionMs), () => this.end());
   }
 
   /** Called when a member has ended the stream of renewals. Another member may be able to serve it. */
   onRenewalFailed(): void {
-    this.#hasFailed = true;
+    this.#failure = 'ended';
   }
 
   end(): void {
     this.#timer?.cancel();
     this.#stage = 'over';
+    this.#lateMs = 0;
+    this.#stalls = 0;
+    this.#endedAt = this.#runtime.monotonic();
     this.#wake();
   }
 
   #giveUp(): void {
-    this.#hasFailed = true;
+    this.#failure ??= 'overdue';
     this.onRenewed();
   }
 
@@ -107,6 +156,14 @@ export class Recovery {
 
   #after(delayMs: number, callback: () => void): void {
     this.#timer?.cancel();
-    this.#timer = this.#runtime.timer(delayMs, callback);
+    const thisStepMs = Math.min(stepMs, delayMs);
+    const dueAt = this.#runtime.monotonic() + thisStepMs;
+    this.#timer = this.#runtime.timer(thisStepMs, () => {
+      const now = this.#runtime.monotonic();
+      const isRepeated = this.noteDelay(now - dueAt) && this.#stage !== 'connected' && now - this.#connectedAt < patienceMs;
+      const leftMs = isRepeated ? delayMs : delayMs - thisStepMs - Math.max(0, now - dueAt);
+      if (leftMs > 0) this.#after(leftMs, callback);
+      else callback();
+    });
   }
 }

@@ -4,7 +4,7 @@ import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { fromCallEnd, isAnswer, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
 import { withPermissionsOfCall } from '../errors/with-permissions.ts';
 import { onAbort } from './abort.ts';
-import { heldBack, stale, unreachable } from './call-errors.ts';
+import { congested, heldBack, stale, unreachable } from './call-errors.ts';
 import { CallWait } from './call-wait.ts';
 import type { Endpoint } from './endpoint.ts';
 import { type Attempt, Hedges } from './hedges.ts';
@@ -12,6 +12,7 @@ import { LastingFailure } from './lasting-failure.ts';
 import type { AwaitedCall } from './liveness.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
 import type { CallHost, Procedure, RequestOptions } from './procedure.ts';
+import { stepMs } from './recovery.ts';
 import type { Expected, Header, Seen } from './timeline.ts';
 import { notIdentified, refusalsMax, type Token } from './token.ts';
 
@@ -166,7 +167,13 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#lazyWait?.end();
     const endpoint = this.#host.balancer.pick(avoid);
     if (endpoint === undefined) this.#waitForEndpoint();
+    else if (this.#procedure.isDeferred === true && this.#host.balancer.recovery.isCongested) this.#defer(avoid);
     else this.#attemptOn(endpoint);
+  }
+
+  #defer(avoid: Endpoint | undefined): void {
+    if (this.#wait.allows(stepMs)) this.#wait.pause(stepMs, () => this.#attempt(avoid));
+    else this.#fail(congested());
   }
 
   #attemptOn(endpoint: Endpoint): void {

@@ -388,6 +388,7 @@ class GrantAttempt {
 const grantProcedure = procedure(LeaseService.methods.leaseGrant, {
   // Retries use the same id, so the server recognises them.
   isRepeatable: true,
+  isDeferred: true,
   onSend: (attempt: GrantAttempt) => attempt.onSend(),
   result: (response) => response.ttl,
 });

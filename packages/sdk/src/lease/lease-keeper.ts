@@ -10,6 +10,9 @@ interface Kept {
   timer: Timer | undefined;
 }
 
+/** Shortest interval while a lease moves to the common ticks, as a part of the usual one. It is also the time for a response. */
+const leastIntervalPart = 0.75;
+
 /**
  * Renews all leases of a client over one stream, each after every third of its TTL. Whether a lease is still held is decided by
  * the lease itself.
@@ -122,7 +125,11 @@ export class LeaseKeeper {
 
   #schedule(kept: Kept): void {
     kept.timer?.cancel();
-    kept.timer = this.#engine.runtime.timer(this.#intervalMs(kept.lease), () => this.#onTurn(kept));
+    const { runtime, ticks } = this.#engine;
+    const intervalMs = this.#intervalMs(kept.lease);
+    const onTurn = (): void => this.#onTurn(kept);
+    // A lease that lasts joins the common ticks. Its own timer keeps the process alive.
+    kept.timer = kept.lease.wasRenewed ? ticks.next(intervalMs, leastIntervalPart * intervalMs, onTurn) : runtime.timer(intervalMs, onTurn);
   }
 
   #onTurn(kept: Kept): void {

@@ -22,7 +22,9 @@ export function prolongFormerLease(engine: Engine, id: bigint): () => void {
     onOpen: () => stream.ask(id),
     onAnswer: (_id, _sentAt, ttlSeconds) => {
       timer?.cancel();
-      if (ttlSeconds <= 0 || ++renewals === renewalsMax) stop();
+      // The session does not ask for its next lease before the recovery is over.
+      if (!engine.balancer.recovery.isUnderWay) renewals++;
+      if (ttlSeconds <= 0 || renewals === renewalsMax) stop();
       else timer = engine.runtime.timer((ttlSeconds * 1_000) / 3, () => stream.ask(id), { background: true });
     },
     onRefusal: stop,

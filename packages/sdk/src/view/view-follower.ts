@@ -298,22 +298,16 @@ export class ViewFollower {
     }
   }
 
-  /** Checks the progress periodically, even if nothing changes. The views of a client do that together, which saves packets. */
+  /** Checks the progress periodically, even if nothing changes. */
   #tick(): void {
-    const { runtime, createdAt } = this.#engine;
     const periodMs = this.#staleAfterMs / 3;
-    const untilNextMs = periodMs - ((runtime.monotonic() - createdAt) % periodMs);
-    this.#tickTimer = runtime.timer(
-      untilNextMs < periodMs / 10 ? untilNextMs + periodMs : untilNextMs,
-      () => {
-        this.#tick();
-        const silentMs = this.#engine.runtime.monotonic() - this.#provenAt;
-        if (this.#stale === undefined && silentMs > this.#staleAfterMs) this.#setStale('silent');
-        if (this.#isOrderGuessed && this.#isOrdered === false && this.#stream !== undefined) this.#askForOrder(this.#stream);
-        else this.#prove();
-      },
-      { background: true },
-    );
+    this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => {
+      this.#tick();
+      const silentMs = this.#engine.runtime.monotonic() - this.#provenAt;
+      if (this.#stale === undefined && silentMs > this.#staleAfterMs) this.#setStale('silent');
+      if (this.#isOrderGuessed && this.#isOrdered === false && this.#stream !== undefined) this.#askForOrder(this.#stream);
+      else this.#prove();
+    });
   }
 
   #setStale(stale: StaleReason | undefined): void {
