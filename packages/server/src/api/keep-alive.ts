@@ -18,7 +18,7 @@ const overtakeMs = 250;
 
 /** Number of open streams from which their renewals are gathered, and the time for which they are. */
 const crowdedStreams = 100;
-const gatherMs = 50;
+const gatherMs = 200;
 
 /**
  * Serves the streams of renewals. Replies to each request, in order unless one has to wait. Renewals that reach the leader
