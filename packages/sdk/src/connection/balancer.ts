@@ -257,7 +257,7 @@ export class Balancer {
   }
 
   /**
-   * Spreads the connections that a client can do without, if an earlier one was slow to come. That is the sign of a fleet, whose
+   * Delays a further connection by a random time if an earlier one was slow to open. That is the sign of a fleet, whose
    * handshakes would otherwise all reach a member in the second after its start.
    */
   #isSpareDue({ failedAt }: Endpoint, isLate: boolean): boolean {

@@ -7,7 +7,7 @@ const loginMs = 15_000;
 /** Longest random wait after that renewal, as a multiple of the time that it took. */
 const spreadFactor = 4;
 const spreadMsMax = 8_000;
-/** Longest step of a wait, and the delay of a timer from which the process counts as congested. */
+/** Longest step of a wait, and the delay of a timer from which the event loop counts as stalled. */
 export const stepMs = 250;
 /** Longest further wait of a congested process, as a multiple of the longest delay of a timer, and in milliseconds. */
 const congestionFactor = 8;

@@ -27,7 +27,7 @@ const revokeSpacingMs = 1;
 /** Number of leases above which a new leader spreads equal deadlines, so that fewer expire per second than can be revoked. */
 const pileSize = 1000;
 const pileSpacingMs = 1000 / 750;
-/** Further time for the holders of such a number after all members were down, as a part of the TTL and at most. Each must reconnect. */
+/** Extra time that a leader gives more than `pileSize` leases after its start: a part of the TTL, and the limit in milliseconds. */
 const returnPart = 0.3;
 const returnMsMax = 3000;
 /** Number of revoked leases that may stay in the heap before it is rebuilt. */
