@@ -59,6 +59,8 @@ onEveryTarget('conclave', (target) => {
     await using eu = await barrier(client, 'step', { parties: 2, participant: 'eu', ttlSeconds: 600 });
     await using us = await barrier(client, 'step', { parties: 2, participant: 'us', ttlSeconds: 600 });
     const waiting = eu.wait();
+    // Only the first answer of a watch is printed as a whole table.
+    await expect.poll(() => output('barriers step'), { timeout: 60_000 }).toContain('1 of 2');
     const following = start('barriers step --watch');
     await following.until(/us +working +cart.*\neu +waiting/);
     await refused('barriers remove step --yes', 6, 'has participants');

@@ -82,3 +82,9 @@ export const differences: readonly Difference[] = [
     ['packages/recipes/src/flags/flags.test.ts', 'that are invalid are reported, and do not affect others'],
   ]),
 ];
+
+/** Titles of tests of ac16f633 that are not run, because they can fail on any release. Today's suite has them without the race. */
+export const racing: readonly string[] = [
+  // Expects a write to be stored before a command that was started at the same moment has read.
+  'shows who is missing at a barrier, and refuses to remove one in use',
+];

@@ -5,6 +5,7 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { build } from 'esbuild';
 import type { JsonTestResults } from 'vitest/reporters';
 import { unpack } from '../upgrade/release.ts';
+import { racing } from './differences.ts';
 import type { Outcome } from './verdict.ts';
 
 const root = resolve(import.meta.dirname, '../..');
@@ -76,7 +77,8 @@ export function runTests(tree: string, files: readonly string[]): Outcome[] {
   const reporters = ['--reporter=json', `--outputFile=${report}`, '--reporter=default', '--silent=true'];
   // Each worker loads the packages anew, which takes longer than a few files do.
   const workers = files.length < 10 ? ['--maxWorkers=2'] : [];
-  const { stderr } = spawnSync(process.execPath, ['node_modules/vitest/vitest.mjs', 'run', ...reporters, ...workers, ...files], {
+  const titles = ['-t', `^(?!.*(${racing.join('|')}))`];
+  const { stderr } = spawnSync(process.execPath, ['node_modules/vitest/vitest.mjs', 'run', ...reporters, ...workers, ...titles, ...files], {
     cwd: tree,
     stdio: ['ignore', 'inherit', 'pipe'],
     encoding: 'utf8',
