@@ -1,5 +1,5 @@
 import { Worker } from 'node:worker_threads';
-import { Auth } from '@conclave/protocol';
+import { Auth, Lease } from '@conclave/protocol';
 import type { Client } from '@conclave/sdk';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
@@ -118,3 +118,38 @@ test.each([3, 20])('each of %i clients logs in once at its start, and at most on
   for (let turn = 0; turn < 3; turn++) await c.run(Promise.all(clients.map((client) => client.put('k', 'v'))));
   expect(checks.mock.calls.length).toBeLessThanOrEqual(2 * count);
 });
+
+test.each(['another key is attached', 'a permission is revoked'])(
+  'a lease that a user has just renewed is refused once %s',
+  async (how) => {
+    await using server = await startServer({ listen: '127.0.0.1:0', bcryptCost: 4, log: false });
+    const endpoints = server.endpoints;
+    await using root = await connect({ endpoints, credentials, deadlineMs: 60_000 });
+    await root.roles.add('own');
+    await root.roles.grantPermission('own', { type: 'readwrite', target: 'own' });
+    await root.users.add('ann', { password: 'secret' });
+    await root.users.grantRole('ann', 'own');
+    await secure(root);
+    const lease = await root.lease.grant({ ttlSeconds: 600 });
+    await root.put('own', '', { lease });
+    const connection = grpcTransport({ runtime: systemRuntime() })(endpoints[0]!);
+    onTestFinished(() => connection.close());
+    const { authenticate } = Auth.methods;
+    const { token } = await new Promise<{ token: string }>((resolve) =>
+      connection.unary(authenticate.path, authenticate.input.encode({ name: 'ann', password: 'secret' }), {}, (_end, bytes) =>
+        resolve(authenticate.output.decode(bytes!)),
+      ),
+    );
+    const renew = (): Promise<string> =>
+      new Promise((resolve) => {
+        const { path, input } = Lease.methods.leaseKeepAlive;
+        const receiver = { onMessage: () => resolve('renewed'), onEnd: ({ message }: { message: string }) => resolve(message) };
+        connection.stream(path, { metadata: { token } }, receiver).write(input.encode({ id: lease.id }));
+      });
+
+    expect(await renew()).toBe('renewed');
+    if (how === 'another key is attached') await root.put('foreign', '', { lease });
+    else await root.roles.revokePermission('own', 'own');
+    expect(await renew()).toContain('permission denied');
+  },
+);

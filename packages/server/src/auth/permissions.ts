@@ -6,6 +6,7 @@ import type { Need } from './rules.ts';
 interface AttachedKeys {
   ids(): bigint[];
   firstKey(id: bigint, from: Uint8Array, isAsGood: (key: Uint8Array) => boolean): Uint8Array | undefined;
+  passes(id: bigint, rule: object, check: () => boolean): boolean;
 }
 
 /** Judges the needs of requests by the applied users, roles and leases. */
@@ -48,7 +49,8 @@ export class Permissions {
         const ids = need.id === 'all' ? this.#leases.ids() : [need.id];
         // A granted key cannot change the verdict, whether or not it is attached.
         const isGranted = (key: Uint8Array): boolean => granted.contains(key);
-        return ids.every((id) => granted.coversKeys((from) => this.#leases.firstKey(id, from, isGranted)));
+        const isCovered = (id: bigint): boolean => granted.coversKeys((from) => this.#leases.firstKey(id, from, isGranted));
+        return ids.every((id) => this.#leases.passes(id, granted, () => isCovered(id)));
       }
     }
   }

@@ -31,6 +31,8 @@ export class LeaseTable {
   #listener: LeaseListener | undefined;
   /** Numbers of attached keys, for the leases that were granted or counted since the table was opened. */
   readonly #keyCounts = new Map<bigint, number>();
+  /** Last check that the keys of a lease have passed, until another key is attached. */
+  readonly #passed = new Map<bigint, object>();
 
   /** Opens the table of a store, without reading it. */
   constructor(store: Store) {
@@ -101,9 +103,22 @@ export class LeaseTable {
     return count;
   }
 
-  /** Forgets the numbers of keys after a snapshot replaced the store. */
+  /**
+   * Returns whether the keys of a lease pass a check, and skips a check that they have just passed: each renewal repeats it.
+   *
+   * @param rule - stands for the check, whose result depends only on this object and on the keys. Fewer keys must pass it too.
+   */
+  passes(id: bigint, rule: object, check: () => boolean): boolean {
+    if (this.#passed.get(id) === rule) return true;
+    if (!check()) return false;
+    if (this.#keyCounts.has(id) || this.has(id)) this.#passed.set(id, rule);
+    return true;
+  }
+
+  /** Forgets what it knows about keys after a snapshot replaced the store. */
   reload(): void {
     this.#keyCounts.clear();
+    this.#passed.clear();
   }
 
   // ---- writes: apply only -----------------------------------------------------------------------------------------------------
@@ -137,6 +152,7 @@ export class LeaseTable {
     this.#store.delete('leases', idBytes(id));
     this.counts.revoked++;
     this.#keyCounts.delete(id);
+    this.#passed.delete(id);
     this.#listener?.revoked(id);
   }
 
@@ -165,6 +181,7 @@ export class LeaseTable {
   attach(id: bigint, key: Uint8Array): void {
     this.#store.put('leaseKeys', rowKey(id, key), nothing);
     this.#count(id, 1);
+    this.#passed.delete(id);
   }
 
   detach(id: bigint, key: Uint8Array): void {
