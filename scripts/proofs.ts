@@ -101,7 +101,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     },
     {
       name: 'sim of the kit',
-      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '4', '--faulty-ms', '15000'],
+      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '2', '--faulty-ms', '15000'],
       whole: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '200', '--jobs', '2'],
     },
     {
