@@ -77,7 +77,7 @@ export function runTests(tree: string, files: readonly string[]): Outcome[] {
   const reporters = ['--reporter=json', `--outputFile=${report}`, '--reporter=default', '--silent=true'];
   // Each worker loads the packages anew, which takes longer than a few files do.
   const workers = files.length < 10 ? ['--maxWorkers=2'] : [];
-  const titles = ['-t', `^(?!.*(${racing.join('|')}))`];
+  const titles = ['-t', `^${racing.map((title) => `(?!.*${title})`).join('')}`];
   const { stderr } = spawnSync(process.execPath, ['node_modules/vitest/vitest.mjs', 'run', ...reporters, ...workers, ...titles, ...files], {
     cwd: tree,
     stdio: ['ignore', 'inherit', 'pipe'],
