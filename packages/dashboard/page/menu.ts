@@ -15,21 +15,18 @@ import { servicesScreen } from './screens/services.tsx';
 import { settingsScreen } from './screens/settings.tsx';
 import { shardsScreen } from './screens/shards.tsx';
 
-/** Screens in the order of the menu. */
-export const screens: readonly Screen[] = [
-  overviewScreen,
-  locksScreen,
-  semaphoresScreen,
-  leadersScreen,
-  shardsScreen,
-  jobsScreen,
-  barriersScreen,
-  countersScreen,
-  queuesScreen,
-  servicesScreen,
-  settingsScreen,
-  flagsScreen,
-  changesScreen,
-  keysScreen,
-  clusterScreen,
+export interface MenuGroup {
+  /** The first group has none. */
+  readonly title?: string;
+  readonly screens: readonly Screen[];
+}
+
+export const menu: readonly MenuGroup[] = [
+  { screens: [overviewScreen, changesScreen] },
+  { title: 'Workloads', screens: [servicesScreen, jobsScreen, queuesScreen] },
+  { title: 'Configuration', screens: [settingsScreen, flagsScreen] },
+  { title: 'Coordination', screens: [locksScreen, leadersScreen, semaphoresScreen, shardsScreen, barriersScreen, countersScreen] },
+  { title: 'Store', screens: [keysScreen, clusterScreen] },
 ];
+
+export const screens: readonly Screen[] = menu.flatMap((group) => group.screens);
