@@ -220,7 +220,8 @@ test.skipIf(!hasTerminal)('asks twice for a new password, and does not show it',
   expect(await root.users.list()).toEqual(['root']);
 });
 
-test('a store that is down gives one message', async () => {
+test('a store that is down gives one message, with the cure', async () => {
   const { code, stdout, stderr } = await conclave(['doctor', '--timeout', '500ms'], { url: `127.0.0.1:${await freePort()}` });
   expect([code, stdout, stderr.match(/^(error|warning).*/gm)]).toEqual([4, '', [expect.stringContaining('cannot reach the store')]]);
+  expect(stderr).toContain('No member answers. Start the members, or check the endpoints and the network.');
 });

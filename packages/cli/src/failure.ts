@@ -35,12 +35,12 @@ export type FailureKind = keyof typeof exitCodes;
 /** Error in the words of the command. Each hint is a further line. */
 export class Failure extends Error {
   readonly kind: FailureKind;
-  readonly hints: readonly string[];
+  readonly hints: string[];
 
   constructor(kind: FailureKind, message: string, ...hints: readonly string[]) {
     super(message);
     this.kind = kind;
-    this.hints = hints;
+    this.hints = [...hints];
   }
 }
 

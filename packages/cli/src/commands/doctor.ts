@@ -3,7 +3,7 @@ import { patienceOf, reachMachines } from '../cluster/status.ts';
 import { whileShowing } from '../cluster/waiting.ts';
 import { type Command, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { exitCodes } from '../failure.ts';
+import { exitCodes, failureOf } from '../failure.ts';
 import { details, line, paragraph, table, type View } from '../output/layout.ts';
 import { count, tinted } from '../output/text.ts';
 
@@ -13,8 +13,8 @@ export const doctor: Command = {
   name: 'doctor',
   summary: 'Find what is wrong with the cluster and the recipes, and how to cure it',
   details: [
-    'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, machines of conclave serve that wait or have stopped, backups that fail or are late, only two voters under serve, possible deadlocks, blocked locks and elections, overdue and failing jobs, trouble in queues, services without a healthy instance, refused settings and invalid flags. It changes nothing.',
-    `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. A service whose instances have all gone leaves no keys, and so is not noticed.`,
+    'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, machines of conclave serve that wait or have stopped, backups that fail or are late, only two voters under serve, possible deadlocks, blocked locks and elections, long waits for locks, semaphores and barriers, latches that have lost a participant, shards that cannot move or whose lists differ, full counters, overdrawn rate limits, overdue and failing jobs, trouble in queues, services without a healthy instance, refused settings and invalid flags. It changes nothing.',
+    `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. If no member answers, it prints the cure and exits with ${exitCodes.unavailable.code}. A service whose instances have all gone leaves no keys, and so is not noticed.`,
   ],
   examples: [
     ['Is all well, and what should I do?', 'conclave doctor'],
@@ -22,7 +22,7 @@ export const doctor: Command = {
   ],
   options: watchOption,
   async run(_, cli) {
-    const ops = await reachMachines(cli);
+    const ops = await reachMachines(cli).catch((error: unknown) => failWithCure(error, cli));
     const last = await cli.list({
       read: () => whileShowing(cli, 'Examining', ops.doctor.check({ ...patienceOf(cli), ...cli.request })),
       watch: () => ops.doctor.watch(patienceOf(cli)),
@@ -33,6 +33,16 @@ export const doctor: Command = {
     if (last !== undefined && cli.options.watch !== true) cli.exitCode = exitCodeOf(last);
   },
 };
+
+/** Adds the doctor's cure to the error of a store that cannot be reached. */
+async function failWithCure(error: unknown, cli: Context): Promise<never> {
+  const failure = failureOf(error, cli.address);
+  if (failure.kind !== 'unavailable') throw error;
+  // The members have had their time to answer.
+  const { findings } = await (await cli.operations()).doctor.check({ deadlineMs: 100, ...cli.request });
+  failure.hints.push(...findings.filter(({ code }) => code === 'cluster-unreachable').map(({ title, cure }) => `${title}. ${cure}`));
+  throw failure;
+}
 
 function withConnection(finding: Finding, cli: Context): Finding {
   return { ...finding, cure: cli.withConnection(finding.cure), command: finding.command && cli.withConnection(finding.command) };

@@ -1,6 +1,6 @@
 import type { KeyValue } from '@conclave/sdk';
 import { namePart } from '../core/arguments.ts';
-import { describeProcess, type ProcessInfo, processIn } from '../core/identity.ts';
+import { describeProcess, type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { folderNeeds, type RecipeNeeds } from '../core/key-needs.ts';
 
 export const barrierRoot = 'conclave/barrier/1/';
@@ -26,6 +26,8 @@ export interface Member {
   readonly parties: number;
   /** Stays set after the round, until the next write. */
   readonly hasArrived: boolean;
+  /** Time of the arrival, by the clock of the process. Null in the records of earlier releases. */
+  readonly arrivedAt: string | null;
   readonly kv: KeyValue;
 }
 
@@ -37,9 +39,17 @@ export function memberIn(kv: KeyValue): Member | undefined {
   if (parsed.has(kv)) return parsed.get(kv);
   const record = recordIn(kv);
   const { participant, parties, hasArrived } = record;
+  const arrivedAt = timeIn(record['arrivedAt']);
   const member =
     kv.lease !== 0n && typeof parties === 'number' && typeof hasArrived === 'boolean'
-      ? { participant: typeof participant === 'string' ? participant : null, process: processIn(record), parties, hasArrived, kv }
+      ? {
+          participant: typeof participant === 'string' ? participant : null,
+          process: processIn(record),
+          parties,
+          hasArrived,
+          arrivedAt,
+          kv,
+        }
       : undefined;
   parsed.set(kv, member);
   return member;

@@ -221,7 +221,9 @@ export class Membership {
 
   #putOwn(hasArrived: boolean): ReturnType<typeof put> {
     const { participant, parties } = this.#settings;
-    return put(this.#own, JSON.stringify({ participant, parties, hasArrived, ...processOf(this.#client) }), { lease: this.#lease.id });
+    const arrivedAt = hasArrived ? new Date(this.#client.runtime.wall()).toISOString() : undefined;
+    const record = { participant, parties, hasArrived, arrivedAt, ...processOf(this.#client) };
+    return put(this.#own, JSON.stringify(record), { lease: this.#lease.id });
   }
 
   #onKeys(view: View): void {

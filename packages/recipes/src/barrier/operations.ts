@@ -48,7 +48,7 @@ const roots = [barrierRoot, latchRoot];
 const participantsMax = 100;
 const order: readonly ParticipantInfo['state'][] = ['lost', 'working', 'waiting', 'done'];
 
-const barrierList = new NamedList('barriers', 'a barrier or latch', queryOf);
+const barrierList = new NamedList('barriers', 'a barrier or latch', barrierQuery);
 const removeTable = new OperationTable<ChangeOptions & { readonly kind?: BarrierInfo['kind'] | undefined }>('barriers.remove', {
   ...authorshipRules,
   kind: notNull(oneOf('barrier', 'latch')),
@@ -147,7 +147,7 @@ function conflict(message: string): ConclaveError {
   return new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
 }
 
-function queryOf(selection: Selection): ListQuery<Omit<BarrierList, keyof Listing>> {
+export function barrierQuery(selection: Selection): ListQuery<Omit<BarrierList, keyof Listing>> {
   return {
     subject: 'the barriers',
     prefixes: selection.below(...roots),

@@ -26,7 +26,7 @@ export interface CounterList extends Listing {
 
 const scope = 'counters';
 const roots = [counterRoot, idsRoot];
-const counterList = new NamedList('counters', 'a counter', queryOf);
+const counterList = new NamedList('counters', 'a counter', counterQuery);
 
 export const counterChanges: ChangeSource = {
   ...changesBelow('counter', scope, roots),
@@ -109,7 +109,7 @@ export class CounterOperations {
   }
 }
 
-function queryOf(selection: Selection): ListQuery<Omit<CounterList, keyof Listing>> {
+export function counterQuery(selection: Selection): ListQuery<Omit<CounterList, keyof Listing>> {
   return {
     subject: 'the counters',
     prefixes: selection.below(...roots),

@@ -11,8 +11,8 @@ import { commandLine } from './finding.ts';
 
 const codesOf = (diagnosis: Diagnosis | undefined) => diagnosis?.findings.map(({ severity, code }) => `${severity} ${code}`);
 const statesOf = (diagnosis: Diagnosis | undefined) => diagnosis?.checks.map(({ state }) => state);
-const allPassed = Array(8).fill('passed');
-const others = (state: string) => Array(7).fill(state);
+const allPassed = Array(12).fill('passed');
+const others = (state: string) => Array(11).fill(state);
 
 async function store(size = 1) {
   const c = await cluster({ size });
@@ -214,7 +214,7 @@ describe('the recipes', () => {
     const fed = c.record<Diagnosis>(doctor.watch());
     await c.advance(5_000);
     for (const diagnosis of [await c.run(doctor.check()), fed.values.at(-1)]) {
-      expect(statesOf(diagnosis)).toEqual(['passed', ...Array(5).fill('skipped'), 'failed', 'skipped']);
+      expect(statesOf(diagnosis)).toEqual(['passed', ...Array(5).fill('skipped'), 'failed', ...Array(5).fill('skipped')]);
       expect(diagnosis?.checks[3]?.summary).toContain('grant read permission');
     }
   });

@@ -1,6 +1,20 @@
+import type { ProcessInfo } from '../core/identity.ts';
 import type { Listing, Problem } from '../core/listing.ts';
 
-export type Area = 'cluster' | 'locks' | 'leaders' | 'jobs' | 'services' | 'settings' | 'flags' | 'queues';
+/** Part of the store that the doctor examines. `barriers` includes latches, and `counters` includes ids and rate limits. */
+export type Area =
+  | 'cluster'
+  | 'locks'
+  | 'leaders'
+  | 'jobs'
+  | 'services'
+  | 'settings'
+  | 'flags'
+  | 'queues'
+  | 'semaphores'
+  | 'shards'
+  | 'barriers'
+  | 'counters';
 
 /** Fault with its evidence and cure. */
 export interface Finding {
@@ -9,7 +23,7 @@ export interface Finding {
   /** `critical` if work is not being done, or is about to stop. */
   readonly severity: 'critical' | 'warning';
   readonly area: Area;
-  /** Name of the lock, election, job, service, project or member. Null for the whole cluster, and for a group. */
+  /** Name of the lock, job, service or other entry, or of the project or member. Null for the whole cluster, and for a group. */
   readonly subject: string | null;
   readonly title: string;
   readonly evidence: readonly string[];
@@ -50,6 +64,10 @@ export interface Examination {
   readonly readable?: Problem['readable'];
 }
 
+/** Time from which a wait is reported, and the same in words. */
+const longWaitMs = 300_000;
+export const longWait = 'more than 5 minutes';
+
 const singleMax = 5;
 const evidenceMax = 10;
 const lineCharactersMax = 500;
@@ -63,6 +81,10 @@ const listCommands: Readonly<Record<Area, string>> = {
   settings: 'conclave config',
   flags: 'conclave flags list',
   queues: 'conclave queues',
+  semaphores: 'conclave semaphores',
+  shards: 'conclave shards',
+  barriers: 'conclave barriers',
+  counters: 'conclave counters && conclave rate-limits',
 };
 
 export function checkOf(area: Area, { faults, summary, gap, readable }: Examination): Check {
@@ -130,6 +152,24 @@ function quoted(word: string): string {
   if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
   const escaped = (text: string): string => Buffer.from(text).toString('hex').replace(/../g, '\\x$&');
   return `$'${word.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}'\\]/gu, escaped)}'`;
+}
+
+/** Returns whether a wait that began at this time is reported. The time comes from the clock of another process. */
+export function isLongAgo(time: string | null, now: number): boolean {
+  return time !== null && now - Date.parse(time) > longWaitMs;
+}
+
+export function sinceOf({ askedAt }: { readonly askedAt: string | null }): string {
+  return askedAt === null ? '' : ` since ${askedAt}`;
+}
+
+export function processOf(process: ProcessInfo | null): string {
+  return process === null ? 'an unknown process' : `${process.application} (${process.host}, pid ${process.pid})`;
+}
+
+/** Joins the facts of an area whose list ends after 1,000 names. */
+export function summaryOf(facts: readonly (string | false)[], hasMore: boolean): string {
+  return [...facts, hasMore && 'only the first 1,000 of each kind were examined'].filter(Boolean).join(', ') || 'none';
 }
 
 /** Returns a number with its noun, such as `1 job` or `2 jobs`. */

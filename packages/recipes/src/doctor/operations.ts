@@ -1,9 +1,11 @@
-import { type Feed, isConclaveError, type Namespace, type RequestOptions, waitUntil } from '@conclave/sdk';
+import { type Feed, isConclaveError, type KeyValue, type Namespace, onAbort, type RequestOptions, waitUntil } from '@conclave/sdk';
+import { barrierQuery } from '../barrier/operations.ts';
 import { type ClusterOperations, memberRequestOf } from '../cluster/operations.ts';
 import type { ClusterStatus } from '../cluster/status.ts';
 import { refusalQuery } from '../config/operations/refusing-services.ts';
 import { recipeError } from '../core/errors.ts';
-import { type Listing, type ListingSource, liveListing, readListing, watchListing } from '../core/listing.ts';
+import { type Listing, type ListingSource, type ListQuery, liveListing, readListing, watchListing } from '../core/listing.ts';
+import { Selection } from '../core/name-filter.ts';
 import { aPositiveNumber, type CallOptions, OptionTable } from '../core/options.ts';
 import { controllerUnder, pause } from '../core/time.ts';
 import { electionsIn } from '../election/operations.ts';
@@ -11,12 +13,18 @@ import type { FlagOperations } from '../flags/operations.ts';
 import type { JobOperations } from '../jobs/operations.ts';
 import { locksIn } from '../lock/operations.ts';
 import type { WorkQueueOperations } from '../queue/operations.ts';
+import { semaphoreQuery } from '../semaphore/operations.ts';
 import type { ServiceOperations } from '../services/operations.ts';
+import { shardQuery } from '../shards/operations.ts';
 import { followQueues, type Queue, readQueues } from '../waitlist/queues.ts';
+import { examineBarriers } from './barrier-faults.ts';
 import { examineCluster } from './cluster-faults.ts';
+import { countsQuery, examineCounters } from './counter-faults.ts';
 import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, withProblems } from './finding.ts';
 import { examineQueues } from './queue-faults.ts';
-import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings } from './recipe-faults.ts';
+import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings, slowLocks } from './recipe-faults.ts';
+import { examineSemaphores } from './semaphore-faults.ts';
+import { examineShards } from './shard-faults.ts';
 
 interface Examined {
   readonly cluster: ClusterOperations;
@@ -41,6 +49,8 @@ type Results = Map<Source, { readonly listing: Listing; readonly examinations: r
 /** Time after which a feed gives its first answer without the areas that are still being read. */
 const firstAnswerMs = 400;
 const retryMs = 3_000;
+/** Interval at which a feed looks for waits that have become long. */
+const refreshMs = 5_000;
 
 const watchTable = new OptionTable<Pick<RequestOptions, 'deadlineMs'>>('doctor.watch', { deadlineMs: aPositiveNumber }, 'reject');
 
@@ -65,7 +75,12 @@ export class DoctorOperations {
 
   /** @internal */
   constructor(client: Namespace, { cluster, jobs, services, flags, queues: workQueues }: Examined) {
-    const queuesIn = (queues: readonly Queue[]) => ({ ...locksIn(queues, client.runtime.wall()), ...electionsIn(queues) });
+    const queuesIn = (queues: readonly Queue[]) => {
+      const now = client.runtime.wall();
+      const list = locksIn(queues, now);
+      return { ...list, ...electionsIn(queues), slow: slowLocks(list.locks, now) };
+    };
+    const everything = new Selection({}, 'an entry');
     const source = <T extends Listing>(one: Source<T>): Source<T> => one;
     this.#client = client;
     this.#cluster = {
@@ -112,6 +127,10 @@ export class DoctorOperations {
         watch: () => workQueues.watch(),
         examine: (all) => [withProblems(examineQueues(all.queues), all.problems)],
       }),
+      querySource(client, 'semaphores', { ...semaphoreQuery(everything), examine: (all, now) => examineSemaphores(all.semaphores, now) }),
+      querySource(client, 'shards', { ...shardQuery(everything), examine: examineShards }),
+      querySource(client, 'barriers', { ...barrierQuery(everything), examine: examineBarriers }),
+      querySource(client, 'counters', { ...countsQuery(everything, client), examine: examineCounters }),
     ];
   }
 
@@ -172,9 +191,8 @@ export class DoctorOperations {
   async #follow(source: Source, results: Results, feed: ListingSource, options: Pick<RequestOptions, 'deadlineMs'>): Promise<void> {
     const { signal, changed } = feed;
     for (; !signal.aborted; await pause(this.#client, retryMs, signal)) {
-      const stop = (): void => listings?.close();
       let listings: Feed<Listing> | undefined;
-      signal.addEventListener('abort', stop);
+      const stopListening = onAbort(signal, () => listings?.close());
       try {
         listings = source.watch(options);
         for await (const listing of listings) {
@@ -187,7 +205,7 @@ export class DoctorOperations {
         results.set(source, { failure: (error as Error).message });
         changed();
       } finally {
-        signal.removeEventListener('abort', stop);
+        stopListening();
       }
     }
   }
@@ -221,4 +239,24 @@ export class DoctorOperations {
       problems: [],
     };
   }
+}
+
+interface ExaminedQuery<T> extends ListQuery<T> {
+  examine(list: T, now: number, kvs: readonly KeyValue[]): Examination;
+}
+
+/** Returns a source that examines its list while building it, because a feed skips a list that only time has made faulty. */
+function querySource<T>(client: Namespace, area: Area, query: ExaminedQuery<T>): Source<Listing & Examination> {
+  const examined: ListQuery<Examination> = {
+    subject: query.subject,
+    prefixes: query.prefixes,
+    refreshMs,
+    build: async (kvs, problems) => query.examine(await query.build(kvs, problems), client.runtime.wall(), kvs),
+  };
+  return {
+    areas: [area],
+    read: (options) => readListing(client, examined, options),
+    watch: () => watchListing(client, examined),
+    examine: (all) => [withProblems(all, all.problems)],
+  };
 }

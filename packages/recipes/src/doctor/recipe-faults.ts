@@ -1,29 +1,48 @@
 import type { Refusals, RefusingService } from '../config/operations/refusing-services.ts';
-import type { ProcessInfo } from '../core/identity.ts';
 import type { ElectionInfo } from '../election/operations.ts';
 import type { FlagList } from '../flags/operations.ts';
 import type { JobInfo } from '../jobs/job-list.ts';
+import { scheduleRoot } from '../jobs/layout.ts';
 import type { DeadlockStep } from '../lock/deadlocks.ts';
-import type { LockList } from '../lock/operations.ts';
+import type { LockInfo, LockList } from '../lock/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';
 import type { Contender } from '../waitlist/queues.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, withProblems } from './finding.ts';
+import {
+  commandLine,
+  counted,
+  type Examination,
+  type Fault,
+  grouped,
+  isLongAgo,
+  longWait,
+  processOf,
+  sinceOf,
+  withProblems,
+} from './finding.ts';
 
 /** Locks and elections from one reading of the queues. */
 export interface Queues extends Pick<LockList, 'locks' | 'deadlocks'> {
   readonly elections: readonly ElectionInfo[];
+  /** Locks whose next waiter has waited for long. */
+  readonly slow: readonly LockInfo[];
+}
+
+/** Leaves out the locks of schedules, which are reported as overdue jobs. */
+export function slowLocks(locks: readonly LockInfo[], now: number): LockInfo[] {
+  return locks.filter(({ name, waiters }) => isLongAgo(waiters[0]?.askedAt ?? null, now) && !name.startsWith(scheduleRoot));
 }
 
 export function examineLocks(queues: Queues): Examination {
-  const { locks, deadlocks } = queues;
+  const { locks, deadlocks, slow } = queues;
   const holders = holdersOf(queues);
   const blocked = locks.flatMap(({ name, waiters, blockedBy }) =>
     blockedBy === null ? [] : [blockedFault({ noun: 'lock', name, waiters, blockedBy }, holders)],
   );
   const waiting = locks.reduce((sum, { waiters }) => sum + waiters.length, 0);
   const held = locks.length - blocked.length;
+  const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
   return {
-    faults: [...deadlocks.map(deadlockFault), ...blocked],
+    faults: [...deadlocks.map(deadlockFault), ...blocked, ...slow.filter(({ name }) => !deadlocked.has(name)).flatMap(slowFault)],
     summary: locks.length === 0 ? 'none' : `${held} held, ${waiting} waiting`,
   };
 }
@@ -75,6 +94,23 @@ function blockedFault({ noun, name, waiters, blockedBy }: Blocked, holders: Read
   const title = `A key keeps everyone from ${noun === 'lock' ? 'getting the lock' : 'leading'} ${name}`;
   const cure = `Delete the key if nothing needs it. Otherwise give the ${noun} a name below which no data lies.`;
   return { ...fault, severity: 'critical', title, cure, command: commandLine('del', [blockedBy]) };
+}
+
+function slowFault({ name, holder, coReaders = [], waiters }: LockInfo): Fault[] {
+  if (holder === null) return [];
+  const holding = (one: Contender): string =>
+    `${whoIs(one)} holds it${one.isReader ? ' for reading' : ''}${one.askedAt === null ? '' : `, and asked for it at ${one.askedAt}`}`;
+  return [
+    {
+      code: 'lock-slow',
+      severity: 'warning',
+      subject: name,
+      title: `A process has waited for the lock ${name} for ${longWait}`,
+      evidence: [...[holder, ...coReaders].map(holding), ...waiters.map((one) => `${whoIs(one)} waits${sinceOf(one)}`)],
+      cure: 'If the holder hangs, restart it or release the lock. Its work may go on after a release. If the waiters are standbys, use an election.',
+      command: commandLine('locks release', [name], ['--token', holder.token]),
+    },
+  ];
 }
 
 function deadlockFault(steps: readonly DeadlockStep[]): Fault {
@@ -234,12 +270,4 @@ export function examineFlags({ flags, problems }: FlagList): Examination {
 
 function whoIs({ process, lease }: Contender): string {
   return process === null ? `the owner of lease ${lease}` : processOf(process);
-}
-
-function sinceOf({ askedAt }: Contender): string {
-  return askedAt === null ? '' : ` since ${askedAt}`;
-}
-
-function processOf(process: ProcessInfo | null): string {
-  return process === null ? 'an unknown process' : `${process.application} (${process.host}, pid ${process.pid})`;
 }

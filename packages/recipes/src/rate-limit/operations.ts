@@ -28,7 +28,7 @@ export interface RateLimitList extends Listing {
 }
 
 const scope = 'rate-limits';
-const rateLimitList = new NamedList('rateLimits', 'a rate limit', queryOf);
+const rateLimitList = new NamedList('rateLimits', 'a rate limit', rateLimitQuery);
 
 export const rateLimitChanges: ChangeSource = { ...changesBelow('rate-limit', scope, [rateLimitRoot]), summarize: () => 'removed' };
 
@@ -79,7 +79,7 @@ export class RateLimitOperations {
   }
 }
 
-function queryOf(selection: Selection, client: Namespace): ListQuery<Omit<RateLimitList, keyof Listing>> {
+export function rateLimitQuery(selection: Selection, client: Namespace): ListQuery<Omit<RateLimitList, keyof Listing>> {
   return {
     subject: 'the rate limits',
     prefixes: selection.below(rateLimitRoot),

@@ -64,7 +64,7 @@ export const semaphoreChanges: ChangeSource = {
   undo: (client, undo) => recordedUndo(client, undo, { subject: `the semaphore "${undo.subject}"` }),
 };
 
-const semaphoreList = new NamedList('semaphores', 'a semaphore', queryOf);
+const semaphoreList = new NamedList('semaphores', 'a semaphore', semaphoreQuery);
 const releaseTable = new OperationTable<RemoveOptions>('semaphores.release', removeRules);
 
 /**
@@ -162,7 +162,7 @@ export class SemaphoreOperations {
   }
 }
 
-function queryOf(selection: Selection): ListQuery<Pick<SemaphoreList, 'semaphores'>> {
+export function semaphoreQuery(selection: Selection): ListQuery<Pick<SemaphoreList, 'semaphores'>> {
   const only = selection.name;
   return {
     subject: 'the semaphores',

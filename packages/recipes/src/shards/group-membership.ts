@@ -20,6 +20,8 @@ export class GroupMembership {
   readonly #following: Following;
   #session: Session | undefined;
   #record: HeldKey | undefined;
+  /** Latest record without its time, and that time. */
+  #change: { readonly content: string; readonly at: string } | undefined;
   #announced: Promise<void> = Promise.resolve();
   #rewriting: Promise<void> | undefined;
   #roster: Roster = { entries: [], lists: new Map() };
@@ -65,7 +67,7 @@ export class GroupMembership {
     if (this.#following.signal.aborted) return await session.close();
     this.#session = session;
     const self = this.#host.self();
-    this.#record = session.hold(layout.members + self.id, recordOf(self), { ifTaken: 'overwrite' });
+    this.#record = session.hold(layout.members + self.id, this.#presentRecord(), { ifTaken: 'overwrite' });
     this.#record.status().subscribe(({ state }) => {
       if (state === 'failed') void this.#rewrite();
     });
@@ -79,7 +81,7 @@ export class GroupMembership {
 
   /** Writes the present record. Keeps trying after a rejection. */
   announce(): Promise<void> {
-    const written = this.#record?.update(recordOf(this.#host.self())) ?? Promise.resolve();
+    const written = this.#record?.update(this.#presentRecord()) ?? Promise.resolve();
     this.#announced = written.catch(() => this.#rewrite());
     // A record that returns to its stored value does not change the roster.
     this.#review();
@@ -92,10 +94,18 @@ export class GroupMembership {
     await this.#session?.close();
   }
 
+  /** Keeps the time while the rest is the same, so that a repeated list does not look like a deploy to the doctor. */
+  #presentRecord(): string {
+    const self = this.#host.self();
+    const content = recordOf(self);
+    if (this.#change?.content !== content) this.#change = { content, at: new Date(this.#host.client.runtime.wall()).toISOString() };
+    return recordOf(self, this.#change.at);
+  }
+
   /** Resolves when the record is in place, or the member has closed. A session does not repeat a write that was refused. */
   #rewrite(): Promise<void> {
     this.#rewriting ??= this.#host.issues
-      .persist(this.#following.signal, async (options) => await this.#record?.update(recordOf(this.#host.self()), options))
+      .persist(this.#following.signal, async (options) => await this.#record?.update(this.#presentRecord(), options))
       .finally(() => {
         this.#rewriting = undefined;
       });

@@ -1,6 +1,6 @@
 import type { KeyValue } from '@conclave/sdk';
 import { namePart } from '../core/arguments.ts';
-import { type ProcessInfo, processIn } from '../core/identity.ts';
+import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { folderNeeds, type RecipeNeeds } from '../core/key-needs.ts';
 
 export const shardsRoot = 'conclave/shards/1/';
@@ -26,6 +26,8 @@ export interface ShardMember {
 /** Member with its key. */
 export interface MemberEntry {
   readonly member: ShardMember;
+  /** Time at which it joined, changed its list or began to leave, by its own clock. Null in the records of earlier releases. */
+  readonly changedAt: string | null;
   readonly kv: KeyValue;
 }
 
@@ -76,8 +78,8 @@ export class Layout {
   /** Returns undefined for a key that is not the record of a member, or has no lease. */
   entryIn(kv: KeyValue): MemberEntry | undefined {
     if (!entries.has(kv)) {
-      const member = kv.lease !== 0n && kv.key.startsWith(this.members) && memberIn(kv.key.slice(this.members.length), kv.value);
-      entries.set(kv, member ? { member, kv } : undefined);
+      const record = kv.lease !== 0n && kv.key.startsWith(this.members) && memberIn(kv.key.slice(this.members.length), kv.value);
+      entries.set(kv, record ? { ...record, kv } : undefined);
     }
     return entries.get(kv);
   }
@@ -94,16 +96,17 @@ export class Layout {
   }
 }
 
-export function recordOf({ value, process, listed, digest, isLeaving }: ShardMember): string {
-  return JSON.stringify({ value, listed, digest, isLeaving, ...process });
+export function recordOf({ value, process, listed, digest, isLeaving }: ShardMember, changedAt?: string): string {
+  return JSON.stringify({ value, listed, digest, isLeaving, changedAt, ...process });
 }
 
-function memberIn(id: string, text: string): ShardMember | undefined {
+function memberIn(id: string, text: string): Omit<MemberEntry, 'kv'> | undefined {
   try {
     const record = JSON.parse(text);
     const { value, listed, digest, isLeaving } = record;
     if (typeof value !== 'string' || !Number.isSafeInteger(listed) || typeof digest !== 'string') return undefined;
-    return Object.freeze({ id, value, process: processIn(record), listed, digest, isLeaving: isLeaving === true });
+    const member = Object.freeze({ id, value, process: processIn(record), listed, digest, isLeaving: isLeaving === true });
+    return { member, changedAt: timeIn(record.changedAt) };
   } catch {
     // The operations report the key as a problem.
     return undefined;

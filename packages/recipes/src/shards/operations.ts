@@ -54,7 +54,7 @@ export interface ShardFilter {
   readonly name?: string | undefined;
 }
 
-const groupList = new NamedList('shards', 'a group', queryOf);
+const groupList = new NamedList('shards', 'a group', shardQuery);
 
 /**
  * Groups of `shards`, with their members and owners.
@@ -91,7 +91,7 @@ export class ShardOperations {
   }
 }
 
-function queryOf(selection: Selection): ListQuery<Pick<ShardGroupList, 'groups' | 'hasMore'>> {
+export function shardQuery(selection: Selection): ListQuery<Pick<ShardGroupList, 'groups' | 'hasMore'>> {
   return {
     subject: 'the shards',
     prefixes: selection.below(shardsRoot),
