@@ -116,6 +116,7 @@ module.exports = {
     recipe('barrier'),
     recipe('keys'),
     recipe('cluster'),
+    recipe('apps', 'doctor', 'election', 'jobs', 'queue', 'services', 'config'),
     recipe('access', 'waitlist', 'semaphore', 'jobs', 'queue', 'services', 'shards', 'config', 'flags', 'counter', 'rate-limit', 'barrier'),
     recipe(
       'doctor',

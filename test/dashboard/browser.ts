@@ -11,6 +11,7 @@ import { type Browser, chromium, type Page } from 'playwright-core';
 
 export const screens = [
   'overview',
+  'apps',
   'locks',
   'semaphores',
   'leaders',

@@ -1,5 +1,6 @@
 import type { Command } from './command.ts';
 import { access } from './commands/access.ts';
+import { apps } from './commands/apps.ts';
 import { backup } from './commands/backup.ts';
 import { barriers } from './commands/barriers.ts';
 import { certs } from './commands/certs.ts';
@@ -37,7 +38,7 @@ const recipes = [locks, semaphores, leaders, shards, jobs, queues, services, con
 export const groups: Readonly<Record<string, readonly Command[]>> = {
   'Get started': [dev, ui],
 
-  'On call': [doctor, status, changes(recipes)],
+  'On call': [doctor, apps, status, changes(recipes)],
 
   Recipes: recipes,
 

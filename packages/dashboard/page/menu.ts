@@ -1,4 +1,5 @@
 import type { Screen } from './screen.ts';
+import { appsScreen } from './screens/apps.tsx';
 import { barriersScreen } from './screens/barriers.tsx';
 import { changesScreen } from './screens/changes.tsx';
 import { clusterScreen } from './screens/cluster.tsx';
@@ -22,7 +23,7 @@ export interface MenuGroup {
 }
 
 export const menu: readonly MenuGroup[] = [
-  { screens: [overviewScreen, changesScreen] },
+  { screens: [overviewScreen, appsScreen, changesScreen] },
   { title: 'Workloads', screens: [servicesScreen, jobsScreen, queuesScreen] },
   { title: 'Configuration', screens: [settingsScreen, flagsScreen] },
   { title: 'Coordination', screens: [locksScreen, leadersScreen, semaphoresScreen, shardsScreen, barriersScreen, countersScreen] },

@@ -3,6 +3,7 @@ import type { ChangeKind, JobInfo, KeyName, SettingsNames } from '@conclave/reci
 import { keyOf } from './calls.ts';
 import { historyOf, leasesOf, mapped, searchOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
+import { appsView, appView } from './views/apps.ts';
 import { historyView } from './views/changes.ts';
 import { servicesView, serviceView } from './views/services.ts';
 import { groupsView, groupView } from './views/shards.ts';
@@ -39,6 +40,8 @@ export const feeds = {
     (status, { hasSamples }) => (hasSamples ? status : { ...status, samples: [] }),
     observingMs,
   ),
+  apps: live(({ ops }) => ops.apps.watch(), appsView),
+  app: live(({ ops }, { name }: Named) => ops.apps.watchOne(`${name}`), appView),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),
   locks: live(({ ops }) => ops.locks.watch(), lockView),
   semaphores: live(({ ops }) => ops.semaphores.watch(), semaphoreView),

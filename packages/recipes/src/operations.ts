@@ -2,6 +2,7 @@
 
 import type { Client, Namespace } from '@conclave/sdk';
 import { AccessOperations } from './access/operations.ts';
+import { AppOperations } from './apps/operations.ts';
 import { BarrierOperations, barrierChanges } from './barrier/operations.ts';
 import { ClusterOperations } from './cluster/operations.ts';
 import { settingChanges } from './config/operations/editing.ts';
@@ -27,6 +28,20 @@ import { ShardOperations } from './shards/operations.ts';
 export type { Access, AccessOperations, AccessOptions, AccessResult } from './access/operations.ts';
 export type { AccessKind } from './access/role.ts';
 export { scopeOf } from './access/scope.ts';
+export type {
+  AppDetails,
+  AppHealth,
+  AppHolding,
+  AppInfo,
+  AppList,
+  AppProcess,
+  AppQueue,
+  AppService,
+  AppSettings,
+  AppSummary,
+  HiddenPart,
+} from './apps/app.ts';
+export type { AppOperations } from './apps/operations.ts';
 export type { BarrierInfo, BarrierList, BarrierOperations, ParticipantInfo } from './barrier/operations.ts';
 export type { LeaseList, LeaseSummary } from './cluster/leases.ts';
 export type { MachineInfo } from './cluster/machines.ts';
@@ -145,6 +160,7 @@ export interface Operations {
   readonly keys: KeyOperations;
   readonly cluster: ClusterOperations;
   readonly doctor: DoctorOperations;
+  readonly apps: AppOperations;
   readonly access: AccessOperations;
 }
 
@@ -198,7 +214,8 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
       queueChanges,
     ]),
   };
-  return { ...parts, doctor: new DoctorOperations(client, parts) };
+  const doctor = new DoctorOperations(client, parts);
+  return { ...parts, doctor, apps: new AppOperations(client, doctor, parts.changes) };
 }
 
 function isClient(given: Namespace): given is Client {

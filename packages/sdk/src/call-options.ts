@@ -17,7 +17,7 @@ import type { WatchOptions } from './watch/watch-options.ts';
 const request = { deadlineMs: true, signal: true } as const;
 
 /** Options nested in those of `connect`. */
-const identity = new KnownOptions<Identity>('identity', { application: true, host: true, pid: true });
+const identity = new KnownOptions<Identity>('identity', { application: true, version: true, host: true, pid: true });
 const credentials = new KnownOptions<PasswordCredentials & TokenCredentials>('connect({ credentials })', {
   username: true,
   password: true,

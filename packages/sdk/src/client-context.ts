@@ -13,6 +13,11 @@ import type { Metrics } from './metrics/metrics.ts';
 export interface Identity {
   /** Default: the variable `OTEL_SERVICE_NAME`, else `npm_package_name`, else the name of the main script. */
   readonly application?: string | undefined;
+  /**
+   * Version of the application. Default: `service.version` in the variable `OTEL_RESOURCE_ATTRIBUTES`, else `npm_package_version`
+   * unless `application` is given.
+   */
+  readonly version?: string | undefined;
   /** Default: the host name. */
   readonly host?: string | undefined;
   /** Default: the id of this process. */
@@ -85,7 +90,7 @@ export function assertIdentity(identity: Identity | false | undefined): void {
   if (identity === undefined || identity === false) return;
   if (typeof identity !== 'object' || identity === null)
     throw invalidArgument("identity must be false, or an object such as { application: 'cart' }");
-  for (const name of ['application', 'host'] as const) {
+  for (const name of ['application', 'version', 'host'] as const) {
     const text = identity[name];
     if (text !== undefined && !(typeof text === 'string' && text !== '' && text.length <= nameCharactersMax))
       throw invalidArgument(`identity.${name} must be text of 1 to ${nameCharactersMax} characters`);

@@ -44,7 +44,7 @@ async function failWithCure(error: unknown, cli: Context): Promise<never> {
   throw failure;
 }
 
-function withConnection(finding: Finding, cli: Context): Finding {
+export function withConnection(finding: Finding, cli: Context): Finding {
   return { ...finding, cure: cli.withConnection(finding.cure), command: finding.command && cli.withConnection(finding.command) };
 }
 
@@ -58,7 +58,7 @@ function view({ findings, checks }: Diagnosis): View {
   return [findings.map(findingView), table(['CHECK', 'RESULT', 'DETAILS'], rows), '', verdictOf(findings, checks)];
 }
 
-function findingView({ severity, title, evidence, cure, command }: Finding): View {
+export function findingView({ severity, title, evidence, cure, command }: Finding): View {
   return [
     paragraph([tinted(severity === 'critical' ? 'bad' : 'warn', `${severity}: `), tinted('strong', title)]),
     details([...evidence.map((text, at) => [at === 0 ? '  Evidence' : '', text] as const), ['  Cure', cure]]),

@@ -16,7 +16,7 @@ export async function runProcess(endpoints: string, name: string, port: number):
   if (member === undefined || !process.connected) process.exit(2);
   // The system closes the channel even if the parent is killed.
   process.on('disconnect', () => process.exit());
-  const client = await connect(endpoints, { identity: { application: member.service, host: name }, log: false });
+  const client = await connect(endpoints, { identity: { application: member.service, version: member.version, host: name }, log: false });
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'])
     process.on(signal, () => {
       void client.close().finally(() => process.exit());

@@ -1,12 +1,14 @@
 import { hostname } from 'node:os';
 import { basename } from 'node:path';
-import type { Namespace } from '@conclave/sdk';
+import type { Identity, Namespace } from '@conclave/sdk';
 
 /** Process that holds a lock, runs a job, is registered or has made a change. */
 export interface ProcessInfo {
   readonly application: string;
   readonly host: string;
   readonly pid: number;
+  /** Version of the application. Missing if it is not known, and in the keys of locks and semaphores. */
+  readonly applicationVersion?: string;
 }
 
 const nameCharactersMax = 255;
@@ -19,14 +21,28 @@ export function processOf(client: Namespace): ProcessInfo | undefined {
   host ??= hostname();
   const { env, argv, pid } = process;
   const application = identity?.application ?? (env['OTEL_SERVICE_NAME'] || env['npm_package_name'] || basename(argv[1] ?? 'node'));
-  return { application: application.slice(0, nameCharactersMax), host: identity?.host ?? host, pid: identity?.pid ?? pid };
+  const info = { application: application.slice(0, nameCharactersMax), host: identity?.host ?? host, pid: identity?.pid ?? pid };
+  return withVersion(info, versionOf(identity));
+}
+
+function versionOf(identity: Identity | undefined): string | undefined {
+  const { env } = process;
+  const ofTelemetry = /(?:^|,)\s*service\.version=([^,\s]+)/.exec(env['OTEL_RESOURCE_ATTRIBUTES'] ?? '')?.[1];
+  // A program that names itself may be a tool, which npm has started for another package.
+  return identity?.version ?? ofTelemetry ?? (identity?.application === undefined ? env['npm_package_version'] : undefined);
+}
+
+function withVersion(info: ProcessInfo, version: unknown): ProcessInfo {
+  if (typeof version !== 'string' || version === '') return info;
+  return { application: info.application, host: info.host, pid: info.pid, applicationVersion: version.slice(0, nameCharactersMax) };
 }
 
 /** Returns the process that a record of the store names in its fields `application`, `host` and `pid`, or null. */
 export function processIn(record: unknown): ProcessInfo | null {
-  const { application, host: name, pid } = Object(record) as Partial<ProcessInfo>;
+  const { application, host: name, pid, applicationVersion } = Object(record) as Partial<ProcessInfo>;
   if (typeof application !== 'string' || typeof name !== 'string' || !Number.isSafeInteger(pid)) return null;
-  return { application: application.slice(0, nameCharactersMax), host: name.slice(0, nameCharactersMax), pid: pid as number };
+  const info = { application: application.slice(0, nameCharactersMax), host: name.slice(0, nameCharactersMax), pid: pid as number };
+  return withVersion(info, applicationVersion);
 }
 
 /** Returns a time of a record in the form of `toISOString`, or null if it is none. */

@@ -7,6 +7,7 @@ import { recipeError } from '../core/errors.ts';
 import { type Listing, type ListingSource, type ListQuery, liveListing, readListing, watchListing } from '../core/listing.ts';
 import { Selection } from '../core/name-filter.ts';
 import { aPositiveNumber, type CallOptions, OptionTable } from '../core/options.ts';
+import { sharedFeed } from '../core/shared-feed.ts';
 import { controllerUnder, pause } from '../core/time.ts';
 import { electionsIn } from '../election/operations.ts';
 import type { FlagOperations } from '../flags/operations.ts';
@@ -25,6 +26,7 @@ import { examineQueues } from './queue-faults.ts';
 import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings, slowLocks } from './recipe-faults.ts';
 import { examineSemaphores } from './semaphore-faults.ts';
 import { examineShards } from './shard-faults.ts';
+import type { Lists, Survey } from './survey.ts';
 
 interface Examined {
   readonly cluster: ClusterOperations;
@@ -41,10 +43,15 @@ interface Source<T extends Listing = Listing> {
   watch(options: Pick<RequestOptions, 'deadlineMs'>): Feed<T>;
   /** Returns an examination for each area. */
   examine(listing: T): readonly Examination[];
+  /** Returns the list of the recipe, for the applications. Default: the listing itself. */
+  listOf?(listing: T): object;
 }
 
 /** Latest answer of a source, or the reason why it has none. A source that is still being read has no entry. */
-type Results = Map<Source, { readonly listing: Listing; readonly examinations: readonly Examination[] } | { readonly failure: string }>;
+type Results = Map<
+  Source,
+  { readonly listing: Listing; readonly examinations: readonly Examination[] } | { readonly failure: string; readonly isDenied?: boolean }
+>;
 
 /** Time after which a feed gives its first answer without the areas that are still being read. */
 const firstAnswerMs = 400;
@@ -72,6 +79,8 @@ export class DoctorOperations {
   readonly #client: Namespace;
   readonly #cluster: Source<ClusterStatus>;
   readonly #sources: readonly Source[];
+  /** Feeds of the sources, which all feeds of the doctor and of the applications share. */
+  readonly #shared: ReadonlyMap<Source, () => Feed<Listing>>;
 
   /** @internal */
   constructor(client: Namespace, { cluster, jobs, services, flags, queues: workQueues }: Examined) {
@@ -132,6 +141,7 @@ export class DoctorOperations {
       querySource(client, 'barriers', { ...barrierQuery(everything), examine: examineBarriers }),
       querySource(client, 'counters', { ...countsQuery(everything, client), examine: examineCounters }),
     ];
+    this.#shared = new Map(this.#sources.map((one) => [one, sharedFeed(client, () => one.watch({}))]));
   }
 
   /**
@@ -140,24 +150,7 @@ export class DoctorOperations {
    * @throws ConclaveError `invalid-argument`, `cancelled`, `client-closed`, `user-empty` if a login is required
    */
   async check(options: CallOptions = {}): Promise<Diagnosis> {
-    const { deadlineMs, signal } = memberRequestOf(options);
-    const results: Results = new Map();
-    const done = controllerUnder(signal);
-    const within = { deadlineMs, signal: done.signal };
-    const read = async (source: Source): Promise<void> => {
-      try {
-        const listing = await source.read(within);
-        results.set(source, { listing, examinations: source.examine(listing) });
-      } catch (error) {
-        if (!isConclaveError(error) || error.code === 'client-closed' || error.code === 'user-empty') throw error;
-        results.set(source, { failure: error.message });
-      }
-      // The other lists would wait for their whole deadline.
-      if (this.#outageIn(results) !== undefined) done.abort();
-    };
-    await Promise.all(this.#sources.map(read)).finally(done.release);
-    if (signal?.aborted === true) throw recipeError('cancelled', 'the check was cancelled', signal.reason);
-    return { ...this.#diagnosisOf(results), isSynced: true };
+    return { ...this.#diagnosisOf(await this.#readAll(options)), isSynced: true };
   }
 
   /**
@@ -168,23 +161,60 @@ export class DoctorOperations {
    */
   watch(options: Pick<RequestOptions, 'deadlineMs'> = {}): Feed<Diagnosis> {
     const checked = watchTable.check(options);
-    const client = this.#client;
-    return liveListing<Diagnosis>(client, undefined, async (feed) => {
-      const results: Results = new Map();
-      await waitUntil<void>(
-        client,
-        { deadlineMs: firstAnswerMs, signal: feed.signal },
-        (resolve) => {
-          const changed = (): void => {
-            feed.changed();
-            if (results.size === this.#sources.length) resolve();
-          };
-          for (const source of this.#sources) void this.#follow(source, results, { ...feed, changed }, checked);
-        },
-        () => undefined,
-      );
+    return liveListing<Diagnosis>(this.#client, undefined, async (feed) => {
+      const results = await this.#followAll(feed, checked);
       return async () => this.#diagnosisOf(results);
     });
+  }
+
+  /** @internal */
+  async survey(options: CallOptions): Promise<Survey> {
+    return this.#surveyOf(await this.#readAll(options));
+  }
+
+  /** @internal */
+  async followSurvey(feed: ListingSource): Promise<() => Survey> {
+    const results = await this.#followAll(feed, {});
+    return () => this.#surveyOf(results);
+  }
+
+  async #readAll(options: CallOptions): Promise<Results> {
+    const { deadlineMs, signal } = memberRequestOf(options);
+    const results: Results = new Map();
+    const done = controllerUnder(signal);
+    const within = { deadlineMs, signal: done.signal };
+    const read = async (source: Source): Promise<void> => {
+      try {
+        const listing = await source.read(within);
+        results.set(source, { listing, examinations: source.examine(listing) });
+      } catch (error) {
+        if (!isConclaveError(error) || error.code === 'client-closed' || error.code === 'user-empty') throw error;
+        results.set(source, { failure: error.message, isDenied: error.code === 'permission-denied' });
+      }
+      // The other lists would wait for their whole deadline.
+      if (this.#outageIn(results) !== undefined) done.abort();
+    };
+    await Promise.all(this.#sources.map(read)).finally(done.release);
+    if (signal?.aborted === true) throw recipeError('cancelled', 'the check was cancelled', signal.reason);
+    return results;
+  }
+
+  /** Resolves with results that stay current, once all sources have answered or the first answer is due. */
+  async #followAll(feed: ListingSource, options: Pick<RequestOptions, 'deadlineMs'>): Promise<Results> {
+    const results: Results = new Map();
+    await waitUntil<void>(
+      this.#client,
+      { deadlineMs: firstAnswerMs, signal: feed.signal },
+      (resolve) => {
+        const changed = (): void => {
+          feed.changed();
+          if (results.size === this.#sources.length) resolve();
+        };
+        for (const source of this.#sources) void this.#follow(source, results, { ...feed, changed }, options);
+      },
+      () => undefined,
+    );
+    return results;
   }
 
   /** Keeps the result of a source current. Starts its list again after an error. */
@@ -194,7 +224,7 @@ export class DoctorOperations {
       let listings: Feed<Listing> | undefined;
       const stopListening = onAbort(signal, () => listings?.close());
       try {
-        listings = source.watch(options);
+        listings = (options.deadlineMs === undefined && this.#shared.get(source)?.()) || source.watch(options);
         for await (const listing of listings) {
           results.set(source, { listing, examinations: source.examine(listing) });
           changed();
@@ -202,7 +232,7 @@ export class DoctorOperations {
         // A list completes by itself only when the client closes.
         if (!signal.aborted) feed.end();
       } catch (error) {
-        results.set(source, { failure: (error as Error).message });
+        results.set(source, { failure: (error as Error).message, isDenied: isConclaveError(error, 'permission-denied') });
         changed();
       } finally {
         stopListening();
@@ -215,6 +245,23 @@ export class DoctorOperations {
     const result = results.get(this.#cluster);
     const outage = result !== undefined && 'listing' in result ? (result.listing as ClusterStatus).outage : null;
     return outage === 'unreachable' ? 'no member answers' : outage === 'no-leader' ? 'the cluster has no leader' : undefined;
+  }
+
+  #surveyOf(results: Results): Survey {
+    const { revision, isSynced, isPending } = this.#diagnosisOf(results);
+    const outage = this.#outageIn(results);
+    const lists: Partial<Record<Area, object>> = {};
+    const areas = new Map<Area, Examination>();
+    for (const source of this.#sources) {
+      const result = results.get(source) ?? { failure: 'it is still being read' };
+      for (const [at, area] of source.areas.entries()) {
+        if ('listing' in result) {
+          lists[area] = source.listOf?.(result.listing) ?? result.listing;
+          areas.set(area, result.examinations[at] as Examination);
+        } else areas.set(area, { faults: [], summary: '', gap: outage ?? result.failure, readable: result.isDenied ? 'none' : undefined });
+      }
+    }
+    return { revision, isSynced, isPending, outage, lists: lists as Lists, areas };
   }
 
   #diagnosisOf(results: Results): Diagnosis {
@@ -246,17 +293,25 @@ interface ExaminedQuery<T> extends ListQuery<T> {
 }
 
 /** Returns a source that examines its list while building it, because a feed skips a list that only time has made faulty. */
-function querySource<T>(client: Namespace, area: Area, query: ExaminedQuery<T>): Source<Listing & Examination> {
-  const examined: ListQuery<Examination> = {
+function querySource<T extends object>(
+  client: Namespace,
+  area: Area,
+  query: ExaminedQuery<T>,
+): Source<Listing & Examination & { readonly list: T }> {
+  const examined: ListQuery<Examination & { readonly list: T }> = {
     subject: query.subject,
     prefixes: query.prefixes,
     refreshMs,
-    build: async (kvs, problems) => query.examine(await query.build(kvs, problems), client.runtime.wall(), kvs),
+    async build(kvs, problems) {
+      const list = await query.build(kvs, problems);
+      return { ...query.examine(list, client.runtime.wall(), kvs), list };
+    },
   };
   return {
     areas: [area],
     read: (options) => readListing(client, examined, options),
     watch: () => watchListing(client, examined),
     examine: (all) => [withProblems(all, all.problems)],
+    listOf: ({ list }) => list,
   };
 }

@@ -30,7 +30,8 @@ export function askerFields(client: Namespace): string {
   let fields = processFields.get(client);
   if (fields === undefined) {
     const process = processOf(client);
-    fields = process === undefined ? '' : `,${JSON.stringify(process).slice(1, -1)}`;
+    // The version is left out, because every lock would pay for its bytes.
+    fields = process === undefined ? '' : `,${JSON.stringify(process, ['application', 'host', 'pid']).slice(1, -1)}`;
     processFields.set(client, fields);
   }
   if (fields === '') return '';

@@ -17,19 +17,28 @@ export interface RefusingService {
   }[];
 }
 
+/** Service with the processes that report on its settings. */
+export interface SettingsUse {
+  readonly environment: string;
+  readonly service: string;
+  readonly processes: readonly { readonly process: ProcessInfo | null; readonly since: string | null; readonly isRefusing: boolean }[];
+}
+
 export interface Refusals {
   /** Number of services that the store knows. */
   readonly services: number;
   /** Number of processes that report. */
   readonly processes: number;
   readonly refusing: readonly RefusingService[];
+  /** Has an entry for every service that the store knows. */
+  readonly uses: readonly SettingsUse[];
 }
 
 export const refusalQuery: ListQuery<Refusals> = {
   ...directoryQuery,
   async build(kvs, problems) {
     const { services } = await directoryQuery.build(kvs, problems);
-    const reports = services.some(({ refusing }) => refusing > 0) ? reportsIn(kvs, []) : [];
+    const reports = reportsIn(kvs, []);
     const refusing = reports.flatMap(({ names: [environment, service], processes: all }) => {
       const processes = all.flatMap(({ process, refusals }) => {
         const open = refusals.filter(({ isOpen }) => isOpen);
@@ -37,6 +46,16 @@ export const refusalQuery: ListQuery<Refusals> = {
       });
       return processes.length === 0 ? [] : [{ environment, service, total: all.length, processes }];
     });
-    return { services: services.length, processes: services.reduce((sum, { processes }) => sum + processes, 0), refusing };
+    const reporting = new Map(reports.map(({ names, processes }) => [JSON.stringify(names), processes]));
+    const uses = services.map(({ environment, service }) => ({
+      environment,
+      service,
+      processes: (reporting.get(JSON.stringify([environment, service])) ?? []).map(({ process, since, refusals }) => ({
+        process,
+        since,
+        isRefusing: refusals.some(({ isOpen }) => isOpen),
+      })),
+    }));
+    return { services: services.length, processes: services.reduce((sum, { processes }) => sum + processes, 0), refusing, uses };
   },
 };

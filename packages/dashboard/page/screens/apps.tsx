@@ -1,0 +1,440 @@
+import type { AppHealth, AppHolding, HiddenPart, JobInfo } from '@conclave/recipes/operations';
+import type { ComponentChildren } from 'preact';
+import type { Excerpt, HoldingRow } from '../../src/views/apps.ts';
+import { useFeed, useIsOld, type View } from '../connection.ts';
+import { count, cut, number } from '../format.ts';
+import { History } from '../history.tsx';
+import { Badge, Card, Detail, Empty, Facts, Heading, Loaded, Meter, Muted, Notice, Time, type Tone } from '../parts.tsx';
+import { linkTo, linkWith, useParameter } from '../place.ts';
+import type { Screen } from '../screen.ts';
+import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
+import { Findings } from './overview.tsx';
+
+type Summary = View<'apps'>['rows'][number];
+type App = NonNullable<View<'app'>['app']>;
+
+const example = `const identity = { application: 'cart', version: '1.4.2' };
+const client = await connect('127.0.0.1:2379', { identity });
+await register(client, 'cart', { address: '10.0.0.7:8080' });`;
+
+const healths: Readonly<Record<AppHealth, readonly [Tone, string]>> = {
+  critical: ['critical', 'Critical'],
+  warning: ['warning', 'Warning'],
+  unknown: ['plain', 'Unknown'],
+  healthy: ['good', 'Healthy'],
+  stopped: ['plain', 'Stopped'],
+};
+
+const kinds: Readonly<Record<AppHolding['kind'], readonly [screen: string, label: string]>> = {
+  lock: ['locks', 'Lock'],
+  leadership: ['leaders', 'Leadership'],
+  semaphore: ['semaphores', 'Semaphore'],
+  shards: ['shards', 'Shards'],
+  barrier: ['barriers', 'Barrier'],
+};
+
+export const appsScreen: Screen = {
+  title: 'Apps',
+  icon: 'M2.5 2.5h4.25v4.25H2.5zM9.25 2.5h4.25v4.25H9.25zM2.5 9.25h4.25v4.25H2.5zM9.25 9.25h4.25v4.25H9.25z',
+  Content: Apps,
+};
+
+function Apps() {
+  const name = useParameter('name');
+  return name === undefined ? <All /> : <One name={name} />;
+}
+
+function All() {
+  const answer = useFeed('apps', {}, useWindow());
+  const { total = 0, troubled = 0 } = answer.value ?? {};
+  const tally = `${count(total, 'application')}${troubled > 0 ? `, ${number(troubled)} in trouble` : ''}`;
+  return (
+    <>
+      <Heading title="Apps" badge={total > 0 && <Muted>{tally}</Muted>}>
+        <Toggle label="Only with trouble" />
+        <Search label="Filter by name" />
+      </Heading>
+      <Loaded answer={answer}>
+        {(list) => (
+          <>
+            <Hidden {...list} />
+            {list.total > 0 && (
+              <Card>
+                <Table
+                  label="Applications"
+                  rows={list.rows}
+                  idOf={({ name }) => name}
+                  columns={[
+                    { title: 'Application', kind: 'name', cell: ({ name }) => <a href={linkTo('apps', { name })}>{name}</a> },
+                    { title: 'Health', kind: 'wide', cell: (app) => <Verdict app={app} /> },
+                    { title: 'Processes', kind: 'number', cell: ({ counts }) => number(counts.processes) },
+                    { title: 'Instances up', cell: (app) => <Available app={app} /> },
+                    { title: 'Versions', cell: (app) => <Versions app={app} /> },
+                    { title: 'Work', cell: workOf },
+                  ]}
+                />
+                <Pager list={list} />
+              </Card>
+            )}
+            {list.total === 0 && !list.isPending && list.hidden.length === 0 && (
+              <Empty title="No application uses the store" code={example}>
+                An application appears here when one of its processes registers, holds a lock, runs a job or consumes a queue.
+              </Empty>
+            )}
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function One({ name }: { name: string }) {
+  const answer = useFeed('app', { name }, useWindow());
+  const summary = answer.value?.app;
+  return (
+    <>
+      <Heading title={name} path={[['Apps', linkTo('apps')]]} badge={summary && <Health app={summary} />}>
+        <Search label="Filter by host, version or name" />
+      </Heading>
+      <Loaded answer={answer}>
+        {({ app, hidden, isPending }) => (
+          <>
+            <Hidden hidden={hidden} isPending={isPending} />
+            {app === null && !isPending && (
+              <Notice tone="warning">
+                The store shows nothing of this application. Either all its processes have ended, or the name is wrong.
+              </Notice>
+            )}
+            {app !== null && <Parts app={app} isPending={isPending} />}
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function Parts({ app, isPending }: { app: App; isPending: boolean }) {
+  const { findings, counts, history } = app;
+  return (
+    <>
+      <Card>
+        <Facts
+          facts={{
+            Processes: number(counts.processes),
+            ...(counts.instances + app.emptyServices.rows.length > 0 && { 'Instances up': <Available app={app} hasService /> }),
+            ...(app.versions.length > 0 && { Versions: <Versions app={app} /> }),
+            'Last change': history.changes[0] ? <Time at={history.changes[0].at} /> : <Muted>{isPending ? '…' : 'none recently'}</Muted>,
+          }}
+        />
+      </Card>
+      {findings.length > 0 && <Findings findings={findings} />}
+      <Instances app={app} />
+      <Processes app={app} />
+      <Holdings app={app} />
+      <Jobs app={app} />
+      <Queues app={app} />
+      <Settings app={app} />
+      <Card title="Latest changes" tools={<a href={linkTo('changes')}>All changes</a>}>
+        {history.changes.length > 0 ? (
+          <History list={history} />
+        ) : (
+          !isPending && <p class="none">No recent change concerns this application.</p>
+        )}
+      </Card>
+    </>
+  );
+}
+
+/** Says which parts of the store the answer lacks. */
+function Hidden({ hidden, isPending }: { hidden: readonly HiddenPart[]; isPending: boolean }) {
+  const denied = hidden.filter(({ isDenied }) => isDenied);
+  const failed = isPending ? [] : hidden.filter(({ isDenied }) => !isDenied);
+  const areasOf = (parts: readonly HiddenPart[]): string => parts.map(({ area }) => area).join(', ');
+  return (
+    <>
+      {isPending && (
+        <p class="loading" role="status">
+          Still reading the store…
+        </p>
+      )}
+      {denied.length > 0 && <Notice tone="warning">Hidden from the dashboard’s user, in whole or in part: {areasOf(denied)}.</Notice>}
+      {failed.length > 0 && (
+        <Notice tone="warning">
+          Not read: {areasOf(failed)} ({failed[0]?.reason}).
+        </Notice>
+      )}
+    </>
+  );
+}
+
+function Health({ app: { health } }: { app: Summary }) {
+  // Trouble that was last seen is still worth showing. Health that was last seen is not.
+  const [tone, label] = healths[useIsOld() && health === 'healthy' ? 'unknown' : health];
+  return <Badge tone={tone}>{label}</Badge>;
+}
+
+function Verdict({ app }: { app: Summary }) {
+  const { trouble, counts } = app;
+  return (
+    <>
+      <Health app={app} />
+      {trouble !== null && (
+        <Detail>
+          {cut(trouble, 120)}
+          {counts.findings > 1 && `, and ${number(counts.findings - 1)} more`}
+        </Detail>
+      )}
+    </>
+  );
+}
+
+function Available({ app: { counts }, hasService = false }: { app: Summary; hasService?: boolean }) {
+  const { available, instances } = counts;
+  if (instances === 0) return hasService ? <>0</> : null;
+  return (
+    <span class="gauge">
+      <Meter
+        total={instances}
+        parts={[
+          ['good', available],
+          [available === 0 ? 'critical' : 'warning', instances - available],
+        ]}
+      />
+      {number(available)} of {number(instances)}
+    </span>
+  );
+}
+
+function Versions({ app: { name, versions, moreVersions } }: { app: Summary }) {
+  if (versions.length === 0) return null;
+  return (
+    <span class="chips">
+      {versions.map(({ version, processes }) => (
+        <a key={version} class="chip" href={linkTo('apps', { name, q: version })}>
+          {version} <Muted>×{number(processes)}</Muted>
+        </a>
+      ))}
+      {moreVersions > 0 && <Muted>and {number(moreVersions)} more</Muted>}
+    </span>
+  );
+}
+
+function workOf({ counts }: Summary): string {
+  const parts = [
+    [counts.locks, 'lock'],
+    [counts.leaderships, 'leadership'],
+    [counts.jobs, 'job'],
+    [counts.consumers, 'consumer'],
+  ] as const;
+  return parts.flatMap(([many, noun]) => (many > 0 ? count(many, noun) : [])).join(', ');
+}
+
+/** Card of a table, which is left out if it has no rows. */
+function Part({ title, list, children }: { title: string; list: Excerpt<unknown>; children: ComponentChildren }) {
+  if (list.rows.length === 0) return null;
+  return (
+    <Card title={title}>
+      {children}
+      {list.more > 0 && <footer class="muted">{number(list.more)} more are not shown. The filter finds them.</footer>}
+    </Card>
+  );
+}
+
+function Instances({ app: { instances, emptyServices } }: { app: App }) {
+  const rows = [...emptyServices.rows.map(({ name, isStopped }) => ({ service: name, isStopped })), ...instances.rows];
+  return (
+    <Part title="Instances" list={{ rows, more: instances.more + emptyServices.more }}>
+      <Table
+        label="Instances"
+        rows={rows}
+        idOf={(row) => JSON.stringify([row.service, 'id' in row && row.id])}
+        columns={[
+          { title: 'Service', kind: 'name', cell: ({ service }) => <a href={linkTo('services', { name: service })}>{service}</a> },
+          instances.rows.length > 0 && {
+            title: 'Instance',
+            cell: (row) =>
+              'id' in row && (
+                <>
+                  {row.id}
+                  {row.address !== row.id && <Detail>{row.address}</Detail>}
+                </>
+              ),
+          },
+          {
+            title: 'State',
+            kind: 'wide',
+            cell: (row) =>
+              'id' in row ? (
+                <>
+                  <Badge tone={row.whyNoCalls === null ? 'good' : 'warning'}>{row.whyNoCalls === null ? 'Healthy' : 'Gets no calls'}</Badge>
+                  {row.whyNoCalls && <Detail>It {row.whyNoCalls.message}</Detail>}
+                </>
+              ) : (
+                <Badge tone={row.isStopped ? 'plain' : 'critical'}>{row.isStopped ? 'Stopped' : 'No instance'}</Badge>
+              ),
+          },
+          instances.rows.some(({ zone }) => zone !== null) && { title: 'Zone', cell: (row) => 'id' in row && row.zone },
+        ]}
+      />
+    </Part>
+  );
+}
+
+function Processes({ app: { processes } }: { app: App }) {
+  return (
+    <Card title="Processes">
+      <Table
+        label="Processes"
+        rows={processes.rows}
+        idOf={({ host, pid }) => `${pid} ${host}`}
+        empty={processes.total === 0 ? 'The store shows no running process.' : 'No process matches the filter.'}
+        columns={[
+          { title: 'Host', kind: 'name', cell: ({ host }) => <a href={linkWith({ q: host, from: undefined })}>{host}</a> },
+          { title: 'Pid', cell: ({ pid }) => pid },
+          { title: 'Version', cell: ({ version }) => version ?? <Muted>unknown</Muted> },
+          { title: 'Started', cell: ({ since }) => <Time at={since} /> },
+        ]}
+      />
+      <Pager list={processes} />
+    </Card>
+  );
+}
+
+function Holdings({ app: { holdings, unknownLeaders } }: { app: App }) {
+  const nameOf = ({ kind, name, items }: HoldingRow) => (
+    <>
+      <a href={linkTo(kinds[kind][0], { name })}>{name}</a>
+      <Detail>
+        {kinds[kind][1]}
+        {items !== null && `, ${count(items, 'item')}`}
+      </Detail>
+    </>
+  );
+  return (
+    <>
+      <Part title="Locks and leaderships" list={holdings}>
+        <Table
+          label="Locks and leaderships"
+          rows={holdings.rows}
+          idOf={({ kind, name }) => `${kind} ${name}`}
+          columns={[
+            { title: 'Name', kind: 'name', cell: nameOf },
+            { title: 'Held by', kind: 'wide', cell: ({ holders }) => <Holders list={holders} /> },
+            { title: 'Waiting', kind: 'wide', cell: ({ waiters }) => <Holders list={waiters} /> },
+          ]}
+        />
+      </Part>
+      {unknownLeaders > 0 && (
+        <p class="muted">
+          No application is known for the leader of <a href={linkTo('leaders')}>{count(unknownLeaders, 'election')}</a>. To list a
+          leadership here, campaign with the host name as its value.
+        </p>
+      )}
+    </>
+  );
+}
+
+function Holders({ list: { rows, more } }: { list: Excerpt<AppHolding> }) {
+  return (
+    <>
+      {rows.map(({ process, askedAt }, at) => (
+        <div key={at}>
+          {process?.host ?? 'one of its processes'}{' '}
+          <Muted>
+            {process && `pid\u00a0${process.pid}`}
+            {askedAt && ' · asked '}
+            {askedAt && <Time at={askedAt} />}
+          </Muted>
+        </div>
+      ))}
+      {more > 0 && <Detail>and {number(more)} more</Detail>}
+    </>
+  );
+}
+
+function Jobs({ app: { jobs, findings } }: { app: App }) {
+  const orphans = new Set(findings.flatMap(({ code, subject }) => (code === 'job-without-process' ? subject : [])));
+  const stateOf = ({ name, pause, running, isOverdue, isFailing, runs }: JobInfo): readonly [Tone, string] => {
+    if (orphans.has(name)) return ['critical', 'No process'];
+    if (isFailing || isOverdue) return ['warning', isFailing ? 'Failing' : 'Overdue'];
+    if (running !== null) return ['info', 'Running'];
+    return pause !== null ? ['warning', 'Paused'] : runs.length === 0 ? ['plain', 'Not run yet'] : ['good', 'Healthy'];
+  };
+  return (
+    <Part title="Jobs" list={jobs}>
+      <Table
+        label="Jobs"
+        rows={jobs.rows}
+        idOf={({ name }) => name}
+        columns={[
+          { title: 'Job', kind: 'name', cell: ({ name }) => <a href={linkTo('jobs', { name })}>{name}</a> },
+          {
+            title: 'State',
+            kind: 'wide',
+            cell: (job) => (
+              <>
+                <Badge tone={stateOf(job)[0]}>{stateOf(job)[1]}</Badge>
+                {job.runs[0]?.error && <Detail>{cut(job.runs[0].error, 160)}</Detail>}
+              </>
+            ),
+          },
+          { title: 'Last run', cell: ({ runs: [last] }) => (last ? <Time at={last.startedAt} /> : <Muted>never</Muted>) },
+          { title: 'Next run', cell: ({ nextAt, pause }) => pause === null && nextAt !== null && <Time at={nextAt} /> },
+        ]}
+      />
+    </Part>
+  );
+}
+
+function Queues({ app: { queues } }: { app: App }) {
+  return (
+    <Part title="Queues" list={queues}>
+      <Table
+        label="Queues"
+        rows={queues.rows}
+        idOf={({ name }) => name}
+        columns={[
+          { title: 'Queue', kind: 'name', cell: ({ name }) => <a href={linkTo('queues', { name })}>{name}</a> },
+          { title: 'Consumers', kind: 'number', cell: ({ consumers }) => number(consumers) },
+          { title: 'Busy slots', kind: 'number', cell: ({ running, concurrency }) => `${number(running)} of ${number(concurrency)}` },
+          { title: 'Waiting', kind: 'number', cell: ({ waiting }) => number(waiting) },
+          { title: 'Dead letters', kind: 'number', cell: ({ dead }) => (dead > 0 ? <Badge tone="warning">{number(dead)}</Badge> : 0) },
+        ]}
+      />
+    </Part>
+  );
+}
+
+function Settings({ app: { settings } }: { app: App }) {
+  return (
+    <Part title="Settings" list={settings}>
+      <Table
+        label="Settings"
+        rows={settings.rows}
+        idOf={({ service, environment }) => JSON.stringify([service, environment])}
+        columns={[
+          {
+            title: 'Service',
+            kind: 'name',
+            cell: ({ service, environment }) => <a href={linkTo('settings', { environment, service })}>{service}</a>,
+          },
+          { title: 'Environment', cell: ({ environment }) => environment },
+          {
+            title: 'State',
+            kind: 'wide',
+            cell: ({ processes, refusing }) =>
+              refusing > 0 ? (
+                <Badge tone="warning">
+                  Refused by {number(refusing)} of {count(processes, 'process', 'processes')}
+                </Badge>
+              ) : processes > 0 ? (
+                `Loaded by ${count(processes, 'process', 'processes')}`
+              ) : (
+                <Muted>No process reports</Muted>
+              ),
+          },
+        ]}
+      />
+    </Part>
+  );
+}

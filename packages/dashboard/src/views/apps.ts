@@ -1,0 +1,109 @@
+import type { AppDetails, AppHealth, AppHolding, AppList, AppSummary, InstanceInfo, JobInfo } from '@conclave/recipes/operations';
+import { mapRows, rowsOf, selected, type Window } from '../window.ts';
+import { historyView } from './changes.ts';
+
+/** Beginning of a list whose rest is on the screen of its recipe. */
+export interface Excerpt<Row> {
+  readonly rows: readonly Row[];
+  readonly more: number;
+}
+
+/** Processes of an application that hold, or wait for, the same thing. */
+export interface HoldingRow extends Pick<AppHolding, 'kind' | 'name' | 'items'> {
+  readonly holders: Excerpt<AppHolding>;
+  readonly waiters: Excerpt<AppHolding>;
+}
+
+export type InstanceRow = Pick<InstanceInfo, 'id' | 'address' | 'state' | 'zone' | 'whyNoCalls'> & { readonly service: string };
+
+const rowsMax = 20;
+const processesPerCell = 3;
+const versionsMax = 6;
+const order: readonly AppHealth[] = ['critical', 'warning', 'unknown', 'healthy', 'stopped'];
+
+/** Lists the applications in trouble first. */
+export function appsView({ apps, hidden, isPending }: AppList, window: Window) {
+  const sorted = apps.toSorted((one, other) => order.indexOf(one.health) - order.indexOf(other.health));
+  const list = rowsOf(sorted, window, { wordsOf: ({ name }) => [name], hasTrouble: ({ trouble }) => trouble !== null });
+  return { ...mapRows(list, briefly), troubled: apps.filter(({ trouble }) => trouble !== null).length, hidden, isPending };
+}
+
+/** The search of the window applies to all tables, and its offset to the processes. */
+export function appView(details: AppDetails, window: Window) {
+  const { app, changes, hidden, isPending, unknownLeaders, revision, isSynced } = details;
+  if (app === null) return { app, hidden, isPending };
+  const { findings, processes, services, holdings, jobs, queues, settings, ...summary } = app;
+  const matching = <Item>(items: readonly Item[], wordsOf: (item: Item) => readonly (string | null)[]) =>
+    selected(items, window, { wordsOf });
+  const placeOf = (process: { readonly host: string; readonly pid: number } | null): string =>
+    process ? `${process.host} ${process.pid}` : '';
+  const instances = services.flatMap(({ name, instances: all }) =>
+    matching(all, (one) => [one.id, name, one.address, one.version, placeOf(one.process)]).map(
+      ({ id, address, state, zone, whyNoCalls }): InstanceRow => ({ service: name, id, address, state, zone, whyNoCalls }),
+    ),
+  );
+  const troubled = new Set(findings.map(({ subject }) => subject));
+  const isTroubled = ({ name }: { readonly name: string }): boolean => troubled.has(name);
+  const holdingRows = holdingRowsOf(matching(holdings, (one) => [one.name, one.kind, placeOf(one.process)]));
+  return {
+    app: {
+      ...briefly(summary),
+      findings,
+      processes: rowsOf(processes, window, { wordsOf: (one) => [placeOf(one), one.version] }),
+      emptyServices: excerptOf(services.flatMap(({ name, isStopped, instances: all }) => (all.length === 0 ? { name, isStopped } : []))),
+      instances: excerptOf(urgentFirst(instances, ({ whyNoCalls }) => whyNoCalls !== null)),
+      holdings: excerptOf(urgentFirst(holdingRows, isTroubled)),
+      jobs: excerptOf(urgentFirst(matching(jobs, ({ name }) => [name]).map(withoutAttempts), isTroubled)),
+      queues: excerptOf(
+        urgentFirst(
+          matching(queues, ({ name }) => [name]),
+          isTroubled,
+        ).map(({ consumers, ...queue }) => ({
+          ...queue,
+          consumers: consumers.length,
+          running: consumers.reduce((sum, { running }) => sum + running, 0),
+          concurrency: consumers.reduce((sum, { concurrency }) => sum + concurrency, 0),
+        })),
+      ),
+      settings: excerptOf(matching(settings, ({ service, environment }) => [service, environment])),
+      history: historyView({ changes, hasMore: false, revision, isSynced, problems: [] }),
+      unknownLeaders,
+    },
+    hidden,
+    isPending,
+  };
+}
+
+function briefly(app: AppSummary): AppSummary & { readonly moreVersions: number } {
+  return { ...app, versions: app.versions.slice(0, versionsMax), moreVersions: Math.max(0, app.versions.length - versionsMax) };
+}
+
+function withoutAttempts(job: JobInfo): JobInfo {
+  return { ...job, requests: [], runs: job.runs.map((run) => ({ ...run, earlierAttempts: [] })) };
+}
+
+function holdingRowsOf(holdings: readonly AppHolding[]): HoldingRow[] {
+  const groups = new Map<string, [AppHolding, ...AppHolding[]]>();
+  for (const one of holdings) {
+    const id = `${one.kind} ${one.name}`;
+    if (groups.get(id)?.push(one) === undefined) groups.set(id, [one]);
+  }
+  return [...groups.values()].map((all) => {
+    const those = (wanted: boolean) =>
+      excerptOf(
+        all.filter(({ isWaiting }) => isWaiting === wanted),
+        processesPerCell,
+      );
+    const [{ kind, name, items }] = all;
+    const sum = items === null ? null : all.reduce((total, one) => total + (one.items ?? 0), 0);
+    return { kind, name, items: sum, holders: those(false), waiters: those(true) };
+  });
+}
+
+function urgentFirst<Item>(items: readonly Item[], isUrgent: (item: Item) => boolean): Item[] {
+  return [...items.filter(isUrgent), ...items.filter((item) => !isUrgent(item))];
+}
+
+function excerptOf<Row>(rows: readonly Row[], size = rowsMax): Excerpt<Row> {
+  return { rows: rows.slice(0, size), more: Math.max(0, rows.length - size) };
+}

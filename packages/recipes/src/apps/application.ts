@@ -1,0 +1,105 @@
+import type { ProcessInfo } from '../core/identity.ts';
+import { type Area, type Fault, type Finding, findingsOf } from '../doctor/finding.ts';
+import type { JobInfo } from '../jobs/job-list.ts';
+import type { QueueConsumerInfo } from '../queue/operations.ts';
+import type { InstanceInfo } from '../services/service-list.ts';
+import type { AppHealth, AppHolding, AppInfo, AppQueue, AppService, AppSettings, AppSummary } from './app.ts';
+import { processId } from './names.ts';
+
+interface Seen {
+  readonly identity: ProcessInfo;
+  version: string | null;
+  since: string | null;
+}
+
+const kinds: readonly AppHolding['kind'][] = ['lock', 'leadership', 'semaphore', 'shards', 'barrier'];
+
+/** Gathers the entries of one application, and turns them into answers. */
+export class Application {
+  readonly name: string;
+  readonly processes: Map<string, Seen> = new Map();
+  readonly services: Map<string, AppService & { readonly instances: InstanceInfo[] }> = new Map();
+  readonly holdings: AppHolding[] = [];
+  readonly jobs: JobInfo[] = [];
+  readonly queues: Map<string, AppQueue & { readonly consumers: QueueConsumerInfo[] }> = new Map();
+  readonly settings: Map<string, { -readonly [Field in keyof AppSettings]: AppSettings[Field] }> = new Map();
+  readonly #faults = new Map<Area, Fault[]>();
+
+  constructor(name: string) {
+    this.name = name;
+  }
+
+  /** Keeps the first version and the earliest time that any record of the process has. */
+  addProcess(identity: ProcessInfo, since: string | null, version: string | null): void {
+    const id = processId(identity);
+    const seen = this.processes.get(id) ?? { identity, version, since };
+    this.processes.set(id, seen);
+    seen.version ??= version ?? identity.applicationVersion ?? null;
+    if (since !== null && since < (seen.since ?? '~')) seen.since = since;
+  }
+
+  addFault(area: Area, fault: Fault): void {
+    if (this.#faults.get(area)?.push(fault) === undefined) this.#faults.set(area, [fault]);
+  }
+
+  /** @param isExamined - false if a part of the store could not be examined */
+  summary(isExamined: boolean): AppSummary {
+    const findings = this.#findings();
+    const instances = [...this.services.values()].flatMap((service) => service.instances);
+    const held = (wanted: AppHolding['kind']): number =>
+      this.holdings.filter(({ kind, isWaiting }) => kind === wanted && !isWaiting).length;
+    const versions = new Map<string, number>();
+    for (const { version } of this.processes.values()) if (version !== null) versions.set(version, (versions.get(version) ?? 0) + 1);
+    return {
+      name: this.name,
+      health: findings[0]?.severity ?? this.#healthWithoutFindings(isExamined),
+      trouble: findings[0]?.title ?? null,
+      versions: [...versions]
+        .map(([version, processes]) => ({ version, processes }))
+        .sort((one, other) => other.processes - one.processes || compare(one.version, other.version)),
+      counts: {
+        findings: findings.reduce((sum, { count }) => sum + count, 0),
+        processes: this.processes.size,
+        instances: instances.length,
+        available: instances.filter(({ whyNoCalls }) => whyNoCalls === null).length,
+        locks: held('lock'),
+        leaderships: held('leadership'),
+        jobs: this.jobs.length,
+        consumers: [...this.queues.values()].reduce((sum, { consumers }) => sum + consumers.length, 0),
+      },
+    };
+  }
+
+  info(isExamined: boolean): AppInfo {
+    return {
+      ...this.summary(isExamined),
+      findings: this.#findings(),
+      processes: [...this.processes.values()]
+        .map(({ identity: { host, pid }, version, since }) => ({ host, pid, version, since }))
+        .sort((one, other) => compare(one.host, other.host) || one.pid - other.pid),
+      services: [...this.services.values()],
+      holdings: this.holdings.toSorted((one, other) => kinds.indexOf(one.kind) - kinds.indexOf(other.kind)),
+      jobs: this.jobs.map((job) => ({ ...job, runs: job.runs.slice(0, 1) })),
+      queues: [...this.queues.values()],
+      settings: [...this.settings.values()],
+    };
+  }
+
+  #findings(): Finding[] {
+    return [...this.#faults].flatMap(([area, faults]) => findingsOf(area, faults)).sort((one, other) => rankOf(one) - rankOf(other));
+  }
+
+  #healthWithoutFindings(isExamined: boolean): AppHealth {
+    const isStopped = this.processes.size === 0 && this.services.size > 0 && [...this.services.values()].every((one) => one.isStopped);
+    return isStopped ? 'stopped' : isExamined ? 'healthy' : 'unknown';
+  }
+}
+
+/** Within a severity, a fault of its services comes first: it is the likely cause of the others. */
+function rankOf({ severity, area }: Finding): number {
+  return (severity === 'critical' ? 0 : 2) + (area === 'services' ? 0 : 1);
+}
+
+export function compare(one: string, other: string): number {
+  return one < other ? -1 : one > other ? 1 : 0;
+}

@@ -1,0 +1,35 @@
+import type { BarrierInfo } from '../barrier/operations.ts';
+import type { SettingsUse } from '../config/operations/refusing-services.ts';
+import type { Listing } from '../core/listing.ts';
+import type { ElectionInfo } from '../election/operations.ts';
+import type { JobList } from '../jobs/operations.ts';
+import type { LockList } from '../lock/operations.ts';
+import type { WorkQueueInfo } from '../queue/operations.ts';
+import type { SemaphoreInfo } from '../semaphore/operations.ts';
+import type { ServiceList } from '../services/operations.ts';
+import type { ShardGroupList } from '../shards/operations.ts';
+import type { Area, Examination } from './finding.ts';
+
+/** Lists that name processes, by area. A list is missing if it could not be read. */
+export interface Lists {
+  readonly locks?: Pick<LockList, 'locks' | 'deadlocks'>;
+  readonly leaders?: { readonly elections: readonly ElectionInfo[] };
+  readonly services?: Omit<ServiceList, keyof Listing>;
+  readonly settings?: { readonly uses: readonly SettingsUse[] };
+  readonly jobs?: Omit<JobList, keyof Listing>;
+  readonly queues?: { readonly queues: readonly WorkQueueInfo[] };
+  readonly semaphores?: { readonly semaphores: readonly SemaphoreInfo[] };
+  readonly shards?: Omit<ShardGroupList, keyof Listing>;
+  readonly barriers?: { readonly barriers: readonly BarrierInfo[] };
+}
+
+/** Everything that the doctor has read. The applications are derived from it, and so need no lists of their own. */
+export interface Survey extends Pick<Listing, 'revision' | 'isSynced'> {
+  /** True while areas are still being read. */
+  readonly isPending: boolean;
+  /** Reason why the cluster does not serve. */
+  readonly outage: string | undefined;
+  readonly lists: Lists;
+  /** Latest examination of each area with all its faults, also during an outage. An area that was not read has only a `gap`. */
+  readonly areas: ReadonlyMap<Area, Examination>;
+}

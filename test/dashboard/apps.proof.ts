@@ -1,0 +1,83 @@
+// Goes from the list of applications to the cause of a fault, with hostile names and with secrets.
+import { campaign, config, lock, register, schedule } from '@conclave/recipes';
+import { queue } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, connect } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { eventually } from '@conclave/testkit';
+import { afterAll, expect, test } from 'vitest';
+import { z } from 'zod';
+import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
+
+const markup = `"'><img src=x onerror=alert(1)><b id=injected>&amp;#?%`;
+const secretUrl = 'postgres://shop:hunter2@db/shop';
+
+const browser = await launchBrowser();
+const server = await startServer();
+const clients: Client[] = [];
+afterAll(async () => {
+  await browser.close();
+  await Promise.all(clients.map((client) => client.close()));
+  await server.close();
+});
+
+async function start(application: string, host: string, version?: string): Promise<Client> {
+  const client = await connect({ endpoints: 'memory', transport: server.transport, identity: { application, host, version }, log: false });
+  clients.push(client);
+  return client;
+}
+
+const admin = await start('admin', 'laptop');
+const ops = operations(admin, { by: 'ada' });
+const lasting = { ttlSeconds: 600 };
+const own = await start(markup, markup, markup);
+await register(await start('cart', 'web-1', '1.4.2'), 'cart', { address: 'web-1:80', drainMs: 0, ...lasting });
+await register(own, markup, { id: markup, address: secretUrl, zone: markup, drainMs: 0, ...lasting });
+await lock(own, markup, lasting);
+await campaign(own, `${markup}!`, { value: markup, ...lasting });
+await (await queue(own, markup)).consume(lasting, () => undefined);
+await config(own, markup, { schema: z.looseObject({}), report: true });
+await schedule(own, markup, '0 3 * * *', () => Promise.reject(new Error(`no answer from ${secretUrl}`)));
+await ops.config.set(markup, 'db.password', 'hunter2', { reason: markup, force: true });
+await ops.jobs.run(markup);
+await eventually('the job has failed', async () => (await ops.jobs.get(markup)).job.isFailing);
+
+test('leads by keyboard from the list to an application and its lock, with text as text and without secrets', async () => {
+  await using served = await serveDashboard(admin);
+  await using tab = await openTab(browser, `${served.link}#/apps`);
+  const { page } = tab;
+  const rows = page.getByRole('table', { name: 'Applications' }).getByRole('row');
+  await rows.filter({ hasText: /^cart.*Healthy.*1\.4\.2/ }).waitFor();
+  expect(await rows.nth(1).textContent()).toContain(`${markup}WarningThe job`);
+  expect(await violationsOf(page)).toEqual([]);
+
+  await page.getByRole('searchbox', { name: 'Filter by name' }).focus();
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await page.getByRole('heading', { level: 1, name: markup }).waitFor();
+  for (const name of ['What to do', 'Instances', 'Processes', 'Locks and leaderships', 'Jobs', 'Queues', 'Settings', 'Latest changes'])
+    await page.getByRole('region', { name, exact: true }).getByText(markup).first().waitFor();
+  await page.getByText('secret, not shown').waitFor();
+  expect(await page.content()).not.toContain('hunter2');
+  expect(await page.locator('main img, main b, #injected').count()).toBe(0);
+  await page.setViewportSize({ width: 400, height: 800 });
+  expect(await violationsOf(page)).toEqual([]);
+
+  await page.getByRole('region', { name: 'Locks and leaderships' }).getByRole('link').first().press('Enter');
+  await page.getByRole('button', { name: 'Release' }).waitFor();
+  expect(tab.faults).toEqual([]);
+});
+
+test('follows a fault as it begins, offers no undo when read-only, and says that a name is unknown', async () => {
+  await using served = await serveDashboard(admin, { readOnly: true });
+  await using tab = await openTab(browser, `${served.link}#/apps?name=cart`);
+  const { page } = tab;
+  await page.getByText('No recent change concerns this application.').waitFor();
+  await ops.services.weight('cart', 'web-1:80', 0, { reason: 'by mistake' });
+  await page.getByRole('main').getByText('Critical', { exact: true }).first().waitFor();
+  await page.getByRole('region', { name: 'Latest changes' }).getByText('by mistake').waitFor();
+  expect(await page.getByRole('button', { name: /^Undo/ }).count()).toBe(0);
+  await show(page, 'apps?name=nothing');
+  await page.getByText('The store shows nothing of this application.').waitFor();
+  expect(tab.faults).toEqual([]);
+});
