@@ -19,6 +19,7 @@ import { jobChanges } from './jobs/control.ts';
 import { JobOperations } from './jobs/operations.ts';
 import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
+import { NameOperations } from './names/operations.ts';
 import { queueChanges, WorkQueueOperations } from './queue/operations.ts';
 import { RateLimitOperations, rateLimitChanges } from './rate-limit/operations.ts';
 import { SemaphoreOperations, semaphoreChanges } from './semaphore/operations.ts';
@@ -103,6 +104,8 @@ export type {
 export type { KeyName, KeyTree, TreeEntry } from './keys/tree.ts';
 export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
+export type { NameList, NameListOptions, NameOperations } from './names/operations.ts';
+export type { NameInfo, NameKind } from './names/places.ts';
 export type {
   DeadLetter,
   DeadLetterOptions,
@@ -158,6 +161,7 @@ export interface Operations {
   readonly barriers: BarrierOperations;
   readonly changes: ChangeOperations;
   readonly keys: KeyOperations;
+  readonly names: NameOperations;
   readonly cluster: ClusterOperations;
   readonly doctor: DoctorOperations;
   readonly apps: AppOperations;
@@ -200,6 +204,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     counters: new CounterOperations(operator),
     rateLimits: new RateLimitOperations(operator),
     barriers: new BarrierOperations(operator),
+    names: new NameOperations(client),
     keys: new KeyOperations(client, (keys, request) => new ConfigOperations(operator).findSecrets(keys, request)),
     changes: new ChangeOperations(operator, [
       settingChanges(),
