@@ -1,32 +1,59 @@
-// `npm run screenshots`: takes the picture of the README from the demo, and one of every screen, in light and dark, for a review.
+// `npm run screenshots`: takes pictures of the demo for a review: every screen, light and dark, at 400 and 1280 px. It also renews the
+// picture of the README. With arguments, such as `-- locks 'jobs?name=sync-prices'`, it takes only these views, and without a wait.
 import { mkdirSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { launchBrowser, openTab, screens, show, startCommand } from '../test/dashboard/browser.ts';
 
 const folder = '.cache/screenshots';
+const details = [
+  'locks?name=accounts/17',
+  'leaders?name=restocker',
+  'jobs?name=sync-prices',
+  'services?name=payments',
+  'settings?service=cart',
+  'settings?service=cart&path=http.timeoutMs',
+  'flags?project=shop&name=express-delivery',
+  'keys?folder=shop/products/&key=shop/products/mug',
+];
+const given = process.argv.slice(2);
 mkdirSync(folder, { recursive: true });
 await using dev = await startCommand('dev', '--demo', '--members', '3', '--store-port', '0', '--by', 'ada');
 await using browser = await launchBrowser();
 const { page } = await openTab(browser, dev.dashboard);
-console.log('The demo runs for a minute, so that timelines and charts have something to show.');
-await sleep(60_000);
+if (given.length === 0) {
+  console.log('The demo runs for a minute, so that timelines and charts have something to show.');
+  await sleep(60_000);
+}
 
-for (const [colorScheme, width] of [
-  ['light', 1_280],
-  ['dark', 1_280],
-  ['light', 360],
-] as const) {
-  await page.emulateMedia({ colorScheme });
-  await page.setViewportSize({ width, height: 800 });
-  for (const screen of screens) {
-    await show(page, screen);
-    await page.screenshot({ path: `${folder}/${screen}-${colorScheme}-${width}.png`, fullPage: true });
+/** Takes the four pictures of what the page shows. */
+async function shoot(name: string, { fullPage = true, widths = [1_280, 400] } = {}): Promise<void> {
+  for (const width of widths) {
+    await page.setViewportSize({ width, height: 800 });
+    for (const colorScheme of ['light', 'dark'] as const) {
+      await page.emulateMedia({ colorScheme });
+      // Charts are drawn again in the frames after such a change.
+      await page.evaluate('new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve)))');
+      await page.screenshot({ path: `${folder}/${name.replace(/\W+/g, '-')}-${colorScheme}-${width}.png`, fullPage });
+    }
   }
 }
 
-const sharp = await browser.newPage({ viewport: { width: 1_280, height: 640 }, deviceScaleFactor: 1.25 });
-await sharp.goto(dev.dashboard);
-await show(sharp, 'locks');
-await sharp.getByRole('img', { name: 'finding' }).first().waitFor();
-await sharp.screenshot({ path: 'docs/dashboard.png' });
-console.log(`Written: docs/dashboard.png, and all screens in ${folder}`);
+for (const view of given.length > 0 ? given : [...screens, ...details]) {
+  await show(page, view);
+  await shoot(view);
+}
+await page.getByRole('button', { name: /^Menu/ }).click();
+await shoot('menu', { fullPage: false, widths: [400] });
+await page.getByRole('button', { name: 'Search' }).click();
+await page.getByRole('combobox', { name: 'Search all names' }).fill('ca');
+await page.getByRole('dialog').getByText(/match/).waitFor();
+await shoot('search', { fullPage: false });
+
+if (given.length === 0) {
+  const sharp = await browser.newPage({ viewport: { width: 1_280, height: 760 }, deviceScaleFactor: 1.25 });
+  await sharp.goto(dev.dashboard);
+  await show(sharp, 'locks');
+  await sharp.getByRole('img', { name: 'finding' }).first().waitFor();
+  await sharp.screenshot({ path: 'docs/dashboard.png' });
+}
+console.log(`Written: ${given.length === 0 ? 'docs/dashboard.png, and ' : ''}the pictures in ${folder}`);

@@ -81,10 +81,10 @@ test('every view is accessible in light and dark, wide and narrow', async () => 
 
 test('who holds this lock, since when, and who waits?', async () => {
   await go('Locks');
-  await row('Locks', /accounts\/17.*possible deadlock.*payments on payments-\d · pid\s\d+.*ago.*1 waiting/).waitFor();
+  await row('Locks', /accounts\/17.*possible deadlock.*payments on payments-\d · pid\s\d+up to .*1 waiting/).waitFor();
   await page.locator('.graph .box.deadlocked').filter({ hasText: 'accounts/42' }).waitFor();
   await follow('accounts/17');
-  await row('Holder and queue', /waits.*payments/).waitFor();
+  await row('Holder and queue', /waiting, #1.*payments/).waitFor();
   const [{ holder } = { holder: null }] = (await ops.locks.list({ name: 'accounts/17' })).locks;
   await press('Release accounts/17');
   await see(dialog, `pid ${holder?.process?.pid}`);
@@ -96,7 +96,7 @@ test('who holds this lock, since when, and who waits?', async () => {
 test('who leads, and has it been changing?', async () => {
   await go('Leaders');
   await follow('restocker');
-  await row('Leader and candidates', /leads(cart|web)-\d/).waitFor();
+  await row('Leader and candidates', /leader(cart|web)-\d/).waitFor();
   const spans = page.locator('.lane > span');
   const before = await spans.count();
   const [{ leader } = { leader: null }] = (await ops.leaders.list()).elections;

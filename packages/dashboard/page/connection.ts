@@ -14,6 +14,8 @@ export type View<Name extends keyof Feeds> = ReturnType<Feeds[Name]['view']>;
 export interface Answer<Value> {
   readonly value?: Value | undefined;
   readonly error?: Failure | undefined;
+  /** Set in an outage: the time until which the value was current. */
+  readonly knownAt?: number | undefined;
 }
 
 interface Subscription {
@@ -25,6 +27,10 @@ interface Subscription {
 export const outage = new State<{ readonly message: string; readonly since: number } | undefined>(undefined);
 /** Whether the store has stopped answering for something that the page shows. */
 export const isStale = new State(false);
+/** Whether the cluster is known not to serve. */
+export const isStoreDown = new State(false);
+/** Time until which the oldest part of the screen was current. Undefined while no part is old. */
+export const knownAt = new State<number | undefined>(undefined);
 /** Set once the first screen has all its answers. Feeds that it can do without wait for this, so that they do not slow it down. */
 export const hasLoaded = new State(false);
 /** Set from when a hidden tab gives up its stream until all feeds have answered again. */
@@ -37,8 +43,13 @@ export const clock = new State(Date.now());
 const silenceMs = 12_000;
 /** A browser allows six connections to an origin for all tabs together, so a hidden tab gives up its stream. */
 const hiddenMs = 1_000;
+/** Feeds of the frame, which say nothing about the age of a screen. */
+const frameFeeds: ReadonlySet<string> = new Set(['unused', 'names']);
+const pastAnswersMax = 100;
 
 const subscriptions = new Set<Subscription>();
+/** Last answers by their requests, oldest first, for the screens that are opened while the handler cannot be reached. */
+const pastAnswers = new Map<string, Subscription['answer']['value']>();
 const token = takeToken();
 let stream: AbortController | undefined;
 let restart = 0;
@@ -58,7 +69,12 @@ export function now(): number {
 
 /** Returns whether anything that the page shows may be old. */
 export function useIsOld(): boolean {
-  return [useValue(outage), useValue(isStale), useValue(isCatchingUp)].some(Boolean);
+  return [useIsAway(), useValue(isStale), useValue(isCatchingUp)].some(Boolean);
+}
+
+/** Returns whether the store or the handler is away, so that nothing can be read or changed. */
+export function useIsAway(): boolean {
+  return [useValue(outage), useValue(isStoreDown)].some(Boolean);
 }
 
 /** Follows a feed while the component is shown. Keeps the last value while only the window changes. Waits without a subject. */
@@ -76,9 +92,13 @@ export function useFeed<Name extends keyof Feeds>(
     if (subject === undefined) return;
     const subscription: Subscription = { request: request.current, answer: answer as Subscription['answer'] };
     subscriptions.add(subscription);
+    if (outage.value !== undefined) subscription.answer.set(pastAnswers.get(JSON.stringify(subscription.request)) ?? {});
+    noteAge();
     connectIn(0);
     return () => {
+      keep(subscription);
       subscriptions.delete(subscription);
+      noteAge();
       connectIn(0);
     };
   }, [answer, windowId]);
@@ -149,6 +169,8 @@ async function follow(own: AbortController): Promise<void> {
     if (own !== stream) return;
     stream = undefined;
     own.abort();
+    for (const subscription of subscriptions) subscription.answer.set(keep(subscription));
+    noteAge();
     outage.set({ message, since: heardAt });
     connectIn(Math.min(5_000, 250 * 2 ** failures++));
   };
@@ -179,7 +201,12 @@ function receive(message: Message, followed: readonly Subscription[]): void {
     if (message.session !== undefined && JSON.stringify(message.session) !== JSON.stringify(session.value)) session.set(message.session);
   } else {
     const answer = followed[message.feed]?.answer;
-    answer?.set('error' in message ? { value: answer.value.value, error: message.error } : { value: message.value as never });
+    answer?.set(
+      'error' in message ? { ...answer.value, error: message.error } : { value: message.value as never, knownAt: message.knownAt },
+    );
+    if (followed[message.feed]?.request.name === 'cluster' && 'value' in message)
+      isStoreDown.set((message.value as View<'cluster'>).outage !== null);
+    noteAge();
   }
   [failures, heardAt] = [0, now()];
   outage.set(undefined);
@@ -193,6 +220,22 @@ function receive(message: Message, followed: readonly Subscription[]): void {
       }) => value?.isSynced === false || (value && error),
     ),
   );
+}
+
+/** Stores the answer of a subscription that is no longer updated, and returns it with its time. */
+function keep({ request, answer: { value: answer } }: Subscription): Subscription['answer']['value'] {
+  if (answer.value === undefined) return answer;
+  const id = JSON.stringify(request);
+  const past = { value: answer.value, knownAt: answer.knownAt ?? heardAt };
+  pastAnswers.delete(id);
+  if (answer.error === undefined) pastAnswers.set(id, past);
+  for (const oldest of pastAnswers.keys()) if (pastAnswers.size > pastAnswersMax) pastAnswers.delete(oldest);
+  return past;
+}
+
+function noteAge(): void {
+  const times = [...subscriptions].flatMap(({ request, answer }) => (frameFeeds.has(request.name) ? [] : (answer.value.knownAt ?? [])));
+  knownAt.set(times.length === 0 ? undefined : Math.min(...times));
 }
 
 async function* messagesOf(body: ReadableStream<BufferSource>): AsyncGenerator<Message> {

@@ -3,10 +3,11 @@
 import type { Changed } from '@conclave/recipes/operations';
 import type { ComponentChildren, VNode } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
-import { call, session } from './connection.ts';
+import { call, session, useIsAway } from './connection.ts';
 import { sentence } from './format.ts';
 import { Notice } from './parts.tsx';
 import { State, useValue } from './state.ts';
+import { StoreLabel } from './store-label.tsx';
 
 interface Toast {
   readonly text: string;
@@ -25,20 +26,29 @@ addEventListener('hashchange', () => {
 
 /**
  * Button that opens a dialog. The dialog keeps the values of the moment of the click, so a change is made against what the person
- * has seen. Not shown to those who may only read; the handler refuses them in any case.
+ * has seen. Not shown to those who may only read; the handler refuses them in any case. Disabled in an outage.
  */
 export function Action(props: { label: string; about?: string; kind?: 'primary' | 'danger'; dialog(): VNode }) {
   const { label, about, kind, dialog } = props;
-  if (!useCanWrite()) return null;
+  const isAway = useIsAway();
+  if (useValue(session)?.readOnly !== false) return null;
   return (
-    <button type="button" class={kind} aria-label={about && `${label} ${about}`} onClick={() => shownDialog.set(dialog())}>
+    <button
+      type="button"
+      class={kind}
+      aria-label={about && `${label} ${about}`}
+      disabled={isAway}
+      onClick={() => shownDialog.set(dialog())}
+    >
       {label}
     </button>
   );
 }
 
+/** Returns false for those who may only read, and in an outage. */
 export function useCanWrite(): boolean {
-  return useValue(session)?.readOnly === false;
+  const isAway = useIsAway();
+  return useValue(session)?.readOnly === false && !isAway;
 }
 
 interface DialogProps {
@@ -57,6 +67,7 @@ interface DialogProps {
 
 export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'undoable', run, children }: DialogProps) {
   const element = useRef<HTMLDialogElement>(null);
+  const isAway = useIsAway();
   const [reason, setReason] = useState('');
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState<Error & { code?: string }>();
@@ -65,7 +76,7 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
     element.current?.querySelector<HTMLElement>('input, textarea, button')?.focus();
   }, []);
   const submit = async (): Promise<void> => {
-    if (isBusy || isBlocked) return;
+    if (isBusy || isBlocked || isAway) return;
     setBusy(true);
     setError(undefined);
     try {
@@ -73,7 +84,7 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
       element.current?.close();
       say(
         revision === '0'
-          ? { text: 'That was already so. Nothing was changed.' }
+          ? { text: 'Nothing to change: it was already in that state.' }
           : { text: done, undo: journal === 'undoable' ? revision : undefined },
       );
     } catch (caught) {
@@ -90,6 +101,7 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
           void submit();
         }}
       >
+        <StoreLabel />
         <h2 id="dialog-title">{title}</h2>
         {children}
         {journal !== 'none' && <Field label="Reason" hint="optional, kept in the list of changes" value={reason} onChange={setReason} />}
@@ -102,11 +114,16 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
             </p>
           </Notice>
         )}
+        {isAway && (
+          <Notice tone="critical">
+            <p role="alert">No connection to the store. Your input is kept until it is back.</p>
+          </Notice>
+        )}
         <div class="buttons">
           <button type="button" onClick={() => element.current?.close()}>
             Cancel
           </button>
-          <button type="submit" class={isDangerous ? 'primary danger' : 'primary'} disabled={isBlocked} aria-busy={isBusy}>
+          <button type="submit" class={isDangerous ? 'primary danger' : 'primary'} disabled={isBlocked || isAway} aria-busy={isBusy}>
             {verb}
           </button>
         </div>
@@ -190,6 +207,7 @@ function say(message: Toast): void {
 export function Overlays() {
   const dialog = useValue(shownDialog);
   const message = useValue(toast);
+  const canWrite = useCanWrite();
   const undo = (revision: string): void => {
     toast.set(undefined);
     call('changes.undo', { revision }).then(() => say({ text: 'The change was undone.' }), tellError);
@@ -201,7 +219,7 @@ export function Overlays() {
         {message && (
           <div class={message.isError ? 'toast critical' : 'toast'}>
             <span>{message.text}</span>
-            {message.undo && (
+            {message.undo && canWrite && (
               <button type="button" class="quiet" onClick={() => undo(message.undo as string)}>
                 Undo
               </button>

@@ -1,14 +1,16 @@
-import type { Diagnosis } from '@conclave/recipes/operations';
 import { type ComponentType, Fragment, options, render } from 'preact';
 import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
-import { hasLoaded, isCatchingUp, isStale, outage, session, useFeed, useIsOld, type View } from './connection.ts';
+import { hasLoaded, isCatchingUp, isStale, knownAt, outage, session, useFeed, useIsAway, useIsOld, type View } from './connection.ts';
 import { Overlays } from './dialog.tsx';
-import { count, sentence, visible } from './format.ts';
+import { sentence, visible } from './format.ts';
 import { screens } from './menu.ts';
-import { Badge, Heading, Notice, Time, type Tone } from './parts.tsx';
+import { NameSearch } from './name-search.tsx';
+import { FindingCount, Navigation } from './navigation.tsx';
+import { Badge, Heading, Icon, Notice, Time, type Tone } from './parts.tsx';
 import { linkTo, usePlace } from './place.ts';
 import { Screens } from './screen.ts';
 import { remembered, useValue } from './state.ts';
+import { StoreLabel, useStoreColor } from './store-label.tsx';
 
 const themes = ['system', 'light', 'dark'];
 
@@ -22,7 +24,7 @@ options.vnode = ({ type, props }) => {
 
 function Page() {
   const { screen, parameters } = usePlace();
-  const diagnosis = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value;
+  useStoreColor();
   const Screen = screens.find(({ title }) => title.toLowerCase() === screen)?.Content ?? Unknown;
   const isOld = useIsOld();
   const cluster = useFeed('cluster', {}).value;
@@ -38,21 +40,7 @@ function Page() {
   }, [view]);
   return (
     <>
-      <header class="side">
-        <button type="button" class="skip" onClick={focusHeading}>
-          Skip to the content
-        </button>
-        <a class="brand" href={linkTo('overview')}>
-          <svg viewBox="0 0 24 24" aria-hidden="true">
-            <circle cx="12" cy="6" r="4" />
-            <circle cx="5" cy="18" r="4" />
-            <circle cx="19" cy="18" r="4" />
-          </svg>
-          Conclave
-        </a>
-        <Menu screen={screen} diagnosis={diagnosis} />
-        <Status cluster={cluster} />
-      </header>
+      <Side cluster={cluster} />
       <main class={isOld ? 'old' : undefined}>
         <Warning cluster={cluster} />
         {cluster?.setback && (
@@ -72,26 +60,44 @@ function focusHeading(): void {
   document.querySelector('h1')?.focus({ preventScroll: true });
 }
 
-function Menu({ screen, diagnosis }: { screen: string; diagnosis: Diagnosis | undefined }) {
+/** Sidebar, which becomes a bar with a menu button on a narrow screen. */
+function Side({ cluster }: { cluster: View<'cluster'> | undefined }) {
+  const findings = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value?.findings ?? [];
+  const [isOpen, setOpen] = useState(false);
+  const button = useRef<HTMLButtonElement>(null);
+  const place = usePlace();
+  useEffect(() => setOpen(false), [place]);
+  const closeOnEscape = ({ key }: KeyboardEvent): void => {
+    if (key !== 'Escape' || !isOpen) return;
+    setOpen(false);
+    button.current?.focus();
+  };
   return (
-    <nav aria-label="Screens">
-      {screens.map(({ title: name, icon }) => {
-        const findings = diagnosis?.findings.filter(({ area }) => area === name.toLowerCase()) ?? [];
-        return (
-          <a key={name} href={linkTo(name.toLowerCase())} aria-current={name.toLowerCase() === screen ? 'page' : undefined}>
-            <svg viewBox="0 0 16 16" aria-hidden="true">
-              <path d={icon} />
-            </svg>
-            {name}
-            {findings[0] && (
-              <span class={`count ${findings[0].severity}`} role="img" aria-label={count(findings.length, 'finding')}>
-                {findings.length}
-              </span>
-            )}
-          </a>
-        );
-      })}
-    </nav>
+    // biome-ignore lint/a11y/noStaticElementInteractions: receives the keys of the controls within it
+    <header class="side" onKeyDown={closeOnEscape}>
+      <button type="button" class="skip" onClick={focusHeading}>
+        Skip to the content
+      </button>
+      <a class="brand" href={linkTo('overview')}>
+        <svg viewBox="0 0 24 24" aria-hidden="true">
+          <circle cx="12" cy="6" r="4" />
+          <circle cx="5" cy="18" r="4" />
+          <circle cx="19" cy="18" r="4" />
+        </svg>
+        <span>Conclave</span>
+      </a>
+      <StoreLabel />
+      <NameSearch />
+      <button ref={button} type="button" class="open-menu" aria-expanded={isOpen} aria-controls="menu" onClick={() => setOpen(!isOpen)}>
+        <Icon path="M2.5 4h11M2.5 8h11M2.5 12h11" />
+        Menu
+        <FindingCount findings={findings} />
+      </button>
+      <div id="menu" class={isOpen ? 'menu open' : 'menu'}>
+        <Navigation findings={findings} onFollow={() => setOpen(false)} />
+        <Status cluster={cluster} />
+      </div>
+    </header>
   );
 }
 
@@ -132,7 +138,7 @@ function useConnectionState(cluster: View<'cluster'> | undefined): readonly [Ton
   const isOld = useValue(isStale);
   const isBehind = useValue(isCatchingUp);
   if (lost !== undefined) return ['critical', 'Disconnected'];
-  if (cluster?.outage || isOld) return ['critical', cluster?.outage === 'no-leader' ? 'No leader' : 'No answer'];
+  if (cluster?.outage || isOld) return ['critical', cluster?.outage === 'no-leader' ? 'No leader' : 'Store unreachable'];
   if (cluster === undefined || isBehind) return ['plain', 'Connecting'];
   const up = cluster.members.filter(({ isReachable }) => isReachable).length;
   if (cluster.health === 'degraded' && up < cluster.members.length) return ['warning', `Live · ${up} of ${cluster.members.length} members`];
@@ -141,23 +147,28 @@ function useConnectionState(cluster: View<'cluster'> | undefined): readonly [Ton
 
 function Warning({ cluster }: { cluster: View<'cluster'> | undefined }) {
   const lost = useValue(outage);
-  const isOld = useValue(isStale) || Boolean(cluster?.outage);
+  const isAway = useIsAway();
+  const isOld = useValue(isStale) || isAway;
+  const since = useValue(knownAt);
   return (
     <div role="alert" class="warning-bar">
-      {lost ? (
+      {isOld && (
         <Notice tone="critical">
-          <strong>Disconnected.</strong> {sentence(lost.message)} This page may be old, and keeps trying.{' '}
-          <span aria-hidden="true">
-            Its last update was <Time at={lost.since} />.
-          </span>
+          <strong>{lost ? 'Disconnected.' : 'The store does not answer.'}</strong>{' '}
+          {lost ? sentence(lost.message) : cluster?.outage === 'no-leader' && 'It has no leader.'}{' '}
+          {since !== undefined && (
+            <>
+              Showing the last known state
+              {/* A screen reader would repeat the alert each second. */}
+              <span aria-hidden="true">
+                , <Time at={since} isAge /> old
+              </span>
+              .{' '}
+            </>
+          )}
+          {isAway ? 'Actions are disabled until the page has reconnected.' : 'The page reconnects by itself.'}{' '}
+          {!lost && <a href={linkTo('cluster')}>See what to do</a>}
         </Notice>
-      ) : (
-        isOld && (
-          <Notice tone="critical">
-            <strong>The store does not answer.</strong> This page may be old, and recovers by itself. See the{' '}
-            <a href={linkTo('cluster')}>cluster</a>.
-          </Notice>
-        )
       )}
     </div>
   );
@@ -169,8 +180,8 @@ function Guarded({ Screen }: { Screen: ComponentType }) {
   if (!error) return <Screen />;
   return (
     <>
-      <Heading title="This screen has failed" />
-      <Notice tone="critical">{sentence(`${error.message}`)} Load the page again, or use the command conclave.</Notice>
+      <Heading title="This screen failed to load" />
+      <Notice tone="critical">{sentence(`${error.message}`)} Reload the page, or use the conclave command.</Notice>
     </>
   );
 }
@@ -178,9 +189,9 @@ function Guarded({ Screen }: { Screen: ComponentType }) {
 function Unknown() {
   return (
     <>
-      <Heading title="No such screen" />
+      <Heading title="Page not found" />
       <p>
-        Choose one from the menu, or go to the <a href={linkTo('overview')}>overview</a>.
+        Choose a screen from the menu, or go to the <a href={linkTo('overview')}>overview</a>.
       </p>
     </>
   );

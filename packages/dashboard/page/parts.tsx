@@ -3,8 +3,8 @@
 import type { Listing, ProcessInfo } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
-import { type Answer, clock, now } from './connection.ts';
-import { duration, fullTime, sentence } from './format.ts';
+import { type Answer, clock, now, session, useIsAway } from './connection.ts';
+import { duration, fullTime, sentence, visible } from './format.ts';
 import { useValue } from './state.ts';
 
 export type Tone = 'good' | 'warning' | 'critical' | 'info' | 'plain';
@@ -16,9 +16,11 @@ interface Parent {
 /** Heading of a screen. `path` has the links to the screens above it. */
 export function Heading(props: Parent & { title: string; path?: readonly (readonly [string, string])[]; badge?: ComponentChildren }) {
   const { title, path = [], badge, children } = props;
+  const store = useValue(session)?.store.name;
   useEffect(() => {
-    document.title = `${title} · Conclave`;
-  }, [title]);
+    // The store comes first, because a narrow tab shows only the beginning.
+    document.title = visible([store, title, 'Conclave'].filter(Boolean).join(' · '));
+  }, [title, store]);
   return (
     <div class="heading">
       <div class="title">
@@ -47,6 +49,15 @@ export function Card({ title, note, tools, children }: Parent & { title?: string
       )}
       {children}
     </section>
+  );
+}
+
+/** @param path - of an SVG in a square of 16 */
+export function Icon({ path }: { path: string }) {
+  return (
+    <svg class="icon" viewBox="0 0 16 16" aria-hidden="true">
+      <path d={path} />
+    </svg>
   );
 }
 
@@ -180,12 +191,15 @@ export function Empty({ title, code, children }: Parent & { title: string; code:
 /** Shows the value of a feed with its error and its problems, or that it is loading. */
 export function Loaded<Value extends Listing>({ answer, children }: { answer: Answer<Value>; children(value: Value): ComponentChildren }) {
   const { value, error } = answer;
+  const isAway = useIsAway();
+  if (isAway && value === undefined)
+    return <p class="none later">No data. This was not loaded before the outage, and appears when the connection is back.</p>;
   return (
     <>
       {error && (
         <Notice tone="critical">
           <p role="alert">
-            {sentence(error.message)} {value && 'The rest may be old.'}
+            {sentence(error.message)} {value && 'The data below may be out of date.'}
           </p>
         </Notice>
       )}

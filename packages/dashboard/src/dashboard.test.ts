@@ -122,6 +122,7 @@ describe('secrets', () => {
     // The timeline shortens this value between the password and its end.
     await campaign(own, 'primary', { value: `amqp://app:hunter2${'x'.repeat(200)}@broker` });
     await register(own, 'broker', { id: 'one', address, metadata: { apiKey: 'hunter2' } });
+    await own.put(`conclave/counter/1/${address.replaceAll('/', '%2F')}/value`, '1');
     await ops.flags.set('shop', 'api-key', { state: 'ENABLED', variants: { on: 'hunter2' }, defaultVariant: 'on' });
     await ops.config.set({ service: 'cart' }, 'host', 'db', { reason: `moved from ${address}` });
   });
@@ -129,6 +130,7 @@ describe('secrets', () => {
   test.each<[FeedRequest, string]>([
     [{ name: 'queue', subject: { name: 'mails' } }, 'cannot reach'],
     [{ name: 'leaders' }, 'primary'],
+    [{ name: 'names', window: { search: 'amqp' } }, '@broker'],
     [{ name: 'service', subject: { name: 'broker' } }, 'amqp://'],
     [{ name: 'flags' }, 'api-key'],
     [{ name: 'flags', subject: { project: 'shop' }, window: { name: 'api-key' } }, 'api-key'],
@@ -163,6 +165,9 @@ test.each([
   [{ token: 'short' }, 'at least 16'],
   [{ token, readonly: true }, 'readOnly'],
   [{ token, readOnly: 'true' }, 'true or false'],
+  [{ token, name: ' ' }, '1 to 40 characters'],
+  [{ token, name: 'two\nlines' }, 'one line'],
+  [{ token, color: '#f00' }, 'one of red, orange'],
   [{ token, hosts: 'ops.example.com' }, 'a list of host names'],
   [{ token, hosts: ['*.example.com'] }, 'without wildcards'],
 ])('rejects the options %j', (options, message) => {

@@ -7,9 +7,10 @@ import { Observations } from './observations.ts';
 import { type Failure, Refusal, refusalOf } from './refusal.ts';
 import { routes } from './routes.ts';
 import { signInPage, signInSource } from './sign-in.ts';
+import { assertLabel, type StoreLabelOptions } from './store-label.ts';
 
 /** Options of {@link dashboard}. */
-export interface DashboardOptions<Context = unknown> extends AccessOptions<Context> {
+export interface DashboardOptions<Context = unknown> extends AccessOptions<Context>, StoreLabelOptions {
   /** Prefix of the keys that the applications use, as in `client.namespace`. Default: the whole store. */
   readonly namespace?: string | undefined;
 }
@@ -34,6 +35,8 @@ const dashboardOptions = new KnownOptions<DashboardOptions>('dashboard', {
   readOnly: true,
   hosts: true,
   namespace: true,
+  name: true,
+  color: true,
 });
 
 const securityHeaders = {
@@ -67,6 +70,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
   const objection = dashboardOptions.objection(options ?? {});
   if (objection !== undefined) throw invalidOption(objection);
   const access = new Access(options ?? {});
+  assertLabel(options);
   const namespace = options.namespace ? client.namespace(options.namespace) : client;
   const ops = operations(namespace, { client });
   const { runtime } = client;
@@ -102,6 +106,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
       hub,
       tokenInLink: access.tokenInLink(request),
       namespace: options.namespace ?? '',
+      label: { name: options.name, color: options.color },
     });
     const cookie = route.need === 'page' ? access.cookieFor(request) : undefined;
     if (cookie !== undefined) response.headers.set('set-cookie', cookie);

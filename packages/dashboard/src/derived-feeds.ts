@@ -1,15 +1,18 @@
 /** Feeds that the operations do not have as such. */
 
-import type { ChangeList, KeyName, KeySearch, LeaseList, Operations } from '@conclave/recipes/operations';
+import type { ChangeList, KeyName, KeySearch, LeaseList, NameKind, NameList, Operations } from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
 import { keyOf } from './calls.ts';
 import type { FeedContext } from './feed.ts';
+import { recipeKinds } from './views/names.ts';
 import { pageRows } from './window.ts';
 
 /** List of changes. It `isPartial` while those of other clients are being looked for. */
 export type History = ChangeList & { readonly isPartial?: boolean };
 
 const leasesEveryMs = 3_000;
+const unusedEveryMs = 5_000;
+const namesEveryMs = 30_000;
 
 /** Answers from the journal at once, and again with the changes of other clients, which can take seconds to find. */
 export function historyOf(client: Client, open: (recordedOnly: boolean) => Feed<ChangeList>): Feed<History> {
@@ -51,15 +54,45 @@ export function mapped<From, To>(client: Client, feed: Feed<From>, { map, onEnd 
 
 /** Asks again and again, because leases cannot be watched. */
 export function leasesOf(client: Client, ops: Operations): Feed<LeaseList & { readonly at: number }> {
-  const { runtime } = client;
+  return polled(client, leasesEveryMs, async (signal) => ({
+    ...(await ops.cluster.leases({ limit: pageRows, signal })),
+    at: client.runtime.wall(),
+  }));
+}
+
+/** Emits the kinds of which the store has had no name so far. Asks for one name of each, and no longer for a kind that it has seen. */
+export function unusedOf({ client, ops }: FeedContext): Feed<NameList & { readonly unused: readonly NameKind[] }> {
+  let unused = recipeKinds;
+  return polled(client, unusedEveryMs, async (signal) => {
+    const list = await ops.names.list({ kinds: unused, limit: 1, signal });
+    unused = unused.filter((kind) => !list.incomplete.includes(kind) && !list.names.some((name) => name.kind === kind));
+    return { ...list, unused };
+  });
+}
+
+/** Emits all names. The first answer leaves out the kinds that take long in a large store. */
+export function namesOf({ client, ops }: FeedContext): Feed<NameList & { readonly isPending: boolean }> {
+  let round = 0;
+  const quickKinds = recipeKinds.filter((kind) => kind !== 'lock' && kind !== 'election');
+  return polled(
+    client,
+    () => (round === 1 ? 0 : namesEveryMs),
+    async (signal) => {
+      const isPending = round++ === 0;
+      return { ...(await ops.names.list({ kinds: isPending ? quickKinds : undefined, signal })), isPending };
+    },
+  );
+}
+
+function polled<Value>(client: Client, pauseMs: number | (() => number), read: (signal: AbortSignal) => Promise<Value>): Feed<Value> {
   return client.feed((sink) => {
     const life = new AbortController();
     const ask = (): void => {
       if (life.signal.aborted) return;
-      ops.cluster.leases({ limit: pageRows, signal: life.signal }).then(
-        (list) => {
-          sink.next({ ...list, at: runtime.wall() });
-          runtime.timer(leasesEveryMs, ask, { background: true });
+      read(life.signal).then(
+        (value) => {
+          sink.next(value);
+          client.runtime.timer(typeof pauseMs === 'number' ? pauseMs : pauseMs(), ask, { background: true });
         },
         (error: unknown) => life.signal.aborted || sink.error(error),
       );

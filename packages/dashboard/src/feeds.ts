@@ -1,10 +1,11 @@
 import type { FlagContext } from '@conclave/recipes';
 import type { ChangeKind, JobInfo, KeyName, SettingsNames } from '@conclave/recipes/operations';
 import { keyOf } from './calls.ts';
-import { historyOf, leasesOf, mapped, searchOf } from './derived-feeds.ts';
+import { historyOf, leasesOf, mapped, namesOf, searchOf, unusedOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
 import { appsView, appView } from './views/apps.ts';
 import { historyView } from './views/changes.ts';
+import { namesView } from './views/names.ts';
 import { servicesView, serviceView } from './views/services.ts';
 import { groupsView, groupView } from './views/shards.ts';
 import { leaderView, lockView, semaphoreView } from './views/waitlists.ts';
@@ -154,8 +155,34 @@ export const feeds = {
     whole,
   ),
   search: live(searchOf, whole, 500),
+  names: live(namesOf, namesView, 2_000),
+  unused: live(unusedOf, ({ unused }) => ({ unused }), observingMs),
   key: live(
     ({ ops }, name: KeyName & { isWhole: boolean }) => ops.keys.watchHistory(keyOf(name), { sinceCreation: name.isWhole !== true }),
     whole,
   ),
 };
+
+const keptLists = [
+  'services',
+  'locks',
+  'leaders',
+  'jobs',
+  'once',
+  'queues',
+  'configured',
+  'flags',
+  'semaphores',
+  'shardGroups',
+  'barriers',
+  'counters',
+  'rateLimits',
+  'latestChanges',
+  'changes',
+] as const;
+
+/** Feeds with which the screens of the menu open. The hub keeps a recent value of each for an outage. */
+export const keptFeeds: readonly FeedRequest[] = [
+  ...keptLists.map((name) => ({ name, subject: {} })),
+  { name: 'tree', subject: { folder: { key: '', keyBase64: null } } },
+];

@@ -1,24 +1,32 @@
-import { withoutSecrets } from '@conclave/recipes/operations';
+import { type ClusterStatus, type Diagnosis, type Listing, withoutSecrets } from '@conclave/recipes/operations';
 import type { Session } from './access.ts';
 import type { FeedContext, FeedDefinition } from './feed.ts';
-import { type FeedRequest, feeds } from './feeds.ts';
+import { type FeedRequest, feeds, keptFeeds } from './feeds.ts';
+import { type Known, LastKnown } from './last-known.ts';
 import { badRequest, type Failure, Refusal } from './refusal.ts';
+import { labelOf, type StoreLabel, type StoreLabelOptions } from './store-label.ts';
 
 export interface PageSession extends Session {
   readonly namespace: string;
   readonly endpoints: readonly string[];
+  readonly store: StoreLabel;
 }
 
-/** Line of the stream. `feed` is the position in the request. Lines with only `now` show that the connection is alive. */
+/**
+ * Line of the stream. `feed` is the position in the request. Lines with only `now` show that the connection is alive. A value with
+ * `knownAt` was current until then.
+ */
 export type Message =
   | { readonly now: number; readonly session?: PageSession; readonly isLast?: true }
-  | { readonly feed: number; readonly value: unknown }
+  | { readonly feed: number; readonly value: unknown; readonly knownAt?: number }
   | { readonly feed: number; readonly error: Failure };
 
 /** Subscription to the store, which all pages that show the same thing share. */
 interface Source {
-  value: unknown;
+  value: Listing | undefined;
   failure: Failure | undefined;
+  /** Latest value that was current. Its time is undefined while it still is. */
+  last: { readonly value: object; readonly knownAt: number | undefined } | undefined;
   readonly listeners: Set<() => void>;
   stop(): void;
   cancelLinger(): void;
@@ -34,6 +42,13 @@ const heartbeatMs = 5_000;
 /** Time after which a page must open a new stream, so that `authorize` decides again. */
 const streamLifeMs = 60_000;
 const retryMs = 2_000;
+/** Shortest pause between two readings of the lists that no page shows. */
+const keepingMs = 30_000;
+/** Ratio of that pause to the time of a reading, which limits the load on a large store. */
+const keepingRatio = 30;
+/** Codes with which a feed fails because the store is away. */
+const outageCodes: ReadonlySet<string> = new Set(['unavailable', 'deadline-exceeded', 'no-leader']);
+const clusterId = idOf({ name: 'cluster', subject: {} });
 
 /** Follows the store for all open pages, and sends each the latest state of what it shows. */
 export class Hub {
@@ -41,6 +56,10 @@ export class Hub {
   readonly #explain: (error: unknown) => Refusal;
   readonly #sources = new Map<string, Source>();
   readonly #streams = new Set<() => void>();
+  readonly #lastKnown = new LastKnown();
+  #isKeeping = false;
+  /** Time at which the cluster last served, and whether it has failed since. */
+  #store = { servedAt: 0, isDown: false };
   isClosed = false;
 
   constructor(context: FeedContext, explain: (error: unknown) => Refusal) {
@@ -49,7 +68,7 @@ export class Hub {
   }
 
   /** Returns lines of JSON. A page that reads slowly skips states, so nothing queues up for it. */
-  stream(given: unknown, session: Omit<PageSession, 'endpoints'>): ReadableStream<Uint8Array> {
+  stream(given: unknown, session: Omit<PageSession, 'endpoints' | 'store'>, label: StoreLabelOptions): ReadableStream<Uint8Array> {
     const requests = requestsIn(given);
     const { runtime } = this.#context.client;
     const endpoints = this.#context.client.state.endpoints.map(({ address }) => address);
@@ -81,6 +100,7 @@ export class Hub {
     // Ends a stream that nobody reads and nobody has cancelled.
     const overdue = runtime.timer(streamLifeMs + 2 * heartbeatMs, end, { background: true });
     this.#streams.add(end);
+    if (requests.some(({ name }) => name === 'doctor')) void this.#keepLists();
 
     const changedLines = (): string[] => {
       const changed = parts.filter((_, feed) => dirty.delete(feed));
@@ -101,7 +121,9 @@ export class Hub {
         }
         const lines = now >= sentAt + paceMs ? changedLines() : [];
         if (isFirst || now >= beatAt)
-          lines.unshift(lineOf({ now: runtime.wall(), ...(isFirst && { session: { ...session, endpoints } }) }));
+          lines.unshift(
+            lineOf({ now: runtime.wall(), ...(isFirst && { session: { ...session, endpoints, store: labelOf(label, endpoints) } }) }),
+          );
         isFirst = false;
         if (lines.length > 0) {
           sentAt = now;
@@ -144,17 +166,66 @@ export class Hub {
   /** Returns the empty text while the feed has no answer. */
   #lineOf(feed: number, { request, source }: { readonly request: FeedRequest; readonly source: Source }, { readOnly }: Session): string {
     const { name, window = {} } = request;
-    const { value, failure } = source;
-    if (failure !== undefined) return lineOf({ feed, error: failure });
+    const old = this.#oldValueOf(name, source);
+    const { value } = old ?? source;
+    if (old === undefined && source.failure !== undefined) return lineOf({ feed, error: source.failure });
     try {
       if (value === undefined) return '';
       const view = (feeds[name] as FeedDefinition).view(value, window);
       // A page that may write saves a value as it has received it, so it must not get a masked one.
       const isEdited = !readOnly && (selfMasking.has(name) || (name === 'flags' && window.name !== undefined));
-      return lineOf({ feed, value: isEdited ? view : withoutSecrets(view) });
+      return lineOf({ feed, value: isEdited ? view : withoutSecrets(view), ...(old && { knownAt: old.knownAt }) });
     } catch (error) {
       return lineOf({ feed, error: this.#failureOf(error) });
     }
+  }
+
+  /** Returns the last known value of a source that the store has left without a current one. */
+  #oldValueOf(name: FeedRequest['name'], { value, failure, last }: Source): Known | undefined {
+    // These two describe the outage itself.
+    if (last === undefined || name === 'cluster' || name === 'doctor') return undefined;
+    const { isDown, servedAt } = this.#store;
+    if (!isDown && failure === undefined && value?.isSynced !== false) return undefined;
+    // A silent store is noticed late, so a value counts as current only until the cluster last served.
+    const knownAt = Math.min(last.knownAt ?? this.#context.client.runtime.wall(), (isDown && servedAt) || Number.POSITIVE_INFINITY);
+    return { value: { ...last.value, isSynced: false }, knownAt };
+  }
+
+  /** Reads the main lists from time to time while a page is open, so that each screen has something to show in an outage. */
+  async #keepLists(): Promise<void> {
+    if (this.#isKeeping) return;
+    this.#isKeeping = true;
+    const { runtime } = this.#context.client;
+    const sleep = (ms: number) => new Promise<void>((resolve) => runtime.timer(ms, resolve, { background: true }));
+    const isLoading = ({ value, failure }: Source): boolean => (value ?? failure) === undefined || (value as Diagnosis)?.isPending === true;
+    // The screen that a person waits for goes first.
+    for (let waits = 0; waits === 0 || (waits < 10 && [...this.#sources.values()].some(isLoading)); waits++) await sleep(500);
+    do {
+      const startedAt = runtime.monotonic();
+      for (const request of keptFeeds) if (!this.isClosed && !this.#store.isDown) await this.#readOnce(request);
+      await sleep(Math.min(10 * keepingMs, Math.max(keepingMs, keepingRatio * (runtime.monotonic() - startedAt))));
+    } while (this.#streams.size > 0);
+    this.#isKeeping = false;
+  }
+
+  async #readOnce(request: FeedRequest): Promise<void> {
+    const id = idOf(request);
+    if (this.#sources.has(id)) return;
+    let answer = (): void => undefined;
+    const { source, leave } = this.#join(id, request, () => answer());
+    await new Promise<void>((resolve) => {
+      answer = resolve;
+      this.#context.client.runtime.timer(keepingMs, resolve, { background: true });
+    });
+    leave();
+    // The timeline of the leaders would fill with terms of no length.
+    if (source.listeners.size === 0 && request.name !== 'leaders') source.stop();
+  }
+
+  #noteCluster({ outage }: ClusterStatus): void {
+    const wasDown = this.#store.isDown;
+    this.#store = outage === null ? { servedAt: this.#context.client.runtime.wall(), isDown: false } : { ...this.#store, isDown: true };
+    if (wasDown !== this.#store.isDown) for (const { listeners } of this.#sources.values()) for (const listener of listeners) listener();
   }
 
   #makeRoom(count: number): void {
@@ -179,32 +250,43 @@ export class Hub {
   }
 
   #open(id: string, { name, subject = {} }: FeedRequest): Source {
+    const { runtime } = this.#context.client;
     let cancel = (): void => undefined;
     const source: Source = {
       value: undefined,
       failure: undefined,
+      last: this.#lastKnown.get(id),
       listeners: new Set(),
       cancelLinger: () => undefined,
       stop: () => {
+        if (this.#sources.get(id) !== source) return;
         this.#sources.delete(id);
+        const { last } = source;
+        const { isDown, servedAt } = this.#store;
+        this.#lastKnown.set(id, last && { value: last.value, knownAt: last.knownAt ?? ((isDown && servedAt) || runtime.wall()) });
         source.cancelLinger();
         cancel();
       },
     };
-    const tell = (value: unknown, failure: Failure | undefined): void => {
+    const tell = (value: Listing | undefined, failure: Failure | undefined): void => {
       Object.assign(source, { value, failure });
+      if (value?.isSynced === true) source.last = { value, knownAt: undefined };
+      // A value that the user may no longer read is not shown again.
+      else if (failure !== undefined && !outageCodes.has(failure.code)) source.last = undefined;
+      else source.last &&= { value: source.last.value, knownAt: source.last.knownAt ?? runtime.wall() };
+      if (id === clusterId && value !== undefined) this.#noteCluster(value as ClusterStatus);
       for (const listener of source.listeners) listener();
     };
     const fail = (error: unknown): void => {
       tell(undefined, this.#failureOf(error));
-      const timer = this.#context.client.runtime.timer(retryMs, start, { background: true });
+      const timer = runtime.timer(retryMs, start, { background: true });
       cancel = () => timer.cancel();
     };
     const complete = (): void => fail(new Refusal(503, 'client-closed', 'the client of this dashboard was closed'));
     const start = (): void => {
       try {
         const feed = (feeds[name] as FeedDefinition).open(this.#context, subject);
-        const subscription = feed.subscribe({ next: (value) => tell(value, undefined), error: fail, complete });
+        const subscription = feed.subscribe({ next: (value) => tell(value as Listing, undefined), error: fail, complete });
         if (!subscription.closed) cancel = () => subscription.unsubscribe();
       } catch (error) {
         fail(error);

@@ -6,6 +6,7 @@ import type { Need, Session } from './access.ts';
 import { calls } from './calls.ts';
 import type { Hub } from './hub.ts';
 import { badRequest, Refusal } from './refusal.ts';
+import type { StoreLabelOptions } from './store-label.ts';
 
 interface Exchange {
   readonly request: Request;
@@ -14,6 +15,7 @@ interface Exchange {
   readonly hub: Hub;
   readonly tokenInLink: 'encoded' | 'raw' | undefined;
   readonly namespace: string;
+  readonly label: StoreLabelOptions;
 }
 
 interface Route {
@@ -100,8 +102,8 @@ async function file({ headers, url }: Request, name: 'script' | 'style', type: s
   });
 }
 
-async function watch({ request, session, hub, namespace }: Exchange): Promise<Response> {
-  const stream = hub.stream((await bodyOf(request))['feeds'], { ...session, namespace });
+async function watch({ request, session, hub, namespace, label }: Exchange): Promise<Response> {
+  const stream = hub.stream((await bodyOf(request))['feeds'], { ...session, namespace }, label);
   return new Response(stream, { headers: { 'content-type': 'application/x-ndjson', 'x-accel-buffering': 'no' } });
 }
 

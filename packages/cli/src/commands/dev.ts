@@ -51,7 +51,7 @@ export const dev: Command<StoreOptions & { readonly demo?: boolean; readonly por
       const endpoints = store.members.flatMap((member) => member.endpoints).join();
       const client = await connect(endpoints, { identity: { application: 'conclave' } });
       started.push(client);
-      const page = await servePage(client, { port: input.port }, cli);
+      const page = await servePage(client, { port: input.port, name: input.demo === true ? 'demo' : 'dev', color: 'green' }, cli);
       started.push(page);
       const shop = input.demo === true ? await startDemo(endpoints, cli) : undefined;
       if (shop !== undefined) started.push(shop);
@@ -87,6 +87,7 @@ export const ui: Command<PageOptions> = {
   ],
   examples: [
     ['Look at a store, without being able to change it', 'conclave ui --read-only'],
+    ['Make production look like production', 'conclave ui --name production --color red'],
     ['Serve it behind a proxy on this machine', 'conclave ui --port 8080 --allow-host ops.example.com'],
   ],
   options: {
@@ -94,6 +95,8 @@ export const ui: Command<PageOptions> = {
     '--host <address>': { help: 'Address to listen at. Default: 127.0.0.1, which only this machine reaches', parse: parseHost },
     '--allow-host <name>': { help: 'Further name under which browsers reach the page', parse: parseHost, isRepeatable: true },
     '--read-only': 'Change nothing, and show no secrets',
+    '--name <name>': 'Name of the store on every screen and in the tab. Default: its address',
+    '--color <color>': 'Its colour: red, orange, yellow, green, teal, blue, purple or gray. Default: one that follows from the name',
   },
   async run(input, cli) {
     // The dashboard enters the namespace itself, so that its page can name it.

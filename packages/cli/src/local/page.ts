@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { type AddressInfo, isIP } from 'node:net';
 import { hostname, networkInterfaces } from 'node:os';
-import { dashboard } from '@conclave/dashboard';
+import { dashboard, type StoreLabelOptions } from '@conclave/dashboard';
 import type { Client } from '@conclave/sdk';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
@@ -12,7 +12,7 @@ import { listenAt } from './ports.ts';
 const defaultPort = 2390;
 const tokenVariable = 'CONCLAVE_DASHBOARD_TOKEN';
 
-export interface PageOptions {
+export interface PageOptions extends StoreLabelOptions {
   readonly host?: string | undefined;
   readonly port?: number | undefined;
   readonly allowHost?: readonly string[] | undefined;
@@ -27,7 +27,7 @@ export interface Page {
 
 /** Serves the dashboard. */
 export async function servePage(client: Client, options: PageOptions, cli: Context): Promise<Page> {
-  const { host = '127.0.0.1', allowHost = [], readOnly } = options;
+  const { host = '127.0.0.1', allowHost = [], readOnly, name, color } = options;
   const given = cli.terminal.host.env[tokenVariable] || undefined;
   if (given !== undefined && !/^[\w.~-]{16,}$/.test(given))
     throw new Failure(
@@ -37,7 +37,7 @@ export async function servePage(client: Client, options: PageOptions, cli: Conte
     );
   const token = given ?? randomBytes(16).toString('hex');
   const { shown, hosts } = namesOf(host);
-  const board = dashboard(client, { token, by: cli.by, namespace: cli.namespace, readOnly, hosts: [...hosts, ...allowHost] });
+  const board = dashboard(client, { token, by: cli.by, namespace: cli.namespace, readOnly, hosts: [...hosts, ...allowHost], name, color });
   const server = createServer(board.listener);
   const listen = (port: number): Promise<unknown> => once(server.listen(port, host), 'listening');
   await listenAt({ option: '--port', given: options.port, defaultPort, host }, listen).catch((error: unknown) => {

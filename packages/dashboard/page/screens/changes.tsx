@@ -55,7 +55,7 @@ function Changes() {
       <Loaded answer={answer}>
         {(list) =>
           list.changes.length === 0 && !list.isPartial && !kind && !since && !before ? (
-            <Empty title="Nobody has changed anything" code={example}>
+            <Empty title="No changes yet" code={example}>
               Changes of settings, flags, instances, jobs and locks appear here, with their author and reason.
             </Empty>
           ) : (

@@ -46,7 +46,7 @@ function Keys() {
   return (
     <>
       <Heading title="Keys">
-        <Toggle label="Also in values" name="values" />
+        <Toggle label="Search values too" name="values" />
         <Search label="Search all keys" delayMs={300} />
         <Action label="Add a key" kind="primary" dialog={() => <Put name={{ key: root.key, keyBase64: null }} />} />
       </Heading>
@@ -193,7 +193,7 @@ function Deleted({ folder }: { folder: KeyName }) {
         <Path folder={folder} />
         <div class="tools">
           <button type="button" onClick={again}>
-            Look again
+            Refresh
           </button>
           <a href={linkWith({ deleted: undefined })}>Existing keys</a>
         </div>
@@ -213,7 +213,7 @@ function Deleted({ folder }: { folder: KeyName }) {
               ]}
             />
             <footer class="muted">
-              {hasMore && `The latest ${keys.length} only. `}Covers the revisions {Number(afterRevision) + 1} to {revision}, without keys
+              {hasMore && `Showing the latest ${keys.length}. `}Covers the revisions {Number(afterRevision) + 1} to {revision}, without keys
               that had a lease.
             </footer>
           </>
@@ -289,8 +289,8 @@ function Key({ name }: { name: KeyName }) {
               <Version key={version.revision} name={name} version={version} before={versions[at + 1]} latest={latest} />
             ))}
           </ol>
-          {answer.value.hasMore && <footer class="muted">The command conclave history shows older versions.</footer>}
-          {answer.value.isCompacted && <footer class="muted">The store has compacted anything older.</footer>}
+          {answer.value.hasMore && <footer class="muted">For older versions, run conclave history.</footer>}
+          {answer.value.isCompacted && <footer class="muted">Older versions were compacted.</footer>}
         </Card>
       )}
     </div>
@@ -304,7 +304,7 @@ function Value({ version: { value, encoding } }: { version: KeyVersion }) {
   return (
     <>
       {encoding === 'base64' && <Muted>Binary data, shown in base64.</Muted>}
-      {shown.length > shownCharactersMax && <Muted>Only the beginning is shown. The command conclave get gives all of it.</Muted>}
+      {shown.length > shownCharactersMax && <Muted>The value is truncated. For all of it, run conclave get.</Muted>}
       <Code text={value} shown={cut(shown, shownCharactersMax)} label="value" />
     </>
   );
@@ -405,7 +405,7 @@ function Caution({ name, current }: { name: string; current: KeyVersion | undefi
   if (current?.lease) return <Notice tone="warning">This key has a lease, so a running program owns it, for example as a lock.</Notice>;
   return name.startsWith('conclave/') ? (
     <Notice tone="warning">
-      This key belongs to a recipe. Here its change is neither checked nor recorded: prefer the recipe’s own screen.
+      This key belongs to a recipe. A change here is neither validated nor recorded, so prefer the recipe’s own screen.
     </Notice>
   ) : null;
 }

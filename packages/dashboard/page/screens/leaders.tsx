@@ -36,7 +36,7 @@ function All() {
       <Loaded answer={answer}>
         {(list) =>
           list.total === 0 ? (
-            <Empty title="No election has a candidate" code={example}>
+            <Empty title="No elections are running" code={example}>
               An election appears here while a process leads or campaigns.
             </Empty>
           ) : (
@@ -58,14 +58,14 @@ function All() {
                       ),
                     },
                     { title: 'Leader', cell: ({ leader }) => (leader ? nameOf(leader) : <Badge tone="warning">nobody</Badge>) },
-                    { title: 'Leads for', cell: ({ terms }) => terms.at(-1)?.to === null && <Length term={terms.at(-1) as Term} /> },
+                    { title: 'Leader for', cell: ({ terms }) => terms.at(-1)?.to === null && <Length term={terms.at(-1) as Term} /> },
                     {
-                      title: 'Changes seen',
+                      title: 'Leader changes',
                       kind: 'number',
                       cell: ({ terms }) => terms.at(-1)?.changes ?? 0,
                     },
                     {
-                      title: 'Next candidates',
+                      title: 'Standing by',
                       cell: ({ candidates, waiting }) =>
                         waiting === 0 ? (
                           <Muted>none</Muted>
@@ -107,12 +107,12 @@ function One({ name }: { name: string }) {
                 empty="This election has no candidate now."
                 columns={[
                   {
-                    title: 'Place',
+                    title: 'State',
                     kind: 'name',
-                    cell: (one) => (one === election?.leader ? <Badge tone="good">leads</Badge> : <Badge>waits</Badge>),
+                    cell: (one) => (one === election?.leader ? <Badge tone="good">leader</Badge> : <Badge>standby</Badge>),
                   },
                   { title: 'Value', cell: ({ value }) => value || <Muted>none</Muted> },
-                  { title: 'Token', kind: 'number', cell: ({ token }) => token },
+                  { title: 'Fencing token', kind: 'number', cell: ({ token }) => token },
                   { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
                 ]}
               />
@@ -131,7 +131,7 @@ function One({ name }: { name: string }) {
                   columns={[
                     { title: 'Leader', kind: 'name', cell: ({ value, token }) => value || `token ${token}` },
                     { title: 'From', cell: ({ from, isStartKnown }) => `${isStartKnown ? '' : 'before '}${clockTime(from)}` },
-                    { title: 'For', cell: (term) => <Length term={term} /> },
+                    { title: 'Duration', cell: (term) => <Length term={term} /> },
                   ]}
                 />
               </Card>
@@ -170,7 +170,7 @@ function Terms({ elections }: { elections: readonly ElectionRow[] }) {
     };
   });
   return (
-    <Card title="Timeline" note="as far as this dashboard has watched; the store keeps no record of it">
+    <Card title="Timeline" note="since this dashboard began to watch">
       <Timeline lanes={lanes} rangeMs={[60_000, 120_000, 300_000, 900_000].find((ms) => ms > now() - first) ?? 3_600_000} />
     </Card>
   );

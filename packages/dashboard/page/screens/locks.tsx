@@ -42,7 +42,7 @@ function All() {
       <Loaded answer={answer}>
         {(list) =>
           list.total === 0 ? (
-            <Empty title="No lock is held" code={example}>
+            <Empty title="No locks are held" code={example}>
               A lock appears here while a process holds it or waits for it.
             </Empty>
           ) : (
@@ -74,19 +74,19 @@ function All() {
                           <Muted>nobody</Muted>
                         ),
                     },
-                    { title: 'Asked', cell: ({ holder }) => holder && <Time at={holder.askedAt} /> },
+                    { title: 'Held for', cell: ({ holder }) => holder && <HeldFor holder={holder} /> },
                     {
-                      title: 'Queue',
+                      title: 'Waiting',
                       cell: ({ waiters: [next], waiting }) =>
                         next === undefined ? (
-                          <Muted>empty</Muted>
+                          <Muted>none</Muted>
                         ) : (
                           <>
                             {waiting} waiting{next.askedAt && ','}{' '}
                             <Muted>
                               {next.askedAt && (
                                 <>
-                                  the first for <Time at={next.askedAt} isAge />
+                                  longest for <Time at={next.askedAt} isAge />
                                 </>
                               )}
                             </Muted>
@@ -129,20 +129,20 @@ function One({ name }: { name: string }) {
                 empty="Nobody holds this lock or waits for it now."
                 columns={[
                   {
-                    title: 'Place',
+                    title: 'State',
                     kind: 'name',
                     cell: (one, at) =>
                       at < holders.length ? (
-                        <Badge tone="good">{one.isReader ? 'reads' : 'holds'}</Badge>
+                        <Badge tone="good">{one.isReader ? 'reading' : 'holding'}</Badge>
                       ) : (
                         <Badge>
-                          waits {one.isReader && 'to read '}in place {at + 1 - holders.length}
+                          waiting{one.isReader && ' to read'}, #{at + 1 - holders.length}
                         </Badge>
                       ),
                   },
                   { title: 'Process', cell: ({ process }) => <Process process={process} /> },
-                  { title: 'Asked', cell: ({ askedAt }) => <Time at={askedAt} /> },
-                  { title: 'Token', kind: 'number', cell: ({ token }) => token },
+                  { title: 'Requested', cell: ({ askedAt }) => <Time at={askedAt} /> },
+                  { title: 'Fencing token', kind: 'number', cell: ({ token }) => token },
                   { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
                 ]}
               />
@@ -155,6 +155,16 @@ function One({ name }: { name: string }) {
         )}
       </Loaded>
     </>
+  );
+}
+
+/** The store knows only when the holder asked, so the time may include a wait. */
+function HeldFor({ holder: { askedAt } }: { holder: Contender }) {
+  return (
+    <span title="Counted from the request, so it includes any wait for the lock">
+      {askedAt && <Muted>up to </Muted>}
+      <Time at={askedAt} isAge />
+    </span>
   );
 }
 
@@ -223,9 +233,9 @@ function Release({ lock: { name, holder, holding, waiters } }: { lock: LockRow }
           : waiters[0]
             ? `, and gives it to ${processName(waiters[0].process)}.`
             : '.'}
-        <Detail>If it has another holder by now, nothing happens.</Detail>
+        <Detail>If the holder has changed in the meantime, nothing happens.</Detail>
       </p>
-      <Notice tone="warning">The work of the holder may go on, so two processes could work at once. This cannot be undone.</Notice>
+      <Notice tone="warning">The holder may keep working, so two processes could work at once. This cannot be undone.</Notice>
     </Dialog>
   );
   return <Action label="Release" about={name} kind="danger" dialog={dialog} />;

@@ -32,7 +32,7 @@ function All() {
       <Loaded answer={answer}>
         {(list) =>
           list.total === 0 ? (
-            <Empty title="No group has a member" code={example}>
+            <Empty title="No shard groups" code={example}>
               A group appears here while processes share its items.
             </Empty>
           ) : (
@@ -100,14 +100,14 @@ function Members({ view: { members, moreMembers } }: { view: GroupView }) {
           { title: 'Member', kind: 'name', cell: (member) => <Member member={member} /> },
           members.some(({ value }) => value !== '') && { title: 'Value', cell: ({ value }) => cut(value, 80) },
           {
-            title: 'List',
+            title: 'Item list',
             cell: ({ digest, listed }) => (
               <>
                 {count(listed, 'item')} <code>{digest.slice(0, 6)}</code>
               </>
             ),
           },
-          { title: 'Owns', kind: 'number', cell: ({ owned }) => number(owned) },
+          { title: 'Owned', kind: 'number', cell: ({ owned }) => number(owned) },
           { title: 'Moving', kind: 'number', cell: ({ moving }) => number(moving) },
         ]}
       />
@@ -135,7 +135,7 @@ function Items({ view }: { view: GroupView }) {
             ),
           },
           { title: 'Owner', cell: ({ member }) => (member ? <Member member={member} /> : <Muted>unknown</Muted>) },
-          { title: 'Token', kind: 'number', cell: ({ token }) => token },
+          { title: 'Fencing token', kind: 'number', cell: ({ token }) => token },
         ]}
       />
       <Pager list={view} />
