@@ -281,13 +281,13 @@ test('who has the permits? Raise the limit, take a permit away, and reset the li
   await go('Semaphores');
   await row('Semaphores', 'exports').waitFor();
   await follow('scans');
-  await row('Holders and queue', 'waits in place 1').waitFor();
+  await row('Holders and waiters', 'Waiting, #1').waitFor();
   expect(await violationsOf(page)).toEqual([]);
   await press('Set limit scans');
   await dialog.getByLabel(/^Limit/).fill('2');
   await confirm('Set the limit');
   await using _second = await waiting;
-  await row('Holders and queue', 'holds').getByRole('button').click();
+  await row('Holders and waiters', 'Holding').getByRole('button').click();
   await confirm('Release the permit');
   await expect.poll(() => signal.aborted, { timeout: 60_000 }).toBe(true);
   await press('Reset limit scans');
@@ -301,7 +301,7 @@ test('who is missing at this latch? Go on without it, and raise the ids', async 
   await go('Barriers');
   await row('Barriers and latches', 'close-books').waitFor();
   await follow('loaded');
-  await row('Participants of the latch', 'lost').waitFor();
+  await row('Participants of the latch', 'Lost').waitFor();
   expect(await violationsOf(page)).toEqual([]);
   await press('Count down eu');
   await confirm('Count down');

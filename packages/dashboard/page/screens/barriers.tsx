@@ -12,6 +12,7 @@ const step = await barrier(client, 'import', { parties: 3 });
 await step.wait();`;
 
 const tones = { lost: 'critical', working: 'plain', waiting: 'info', done: 'good' } as const;
+const labels = { lost: 'Lost', working: 'Working', waiting: 'Waiting', done: 'Done' } as const;
 
 export const barriersScreen: Screen = {
   title: 'Barriers',
@@ -36,7 +37,7 @@ function All() {
       <Loaded answer={answer}>
         {(list) =>
           list.total === 0 ? (
-            <Empty title="There is no barrier or latch" code={example}>
+            <Empty title="No barrier or latch is in use" code={example}>
               A barrier appears here while it has participants, and a latch until it is removed.
             </Empty>
           ) : (
@@ -47,9 +48,9 @@ function All() {
                 idOf={({ kind, name }) => `${kind} ${name}`}
                 columns={[
                   { title: 'Name', kind: 'name', cell: ({ name }) => <a href={linkTo('barriers', { name })}>{name}</a> },
-                  { title: 'Kind', cell: ({ kind }) => kind },
-                  { title: 'Arrived', cell: (one) => <Arrived one={one} /> },
-                  { title: 'State', cell: (one) => <State one={one} /> },
+                  { title: 'Type', cell: ({ kind }) => (kind === 'latch' ? 'Latch' : 'Barrier') },
+                  { title: 'Progress', cell: (one) => <Arrived one={one} /> },
+                  { title: 'Status', cell: (one) => <State one={one} /> },
                   { title: 'Actions', kind: 'actions', cell: (one) => <Remove one={one} /> },
                 ]}
               />
@@ -70,7 +71,7 @@ function One({ name }: { name: string }) {
       <Loaded answer={answer}>
         {({ rows }) =>
           rows.length === 0 ? (
-            <Notice tone="info">No barrier or latch has this name now.</Notice>
+            <Notice tone="info">There is no barrier or latch with this name.</Notice>
           ) : (
             rows.map((one) => <Participants key={one.kind} one={one} />)
           )
@@ -88,7 +89,9 @@ function Participants({ one }: { one: BarrierInfo }) {
       title={title}
       note={
         <>
-          <Arrived one={one} /> <State one={one} />
+          <Arrived one={one} />
+          {one.needed !== null && ' · '}
+          <State one={one} />
         </>
       }
       tools={<Remove one={one} />}
@@ -97,10 +100,10 @@ function Participants({ one }: { one: BarrierInfo }) {
         label={title}
         rows={one.participants.map((participant, at) => ({ ...participant, at }))}
         idOf={({ at }) => `${at}`}
-        empty="Nobody has joined."
+        empty="No participant has joined yet."
         columns={[
           { title: 'Participant', kind: 'name', cell: ({ participant }) => participant ?? <Muted>unnamed</Muted> },
-          { title: 'State', cell: ({ state }) => <Badge tone={tones[state]}>{state}</Badge> },
+          { title: 'Status', cell: ({ state }) => <Badge tone={tones[state]}>{labels[state]}</Badge> },
           { title: 'Process', cell: ({ process }) => <Process process={process} /> },
           isCounting && {
             title: 'Actions',
@@ -114,20 +117,25 @@ function Participants({ one }: { one: BarrierInfo }) {
   );
 }
 
-function Arrived({ one: { arrived, needed } }: { one: BarrierInfo }) {
+function Arrived({ one: { kind, arrived, needed } }: { one: BarrierInfo }) {
   if (needed === null) return null;
   return (
     <>
-      <Meter parts={[['good', arrived]]} total={needed} /> {number(arrived)} of {number(needed)}
+      <Meter parts={[['good', arrived]]} total={needed} /> {number(arrived)} of {number(needed)} {kind === 'latch' ? 'done' : 'arrived'}
     </>
   );
 }
 
-function State({ one: { kind, needed, lost, rounds } }: { one: BarrierInfo }) {
-  if (needed === null) return <Badge>abandoned</Badge>;
-  if (lost > 0) return <Badge tone="critical">{number(lost)} lost</Badge>;
-  if (kind === 'barrier') return <Muted>{count(rounds, 'round')} passed</Muted>;
-  return rounds > 0 ? <Badge tone="good">open</Badge> : <Badge>closed</Badge>;
+function State({ one: { kind, needed, arrived, lost, rounds } }: { one: BarrierInfo }) {
+  if (needed === null) return <Badge>Abandoned</Badge>;
+  if (lost > 0) return <Badge tone="critical">{count(lost, 'participant')} lost</Badge>;
+  const missing = <Badge tone="info">Waiting for {number(Math.max(0, needed - arrived))} more</Badge>;
+  if (kind === 'latch') return rounds > 0 ? <Badge tone="good">Open</Badge> : missing;
+  return (
+    <>
+      {arrived > 0 && missing} <Muted>{count(rounds, 'round')} completed</Muted>
+    </>
+  );
 }
 
 function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
@@ -141,7 +149,7 @@ function Remove({ one: { name, kind, needed } }: { one: BarrierInfo }) {
       journal="recorded"
       run={(reason) => call('barriers.remove', { name, kind, reason })}
     >
-      <p>Those who wait for it get an error. This cannot be undone.</p>
+      <p>Processes that wait for it get an error. This cannot be undone.</p>
     </Dialog>
   );
   return <Action label="Remove" about={name} kind="danger" dialog={dialog} />;
@@ -157,7 +165,7 @@ function CountDown({ name, participant }: { name: string; participant: string })
       journal="recorded"
       run={(reason) => call('barriers.countDown', { name, participant, reason })}
     >
-      <p>Those who wait for {name} may then go on, although this work was not done. This cannot be undone.</p>
+      <p>Processes that wait for {name} may then continue, even if this work was not done. This cannot be undone.</p>
     </Dialog>
   );
   return <Action label="Count down" about={participant} dialog={dialog} />;

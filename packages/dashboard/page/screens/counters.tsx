@@ -34,8 +34,8 @@ function Counters() {
       <Loaded answer={counters}>
         {(list) =>
           list.total === 0 ? (
-            <Empty title="No counter or id has been used" code={example}>
-              Counters, ids and rate limits appear here with their first write.
+            <Empty title="No counters or ids yet" code={example}>
+              Counters, ids and rate limits appear here once a process has used them.
             </Empty>
           ) : (
             <Card title="Counters and ids" note={list.hasMore && 'only the first 1,000 of each'}>
@@ -46,14 +46,14 @@ function Counters() {
                 columns={[
                   { title: 'Name', kind: 'name', cell: ({ name }) => name },
                   {
-                    title: 'Kind',
+                    title: 'Type',
                     cell: ({ isIds }) =>
                       isIds ? (
                         <>
-                          ids <Muted>reserved</Muted>
+                          Ids <Muted>(highest reserved)</Muted>
                         </>
                       ) : (
-                        'counter'
+                        'Counter'
                       ),
                   },
                   { title: 'Value', kind: 'number', cell: ({ value }) => number(value) },
@@ -83,17 +83,17 @@ function RateLimits({ list }: { list: View<'rateLimits'> }) {
         idOf={({ name }) => name}
         columns={[
           { title: 'Name', kind: 'name', cell: ({ name }) => name },
-          { title: 'Limit', cell: ({ limit, perMs }) => `${number(limit)} in ${elapsed(perMs)}` },
+          { title: 'Limit', cell: ({ limit, perMs }) => `${number(limit)} every ${elapsed(perMs)}` },
           {
-            title: 'In use',
+            title: 'Used',
             cell: ({ used, limit }) => (
               <>
                 <Meter parts={[[used >= limit ? 'warning' : 'good', used]]} total={limit} /> {number(used)}{' '}
-                {used >= limit && <Badge tone="warning">exhausted</Badge>}
+                {used >= limit && <Badge tone="warning">Limit reached</Badge>}
               </>
             ),
           },
-          { title: 'Reported', cell: ({ reportedAt }) => <Time at={reportedAt} /> },
+          { title: 'Last used', cell: ({ reportedAt }) => <Time at={reportedAt} /> },
         ]}
       />
       <Pager list={list} pager="limits" />
@@ -116,7 +116,9 @@ function Change({ row: { name, value: old, isIds } }: { row: Row }) {
       run={(reason) => call(isIds ? 'counters.raise' : 'counters.set', { name, value, reason })}
     >
       <p>
-        {isIds ? 'Later batches of ids lie above this number.' : 'This replaces the value, also if a process has added to it meanwhile.'}
+        {isIds
+          ? 'New batches of ids will start above this number.'
+          : 'This replaces the value, even if a process has changed it in the meantime.'}
         <Detail>This cannot be undone.</Detail>
       </p>
       <Field label="Value" value={text} onChange={setText} />

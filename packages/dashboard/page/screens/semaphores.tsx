@@ -48,7 +48,7 @@ function All() {
                 columns={[
                   { title: 'Semaphore', kind: 'name', cell: ({ name }) => <a href={linkTo('semaphores', { name })}>{name}</a> },
                   { title: 'Limit', cell: (one) => <Limit of={one} /> },
-                  { title: 'Held', kind: 'number', cell: ({ held }) => held },
+                  { title: 'Permits in use', kind: 'number', cell: ({ held }) => held },
                   { title: 'Waiting', kind: 'number', cell: ({ waiting }) => waiting },
                   { title: 'Actions', kind: 'actions', cell: (one) => <Changes of={one} /> },
                 ]}
@@ -77,25 +77,25 @@ function One({ name }: { name: string }) {
           <>
             {one && (
               <Card>
-                <Facts facts={{ Limit: <Limit of={one} />, Held: `${held}`, Waiting: `${waiting}` }} />
+                <Facts facts={{ Limit: <Limit of={one} />, 'Permits in use': `${held}`, Waiting: `${waiting}` }} />
               </Card>
             )}
-            <Card title="Holders and queue">
+            <Card title="Holders and waiters">
               <Table<SemaphoreCaller>
-                label="Holders and queue"
+                label="Holders and waiters"
                 rows={[...holders, ...waiters]}
                 idOf={({ token }) => token}
-                empty="Nobody holds a permit or waits for one now."
+                empty="No process holds a permit or waits for one."
                 columns={[
                   {
-                    title: 'Place',
+                    title: 'Status',
                     kind: 'name',
                     cell: (_, at) =>
-                      at < holders.length ? <Badge tone="good">holds</Badge> : <Badge>waits in place {at + 1 - holders.length}</Badge>,
+                      at < holders.length ? <Badge tone="good">Holding</Badge> : <Badge>Waiting, #{at + 1 - holders.length}</Badge>,
                   },
                   { title: 'Process', cell: ({ process }) => <Process process={process} /> },
-                  { title: 'Asked', cell: ({ askedAt }) => <Time at={askedAt} /> },
-                  { title: 'Its limit', kind: 'number', cell: ({ limit }) => limit },
+                  { title: 'Requested', cell: ({ askedAt }) => <Time at={askedAt} /> },
+                  { title: 'Limit in code', kind: 'number', cell: ({ limit }) => limit },
                   {
                     title: 'Actions',
                     kind: 'actions',
@@ -116,8 +116,8 @@ function Limit({ of: { limit, setLimit, askedLimits } }: { of: SemaphoreRow }) {
   const asked = askedLimits.join(', ');
   return (
     <>
-      {limit} {setLimit !== null && <Badge tone="warning">set by hand{asked && `; the code says ${asked}`}</Badge>}
-      {setLimit === null && askedLimits.length > 1 && <Badge tone="warning">callers disagree: {asked}</Badge>}
+      {limit} {setLimit !== null && <Badge tone="warning">Overridden{asked && ` (in code: ${asked})`}</Badge>}
+      {setLimit === null && askedLimits.length > 1 && <Badge tone="warning">Conflicting limits: {asked}</Badge>}
     </>
   );
 }
@@ -130,7 +130,7 @@ function Changes({ of: { name, limit, setLimit } }: { of: SemaphoreRow }) {
       done={`The limit of ${name} was reset.`}
       run={(reason) => call('semaphores.resetLimit', { name, reason })}
     >
-      <p>The limit in the code of the callers applies again.</p>
+      <p>This removes the override, so the limit in the code applies again.</p>
     </Dialog>
   );
   return (
@@ -152,7 +152,7 @@ function SetLimit({ name, limit }: Pick<SemaphoreRow, 'name' | 'limit'>) {
       run={(reason) => call('semaphores.setLimit', { name, limit: Number(text), reason })}
     >
       <Field label="Limit" hint="a whole number from 0 to 1000" value={text} onChange={setText} isRequired />
-      <p>A higher limit admits waiters at once. A lower one takes no permit back, and 0 gives no new ones.</p>
+      <p>A higher limit takes effect immediately, and a lower one as the holders finish. With 0, all new callers wait.</p>
     </Dialog>
   );
 }
@@ -168,9 +168,7 @@ function Release({ name, holder: { token, process } }: { name: string; holder: S
       run={(reason) => call('semaphores.release', { name, token, reason })}
     >
       <p>This takes the permit from {processName(process)}.</p>
-      <Notice tone="warning">
-        The work of the holder may go on, so more processes could work than the limit allows. This cannot be undone.
-      </Notice>
+      <Notice tone="warning">The holder may keep working, so the limit could be exceeded. This cannot be undone.</Notice>
     </Dialog>
   );
   return <Action label="Release" about={`the permit of ${processName(process)}`} kind="danger" dialog={dialog} />;
