@@ -67,7 +67,7 @@ async function bundlePage(dir) {
     platform: 'browser',
     tsconfig: join(dir, 'page', 'tsconfig.json'),
   });
-  const [{ code, moduleIds }] = (await bundled.generate({ minify: true })).output;
+  const [{ code, moduleIds }] = (await bundled.generate({ minify: true, codeSplitting: false })).output;
   const script = `${code}${licencesOf(moduleIds)}`;
   const readStyle = (file) => readFileSync(join(dir, 'page', file), 'utf8');
   const style = readStyle('style.css').replace(/@import "(.*)";/g, (_, file) => readStyle(file));

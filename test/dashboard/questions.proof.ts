@@ -46,7 +46,10 @@ test('is the cluster well, and what should I do?', async () => {
   await row('Members', 'leader').waitFor();
   await see(page, 'of 2 GiB');
   await row('Leases', /\d+\ss of \d+\ss/).waitFor();
-  await page.getByRole('region', { name: 'Writes a second' }).locator('path.line').first().waitFor({ state: 'attached' });
+  await page
+    .getByRole('region', { name: 'Latency' })
+    .getByRole('img', { name: /^Read: lowest/ })
+    .waitFor();
 });
 
 test('every view is accessible in light and dark, wide and narrow', async () => {

@@ -19,7 +19,7 @@ export interface AccessOptions<Context> {
   readonly authorize?:
     | ((request: Request, context: Context) => DashboardUser | undefined | null | false | Promise<DashboardUser | undefined | null | false>)
     | undefined;
-  /** Secret of at least 16 characters, which the link to the page carries as `#token=`. */
+  /** Secret of at least 16 characters, which the link to the page carries as `#token=`, and a scraper as its bearer token. */
   readonly token?: string | undefined;
   /** Author that the journal records for those who have the token. Default: `dashboard`. */
   readonly by?: string | undefined;
@@ -135,6 +135,7 @@ export class Access<Context> {
     const cookies = (headers.get('cookie') ?? '').split(/; */).map((cookie) => cookie.split('='));
     const isAdmitted =
       matches(headers.get('x-conclave-token'), token) ||
+      matches(/^Bearer +(.*)/i.exec(headers.get('authorization') ?? '')?.[1], token) ||
       (need === 'page' && this.tokenInLink(request) !== undefined) ||
       (isStatic && cookies.some(([name, value]) => name === this.#cookieName(request) && matches(value, digestOf(token).toString('hex'))));
     if (!isAdmitted)

@@ -98,7 +98,7 @@ describe.each([...routes].map(([name, { need }]) => ({ name, need })))('the rout
 
 test('only these routes are open to those who may only read', () => {
   const names = [...routes].flatMap(([name, { need }]) => (need === 'write' ? [] : [name]));
-  expect(names).toEqual(['page', 'script', 'style', 'watch', 'settings.check', 'keys.deleted']);
+  expect(names).toEqual(['page', 'script', 'style', 'watch', 'metrics', 'settings.check', 'keys.deleted']);
 });
 
 test('tells the page to keep only the right token of a link', async () => {

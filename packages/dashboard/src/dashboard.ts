@@ -6,6 +6,7 @@ import { type NodeListener, nodeListener } from './node-listener.ts';
 import { Observations } from './observations.ts';
 import { type Failure, Refusal, refusalOf } from './refusal.ts';
 import { routes } from './routes.ts';
+import { Sampler } from './sampling/sampler.ts';
 import { signInPage, signInSource } from './sign-in.ts';
 import { assertLabel, type StoreLabelOptions } from './store-label.ts';
 
@@ -49,7 +50,8 @@ const securityHeaders = {
 };
 
 /**
- * Returns the handler of a dashboard. It reads from the store while a page is open and for up to ten minutes after that.
+ * Returns the handler of a dashboard. It follows the store while a page is open and for up to ten minutes after that. From the first
+ * request that it admits, it also samples figures for its charts and for `?route=metrics`, which keeps no process alive.
  * It can do no more than its client may.
  *
  * @throws ConclaveError `invalid-argument` without `authorize` or `token`
@@ -84,8 +86,10 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
     );
     return new Refusal(500, 'internal', 'the dashboard could not answer: the log of its process has the cause');
   };
-  const hub = new Hub({ client, ops, observations: new Observations(runtime) }, explain);
+  const sampler = new Sampler({ namespace, ops }, explain);
+  const hub = new Hub({ client, ops, observations: new Observations(runtime), sampler }, explain);
   const close = (): void => {
+    sampler.close();
     hub.close();
     letDrain?.();
   };
@@ -96,6 +100,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
     const route = routes.get(name);
     const session = await access.admit(request, context, route?.need ?? 'read');
     if (hub.isClosed) throw new Refusal(503, 'closed', 'the dashboard was closed');
+    sampler.start();
     if (route === undefined) throw new Refusal(404, 'unknown-route', 'the dashboard has no such route: load the page again');
     if (route.method !== (request.method === 'HEAD' ? 'GET' : request.method))
       throw new Refusal(405, 'wrong-method', `this route takes ${route.method}`);
@@ -104,6 +109,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
       session,
       ops,
       hub,
+      sampler,
       tokenInLink: access.tokenInLink(request),
       namespace: options.namespace ?? '',
       label: { name: options.name, color: options.color },

@@ -1,12 +1,14 @@
 import type { Listing, Operations } from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
 import type { Observations } from './observations.ts';
+import type { Sampler } from './sampling/sampler.ts';
 import { type Items, type Rows, rowsOf, type Window } from './window.ts';
 
 export interface FeedContext {
   readonly client: Client;
   readonly ops: Operations;
   readonly observations: Observations;
+  readonly sampler: Sampler;
 }
 
 /** Describes data that the page follows. The subject says what to follow in the store, and the window what to show of it. */

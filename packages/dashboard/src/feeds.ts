@@ -5,6 +5,7 @@ import { historyOf, leasesOf, mapped, namesOf, searchOf, unusedOf } from './deri
 import { live, namedRows, whole } from './feed.ts';
 import { appsView, appView } from './views/apps.ts';
 import { historyView } from './views/changes.ts';
+import { chartOf, marksMax, marksView } from './views/charts.ts';
 import { namesView } from './views/names.ts';
 import { servicesView, serviceView } from './views/services.ts';
 import { groupsView, groupView } from './views/shards.ts';
@@ -29,7 +30,7 @@ interface ChangeSubject {
   readonly before?: string | undefined;
 }
 
-/** Time for which timelines and charts go on after the last page has left them. */
+/** Time for which timelines go on after the last page has left them. */
 const observingMs = 600_000;
 
 /** All feeds, by the name that a screen passes to `useFeed`. */
@@ -38,11 +39,13 @@ export const feeds = {
   cluster: live(
     ({ client, ops, observations }) =>
       mapped(client, ops.cluster.watch(), { map: (status) => ({ ...status, ...observations.noteCluster(status) }) }),
-    (status, { hasSamples }) => (hasSamples ? status : { ...status, samples: [] }),
+    whole,
     observingMs,
   ),
   apps: live(({ ops }) => ops.apps.watch(), appsView),
   app: live(({ ops }, { name }: Named) => ops.apps.watchOne(`${name}`), appView),
+  chart: live(chartOf, whole, 0),
+  marks: live(({ ops }) => ops.changes.watch({ limit: marksMax, recordedOnly: true }), marksView),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),
   locks: live(({ ops }) => ops.locks.watch(), lockView),
   semaphores: live(({ ops }) => ops.semaphores.watch(), semaphoreView),

@@ -182,8 +182,8 @@ export class Hub {
 
   /** Returns the last known value of a source that the store has left without a current one. */
   #oldValueOf(name: FeedRequest['name'], { value, failure, last }: Source): Known | undefined {
-    // These two describe the outage itself.
-    if (last === undefined || name === 'cluster' || name === 'doctor') return undefined;
+    // These describe the outage itself.
+    if (last === undefined || name === 'cluster' || name === 'doctor' || name === 'chart') return undefined;
     const { isDown, servedAt } = this.#store;
     if (!isDown && failure === undefined && value?.isSynced !== false) return undefined;
     // A silent store is noticed late, so a value counts as current only until the cluster last served.

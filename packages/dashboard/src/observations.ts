@@ -16,31 +16,19 @@ export interface Term {
   readonly changes: number;
 }
 
-/** Figures of the cluster at one time. Null stands for a figure that no member gave. */
-export interface Sample {
-  readonly at: number;
-  readonly revision: number | null;
-  readonly sizeBytes: number | null;
-  readonly latencyMs: number | null;
-  readonly lag: number | null;
-}
-
 export interface ClusterPast {
-  /** Last ten minutes, oldest first. */
-  readonly samples: readonly Sample[];
   /** Set for ten minutes after the store was seen behind a revision that it had. */
   readonly setback: { readonly at: number; readonly from: number; readonly to: number } | null;
 }
 
 const termsMax = 50;
 const termsKeptMs = 3_600_000;
-const samplesKeptMs = 600_000;
+const setbackKeptMs = 600_000;
 
-/** Remembers who has led and how the cluster has done while a page was open. The store keeps no record of either. */
+/** Remembers who has led and which revision the store had while a page was open. The store keeps no record of either. */
 export class Observations {
   readonly #runtime: Client['runtime'];
   readonly #terms = new Map<string, Term[]>();
-  #samples: readonly Sample[] = [];
   #isWatchingLeaders = false;
   #revision = 0;
   #setback: ClusterPast['setback'] = null;
@@ -84,23 +72,12 @@ export class Observations {
 
   noteCluster({ members, health }: ClusterStatus): ClusterPast {
     const at = this.#runtime.wall();
-    const highest = (figures: readonly (number | string | null)[]): number | null => {
-      const known = figures.flatMap((figure) => (figure === null ? [] : [Number(figure)]));
-      return known.length === 0 ? null : Math.max(...known);
-    };
-    const sample = {
-      at,
-      revision: highest(members.map(({ revision }) => revision)),
-      sizeBytes: highest(members.map(({ sizeBytes }) => sizeBytes)),
-      latencyMs: highest(members.map(({ latencyMs }) => latencyMs)),
-      lag: highest(members.map(({ lag }) => lag)),
-    };
-    this.#samples = [...this.#samples.filter((one) => one.at > at - samplesKeptMs), sample];
+    const revision = Math.max(0, ...members.map((member) => Number(member.revision)));
     // A silent member may be the only one that has applied the latest revision.
-    if (health === 'healthy' && sample.revision !== null) {
-      if (sample.revision < this.#revision) this.#setback = { at, from: this.#revision, to: sample.revision };
-      this.#revision = sample.revision;
+    if (health === 'healthy' && revision > 0) {
+      if (revision < this.#revision) this.#setback = { at, from: this.#revision, to: revision };
+      this.#revision = revision;
     }
-    return { samples: this.#samples, setback: this.#setback !== null && this.#setback.at > at - samplesKeptMs ? this.#setback : null };
+    return { setback: this.#setback !== null && this.#setback.at > at - setbackKeptMs ? this.#setback : null };
   }
 }

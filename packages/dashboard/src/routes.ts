@@ -6,6 +6,8 @@ import type { Need, Session } from './access.ts';
 import { calls } from './calls.ts';
 import type { Hub } from './hub.ts';
 import { badRequest, Refusal } from './refusal.ts';
+import { metricsOf } from './sampling/metrics.ts';
+import type { Sampler } from './sampling/sampler.ts';
 import type { StoreLabelOptions } from './store-label.ts';
 
 interface Exchange {
@@ -13,6 +15,7 @@ interface Exchange {
   readonly session: Session;
   readonly ops: Operations;
   readonly hub: Hub;
+  readonly sampler: Sampler;
   readonly tokenInLink: 'encoded' | 'raw' | undefined;
   readonly namespace: string;
   readonly label: StoreLabelOptions;
@@ -41,6 +44,7 @@ export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
   ['script', { method: 'GET', need: 'file', answer: ({ request }) => file(request, 'script', 'text/javascript') }],
   ['style', { method: 'GET', need: 'file', answer: ({ request }) => file(request, 'style', 'text/css') }],
   ['watch', { method: 'POST', need: 'read', answer: watch }],
+  ['metrics', { method: 'GET', need: 'read', answer: metrics }],
   ...Object.entries(calls).map(([name, { need, run }]): [string, Route] => [
     name,
     {
@@ -105,6 +109,10 @@ async function file({ headers, url }: Request, name: 'script' | 'style', type: s
 async function watch({ request, session, hub, namespace, label }: Exchange): Promise<Response> {
   const stream = hub.stream((await bodyOf(request))['feeds'], { ...session, namespace }, label);
   return new Response(stream, { headers: { 'content-type': 'application/x-ndjson', 'x-accel-buffering': 'no' } });
+}
+
+async function metrics({ sampler }: Exchange): Promise<Response> {
+  return new Response(metricsOf(await sampler.current()), { headers: { 'content-type': 'text/plain; version=0.0.4; charset=utf-8' } });
 }
 
 async function bodyOf({ headers, body, bodyUsed }: Request): Promise<Record<string, unknown>> {

@@ -10,8 +10,6 @@ export interface Window {
   readonly isTroubled?: boolean | undefined;
   /** Number of rows to skip. */
   readonly offset?: number | undefined;
-  /** Adds the figures for the charts to the status of the cluster. */
-  readonly hasSamples?: boolean | undefined;
 }
 
 export interface Rows<Row> {

@@ -1,4 +1,4 @@
-import type { Sample } from '../../src/observations.ts';
+import { Charts } from '../charts.tsx';
 import { clock, hasLoaded, now, useFeed, type View } from '../connection.ts';
 import { count, duration, elapsed, number, size } from '../format.ts';
 import { Badge, Card, Detail, Facts, Heading, Loaded, Meter, Muted, Time } from '../parts.tsx';
@@ -8,11 +8,6 @@ import { useValue } from '../state.ts';
 import { Table } from '../table.tsx';
 import { Findings } from './overview.tsx';
 
-type Point = readonly [at: number, value: number | null];
-
-/** Longest time between two samples that a line connects. */
-const gapMs = 15_000;
-
 export const clusterScreen: Screen = {
   title: 'Cluster',
   icon: 'M8 1.5l5.5 3.2v6.6L8 14.5l-5.5-3.2V4.7zM8 8v6.5M8 8l5.5-3.3M8 8 2.5 4.7',
@@ -20,9 +15,8 @@ export const clusterScreen: Screen = {
 };
 
 function Cluster() {
-  const answer = useFeed('cluster', {}, { hasSamples: true });
+  const answer = useFeed('cluster', {});
   const leases = useFeed('leases', {});
-  const samples = answer.value?.samples ?? [];
   const findings = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value?.findings.filter(({ area }) => area === 'cluster') ?? [];
   return (
     <>
@@ -37,12 +31,7 @@ function Cluster() {
           </>
         )}
       </Loaded>
-      <div class="charts">
-        <Chart title="Writes a second" points={samples.map((sample, at) => [sample.at, rateOf(samples[at - 1], sample)])} format={number} />
-        <Chart title="Slowest answer" points={samples.map(({ at, latencyMs }) => [at, latencyMs])} format={elapsed} />
-        <Chart title="Largest lag" points={samples.map(({ at, lag }) => [at, lag])} format={(lag) => count(lag, 'entry', 'entries')} />
-        <Chart title="Size on disk" points={samples.map(({ at, sizeBytes }) => [at, sizeBytes])} format={size} />
-      </div>
+      <Charts kind="cluster" />
       <Card
         title="Leases"
         note={
@@ -66,7 +55,7 @@ function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevi
     <Card>
       <Facts
         facts={{
-          Members: `${members.filter(({ isReachable }) => isReachable).length} of ${members.length} answer`,
+          Members: `${members.filter(({ isReachable }) => isReachable).length} of ${members.length} reachable`,
           Quota:
             quotaBytes === null ? (
               <Muted>not reported</Muted>
@@ -109,7 +98,7 @@ function Members({ cluster: { members } }: { cluster: View<'cluster'> }) {
         label="Members"
         rows={members}
         idOf={({ id, clientUrls }) => `${id} ${clientUrls}`}
-        empty="No member answers."
+        empty="No member is reachable."
         columns={[
           {
             title: 'Member',
@@ -125,7 +114,11 @@ function Members({ cluster: { members } }: { cluster: View<'cluster'> }) {
             title: 'Role',
             cell: ({ role, isReachable, error }) => (
               <>
-                {isReachable ? <Badge tone={role === 'leader' ? 'good' : 'plain'}>{role}</Badge> : <Badge tone="critical">no answer</Badge>}
+                {isReachable ? (
+                  <Badge tone={role === 'leader' ? 'good' : 'plain'}>{role}</Badge>
+                ) : (
+                  <Badge tone="critical">unreachable</Badge>
+                )}
                 {error && <Detail>{error}</Detail>}
               </>
             ),
@@ -133,11 +126,11 @@ function Members({ cluster: { members } }: { cluster: View<'cluster'> }) {
           { title: 'Lag', kind: 'number', cell: ({ lag }) => known(lag, (entries) => count(entries, 'entry', 'entries')) },
           { title: 'Size', kind: 'number', cell: ({ sizeBytes }) => known(sizeBytes, size) },
           { title: 'In use', kind: 'number', cell: ({ sizeInUseBytes }) => known(sizeInUseBytes, size) },
-          { title: 'Answers in', kind: 'number', cell: ({ latencyMs }) => known(latencyMs, elapsed) },
+          { title: 'Latency', kind: 'number', cell: ({ latencyMs }) => known(latencyMs, elapsed) },
           members.some(({ release }) => release) && { title: 'Release', cell: ({ release }) => release },
           { title: 'Version', cell: ({ version }) => version },
           members.some(({ certificateExpiresAt }) => certificateExpiresAt) && {
-            title: 'Certificate ends',
+            title: 'Certificate expires',
             cell: ({ certificateExpiresAt }) => <Time at={certificateExpiresAt} />,
           },
         ]}
@@ -154,7 +147,7 @@ function Machines({ cluster: { machines = [] } }: { cluster: View<'cluster'> }) 
         label="Machines"
         rows={machines}
         idOf={({ address }) => address}
-        empty="No machine answers."
+        empty="No machine is reachable."
         columns={[
           { title: 'Machine', kind: 'name', cell: ({ address }) => address },
           {
@@ -162,7 +155,7 @@ function Machines({ cluster: { machines = [] } }: { cluster: View<'cluster'> }) 
             cell: ({ state, message }) => (
               <>
                 <Badge tone={state === 'serving' ? 'good' : state === null || state === 'stopped' ? 'critical' : 'warning'}>
-                  {state ?? 'no answer'}
+                  {state ?? 'unreachable'}
                 </Badge>
                 {state !== 'serving' && <Detail>{message}</Detail>}
               </>
@@ -191,11 +184,11 @@ function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
       label="Leases"
       rows={leases}
       idOf={({ id }) => id}
-      empty="No lease is granted. Locks, elections and registrations take one."
+      empty="No leases. Locks, elections and registrations take one."
       columns={[
         { title: 'Lease', kind: 'name', cell: ({ id }) => <code>{id}</code> },
         {
-          title: 'Time left',
+          title: 'Expires in',
           cell: ({ ttlSeconds, grantedTtlSeconds }) => {
             const leftMs = Math.max(0, ttlSeconds * 1_000 - Math.max(0, now() - at) + 999);
             return (
@@ -219,42 +212,5 @@ function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
         },
       ]}
     />
-  );
-}
-
-function rateOf(before: Sample | undefined, { at, revision }: Sample): number | null {
-  if (before === undefined || before.revision === null || revision === null || at - before.at > gapMs) return null;
-  return Math.max(0, (1_000 * (revision - before.revision)) / Math.max(1, at - before.at));
-}
-
-/** Line of the last minutes, which breaks where there are no figures. */
-function Chart({ title, points, format }: { title: string; points: readonly Point[]; format(value: number): string }) {
-  const end = points.at(-1)?.[0] ?? 0;
-  const rangeMs = Math.max(60_000, end - (points[0]?.[0] ?? 0));
-  const highest = Math.max(0, ...points.map(([, value]) => value ?? 0));
-  const latest = points.at(-1)?.[1] ?? null;
-  const lines: (readonly [number, number])[][] = [];
-  for (const [index, [at, value]] of points.entries()) {
-    const before = points[index - 1];
-    if (value === null) continue;
-    if (before === undefined || before[1] === null || at - before[0] > gapMs) lines.push([]);
-    lines.at(-1)?.push([100 - (100 * (end - at)) / rangeMs, 39 - (36 * value) / (highest || 1)]);
-  }
-  return (
-    <section class="card chart" aria-label={title}>
-      <h2>{title}</h2>
-      <strong>{latest === null ? '–' : format(latest)}</strong>
-      <svg viewBox="0 0 100 40" preserveAspectRatio="none" aria-hidden="true">
-        {lines.map((line, at) => (
-          <g key={at}>
-            <path class="area" d={`M${line[0]?.[0]} 40L${line.join('L')}V40z`} />
-            <path class="line" d={`M${line.join('L')}h0`} />
-          </g>
-        ))}
-      </svg>
-      <p class="muted">
-        <span>last {duration(rangeMs)}</span> <span>peak {format(highest)}</span>
-      </p>
-    </section>
   );
 }

@@ -25,15 +25,18 @@ function Overview() {
   const diagnosis = useFeed('doctor', useValue(hasLoaded) || isDue ? {} : undefined);
   // Starts the timeline of the leaders, so that it has a past when someone opens it.
   useFeed('leaders', diagnosis.value?.isPending === false ? {} : undefined, { name: '' });
+  // The cluster tells of an outage before the doctor has an answer, and also when the doctor's last one is still shown.
+  const isDown = Boolean(useFeed('cluster', {}).value?.outage);
+  const isOld = useIsOld() || isDown || diagnosis.error !== undefined;
   return (
     <>
       <Heading title="Overview" />
       <Loaded answer={diagnosis}>
         {(value) => (
           <>
-            <Verdict diagnosis={value} />
+            <Verdict diagnosis={value} isDown={isDown} isOld={isOld} />
             {value.findings.length > 0 && <Findings findings={value.findings} />}
-            <Areas diagnosis={value} />
+            <Areas diagnosis={value} isOld={isOld} />
           </>
         )}
       </Loaded>
@@ -44,19 +47,21 @@ function Overview() {
   );
 }
 
-function Verdict({ diagnosis: { findings, checks, isSynced, isPending } }: { diagnosis: Diagnosis }) {
-  const isOld = useIsOld();
+function Verdict({ diagnosis, isDown, isOld }: { diagnosis: Diagnosis; isDown: boolean; isOld: boolean }) {
+  const { findings, checks, isSynced, isPending } = diagnosis;
   const critical = findings.filter(({ severity }) => severity === 'critical').length;
   const skipped = checks.filter(({ state }) => state === 'skipped').length;
-  const isWell = findings.length === 0 && skipped === 0 && isSynced && !isOld;
+  const isWell = findings.length === 0 && skipped === 0 && isSynced && !isPending && !isOld;
   const parts = [
     critical > 0 && count(critical, 'critical finding'),
     findings.length > critical && count(findings.length - critical, 'warning'),
   ];
+  const tone = isDown || critical > 0 ? 'critical' : findings.length > 0 ? 'warning' : isWell ? 'good' : 'plain';
+  const otherwise = isWell ? 'All is well' : isOld ? 'Health unknown' : isPending ? 'Checking…' : 'No findings so far';
   return (
-    <div aria-busy={isPending} class={`verdict ${findings[0]?.severity ?? (isWell ? 'good' : 'plain')}`}>
+    <div aria-busy={isPending} class={`verdict ${tone}`}>
       <span class="dot" />
-      <h2>{isWell ? 'All is well' : parts.filter(Boolean).join(' and ') || (isPending ? 'Checking…' : 'No findings so far')}</h2>
+      <h2>{isDown ? 'The store is down' : parts.filter(Boolean).join(' and ') || otherwise}</h2>
       <span class="muted">
         {skipped > 0
           ? `${skipped} of ${checks.length} areas ${isPending ? 'are still being read' : 'could not be checked'}.`
@@ -66,16 +71,20 @@ function Verdict({ diagnosis: { findings, checks, isSynced, isPending } }: { dia
   );
 }
 
-function Areas({ diagnosis: { checks, findings } }: { diagnosis: Diagnosis }) {
+function Areas({ diagnosis: { checks, findings }, isOld }: { diagnosis: Diagnosis; isOld: boolean }) {
   return (
     <div class="areas">
       {checks.map(({ area, state, summary }) => {
-        const tone = findings.find((finding) => finding.area === area)?.severity ?? (state === 'passed' ? 'good' : 'plain');
+        const tone = findings.find((finding) => finding.area === area)?.severity ?? (state === 'passed' && !isOld ? 'good' : 'plain');
         return (
           <a key={area} class="card" href={linkTo(area)}>
             <strong>
               {area}
-              <span class={`dot ${tone}`} role="img" aria-label={state} />
+              <span
+                class={`dot ${tone}`}
+                role="img"
+                aria-label={{ good: 'healthy', plain: 'unknown', warning: 'warning', critical: 'critical' }[tone]}
+              />
             </strong>
             <span class="muted">{summary}</span>
           </a>

@@ -221,6 +221,7 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
     quotaUsedBytes: (isConclave(inspection) ? status?.dbSizeInUseBytes : status?.dbSizeBytes) ?? null,
     quotaBytes: quota > 0 ? quota : null,
     latencyMs: answer?.latencyMs ?? null,
+    requests: requestsOf(inspection),
     certificateExpiresAt: ends?.sort()[0] ?? null,
   };
 }
@@ -233,6 +234,11 @@ function releaseOf(inspection: MemberInspection | undefined): string | null {
   const [, release = null] = /^conclave_server_version\{server_version="([^"]+)"/m.exec(inspection?.metrics ?? '') ?? [];
   // 0.2.0 calls itself 0.1.0, and 0.1.0 lacks the metric.
   return release === '0.1.0' ? '0.2.0' : release;
+}
+
+function requestsOf(inspection: MemberInspection | undefined): number | null {
+  const counts = [...(inspection?.metrics ?? '').matchAll(/^grpc_server_started_total\{.*\} (\S+)/gm)].map(([, count]) => Number(count));
+  return counts.length === 0 ? null : counts.reduce((sum, count) => sum + count);
 }
 
 function pagesOf(answers: readonly InspectedAnswer[], members: readonly MemberInfo[]): ServePage[] {

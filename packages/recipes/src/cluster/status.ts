@@ -40,6 +40,8 @@ export interface MemberInfo {
   /** Size that counts towards the quota: that of the file for etcd, and the part in use for conclave-server. */
   readonly quotaUsedBytes: number | null;
   readonly latencyMs: number | null;
+  /** Number of calls that it has received since its start. Null if its metrics cannot be read. In a feed, up to a minute old. */
+  readonly requests?: number | null;
   /** End of the certificate that it shows to clients, or of an intermediate that ends sooner. */
   readonly certificateExpiresAt: string | null;
 }

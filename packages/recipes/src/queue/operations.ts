@@ -68,6 +68,8 @@ export interface WorkQueueInfo extends QueueCounts {
   readonly isSlow: boolean;
   /** True if it has reached `maxItems`. */
   readonly isFull: boolean;
+  /** Number of items that were ever added. */
+  readonly added?: number;
   readonly consumers: readonly QueueConsumerInfo[];
 }
 
@@ -339,6 +341,7 @@ async function readQueue(client: Namespace, name: string, options: RequestOption
     isUnattended: alive.length === 0 && (counts.running > 0 || oldestMs <= client.runtime.wall() - unattendedMs),
     isSlow: alive.length > 0 && oldestMs <= client.runtime.wall() - slowMs,
     isFull: maxItems !== null && counts.waiting + counts.delayed + counts.running + counts.dead >= maxItems,
+    added: Number(added.kvs[0]?.version ?? 0),
     consumers: alive.map(consumerIn),
   };
   return { info, revision: result.revision, exists: (result.responses as ListResult[]).some(({ count }) => count > 0) };
