@@ -23,6 +23,9 @@ const settleMs = 3_000;
 export class CountedFleet implements AsyncDisposable {
   readonly cluster: TestCluster;
   readonly size: number;
+  /** Delay of each response to a unary call, as in an overload. */
+  queuedMs = 0;
+  onCall: (path: string) => void = () => {};
   readonly #clients: Client[] = [];
   #counts = { ...nothing };
 
@@ -75,9 +78,11 @@ export class CountedFleet implements AsyncDisposable {
     const stream = connection.stream.bind(connection);
     connection.unary = (path, request, options, done) => {
       this.#counts.requests++;
+      this.onCall(path);
       return unary(path, request, options, (end, response) => {
         this.#counts.bytes += response?.length ?? 0;
-        done(end, response);
+        if (this.queuedMs === 0) done(end, response);
+        else this.cluster.runtime.timer(this.queuedMs, () => done(end, response));
       });
     };
     connection.stream = (path, options, receiver) => {

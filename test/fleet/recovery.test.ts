@@ -2,6 +2,7 @@
 import { type Client, type Middleware, prefix } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { describe, expect, test } from 'vitest';
+import { CountedFleet } from './counted-fleet.ts';
 
 const members = [1, 2, 3];
 
@@ -98,6 +99,29 @@ describe('after an outage, a client', () => {
     await store.advance(12_000);
     expect(client.state.endpoints.map(({ state }) => state)).toEqual(['ready', 'ready', 'ready']);
   });
+});
+
+test('sessions spread their return if a slow store keeps losing their leases, and not if a quick one does', async () => {
+  async function longestReturnMs(delayMs: number): Promise<number> {
+    await using fleet = await CountedFleet.start(1);
+    const store = fleet.cluster;
+    const client = await fleet.client();
+    fleet.queuedMs = delayMs;
+    let longestMs = 0;
+    const session = await store.run(client.session({ ttlSeconds: 10 }));
+    for (let round = 0; round < 8; round++) {
+      await store.expireLease(session.lease);
+      await store.until(() => session.state.state === 'lost');
+      const lostAt = store.runtime.monotonic();
+      await store.until(() => session.state.state === 'live', { deadlineMs: 30_000 });
+      // Leaves out the two requests that a return needs.
+      longestMs = Math.max(longestMs, store.runtime.monotonic() - lostAt - 2 * delayMs);
+    }
+    return longestMs;
+  }
+
+  expect(await longestReturnMs(800)).toBeGreaterThan(3_000);
+  expect(await longestReturnMs(0)).toBeLessThan(700);
 });
 
 test('a member serves thousands of watches and lists that arrive at once', async () => {

@@ -1,4 +1,5 @@
 // Counts what a tick of a schedule costs in a small fleet and in a large one, and measures how late its run starts.
+import { Lease } from '@conclave/protocol';
 import { lock, type Schedule, type ScheduleOptions, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, prefix } from '@conclave/sdk';
@@ -109,6 +110,27 @@ test.each([10, proofSize(100, 1_000)])(
     }),
   600_000,
 );
+
+test('few processes try the lock of a busy store, and the job still runs if the first process dies', () =>
+  play(30, async (scene) => {
+    const { fleet } = scene;
+    await scene.start();
+    await scene.toTick(5_000);
+    fleet.queuedMs = 500;
+    let grants = 0;
+    fleet.onCall = (path) => {
+      if (path === Lease.methods.leaseGrant.path) grants++;
+    };
+    await fleet.cluster.advance(3 * periodMs);
+    expect(scene.runs).toHaveLength(4);
+    expect(grants).toBeLessThanOrEqual(6);
+
+    await scene.toTick(-1_000);
+    fleet.cluster.crash(scene.last.client);
+    const before = scene.runs.length;
+    await fleet.cluster.until(() => scene.runs.length > before, { deadlineMs: 2 * periodMs });
+    expect(grants).toBeLessThanOrEqual(20);
+  }));
 
 test('a job of every minute causes no reads in the processes that do not run it', () =>
   play(10, async (scene) => {

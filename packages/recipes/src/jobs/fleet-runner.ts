@@ -24,8 +24,6 @@ const checkMs = 60_000;
  * so that a job of every minute causes no reads.
  */
 const silenceMs = 62_000;
-/** A read that takes this long has met an outage, which ends for all waiting processes at once. */
-const slowReadMs = 1_000;
 /** Time for which the start waits for the store. If it has not answered by then, the schedule starts in the background. */
 const startMs = 2_000;
 /** Time after which a failed watch is replaced. */
@@ -172,13 +170,16 @@ export class FleetRunner implements Runner {
 
   /** Reads the keys, and again if that is asked for in the meantime. Resolves when a read has succeeded, or the schedule has ended. */
   #refresh(): Promise<void> {
+    const { client } = this.#job;
     const { signal } = this.#job.lifetime;
     const read = async (): Promise<void> => {
       this.#isStale = false;
       try {
         const ownChanges = this.#ownChanges;
         const wasOpen = this.#isOpen;
+        const startedAt = client.runtime.monotonic();
         const reading = await this.#copy.replace(() => (wasOpen ? this.#store.read({ signal }) : this.#open(undefined)));
+        this.#precedence.noteRead(client.runtime.monotonic() - startedAt);
         if (wasOpen) await this.#store.restoreDefinition(reading, { signal });
         if (ownChanges === this.#ownChanges) this.#onRead(reading);
       } catch (error) {
@@ -249,7 +250,9 @@ export class FleetRunner implements Runner {
   #act(isFresh: boolean): void {
     if (this.#job.lifetime.isClosing) return;
     if (isFresh || this.#reading === undefined) {
-      if (this.#wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();
+      // If all processes tried the lock of a busy store whenever it is free, they would keep the store busy.
+      const isOutrun = this.#stored.holder !== undefined && this.#precedence.isStoreBusy;
+      if (isOutrun || this.#wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();
       this.#precedence.update(this.#stored, this.next);
       if (this.#working === undefined && this.#stored.holder === undefined) this.#startIfDue(isFresh);
       if (this.#isOver()) this.#unwatch();
@@ -269,26 +272,24 @@ export class FleetRunner implements Runner {
     const plan = this.#planner.plan(this.#stored, isFresh);
     const isTakeover = plan?.earlier !== undefined;
     if (plan === undefined) this.#endWait();
-    else if (isTakeover || this.#precedence.mayTryAtOnce || this.#wait?.isOver === true) this.#working = this.#work(isTakeover);
+    else if (this.#precedence.mayTryAtOnce(isTakeover) || this.#wait?.isOver === true) this.#working = this.#work(isTakeover);
     else this.#wait ??= this.#startWait();
   }
 
   /** Waits for the first process. Then reads, which is cheaper than trying the lock if only the events of its run are late. */
   #startWait(): Wait {
     const { runtime } = this.#job.client;
-    const after = (callback: () => void): (() => void) => later(runtime, this.#precedence.waitMs(this.#planner.gapMs), callback);
-    const end = (): void => {
-      wait.isOver = true;
-      this.#act(false);
-    };
-    const read = async (): Promise<void> => {
-      const startedAt = runtime.monotonic();
+    const precedence = this.#precedence;
+    const readLater = (isLong: boolean): (() => void) =>
+      later(runtime, isLong ? precedence.longWaitMs() : precedence.waitMs(this.#planner.gapMs), () => void read(isLong));
+    const read = async (isLast: boolean): Promise<void> => {
       await this.#refresh();
       if (this.#wait !== wait) return;
-      if (runtime.monotonic() - startedAt < slowReadMs) end();
-      else wait.cancel = after(end);
+      wait.isOver = isLast || !precedence.wasReadSlow;
+      if (wait.isOver) this.#act(false);
+      else wait.cancel = readLater(precedence.isStoreBusy);
     };
-    const wait: Wait = { progress: progressOf(this.#stored, this.#keys), isOver: false, cancel: after(() => void read()) };
+    const wait: Wait = { progress: progressOf(this.#stored, this.#keys), isOver: false, cancel: readLater(false) };
     return wait;
   }
 
@@ -320,6 +321,7 @@ export class FleetRunner implements Runner {
         throw error;
       }
     });
+    if (this.#precedence.isStoreBusy) this.#endWait();
     this.#working = undefined;
     this.#ownChanges++;
     void this.#refresh();

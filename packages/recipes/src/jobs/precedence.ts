@@ -14,6 +14,11 @@ const claimMs = 2_000;
 const claimPart = 0.8;
 /** Time for which a closing process tries to give up the first place. */
 const leaveMs = 250;
+/** Duration from which a read is slow. The first process then cannot take the lock within the usual wait. */
+const slowReadMs = 250;
+/** Longest wait on a busy store, as a multiple of the duration of a read, and in milliseconds. */
+const longWaitFactor = 16;
+const longWaitMsMax = 30_000;
 /** Skew of the random waits towards the longest. Few processes then act early, in fleets of up to about 3,000 (e^8). */
 const steepness = 8;
 
@@ -32,6 +37,9 @@ export class Precedence {
   /** Revision that names the first process now. */
   #current = 0n;
   #isVacant = true;
+  #lastReadMs = 0;
+  /** Duration of the quicker of the last two reads. A single slow read may have waited for the end of an outage. */
+  #usualReadMs = 0;
   #claim: { readonly before: number; readonly cancel: () => void } | undefined;
 
   constructor(job: LocalJob, keys: JobKeys, store: JobStore) {
@@ -41,9 +49,17 @@ export class Precedence {
     job.lifetime.signal.addEventListener('abort', () => this.#claim?.cancel());
   }
 
-  /** False if another process is expected to start the next run. */
-  get mayTryAtOnce(): boolean {
-    return this.#isVacant || this.#isFirst;
+  get wasReadSlow(): boolean {
+    return this.#lastReadMs >= slowReadMs;
+  }
+
+  get isStoreBusy(): boolean {
+    return this.#usualReadMs >= slowReadMs;
+  }
+
+  /** Returns false if another process is expected to start the run, or the store is too busy for the attempts of all. */
+  mayTryAtOnce(isTakeover: boolean): boolean {
+    return this.#isFirst || (!this.isStoreBusy && (isTakeover || this.#isVacant));
   }
 
   get #isFirst(): boolean {
@@ -53,6 +69,11 @@ export class Precedence {
   /** Notes that this process has begun a run. */
   noteRun(token: bigint): void {
     this.#own = laterOf(this.#own, token);
+  }
+
+  noteRead(tookMs: number): void {
+    this.#usualReadMs = Math.min(this.#lastReadMs, tookMs);
+    this.#lastReadMs = tookMs;
   }
 
   /** Finds the first process in the keys. If there is none, plans a claim shortly before the time `next`. */
@@ -73,6 +94,11 @@ export class Precedence {
   /** Returns a random time to wait for the first process. It is at most half the gap to the next time, so that no time is skipped. */
   waitMs(gapMs: number): number {
     return Math.min(waitMsMax, gapMs / 2) * (quietPart + (1 - quietPart) * spread(this.#job.client.runtime.random()));
+  }
+
+  /** Returns a random time to wait on a busy store. The first process to end its wait has time to take the lock before most others. */
+  longWaitMs(): number {
+    return Math.min(longWaitMsMax, longWaitFactor * this.#usualReadMs) * spread(this.#job.client.runtime.random());
   }
 
   /** Tells the others that the first place is vacant, if this process has it. */

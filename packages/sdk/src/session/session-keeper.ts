@@ -26,6 +26,14 @@ const grantMs = 2_000;
 const grantMsMax = 5_000;
 /** Random delay before a new lease, so that many sessions that lost theirs together do not return at once. */
 const spreadMs = 500;
+/**
+ * Longest such delay after a lease that did not last, as a multiple of the time that the store took for its mark, and in milliseconds.
+ * Sessions that returned at once to an overloaded store would keep it overloaded, and lose their leases again.
+ */
+const overloadFactor = 8;
+const overloadMsMax = 30_000;
+/** Age from which a lease has lasted, in TTLs. */
+const lastingTtls = 3;
 const retryInitialMs = 250;
 const retryMaxMs = 1_000;
 const formerLeasesMax = 8;
@@ -64,6 +72,7 @@ export class SessionKeeper implements HoldHost {
   #current: SessionLease | undefined;
   #leaseCount = 0;
   #lostAt = 0;
+  #spreadMs = spreadMs;
   #lastTrouble: unknown;
   #onTrouble: (error: unknown) => void = () => {};
   /** Closes a session that was handed over with the client. Such a session has no lease whose end would do that. */
@@ -223,7 +232,7 @@ export class SessionKeeper implements HoldHost {
   async #awaitTurn(): Promise<void> {
     const { engine } = this;
     const { signal } = this.#life;
-    await pause(engine, engine.runtime.random() * spreadMs, signal);
+    await pause(engine, engine.runtime.random() * this.#spreadMs, signal);
     const recovered = (resolve: () => void): (() => void) => engine.balancer.recovery.wait(resolve);
     if (engine.balancer.pick() !== undefined) await waitUntil<void>(engine, { signal }, recovered, () => undefined);
   }
@@ -245,8 +254,11 @@ export class SessionKeeper implements HoldHost {
     // Overwrites: while this process holds the lease, no valid value of another owner can be there.
     const own = new HeldKey(this, toBytes(mark.key), toBytes(heldBy(this.owner)), 'overwrite');
     this.#mark = own;
+    const { runtime } = this.engine;
+    const begunAt = runtime.monotonic();
     own.begin(bare);
     await own.settled(bare);
+    const markMs = runtime.monotonic() - begunAt;
     if (own.state.state === 'failed') throw own.state.error;
     // The mark was deleted and cannot be put again: no guard of this lease would ever hold, so the session needs another lease.
     own.status().subscribe((state) => {
@@ -254,6 +266,8 @@ export class SessionKeeper implements HoldHost {
     });
     if (lease.state === 'held') await this.#restore({ ...bare, guards: lease.guards });
     await over;
+    const hasLasted = runtime.monotonic() - begunAt >= lastingTtls * lease.ttlSeconds * 1_000;
+    this.#spreadMs = hasLasted ? spreadMs : Math.max(spreadMs, Math.min(overloadMsMax, overloadFactor * markMs));
   }
 
   async #restore(sessionLease: SessionLease): Promise<void> {
