@@ -5,7 +5,7 @@
 //   --before ac16f633             also measures an earlier commit, servers and SDK, in the phases ticks and rest
 //   --etcd PATH                   default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that keys/build.sh builds
 //   --subjects ours,etcd          of before, ours, etcd
-//   --phases ticks,rest           after the start: of ticks, rest, setting, leader, restart; or none
+//   --phases ticks,rest           after the start: of ticks, rest, setting, leader, restart, overload; or none
 //   --rounds 5                    repetitions of setting, leader and restart
 //   --ms 20000                    length of ticks and rest; a multiple of the 10 s between ticks
 //   --limit 90                    seconds after which a phase gives up, and the subject is left; the start gets twice as many
@@ -68,6 +68,7 @@ const floors: Readonly<Record<string, Goal>> = {
   'setting: reaches 99 %, ms': { floor: 1 },
   'leader: registrations lost in all rounds': none,
   'restart: registrations lost in all rounds': none,
+  'overload: registrations that stay away': none,
 };
 const lightFloors: Readonly<Record<string, Goal>> = {
   'setting: reaches 99 %, ms': { floor: 1_000, isAbsolute: true },

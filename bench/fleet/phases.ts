@@ -5,7 +5,7 @@ import { type Counts, lostLease, type Report } from './orders.ts';
 import type { Store } from './store.ts';
 import type { Workers } from './workers.ts';
 
-export const phaseNames = ['ticks', 'rest', 'setting', 'leader', 'restart'] as const;
+export const phaseNames = ['ticks', 'rest', 'setting', 'leader', 'restart', 'overload'] as const;
 export type PhaseName = (typeof phaseNames)[number];
 
 export interface PhasesOptions {
@@ -62,6 +62,7 @@ export class Phases {
   async run(phase: PhaseName): Promise<void> {
     if (phase === 'ticks' || phase === 'rest') await this.#steady(phase);
     else if (phase === 'setting') await this.#settings();
+    else if (phase === 'overload') await this.#overload();
     else await this.#faults(phase);
   }
 
@@ -137,6 +138,29 @@ export class Phases {
     }
     const leases = growth(first.report.warnings, (await this.#sample()).report.warnings)[lostLease] ?? 0;
     record(phase, { 'registrations lost in all rounds': lostInAll, ...(isLight && { 'leases lost in all rounds': leases }) });
+  }
+
+  /** Pauses the clients until every lease has expired, and kills the leader meanwhile. All clients then need everything again at once. */
+  async #overload(): Promise<void> {
+    const { store, workers, clients, record } = this.#options;
+    for (const pid of workers.pids) process.kill(pid, 'SIGSTOP');
+    try {
+      await store.crash('leader');
+      await this.#until(async () => (await store.registrations()).size === 0);
+    } finally {
+      for (const pid of workers.pids) process.kill(pid, 'SIGCONT');
+    }
+    const from = await this.#sample();
+    let registered = 0;
+    await this.#until(async () => {
+      // The list is large, and adds to the load.
+      await sleep(2_000);
+      registered = (await store.registrations()).size;
+      return registered >= clients;
+    });
+    const to = await this.#sample();
+    const figures = { 'registrations that stay away': clients - registered, 'all are back, s': (to.atMs - from.atMs) / 1_000 };
+    record('overload', { ...figures, ...this.#cost(from, to) }, this.#details(from, to));
   }
 
   /** Changes the setting. Returns the milliseconds from the call until each client had it; Infinity for one that never did. */
