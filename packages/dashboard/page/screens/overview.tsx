@@ -128,5 +128,5 @@ function forThisStore(line: string, user: typeof session.value): string {
 
 function linkOf({ area, subject }: Finding): string {
   if (subject === null || area === 'cluster') return linkTo(area);
-  return linkTo(area, area === 'settings' || area === 'flags' ? { q: subject } : { name: subject });
+  return linkTo(area, area === 'settings' || area === 'flags' || area === 'counters' ? { q: subject } : { name: subject });
 }
