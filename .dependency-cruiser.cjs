@@ -117,6 +117,7 @@ module.exports = {
     recipe('keys'),
     recipe(
       'names',
+      'apps',
       'waitlist',
       'lock',
       'election',

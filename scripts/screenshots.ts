@@ -6,6 +6,7 @@ import { launchBrowser, openTab, screens, show, startCommand } from '../test/das
 
 const folder = '.cache/screenshots';
 const details = [
+  'apps?name=cart',
   'locks?name=accounts/17',
   'leaders?name=restocker',
   'jobs?name=sync-prices',

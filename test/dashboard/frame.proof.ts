@@ -9,7 +9,7 @@ import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './br
 
 const markup = '<img src=x onerror=alert(1)>';
 const [browser, server] = await Promise.all([launchBrowser(), launchServer()]);
-const client = await connect(server.address, { log: false, deadlineMs: 5_000 });
+const client = await connect(server.address, { log: false, deadlineMs: 5_000, identity: { application: 'billing' } });
 const ops = operations(client);
 await lock(client, 'accounts/42', { ttlSeconds: 600 });
 await register(client, 'mailer', { address: '10.0.0.7:25', ttlSeconds: 600 });
@@ -69,6 +69,7 @@ test('finds a name of any recipe from the keyboard', async () => {
   await heading('mailer');
   // Enter comes before the results.
   for (const [text, title] of [
+    ['billing', 'billing'],
     ['ACCOUNTS', 'accounts/42'],
     ['cart timeout', 'http.timeoutMs'],
     ['onerror', markup],

@@ -28,7 +28,7 @@ export const outage = new State<{ readonly message: string; readonly since: numb
 /** Whether the store has stopped answering for something that the page shows. */
 export const isStale = new State(false);
 /** Whether the cluster is known not to serve. */
-export const isStoreDown = new State(false);
+const isStoreDown = new State(false);
 /** Time until which the oldest part of the screen was current. Undefined while no part is old. */
 export const knownAt = new State<number | undefined>(undefined);
 /** Set once the first screen has all its answers. Feeds that it can do without wait for this, so that they do not slow it down. */

@@ -12,6 +12,7 @@ const filtered = ({ name }: NameInfo): Parameters => ({ q: name });
 
 /** Tells the search where a name leads, and the menu which screens have nothing to show. */
 export const nameKinds: Readonly<Record<NameKind, KindView>> = {
+  application: { label: 'Application', screen: 'apps' },
   service: { label: 'Service', screen: 'services' },
   job: { label: 'Job', screen: 'jobs' },
   once: { label: 'One-time job', screen: 'jobs', parametersOf: filtered },

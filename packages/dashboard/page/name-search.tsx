@@ -104,7 +104,7 @@ function SearchDialog({ onClose }: { onClose(): void }) {
         aria-expanded="true"
         aria-controls="results"
         aria-activedescendant={`result-${at}`}
-        placeholder="Search services, jobs, queues, flags, settings, locks…"
+        placeholder="Search apps, jobs, queues, flags, locks…"
         spellcheck={false}
         autocomplete="off"
         autocapitalize="off"

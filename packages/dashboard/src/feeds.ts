@@ -167,6 +167,7 @@ export const feeds = {
 };
 
 const keptLists = [
+  'apps',
   'services',
   'locks',
   'leaders',

@@ -1,4 +1,4 @@
-import { type ClusterStatus, type Diagnosis, type Listing, withoutSecrets } from '@conclave/recipes/operations';
+import { type ClusterStatus, type Listing, withoutSecrets } from '@conclave/recipes/operations';
 import type { Session } from './access.ts';
 import type { FeedContext, FeedDefinition } from './feed.ts';
 import { type FeedRequest, feeds, keptFeeds } from './feeds.ts';
@@ -197,7 +197,6 @@ export class Hub {
     this.#isKeeping = true;
     const { runtime } = this.#context.client;
     const sleep = (ms: number) => new Promise<void>((resolve) => runtime.timer(ms, resolve, { background: true }));
-    const isLoading = ({ value, failure }: Source): boolean => (value ?? failure) === undefined || (value as Diagnosis)?.isPending === true;
     // The screen that a person waits for goes first.
     for (let waits = 0; waits === 0 || (waits < 10 && [...this.#sources.values()].some(isLoading)); waits++) await sleep(500);
     do {
@@ -212,7 +211,7 @@ export class Hub {
     const id = idOf(request);
     if (this.#sources.has(id)) return;
     let answer = (): void => undefined;
-    const { source, leave } = this.#join(id, request, () => answer());
+    const { source, leave } = this.#join(id, request, () => isLoading(source) || answer());
     await new Promise<void>((resolve) => {
       answer = resolve;
       this.#context.client.runtime.timer(keepingMs, resolve, { background: true });
@@ -301,6 +300,10 @@ export class Hub {
     const { code, message } = this.#explain(error);
     return withoutSecrets({ code, message });
   }
+}
+
+function isLoading({ value, failure }: Source): boolean {
+  return value === undefined ? failure === undefined : 'isPending' in value && value.isPending === true;
 }
 
 function idOf({ name, subject }: FeedRequest): string {

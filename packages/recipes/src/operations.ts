@@ -204,7 +204,6 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     counters: new CounterOperations(operator),
     rateLimits: new RateLimitOperations(operator),
     barriers: new BarrierOperations(operator),
-    names: new NameOperations(client),
     keys: new KeyOperations(client, (keys, request) => new ConfigOperations(operator).findSecrets(keys, request)),
     changes: new ChangeOperations(operator, [
       settingChanges(),
@@ -220,7 +219,8 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     ]),
   };
   const doctor = new DoctorOperations(client, parts);
-  return { ...parts, doctor, apps: new AppOperations(client, doctor, parts.changes) };
+  const apps = new AppOperations(client, doctor, parts.changes);
+  return { ...parts, doctor, apps, names: new NameOperations(client, apps) };
 }
 
 function isClient(given: Namespace): given is Client {

@@ -11,7 +11,7 @@ export interface FoundNames {
   readonly isPending: boolean;
 }
 
-/** Kinds in the order in which equally good matches are listed. */
+/** Kinds in the order in which equally good matches are listed, after the applications. */
 export const recipeKinds: readonly NameKind[] = [
   'service',
   'job',
@@ -35,7 +35,7 @@ const rowsMax = 20;
 export function namesView({ names, incomplete, isPending }: NameList & { readonly isPending: boolean }, window: Window): FoundNames {
   const search = `${window.search ?? ''}`;
   const text = search.trim().toLowerCase();
-  const wordsOf = ({ name, kind, project, target }: NameInfo) => [name, project, target?.service, target?.environment, `${kind}s`];
+  const wordsOf = ({ name, project, target }: NameInfo) => [name, project, target?.service, target?.instance];
   const found = text === '' ? [] : selected(names, { search: text }, { wordsOf });
   const ranked = found.map((one) => {
     const name = one.name.toLowerCase();

@@ -16,7 +16,7 @@ async function putAll(client: Client, keys: readonly string[]): Promise<void> {
 
 test('lists the names of every recipe', async () => {
   await using c = await cluster({ size: 1 });
-  const client = await c.client();
+  const client = await c.client({ identity: { application: 'cart' } });
   const ops = operations(client);
   const name = 'eu/50%';
   expect(await c.run(ops.names.list())).toMatchObject({ names: [], incomplete: [], problems: [] });
@@ -45,6 +45,7 @@ test('lists the names of every recipe', async () => {
   const plain = ['barrier', 'counter', 'ids', 'job', 'latch', 'lock', 'once', 'queue', 'rate-limit', 'semaphore', 'service', 'shards'];
   expect(names.filter(({ kind }) => plain.includes(kind))).toEqual(plain.map((kind) => ({ kind, name })));
   expect(names.filter(({ kind }) => !plain.includes(kind))).toEqual([
+    { kind: 'application', name: 'cart' },
     { kind: 'election', name: 'scheduler' },
     { kind: 'flag', name, project: 'shop' },
     { kind: 'setting', name: 'http.retries', target: { layer: 'service', environment: 'default', service: 'cart' } },
@@ -96,7 +97,7 @@ test('lists only the names that the user may read', async () => {
   };
   await c.run(prepare());
   const limited = await c.client({ credentials: { username: 'cart', password: 'secret' } });
-  const { names, incomplete, problems } = await c.run(operations(limited).names.list());
+  const { names, incomplete, problems } = await c.run(operations(limited).names.list({ kinds: ['lock', 'queue'] }));
   expect(names).toEqual([
     { kind: 'lock', name: 'cart/mail' },
     { kind: 'queue', name: 'cart/mail' },

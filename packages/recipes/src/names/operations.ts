@@ -1,4 +1,5 @@
 import { isConclaveError, type KeyRange, type Namespace, prefix, type RequestOptions, withCaller } from '@conclave/sdk';
+import type { AppOperations } from '../apps/operations.ts';
 import { type Listing, type Problem, readableParts } from '../core/listing.ts';
 import { OperationTable } from '../core/operator.ts';
 import { type CallOptions, rule, wholeNumber } from '../core/options.ts';
@@ -22,7 +23,7 @@ export interface NameList extends Listing {
   readonly incomplete: readonly NameKind[];
 }
 
-const allKinds: readonly NameKind[] = [...(Object.keys(places) as NameKind[]), 'lock', 'election'];
+const allKinds: readonly NameKind[] = [...(Object.keys(places) as NameKind[]), 'lock', 'election', 'application'];
 const limitMax = 10_000;
 /** Most requests for the keys below one root. */
 const pagesMax = 200;
@@ -52,15 +53,18 @@ const listTable = new OperationTable<NameListOptions>('names.list', {
  */
 export class NameOperations {
   readonly #client: Namespace;
+  readonly #apps: AppOperations;
 
   /** @internal */
-  constructor(client: Namespace) {
+  constructor(client: Namespace, apps: AppOperations) {
     this.#client = client;
+    this.#apps = apps;
   }
 
   /**
    * Returns the names that the user may read. Its work is bounded: it skips the items of queues and the instances of services, and
    * looks for locks and elections only if the store has at most twice as many leases as `limit`, or 100, and for at most 10 s.
+   * Applications take as long as `apps.list`, and also at most 10 s.
    *
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
@@ -71,6 +75,7 @@ export class NameOperations {
       await Promise.all([
         ...kinds.map((kind) => reading.readPlaces(kind)),
         (kinds.includes('lock') || kinds.includes('election')) && reading.readWaitlists(),
+        kinds.includes('application') && reading.readApplications(this.#apps),
       ]);
       return reading.result();
     } catch (error) {
@@ -123,6 +128,15 @@ class Reading {
       this.#note(kinds, listing);
       for (const { name } of locks) this.#add({ kind: 'lock', name });
       for (const { name } of elections) this.#add({ kind: 'election', name });
+    });
+  }
+
+  async readApplications(operations: AppOperations): Promise<void> {
+    await this.#withinTime(['application'], async (request) => {
+      const { apps, hidden, ...listing } = await operations.list(request);
+      this.#note([], listing);
+      if (hidden.length > 0) this.#giveUp(['application']);
+      for (const { name } of apps) this.#add({ kind: 'application', name });
     });
   }
 

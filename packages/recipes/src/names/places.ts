@@ -18,6 +18,7 @@ import { shardsRoot } from '../shards/layout.ts';
 
 /** Later releases may add kinds. */
 export type NameKind =
+  | 'application'
   | 'service'
   | 'job'
   | 'once'
@@ -55,7 +56,7 @@ export interface Place {
   namesIn(kv: KeyValue): readonly Name[];
 }
 
-/** Locks and elections have no place, because their keys can be anywhere. */
+/** Applications, locks and elections have no place, because their keys can be anywhere. */
 export const places = {
   service: folders(servicesRoot),
   job: folders(`${scheduleRoot}jobs/`, recordRoot),
