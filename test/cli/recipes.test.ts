@@ -215,7 +215,11 @@ onEveryTarget('conclave', (target) => {
     expect([await gets('--for ada'), await gets('--for bob --with country=de --with user.age=7')]).toEqual([true, false]);
     expect(await output('flags show shop dark')).toMatch(/Depends on +country, the user \(--for\), user.age\n/);
     expect(await output('flags eval shop dark --for bob --with user.age=7')).toMatch(/not given: country\n/);
+    await output('flags describe shop dark Night');
     await output('flags rollout shop dark 100%');
+    expect(await output('flags show shop dark')).toMatch(
+      /Description +Night\n.*\nWho gets it +On for the user "ada", and for users where country is one of "de", "at" and user.age is 7; off/,
+    );
     expect([
       await gets('--for bob --with country=de --with user.age=7'),
       await gets('--for bob --with country=de --with user.age="7"'),

@@ -73,11 +73,9 @@ test('removes the only rule of a flag', async () => {
   await using tab = await openTab(browser, `${served.link}#/flags`);
   const { page } = tab;
   await page.getByRole('link', { name: 'beta', exact: true }).click();
+  await page.getByRole('button', { name: 'Edit the rules' }).click();
   await page.getByRole('button', { name: /^Remove/ }).click();
-  await page
-    .getByRole('dialog')
-    .getByRole('button', { name: /^(Save|Remove)/ })
-    .click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Save' }).click();
   await page.getByRole('dialog').waitFor({ state: 'hidden' });
   const [flag] = (await flags.list({ project: 'shop', context: { targetingKey: 'ada', plan: 'plus' } })).flags;
   expect(flag?.definition).not.toHaveProperty('targeting');

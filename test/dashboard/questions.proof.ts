@@ -149,10 +149,10 @@ test('why is this setting 500? has the fleet taken my change? undo it', async ()
   await row('Layers', /service\s*wins500ada.*fail before the customer gives up/).waitFor();
   await row('Layers', /shared\s*overridden2000/).waitFor();
   await press('Edit http.timeoutMs');
-  await dialog.getByRole('textbox', { name: 'Value' }).fill('soon');
-  await see(dialog, 'This would be refused');
+  await dialog.getByRole('spinbutton', { name: 'Value' }).fill('20000');
+  await see(dialog, 'Enter a whole number from 1 to 10000');
   expect(await dialog.getByRole('button', { name: 'Save' }).isDisabled()).toBe(true);
-  await dialog.getByRole('textbox', { name: 'Value' }).fill('700');
+  await dialog.getByRole('spinbutton', { name: 'Value' }).fill('700');
   await see(dialog, 'accept this');
   expect(await dialog.locator('del, ins').allTextContents()).toEqual(['500', '700']);
   await confirm('Save');
@@ -163,7 +163,9 @@ test('why is this setting 500? has the fleet taken my change? undo it', async ()
   await confirm('Undo');
   await row('Settings', /http.timeoutMs500/).waitFor();
   await press('Add a setting');
-  await dialog.getByRole('textbox', { name: 'Name' }).fill('http');
+  await dialog.getByLabel('Name').fill('http');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('{"retries":"many"}');
+  await see(dialog, 'This would be refused');
   await dialog.getByRole('textbox', { name: 'Value' }).fill('{"retries":1}');
   await see(dialog, 'This replaces 1 setting of the layer: http.timeoutMs');
   await page.keyboard.press('Escape');
@@ -188,28 +190,29 @@ test('switch this flag off, by keyboard. who gets it now?', async () => {
   const trial = page.getByRole('region', { name: 'What does this user get?' });
   await go('Flags');
   await follow('new-checkout');
-  await page.getByRole('slider').fill('100');
-  await press('Apply 100 %');
-  await confirm('Apply');
+  await press('Edit the rules');
+  await dialog.getByRole('slider').fill('100');
+  await confirm('Save');
   await trial.getByRole('searchbox', { name: 'User id' }).fill('linus');
   await see(trial, 'variant on');
   await press('Add a rule');
-  await dialog.getByRole('textbox', { name: 'Attribute' }).fill('shop.country');
-  await dialog.getByRole('textbox', { name: 'Values' }).fill('fr, it');
-  await dialog.getByRole('combobox', { name: 'Serve' }).selectOption('off');
+  await dialog.getByLabel('Attribute 1').fill('shop.country');
+  await dialog.getByLabel('Value 1').fill('fr, it');
+  await dialog.getByRole('combobox', { name: 'Serve' }).first().selectOption('off');
   await confirm('Save');
-  await see(page, 'If shop.country is one of "fr", "it" serve off');
+  await see(page, 'Off for users where shop.country is one of "fr", "it"; on for everyone else.');
   await trial.getByRole('searchbox', { name: 'Attributes' }).fill('plan=pro shop.country=it');
   await see(trial, 'variant off');
   // The address has the whole state, and no longer the token.
   expect(page.url()).not.toContain('token');
   await page.reload();
   await see(trial, 'variant off');
-  await press('Remove rule 1');
+  await press('Edit the rules');
+  await dialog.getByRole('button', { name: 'Remove rule 1' }).click();
   await confirm('Save');
   await see(trial, 'variant on');
 
-  await page.getByRole('button', { name: 'Kill new-checkout' }).focus();
+  await page.getByRole('switch', { name: 'new-checkout' }).focus();
   await page.keyboard.press('Enter');
   await dialog.waitFor();
   await page.keyboard.type('payments fail\n');
@@ -247,12 +250,12 @@ test('two people who edit the same setting, flag or key get a conflict', async (
     ] as const) {
       await show(one, view);
       await press(button, one);
-      await one.getByRole('dialog').getByRole('textbox').first().fill(value);
+      await one.getByRole('dialog').locator('input, textarea').first().fill(value);
     }
     await confirm('Save');
     await other.page.getByRole('button', { name: 'Save' }).click();
     await see(other.page.getByRole('dialog'), 'Conflict');
-    expect(await other.page.getByRole('dialog').getByRole('textbox').first().inputValue()).toBe(second);
+    expect(await other.page.getByRole('dialog').locator('input, textarea').first().inputValue()).toBe(second);
     expectRefusal(other.faults, 409);
   }
   expect((await ops.config.why('cart', 'shipping.fee')).value).toBe(6);

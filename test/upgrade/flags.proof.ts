@@ -49,3 +49,20 @@ test.for(recipeReleases)('processes of %s and of today read the flags, records a
   await using oursAgain = await flags(client, 'shop', { cache: caches[0] });
   expect([reached(theirsAgain), reached(oursAgain)]).toEqual([reached(ours), reached(ours)]);
 });
+
+test('processes of ac16f633 read a flag with a description without a warning, and keep it when they change the percentage', async ({
+  skip,
+}) => {
+  const earlier = (await loadRecipes('ac16f633')) ?? skip('the checkout lacks ac16f633');
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address });
+  await using client = await connect({ endpoints: server.address });
+  const ops = operations(client);
+  await ops.flags.set('shop', 'a', rollout({ users: ['ada'] }));
+  await ops.flags.setDescription('shop', 'a', 'Has "if": and {"fractional": in its text');
+  await using theirs = await earlier.flags(old, 'shop');
+  expect(theirs.state.issues).toEqual([]);
+  expect(theirs.boolean('a', false, { targetingKey: 'ada' })).toBe(true);
+  await theirs.setPercent('a', 50);
+  expect((await ops.flags.list()).flags).toMatchObject([{ percent: 50, description: expect.stringMatching(/^Has/) }]);
+});

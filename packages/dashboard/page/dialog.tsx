@@ -2,7 +2,7 @@
 
 import type { Changed } from '@conclave/recipes/operations';
 import type { ComponentChildren, VNode } from 'preact';
-import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { call, session, useIsAway } from './connection.ts';
 import { sentence } from './format.ts';
 import { Notice } from './parts.tsx';
@@ -45,6 +45,33 @@ export function Action(props: { label: string; about?: string; kind?: 'primary' 
   );
 }
 
+/** Like {@link Action}, in the form of a switch. It moves only once the change is made. */
+export function Switch({ label, isOn, dialog }: { label: string; isOn: boolean; dialog(): VNode }) {
+  const isAway = useIsAway();
+  if (useValue(session)?.readOnly !== false) return null;
+  const open = (): void => shownDialog.set(dialog());
+  return <button type="button" role="switch" aria-label={label} aria-checked={isOn} disabled={isAway} onClick={open} />;
+}
+
+/** Checks a change after a pause in typing. Returns undefined until there is an answer for the current change. */
+export function useCheck<Change, Verdict>(change: Change | undefined, check: (change: Change) => Promise<Verdict>): Verdict | undefined {
+  const id = JSON.stringify(change);
+  const [answer, setAnswer] = useState<{ id: string; verdict: Verdict }>();
+  useEffect(() => {
+    if (change === undefined) return;
+    let isCurrent = true;
+    const timer = setTimeout(async () => {
+      const verdict = await check(change);
+      if (isCurrent) setAnswer({ id, verdict });
+    }, 200);
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [id]);
+  return answer?.id === id ? answer?.verdict : undefined;
+}
+
 /** Returns false for those who may only read, and in an outage. */
 export function useCanWrite(): boolean {
   const isAway = useIsAway();
@@ -73,7 +100,7 @@ export function Dialog({ title, verb, done, isDangerous, isBlocked, journal = 'u
   const [error, setError] = useState<Error & { code?: string }>();
   useLayoutEffect(() => {
     element.current?.showModal();
-    element.current?.querySelector<HTMLElement>('input, textarea, button')?.focus();
+    element.current?.querySelector<HTMLElement>('input, textarea, select, button')?.focus();
   }, []);
   const submit = async (): Promise<void> => {
     if (isBusy || isBlocked || isAway) return;
@@ -140,9 +167,12 @@ interface FieldProps {
   /** Number of lines, for a text that may have several. */
   readonly lines?: number;
   readonly isRequired?: boolean;
+  /** Values that the browser offers for a field of one line. */
+  readonly suggestions?: readonly string[];
 }
 
-export function Field({ label, hint, value, onChange, lines, isRequired = false }: FieldProps) {
+export function Field({ label, hint, value, onChange, lines, isRequired = false, suggestions }: FieldProps) {
+  const list = useId();
   const shared = { value, required: isRequired, spellcheck: false, autocomplete: 'off' };
   return (
     // biome-ignore lint/a11y/noLabelWithoutControl: the control is one of the two below
@@ -151,9 +181,16 @@ export function Field({ label, hint, value, onChange, lines, isRequired = false 
         {label} {hint && <span class="muted">{hint}</span>}
       </span>
       {lines === undefined ? (
-        <input type="text" {...shared} onInput={(event) => onChange(event.currentTarget.value)} />
+        <input type="text" list={suggestions && list} {...shared} onInput={(event) => onChange(event.currentTarget.value)} />
       ) : (
         <textarea rows={lines} {...shared} onKeyDown={submitOnEnter} onInput={(event) => onChange(event.currentTarget.value)} />
+      )}
+      {suggestions && (
+        <datalist id={list}>
+          {suggestions.map((one) => (
+            <option key={one} value={one} />
+          ))}
+        </datalist>
       )}
     </label>
   );

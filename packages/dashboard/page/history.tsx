@@ -88,10 +88,9 @@ function Summary({ change }: { change: Change }) {
         {first.value === null ? <Muted>not set</Muted> : <code>{first.value}</code>}
       </>
     );
-  const served = edits.length === 1 ? [first.old, first.value].map((value) => view?.describe?.(value)) : [];
   return (
     <details onToggle={(event) => setOpen(event.currentTarget.open)}>
-      <summary>{served[0] !== served[1] && !served.includes(undefined) ? served.join(' → ') : 'Show the difference'}</summary>
+      <summary>{edits.length === 1 && view?.showsSummary ? first.summary : 'Show the difference'}</summary>
       {isOpen && <Edits edits={edits} />}
     </details>
   );

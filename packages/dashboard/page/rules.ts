@@ -1,128 +1,137 @@
-/** Puts the rules of a flag, which are JsonLogic, into words, and adds and removes single rules. */
+/** Converts between the rules of a flag and the texts in the fields of their editor. */
 
-import type { FlagDefinition } from '@conclave/recipes';
-import type { JsonValue } from '@conclave/sdk';
-import { count, cut } from './format.ts';
+import type { AttributeValue } from '@conclave/recipes';
+import type { FlagRule, FlagRuleCondition, FlagRuleResult } from '@conclave/recipes/operations';
 
-export interface Rule {
-  readonly condition: JsonValue;
-  readonly result: JsonValue;
+export interface ConditionDraft {
+  readonly id: number;
+  /** Condition as it is stored. A condition without `test` cannot be edited. */
+  readonly stored?: FlagRuleCondition;
+  readonly attribute: string;
+  readonly test: Test | undefined;
+  readonly text: string;
 }
 
-/** Rules in their order, and the result if none of them holds. Null stands for the default variant. */
-interface Rules {
-  readonly rules: readonly Rule[];
-  readonly otherwise: JsonValue;
+export interface ShareDraft {
+  readonly variant: string;
+  readonly text: string;
 }
 
-export const tests = { in: 'is one of', starts_with: 'starts with', ends_with: 'ends with', sem_ver: 'is at least version' } as const;
-
-const comparisons: Readonly<Record<string, string>> = {
-  '==': 'is',
-  '===': 'is',
-  '=': 'is',
-  '!=': 'is not',
-  '!==': 'is not',
-  '>': 'is above',
-  '>=': 'is at least',
-  '<': 'is below',
-  '<=': 'is at most',
-  starts_with: 'starts with',
-  ends_with: 'ends with',
-};
-
-export function rulesOf({ targeting = null }: FlagDefinition): Rules {
-  const rules: Rule[] = [];
-  let otherwise = targeting;
-  for (let [operator, parts] = operationOf(otherwise); operator === 'if' && parts[0] !== true; [operator, parts] = operationOf(otherwise)) {
-    for (let at = 0; at + 1 < parts.length; at += 2) rules.push({ condition: parts[at] as JsonValue, result: parts[at + 1] as JsonValue });
-    otherwise = parts.length % 2 === 1 ? (parts.at(-1) as JsonValue) : null;
-  }
-  return { rules, otherwise: JSON.stringify(otherwise) === '{}' ? null : otherwise };
+export interface RuleDraft {
+  readonly id: number;
+  readonly conditions: readonly ConditionDraft[];
+  /** Result as it is stored, or the chosen variant. */
+  readonly result: FlagRuleResult;
+  /** Set while the rule serves percentages. */
+  readonly shares: readonly ShareDraft[] | undefined;
+  readonly splitBy: string;
 }
 
-export function withRules(flag: FlagDefinition, rules: readonly Rule[]): FlagDefinition {
-  const { otherwise } = rulesOf(flag);
-  const branches = rules.flatMap(({ condition, result }) => [condition, result]);
-  // A variant alone is no valid rule.
-  if (rules.length === 0 && typeof otherwise !== 'object') return { ...flag, defaultVariant: `${otherwise}`, targeting: undefined };
-  return {
-    ...flag,
-    targeting: rules.length === 0 ? (otherwise ?? undefined) : { if: [...branches, otherwise] },
-  };
+export const tests = {
+  is: 'is one of',
+  not: 'is none of',
+  contains: 'contains',
+  startsWith: 'starts with',
+  endsWith: 'ends with',
+  atLeast: 'is at least',
+  above: 'is above',
+  atMost: 'is at most',
+  below: 'is below',
+  'version atLeast': 'is at least version',
+  'version above': 'is above version',
+  'version atMost': 'is at most version',
+  'version below': 'is below version',
+  sharedRule: 'shared rule',
+} as const;
+
+export type Test = keyof typeof tests;
+
+const comparisons: readonly unknown[] = ['atLeast', 'above', 'atMost', 'below'];
+let lastId = 0;
+
+export function draftOf({ conditions, result }: FlagRule): RuleDraft {
+  const shares = result.shares?.map(({ variant, percent }) => ({ variant, text: `${percent}` }));
+  return { id: ++lastId, conditions: conditions.map(conditionDraftOf), result, shares, splitBy: result.splitBy ?? 'targetingKey' };
 }
 
-/** @param text - values with commas between them for `in`; otherwise one value */
-export function conditionOf(attribute: string, test: keyof typeof tests, text: string): JsonValue {
-  const value = { var: attribute };
-  if (test === 'sem_ver') return { sem_ver: [value, '>=', text.trim()] };
-  if (test !== 'in') return { [test]: [value, text.trim()] };
-  // A person cannot tell from here whether the application passes 7 or '7', so both match.
-  const forms = (one: string): JsonValue[] =>
-    attribute !== 'targetingKey' && /^(true|false|-?[1-9]\d{0,14}|0)$/.test(one) ? [one, JSON.parse(one)] : [one];
-  return { in: [value, listIn(text).flatMap(forms)] };
+export function newCondition(): ConditionDraft {
+  return { id: ++lastId, attribute: '', test: 'is', text: '' };
+}
+
+/** @throws Error that says which field is not complete */
+export function ruleOf({ conditions: drafts, result, shares, splitBy }: RuleDraft): FlagRule {
+  const conditions = drafts.map(conditionOf);
+  if (shares === undefined) return { conditions, result };
+  const percents = shares.map(({ variant, text }) => ({ variant, percent: numberIn(text) }));
+  if (!percents.every(({ percent }) => percent >= 0 && percent <= 100)) throw new Error('a percentage must be from 0 to 100');
+  return { conditions, result: { shares: percents, splitBy: splitBy.trim(), logic: result.logic } };
+}
+
+/** Returns percentages that give everyone the present variant. A stored split keeps its order, so that users keep their places. */
+export function sharesFor(variants: readonly string[], { variant: present, shares }: FlagRuleResult): ShareDraft[] {
+  if (shares !== undefined) return shares.map(({ variant, percent }) => ({ variant, text: `${percent}` }));
+  return variants.map((variant) => ({ variant, text: variant === (present ?? variants[0]) ? '100' : '0' }));
 }
 
 export function listIn(text: string): string[] {
   return text.split(',').flatMap((one) => one.trim() || []);
 }
 
-/** Returns JSON for the parts that have no words. */
-export function describeCondition(rule: JsonValue): string {
-  const [operator, parts] = operationOf(rule);
-  const [first = null, second = null, third = null] = parts;
-  const nested = (part: JsonValue): string =>
-    ['and', 'or'].includes(operationOf(part)[0]) ? `(${describeCondition(part)})` : describeCondition(part);
-  if (operator === 'and' || operator === 'or') return parts.map(nested).join(` ${operator} `);
-  if (operator === '!') return `not (${describeCondition(first)})`;
-  if (operator === '$ref') return `the shared rule ${termOf(first)} holds`;
-  if (operator === 'in' && Array.isArray(second))
-    return `${termOf(first)} is ${second.length === 1 ? '' : 'one of '}${cut(second.map(termOf).join(', '), 400)}`;
-  if (operator === 'in') return `${termOf(second)} contains ${termOf(first)}`;
-  if (operator === 'sem_ver')
-    return `${termOf(first)} ${comparisonOf(second as string) ?? `matches ${termOf(second)}`} version ${termOf(third)}`;
-  if (parts.length === 2 && comparisonOf(operator)) return `${termOf(first)} ${comparisonOf(operator)} ${termOf(second)}`;
-  return termOf(rule);
+function conditionDraftOf(stored: FlagRuleCondition): ConditionDraft {
+  const { operator, attribute = '', values = [] } = stored;
+  const isVersion = comparisons.includes(operator) && typeof values[0] === 'string';
+  // A field of one line would drop a line break from a single value.
+  const isEditable = isList(operator) || !/[\r\n]/.test(`${values[0]}`);
+  const text = isList(operator) ? [...new Set(values.map(itemOf))].join(', ') : `${values[0] ?? ''}`;
+  return { id: ++lastId, stored, attribute, test: isVersion ? (`version ${operator}` as Test) : isEditable ? operator : undefined, text };
 }
 
-export function describeResult(result: JsonValue, defaultVariant: FlagDefinition['defaultVariant']): string {
-  const [operator, parts] = operationOf(result);
-  if (result === null) return defaultVariant ?? 'the default in the code';
-  if (typeof result !== 'object') return `${result}`;
-  if (operator === 'if' && parts[0] === true) return describeResult(parts[1] ?? null, defaultVariant);
-  const buckets = parts.filter((part) => Array.isArray(part)).map(([variant, weight = 1]) => [variant, weight] as const);
-  if (operator !== 'fractional' || buckets.some(([variant, weight]) => typeof variant === 'object' || typeof weight !== 'number'))
-    return termOf(result);
-  const total = buckets.reduce((sum, [, weight]) => sum + weight, 0);
-  return buckets.map(([variant, weight]) => `${variant} for ${Math.round((10_000 * weight) / total) / 100} %`).join(', ');
+function conditionOf({ stored, attribute: typed, test, text }: ConditionDraft): FlagRuleCondition {
+  const before = stored && conditionDraftOf(stored);
+  if (test === undefined || (before?.attribute === typed && before.test === test && before.text === text)) return stored ?? {};
+  if (test === 'sharedRule') return { operator: test, values: [text] };
+  const attribute = typed.trim();
+  if (attribute === '') throw new Error('enter the attribute of each condition');
+  if (text.trim() === '') throw new Error(`enter a value for ${attribute}`);
+  const operator = test.replace('version ', '') as FlagRuleCondition['operator'];
+  if (isList(test)) return { attribute, operator, values: valuesIn(text, attribute, before?.attribute === typed ? stored?.values : []) };
+  // A stored number stays one while only the attribute changes.
+  if (before?.test === test && before.text === text) return { attribute, operator, values: stored?.values };
+  if (!comparisons.includes(test)) return { attribute, operator, values: [text.trim()] };
+  if (!Number.isFinite(numberIn(text))) throw new Error(`${attribute} is compared with a number, and ${text.trim()} is none`);
+  return { attribute, operator, values: [numberIn(text)] };
 }
 
-/** Sums up the stored text of a flag in a few words. Returns undefined for a text that is no flag. */
-export function describeFlag(text: string | null): string | undefined {
-  if (text === null) return 'none';
+/** Reads items with commas between them. An item in double quotes is a text as JSON writes it. */
+function valuesIn(text: string, attribute: string, stored: readonly AttributeValue[] = []): AttributeValue[] {
+  const items = [...text.matchAll(/\s*("(?:[^"\\]|\\.)*"\s*(?=,|$)|[^,]+)/g)].flatMap(([, item = '']) => item.trim() || []);
+  const values = items.flatMap((item): readonly AttributeValue[] => {
+    const kept = stored.filter((value) => itemOf(value) === item);
+    if (kept.length > 0) return kept;
+    if (item.startsWith('"')) return [quotedIn(item)];
+    // A person cannot tell from here whether the application passes 7 or '7', so both match.
+    const isTyped = item === 'true' || item === 'false' || (Number.isFinite(Number(item)) && `${Number(item)}` === item);
+    return isTyped && attribute !== 'targetingKey' ? [item, JSON.parse(item)] : [item];
+  });
+  return [...new Set(values)];
+}
+
+function quotedIn(item: string): string {
   try {
-    const flag: FlagDefinition = JSON.parse(text);
-    const { rules, otherwise } = rulesOf(flag);
-    const served = cut(describeResult(otherwise, flag.defaultVariant).replace(/^(on for [\d.]+ %), off for [\d.]+ %$/, '$1'), 40);
-    if (flag.variants === undefined) return undefined;
-    return flag.state === 'DISABLED' ? 'disabled' : rules.length === 0 ? served : `${count(rules.length, 'rule')}, else ${served}`;
+    return JSON.parse(item);
   } catch {
-    return undefined;
+    throw new Error(`close the quotes of ${item}, and put a comma after them`);
   }
 }
 
-function comparisonOf(operator: string): string | undefined {
-  return Object.hasOwn(comparisons, operator) ? comparisons[operator] : undefined;
+function itemOf(value: AttributeValue): string {
+  return typeof value === 'string' && /^$|^\s|\s$|[,"\p{Cc}]/u.test(value) ? JSON.stringify(value) : `${value}`;
 }
 
-function termOf(term: JsonValue): string {
-  const [operator, [name]] = operationOf(term);
-  if (operator === 'var' && typeof name === 'string') return name === 'targetingKey' ? 'the user' : name;
-  return cut(JSON.stringify(term), 400);
+function isList(test: string | undefined): boolean {
+  return test === 'is' || test === 'not';
 }
 
-function operationOf(rule: JsonValue): readonly [operator: string, parts: readonly JsonValue[]] {
-  const entries = typeof rule === 'object' && rule !== null && !Array.isArray(rule) ? Object.entries(rule) : [];
-  const [operator = '', given = []] = entries.length === 1 ? (entries[0] ?? []) : [];
-  return [operator, Array.isArray(given) ? given : [given]];
+function numberIn(text: string): number {
+  return text.trim() === '' ? Number.NaN : Number(text);
 }

@@ -22,8 +22,8 @@ export interface ChangeView {
   link(change: Change): string;
   /** Returns false if the values of a change would tell a person nothing, although it has a summary. Default: true. */
   showsValues?(change: Change): boolean;
-  /** Sums up a long stored value. Returns undefined if it cannot, which is the default. */
-  describe?(value: string | null): string | undefined;
+  /** Set if the summary of an edit says more than the beginning of its long values. Default: false. */
+  readonly showsSummary?: boolean;
 }
 
 /** Passes all screens to the parts that they contain, which could not import them without a circle. */

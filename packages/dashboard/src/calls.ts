@@ -1,6 +1,6 @@
 import type { FlagDefinition, RolloutOptions } from '@conclave/recipes';
-import type { ChangeOptions, EffectiveSetting, KeyName, Operations, SettingsNames } from '@conclave/recipes/operations';
-import type { Key } from '@conclave/sdk';
+import type { ChangeOptions, EffectiveSetting, FlagRule, KeyName, Operations, SettingsNames } from '@conclave/recipes/operations';
+import { isConclaveError, type Key } from '@conclave/sdk';
 import { badRequest, Refusal } from './refusal.ts';
 
 /** Request of the page that has one answer. The operations validate its arguments. */
@@ -42,6 +42,12 @@ interface Setting {
 interface Flag {
   readonly project: string;
   readonly name: string;
+}
+
+interface NewFlag extends Flag, Pick<RolloutOptions, 'percent' | 'users'>, Pick<FlagDefinition, 'description'> {}
+
+interface FlagRules extends Flag {
+  readonly rules: readonly FlagRule[];
 }
 
 export type Calls = typeof calls;
@@ -89,16 +95,34 @@ export const calls = {
     ops.config.set(target, path, text, { isText: true, secret, ifRevision, ...by }),
   ),
   'settings.unset': write((ops, { target, path, ifRevision }: Setting & Seen, by) => ops.config.unset(target, path, { ifRevision, ...by })),
-  'flags.create': write(async (ops, { project, name, percent, users }: Flag & Pick<RolloutOptions, 'percent' | 'users'>, by) => {
+  'flags.create': write(async (ops, { project, name, percent, users, description }: NewFlag, by) => {
     const { rollout } = await import('@conclave/recipes');
-    return await ops.flags.set(project, name, rollout({ percent, users }), { ifRevision: 0, ...by });
+    return await ops.flags.set(project, name, { description, ...rollout({ percent, users }) }, { ifRevision: 0, ...by });
   }),
   'flags.set': write((ops, { project, name, definition, ifRevision }: Flag & Seen & { definition: FlagDefinition }, by) =>
     ops.flags.set(project, name, definition, { ifRevision, ...by }),
   ),
-  'flags.setPercent': write((ops, { project, name, percent, ifRevision }: Flag & Seen & { percent: number }, by) =>
-    ops.flags.setPercent(project, name, percent, { ifRevision, ...by }),
+  'flags.setDescription': write((ops, { project, name, description, ifRevision }: Flag & Seen & { description: string }, by) =>
+    ops.flags.setDescription(project, name, description, { ifRevision, ...by }),
   ),
+  'flags.previewRules': read(async (ops, { project, name, rules }: FlagRules, { signal }) => {
+    try {
+      return { audience: (await ops.flags.setRules(project, name, rules, { preview: true, signal })).audience, fault: null };
+    } catch (error) {
+      // Rules that are not valid yet are normal while a person types.
+      if (!isConclaveError(error, 'invalid-argument') && !isConclaveError(error, 'invalid-value')) throw error;
+      return { audience: null, fault: error.message.replace(/^nothing was written: /, '') };
+    }
+  }),
+  'flags.setRules': write((ops, { project, name, rules, ifRevision }: FlagRules & Seen, by) =>
+    ops.flags.setRules(project, name, rules, { ifRevision, ...by }),
+  ),
+  // The list of flags hides secrets, so the page cannot send the definition itself.
+  'flags.enable': write(async (ops, { project, name, ifRevision }: Flag & Seen, by) => {
+    const [flag] = (await ops.flags.list({ project, name })).flags;
+    if (!flag?.definition) throw new Refusal(409, 'conflict', `${name} was deleted or has become invalid`);
+    return await ops.flags.set(project, name, { ...flag.definition, state: 'ENABLED' }, { ifRevision, ...by });
+  }),
   // A kill loses nobody's change, and must not fail in an emergency.
   'flags.kill': write((ops, { project, name }: Flag, by) => ops.flags.kill(project, name, by)),
   'flags.revive': write((ops, { project, name, ifRevision }: Flag & Seen, by) => ops.flags.revive(project, name, { ifRevision, ...by })),

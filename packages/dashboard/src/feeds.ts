@@ -1,5 +1,5 @@
 import type { FlagContext } from '@conclave/recipes';
-import type { ChangeKind, JobInfo, KeyName, SettingsNames } from '@conclave/recipes/operations';
+import type { ChangeKind, FlagInfo, JobInfo, KeyName, SettingsNames } from '@conclave/recipes/operations';
 import { keyOf } from './calls.ts';
 import { historyOf, leasesOf, mapped, namesOf, searchOf, unusedOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
@@ -111,11 +111,12 @@ export const feeds = {
   ),
   settings: live(
     ({ ops }, target: SettingsNames) => ops.config.watchOne(target),
-    ({ settings, instanceSettings, issues }, window) => ({
-      ...rowsOf(settings, window, { wordsOf: ({ path }) => [path] }),
-      instanceSettings: instanceSettings.slice(0, pageRows),
-      issues,
-    }),
+    ({ settings, instanceSettings, issues, fields = [] }, window) => {
+      const list = rowsOf(settings, window, { wordsOf: ({ path }) => [path] });
+      // The fields beyond those of the rows serve for adding a setting.
+      const sent = fields.filter((field, at) => at < 4 * pageRows || list.rows.some(({ path }) => path === field.path));
+      return { ...list, instanceSettings: instanceSettings.slice(0, pageRows), issues, fields: sent };
+    },
   ),
   why: live(
     ({ ops }, { target, path }: { target: SettingsNames; path: string }) => ops.config.watchWhy(target, path),
@@ -136,10 +137,14 @@ export const feeds = {
   ),
   flags: live(
     ({ ops }, { project, context }: { project?: string; context?: FlagContext | undefined }) => ops.flags.watch({ project, context }),
-    ({ flags, evaluators }, window) => ({
-      ...rowsOf(flags, window, { wordsOf: ({ name, project }) => [name, project], hasTrouble: ({ state }) => state !== 'enabled' }),
-      evaluators: window.name === undefined ? [] : evaluators.slice(0, pageRows),
-    }),
+    ({ flags, evaluators }, window) => {
+      const list = rowsOf(flags, window, {
+        wordsOf: ({ name, project, description }) => [name, project, description],
+        hasTrouble: ({ state }) => state !== 'enabled',
+      });
+      if (window.name !== undefined) return { ...list, evaluators: evaluators.slice(0, pageRows) };
+      return { ...mapRows(list, (flag): FlagInfo => ({ ...flag, rules: [] })), evaluators: [] };
+    },
   ),
   flagHistory: live(
     ({ client, ops }, { project, name }: Named & { project: string }) =>

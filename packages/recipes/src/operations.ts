@@ -63,6 +63,7 @@ export type {
 } from './config/operations/operations.ts';
 export type { EffectiveSetting, EffectiveSettings, SettingExplanation, SettingOrigin, ShownValue } from './config/operations/overview.ts';
 export type { ProcessProgress, SettingsProgress } from './config/operations/progress.ts';
+export type { SettingField } from './config/operations/setting-field.ts';
 export type { ConfiguredService, ConfiguredServices, SettingsNames, SettingsTarget } from './config/operations/target.ts';
 export type { SettingIssue } from './config/reports/report.ts';
 export type { JsonSchema } from './config/validation/json-schema.ts';
@@ -81,8 +82,9 @@ export type { CounterInfo, CounterList, CounterOperations } from './counter/oper
 export type { Area, Check, Diagnosis, Finding } from './doctor/finding.ts';
 export type { DoctorOperations } from './doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './election/operations.ts';
-export type { FlagDifference, FlagImport, FlagImportOptions } from './flags/flag-editor.ts';
+export type { FlagDifference, FlagImport, FlagImportOptions, FlagRulesChange, FlagRulesOptions } from './flags/flag-editor.ts';
 export type { FlagEvaluation, FlagExport, FlagInfo } from './flags/flag-info.ts';
+export type { FlagRule, FlagRuleCondition, FlagRuleResult } from './flags/flag-rules.ts';
 export type { EvaluatorInfo, FlagChangeOptions, FlagFilter, FlagHistoryOptions, FlagList, FlagOperations } from './flags/operations.ts';
 export type { RunOptions } from './jobs/control.ts';
 export type { JobInfo, OnceInfo } from './jobs/job-list.ts';

@@ -35,7 +35,7 @@ const list: Command<{ project?: string }> = {
 
 const show: Command<Named> = {
   name: 'show',
-  summary: 'Show the state and the rule of a flag',
+  summary: 'Show the state of a flag, who gets it, and its rule',
   examples: [['Show a flag', 'conclave flags show shop new-checkout']],
   ...named,
   options: watchOption,
@@ -83,7 +83,7 @@ const evaluate: Command<{ project: string; flag?: string; for?: string; with?: r
   },
 };
 
-const create: Command<Named & Definition> = {
+const create: Command<Named & Definition & { description?: string }> = {
   name: 'create',
   summary: 'Create a flag, which is off for everyone unless options say otherwise',
   examples: [
@@ -93,11 +93,12 @@ const create: Command<Named & Definition> = {
     ],
   ],
   arguments: named.arguments,
-  options: { ...definitionOptions, ...dryRunOption },
+  options: { '--description <text>': 'Purpose of the flag', ...definitionOptions, ...dryRunOption },
   complete: completeProjects,
   async run(input, cli) {
-    const { project, flag } = input;
-    const definition = await definitionOf(input, cli);
+    const { project, flag, description } = input;
+    const given = await definitionOf(input, cli);
+    const definition = description ? { ...given, description } : given;
     const ops = await cli.operations();
     const { flags, revision } = await ops.flags.list({ project, ...cli.request });
     if (flags.some(({ name }) => name === flag))
@@ -148,6 +149,22 @@ const rollout: Command<Named & { percent: number }> = {
     const changed = await (await cli.operations()).flags.setPercent(project, flag, percent, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Changed ${step} (revision ${changed.revision}).`);
     warnIfOff(old, cli);
+  },
+};
+
+const describe: Command<Named & { text: string }> = {
+  name: 'describe',
+  summary: 'Change the description of a flag',
+  examples: [['Say what a flag is for', "conclave flags describe shop new-checkout 'Checkout on one page'"]],
+  arguments: { ...named.arguments, '<text>': 'Purpose of the flag. An empty text removes the description' },
+  options: { ...reasonOption, ...dryRunOption },
+  complete: completeNames,
+  async run(input, cli) {
+    const { project, flag, text } = input;
+    const old = await readFlag(input, cli);
+    if (cli.isDryRun(`This changes the description of ${flag} in ${project}.`, { flag: old, description: text })) return;
+    const changed = await (await cli.operations()).flags.setDescription(project, flag, text, { ifRevision: old.revision, ...cli.change });
+    cli.show(changed, outcome(changed, `Changed the description of ${flag} in ${project}`, `${flag} has this description already`));
   },
 };
 
@@ -307,7 +324,7 @@ export const flags: Command<{ project?: string }> = {
     ['Give it to a quarter', 'conclave flags rollout shop new-checkout 25'],
   ],
   changeKind: 'flag',
-  verbs: [list, show, evaluate, kill, revive, rollout, create, set, remove, history, undo, importFile, exportFile],
+  verbs: [list, show, evaluate, kill, revive, rollout, create, set, describe, remove, history, undo, importFile, exportFile],
 };
 
 /** Returns the flags of all projects, of one, or exactly one flag. Rejects a name that does not exist. */

@@ -61,11 +61,22 @@ async function seedSettings({ config }: Operations): Promise<void> {
 }
 
 async function seedFlags({ flags }: Operations): Promise<void> {
-  await flags.set('shop', 'gift-cards', { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'on' });
+  await flags.set('shop', 'gift-cards', {
+    description: 'Gift cards at the checkout',
+    state: 'ENABLED',
+    variants: { on: true, off: false },
+    defaultVariant: 'on',
+  });
   const express = rollout({ users: ['customer-7'], when: { plan: 'plus', country: ['de', 'at'] } });
-  await flags.set('shop', 'express-delivery', express, { by: 'grace', reason: 'only where the courier drives' });
+  await flags.set(
+    'shop',
+    'express-delivery',
+    { description: 'Delivery on the same day, by courier', ...express },
+    { by: 'grace', reason: 'only where the courier drives' },
+  );
   await flags.setEvaluator('shop', 'staff', { ends_with: [{ var: 'email' }, '@shop.example'] });
   await flags.set('shop', 'buy-button', {
+    description: 'Experiment with the label of the button',
     state: 'ENABLED',
     variants: { plain: 'Buy', urgent: 'Buy now', friendly: 'Make it mine' },
     defaultVariant: 'plain',
@@ -84,6 +95,11 @@ async function seedFlags({ flags }: Operations): Promise<void> {
     },
     metadata: { fractionalHashing: 'cbor' },
   });
-  await flags.set('shop', 'new-checkout', rollout({ percent: 5 }), { by: 'ada', reason: 'first customers' });
+  await flags.set(
+    'shop',
+    'new-checkout',
+    { description: 'Checkout on one page', ...rollout({ percent: 5 }) },
+    { by: 'ada', reason: 'first customers' },
+  );
   await flags.setPercent('shop', 'new-checkout', 25, { by: 'ada', reason: 'no errors for a day' });
 }

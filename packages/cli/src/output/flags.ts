@@ -12,14 +12,16 @@ const reasons: Readonly<Record<string, string>> = {
 };
 
 export function overview({ flags }: FlagList): View {
+  const isDescribed = flags.some(({ description }) => description);
   const rows = flags.map((flag) => [
     flag.project,
     flag.name,
     stateOf(flag),
     audienceOf(flag),
     brief(Object.keys(flag.definition?.variants ?? {}).join(', ')) || null,
+    ...(isDescribed ? [brief(flag.description ?? '', 60) || null] : []),
   ]);
-  return table(['PROJECT', 'FLAG', 'STATE', 'ROLLOUT', 'VARIANTS'], rows, 'There are no flags.');
+  return table(['PROJECT', 'FLAG', 'STATE', 'ROLLOUT', 'VARIANTS', ...(isDescribed ? ['DESCRIPTION'] : [])], rows, 'There are no flags.');
 }
 
 export function flagDetails(flag: FlagInfo, evaluators: FlagList['evaluators']): View {
@@ -28,7 +30,9 @@ export function flagDetails(flag: FlagInfo, evaluators: FlagList['evaluators']):
   const json = (value: unknown): Text => (value === undefined ? null : JSON.stringify(value));
   return details([
     ['Flag', `${flag.name} in ${flag.project}`],
+    ['Description', flag.description ?? null],
     ['State', stateOf(flag)],
+    ['Who gets it', flag.audience ?? null],
     flag.issue !== null && ['Issue', tinted('bad', flag.issue)],
     ['Rollout', audienceOf(flag)],
     ['Variants', json(variants)],

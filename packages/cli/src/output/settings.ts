@@ -6,7 +6,7 @@ import type {
   SettingsProgress,
   ShownValue,
 } from '@conclave/recipes/operations';
-import { line, table, type View } from './layout.ts';
+import { details, line, table, type View } from './layout.ts';
 import { age, brief, count, processName, type Text, tinted } from './text.ts';
 
 export function settingValue({ value, hidden }: ShownValue, charactersMax = 80): Text {
@@ -49,7 +49,7 @@ export function settingsTable({ settings, instanceSettings, issues }: EffectiveS
 }
 
 export function explanation(setting: SettingExplanation): View {
-  const { path, origins, exceptions } = setting;
+  const { path, origins, exceptions, field } = setting;
   const [winner] = origins;
   const rows = origins.map((origin) => [
     origin === winner ? tinted('good', origin.layer) : origin.layer,
@@ -73,6 +73,11 @@ export function explanation(setting: SettingExplanation): View {
       ? `No layer sets ${path}.`
       : [line(`${path} is `, settingValue(setting, Number.POSITIVE_INFINITY), `, from the layer ${winner.layer}.`), ''],
     table(['LAYER', 'VALUE', 'BY', 'WHEN', 'REASON', 'SOURCE'], rows),
+    field !== undefined &&
+      (field.description ?? field.accepts) !== null && [
+        '',
+        details([field.description !== null && ['Description', field.description], field.accepts !== null && ['Accepts', field.accepts]]),
+      ],
     others.length > 0 && [
       '',
       'Another value wins in these processes:',

@@ -1,20 +1,18 @@
 import type { FlagContext, FlagDefinition } from '@conclave/recipes';
-import type { FlagInfo } from '@conclave/recipes/operations';
+import type { FlagInfo, FlagRuleResult } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
 import { call, useFeed } from '../connection.ts';
-import { Action, Choice, Dialog, Field, useCanWrite } from '../dialog.tsx';
+import { Action, Dialog, Field, Switch, useCanWrite } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
 import { count, cut, indented, sentence } from '../format.ts';
 import { History } from '../history.tsx';
-import { Badge, Card, Detail, Empty, Heading, Loaded, Meter, Muted, Notice } from '../parts.tsx';
+import { Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice } from '../parts.tsx';
 import { linkTo, usePlace } from '../place.ts';
-import { conditionOf, describeCondition, describeFlag, describeResult, listIn, rulesOf, tests, withRules } from '../rules.ts';
+import { RuleEditor, type ValidFlag } from '../rule-editor.tsx';
+import { listIn } from '../rules.ts';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
-
-/** Flag that has a definition. */
-type Valid = FlagInfo & { readonly definition: FlagDefinition };
 
 const example = `import { flags, rollout } from '@conclave/recipes';
 const shop = await flags(client, 'shop');
@@ -22,9 +20,9 @@ await shop.set('new-checkout', rollout({ percent: 10 }));`;
 
 const reasons: Readonly<Record<string, string>> = {
   STATIC: 'the flag has no rules',
-  TARGETING_MATCH: 'by the rules or the rollout',
-  DEFAULT: 'no rule applies',
-  DISABLED: 'the flag is off',
+  TARGETING_MATCH: 'by the rules',
+  DEFAULT: 'no rule matches',
+  DISABLED: 'the flag is switched off',
   ERROR: 'the flag cannot be evaluated',
 };
 
@@ -38,7 +36,7 @@ export const flagsScreen: Screen = {
       label: 'Flags',
       link: ({ subject, edits: [first] }) => linkTo('flags', { project: subject, name: first?.name }),
       showsValues: ({ action }) => action !== 'kill' && action !== 'revive',
-      describe: describeFlag,
+      showsSummary: true,
     },
   ],
 };
@@ -115,8 +113,8 @@ function All() {
   return (
     <>
       <Heading title="Flags" badge={answer.value && <Muted>{count(answer.value.total, 'flag')}</Muted>}>
-        <Toggle label="Only those that are off" />
-        <Search label="Filter by name or project" />
+        <Toggle label="Only flags that are switched off" />
+        <Search label="Filter flags" />
         <Action label="Create a flag" kind="primary" dialog={() => <Create project={answer.value?.rows[0]?.project ?? ''} />} />
       </Heading>
       {answer.value?.total !== 0 && <Trial fault={fault} />}
@@ -136,18 +134,18 @@ function All() {
                   {
                     title: 'Flag',
                     kind: 'name',
-                    cell: ({ project, name, issue }) => (
+                    cell: ({ project, name, description, issue }) => (
                       <>
                         <a href={linkTo('flags', { project, name, user, attributes })}>{name}</a>
+                        {description && <Detail>{cut(description, 120)}</Detail>}
                         {issue && <Detail>{issue}</Detail>}
                       </>
                     ),
                   },
                   { title: 'Project', cell: ({ project }) => project },
                   { title: 'State', cell: (flag) => <State flag={flag} /> },
-                  { title: 'Serves', cell: (flag) => <Serves flag={flag} /> },
+                  { title: 'Who gets it', kind: 'wide', cell: ({ audience }) => audience },
                   context !== undefined && { title: 'This user gets', cell: (flag) => <Gets flag={flag} /> },
-                  { title: 'Actions', kind: 'actions', cell: (flag) => <Switch flag={flag} /> },
                 ]}
               />
               <Pager list={list} />
@@ -165,8 +163,10 @@ function One({ project, name }: { project: string; name: string }) {
   const history = useFeed('flagHistory', { project, name });
   const trial = useFeed('flags', { project, context }, { name });
   const flag = answer.value?.rows[0];
-  const shared = answer.value?.evaluators.find((one) => one.name === name);
-  const valid = flag?.definition ? (flag as Valid) : undefined;
+  const sharedRules = answer.value?.evaluators ?? [];
+  const shared = sharedRules.find((one) => one.name === name);
+  const valid = flag?.definition ? (flag as ValidFlag) : undefined;
+  const canWrite = useCanWrite();
   return (
     <>
       <Heading
@@ -178,31 +178,26 @@ function One({ project, name }: { project: string; name: string }) {
         badge={flag && <State flag={flag} />}
       >
         {flag && <Action label="Edit as JSON" dialog={() => <EditJson flag={flag} />} />}
-        {flag && <Action label="Delete" about={name} kind="danger" dialog={() => <Remove flag={flag} />} />}
-        {flag && <Switch flag={flag} />}
       </Heading>
       <Loaded answer={answer}>
         {() => (
           <>
             {flag === undefined && shared && (
               <Card title="Shared rule" note="flags of this project refer to it by its name">
-                <p class="body">{describeCondition(shared.rule)}</p>
+                <div class="body">
+                  <Code text={JSON.stringify(shared.rule, null, 2)} label="shared rule" />
+                </div>
               </Card>
             )}
             {flag === undefined && !shared && (
               <Notice tone="warning">There is no such flag. If it was deleted, its history can undo that.</Notice>
             )}
             {flag?.state === 'killed' && (
-              <Notice tone="critical">
-                Killed{flag.killedBy && ` by ${flag.killedBy}`}. Every caller gets the default in its code, whatever the rules say.
-              </Notice>
-            )}
-            {flag?.state === 'disabled' && (
-              <Notice tone="warning">Disabled in its definition. Every caller gets the default in its code.</Notice>
+              <Notice tone="critical">Killed{flag.killedBy && ` by ${flag.killedBy}`}. The rules apply again when you switch it on.</Notice>
             )}
             {flag?.issue && <Notice tone={flag.state === 'invalid' ? 'critical' : 'warning'}>{sentence(flag.issue)}</Notice>}
-            {valid && canRollOut(valid) && <Rollout flag={valid} />}
-            {valid && <Rules flag={valid} />}
+            {flag && <Audience flag={flag} />}
+            {valid && <Rules flag={valid} sharedRules={sharedRules.map((one) => one.name)} />}
             {flag && <Trial fault={fault ?? trial.error?.message}>{trial.value?.rows[0] && <Gets flag={trial.value.rows[0]} />}</Trial>}
           </>
         )}
@@ -210,163 +205,118 @@ function One({ project, name }: { project: string; name: string }) {
       <Card title="History">
         <Loaded answer={history}>{(list) => <History list={list} />}</Loaded>
       </Card>
+      {flag && canWrite && (
+        <p class="flag-footer">
+          <Muted>Once no code reads this flag, you can delete it.</Muted>
+          <Action label="Delete" about={name} dialog={() => <Remove flag={flag} />} />
+        </p>
+      )}
     </>
   );
 }
 
-function State({ flag: { state } }: { flag: FlagInfo }) {
-  return <Badge tone={state === 'enabled' ? 'good' : state === 'disabled' ? 'plain' : 'critical'}>{state}</Badge>;
-}
-
-function Serves({ flag: { state, definition, percent } }: { flag: FlagInfo }) {
-  if (state !== 'enabled' || definition === null) return <Muted>the default in the code</Muted>;
-  const { rules, otherwise } = rulesOf(definition);
-  const more = rules.length > 0 && <Muted>with {count(rules.length, 'rule')}</Muted>;
-  if (percent === null)
-    return (
-      <>
-        {cut(describeResult(otherwise, definition.defaultVariant), 80)} {more}
-      </>
-    );
+function State({ flag }: { flag: FlagInfo }) {
+  const { name, state } = flag;
+  const isOn = state === 'enabled';
   return (
-    <span class="gauge">
-      <Meter total={100} parts={[['info', percent]]} />
-      {percent}&nbsp;% {JSON.stringify(otherwise).includes('"fractional"') ? more : <Muted>of those who match a rule</Muted>}
+    <span class="switched">
+      {state !== 'invalid' && (
+        <Switch label={`${name} is enabled`} isOn={isOn} dialog={() => (isOn ? <SwitchOff flag={flag} /> : <SwitchOn flag={flag} />)} />
+      )}
+      <Badge tone={isOn ? 'good' : state === 'disabled' ? 'plain' : 'critical'}>{state}</Badge>
     </span>
   );
 }
 
-function Switch({ flag: { project, name, state, revision } }: { flag: FlagInfo }) {
-  const killing = () => (
+function SwitchOff({ flag: { project, name } }: { flag: FlagInfo }) {
+  return (
     <Dialog
-      title={`Kill ${name}?`}
-      verb="Kill the flag"
-      done={`${name} is killed.`}
+      title={`Switch off ${name}?`}
+      verb="Switch off"
+      done={`${name} is switched off.`}
       isDangerous
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
-      <p>Every caller gets the default in its code at once. The rules are kept for when you revive the flag.</p>
+      <p>This kills the flag: every caller gets the default in its code at once. The rules are kept until you switch it on again.</p>
     </Dialog>
-  );
-  const reviving = () => (
-    <Dialog
-      title={`Revive ${name}?`}
-      verb="Revive the flag"
-      done={`${name} is revived.`}
-      run={(reason) => call('flags.revive', { project, name, ifRevision: revision, reason })}
-    >
-      <p>The rules of the flag apply again.</p>
-    </Dialog>
-  );
-  return state === 'killed' ? (
-    <Action label="Revive" about={name} dialog={reviving} />
-  ) : (
-    <Action label="Kill" about={name} kind="danger" dialog={killing} />
   );
 }
 
-/** Returns whether the flag has a percentage, or is a plain switch that can get one. */
-function canRollOut({ percent, definition: { variants, targeting } }: Valid): boolean {
-  const values = Object.values(variants);
-  return percent !== null || (Object.keys(targeting ?? {}).length === 0 && values.length === 2 && values.includes(true));
-}
-
-function Rollout({ flag }: { flag: Valid }) {
-  const { project, name, definition, revision } = flag;
-  const percent = flag.percent ?? (definition.variants[definition.defaultVariant ?? ''] === true ? 100 : 0);
-  // The draft remembers the state that it began from, so that a change by someone else in between is a conflict.
-  const [draft, setDraft] = useState<{ text: string; from: number; ifRevision: string }>();
-  const canWrite = useCanWrite();
-  const text = draft?.text ?? `${percent}`;
-  const value = text === '' ? Number.NaN : Number(text);
-  const isDraft = draft !== undefined && value !== percent;
-  const field = {
-    value: text,
-    min: 0,
-    max: 100,
-    disabled: !canWrite,
-    onInput: ({ currentTarget }: { currentTarget: HTMLInputElement }) =>
-      setDraft({ from: percent, ifRevision: revision, ...(isDraft && draft), text: currentTarget.value }),
-  };
-  const apply = async (ifRevision: string, reason: string) => {
-    try {
-      return await call('flags.setPercent', { project, name, percent: value, ifRevision, reason });
-    } finally {
-      setDraft(undefined);
-    }
-  };
-  const isOfAll = rulesOf(definition).rules.length === 0;
+function SwitchOn({ flag: { project, name, state, definition, audience, revision } }: { flag: FlagInfo }) {
+  const staysOff = state === 'killed' && definition?.state !== 'ENABLED';
+  const why = definition === null ? 'invalid' : 'disabled in its definition';
   return (
-    <Card
-      title="Rollout"
-      note={`${flag.state === 'enabled' ? 'on' : `${flag.state} now; otherwise on`} for ${percent} % of ${isOfAll ? 'all users' : 'the users whom the rules leave to it'}`}
+    <Dialog
+      title={`Switch on ${name}?`}
+      verb="Switch on"
+      done={staysOff ? `${name} is no longer killed, but still ${why}.` : `${name} is switched on.`}
+      run={(reason) => call(state === 'killed' ? 'flags.revive' : 'flags.enable', { project, name, ifRevision: revision, reason })}
     >
-      <div class="body rollout">
-        <input type="range" aria-label="Rollout" {...field} />
-        <label>
-          <input type="number" step="0.01" aria-label="Percent" {...field} /> %
-        </label>
-        {isDraft && value >= 0 && value <= 100 && (
-          <Action
-            label={`Apply ${value} %`}
-            kind="primary"
-            dialog={() => (
-              <Dialog
-                title={`Roll out ${name} to ${value} %?`}
-                verb="Apply"
-                done={
-                  flag.state === 'enabled'
-                    ? `${name} is on for ${value} %.`
-                    : `The rollout is ${value} %, but ${name} is still ${flag.state}.`
-                }
-                run={(reason) => apply(draft.ifRevision, reason)}
-              >
-                <Diff old={`${draft.from} %`} value={`${value} %`} />
-                <p>{value > draft.from ? 'Those who have the flag keep it.' : 'Some who have the flag lose it.'}</p>
-              </Dialog>
-            )}
-          />
-        )}
-        {isDraft && (
-          <button type="button" onClick={() => setDraft(undefined)}>
-            Reset
-          </button>
-        )}
+      <p>{audience}</p>
+      {staysOff && <Notice tone="warning">This ends only the kill. The flag is also {why}.</Notice>}
+    </Dialog>
+  );
+}
+
+function Audience({ flag }: { flag: FlagInfo }) {
+  const { description, definition, audience } = flag;
+  const label = description ? 'Edit the description' : 'Add a description';
+  return (
+    <Card title="Who gets it" tools={definition && <Action label={label} dialog={() => <Describe flag={flag} />} />}>
+      <div class="body">
+        <p class="audience">{audience}</p>
+        {description && <p class="muted">{cut(description, 2_000)}</p>}
       </div>
     </Card>
   );
 }
 
-function Rules({ flag }: { flag: Valid }) {
-  const { definition } = flag;
-  const { rules, otherwise } = rulesOf(definition);
-  const serves = (result: (typeof rules)[number]['result']) => <strong>{describeResult(result, definition.defaultVariant)}</strong>;
+function Describe({ flag: { project, name, description: old, revision } }: { flag: FlagInfo }) {
+  const [text, setText] = useState(old ?? '');
+  const description = text.trim();
+  return (
+    <Dialog
+      title={`Describe ${name}`}
+      verb="Save"
+      done={`${name} was saved.`}
+      isBlocked={description === (old ?? '')}
+      run={(reason) => call('flags.setDescription', { project, name, description, ifRevision: revision, reason })}
+    >
+      <Field label="Description" hint="what the flag is for, and when it can go" lines={3} value={text} onChange={setText} />
+    </Dialog>
+  );
+}
+
+function Rules({ flag, sharedRules }: { flag: ValidFlag; sharedRules: readonly string[] }) {
+  const { definition, rules = [] } = flag;
   return (
     <Card
       title="Rules"
-      note="the first one that holds decides"
-      tools={<Action label="Add a rule" dialog={() => <AddRule flag={flag} />} />}
+      note="First match wins"
+      tools={
+        <>
+          <Action label="Add a rule" dialog={() => <RuleEditor flag={flag} sharedRules={sharedRules} isAdding />} />
+          <Action label="Edit the rules" kind="primary" dialog={() => <RuleEditor flag={flag} sharedRules={sharedRules} />} />
+        </>
+      }
     >
-      <ol class="rules">
-        {rules.map(({ condition, result }, at) => (
+      <ol class="flag-rules">
+        {rules.map(({ conditions, result }, at) => (
           <li key={at}>
+            <Muted>{conditions.length > 0 && at + 1}</Muted>
             <span>
-              <Muted>If</Muted> {describeCondition(condition)} <Muted>serve</Muted> {serves(result)}
+              {conditions.length === 0 && (at === 0 ? 'Everyone' : 'Everyone else')}
+              {conditions.map(({ text }, nth) => (
+                <span key={nth}>
+                  <span class="word">{nth === 0 ? 'If' : 'and'}</span> {text}{' '}
+                </span>
+              ))}
             </span>
-            <Action
-              label="Remove"
-              about={`rule ${at + 1}`}
-              dialog={() => (
-                <Replace flag={flag} title={`Remove rule ${at + 1}?`} definition={withRules(definition, rules.toSpliced(at, 1))} />
-              )}
-            />
+            <span>
+              <span class="word">serve</span> <Served result={result} />
+            </span>
           </li>
         ))}
-        <li>
-          <span>
-            <Muted>{rules.length > 0 ? 'Otherwise serve' : 'Serve'}</Muted> {serves(otherwise)}
-          </span>
-        </li>
       </ol>
       <footer class="chips">
         <Muted>Variants</Muted>
@@ -380,52 +330,18 @@ function Rules({ flag }: { flag: Valid }) {
   );
 }
 
-/** Dialog that shows the difference to a new definition, and writes it. */
-function Replace(props: { flag: FlagInfo; title: string; definition: FlagDefinition | undefined; children?: ComponentChildren }) {
-  const { flag, title, definition, children } = props;
-  const { project, name, revision: ifRevision } = flag;
-  const old = flag.definition === null ? flag.invalidText : JSON.stringify(flag.definition);
-  const value = JSON.stringify(definition);
+function Served({ result: { variant, shares, splitBy } }: { result: FlagRuleResult }) {
+  if (shares === undefined)
+    return <strong>{variant === undefined ? 'the result of a custom rule' : (variant ?? 'the default in the code')}</strong>;
+  const served = shares.filter(({ percent }) => percent > 0);
+  if (served.length === 1) return <strong>{served[0]?.variant}</strong>;
+  const on = shares.length === 2 ? shares.find((share) => share.variant === 'on') : undefined;
   return (
-    <Dialog
-      title={title}
-      verb="Save"
-      done={`${name} was saved.`}
-      isBlocked={!definition || old === value}
-      run={(reason) => call('flags.set', { project, name, definition: definition as FlagDefinition, ifRevision, reason })}
-    >
-      {children}
-      {definition && old !== value && <Diff old={old} value={value} />}
-    </Dialog>
-  );
-}
-
-function AddRule({ flag }: { flag: Valid }) {
-  const variants = Object.keys(flag.definition.variants);
-  const [attribute, setAttribute] = useState('targetingKey');
-  const [test, setTest] = useState<keyof typeof tests>('in');
-  const [text, setText] = useState('');
-  const [result, setResult] = useState(variants.find((one) => one !== flag.definition.defaultVariant) ?? variants[0] ?? '');
-  const rule = { condition: conditionOf(attribute.trim(), test, text), result };
-  const isComplete = attribute.trim() !== '' && listIn(text).length > 0;
-  return (
-    <Replace
-      flag={flag}
-      title="Add a rule before the others"
-      definition={isComplete ? withRules(flag.definition, [rule, ...rulesOf(flag.definition).rules]) : undefined}
-    >
-      <div class="pair">
-        <Field label="Attribute" hint="targetingKey is the user" value={attribute} onChange={setAttribute} />
-        <Choice label="Test" value={test} options={Object.entries(tests)} onChange={(one) => setTest(one as keyof typeof tests)} />
-        <Field
-          label={test === 'in' ? 'Values' : 'Value'}
-          hint={test === 'in' ? 'with commas between them' : ''}
-          value={text}
-          onChange={setText}
-        />
-        <Choice label="Serve" value={result} options={variants.map((one) => [one, one])} onChange={setResult} />
-      </div>
-    </Replace>
+    <span class="gauge">
+      <strong>{served.map((share) => `${share.variant} for ${share.percent}\u00a0%`).join(', ')}</strong>
+      {on && <Meter total={100} parts={[['info', on.percent]]} />}
+      {splitBy !== 'targetingKey' && <Muted>split by {splitBy}</Muted>}
+    </span>
   );
 }
 
@@ -440,11 +356,21 @@ function EditJson({ flag }: { flag: FlagInfo }) {
   } catch (error) {
     fault = (error as Error).message;
   }
+  const { project, name, revision: ifRevision } = flag;
+  const old = flag.definition === null ? flag.invalidText : JSON.stringify(flag.definition);
+  const value = JSON.stringify(definition);
   return (
-    <Replace flag={flag} title={`Edit ${flag.name}`} definition={definition}>
+    <Dialog
+      title={`Edit ${name}`}
+      verb="Save"
+      done={`${name} was saved.`}
+      isBlocked={!definition || old === value}
+      run={(reason) => call('flags.set', { project, name, definition: definition as FlagDefinition, ifRevision, reason })}
+    >
       <Field label="Definition" hint="in the format of flagd" lines={12} value={text} onChange={setText} />
       {fault && <Notice tone="critical">This is not JSON: {fault}</Notice>}
-    </Replace>
+      {definition && old !== value && <Diff old={old} value={value} />}
+    </Dialog>
   );
 }
 
@@ -457,7 +383,7 @@ function Remove({ flag: { project, name, revision } }: { flag: FlagInfo }) {
       isDangerous
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
     >
-      <p>Every caller gets the default in its code.</p>
+      <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, switch it off instead.</p>
     </Dialog>
   );
 }
@@ -467,6 +393,7 @@ function Create(props: { project: string }) {
   const [name, setName] = useState('');
   const [percent, setPercent] = useState('0');
   const [users, setUsers] = useState('');
+  const [description, setDescription] = useState('');
   const isValid = Number(percent) >= 0 && Number(percent) <= 100;
   const flag = { project: project.trim(), name: name.trim(), percent: Number(percent), users: listIn(users) };
   return (
@@ -475,7 +402,7 @@ function Create(props: { project: string }) {
       verb="Create"
       done={`${name} was created.`}
       isBlocked={!isValid}
-      run={(reason) => call('flags.create', { ...flag, reason })}
+      run={(reason) => call('flags.create', { ...flag, description: description.trim() || undefined, reason })}
     >
       <div class="pair">
         <Field label="Name" value={name} onChange={setName} isRequired />
@@ -483,6 +410,8 @@ function Create(props: { project: string }) {
         <Field label="Percent" hint="from 0 to 100" value={percent} onChange={setPercent} />
         <Field label="Always on for" hint="user ids, with commas" value={users} onChange={setUsers} />
       </div>
+      <Field label="Description" hint="optional" value={description} onChange={setDescription} />
+      {!isValid && <Notice tone="warning">Enter a percentage from 0 to 100.</Notice>}
     </Dialog>
   );
 }

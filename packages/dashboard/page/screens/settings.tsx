@@ -1,13 +1,22 @@
-import type { EffectiveSetting, SettingOrigin, SettingsCheck, SettingsNames, ShownValue, StoredLayer } from '@conclave/recipes/operations';
-import { useEffect, useState } from 'preact/hooks';
+import type {
+  EffectiveSetting,
+  SettingField,
+  SettingOrigin,
+  SettingsCheck,
+  SettingsNames,
+  ShownValue,
+  StoredLayer,
+} from '@conclave/recipes/operations';
+import { useState } from 'preact/hooks';
 import { call, useFeed, type View } from '../connection.ts';
-import { Action, Choice, Dialog, Field, tellError, useCanWrite } from '../dialog.tsx';
+import { Action, Choice, Dialog, Field, tellError, useCanWrite, useCheck } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
 import { count, cut, number, sentence } from '../format.ts';
 import { History } from '../history.tsx';
 import { Author, Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process } from '../parts.tsx';
 import { linkTo, linkWith, type Parameters, usePlace } from '../place.ts';
 import type { Screen } from '../screen.ts';
+import { faultOf, inputOf, SettingInput, storedOf } from '../setting-input.tsx';
 import { Pager, Search, Table, useWindow } from '../table.tsx';
 
 /** Layer whose settings a screen shows, with those below it. */
@@ -103,12 +112,12 @@ function All() {
                         ) : processes > 0 ? (
                           `${number(processes)} reporting`
                         ) : (
-                          <Muted>none reporting</Muted>
+                          <Muted>no reports</Muted>
                         ),
                     },
                     {
-                      title: 'Edits are',
-                      cell: ({ hasSchema }) => (hasSchema ? 'checked against its schema' : <Muted>not checked</Muted>),
+                      title: 'Validation',
+                      cell: ({ hasSchema }) => (hasSchema ? 'by its schema' : <Muted>no schema reported</Muted>),
                     },
                   ]}
                 />
@@ -142,13 +151,15 @@ function All() {
 
 function Layer({ target }: { target: Target }) {
   const answer = useFeed('settings', target, useWindow());
-  const revision = answer.value?.revision;
+  const { revision, fields = [] } = answer.value ?? {};
   return (
     <>
       <Heading title={titleOf(target)} path={[['Settings', linkTo('settings')]]}>
         {target.service !== undefined && <Instances target={target} />}
         <Search label="Filter by name" />
-        {revision && <Action label="Add a setting" kind="primary" dialog={() => <Edit target={target} ifRevision={revision} />} />}
+        {revision && (
+          <Action label="Add a setting" kind="primary" dialog={() => <Edit target={target} fields={fields} ifRevision={revision} />} />
+        )}
       </Heading>
       <Loaded answer={answer}>
         {(list) => (
@@ -182,7 +193,15 @@ function Layer({ target }: { target: Target }) {
                   {
                     title: 'Setting',
                     kind: 'name',
-                    cell: ({ path }) => <a href={linkWith({ path, q: undefined, from: undefined })}>{path}</a>,
+                    cell: ({ path }) => {
+                      const description = fields.find((field) => field.path === path)?.description;
+                      return (
+                        <>
+                          <a href={linkWith({ path, q: undefined, from: undefined })}>{path}</a>
+                          {description && <Detail>{cut(description, 120)}</Detail>}
+                        </>
+                      );
+                    },
                   },
                   { title: 'Value', cell: (setting) => <Value shown={setting} /> },
                   {
@@ -203,7 +222,7 @@ function Layer({ target }: { target: Target }) {
                       <Action
                         label="Edit"
                         about={setting.path}
-                        dialog={() => <Edit target={target} setting={setting} ifRevision={list.revision} />}
+                        dialog={() => <Edit target={target} setting={setting} fields={fields} ifRevision={list.revision} />}
                       />
                     ),
                   },
@@ -251,13 +270,18 @@ function Why({ target, path }: { target: Target; path: string }) {
             label="Edit"
             about={path}
             kind="primary"
-            dialog={() => <Edit target={target} setting={why} ifRevision={why.revision} />}
+            dialog={() => <Edit target={target} setting={why} fields={why.field ? [why.field] : []} ifRevision={why.revision} />}
           />
         )}
       </Heading>
       <Loaded answer={answer}>
-        {({ origins, exceptions, exceptionCount, revision, hidden }) => (
+        {({ origins, exceptions, exceptionCount, revision, hidden, field }) => (
           <>
+            {(field?.description || field?.accepts) && (
+              <p class="muted">
+                {field.description && sentence(field.description)} {field.accepts && `Accepts ${cut(field.accepts, 300)}.`}
+              </p>
+            )}
             <Card title="Why it has this value" note="the highest layer that sets it wins">
               <Table
                 label="Layers"
@@ -402,7 +426,7 @@ function Progress({ target }: { target: Target }) {
     </span>
   );
   return (
-    <Card title="Progress through the fleet" tools={answer.value?.total ? gauge(answer.value) : undefined}>
+    <Card title="Rollout to the processes" tools={answer.value?.total ? gauge(answer.value) : undefined}>
       <Loaded answer={answer}>
         {(list) => (
           <>
@@ -446,16 +470,20 @@ function textOf(value: unknown): string {
   return typeof value === 'string' ? value : JSON.stringify(value);
 }
 
-function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?: EffectiveSetting; ifRevision: string }) {
+function Edit(props: { target: Target; setting?: EffectiveSetting; fields: readonly SettingField[]; ifRevision: string }) {
+  const { target: shown, setting, fields, ifRevision } = props;
   const [winner] = setting?.origins ?? [];
-  const old = setting === undefined || setting.hidden !== null || winner === undefined ? null : textOf(setting.value);
   const [path, setPath] = useState(setting?.path ?? '');
-  const [text, setText] = useState(old ?? '');
+  const field = fields.find((one) => one.path === path);
+  const old = setting === undefined || setting.hidden !== null || winner === undefined ? null : inputOf(field, setting.value);
+  const [input, setInput] = useState(old ?? '');
   const [layer, setLayer] = useState(shown.layer);
   const [secret, setSecret] = useState(false);
   const target = { ...shown, layer };
-  const isChanged = path !== '' && (old === null ? text !== '' : text !== old || layer !== winner?.layer);
-  const check = useCheck(isChanged ? { target, path, text } : undefined);
+  const text = storedOf(field, input);
+  const isChanged = path !== '' && (old === null ? input !== '' : input !== old || layer !== winner?.layer);
+  const fault = isChanged ? faultOf(field, input) : undefined;
+  const check = useCheck(isChanged && fault === undefined ? { target, path, text } : undefined, verdictOn);
   const replaced = check?.replaced.filter((one) => one.path !== setting?.path) ?? [];
   const order = Object.keys(layerNames);
   const choices = layers.slice(0, layers.indexOf(shown.layer) + 1).map((one) => [one, titleOf({ ...shown, layer: one })] as const);
@@ -464,11 +492,21 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
       title={setting ? `Edit ${setting.path}` : 'Add a setting'}
       verb="Save"
       done={`${path} was saved.`}
-      isBlocked={path === '' || (!setting && isChanged && check === undefined) || (old !== null && !isChanged) || check?.isValid === false}
+      isBlocked={!isChanged || fault !== undefined || (!setting && check === undefined) || check?.isValid === false}
       run={(reason) => call('settings.set', { target, path, text, secret, ifRevision, reason })}
     >
-      {!setting && <Field label="Name" hint="with dots, such as db.poolSize" value={path} onChange={setPath} isRequired />}
-      <Field label="Value" lines={Math.min(8, text.split('\n').length + Math.floor(text.length / 60))} value={text} onChange={setText} />
+      {!setting && (
+        <Field
+          label="Name"
+          hint="with dots, such as db.poolSize"
+          value={path}
+          suggestions={fields.map((one) => one.path)}
+          onChange={setPath}
+          isRequired
+        />
+      )}
+      {field?.description && <p class="muted">{sentence(cut(field.description, 1_000))}</p>}
+      <SettingInput field={field} text={input} isSecret={secret || setting?.hidden === 'secret'} onChange={setInput} />
       {choices.length > 1 && (
         <Choice label="Applies to" value={layer} options={choices.toReversed()} onChange={(one) => setLayer(one as StoredLayer)} />
       )}
@@ -478,7 +516,7 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
           Secret: hide the value here and keep it out of the journal
         </label>
       )}
-      {isChanged && old !== text && !secret && !setting?.hidden && <Diff old={old} value={text} />}
+      {isChanged && !fault && old !== input && !secret && !setting?.hidden && <Diff old={old} value={input} />}
       {replaced.length > 0 && (
         <Notice tone="warning">
           This replaces {count(replaced.length, 'setting')} of the layer: {cut(replaced.map((one) => one.path).join(', '), 400)}
@@ -489,7 +527,7 @@ function Edit({ target: shown, setting, ifRevision }: { target: Target; setting?
           The layer “{layerNames[winner.layer]}” still wins here, so this value applies only where that layer is not set.
         </Notice>
       )}
-      <div role="status">{check && <Check check={check} />}</div>
+      <div role="status">{fault ? <Notice tone="critical">{fault}</Notice> : check && <Check check={check} />}</div>
     </Dialog>
   );
 }
@@ -498,24 +536,9 @@ type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'i
   readonly replaced: readonly EffectiveSetting[];
 };
 
-/** Checks a change after a pause in typing. Returns undefined until there is an answer for the current text. */
-function useCheck(change: { target: Target; path: string; text?: string } | undefined): Verdict | undefined {
-  const id = JSON.stringify(change);
-  const [answer, setAnswer] = useState<{ id: string; verdict: Verdict }>();
-  useEffect(() => {
-    if (change === undefined) return;
-    let isCurrent = true;
-    const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], replaced: [] });
-    const timer = setTimeout(async () => {
-      const verdict = await call('settings.check', change).catch(failed);
-      if (isCurrent) setAnswer({ id, verdict });
-    }, 200);
-    return () => {
-      isCurrent = false;
-      clearTimeout(timer);
-    };
-  }, [id]);
-  return answer?.id === id ? answer?.verdict : undefined;
+function verdictOn(change: { target: Target; path: string; text?: string }): Promise<Verdict> {
+  const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], replaced: [] });
+  return call('settings.check', change).catch(failed);
 }
 
 function Check({ check: { isValid, isChecked, whyUnchecked, issues } }: { check: Verdict }) {
@@ -537,7 +560,7 @@ function Check({ check: { isValid, isChecked, whyUnchecked, issues } }: { check:
 
 function Unset(props: { target: Target; path: string; ifRevision: string; origin: SettingOrigin; next: SettingOrigin | undefined }) {
   const { target, path, ifRevision, origin, next } = props;
-  const check = useCheck({ target, path });
+  const check = useCheck({ target, path }, verdictOn);
   const shown = (one: SettingOrigin | undefined): string | null =>
     one === undefined ? null : one.hidden === null ? textOf(one.value) : `(${one.hidden}, from ${layerNames[one.layer]})`;
   return (

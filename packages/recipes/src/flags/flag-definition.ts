@@ -4,6 +4,8 @@ import type { JsonValue } from '@conclave/sdk';
 export interface FlagDefinition {
   /** With `DISABLED`, callers get their default values. */
   readonly state: 'ENABLED' | 'DISABLED';
+  /** Purpose of the flag, for people. Unlike `metadata`, it is not sent to browsers. Default: none. */
+  readonly description?: string | undefined;
   /** Possible values by name. All have the same type. */
   readonly variants: Readonly<Record<string, JsonValue>>;
   /** Variant for contexts that `targeting` does not match. Default: none. Callers then get their default values. */

@@ -6,12 +6,14 @@ import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } fr
 import { type Authorship, authorshipRules } from '../core/journal.ts';
 import { assertKeptAsJson, isTooDeep, parseJson } from '../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../core/key-store.ts';
-import { aBoolean, anything, aRevision, OptionTable, type Rules } from '../core/options.ts';
+import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../core/options.ts';
+import { audienceOf } from './audience.ts';
 import { summarizeFlagEdit } from './change-summary.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
 import type { FlagCompiler } from './flag-compiler.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { type FlagContent, type FlagFile, fromKilled, readFlagFile } from './flag-file.ts';
+import { type FlagRule, rulesOf, withRules } from './flag-rules.ts';
 import { type FlagLayout, flagsRoot, placeOf } from './layout.ts';
 import { isRollout, keepingBucketsOf, withPercent } from './rollout.ts';
 
@@ -48,6 +50,18 @@ export interface FlagImport {
   readonly differences: readonly FlagDifference[];
 }
 
+export interface FlagRulesOptions extends FlagEditOptions {
+  /** Validates the rules, and writes nothing. Default: false. */
+  readonly preview?: boolean | undefined;
+}
+
+export interface FlagRulesChange {
+  /** Revision of the change, or `0` if nothing was written. */
+  readonly revision: string;
+  /** Sentence that says who gets which variant under the new rules, while the flag is enabled. */
+  readonly audience: string;
+}
+
 export interface FlagEditorInit extends FlagStore {
   readonly compiler: FlagCompiler;
 }
@@ -57,10 +71,11 @@ type Options = Authorship & RequestOptions & FlagEditOptions;
 export const editRules: Rules<Authorship & FlagEditOptions> = { ...authorshipRules, ifRevision: aRevision };
 export const importRules: Rules<Authorship & FlagImportOptions> = { ...editRules, preview: aBoolean, prune: aBoolean };
 
+const aText = rule('a text', (value) => typeof value === 'string');
 /** Rejects misspelt fields. The schema of flagd checks the values. */
 const definitionTable = new OptionTable<FlagDefinition>(
   'a flag',
-  { state: anything, variants: anything, defaultVariant: anything, targeting: anything, metadata: anything },
+  { state: anything, description: aText, variants: anything, defaultVariant: anything, targeting: anything, metadata: anything },
   'reject',
 );
 /** Number of faults that the message of an error names. */
@@ -121,6 +136,28 @@ export class FlagEditor {
       return new Map([[key, JSON.stringify(withPercent(name, Object(parsed(now, key)), percent))]]);
     };
     return await this.#change({ action: 'set', only: ['flag', name], plan }, options);
+  }
+
+  async setDescription(name: string, description: string, options: Options): Promise<bigint> {
+    if (typeof description !== 'string') throw invalidArgument(`the description of ${name} must be a text: pass '' to remove it`);
+    const plan = (now: Snapshot): Writes => this.#rewrite(now, name, (flag) => ({ ...flag, description: description || undefined }));
+    return await this.#change({ action: 'set', only: ['flag', name], plan }, options);
+  }
+
+  async setRules(name: string, rules: readonly FlagRule[], options: Options & FlagRulesOptions): Promise<FlagRulesChange> {
+    const { layout, store } = this.#init;
+    let audience = '';
+    const plan = (now: Snapshot): Writes =>
+      this.#rewrite(now, name, (old) => {
+        const flag = withRules(old, rules);
+        audience = audienceOf(flag, rulesOf(flag));
+        return flag;
+      });
+    if (options.preview !== true)
+      return { revision: `${await this.#change({ action: 'set', only: ['flag', name], plan }, options)}`, audience };
+    const now = await store.read([prefix(layout.home)], options);
+    this.assertValid(now, plan(now));
+    return { revision: '0', audience };
   }
 
   async kill(name: string, options: Options): Promise<bigint> {
@@ -199,7 +236,13 @@ export class FlagEditor {
     if (typeof flag !== 'object' || flag === null) throw invalidArgument(`the flag ${name} must be an object with state and variants`);
     definitionTable.check(flag);
     const text = toJson(this.#init.client, `the flag ${name}`, flag);
-    return (old) => (isRollout(flag) ? keepingBucketsOf(Object(tryParse(old)), text) : text);
+    return (oldText) => {
+      if (!isRollout(flag)) return text;
+      const old: FlagDefinition = Object(tryParse(oldText));
+      const kept = keepingBucketsOf(old, text);
+      // `rollout` has no description, and must not remove the one that a person has written.
+      return old.description === undefined ? kept : JSON.stringify({ description: old.description, ...JSON.parse(kept) });
+    };
   }
 
   /** Validates the written flags and evaluators, and the flags that depend on those. @throws ConclaveError `invalid-value` */
@@ -271,6 +314,16 @@ export class FlagEditor {
     if (later === undefined) return;
     const message = `${only?.[1] ?? project} was changed at revision ${later.modRevision}, after ${since}, so nothing was written: read it again`;
     throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied', details: { revision: later.modRevision } });
+  }
+
+  /** Plans to change a part of a flag. Its other fields stay, also those that `set` does not know. */
+  #rewrite(now: Snapshot, name: string, change: (flag: FlagDefinition) => FlagDefinition): Writes {
+    const key = this.#existing(now, name);
+    const old: FlagDefinition = Object(parsed(now, key));
+    if (typeof old.variants !== 'object' || old.variants === null)
+      throw invalidArgument(`the flag ${name} is invalid, so nothing was written: set its whole definition`);
+    const text = JSON.stringify(change(old));
+    return new Map(text === JSON.stringify(old) ? [] : [[key, text]]);
   }
 
   /** Returns the key of a flag. @throws ConclaveError `invalid-argument` if it does not exist */

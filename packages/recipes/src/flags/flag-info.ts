@@ -1,8 +1,11 @@
 import type { JsonValue } from '@conclave/sdk';
+import type { StoredKey } from '../core/key-store.ts';
 import type { Problem } from '../core/listing.ts';
+import { audienceOf, invalidAudience, withTexts } from './audience.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
 import { contentOf } from './flag-editor.ts';
 import { asKilled, type FlagFile, toFlagFile } from './flag-file.ts';
+import { type FlagRule, rulesOf } from './flag-rules.ts';
 import type { FlagSet } from './flag-set.ts';
 import type { FlagLayout } from './layout.ts';
 import { percentOf } from './rollout.ts';
@@ -13,6 +16,12 @@ export interface FlagInfo {
   readonly name: string;
   /** With any other state than `enabled`, callers get their default values. */
   readonly state: 'enabled' | 'disabled' | 'killed' | 'invalid';
+  // `description`, `audience` and `rules` are always set. They are optional so that programs written for 0.2.0 still compile.
+  readonly description?: string | null;
+  /** Sentence that says who gets which variant, for attributes of the type that their rule compares. Its wording may change. */
+  readonly audience?: string;
+  /** Rules in their order, as `setRules` takes them. Empty if the flag cannot be evaluated. */
+  readonly rules?: readonly FlagRule[];
   /** Null if the flag cannot be evaluated. */
   readonly definition: FlagDefinition | null;
   /** Stored text of a flag that cannot be evaluated, for repairing it; otherwise null. */
@@ -52,6 +61,9 @@ interface Subject {
   readonly set: FlagSet;
 }
 
+/** Rules of the definitions that were listed before. A change of one flag lists all of them again. */
+const knownRules = new WeakMap<StoredKey, { readonly rules: readonly FlagRule[]; readonly state: string; readonly audience: string }>();
+
 /** Returns the flags, sorted by name. */
 export function flagsIn({ project, layout, set }: Subject, context: FlagContext | undefined, wall: () => number): FlagInfo[] {
   const keys = new Map(set.keys.map((one) => [one.key, one]));
@@ -66,10 +78,17 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
     const kill = keys.get(`${layout.home}kill/${name}`);
     const definition = set.canEvaluate(name) ? ((definitions.get(name) as FlagDefinition | undefined) ?? null) : null;
     const { value = null, variant = null, reason = 'ERROR' } = context === undefined ? {} : set.evaluate(name, context, wall);
+    const state =
+      kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled';
+    const { rules, audience } =
+      definition === null ? { rules: [], audience: invalidAudience } : explained(keys.get(key) as StoredKey, definition, state);
     return {
       project,
       name,
-      state: kill !== undefined ? 'killed' : definition === null ? 'invalid' : definition.state === 'DISABLED' ? 'disabled' : 'enabled',
+      state,
+      description: (typeof definition?.description === 'string' && definition.description) || null,
+      audience,
+      rules,
       definition,
       invalidText: definition === null ? (keys.get(key)?.value ?? null) : null,
       percent: definition && percentOf(definition),
@@ -79,6 +98,15 @@ export function flagsIn({ project, layout, set }: Subject, context: FlagContext 
       evaluation: context === undefined ? null : { value, variant, reason },
     };
   });
+}
+
+function explained(key: StoredKey, definition: FlagDefinition, state: FlagInfo['state']): Required<Pick<FlagInfo, 'rules' | 'audience'>> {
+  const known = knownRules.get(key);
+  if (known?.state === state) return known;
+  const rules = withTexts(rulesOf(definition));
+  const made = { rules, state, audience: audienceOf(definition, rules, state === 'killed' || state === 'disabled' ? state : undefined) };
+  knownRules.set(key, made);
+  return made;
 }
 
 /** Leaves out flags for which flagd would refuse the whole file. */

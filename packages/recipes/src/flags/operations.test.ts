@@ -223,3 +223,41 @@ test('flags starts with lazy while the store is down, and takes timeoutMs and si
   shutdown.abort();
   expect(shop.state.isSynced).toBe(false);
 });
+
+test('setRules keeps the places of users, previews without writing, and names the rule that is wrong', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const ops = operations(client).flags;
+  const flagOf = async () => (await c.run(ops.list())).flags[0];
+  await c.run(ops.set('shop', 'a', { description: 'Sale', state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'on' }));
+  const split = (percent: number, rest = 100 - percent) => ({
+    shares: [
+      { variant: 'on', percent },
+      { variant: 'off', percent: rest },
+    ],
+    splitBy: 'company',
+  });
+  const rules = [{ conditions: [], result: split(10) }];
+  expect(await c.run(ops.setRules('shop', 'a', rules, { preview: true }))).toEqual({
+    revision: '0',
+    audience: 'On for 10 % of users (split by company); off for everyone else.',
+  });
+  expect((await flagOf())?.audience).toBe('On for everyone.');
+  await c.run(ops.setRules('shop', 'a', rules));
+  expect((await flagOf())?.definition).toEqual({ description: 'Sale', ...rollout({ percent: 10, splitBy: 'company' }) });
+
+  const refused = (given: unknown, message: string) => expect(c.run(ops.setRules('shop', 'a', given as never))).rejects.toThrow(message);
+  await refused([{ conditions: [], result: split(10, 80) }], 'the last rule: the percentages add up to 90');
+  await refused(
+    [{ conditions: [{ operator: 'is', values: ['de'] }], result: { variant: 'on' } }, ...rules],
+    'rule 1: a condition needs the name',
+  );
+  await refused([{ conditions: [], result: { variant: 'no' } }], '"no" is not among the variants');
+  await refused([...rules, ...rules], 'each rule needs a condition');
+  await refused([null], 'must be a list of');
+
+  await c.run(ops.set('shop', 'a', rollout({ percent: 20 })));
+  expect((await flagOf())?.description).toBe('Sale');
+  await c.run(ops.setDescription('shop', 'a', ''));
+  expect((await flagOf())?.definition).toEqual(rollout({ percent: 20 }));
+});

@@ -16,7 +16,7 @@ import { etcdStore } from '../core/key-store.ts';
 import { isReadable, type Listing, type ListQuery, type Problem, readListing, watchListing } from '../core/listing.ts';
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../core/operator.ts';
-import { anything, aRevision, type CallOptions, OptionTable, rule } from '../core/options.ts';
+import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 import { FlagCompiler } from './flag-compiler.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
@@ -27,11 +27,14 @@ import {
   FlagEditor,
   type FlagImport,
   type FlagImportOptions,
+  type FlagRulesChange,
+  type FlagRulesOptions,
   flagSource,
   importRules,
 } from './flag-editor.ts';
 import type { FlagFile } from './flag-file.ts';
 import { exportOf, type FlagExport, type FlagInfo, flagsIn } from './flag-info.ts';
+import type { FlagRule } from './flag-rules.ts';
 import type { FlagRollBackOptions } from './flags.ts';
 import { FlagLayout, flagsRoot, placeOf } from './layout.ts';
 
@@ -84,6 +87,7 @@ const tables = {
   history: new OperationTable<FlagHistoryOptions & CallOptions>('flags.history', flagHistoryRules),
   watchHistory: new OptionTable<FlagHistoryOptions>('flags.watchHistory', flagHistoryRules, 'reject'),
   edit: new OperationTable<FlagChangeOptions>('a change of a flag', editRules),
+  setRules: new OperationTable<ChangeOptions & FlagRulesOptions>('flags.setRules', { ...editRules, preview: aBoolean }),
   rollBack: new OperationTable<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...editRules, to: aRevision }),
   import: new OperationTable<ChangeOptions & FlagImportOptions>('flags.import', importRules),
 };
@@ -101,6 +105,12 @@ const tables = {
  * await ops.flags.set('shop', 'new-checkout', rollout({ percent: 10 }));
  * await ops.flags.setPercent('shop', 'new-checkout', 50);
  * await ops.flags.rollBack('shop', 'new-checkout');
+ * await ops.flags.setDescription('shop', 'new-checkout', 'Checkout on one page');
+ * const { audience } = await ops.flags.setRules('shop', 'new-checkout', [
+ *   { conditions: [{ attribute: 'country', operator: 'is', values: ['de'] }], result: { variant: 'on' } },
+ *   { conditions: [], result: { variant: 'off' } },
+ * ]);
+ * console.log(audience); // On for users where country is "de"; off for everyone else.
  * await ops.flags.kill('shop', 'new-checkout', { reason: 'payments fail' });
  * await ops.flags.revive('shop', 'new-checkout');
  *
@@ -195,6 +205,23 @@ export class FlagOperations {
   /** Changes the percentage of a flag. Users keep the flag when you raise it. */
   setPercent(project: string, name: string, percent: number, options: FlagChangeOptions = {}): Promise<Changed> {
     return this.#change(project, tables.edit, options, (editor, given) => editor.setPercent(name, percent, given));
+  }
+
+  /** Changes the description of a flag. An empty text removes it. */
+  setDescription(project: string, name: string, description: string, options: FlagChangeOptions = {}): Promise<Changed> {
+    return this.#change(project, tables.edit, options, (editor, given) => editor.setDescription(name, description, given));
+  }
+
+  /** Replaces the rules of a flag, or previews that. Pass the `rules` of the listed flag with your changes, and its `revision`. */
+  async setRules(
+    project: string,
+    name: string,
+    rules: readonly FlagRule[],
+    options: ChangeOptions & FlagRulesOptions = {},
+  ): Promise<FlagRulesChange> {
+    const checked = tables.setRules.check(options);
+    const { client, by } = this.#operator;
+    return await (await editorOf(client, project)).setRules(name, rules, { ...checked, ...authorshipIn(checked, by) });
   }
 
   /** Makes all callers get their default values. */

@@ -81,8 +81,7 @@ export function rollout(options: RolloutOptions = {}): FlagDefinition {
   const { users = [], splitBy, values = { on: true, off: false } } = rolloutTable.check(options);
   // For these two, null is an error: leaving one of them out can turn the flag on for more users.
   const { when, percent = when === undefined ? 0 : 100 } = options ?? {};
-  // The name of the flag is part of the id, so that the first users of one flag are not the first of all.
-  const id = splitBy === undefined ? [] : [{ if: [isMissing(splitBy), null, { cat: [{ var: '$flagd.flagKey' }, { var: splitBy }] }] }];
+  const id = splitBy === undefined ? [] : [splitIdOf(splitBy)];
   const split = splitOf([...id, ['on'], ['off']], 'on', percent);
   const branches = [
     ...(users.length === 0 ? [] : [{ in: [{ var: 'targetingKey' }, [...users]] }, 'on']),
@@ -152,11 +151,22 @@ export function withPercent(name: string, flag: FlagDefinition, percent: number)
   return { ...flag, targeting: replaced(flag.targeting ?? null) };
 }
 
-/** Returns a `fractional` rule with these arguments and new weights. */
-function splitOf(given: readonly JsonValue[], on: string, percent: number): JsonValue {
+/** Returns the id to hash. It has the name of the flag, so that the first users of one flag are not the first of all. */
+export function splitIdOf(attribute: string): JsonValue {
+  return { if: [isMissing(attribute), null, { cat: [{ var: '$flagd.flagKey' }, { var: attribute }] }] };
+}
+
+/** @throws ConclaveError `invalid-argument` */
+export function weightOf(percent: number): number {
   const weight = Math.round((total / 100) * percent);
   if (typeof percent !== 'number' || !(percent >= 0 && percent <= 100) || Math.abs(weight - (total / 100) * percent) > 1e-6)
     throw invalidArgument(`percent must be a number from 0 to 100 with at most two decimals, not ${JSON.stringify(percent)}`);
+  return weight;
+}
+
+/** Returns a `fractional` rule with these arguments and new weights. */
+function splitOf(given: readonly JsonValue[], on: string, percent: number): JsonValue {
+  const weight = weightOf(percent);
   const fractional = given.map((part) => (Array.isArray(part) ? [part[0], part[0] === on ? weight : total - weight] : part));
   // At 100 %, contexts without an id get the flag too. The unused split stays, so that the percentage can be lowered again.
   return percent === 100 ? { if: [true, on, { fractional }] } : { fractional };
@@ -170,7 +180,7 @@ function bucketsOf(given: readonly unknown[]): readonly Bucket[] {
   return given.filter((part): part is Bucket => Array.isArray(part));
 }
 
-function onOf({ variants }: FlagDefinition): string | undefined {
+export function onOf({ variants }: FlagDefinition): string | undefined {
   const names = Object.keys(variants ?? {});
   return names.includes('on') ? 'on' : names.find((name) => variants[name] === true);
 }
@@ -215,6 +225,6 @@ function testsOf(attribute: string, test: FlagCondition[string]): JsonValue[] {
   return tests;
 }
 
-function isMissing(attribute: string): JsonValue {
+export function isMissing(attribute: string): JsonValue {
   return { in: [{ var: [attribute, ''] }, ['', null]] };
 }

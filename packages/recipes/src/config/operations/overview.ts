@@ -12,6 +12,7 @@ import { defaultsFor, type JsonSchema, unknownName } from '../validation/json-sc
 import { readBySchema, unknownValue } from '../validation/json-schema-validator.ts';
 import { type ConfigLayer, isPlain, merged, partsOf, type Setting, setsPath, valueAt } from '../values/setting.ts';
 import { unusable, withLocal } from './change-check.ts';
+import { fieldAt, pathsIn, type SettingField } from './setting-field.ts';
 
 /** Value for people to see. */
 export interface ShownValue {
@@ -51,12 +52,16 @@ export interface EffectiveSettings extends Listing {
   readonly issues: readonly SettingIssue[];
   /** Reported JSON Schema, for an editor. */
   readonly schema: JsonSchema | null;
+  /** Accepted values of `settings` and of the other paths of the schema, sorted by path. Missing without a schema. */
+  readonly fields?: readonly SettingField[];
   /** Process whose defaults, file and variables are shown: the one that has started last. Null if none is known. */
   readonly reportedBy: ProcessInfo | null;
 }
 
 /** Reason why a path has its value. */
 export interface SettingExplanation extends EffectiveSetting, Listing {
+  /** Accepted values. Missing if no reported schema has the path. */
+  readonly field?: SettingField;
   /** Reporting processes in which another layer or value wins, such as a variable or the layer of their instance. */
   readonly exceptions: readonly {
     readonly process: ProcessInfo | null;
@@ -112,7 +117,8 @@ export class Overview {
     for (const setting of settings)
       for (const { path, value } of partsOf(setting.value, setting.path))
         byPath.set(textOf(path), [this.#originOf(setting, path, value), ...(byPath.get(textOf(path)) ?? [])]);
-    const paths = partsOf(merged(settings), []).map(({ path }) => textOf(path));
+    const parts = partsOf(merged(settings), []).map(({ path }) => path);
+    const paths = parts.map(textOf);
     const effective = paths.sort().map((path) => {
       const origins = byPath.get(path) ?? [];
       return { path, value: origins[0]?.value ?? null, hidden: origins[0]?.hidden ?? null, origins };
@@ -122,11 +128,14 @@ export class Overview {
     const instanceSettings = [...instances].flatMap((instance) =>
       this.#layers.upTo([...names, instance]).flatMap((one) => (one.layer === 'instance' ? [{ instance, path: textOf(one.path) }] : [])),
     );
+    const schema = this.#version?.schema ?? null;
+    const known = new Map([...parts, ...(schema === null ? [] : pathsIn(schema))].map((path) => [textOf(path), path]));
     return {
+      ...(schema !== null && { fields: [...known.keys()].sort().flatMap((path) => this.#fieldAt(known.get(path) ?? []) ?? []) }),
       settings: effective,
       instanceSettings,
       issues,
-      schema: this.#version?.schema ?? null,
+      schema,
       reportedBy: this.#sample?.process ?? null,
     };
   }
@@ -156,7 +165,14 @@ export class Overview {
         origin: winnerIn(layers, instance === null ? names : [...names.slice(0, 2), instance]),
       }))
       .filter(({ origin }) => JSON.stringify(origin) !== usual);
-    return { path: textOf(path), value: hidden === null ? plain(value) : null, hidden, origins, exceptions };
+    const field = this.#fieldAt(path);
+    return { path: textOf(path), value: hidden === null ? plain(value) : null, hidden, origins, exceptions, ...(field && { field }) };
+  }
+
+  #fieldAt(path: readonly string[]): SettingField | undefined {
+    const schema = this.#version?.schema;
+    const field = schema && fieldAt(schema, path, (choice) => this.#secrets.inValue(this.#init.place.names, path, choice));
+    return field ? { path: textOf(path), ...field } : undefined;
   }
 
   /** Returns the settings of all layers, lowest first, in the readings that the schema prefers. */

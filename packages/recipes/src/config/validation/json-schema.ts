@@ -78,7 +78,7 @@ export function unknownName(
 }
 
 /** Resolves references within the schema, and unions. A part that cannot be resolved stands for any value. */
-function alternativesOf(node: unknown, schema: JsonSchema, seen: Set<unknown>): readonly JsonSchema[] {
+export function alternativesOf(node: unknown, schema: JsonSchema, seen: Set<unknown>): readonly JsonSchema[] {
   if (!isPlain(node)) return [{}];
   if (seen.has(node)) return [];
   seen.add(node);

@@ -1,0 +1,172 @@
+// Changes flags and settings through their forms.
+import { config, flags, rollout } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import type { Locator, Page } from 'playwright-core';
+import { afterAll, afterEach, expect, test } from 'vitest';
+import { z } from 'zod';
+import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
+
+const browser = await launchBrowser();
+const server = await startServer();
+const client = await connect({ endpoints: 'memory', transport: server.transport });
+const ops = operations(client, { by: 'grace' });
+const served = await serveDashboard(client);
+const { page, faults } = await openTab(browser, `${served.link}#/flags`);
+const dialog = page.getByRole('dialog');
+const shop = await flags(client, 'shop');
+const schema = z.object({
+  limit: z.number().int().min(1).max(100).default(10).describe('Items in a cart'),
+  isOpen: z.boolean().default(false),
+  level: z.enum(['info', 'warn']).default('info'),
+  banner: z.string().max(8).default('hello'),
+  hosts: z.array(z.string()).default([]),
+  ratio: z.number().gt(0).lt(1).optional(),
+  password: z.string().default('hunter2'),
+});
+const settings = await config(client, 'cart', { schema, report: true });
+
+afterEach(() => expect(faults.splice(0)).toEqual([]));
+afterAll(async () => {
+  await browser.close();
+  await served[Symbol.asyncDispose]();
+  await client.close();
+  await server.close();
+});
+
+const see = (within: Page | Locator, text: string | RegExp): Promise<void> => within.getByText(text).first().waitFor();
+const button = (name: string, within: Page | Locator = page): Locator => within.getByRole('button', { name, exact: true });
+const rule = (name: string): Locator => dialog.getByRole('group', { name, exact: true });
+const flagOf = async (name: string) => (await ops.flags.list({ project: 'shop', name })).flags[0];
+const focused = (): Promise<string> => page.evaluate('document.activeElement.ariaLabel');
+
+async function confirm(name = 'Save'): Promise<void> {
+  await button(name, dialog).click();
+  await dialog.waitFor({ state: 'detached' });
+}
+
+test('adds, edits and moves rules by keyboard, and keeps the one that it cannot express', async () => {
+  const custom = { '==': [{ '%': [{ var: 'id' }, 2] }, 1] };
+  await ops.flags.set('shop', 'search', { ...rollout(), targeting: { if: [custom, 'off', rollout({ percent: 5 }).targeting ?? null] } });
+  await show(page, 'flags?project=shop&name=search');
+  await button('Add a rule').press('Enter');
+  await see(rule('Rule 1'), 'kept as it is');
+  expect(await focused()).toBe('Attribute 1');
+  await page.keyboard.type('country');
+  await rule('Rule 2').getByLabel('Value 1').fill('<b>de</b>, at');
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await expect.poll(focused).toBe('Attribute 2');
+  await page.keyboard.type('age');
+  await rule('Rule 2').getByLabel('Test 2').selectOption('is at least');
+  await rule('Rule 2').getByLabel('Value 2').fill('old');
+  await see(dialog, 'Rule 2: age is compared with a number');
+  expect(await button('Save').isDisabled()).toBe(true);
+  await rule('Rule 2').getByLabel('Value 2').fill('18');
+  await button('Move rule 2 up').press('Enter');
+  await expect.poll(focused).toBe('Move rule 1 up');
+  await rule('Everyone else').getByRole('slider').press('ArrowRight');
+  const audience =
+    'On for users where country is one of "<b>de</b>", "at" and age is at least 18; otherwise off for users where a custom condition holds; otherwise on for 6 % of users; off for everyone else.';
+  await see(dialog, audience);
+  expect(await violationsOf(page)).toEqual([]);
+  await confirm();
+  await see(page.getByRole('region', { name: 'Who gets it' }), audience);
+  expect(await page.locator('b').count()).toBe(0);
+  expect(await flagOf('search')).toMatchObject({ percent: 6, rules: [{}, { conditions: [{ logic: custom }] }, {}] });
+  await expect.poll(() => shop.boolean('search', false, { id: 1, country: 'at', age: 18 })).toBe(true);
+});
+
+test('does not overwrite a change that was made while the editor was open', async () => {
+  await ops.flags.set('shop', 'race', rollout({ users: ['ada'] }));
+  await show(page, 'flags?project=shop&name=race');
+  await button('Edit the rules').click();
+  await button('Remove rule 1').click();
+  await ops.flags.setPercent('shop', 'race', 40);
+  await button('Save').click();
+  await see(dialog, 'Conflict');
+  expect(faults.splice(0)).toEqual([expect.stringContaining('status of 409')]);
+  await page.keyboard.press('Escape');
+  expect((await flagOf('race'))?.audience).toBe('On for the user "ada"; otherwise on for 40 % of users; off for everyone else.');
+});
+
+test('describes a flag, switches it on and off, and deletes it', async () => {
+  await ops.flags.set('shop', 'api-key', { state: 'DISABLED', variants: { main: 'hunter2' }, defaultVariant: 'main' });
+  await show(page, 'flags?q=api-key');
+  await page.getByRole('switch', { name: 'api-key', checked: false }).press('Space');
+  await confirm('Switch on');
+  expect(await flagOf('api-key')).toMatchObject({ state: 'enabled', definition: { variants: { main: 'hunter2' } } });
+  await page.getByRole('switch', { name: 'api-key', checked: true }).click();
+  await confirm('Switch off');
+  await show(page, 'flags?project=shop&name=api-key');
+  await see(page, 'Killed by ada');
+  await page.getByRole('switch', { checked: false }).click();
+  await confirm('Switch on');
+  await page.getByRole('switch', { checked: true }).waitFor();
+  await button('Add a description').click();
+  await dialog.getByRole('textbox', { name: 'Description' }).fill('<b>Key</b> of the search');
+  await confirm();
+  await see(page.getByRole('region', { name: 'Who gets it' }), '<b>Key</b> of the search');
+  await button('Delete api-key').click();
+  await confirm('Delete the flag');
+  expect(await flagOf('api-key')).toBeUndefined();
+});
+
+test('gives each setting the field of its schema, and explains a value outside its range before it is sent', async () => {
+  await show(page, 'settings?service=cart');
+  const sent: string[] = [];
+  page.on('request', (request) => sent.push(request.postData() ?? ''));
+  const save = async (path: string, value: unknown): Promise<void> => {
+    await confirm();
+    await expect.poll(() => Reflect.get(settings.value, path)).toEqual(value);
+    await see(page.getByRole('table', { name: 'Settings' }).getByRole('row').filter({ hasText: path }), 'ada');
+  };
+  await button('Edit limit').click();
+  await dialog.getByRole('spinbutton', { name: 'a whole number from 1 to 100' }).fill('4711');
+  await see(dialog, 'This is too large. Enter a whole number from 1 to 100.');
+  expect(await button('Save').isDisabled()).toBe(true);
+  expect(await violationsOf(page)).toEqual([]);
+  await dialog.getByRole('spinbutton').fill('100');
+  await save('limit', 100);
+  expect(sent.join()).not.toContain('4711');
+  await button('Edit isOpen').click();
+  await dialog.getByRole('switch', { name: 'Value' }).press('Space');
+  await save('isOpen', true);
+  await button('Edit level').click();
+  await dialog.getByRole('combobox', { name: 'Value' }).selectOption('warn');
+  await save('level', 'warn');
+  await button('Edit banner').click();
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('"<b>"');
+  await save('banner', '"<b>"');
+  await button('Edit hosts').click();
+  await dialog.getByRole('textbox', { name: 'a list, in JSON' }).fill('["a"');
+  await see(dialog, 'not valid JSON');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('["a"]');
+  await save('hosts', ['a']);
+  await button('Add a setting').click();
+  await dialog.getByLabel('Name').fill('ratio');
+  await dialog.getByRole('spinbutton', { name: 'a number above 0 and below 1' }).fill('.5');
+  await save('ratio', 0.5);
+  await button('Add a setting').click();
+  await dialog.getByLabel('Name').fill('password');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('hunter3');
+  await dialog.getByRole('checkbox').check();
+  await save('password', 'hunter3');
+  await button('Edit password').click();
+  expect(await dialog.getByRole('textbox', { name: 'Value' }).inputValue()).toBe('');
+  expect(await page.content()).not.toContain('hunter');
+  await page.keyboard.press('Escape');
+});
+
+test('offers no switch or button when read-only, and hides the secrets in rules', async () => {
+  await ops.flags.set('shop', 'replica', rollout({ when: { db: 'postgres://app:hunter2@db/shop' } }));
+  await using readOnly = await serveDashboard(client, { readOnly: true });
+  await using tab = await openTab(browser, `${readOnly.link}#/flags`);
+  for (const view of ['flags', 'flags?project=shop&name=replica']) {
+    await show(tab.page, view);
+    await see(tab.page, 'On for users where db is "postgres://app:***@db/shop"');
+    expect(await tab.page.locator('main button').count()).toBe(0);
+    expect(await tab.page.content()).not.toContain('hunter2');
+  }
+});
