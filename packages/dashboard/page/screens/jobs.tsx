@@ -1,4 +1,5 @@
 import type { JobInfo, JobRun, RunResult } from '@conclave/recipes/operations';
+import { Charts } from '../charts.tsx';
 import { call, now, useFeed, type View } from '../connection.ts';
 import { Action, Choice, Dialog } from '../dialog.tsx';
 import { clockTime, count, duration, elapsed, fullTime } from '../format.ts';
@@ -95,6 +96,7 @@ function All() {
           <Loaded answer={once}>{(list) => <Once list={list} />}</Loaded>
         </Card>
       )}
+      {Boolean(answer.value?.total) && <Charts kind="jobs" />}
     </>
   );
 }
@@ -134,6 +136,7 @@ function One({ name }: { name: string }) {
       <Loaded answer={answer}>
         {() => (job === undefined ? <Notice tone="warning">There is no job with this name.</Notice> : <Job job={job} />)}
       </Loaded>
+      <Charts kind="jobs" name={name} />
     </>
   );
 }

@@ -1,5 +1,6 @@
 import type { Contender } from '@conclave/recipes/operations';
 import type { LockRow } from '../../src/views/waitlists.ts';
+import { Charts } from '../charts.tsx';
 import { call, useFeed, type View } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
 import { count, processName } from '../format.ts';
@@ -103,6 +104,7 @@ function All() {
           )
         }
       </Loaded>
+      {Boolean(answer.value?.total) && <Charts kind="locks" />}
     </>
   );
 }
@@ -154,6 +156,7 @@ function One({ name }: { name: string }) {
           </>
         )}
       </Loaded>
+      <Charts kind="locks" name={name} />
     </>
   );
 }

@@ -1,4 +1,5 @@
 import type { DeadLetter, WorkQueueInfo } from '@conclave/recipes/operations';
+import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
 import { count, cut, number } from '../format.ts';
@@ -65,6 +66,7 @@ function All() {
           )
         }
       </Loaded>
+      {Boolean(answer.value?.total) && <Charts kind="queues" />}
     </>
   );
 }
@@ -112,6 +114,7 @@ function One({ name }: { name: string }) {
           )
         }
       </Loaded>
+      <Charts kind="queues" name={name} />
     </>
   );
 }

@@ -1,6 +1,7 @@
 import type { InstanceInfo } from '@conclave/recipes/operations';
 import { useState } from 'preact/hooks';
 import type { ServiceRow, Tally } from '../../src/views/services.ts';
+import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
 import { count, number, processName } from '../format.ts';
@@ -69,6 +70,7 @@ function All() {
           )
         }
       </Loaded>
+      {Boolean(answer.value?.total) && <Charts kind="services" />}
     </>
   );
 }
@@ -185,6 +187,7 @@ function One({ name }: { name: string }) {
           </>
         )}
       </Loaded>
+      <Charts kind="services" name={name} />
     </>
   );
 }
