@@ -11,6 +11,7 @@ import { counters } from './commands/counters.ts';
 import { dev, ui } from './commands/dev.ts';
 import { doctor } from './commands/doctor.ts';
 import { flags } from './commands/flags.ts';
+import { forget } from './commands/forget.ts';
 import { jobs } from './commands/jobs.ts';
 import { history, tree, undelete } from './commands/key-history.ts';
 import { del, get, put, watch } from './commands/keys.ts';
@@ -38,7 +39,7 @@ const recipes = [locks, semaphores, leaders, shards, jobs, queues, services, con
 export const groups: Readonly<Record<string, readonly Command[]>> = {
   'Get started': [dev, ui],
 
-  'On call': [doctor, apps, status, changes(recipes)],
+  'On call': [doctor, apps, status, changes([...recipes, forget]), forget],
 
   Recipes: recipes,
 

@@ -69,6 +69,12 @@ export const calls = {
     if (pause !== null && pause.at !== pausedAt) throw new Refusal(409, 'conflict', `${name} was paused again, so it stays paused`);
     return await ops.jobs.resume(name, by);
   }),
+  'jobs.forget': write(async (ops, { name }: Named, by) => {
+    if ((await ops.jobs.get(name)).absent === undefined) throw new Refusal(409, 'conflict', `${name} has a process again, so it stays`);
+    return await ops.jobs.remove(name, by);
+  }),
+  'services.forget': write((ops, { name }: Named, by) => ops.services.forget(name, by)),
+  'shards.forget': write((ops, { name }: Named, by) => ops.shards.forget(name, by)),
   'barriers.countDown': write((ops, { name, participant }: Named & { participant: string }, by) =>
     ops.barriers.countDown(name, participant, by),
   ),

@@ -3,6 +3,7 @@ import type { ChangeKind, FlagInfo, JobInfo, KeyName, SettingsNames } from '@con
 import { keyOf } from './calls.ts';
 import { historyOf, leasesOf, mapped, namesOf, searchOf, unusedOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
+import { type WithAbsence, withAbsent } from './views/absences.ts';
 import { appsView, appView } from './views/apps.ts';
 import { historyView } from './views/changes.ts';
 import { chartOf, marksMax, marksView } from './views/charts.ts';
@@ -62,12 +63,15 @@ export const feeds = {
   shardGroup: live(({ ops }, { name }: Named) => ops.shards.watch({ name: `${name}` }), groupView),
   jobs: live(
     ({ ops }) => ops.jobs.watch(),
-    ({ jobs }, window) => {
-      const list = rowsOf(jobs, window, {
+    (all, window) => {
+      const list = rowsOf(withAbsent(all.jobs, all), window, {
         wordsOf: ({ name }) => [name],
-        hasTrouble: (job) => job.isFailing || job.isOverdue || job.pause !== null,
+        hasTrouble: (job) => job.isFailing || job.isOverdue || job.pause !== null || job.absence?.state === 'died',
       });
-      const briefly = (job: JobInfo): JobInfo => ({ ...job, runs: job.runs.slice(0, 20).map((run) => ({ ...run, earlierAttempts: [] })) });
+      const briefly = (job: WithAbsence<JobInfo>): WithAbsence<JobInfo> => ({
+        ...job,
+        runs: job.runs.slice(0, 20).map((run) => ({ ...run, earlierAttempts: [] })),
+      });
       return window.name === undefined ? mapRows(list, briefly) : list;
     },
   ),

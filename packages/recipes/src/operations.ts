@@ -7,6 +7,7 @@ import { BarrierOperations, barrierChanges } from './barrier/operations.ts';
 import { ClusterOperations } from './cluster/operations.ts';
 import { settingChanges } from './config/operations/editing.ts';
 import { ConfigOperations } from './config/operations/operations.ts';
+import { absenceChanges } from './core/absence.ts';
 import { assertClient } from './core/arguments.ts';
 import { ChangeOperations } from './core/change-operations.ts';
 import { authorshipRules } from './core/journal.ts';
@@ -68,6 +69,7 @@ export type { ConfiguredService, ConfiguredServices, SettingsNames, SettingsTarg
 export type { SettingIssue } from './config/reports/report.ts';
 export type { JsonSchema } from './config/validation/json-schema.ts';
 export type { ConfigLayer, StoredLayer } from './config/values/setting.ts';
+export type { Absence, Absences } from './core/absence.ts';
 export type { RevisionLike } from './core/arguments.ts';
 export type { ChangeFilter, ChangeOperations } from './core/change-operations.ts';
 export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from './core/history.ts';
@@ -197,7 +199,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     locks: new LockOperations(operator),
     semaphores: new SemaphoreOperations(operator),
     leaders: new LeaderOperations(operator),
-    shards: new ShardOperations(client),
+    shards: new ShardOperations(operator),
     jobs: new JobOperations(operator),
     queues: new WorkQueueOperations(operator),
     config: new ConfigOperations(operator),
@@ -218,6 +220,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
       barrierChanges,
       semaphoreChanges,
       queueChanges,
+      absenceChanges,
     ]),
   };
   const doctor = new DoctorOperations(client, parts);

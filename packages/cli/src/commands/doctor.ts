@@ -14,7 +14,7 @@ export const doctor: Command = {
   summary: 'Find what is wrong with the cluster and the recipes, and how to cure it',
   details: [
     'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, machines of conclave serve that wait or have stopped, backups that fail or are late, only two voters under serve, possible deadlocks, blocked locks and elections, long waits for locks, semaphores and barriers, latches that have lost a participant, shards that cannot move or whose lists differ, full counters, overdrawn rate limits, overdue and failing jobs, trouble in queues, services without a healthy instance, refused settings and invalid flags. It changes nothing.',
-    `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. If no member answers, it prints the cure and exits with ${exitCodes.unavailable.code}. A service whose instances have all gone leaves no keys, and so is not noticed.`,
+    `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. If no member answers, it prints the cure and exits with ${exitCodes.unavailable.code}. If a service, a job or shards have lost their processes, it looks again for 3 s.`,
   ],
   examples: [
     ['Is all well, and what should I do?', 'conclave doctor'],

@@ -1,7 +1,8 @@
-import type { JobInfo, JobOrder, JobRun, OnceList } from '@conclave/recipes/operations';
+import type { Absence, JobInfo, JobList, JobOrder, JobRun, OnceList } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, exitCodes, Failure, Interruption, notFound } from '../failure.ts';
+import { absenceState, absenceText } from '../output/absence.ts';
 import { outcome } from '../output/change.ts';
 import { details, line, table, type View } from '../output/layout.ts';
 import { age, brief, count, duration, moment, processName, type Text, tinted } from '../output/text.ts';
@@ -135,14 +136,14 @@ export const jobs: Command<{ name?: string }> = {
       return void (await cli.list({
         read: () => ops.jobs.list(cli.request),
         watch: () => ops.jobs.watch(),
-        view: (list) => overview(list.jobs),
+        view: overview,
       }));
     // Rejects a mistyped name, for which a feed would wait.
     const first = await readJob(name, cli);
     await cli.list({
       read: async () => first,
       watch: () => ops.jobs.watchOne(name),
-      view: ({ job }) => (job === null ? `The job "${name}" was removed.` : jobDetails(job)),
+      view: ({ job, absent }) => (job === null ? `The job "${name}" was removed.` : jobDetails(job, absent?.[0])),
     });
   },
 };
@@ -192,8 +193,9 @@ async function endOfRun(name: string, revision: string, cli: Context): Promise<J
   throw new Interruption(`the run of "${name}" is not cancelled`);
 }
 
-function stateOf({ running, isOverdue, isFailing, pause, requests }: JobInfo): Text {
+function stateOf({ running, isOverdue, isFailing, pause, requests }: JobInfo, absence: Absence | undefined): Text {
   const states = [
+    absence !== undefined && absenceState(absence),
     isOverdue && tinted('bad', 'overdue'),
     isFailing && tinted('bad', 'failing'),
     pause !== null && tinted('warn', 'paused'),
@@ -210,13 +212,14 @@ function resultOf({ result }: JobRun): Text {
   );
 }
 
-function overview(all: readonly JobInfo[]): View {
+function overview({ jobs: all, absent = [] }: JobList): View {
+  const absences = new Map(absent.map((absence) => [absence.name, absence]));
   const rows = all.map((job) => {
     const [last] = job.runs;
     return [
       job.name,
       job.definition?.pattern ?? null,
-      stateOf(job),
+      stateOf(job, absences.get(job.name)),
       age(last?.startedAt),
       last ? resultOf(last) : null,
       job.pause ? null : age(job.nextAt),
@@ -225,7 +228,7 @@ function overview(all: readonly JobInfo[]): View {
   return table(['JOB', 'SCHEDULE', 'STATE', 'LAST RUN', 'RESULT', 'NEXT'], rows, 'No job is scheduled.');
 }
 
-function jobDetails(job: JobInfo): View {
+function jobDetails(job: JobInfo, absence: Absence | undefined): View {
   const { name, definition, pause, requests, overdueSince, nextAt, runs } = job;
   const order = ({ at, by, reason }: JobOrder): Text => [age(at), by === null ? '' : ` by ${by}`, reason === null ? '' : `: ${reason}`];
   return [
@@ -235,7 +238,8 @@ function jobDetails(job: JobInfo): View {
         'Schedule',
         definition === null ? 'unknown: its processes ignore pauses and requests' : `${definition.pattern} (${definition.timezone})`,
       ],
-      ['State', stateOf(job)],
+      ['State', stateOf(job, absence)],
+      absence !== undefined && ['Processes', absenceText(absence)],
       overdueSince !== null && ['Overdue since', moment(overdueSince)],
       pause === null ? ['Next', moment(nextAt)] : ['Paused', order(pause)],
       ...requests.map((request) => ['Requested', order(request)] as const),

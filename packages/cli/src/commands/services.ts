@@ -1,9 +1,10 @@
-import type { InstanceInfo, ServiceDetails, ServiceInfo, ServiceOptions } from '@conclave/recipes/operations';
+import type { InstanceInfo, ServiceDetails, ServiceInfo, ServiceList, ServiceOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, Failure, notFound } from '../failure.ts';
+import { absenceState, absenceText, withAbsent } from '../output/absence.ts';
 import { outcome } from '../output/change.ts';
-import { details, table, type View } from '../output/layout.ts';
+import { details, line, table, type View } from '../output/layout.ts';
 import { count, moment, processName, type Text, tinted } from '../output/text.ts';
 
 interface Input {
@@ -98,7 +99,7 @@ export const services: Command<Partial<Input>> = {
       return void (await cli.list({
         read: () => ops.services.list(cli.request),
         watch: () => ops.services.watch(),
-        view: (list) => overview(list.services),
+        view: overview,
       }));
     }
     const layout = await layoutOf({ go });
@@ -158,15 +159,19 @@ async function completeNames([name, id]: readonly string[], cli: Context): Promi
   return id === undefined ? idsOf(await ops.services.get(name, cli.request)) : [];
 }
 
-function overview(all: readonly ServiceInfo[]): View {
+function overview(list: ServiceList): View {
   const distinct = (values: readonly (string | null)[]): Text => [...new Set(values.flatMap((one) => one ?? []))].sort().join(', ') || null;
-  const rows = all.map(({ name, available, instances }) => [
-    name,
-    tinted(available === 0 ? 'bad' : available < instances.length ? 'warn' : 'good', `${available} of ${instances.length}`),
-    distinct(instances.map(({ zone }) => zone)),
-    distinct(instances.map(({ version }) => version)),
-  ]);
-  return table(['SERVICE', 'GET CALLS', 'ZONES', 'VERSIONS'], rows, 'No service is registered.');
+  const rows = withAbsent(list.services, list.absent).map(({ name, entry, absence }) => {
+    const { available = 0, instances = [] } = entry ?? {};
+    const tone = available === 0 ? 'bad' : available < instances.length ? 'warn' : 'good';
+    return [
+      name,
+      absence === undefined ? tinted(tone, `${available} of ${instances.length}`) : absenceState(absence),
+      distinct(instances.map(({ zone }) => zone)),
+      distinct(instances.map(({ version }) => version)),
+    ];
+  });
+  return table(['SERVICE', 'HEALTHY', 'ZONES', 'VERSIONS'], rows, 'No service is registered.');
 }
 
 function trafficOf({ whyNoCalls }: InstanceInfo): Text {
@@ -177,9 +182,10 @@ function weightOf({ weight, own }: InstanceInfo): Text {
   return weight === own.weight ? weight : `${weight} (own: ${own.weight})`;
 }
 
-function instanceTable({ name, instances, unusedOverrides }: ServiceInfo): View {
+function instanceTable({ name, instances, unusedOverrides, absent = [] }: ServiceDetails): View {
   const rows = instances.map((one) => [one.id, one.address, one.state, weightOf(one), one.zone, one.version, trafficOf(one)]);
   return [
+    absent.map((absence) => line(absenceText(absence))),
     table(['ID', 'ADDRESS', 'STATE', 'WEIGHT', 'ZONE', 'VERSION', 'TRAFFIC'], rows, `${name} has no instance.`),
     unusedOverrides.length > 0 && [
       '',

@@ -2,6 +2,7 @@ import type { ShardGroupInfo, ShardGroupList, ShardMemberInfo } from '@conclave/
 import { type Command, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
+import { absenceState, absenceText, withAbsent } from '../output/absence.ts';
 import { line, table, type View } from '../output/layout.ts';
 import { brief, count, processName, type Text, tinted } from '../output/text.ts';
 
@@ -25,10 +26,11 @@ export const shards: Command<{ name?: string; items?: boolean }> = {
     await cli.list({
       read: () => (name === undefined ? ops.shards.list(cli.request) : readGroup(name, cli)),
       watch: () => ops.shards.watch({ name }),
-      view: ({ groups, hasMore }) => {
-        const [group] = groups;
-        if (name === undefined) return [overview(groups), hasMore && 'There are more: give the name of a group.'];
-        if (group === undefined) return `The group "${name}" has no member.`;
+      view: (list) => {
+        const [group] = list.groups;
+        const [absence] = list.absent ?? [];
+        if (name === undefined) return [overview(list), list.hasMore && 'There are more: give the name of a group.'];
+        if (group === undefined) return absence === undefined ? `The group "${name}" has no member.` : line(absenceText(absence));
         const summary = line(`${count(group.listed, 'item')} on ${count(group.members.length, 'member')}: `, stateOf(group));
         return [summary, '', items === true ? itemTable(group) : memberTable(group)];
       },
@@ -38,10 +40,10 @@ export const shards: Command<{ name?: string; items?: boolean }> = {
 
 async function readGroup(name: string, cli: Context): Promise<ShardGroupList> {
   const list = await (await cli.operations()).shards.list({ name, ...cli.request });
-  if (list.groups.length > 0) return list;
+  if (list.groups.length > 0 || list.absent !== undefined) return list;
   const denied = list.problems.find(({ code }) => code === 'permission-denied');
   if (denied !== undefined) throw new Failure('denied', denied.message);
-  throw notFound('group', name, await completeName([], cli), 'A group exists only while it has a member.');
+  throw notFound('group', name, await completeName([], cli), 'A group exists once a member has joined it.');
 }
 
 async function completeName(typed: readonly string[], cli: Context): Promise<string[]> {
@@ -58,8 +60,13 @@ function stateOf({ unowned, moving, isDisputed }: ShardGroupInfo): Text {
   return text === '' ? tinted('good', 'all owned') : tinted(unowned > 0 ? 'bad' : 'warn', text);
 }
 
-function overview(groups: readonly ShardGroupInfo[]): View {
-  const rows = groups.map((group) => [group.name, group.listed, group.members.length, stateOf(group)]);
+function overview({ groups, absent }: ShardGroupList): View {
+  const rows = withAbsent(groups, absent).map(({ name, entry, absence }) => [
+    name,
+    entry?.listed ?? null,
+    entry?.members.length ?? 0,
+    absence === undefined ? stateOf(entry as ShardGroupInfo) : absenceState(absence),
+  ]);
   return table(['GROUP', 'ITEMS', 'MEMBERS', 'STATE'], rows, 'No group has a member.');
 }
 

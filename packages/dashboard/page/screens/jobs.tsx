@@ -1,4 +1,6 @@
 import type { JobInfo, JobRun, RunResult } from '@conclave/recipes/operations';
+import type { WithAbsence } from '../../src/views/absences.ts';
+import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { Charts } from '../charts.tsx';
 import { call, now, useFeed, type View } from '../connection.ts';
 import { Action, Choice, Dialog } from '../dialog.tsx';
@@ -8,6 +10,8 @@ import { linkTo, replaceParameters, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 import { Timeline } from '../timeline.tsx';
+
+type JobRow = WithAbsence<JobInfo>;
 
 const example = `import { schedule } from '@conclave/recipes';
 await schedule(client, 'report', '0 3 * * *', () => sendReport());
@@ -42,7 +46,7 @@ function All() {
   return (
     <>
       <Heading title="Jobs" badge={answer.value && <Muted>{count(answer.value.total, 'schedule')}</Muted>}>
-        <Toggle label="Only failing, overdue or paused" />
+        <Toggle label="Only with trouble" />
         <Search label="Filter by name" />
       </Heading>
       <Loaded answer={answer}>
@@ -141,10 +145,11 @@ function One({ name }: { name: string }) {
   );
 }
 
-function Job({ job }: { job: JobInfo }) {
-  const { name, definition, pause, requests, overdueSince, runs } = job;
+function Job({ job }: { job: JobRow }) {
+  const { name, definition, pause, requests, overdueSince, runs, absence } = job;
   return (
     <>
+      {absence && <AbsenceNotice kind="job" absence={absence} />}
       {overdueSince && (
         <Notice tone="critical">
           A run was due <Time at={overdueSince} /> and has not started. Check that a process with this job is running.
@@ -237,11 +242,12 @@ function Result({ run: { result, attempt, error, retryAt, earlierAttempts } }: {
   );
 }
 
-function State({ job: { isOverdue, isFailing, pause, requests } }: { job: JobInfo }) {
+function State({ job: { isOverdue, isFailing, pause, requests, absence } }: { job: JobRow }) {
   return (
     <>
-      {isOverdue && <Badge tone="critical">overdue</Badge>} {isFailing && <Badge tone="critical">failing</Badge>}{' '}
-      {pause && <Badge tone="warning">paused</Badge>} {requests.length > 0 && <Badge tone="info">run requested</Badge>}
+      {absence && <AbsenceBadge absence={absence} />} {isOverdue && <Badge tone="critical">overdue</Badge>}{' '}
+      {isFailing && <Badge tone="critical">failing</Badge>} {pause && <Badge tone="warning">paused</Badge>}{' '}
+      {requests.length > 0 && <Badge tone="info">run requested</Badge>}
     </>
   );
 }
@@ -299,7 +305,7 @@ function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
   );
 }
 
-function Controls({ job: { name, pause, definition } }: { job: JobInfo }) {
+function Controls({ job: { name, pause, definition, absence } }: { job: JobRow }) {
   const ignored = definition === null && (
     <Notice tone="warning">Only processes on version 0.1.0 have run this job, and they ignore this.</Notice>
   );
@@ -331,6 +337,7 @@ function Controls({ job: { name, pause, definition } }: { job: JobInfo }) {
     <>
       <Action label="Run now" about={name} dialog={() => <Run name={name} />} />
       {pause === null ? <Action label="Pause" about={name} dialog={pausing} /> : <Action label="Resume" about={name} dialog={resuming} />}
+      {absence && <Forget kind="job" absence={absence} />}
     </>
   );
 }

@@ -1,6 +1,7 @@
 import type { InstanceInfo } from '@conclave/recipes/operations';
 import { useState } from 'preact/hooks';
 import type { ServiceRow, Tally } from '../../src/views/services.ts';
+import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
@@ -18,7 +19,7 @@ const chipsMax = 8;
 const causes: Readonly<Record<string, string>> = {
   health: 'failing a health check',
   operator: 'taken out by an operator',
-  state: 'not up by its own word',
+  state: 'starting, draining or down',
   weight: 'with weight 0',
 };
 
@@ -26,7 +27,10 @@ export const servicesScreen: Screen = {
   title: 'Services',
   icon: 'M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.5M5 11.25h.5',
   Content: Services,
-  changes: [{ kind: 'override', label: 'Services', link: ({ subject }) => linkTo('services', { name: subject }) }],
+  changes: [
+    { kind: 'override', label: 'Services', link: ({ subject }) => linkTo('services', { name: subject }) },
+    { kind: 'absence', label: 'Forgotten', link: ({ subject }) => linkTo(subject.startsWith('shards/') ? 'shards' : 'services') },
+  ],
 };
 
 function Services() {
@@ -46,7 +50,7 @@ function All() {
         {(list) =>
           list.total === 0 ? (
             <Empty title="No service is registered" code={example}>
-              A service appears here while one of its instances runs.
+              A service appears here once an instance has registered.
             </Empty>
           ) : (
             <Card>
@@ -56,13 +60,18 @@ function All() {
                 idOf={({ name }) => name}
                 columns={[
                   { title: 'Service', kind: 'name', cell: ({ name }) => <a href={linkTo('services', { name })}>{name}</a> },
-                  { title: 'Get calls', cell: (service) => <Available service={service} /> },
+                  { title: 'Healthy', cell: (service) => <Available service={service} /> },
                   {
-                    title: 'Without calls',
+                    title: 'Out of traffic',
                     cell: (service) => service.causes.map(([cause, many]) => `${number(many)} ${causes[cause] ?? cause}`).join(', '),
                   },
                   { title: 'Zones', cell: ({ name, zones }) => <Chips service={name} field="zone" tally={zones} /> },
                   { title: 'Versions', cell: ({ name, versions }) => <Chips service={name} field="version" tally={versions} /> },
+                  list.rows.some(({ absence }) => absence !== null) && {
+                    title: 'Actions',
+                    kind: 'actions',
+                    cell: ({ absence, instances }) => absence && instances === 0 && <Forget kind="service" absence={absence} />,
+                  },
                 ]}
               />
               <Pager list={list} />
@@ -77,30 +86,42 @@ function All() {
 
 function One({ name }: { name: string }) {
   const answer = useFeed('service', { name }, useWindow());
+  const absence = answer.value?.summary.absence;
+  const isGone = absence && answer.value?.total === 0;
   return (
     <>
-      <Heading title={name} path={[['Services', linkTo('services')]]}>
-        <Toggle label="Only without calls" />
-        <Search label="Filter by id, zone, version or tag" />
+      <Heading title={name} path={[['Services', linkTo('services')]]} badge={absence && <AbsenceBadge absence={absence} />}>
+        {isGone ? (
+          <Forget kind="service" absence={absence} />
+        ) : (
+          <>
+            <Toggle label="Only out of traffic" />
+            <Search label="Filter by id, zone, version or tag" />
+          </>
+        )}
       </Heading>
       <Loaded answer={answer}>
         {(list) => (
           <>
-            {list.summary.available === 0 &&
+            {absence && <AbsenceNotice kind="service" absence={absence} />}
+            {!absence &&
+              list.summary.available === 0 &&
               (list.total === 0 ? (
-                <Notice tone="warning">No instance is registered under this name. Either all have stopped, or the name is wrong.</Notice>
+                <Notice tone="warning">No instance is registered under this name.</Notice>
               ) : (
-                <Notice tone="critical">No instance of this service gets calls, so its callers fail.</Notice>
+                <Notice tone="critical">This service has no healthy instance, so its calls fail.</Notice>
               ))}
-            <Card>
-              <Facts
-                facts={{
-                  'Get calls': <Available service={list.summary} />,
-                  Zones: <Chips service={name} field="zone" tally={list.summary.zones} />,
-                  Versions: <Chips service={name} field="version" tally={list.summary.versions} />,
-                }}
-              />
-            </Card>
+            {!isGone && (
+              <Card>
+                <Facts
+                  facts={{
+                    Healthy: <Available service={list.summary} />,
+                    Zones: <Chips service={name} field="zone" tally={list.summary.zones} />,
+                    Versions: <Chips service={name} field="version" tally={list.summary.versions} />,
+                  }}
+                />
+              </Card>
+            )}
             <Card title="Instances">
               <Table
                 label="Instances"
@@ -192,7 +213,8 @@ function One({ name }: { name: string }) {
   );
 }
 
-function Available({ service: { available, instances } }: { service: ServiceRow }) {
+function Available({ service: { available, instances, absence } }: { service: ServiceRow }) {
+  if (absence) return <AbsenceBadge absence={absence} />;
   return (
     <span class="gauge">
       <Meter
@@ -202,7 +224,7 @@ function Available({ service: { available, instances } }: { service: ServiceRow 
           [available === 0 ? 'critical' : 'warning', instances - available],
         ]}
       />
-      {available === 0 ? <Badge tone="critical">none of {number(instances)}</Badge> : `${number(available)} of ${number(instances)}`}
+      {available === 0 ? <Badge tone="critical">0 of {number(instances)}</Badge> : `${number(available)} of ${number(instances)}`}
     </span>
   );
 }

@@ -1,5 +1,6 @@
 import type { ShardMemberInfo } from '@conclave/recipes/operations';
 import type { GroupRow, GroupView } from '../../src/views/shards.ts';
+import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { useFeed } from '../connection.ts';
 import { count, cut, number } from '../format.ts';
 import { Badge, Card, Empty, Heading, Loaded, Muted, Notice, Process } from '../parts.tsx';
@@ -33,7 +34,7 @@ function All() {
         {(list) =>
           list.total === 0 ? (
             <Empty title="No shard groups" code={example}>
-              A group appears here while processes share its items.
+              A group appears here once processes share its items.
             </Empty>
           ) : (
             <Card>
@@ -44,8 +45,13 @@ function All() {
                 columns={[
                   { title: 'Group', kind: 'name', cell: ({ name }) => <a href={linkTo('shards', { name })}>{name}</a> },
                   { title: 'State', cell: (group) => <State group={group} /> },
-                  { title: 'Items', kind: 'number', cell: ({ listed }) => number(listed) },
+                  { title: 'Items', kind: 'number', cell: ({ listed, memberCount }) => memberCount > 0 && number(listed) },
                   { title: 'Members', kind: 'number', cell: ({ memberCount }) => number(memberCount) },
+                  list.rows.some(({ absence }) => absence !== null) && {
+                    title: 'Actions',
+                    kind: 'actions',
+                    cell: ({ absence, memberCount }) => absence && memberCount === 0 && <Forget kind="shards" absence={absence} />,
+                  },
                 ]}
               />
               <Pager list={list} />
@@ -60,17 +66,31 @@ function All() {
 
 function One({ name }: { name: string }) {
   const answer = useFeed('shardGroup', { name }, useWindow());
-  const summary = answer.value?.summary;
+  const { summary, absence } = answer.value ?? {};
   return (
     <>
-      <Heading title={name} path={[['Shards', linkTo('shards')]]} badge={summary && <State group={summary} />}>
-        <Toggle label="Only moving" />
-        <Search label="Filter by item or member" />
+      <Heading
+        title={name}
+        path={[['Shards', linkTo('shards')]]}
+        badge={summary ? <State group={summary} /> : absence && <AbsenceBadge absence={absence} />}
+      >
+        {absence && !summary ? (
+          <Forget kind="shards" absence={absence} />
+        ) : (
+          <>
+            <Toggle label="Only moving" />
+            <Search label="Filter by item or member" />
+          </>
+        )}
       </Heading>
       <Loaded answer={answer}>
         {(view) =>
           view.summary === null ? (
-            <Notice tone="warning">This group has no member now, so nobody works on its items.</Notice>
+            view.absence ? (
+              <AbsenceNotice kind="shards" absence={view.absence} />
+            ) : (
+              <Notice tone="warning">This group has no member now, so nobody works on its items.</Notice>
+            )
           ) : (
             <>
               {view.summary.isDisputed && (
@@ -151,7 +171,8 @@ function Member({ member: { id, process, isLeaving } }: { member: ShardMemberInf
   );
 }
 
-function State({ group: { unowned, moving, isDisputed } }: { group: GroupRow }) {
+function State({ group: { unowned, moving, isDisputed, absence } }: { group: GroupRow }) {
+  if (absence) return <AbsenceBadge absence={absence} />;
   return (
     <>
       {unowned > 0 && <Badge tone="critical">{number(unowned)} without an owner</Badge>}

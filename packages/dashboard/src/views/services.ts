@@ -1,5 +1,6 @@
-import type { InstanceInfo, Listing, OverrideInfo, ServiceInfo, ServiceList } from '@conclave/recipes/operations';
+import type { Absence, InstanceInfo, OverrideInfo, ServiceDetails, ServiceInfo, ServiceList } from '@conclave/recipes/operations';
 import { mapRows, pageRows, processText, type Rows, rowsOf, type Window } from '../window.ts';
+import { type WithAbsence, withAbsent } from './absences.ts';
 
 /** Numbers of instances by zone or version, the most frequent first. */
 export type Tally = readonly (readonly [name: string, count: number])[];
@@ -12,6 +13,7 @@ export interface ServiceRow {
   readonly versions: Tally;
   /** Numbers of instances without calls, by cause. */
   readonly causes: Tally;
+  readonly absence: Absence | null;
 }
 
 export interface ServiceView extends Rows<InstanceInfo> {
@@ -20,12 +22,14 @@ export interface ServiceView extends Rows<InstanceInfo> {
   readonly unusedCount: number;
 }
 
-export function servicesView({ services }: ServiceList, window: Window): Rows<ServiceRow> {
-  const hasTrouble = ({ available, instances }: ServiceInfo): boolean => available === 0 || available < instances.length;
+export function servicesView(list: ServiceList, window: Window): Rows<ServiceRow> {
+  const services = withAbsent(list.services, list, (name) => ({ name, available: 0, instances: [], unusedOverrides: [] }));
+  const hasTrouble = ({ available, instances, absence }: WithAbsence<ServiceInfo>): boolean =>
+    absence?.state !== 'stopped' && (available === 0 || available < instances.length);
   return mapRows(rowsOf(services, window, { wordsOf: ({ name }) => [name], hasTrouble }), summaryOf);
 }
 
-export function serviceView(service: ServiceInfo & Listing, window: Window): ServiceView {
+export function serviceView(service: ServiceDetails, window: Window): ServiceView {
   const { instances, unusedOverrides } = service;
   // The links of zones and versions ask for exactly one, as `zone=eu-1`.
   const [, field, exactly] = /^(zone|version)=(.*)$/s.exec(window.search ?? '') ?? [];
@@ -37,13 +41,13 @@ export function serviceView(service: ServiceInfo & Listing, window: Window): Ser
   return {
     ...mapRows(list, (one) => ({ ...one, metadata: null })),
     total: instances.length,
-    summary: summaryOf(service),
+    summary: summaryOf({ ...service, absence: service.absent?.[0] ?? null }),
     unusedCount: unusedOverrides.length,
     unusedOverrides: unusedOverrides.slice(0, pageRows),
   };
 }
 
-function summaryOf({ name, available, instances }: ServiceInfo): ServiceRow {
+function summaryOf({ name, available, instances, absence }: WithAbsence<ServiceInfo>): ServiceRow {
   const tally = (nameOf: (instance: InstanceInfo) => string | null | undefined): Tally => {
     const counts = new Map<string, number>();
     for (const one of instances.map(nameOf)) if (typeof one === 'string') counts.set(one, (counts.get(one) ?? 0) + 1);
@@ -56,5 +60,6 @@ function summaryOf({ name, available, instances }: ServiceInfo): ServiceRow {
     zones: tally(({ zone }) => zone),
     versions: tally(({ version }) => version),
     causes: tally(({ whyNoCalls }) => whyNoCalls?.cause),
+    absence,
   };
 }

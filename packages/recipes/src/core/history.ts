@@ -22,7 +22,18 @@ import { type Listing, liveListing, type Problem, readableParts, watchParts } fr
 import { anything, assertValue, type Rules, wholeNumber } from './options.ts';
 import { replayHistory } from './replay.ts';
 
-export type ChangeKind = 'setting' | 'flag' | 'override' | 'job' | 'lock' | 'counter' | 'rate-limit' | 'barrier' | 'semaphore' | 'queue';
+export type ChangeKind =
+  | 'setting'
+  | 'flag'
+  | 'override'
+  | 'job'
+  | 'lock'
+  | 'counter'
+  | 'rate-limit'
+  | 'barrier'
+  | 'semaphore'
+  | 'queue'
+  | 'absence';
 
 /** Change of one key, with the name that people know it by. */
 export interface ChangeEdit extends Edit {

@@ -46,7 +46,7 @@ export interface Check {
 
 /** Result of all checks. `problems` is empty: an invalid key is a finding, and a missing permission skips a check. */
 export interface Diagnosis extends Listing {
-  /** True in the first answers of a feed, while areas of a large store are still being read. They count as `skipped`. */
+  /** True in the first answers of a feed, while areas of a large store are still being read, or a death is checked again. They count as `skipped`. */
   readonly isPending: boolean;
   /** Worst first. */
   readonly findings: readonly Finding[];
@@ -62,6 +62,8 @@ export interface Examination {
   /** Reason why the area, or a part of it, could not be examined. */
   readonly gap?: string | undefined;
   readonly readable?: Problem['readable'];
+  /** Set while a fault is being checked again. */
+  readonly isPending?: boolean;
 }
 
 /** Time from which a wait is reported, and the same in words. */
@@ -123,7 +125,7 @@ function shortened(text: string): string {
 }
 
 /** Adds the keys that a list has left out, and the prefixes that the user may not read. */
-export function withProblems({ faults, summary }: Examination, problems: readonly Problem[]): Examination {
+export function withProblems({ faults, summary, gap, readable }: Examination, problems: readonly Problem[]): Examination {
   const invalid = problems
     .filter(({ code }) => code !== 'permission-denied')
     .map(
@@ -138,7 +140,7 @@ export function withProblems({ faults, summary }: Examination, problems: readonl
       }),
     );
   const denial = problems.find(({ code }) => code === 'permission-denied');
-  return { faults: [...faults, ...invalid], summary, gap: denial?.message, readable: denial?.readable };
+  return { faults: [...faults, ...invalid], summary, gap: denial?.message ?? gap, readable: denial?.readable ?? readable };
 }
 
 /** Returns a line for a shell, or null if an argument cannot be typed. */

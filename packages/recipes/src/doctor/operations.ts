@@ -18,14 +18,17 @@ import { semaphoreQuery } from '../semaphore/operations.ts';
 import type { ServiceOperations } from '../services/operations.ts';
 import { shardQuery } from '../shards/operations.ts';
 import { followQueues, type Queue, readQueues } from '../waitlist/queues.ts';
+import { withAbsentJobs, withAbsentServices, withAbsentShards } from './absence-faults.ts';
 import { examineBarriers } from './barrier-faults.ts';
 import { examineCluster } from './cluster-faults.ts';
 import { countsQuery, examineCounters } from './counter-faults.ts';
 import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, withProblems } from './finding.ts';
 import { examineQueues } from './queue-faults.ts';
+import { rechecked } from './recheck.ts';
 import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings, slowLocks } from './recipe-faults.ts';
 import { examineSemaphores } from './semaphore-faults.ts';
 import { examineShards } from './shard-faults.ts';
+import type { Source } from './source.ts';
 import type { Lists, Survey } from './survey.ts';
 
 interface Examined {
@@ -34,17 +37,6 @@ interface Examined {
   readonly services: ServiceOperations;
   readonly flags: FlagOperations;
   readonly queues: WorkQueueOperations;
-}
-
-/** List from which one or two areas are examined. */
-interface Source<T extends Listing = Listing> {
-  readonly areas: readonly Area[];
-  read(options: RequestOptions): Promise<T>;
-  watch(options: Pick<RequestOptions, 'deadlineMs'>): Feed<T>;
-  /** Returns an examination for each area. */
-  examine(listing: T): readonly Examination[];
-  /** Returns the list of the recipe, for the applications. Default: the listing itself. */
-  listOf?(listing: T): object;
 }
 
 /** Latest answer of a source, or the reason why it has none. A source that is still being read has no entry. */
@@ -106,17 +98,17 @@ export class DoctorOperations {
         watch: () => followQueues(client, {}, queuesIn),
         examine: (all) => [withProblems(examineLocks(all), all.problems), withProblems(examineLeaders(all), all.problems)],
       }),
-      source({
+      rechecked(client, {
         areas: ['jobs'],
         read: (options) => jobs.list(options),
         watch: () => jobs.watch(),
-        examine: (all) => [withProblems(examineJobs(all.jobs), all.problems)],
+        examine: (all) => [withProblems(withAbsentJobs(all, examineJobs(all.jobs)), all.problems)],
       }),
-      source({
+      rechecked(client, {
         areas: ['services'],
         read: (options) => services.list(options),
         watch: () => services.watch(),
-        examine: (all) => [withProblems(examineServices(all.services), all.problems)],
+        examine: (all) => [withProblems(withAbsentServices(all, examineServices), all.problems)],
       }),
       source({
         areas: ['settings'],
@@ -137,7 +129,13 @@ export class DoctorOperations {
         examine: (all) => [withProblems(examineQueues(all.queues), all.problems)],
       }),
       querySource(client, 'semaphores', { ...semaphoreQuery(everything), examine: (all, now) => examineSemaphores(all.semaphores, now) }),
-      querySource(client, 'shards', { ...shardQuery(everything), examine: examineShards }),
+      rechecked(
+        client,
+        querySource(client, 'shards', {
+          ...shardQuery(everything),
+          examine: (all, now, kvs) => withAbsentShards(all, examineShards(all, now, kvs)),
+        }),
+      ),
       querySource(client, 'barriers', { ...barrierQuery(everything), examine: examineBarriers }),
       querySource(client, 'counters', { ...countsQuery(everything, client), examine: examineCounters }),
     ];
@@ -146,6 +144,7 @@ export class DoctorOperations {
 
   /**
    * Returns the findings. An area that cannot be read is `skipped`, so a store is healthy only if every check has `passed`.
+   * If a service, a job or items of a group have no process, it takes 3 s longer, to see whether that lasts.
    *
    * @throws ConclaveError `invalid-argument`, `cancelled`, `client-closed`, `user-empty` if a login is required
    */
@@ -282,7 +281,7 @@ export class DoctorOperations {
       checks: examined.map(({ area, examination }) => checkOf(area, examination)),
       revision: `${listings.reduce((most, { revision }) => (BigInt(revision) > most ? BigInt(revision) : most), 0n)}`,
       isSynced: listings.length > 0 && listings.every(({ isSynced }) => isSynced),
-      isPending: outage === undefined && results.size < this.#sources.length,
+      isPending: outage === undefined && (results.size < this.#sources.length || examined.some(({ examination }) => examination.isPending)),
       problems: [],
     };
   }

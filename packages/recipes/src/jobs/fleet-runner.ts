@@ -1,6 +1,8 @@
 import { describeError, isConclaveError, isRetryable, retry, type WatchEvent } from '@conclave/sdk';
+import { LeasedPresence } from '../core/leased-presence.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import type { ChangeOptions } from '../core/operator.ts';
+import { presenceKeysOf } from '../core/presence.ts';
 import { atWallTime, later } from '../core/time.ts';
 import { tryLockIf } from '../lock/lock.ts';
 import { warnOfStray } from '../waitlist/holder.ts';
@@ -28,6 +30,8 @@ const silenceMs = 62_000;
 const startMs = 2_000;
 /** Time after which a failed watch is replaced. */
 const rewatchMs = 1_000;
+/** Shortest TTL of the mark of a process. A short `ttlSeconds` is meant for the lock of a run, and would cost renewals all day. */
+const markTtlSecondsMin = 10;
 
 /** Wait for another process to start a run that is due. */
 interface Wait {
@@ -49,6 +53,7 @@ export class FleetRunner implements Runner {
   readonly #copy: JobCopy;
   readonly #planner: Planner;
   readonly #precedence: Precedence;
+  readonly #presence: LeasedPresence;
   readonly #worker: Worker;
   readonly #issues = new Map<string, ScheduleIssue>();
   /** Keys as they were last taken from the copy. */
@@ -84,7 +89,8 @@ export class FleetRunner implements Runner {
     this.state = job.lifetime.state(initialState, { isRunning: false });
     this.#keys = keysOf(name);
     this.#stored = storedJob(this.#keys, [], []);
-    this.#store = new JobStore({ client, keys: this.#keys, timetable, definition });
+    this.#presence = new LeasedPresence(client, presenceKeysOf('job', name), Math.max(markTtlSecondsMin, settings.ttlSeconds ?? 0));
+    this.#store = new JobStore({ client, keys: this.#keys, timetable, definition, hasMark: () => !this.#presence.isRefused });
     this.#copy = new JobCopy(this.#keys, this.#store.watchesSlots);
     this.#planner = new Planner(job, () => void this.#refresh());
     this.#precedence = new Precedence(job, this.#keys, this.#store);
@@ -109,6 +115,7 @@ export class FleetRunner implements Runner {
   /** Rejects if the store refuses the schedule. */
   async start(): Promise<void> {
     const { client, name, lifetime, settings } = this.#job;
+    if (!lifetime.isClosing) this.#presence.start();
     try {
       if (settings.lazy !== true) this.#onRead(await this.#copy.replace(() => this.#open(startMs)));
     } catch (error) {
@@ -123,7 +130,7 @@ export class FleetRunner implements Runner {
 
   async stopped(): Promise<void> {
     await this.#working;
-    await this.#precedence.leave();
+    await Promise.all([this.#precedence.leave(), this.#presence.stop()]);
   }
 
   async runs(): Promise<readonly JobRun[]> {
@@ -255,7 +262,10 @@ export class FleetRunner implements Runner {
       if (isOutrun || this.#wait?.progress !== progressOf(this.#stored, this.#keys)) this.#endWait();
       this.#precedence.update(this.#stored, this.next);
       if (this.#working === undefined && this.#stored.holder === undefined) this.#startIfDue(isFresh);
-      if (this.#isOver()) this.#unwatch();
+      if (this.#isOver()) {
+        this.#unwatch();
+        void this.#presence.stop();
+      }
     }
     this.#updateState();
   }
@@ -450,6 +460,7 @@ export class FleetRunner implements Runner {
   }
 
   #onClose(): void {
+    void this.#presence.stop();
     this.#cancelCheck?.();
     this.#endWait();
     this.#cancelOverdue?.();

@@ -1,8 +1,10 @@
 import type { KeyValue, Namespace } from '@conclave/sdk';
+import { type Absences, absencesIn, type Listed, withoutRecords } from '../core/absence.ts';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { isReadable, type ListQuery, type Problem } from '../core/listing.ts';
 import type { Selection } from '../core/name-filter.ts';
+import { presenceRootOf } from '../core/presence.ts';
 import { askerIn } from '../waitlist/holder.ts';
 import { keysOf, nameIn, onceDoneRoot, onceQueueRoot, scheduleRoot } from './layout.ts';
 import { tokenOfMark } from './once.ts';
@@ -71,24 +73,35 @@ interface Parsed {
   readonly expectedAt: number | undefined;
 }
 
-export function jobQuery(selection: Selection, client: Namespace): ListQuery<{ readonly jobs: readonly JobInfo[] }> {
+export function jobQuery(selection: Selection, client: Namespace): ListQuery<{ readonly jobs: readonly JobInfo[] } & Absences> {
   let known = new Map<string, Parsed>();
   return {
     subject: selection.name === undefined ? 'the jobs' : `the job "${selection.name}"`,
-    prefixes: schedulePrefixes(selection),
+    prefixes: [...schedulePrefixes(selection), ...selection.below(presenceRootOf('job'))],
     refreshMs,
     async build(all, problems) {
       const parsed = new Map<string, Parsed>();
-      for (const [name, kvs] of byName(selected(all, selection), problems)) {
+      for (const [name, kvs] of byName(selected(withoutRecords(all), selection), problems)) {
         const before = known.get(name);
         const isSame = before?.kvs.length === kvs.length && kvs.every((kv, at) => kv === before.kvs[at]);
         parsed.set(name, isSame ? before : await parse(client, name, kvs));
       }
       known = parsed;
       for (const job of parsed.values()) for (const problem of job.problems) problems.push(problem);
-      return { jobs: [...parsed].map(([name, job]) => infoOf(name, job, client.runtime.wall())) };
+      const listed = [...parsed].map(([name, { stored }]) => listedOf(name, stored));
+      const { absent = [], ...unknown } = absencesIn(all, listed, problems);
+      // The record of a job stays if a process with an older release or role has removed the job.
+      const kept = absent.filter(({ name }) => parsed.has(name));
+      const jobs = [...parsed].map(([name, job]) => infoOf(name, job, client.runtime.wall()));
+      return { jobs, ...(kept.length > 0 && { absent: kept }), ...unknown };
     },
   };
+}
+
+/** A process without a mark shows itself only by its runs. */
+function listedOf(name: string, { kvs, record, holder }: StoredJob): Listed {
+  const ranAt = record?.hasMark === false && record.runs.length > 0 ? (kvs.get(keysOf(name).record)?.modRevision ?? 0n) : 0n;
+  return { name, hasProcess: (recordedAt) => ranAt > recordedAt || (holder !== undefined && record?.hasMark !== true) };
 }
 
 async function parse({ runtime }: Namespace, name: string, kvs: readonly KeyValue[]): Promise<Parsed> {

@@ -31,6 +31,8 @@ export interface JobStoreInit {
   readonly timetable: Timetable;
   /** Definition of this process. */
   readonly definition: JobDefinition;
+  /** Returns whether this process marks its presence in the store. */
+  hasMark(): boolean;
 }
 
 export interface Reading extends StoredJob {
@@ -286,7 +288,8 @@ export class JobStore {
   #values(job: StoredJob, run: JobRun): Map<string, string> {
     const { keys, timetable } = this.#init;
     if (run.request !== null) return new Map([[keys.manual + run.request.revision, JSON.stringify(storedRun(run))]]);
-    const record: RunRecord = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
+    const added = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
+    const record: RunRecord = { ...added, hasMark: this.#init.hasMark() };
     if (this.limitedBy !== undefined) return new Map([[keys.record, writeRecord(record)]]);
     const kept = [run, ...job.scheduled.filter(({ dueAt }) => dueAt !== run.dueAt)].slice(0, runsMax);
     const free = slotsOf(keys).filter((slot) => !kept.some(({ dueAt }) => job.slots.get(dueAt) === slot));

@@ -1,5 +1,6 @@
 import { nameOfPart, namePart } from '../core/arguments.ts';
 import { folderNeeds, keyNeeds, prefixNeed, type RecipeNeeds } from '../core/key-needs.ts';
+import { presenceRootOf } from '../core/presence.ts';
 
 export const scheduleRoot = 'conclave/schedule/';
 /** Prefix of the keys that people change. */
@@ -66,7 +67,7 @@ export function nameIn(key: string): string | undefined {
 }
 
 export const jobNeeds: RecipeNeeds = (owner) => [
-  ...folderNeeds(owner, `${scheduleRoot}queue/`, `${scheduleRoot}jobs/`, controlRoot, onceQueueRoot),
+  ...folderNeeds(owner, `${scheduleRoot}queue/`, `${scheduleRoot}jobs/`, controlRoot, onceQueueRoot, presenceRootOf('job')),
   ...keyNeeds(owner, recordRoot),
   ...keyNeeds(owner, onceDoneRoot),
 ];

@@ -1,4 +1,5 @@
 import { ConclaveError, type Feed, isConclaveError, prefix, type RequestOptions } from '@conclave/sdk';
+import { type Absences, dropRecord } from '../core/absence.ts';
 import { assertName, namePart, nearest, toName } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
@@ -6,17 +7,18 @@ import { type Listing, type ListQuery, readListing, watchListing } from '../core
 import { NamedList, type NameFilter, Selection } from '../core/name-filter.ts';
 import { type Changed, type ChangeOptions, changeTable, type Operator, readTable } from '../core/operator.ts';
 import type { CallOptions } from '../core/options.ts';
+import { presenceKeysOf } from '../core/presence.ts';
 import { type RecordedSwap, recordedChange } from '../core/recorded-change.ts';
 import { commandOf, control, type RunOptions } from './control.ts';
 import { type JobInfo, jobQuery, type OnceInfo, onceQuery } from './job-list.ts';
 import { keysOf, nameIn, onceDoneRoot, recordRoot } from './layout.ts';
 import type { Command } from './runner.ts';
 
-export interface JobList extends Listing {
+export interface JobList extends Listing, Absences {
   readonly jobs: readonly JobInfo[];
 }
 
-export interface JobAnswer<Job = JobInfo> extends Listing {
+export interface JobAnswer<Job = JobInfo> extends Listing, Absences {
   readonly job: Job;
 }
 
@@ -147,7 +149,9 @@ export class JobOperations {
       throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
     };
     const targets = [record, prefix(`${queue}/`), prefix(details), prefix(controls)];
-    return await this.#delete(validName, { action: 'remove', targets, plan, recorded: [record, definition, pause] }, checked);
+    const changed = await this.#delete(validName, { action: 'remove', targets, plan, recorded: [record, definition, pause] }, checked);
+    await dropRecord(this.#operator.client, presenceKeysOf('job', validName), checked);
+    return changed;
   }
 
   /**
@@ -180,9 +184,15 @@ export class JobOperations {
     return await this.#delete(validName, { action: 'forget', targets: [mark], plan, recorded: [mark] }, checked);
   }
 
-  #queryOf(name: string): ListQuery<{ readonly job: JobInfo | null }> {
+  #queryOf(name: string): ListQuery<{ readonly job: JobInfo | null } & Absences> {
     const query = jobQuery(new Selection({ name: nameOf(name) }, 'a job'), this.#operator.client);
-    return { ...query, build: async (kvs, problems) => ({ job: (await query.build(kvs, problems)).jobs[0] ?? null }) };
+    return {
+      ...query,
+      async build(kvs, problems) {
+        const { jobs, ...absences } = await query.build(kvs, problems);
+        return { job: jobs[0] ?? null, ...absences };
+      },
+    };
   }
 
   async #control(action: Command['action'], given: string, options: RunOptions): Promise<Changed> {

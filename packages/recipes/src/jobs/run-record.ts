@@ -20,6 +20,8 @@ export interface RunRecord {
    * if version 0.1.0 has written the record.
    */
   readonly done: readonly Span[] | undefined;
+  /** Whether the process of the last run marks its presence. A run without a mark proves that the schedule has other processes. */
+  readonly hasMark?: boolean;
 }
 
 /** Keeps the record small, because every run writes it twice. */
@@ -67,13 +69,13 @@ function joined(spans: readonly Span[], timetable: Timetable): Span[] {
 }
 
 /** Writes the spans as numbers, which are shorter than text and which version 0.1.0 reads as well. */
-export function writeRecord({ since, runs, done }: RunRecord): string {
-  return JSON.stringify({ format: 1, since: isoOf(since), runs: runs.map(storedRun), done });
+export function writeRecord({ since, runs, done, hasMark }: RunRecord): string {
+  return JSON.stringify({ format: 1, since: isoOf(since), runs: runs.map(storedRun), done, hasMark: hasMark || undefined });
 }
 
 /** @throws TypeError if the record is invalid; ConclaveError `invalid-value` for a format of a later release */
 export function readRecord(json: unknown, key: string): RunRecord {
-  const { format, since, runs, done } = Object(json) as Record<string, unknown>;
+  const { format, since, runs, done, hasMark } = Object(json) as Record<string, unknown>;
   if (typeof format === 'number' && format > 1) throw laterFormat(key, format);
   if (!Array.isArray(runs) || !(done === undefined || (Array.isArray(done) && done.every(Array.isArray))))
     throw new TypeError('the record of a schedule needs a list of runs, and pairs of times in done');
@@ -83,6 +85,7 @@ export function readRecord(json: unknown, key: string): RunRecord {
     since: Date.parse(requiredTime(since, 'since')),
     runs: runs.slice(0, runsMax).map((run) => ({ ...readRun(run), request: null })),
     done: done?.map(([from, to]) => [timeOf(from), timeOf(to)]),
+    hasMark: hasMark === true,
   };
 }
 

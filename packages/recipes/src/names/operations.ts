@@ -3,6 +3,7 @@ import type { AppOperations } from '../apps/operations.ts';
 import { type Listing, type Problem, readableParts } from '../core/listing.ts';
 import { OperationTable } from '../core/operator.ts';
 import { type CallOptions, rule, wholeNumber } from '../core/options.ts';
+import { presenceRoot } from '../core/presence.ts';
 import { controllerUnder, later } from '../core/time.ts';
 import { electionsIn } from '../election/operations.ts';
 import { locksIn } from '../lock/operations.ts';
@@ -108,7 +109,8 @@ class Reading {
       } catch (error) {
         if (!isConclaveError(error, 'permission-denied')) throw error;
         const parts = await readableParts(this.#client, [place.root], this.#request);
-        this.#note([kind], parts);
+        // An older role lacks the records, which only add the names that have no process.
+        if (!place.root.startsWith(presenceRoot)) this.#note([kind], parts);
         for (const target of parts.targets) await this.#readRange(kind, place, target);
       }
     }

@@ -7,6 +7,7 @@ import { reportsIn } from '../config/reports/report.ts';
 import { isAuthorKey, type LayerAddress, locate, placeOf, prefixBelow, storedLayers, textOf } from '../config/storage/layout.ts';
 import { rewritten } from '../config/validation/json-schema.ts';
 import { nameOfPart } from '../core/arguments.ts';
+import { presenceRootOf } from '../core/presence.ts';
 import { counterRoot, idsRoot } from '../counter/layout.ts';
 import { placeOf as flagPlaceOf, flagsRoot } from '../flags/layout.ts';
 import { onceDoneRoot, onceQueueRoot, recordRoot, scheduleRoot } from '../jobs/layout.ts';
@@ -58,7 +59,7 @@ export interface Place {
 
 /** Applications, locks and elections have no place, because their keys can be anywhere. */
 export const places = {
-  service: folders(servicesRoot),
+  service: folders(servicesRoot, presenceRootOf('service')),
   job: folders(`${scheduleRoot}jobs/`, recordRoot),
   once: folders(onceDoneRoot, onceQueueRoot),
   queue: folders(queueRoot),
@@ -68,7 +69,7 @@ export const places = {
     { root: prefixBelow('schema', []), form: 'values', namesIn: reportedSettingsIn },
   ],
   semaphore: folders(placesRoot, limitsRoot),
-  shards: folders(shardsRoot),
+  shards: folders(shardsRoot, presenceRootOf('shards')),
   barrier: folders(barrierRoot),
   latch: folders(latchRoot),
   counter: folders(counterRoot),

@@ -4,6 +4,7 @@ import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import { prefixNeed, type RecipeNeeds } from '../core/key-needs.ts';
 import { type Rule, rule } from '../core/options.ts';
+import { presenceRootOf } from '../core/presence.ts';
 import type { InstanceState, InstanceValues } from './instance.ts';
 import type { InstanceDetails } from './records.ts';
 
@@ -123,4 +124,9 @@ function goJson(value: JsonValue): string {
 }
 
 /** A service finds all others, and registers only itself. Overrides belong to operators. */
-export const serviceNeeds: RecipeNeeds = ({ service }) => [prefixNeed(servicesRoot, 'read'), prefixNeed(ownLayout.prefix(service))];
+export const serviceNeeds: RecipeNeeds = ({ service }) => [
+  prefixNeed(servicesRoot, 'read'),
+  prefixNeed(presenceRootOf('service'), 'read'),
+  prefixNeed(ownLayout.prefix(service)),
+  prefixNeed(`${presenceRootOf('service')}${namePart(service)}/`),
+];

@@ -1,4 +1,5 @@
 import { ConclaveError, type Feed, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { type Absences, absencesIn, forget, type Listed, noteDrains, withoutRecords } from '../core/absence.ts';
 import { namePart, nearest, type RevisionLike, toRevision } from '../core/arguments.ts';
 import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { fieldChanges, objectIn } from '../core/edit-summary.ts';
@@ -9,21 +10,22 @@ import { parseJson } from '../core/json-text.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
 import { type Listing, type ListQuery, readableParts, readListing, watchListing } from '../core/listing.ts';
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../core/operator.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operator.ts';
 import { aRevision, assertValue, type CallOptions, OptionTable, rule } from '../core/options.ts';
+import { presenceKeysOf, presenceRootOf } from '../core/presence.ts';
 import { withoutLogin } from './address.ts';
 import { givenInstance, overrideIn } from './instance.ts';
 import { aLayout, assertText, homeOf, overridesOf, ownLayout, type ServiceLayout, servicesRoot, toServiceName } from './layout.ts';
 import { overrideRecordIn, toLine } from './records.ts';
-import { placeOf, type ServiceInfo, ServiceLister } from './service-list.ts';
+import { type OverrideInfo, placeOf, type ServiceInfo, ServiceLister } from './service-list.ts';
 
-export interface ServiceList extends Listing {
-  /** Sorted by name. A service is listed while it has a key, or is named in `layouts`. */
+export interface ServiceList extends Listing, Absences {
+  /** Sorted by name. A service is listed while it has a key, or is named in `layouts`. Those that have died or stopped are in `absent`. */
   readonly services: readonly ServiceInfo[];
 }
 
 /** Answer about one service. */
-export interface ServiceDetails extends ServiceInfo, Listing {}
+export interface ServiceDetails extends ServiceInfo, Listing, Absences {}
 
 export interface ServiceListOptions extends NameFilter {
   /** Layouts of the services that do not use Conclave's own, by name: `{ cart: goEndpoints }`. Default: none. */
@@ -95,13 +97,13 @@ export class ServiceOperations {
   /**
    * Returns one service with its instances.
    *
-   * @throws ConclaveError `invalid-argument` if the service has no key, `unavailable`, `deadline-exceeded`, …
+   * @throws ConclaveError `invalid-argument` if the store does not know the service, `unavailable`, `deadline-exceeded`, …
    */
   async get(service: string, options: ServiceOptions & CallOptions = {}): Promise<ServiceDetails> {
     const checked = tables.get.check(options);
     const { client } = this.#operator;
     const found = await readListing(client, queryOfOne(service, checked), checked);
-    if (found.instances.length + found.unusedOverrides.length + found.problems.length > 0) return found;
+    if (found.instances.length + found.unusedOverrides.length + found.problems.length > 0 || found.absent !== undefined) return found;
     throw await unknownService(client, found.name, checked);
   }
 
@@ -124,8 +126,11 @@ export class ServiceOperations {
    *
    * @throws ConclaveError `invalid-argument` for an unknown service or id, `conflict`, `permission-denied`, …
    */
-  drain(service: string, id: string, options: OverrideOptions = {}): Promise<Changed> {
-    return this.#change({ service, id }, { action: 'drain', field: 'state', value: 'draining' }, options);
+  async drain(service: string, id: string, options: OverrideOptions = {}): Promise<Changed> {
+    const changed = await this.#change({ service, id }, { action: 'drain', field: 'state', value: 'draining' }, options);
+    // The drain is made. Without the note, instances that are killed after it count as dead.
+    await this.#noteIfDrained(service, tables.override.check(options)).catch(() => undefined);
+    return changed;
   }
 
   /**
@@ -146,6 +151,34 @@ export class ServiceOperations {
     if (weight === undefined) throw invalidArgument('weight must be a number of 0 or more, or null for that of the instance');
     if (weight !== null) givenInstance({ address: 'any', weight });
     return await this.#change({ service, id }, { action: 'weight', field: 'weight', value: weight ?? undefined }, options);
+  }
+
+  /**
+   * Forgets a service that is gone for good, with its overrides. Cannot be undone. Writes nothing for a name that is not in `absent`.
+   * An instance that starts later is remembered again.
+   *
+   * @throws ConclaveError `conflict` while it has an instance, `permission-denied`, …
+   * @example
+   * ```ts
+   * import { operations } from '@conclave/recipes/operations';
+   *
+   * const { services } = operations(client, { by: 'ada' });
+   * for (const { name, state } of (await services.list()).absent ?? []) if (state === 'stopped') await services.forget(name);
+   * ```
+   */
+  async forget(service: string, options: ChangeOptions = {}): Promise<Changed> {
+    const checked = changeTable.check(options);
+    const name = toServiceName(service);
+    const keys = { processes: ownLayout.prefix(name), leftovers: overridesOf(name) };
+    return await forget(this.#operator, { kind: 'service', name, subject: `the service ${JSON.stringify(name)}`, ...keys }, checked);
+  }
+
+  async #noteIfDrained(service: string, { layout, deadlineMs, signal }: OverrideOptions): Promise<void> {
+    const { client } = this.#operator;
+    const { name, instances } = await readListing(client, queryOfOne(service, { layout }), { deadlineMs, signal });
+    if (instances.length === 0 || instances.some(({ state }) => state !== 'draining')) return;
+    const drains = drainsIn(instances.map(({ override }) => override));
+    await noteDrains(client, presenceKeysOf('service', name), drains, { deadlineMs, signal });
   }
 
   async #change(instance: { readonly service: string; readonly id: string }, edit: Edit, given: OverrideOptions): Promise<Changed> {
@@ -260,19 +293,37 @@ function queryOfAll(options: ServiceListOptions): ListQuery<Omit<ServiceList, ke
   const lister = new ServiceLister(new Map(layouts));
   return {
     subject: 'the services',
-    prefixes: [...selection.below(servicesRoot), ...layouts.map(([name, layout]) => layout.prefix(name))],
-    build: (kvs, problems) => ({ services: lister.list(kvs, problems) }),
+    prefixes: [...selection.below(servicesRoot, presenceRootOf('service')), ...layouts.map(([name, layout]) => layout.prefix(name))],
+    build(kvs, problems) {
+      const services = lister.list(withoutRecords(kvs), problems);
+      return { services, ...absencesIn(kvs, services.flatMap(listedOf), problems) };
+    },
   };
 }
 
-function queryOfOne(service: string, { layout = ownLayout }: ServiceOptions): ListQuery<ServiceInfo> {
+function queryOfOne(service: string, { layout = ownLayout }: ServiceOptions): ListQuery<ServiceInfo & Absences> {
   const name = toServiceName(service);
   const lister = new ServiceLister(new Map([[name, layout]]));
+  const own = layout === ownLayout ? [homeOf(name)] : [layout.prefix(name), overridesOf(name)];
   return {
     subject: `the instances of ${name}`,
-    prefixes: layout === ownLayout ? [homeOf(name)] : [layout.prefix(name), overridesOf(name)],
-    build: (kvs, problems) => lister.list(kvs, problems).find((one) => one.name === name) as ServiceInfo,
+    prefixes: [...own, `${presenceRootOf('service')}${namePart(name)}/`],
+    build(kvs, problems) {
+      const service = lister.list(withoutRecords(kvs), problems).find((one) => one.name === name) as ServiceInfo;
+      return { ...service, ...absencesIn(kvs, listedOf(service), problems) };
+    },
   };
+}
+
+function listedOf({ name, instances, unusedOverrides }: ServiceInfo): Listed[] {
+  if (instances.length + unusedOverrides.length === 0) return [];
+  const hasProcess = instances.some(({ own }) => own.state !== 'draining');
+  const isLeased = instances.some(({ hasLease }) => hasLease);
+  return [{ name, hasProcess: () => hasProcess, isMortal: isLeased, drains: drainsIn(unusedOverrides) }];
+}
+
+function drainsIn(overrides: readonly (OverrideInfo | null)[]): string[] {
+  return overrides.flatMap((override) => (override?.values.state === 'draining' ? [override.revision] : []));
 }
 
 /** Returns the id that lists show as `id`, because it contains a login. @throws ConclaveError `invalid-argument` if there is none */

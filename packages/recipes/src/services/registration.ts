@@ -1,3 +1,4 @@
+import { createHash } from 'node:crypto';
 import {
   ConclaveError,
   type Feed,
@@ -16,6 +17,7 @@ import { Lifetime } from '../core/lifetime.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
 import { Overdue } from '../core/overdue.ts';
+import { Presence, presenceKeysOf } from '../core/presence.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { assertCheckable, HealthChecker, type HealthSettings } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';
@@ -73,6 +75,7 @@ export class Registration implements AsyncDisposable {
   readonly id: string;
   readonly #init: RegistrationInit;
   readonly #entry: HeldEntry;
+  readonly #presence: Presence;
   readonly #checker: HealthChecker | undefined;
   readonly #origin: InstanceDetails | undefined;
   readonly #status: LiveValue<RegistrationStatus>;
@@ -105,6 +108,13 @@ export class Registration implements AsyncDisposable {
       warn: (fields, predicate) => this.#warn(fields, predicate),
       onChange: () => this.#publish(),
     });
+    // The successor of a session gets the same tag. The id itself may contain a password.
+    this.#presence = new Presence(
+      client,
+      presenceKeysOf('service', service),
+      createHash('sha256').update(withoutLogin(id)).digest('hex').slice(0, 8),
+    );
+    if (session !== undefined) this.#life.defer(this.#presence.follow(session));
     this.#status = new LiveValue(this.#statusNow());
     this.#checkAddress();
     // Leaving can fail, so the client and the signal call `asyncDispose`, which turns the error into a warning.
@@ -152,6 +162,7 @@ export class Registration implements AsyncDisposable {
     this.#values = values;
     if (changes?.address !== undefined) this.#checkAddress();
     if (this.state !== 'draining') this.#drain = undefined;
+    this.#recordPresence();
     const placed = this.#entry.place(request);
     this.#publish();
     try {
@@ -200,6 +211,7 @@ export class Registration implements AsyncDisposable {
   /** @internal Writes the first entry. With `isLazy`, problems cause warnings. Otherwise the instance leaves, and the call rejects. */
   async begin(options: RequestOptions, isLazy: boolean): Promise<void> {
     this.#entry.isAwaited = !isLazy;
+    this.#recordPresence();
     try {
       const placed = this.#entry.place(options);
       if (isLazy) placed.catch(() => undefined);
@@ -213,6 +225,12 @@ export class Registration implements AsyncDisposable {
       const message = `the client was closed while registering for ${this.#init.service}`;
       throw new ConclaveError({ code: 'client-closed', message, outcome: 'unknown', cause });
     }
+  }
+
+  /** A drain counts as a clean stop, because many processes exit after it without closing. */
+  #recordPresence(): void {
+    if (this.state === 'draining' || this.#life.signal.aborted) void this.#presence.stop();
+    else this.#presence.start();
   }
 
   #stateOf({ state = 'up' }: InstanceValues): InstanceState {
@@ -298,6 +316,7 @@ export class Registration implements AsyncDisposable {
 
   async #leave(): Promise<void> {
     const { session, ownsSession } = this.#init;
+    this.#recordPresence();
     this.#checker?.stop();
     this.#unhealthy.set(false);
     try {

@@ -1,6 +1,8 @@
 import { type HeldKey, key, type Lease, onAbort, prefix, put, type Session } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { Following } from '../core/following.ts';
+import { LeasedPresence } from '../core/leased-presence.ts';
+import { presenceKeysOf } from '../core/presence.ts';
 import { Coordinator, type CoordinatorInit } from './coordinator.ts';
 import { Holdings, type HoldingsHost } from './holdings.ts';
 import type { ItemList } from './item-list.ts';
@@ -18,6 +20,8 @@ export interface MembershipHost extends CoordinatorInit, Pick<HoldingsHost, 'own
 export class GroupMembership {
   readonly #host: MembershipHost;
   readonly #following: Following;
+  /** Has a lease of its own. A coordinator may attach grants to a lease only if its role covers all keys of that lease. */
+  readonly #presence: LeasedPresence;
   #session: Session | undefined;
   #record: HeldKey | undefined;
   /** Latest record without its time, and that time. */
@@ -36,6 +40,7 @@ export class GroupMembership {
   constructor(host: MembershipHost) {
     const { client, name, layout } = host;
     this.#host = host;
+    this.#presence = new LeasedPresence(client, presenceKeysOf('shards', name), host.ttlSeconds);
     this.#following = new Following({
       client,
       targets: [prefix(layout.roster)],
@@ -63,6 +68,7 @@ export class GroupMembership {
     const { client, layout, ttlSeconds } = this.#host;
     const startedAt = client.runtime.monotonic();
     const rest = () => ({ signal, deadlineMs: timeoutMs ? Math.max(1, startedAt + timeoutMs - client.runtime.monotonic()) : undefined });
+    if (!this.#following.signal.aborted) this.#presence.start();
     const session = await client.session({ ttlSeconds, lazy, ...rest() });
     if (this.#following.signal.aborted) return await session.close();
     this.#session = session;
@@ -88,9 +94,15 @@ export class GroupMembership {
     return written;
   }
 
+  /** Records that this member stops on purpose, before it waits for its bodies. */
+  beginToLeave(): void {
+    void this.#presence.stop();
+  }
+
   /** Revokes the lease, which deletes the record and the remaining grants. */
   async close(): Promise<void> {
     void this.#following.close();
+    void this.#presence.stop();
     await this.#session?.close();
   }
 

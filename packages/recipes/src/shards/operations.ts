@@ -1,8 +1,12 @@
-import type { Feed, KeyValue, Namespace } from '@conclave/sdk';
+import type { Feed, KeyValue } from '@conclave/sdk';
+import { type Absences, absencesIn, forget } from '../core/absence.ts';
+import { toName } from '../core/arguments.ts';
 import type { Listing, ListQuery, Problem } from '../core/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../core/name-filter.ts';
 import { entriesBelow } from '../core/named-keys.ts';
+import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operator.ts';
 import type { CallOptions } from '../core/options.ts';
+import { presenceRootOf } from '../core/presence.ts';
 import { type Grant, isDisputed, Layout, type ShardMember, shardsRoot } from './layout.ts';
 
 /** Member of a group with its share. */
@@ -42,7 +46,8 @@ export interface ShardGroupInfo {
   readonly items: readonly ShardInfo[];
 }
 
-export interface ShardGroupList extends Listing {
+export interface ShardGroupList extends Listing, Absences {
+  /** Groups that have died or stopped are in `absent`. */
   readonly groups: readonly ShardGroupInfo[];
   /** True if there are more than 1,000 groups. The option `name` finds the others. */
   readonly hasMore: boolean;
@@ -69,11 +74,11 @@ const groupList = new NamedList('shards', 'a group', shardQuery);
  * ```
  */
 export class ShardOperations {
-  readonly #client: Namespace;
+  readonly #operator: Operator;
 
   /** @internal */
-  constructor(client: Namespace) {
-    this.#client = client;
+  constructor(operator: Operator) {
+    this.#operator = operator;
   }
 
   /**
@@ -82,23 +87,44 @@ export class ShardOperations {
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
   async list(options: NameFilter & CallOptions = {}): Promise<ShardGroupList> {
-    return await groupList.list(this.#client, options);
+    return await groupList.list(this.#operator.client, options);
   }
 
   /** Emits the result of `list`, and again after each change. */
   watch(options: NameFilter = {}): Feed<ShardGroupList> {
-    return groupList.watch(this.#client, options);
+    return groupList.watch(this.#operator.client, options);
+  }
+
+  /**
+   * Forgets a group that is gone for good. Cannot be undone. Writes nothing for a name that is not in `absent`. A member that joins later
+   * is remembered again.
+   *
+   * @throws ConclaveError `conflict` while it has a member, `permission-denied`, …
+   * @example
+   * ```ts
+   * import { operations } from '@conclave/recipes/operations';
+   *
+   * await operations(client, { by: 'ada' }).shards.forget('old-tenants', { reason: 'retired' });
+   * ```
+   */
+  async forget(group: string, options: ChangeOptions = {}): Promise<Changed> {
+    const checked = changeTable.check(options);
+    const name = toName(group, 'a group');
+    const subject = `the group ${JSON.stringify(name)}`;
+    return await forget(this.#operator, { kind: 'shards', name, subject, processes: new Layout(name).members }, checked);
   }
 }
 
-export function shardQuery(selection: Selection): ListQuery<Pick<ShardGroupList, 'groups' | 'hasMore'>> {
+export function shardQuery(selection: Selection): ListQuery<Omit<ShardGroupList, keyof Listing>> {
   return {
     subject: 'the shards',
-    prefixes: selection.below(shardsRoot),
+    prefixes: selection.below(shardsRoot, presenceRootOf('shards')),
     build(kvs, problems) {
       const describe = (name: string, own: readonly KeyValue[]) => groupOf(name, own, { problems, hasItems: selection.name !== undefined });
       const { entries, hasMore } = entriesBelow(shardsRoot, kvs, describe);
-      return { groups: entries.filter(({ members, owned }) => members.length + owned > 0), hasMore };
+      const groups = entries.filter(({ members, owned }) => members.length + owned > 0);
+      const listed = groups.map(({ name, members }) => ({ name, hasProcess: () => members.some(({ isLeaving }) => !isLeaving) }));
+      return { groups, hasMore, ...absencesIn(kvs, listed, problems) };
     },
   };
 }

@@ -174,6 +174,7 @@ export class ShardGroup implements AsyncDisposable {
   async #leave(): Promise<void> {
     // Lets a caller that is in the middle of a change, such as a listener of a body's signal, finish it first.
     await Promise.resolve();
+    this.#membership?.beginToLeave();
     // If the record cannot be written, the end of the lease tells the others.
     if (this.#running.size > 0) this.#membership?.announce().catch(() => undefined);
     for (const ownership of [...this.#running]) this.#releaseIfUnwanted(ownership);

@@ -365,8 +365,8 @@ scenario(
   'a lazy member joins when it may write',
   async (fleet, c) => {
     const client = await fleet.connect();
-    // The first transaction writes the key of the session.
-    fleet.unrefused = 1;
+    // The first transactions write the record of the group, and the key of the session.
+    fleet.unrefused = 2;
     fleet.refused.add(client);
     const group = await shards(client, 'tenants', 1, { lazy: true }, untilAborted);
     await c.advance(3_000);
@@ -443,7 +443,7 @@ scenario('a start that cannot read the members in time recommends no option that
   await expect(shards(client, 'tenants', 1, { timeoutMs: 500 }, untilAborted)).rejects.toThrow('in time; check that the store');
 });
 
-scenario('starts without the store only if it is lazy, and leaves nothing after a timeout or a cancel', async (fleet, c) => {
+scenario('starts without the store only if it is lazy, and leaves only its record after a timeout or a cancel', async (fleet, c) => {
   const client = await fleet.connect();
   const stop = new AbortController();
   c.isolate(client);
@@ -465,7 +465,7 @@ scenario('starts without the store only if it is lazy, and leaves nothing after 
     [false, true, false],
     [0, 1],
   ]);
-  expect((await client.list(prefix('conclave/'))).count).toBe(0);
+  expect((await client.list(prefix('conclave/'))).kvs.map(({ key }) => key)).toEqual(['conclave/presence/1/shards/tenants/record']);
 });
 
 scenario('refuses wrong arguments before it writes', async (fleet) => {
@@ -508,7 +508,7 @@ test('a fixed group owns all its items without a client', async () => {
 });
 
 onEveryTarget('shards', (target) => {
-  test('moves more items than fit in a transaction, lists them, and leaves no key', async () => {
+  test('moves more items than fit in a transaction, lists them, and leaves only its record', async () => {
     const { namespace } = target;
     const first = await shards(namespace, 'a/b', 300, { settleMs: 0, value: 'first' }, untilAborted);
     await eventually('the first member owns all', () => first.state.owned.length === 300);
@@ -521,12 +521,14 @@ onEveryTarget('shards', (target) => {
     await first.close();
     await eventually('the second member owns all', () => second.state.owned.length === 300);
     await second.close();
-    expect((await namespace.list(prefix(''))).count).toBe(0);
+    await eventually('the end of the marks', async () => (await namespace.list(prefix(''))).count === 1);
+    expect((await namespace.list(prefix(''))).kvs[0]?.key).toMatch(/^conclave\/presence\/1\/shards\/[^/]+\/record$/);
   });
 });
 
 test('many small groups spread over all processes', async () => {
-  await using c = await cluster({ size: 1 });
+  // The ids are random, so about one seed in 25 gives a process no more than two items.
+  await using c = await cluster({ size: 1, seed: 2 });
   const untilAborted = ({ signal }: { signal: AbortSignal }) => new Promise((resolve) => signal.addEventListener('abort', resolve));
   const fleet = [];
   for (let member = 0; member < 3; member++) {

@@ -1,0 +1,170 @@
+/** Reads the records of `presence.ts`, and forgets them. */
+
+import { ConclaveError, del, type KeyValue, key as keyOf, type Namespace, prefix, put, type RequestOptions } from '@conclave/sdk';
+import { nameOfPart, namePart } from './arguments.ts';
+import type { ChangeSource } from './history.ts';
+import { type ProcessInfo, processIn, timeIn } from './identity.ts';
+import type { Snapshot, Targets, Writes } from './key-store.ts';
+import { type Problem, parseRecord } from './listing.ts';
+import type { Changed, ChangeOptions, Operator } from './operator.ts';
+import { type AbsenceKind, type PresenceKeys, presenceKeysOf, presenceRoot } from './presence.ts';
+import { recordedChange } from './recorded-change.ts';
+
+/** Service, schedule or group that had a process, and has none now. */
+export interface Absence {
+  readonly name: string;
+  /** `stopped` if its last process was closed or drained. `died` if that process crashed, hangs or is cut off. */
+  readonly state: 'died' | 'stopped';
+  /** Time of the clean stop, or else of the last start, by the clock of `process`. The time of a death is not known. */
+  readonly at: string | null;
+  /** Process that stopped last, or else started last. Null for a client with `identity: false`. */
+  readonly process: ProcessInfo | null;
+}
+
+/** Fields of the answers about services, schedules and groups that tell what should be there. Each is missing if it would be empty. */
+export interface Absences {
+  /** Entries without a process, sorted by name. */
+  readonly absent?: readonly Absence[];
+  /** Names whose death would go unnoticed, because their processes have an older release or an older role. */
+  readonly unrecorded?: readonly string[];
+  /** Set if the user may not read all records, so that `absent` may be incomplete. */
+  readonly recordsDenied?: Problem;
+}
+
+/** Entry of a list, as the keys of its own recipe show it. */
+export interface Listed {
+  readonly name: string;
+  /** @param recordedAt - revision of the last start or stop */
+  hasProcess(recordedAt: bigint): boolean;
+  /** False if it has only keys that were written by hand, and so has no process to lose. Default: true. */
+  readonly isMortal?: boolean;
+  /** Revisions of the overrides that drain its instances. Default: none. */
+  readonly drains?: readonly string[];
+}
+
+interface StoredRecord extends Pick<Absence, 'at' | 'process'> {
+  readonly isStopped: boolean;
+  readonly revision: bigint;
+  /** Revisions of the overrides with which operators had drained all instances. */
+  readonly drains: readonly unknown[];
+}
+
+/** Returns the keys of a list without the records. */
+export function withoutRecords(kvs: readonly KeyValue[]): readonly KeyValue[] {
+  return kvs.filter(({ key }) => !key.startsWith(presenceRoot));
+}
+
+/** Compares the records among the keys of a list with its entries. Takes a missing permission for the records out of `problems`. */
+export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], problems: Problem[]): Absences {
+  const records = new Map<string, StoredRecord>();
+  const marked = new Set<string>();
+  for (const kv of kvs) {
+    const place = placeOf(kv.key);
+    if (place?.path.startsWith('live/')) marked.add(place.name);
+    const record = place?.path === 'record' && parseRecord(kv, problems, (json) => recordIn(json, kv.modRevision));
+    if (record) records.set(place.name, record);
+  }
+  const entries = new Map(listed.map((entry) => [entry.name, entry]));
+  const absent: Absence[] = [];
+  const unrecorded = listed.flatMap(({ name, isMortal = true }) => (isMortal && !records.has(name) ? [name] : []));
+  for (const [name, { isStopped, revision, drains, at, process }] of records) {
+    if (marked.has(name)) continue;
+    const entry = entries.get(name);
+    const standing = new Set<unknown>(entry?.drains);
+    const isDrained = drains.length > 0 && drains.every((one) => standing.has(one));
+    if (entry?.hasProcess(revision)) unrecorded.push(name);
+    else absent.push({ name, state: isStopped || isDrained ? 'stopped' : 'died', at, process });
+  }
+  const isDenial = ({ code, key }: Problem): boolean => code === 'permission-denied' && key.startsWith(presenceRoot);
+  const recordsDenied = problems.find(isDenial);
+  for (const denial of problems.filter(isDenial)) problems.splice(problems.indexOf(denial), 1);
+  return {
+    ...(absent.length > 0 && { absent: absent.sort((one, other) => (one.name < other.name ? -1 : 1)) }),
+    ...(recordsDenied === undefined ? unrecorded.length > 0 && { unrecorded: unrecorded.sort() } : { recordsDenied }),
+  };
+}
+
+function recordIn(json: unknown, revision: bigint): StoredRecord {
+  const { state, at, drains } = Object(json) as Record<string, unknown>;
+  if (state !== 'running' && state !== 'stopped') throw new TypeError('a record needs the state running or stopped');
+  return {
+    isStopped: state === 'stopped',
+    revision,
+    drains: Array.isArray(drains) ? drains : [],
+    at: timeIn(at),
+    process: processIn(json),
+  };
+}
+
+function placeOf(key: string): { readonly kind: string; readonly name: string; readonly path: string } | undefined {
+  if (!key.startsWith(presenceRoot)) return undefined;
+  const [, kind = '', part = '', path = ''] = /^([^/]+)\/([^/]+)\/(.*)$/s.exec(key.slice(presenceRoot.length)) ?? [];
+  const name = nameOfPart(part);
+  return name !== '' && namePart(name) === part ? { kind, name, path } : undefined;
+}
+
+/** Notes that operators have drained all instances, so that their end is a stop. The note lasts until a restore or a start. */
+export async function noteDrains(
+  client: Namespace,
+  { record }: PresenceKeys,
+  drains: readonly string[],
+  options: RequestOptions,
+): Promise<void> {
+  const stored = await client.get(record, options);
+  if (stored === undefined) return;
+  const value = JSON.stringify({ ...JSON.parse(stored.value), drains });
+  await client.txn().if(keyOf(record).modRevision.equals(stored.modRevision)).then(put(record, value)).commit(options);
+}
+
+/** Deletes the record of an entry that was removed, unless a process still has the entry. */
+export async function dropRecord(
+  client: Namespace,
+  { record, marks }: PresenceKeys,
+  { deadlineMs, signal }: RequestOptions,
+): Promise<void> {
+  const deletion = client
+    .txn()
+    .if(keyOf(prefix(marks)).version.equals(0))
+    .then(del(record));
+  // The removal has succeeded, and lists leave out a record that is left over.
+  await deletion.commit({ deadlineMs, signal }).catch(() => undefined);
+}
+
+export interface Forgetting {
+  readonly kind: AbsenceKind;
+  readonly name: string;
+  /** For messages, such as `the service "cart"`. */
+  readonly subject: string;
+  /** Prefix of the keys that its processes hold. */
+  readonly processes: string;
+  /** Prefix of further keys to delete. Default: none. */
+  readonly leftovers?: string;
+}
+
+/** Deletes the record of an entry that has no process, with an entry in the journal. Writes nothing if there is no record. */
+export async function forget(operator: Operator, forgetting: Forgetting, options: ChangeOptions): Promise<Changed> {
+  const { kind, name, subject, processes, leftovers } = forgetting;
+  const { record, marks } = presenceKeysOf(kind, name);
+  const targets: Targets = [record, prefix(marks), prefix(processes), ...(leftovers === undefined ? [] : [prefix(leftovers)])];
+  const plan = ({ keys }: Snapshot): Writes => {
+    const all = [...keys.keys()];
+    if (!all.some((key) => key.startsWith(marks) || key.startsWith(processes)))
+      return new Map(keys.has(record) ? all.map((key) => [key, undefined]) : []);
+    const message = `${subject} has a process, so nothing was forgotten: stop it first, or wait until its lease has expired`;
+    throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
+  };
+  return await recordedChange(operator, { subject, scope, action: 'forget', targets, plan, isEdit: (key) => key === record }, options);
+}
+
+const scope = 'absences';
+
+/** Forgotten services and groups, for `ops.changes`. The subject has the form `service/cart`. */
+export const absenceChanges: ChangeSource = {
+  kind: 'absence',
+  scopes: [`${scope}/`],
+  prefixes: [],
+  locate(key) {
+    const place = placeOf(key);
+    return place && { scope, subject: `${place.kind}/${place.name}`, name: place.name };
+  },
+};

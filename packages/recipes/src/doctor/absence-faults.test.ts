@@ -1,0 +1,353 @@
+// Tests of the records of services, schedules and shards, and of their findings, in virtual time.
+import { once } from 'node:events';
+import { goEndpoints, register, schedule } from '@conclave/recipes';
+import { shards } from '@conclave/recipes/kit';
+import { type Absences, type Changed, type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
+import { type Client, type Operation, prefix } from '@conclave/sdk';
+import { cluster } from '@conclave/testing';
+import { describe, expect, test } from 'vitest';
+
+const recordsRoot = 'conclave/presence/1/';
+/** Time after which the leases of a crashed process have expired. */
+const expiryMs = 12_000;
+const untilAborted = async ({ signal }: { signal: AbortSignal }): Promise<unknown> => signal.aborted || (await once(signal, 'abort'));
+const codesOf = ({ findings }: Diagnosis): string[] => findings.map(({ severity, code, subject }) => `${severity} ${code} ${subject}`);
+
+interface Recipe {
+  readonly kind: string;
+  readonly area: string;
+  readonly code: string;
+  start(client: Client, at?: number): Promise<{ close(): Promise<void> }>;
+  list(ops: Operations): Promise<Absences>;
+  forget(ops: Operations): Promise<Changed>;
+}
+
+const recipes: readonly Recipe[] = [
+  {
+    kind: 'service',
+    area: 'services',
+    code: 'service-died',
+    start: (client, at = 0) => register(client, 'cart', { address: `10.0.0.1:${1_000 + at}` }),
+    list: (ops) => ops.services.list(),
+    forget: (ops) => ops.services.forget('cart', { reason: 'retired' }),
+  },
+  {
+    kind: 'job',
+    area: 'jobs',
+    code: 'job-without-process',
+    start: (client) => schedule(client, 'cart', '0 3 29 2 *', () => undefined),
+    list: (ops) => ops.jobs.list(),
+    forget: (ops) => ops.jobs.remove('cart', { reason: 'retired' }),
+  },
+  {
+    kind: 'shards',
+    area: 'shards',
+    code: 'shards-without-owner',
+    start: (client) => shards(client, 'cart', 6, untilAborted, { settleMs: 500 }),
+    list: (ops) => ops.shards.list(),
+    forget: (ops) => ops.shards.forget('cart', { reason: 'retired' }),
+  },
+];
+
+async function store() {
+  const c = await cluster({ size: 1 });
+  const client = await c.client({ log: false });
+  const ops = operations(client, { by: 'ada' });
+  let pid = 0;
+  return {
+    c,
+    client,
+    ops,
+    process: () => c.client({ log: false, identity: { application: 'shop', host: 'web-1', pid: ++pid } }),
+    check: async () => codesOf(await c.run(ops.doctor.check())),
+    keys: async () => (await c.run(client.list(prefix(recordsRoot)))).kvs.map(({ key }) => key),
+    [Symbol.asyncDispose]: () => c.close(),
+  };
+}
+
+/** Starts a store with logins. The user `old` has the role of `conclave access` without the records, and `cart` has it whole. */
+async function storeWithRoles() {
+  const s = await store();
+  const { c, client } = s;
+  const root = { username: 'root', password: 'secret' };
+  const logins = await c.run(async () => {
+    const { credentials: cart } = await s.ops.access.add('cart');
+    const { permissions } = await client.roles.get('access:cart');
+    await client.roles.add('old');
+    for (const permission of permissions) {
+      const { target } = permission;
+      const start = Buffer.from(Object(target).start ?? target).toString();
+      if (!start.startsWith(recordsRoot)) await client.roles.grantPermission('old', permission);
+    }
+    for (const username of ['root', 'old']) {
+      await client.users.add(username, { password: 'secret' });
+      await client.users.grantRole(username, username);
+    }
+    await client.auth.enable();
+    return { cart: cart!, old: { username: 'old', password: 'secret' } };
+  });
+  const warnings: unknown[] = [];
+  const warn = (fields: object): void => void ('code' in fields && warnings.push(fields));
+  const log = { debug() {}, info() {}, warn, error: warn };
+  const ops = operations(await c.client({ credentials: root }));
+  return { ...s, ops, warnings, login: (user: keyof typeof logins) => c.client({ credentials: logins[user], log }) };
+}
+
+describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list, forget }) => {
+  const finding = `critical ${code} cart`;
+
+  test('reports the death of the last process until it is forgotten, and stays one key', async () => {
+    await using s = await store();
+    const { c, ops } = s;
+    const processes = [await s.process(), await s.process(), await s.process()];
+    for (const [at, process] of processes.entries()) await c.run(start(process, at).then(() => c.advance(100)));
+    for (const process of processes.slice(1)) c.crash(process);
+    await c.advance(expiryMs);
+    expect(await s.check()).toEqual([]);
+
+    c.crash(processes[0]!);
+    await c.advance(expiryMs);
+    const { findings } = await c.run(ops.doctor.check());
+    expect(findings).toMatchObject([{ code, severity: 'critical', area, cure: expect.stringContaining(`conclave forget ${kind} cart`) }]);
+    expect((await c.run(list(ops))).absent).toMatchObject([{ name: 'cart', state: 'died', process: { pid: 3 } }]);
+    expect(await s.keys()).toEqual([`${recordsRoot}${kind}/cart/record`]);
+
+    const { revision } = await c.run(forget(ops));
+    expect(await s.check()).toEqual([]);
+    expect(await s.keys()).toEqual([]);
+    expect((await c.run(ops.changes.list())).changes).toMatchObject([{ revision, by: 'ada', reason: 'retired', canUndo: false }]);
+  });
+
+  test('says stopped after all clients close at once, and died after a later crash', async () => {
+    await using s = await store();
+    const { c, ops } = s;
+    const processes = [await s.process(), await s.process(), await s.process()];
+    await c.run(Promise.all(processes.map(start)));
+    const fed = c.record<Diagnosis>(ops.doctor.watch());
+    await c.advance(1_000);
+    await c.run(Promise.all(processes.map((process) => process.close())));
+    await c.advance(expiryMs);
+    expect((await c.run(list(ops))).absent).toMatchObject([{ name: 'cart', state: 'stopped' }]);
+    expect(fed.values.flatMap(codesOf)).toEqual([]);
+
+    const next = await s.process();
+    await c.run(start(next));
+    await c.advance(100);
+    expect((await c.run(list(ops))).absent).toBeUndefined();
+    c.crash(next);
+    await c.advance(expiryMs + 3_000);
+    expect(codesOf(fed.values.at(-1)!)).toEqual([finding]);
+  });
+
+  test('says stopped if the process exits as soon as it has closed, right after its start', async () => {
+    await using s = await store();
+    const process = await s.process();
+    await s.c.run(async () => await (await start(process)).close());
+    s.c.crash(process);
+    await s.c.advance(expiryMs);
+    expect((await s.c.run(list(s.ops))).absent).toMatchObject([{ state: 'stopped' }]);
+  });
+
+  test('gives no finding for a lease that is lost and replaced, in a check or in a feed', async () => {
+    await using s = await store();
+    const { c, client, ops } = s;
+    await c.run(start(await s.process()));
+    const fed = c.record<Diagnosis>(ops.doctor.watch());
+    await c.advance(1_000);
+    const [mark] = (await c.run(client.list(prefix(`${recordsRoot}${kind}/cart/live/`)))).kvs;
+    // A schedule learns of the loss with its next renewal, which is due after a third of 10 s.
+    await c.advance(1_500);
+    const leases = await c.run(client.lease.list());
+    expect(leases).toContain(mark?.lease);
+    await c.run(Promise.all(leases.map((lease) => client.lease.revoke(lease))));
+    expect((await c.run(list(ops))).absent).toMatchObject([{ state: 'died' }]);
+    expect(await s.check()).toEqual([]);
+    await c.advance(5_000);
+    expect(fed.values.flatMap(codesOf)).toEqual([]);
+  });
+
+  test('keeps a new feed pending instead of healthy while it checks a death again', async () => {
+    await using s = await store();
+    const process = await s.process();
+    await s.c.run(start(process));
+    await s.c.advance(100);
+    s.c.crash(process);
+    await s.c.advance(expiryMs);
+    const fed = s.c.record<Diagnosis>(s.ops.doctor.watch());
+    await s.c.advance(4_000);
+    expect(fed.values.map((one) => [one.isPending, ...codesOf(one)])).toEqual([[true], [false, finding]]);
+  });
+
+  test('gives no finding in rolling deploys to and from processes that write no record', async () => {
+    await using s = await storeWithRoles();
+    const { c, ops } = s;
+    const fed = c.record<Diagnosis>(ops.doctor.watch());
+    const fleet: Client[] = [];
+    let count = 0;
+    const join = async (user: 'old' | 'cart'): Promise<void> => {
+      fleet.push(await s.login(user));
+      await c.run(start(fleet.at(-1)!, count++));
+    };
+    await join('old');
+    await join('old');
+    for (const user of ['cart', 'cart', 'cart', 'cart', 'old', 'old'] as const) {
+      await join(user);
+      await c.run(fleet.shift()!.close());
+      await c.advance(2_000);
+      expect(codesOf(await c.run(ops.doctor.check()))).toEqual([]);
+    }
+    expect(fed.values.flatMap(codesOf)).toEqual([]);
+    expect(s.warnings).toEqual([]);
+  });
+
+  test('is skipped by an older role without a warning, and the doctor says that it would miss a death', async () => {
+    await using s = await storeWithRoles();
+    const summaryOf = async () => (await s.c.run(s.ops.doctor.check())).checks.find((check) => check.area === area);
+    await s.c.run(start(await s.login('old')));
+    await s.c.advance(1_000);
+    expect(await summaryOf()).toMatchObject({ state: 'passed', summary: expect.stringContaining('would not notice the death of cart') });
+    await s.c.run(start(await s.login('cart'), 1));
+    await s.c.advance(1_000);
+    expect((await summaryOf())?.summary).not.toContain('would not notice');
+    expect(s.warnings).toEqual([]);
+  });
+
+  test('costs nothing at rest', async () => {
+    await using s = await store();
+    await s.c.run(start(await s.process()));
+    await s.c.advance(2_000);
+    const revisionOf = async () => (await s.c.run(s.client.list(prefix(recordsRoot)))).revision;
+    const before = await revisionOf();
+    await s.c.advance(120_000);
+    expect(await revisionOf()).toBe(before);
+  });
+
+  test('does not delay a start or a stop if its writes get no answer', async () => {
+    await using s = await store();
+    const timed = async (isHanging: boolean): Promise<number> => {
+      const process = await s.process();
+      const { txn } = process;
+      process.txn = () => {
+        const built = txn.call(process);
+        const then: (...all: Operation[]) => unknown = built.then.bind(built);
+        const hanging = { commit: () => new Promise(() => undefined) };
+        const value = (...all: Operation[]) => (isHanging && isRecordWrite(all) ? hanging : then(...all));
+        return Object.defineProperty(built, 'then', { value });
+      };
+      const before = s.c.runtime.monotonic();
+      await s.c.run(async () => await (await start(process)).close());
+      return s.c.runtime.monotonic() - before;
+    };
+    const usualMs = await timed(false);
+    // A schedule sends nothing else when it closes, so it waits 250 ms for the answer.
+    expect(await timed(true)).toBeLessThan(usualMs + (kind === 'job' ? 300 : 50));
+    expect((await s.c.run(s.client.get(`${recordsRoot}${kind}/cart/record`)))?.value).toContain('"pid":1');
+  });
+});
+
+function isRecordWrite(operations: readonly unknown[]): boolean {
+  const text = (_: string, value: unknown): unknown => {
+    if (value instanceof Uint8Array) return Buffer.from(value).toString();
+    return typeof value === 'bigint' ? `${value}` : value;
+  };
+  return JSON.stringify(operations, text).includes(recordsRoot);
+}
+
+describe('a service', () => {
+  test('that has drained itself is stopped although it then exits without closing, and runs again after an update', async () => {
+    await using s = await store();
+    const process = await s.process();
+    const instance = await s.c.run(register(process, 'cart', { address: '10.0.0.1:80' }));
+    await s.c.run(instance.drain());
+    expect(await s.check()).toEqual([]);
+    await s.c.run(instance.update({ state: 'up' }));
+    expect((await s.c.run(s.ops.services.get('cart'))).absent).toBeUndefined();
+    await s.c.run(instance.drain());
+    s.c.crash(process);
+    await s.c.advance(expiryMs);
+    expect(await s.c.run(s.ops.services.get('cart'))).toMatchObject({ instances: [], absent: [{ state: 'stopped' }] });
+  });
+
+  test.for([
+    { drained: ['a', 'b'], restored: [], state: 'stopped' },
+    { drained: ['a'], restored: [], state: 'died' },
+    { drained: ['a', 'b'], restored: ['a'], state: 'died' },
+  ])('whose instances are killed after a drain of $drained and a restore of $restored has $state', async ({ drained, restored, state }) => {
+    await using s = await store();
+    const { c, ops } = s;
+    const process = await s.process();
+    for (const id of ['a', 'b']) await c.run(register(process, 'cart', { id, address: '10.0.0.1:80' }));
+    for (const id of drained) await c.run(ops.services.drain('cart', id));
+    for (const id of restored) await c.run(ops.services.restore('cart', id));
+    await expect(c.run(ops.services.forget('cart'))).rejects.toMatchObject({ code: 'conflict' });
+    c.crash(process);
+    await c.advance(expiryMs);
+    expect(await s.check()).toEqual(state === 'died' ? ['critical service-died cart'] : []);
+    await c.run(ops.services.forget('cart'));
+    expect(await c.run(ops.services.list())).toMatchObject({ services: [] });
+    expect(await c.run(ops.services.forget('cart'))).toEqual({ revision: '0' });
+  });
+
+  test('with another layout is noticed too', async () => {
+    await using s = await store();
+    const process = await s.process();
+    await s.c.run(register(process, 'eu/cart', { address: '10.0.0.1:80', layout: goEndpoints }));
+    expect(await s.check()).toEqual([]);
+    s.c.crash(process);
+    await s.c.advance(expiryMs);
+    expect(await s.check()).toEqual(['critical service-died eu/cart']);
+  });
+
+  test('is listed for a user who may not read the records, whose doctor says what it cannot see', async () => {
+    await using s = await storeWithRoles();
+    const { services, doctor } = operations(await s.login('old'));
+    expect(await s.c.run(services.list())).toMatchObject({ problems: [], recordsDenied: { code: 'permission-denied' } });
+    expect((await s.c.run(doctor.check())).checks.find(({ area }) => area === 'services')).toMatchObject({
+      state: 'skipped',
+      summary: expect.stringContaining('cannot tell whether something has died'),
+    });
+  });
+
+  test('with an invalid record is reported as an invalid key, and can be forgotten', async () => {
+    await using s = await store();
+    await s.c.run(s.client.put(`${recordsRoot}service/cart/record`, '{}'));
+    expect(await s.check()).toEqual(['warning invalid-key null']);
+    await s.c.run(s.ops.services.forget('cart'));
+    expect(await s.keys()).toEqual([]);
+  });
+});
+
+test('a schedule whose only recorded process has died is not reported once a process without records has run it', async () => {
+  await using s = await storeWithRoles();
+  const { c, ops } = s;
+  const recorded = await s.login('cart');
+  for (const process of [recorded, await s.login('old')]) await c.run(schedule(process, 'cart', '*/10 * * * * *', () => undefined));
+  await c.advance(1_000);
+  c.crash(recorded);
+  await c.advance(2 * expiryMs);
+  expect(codesOf(await c.run(ops.doctor.check()))).toEqual([]);
+  expect((await c.run(ops.jobs.list())).unrecorded).toEqual(['cart']);
+});
+
+test('the schedules of a client share one lease, which ends with the last of them', async () => {
+  await using s = await store();
+  const { c, client } = s;
+  const jobs = await c.run(Promise.all(['a', 'b'].map((name) => schedule(client, name, '0 3 29 2 *', () => undefined))));
+  await c.run(jobs[0]!.close());
+  expect(await c.run(client.lease.list())).toHaveLength(1);
+  expect((await c.run(s.ops.jobs.list())).absent).toMatchObject([{ name: 'a', state: 'stopped' }]);
+  await c.run(jobs[1]!.close());
+  expect(await c.run(client.lease.list())).toEqual([]);
+});
+
+test('items that nobody assigns are a finding while the group has members', async () => {
+  await using s = await store();
+  const { c } = s;
+  const oldest = await s.process();
+  await c.run(shards(oldest, 'tenants', 2, untilAborted, { ttlSeconds: 60 }));
+  await c.advance(1_000);
+  c.crash(oldest);
+  await c.run(shards(await s.process(), 'tenants', 5, untilAborted));
+  const { findings } = await c.run(s.ops.doctor.check());
+  expect(findings).toMatchObject([{ code: 'shards-without-owner', title: '3 of 5 items of the group tenants have no owner' }]);
+});

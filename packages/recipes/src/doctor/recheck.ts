@@ -1,0 +1,107 @@
+/** Holds back the faults of `absence-faults.ts` until they have lasted, because an expired lease leaves no time in the store. */
+
+import type { Namespace } from '@conclave/sdk';
+import type { Listing } from '../core/listing.ts';
+import { pause } from '../core/time.ts';
+import { absenceCodes } from './absence-faults.ts';
+import type { Examination, Fault } from './finding.ts';
+import type { Source } from './source.ts';
+
+/** Time for which a fault must last. A process that has lost its lease is back within 2 s. */
+const lastingMs = 3_000;
+/** Interval at which `check` reads the list again. */
+const rereadMs = 1_000;
+
+type Rechecked = Listing & { readonly examination: Examination; readonly list: object };
+
+/** Returns a source of one area that reports an absence only after 3 s. Its other faults are reported at once. */
+export function rechecked<T extends Listing>(client: Namespace, source: Source<T>): Source<Rechecked> {
+  const { runtime } = client;
+  const examine = (listing: T): Examination => source.examine(listing)[0] as Examination;
+  const answerOf = (listing: T, examination: Examination): Rechecked => {
+    const { revision, isSynced, problems } = listing;
+    return { revision, isSynced, problems, examination, list: source.listOf?.(listing) ?? listing };
+  };
+  return {
+    areas: source.areas,
+    examine: ({ examination }) => [examination],
+    listOf: ({ list }) => list,
+    async read(options) {
+      const suspects = new Suspects();
+      for (; ; await pause(client, rereadMs, options.signal ?? new AbortController().signal)) {
+        const listing = await source.read(options);
+        const examination = suspects.judge(examine(listing), runtime.monotonic());
+        if (examination.isPending !== true) return answerOf(listing, examination);
+      }
+    },
+    watch: (options) =>
+      client.feed<Rechecked>((sink) => {
+        const suspects = new Suspects();
+        let timer: ReturnType<typeof runtime.timer> | undefined;
+        const emit = (listing: T, examination: Examination): void => {
+          timer?.cancel();
+          if (!listing.isSynced) suspects.restart();
+          const now = runtime.monotonic();
+          const judged = suspects.judge(examination, now);
+          const { dueAt } = suspects;
+          if (listing.isSynced && dueAt !== undefined)
+            timer = runtime.timer(Math.ceil(dueAt - now), () => emit(listing, examination), { background: true });
+          sink.next(answerOf(listing, judged));
+        };
+        const subscription = source.watch(options).subscribe({
+          next: (listing) => emit(listing, examine(listing)),
+          error: (error: unknown) => sink.error(error),
+          complete: () => sink.complete(),
+        });
+        subscription.add(() => timer?.cancel());
+        return { cancel: () => subscription.unsubscribe(), pause: () => undefined, resume: () => undefined };
+      }),
+  };
+}
+
+interface Suspect {
+  readonly title: string;
+  readonly since: number;
+  readonly isConfirmed: boolean;
+  /** Whether the first examination had it. Until it is decided, the area cannot be called healthy. */
+  readonly isInitial: boolean;
+}
+
+/** Absences of one area over a series of examinations. */
+class Suspects {
+  #all: Map<string, Suspect> | undefined;
+
+  /** Monotonic time at which the next suspect will have lasted; undefined if none waits. */
+  get dueAt(): number | undefined {
+    const waiting = [...(this.#all?.values() ?? [])].filter(({ isConfirmed }) => !isConfirmed);
+    return waiting.length === 0 ? undefined : waiting.reduce((least, { since }) => Math.min(least, since), Infinity) + lastingMs;
+  }
+
+  /** Drops the suspects that are not confirmed, because the list may be old. */
+  restart(): void {
+    for (const [id, { isConfirmed }] of this.#all ?? []) if (!isConfirmed) this.#all?.delete(id);
+  }
+
+  /** Returns the examination without the absences that have not lasted. */
+  judge(examination: Examination, now: number): Examination {
+    const before = this.#all;
+    const all = new Map<string, Suspect>();
+    const hasLasted = ({ code, subject, title }: Fault): boolean => {
+      if (!absenceCodes.has(code)) return true;
+      const id = `${code} ${subject}`;
+      const known = before?.get(id);
+      // The title has the number of items without an owner. While that changes, the group is making progress.
+      const isSame = known !== undefined && (known.isConfirmed || known.title === title);
+      const { since, isInitial } = isSame ? known : { since: now, isInitial: before === undefined };
+      const isConfirmed = now - since >= lastingMs;
+      all.set(id, { title, since, isInitial, isConfirmed });
+      return isConfirmed;
+    };
+    const faults = examination.faults.filter(hasLasted);
+    this.#all = all;
+    const isPending = [...all.values()].some(({ isInitial, isConfirmed }) => isInitial && !isConfirmed);
+    return isPending
+      ? { ...examination, faults, isPending, gap: examination.gap ?? 'a missing process is being checked again' }
+      : { ...examination, faults };
+  }
+}
