@@ -68,7 +68,7 @@ function listView(list: AppList): View {
     app.counts.processes,
     versionsOf(app),
     app.counts.instances === 0 ? null : `${app.counts.available} of ${app.counts.instances}`,
-    app.trouble && brief(app.trouble) + (app.counts.findings > 1 ? `, and ${app.counts.findings - 1} more` : ''),
+    app.trouble && brief(app.trouble) + (app.counts.findings > 1 ? ` (+${count(app.counts.findings - 1, 'finding')})` : ''),
   ]);
   const empty = list.hidden.length === 0 ? 'No application uses the store.' : 'No application is visible.';
   return [table(['APPLICATION', 'HEALTH', 'PROCESSES', 'VERSIONS', 'INSTANCES UP', 'FINDINGS'], rows, empty), hiddenView(list)];

@@ -181,7 +181,7 @@ function Verdict({ app }: { app: Summary }) {
       {trouble !== null && (
         <Detail>
           {cut(trouble, 120)}
-          {counts.findings > 1 && `, and ${number(counts.findings - 1)} more`}
+          {counts.findings > 1 && ` (+${count(counts.findings - 1, 'finding').replace(' ', '\u00a0')})`}
         </Detail>
       )}
     </>

@@ -7,7 +7,7 @@ import type { WorkQueueInfo } from '../queue/operations.ts';
 import type { InstanceInfo } from '../services/service-list.ts';
 
 /**
- * Severity of the worst finding that concerns an application. Without one, it is `stopped` if its services were shut down and no
+ * Severity of the worst finding that concerns an application. Without one, it is `stopped` if its services and jobs were shut down and no
  * process is left, and `unknown` if a part of the store could not be examined.
  */
 export type AppHealth = 'critical' | 'warning' | 'unknown' | 'healthy' | 'stopped';
@@ -88,7 +88,7 @@ export interface AppInfo extends AppSummary {
   readonly services: readonly AppService[];
   /** Sorted by kind and name, holders before waiters. */
   readonly holdings: readonly AppHolding[];
-  /** Jobs that it has run last, each with its latest run only. */
+  /** Jobs that it has run or scheduled last, each with its latest run only. */
   readonly jobs: readonly JobInfo[];
   readonly queues: readonly AppQueue[];
   readonly settings: readonly AppSettings[];

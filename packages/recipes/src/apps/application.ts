@@ -23,6 +23,8 @@ export class Application {
   readonly jobs: JobInfo[] = [];
   readonly queues: Map<string, AppQueue & { readonly consumers: QueueConsumerInfo[] }> = new Map();
   readonly settings: Map<string, { -readonly [Field in keyof AppSettings]: AppSettings[Field] }> = new Map();
+  /** True if it has a service, a job or a group that was not shut down on purpose. */
+  isExpected = false;
   readonly #faults = new Map<Area, Fault[]>();
 
   constructor(name: string) {
@@ -47,7 +49,7 @@ export class Application {
     const findings = this.#findings();
     const instances = [...this.services.values()].flatMap((service) => service.instances);
     const held = (wanted: AppHolding['kind']): number =>
-      this.holdings.filter(({ kind, isWaiting }) => kind === wanted && !isWaiting).length;
+      new Set(this.holdings.flatMap(({ kind, name, isWaiting }) => (kind === wanted && !isWaiting ? name : []))).size;
     const versions = new Map<string, number>();
     for (const { version } of this.processes.values()) if (version !== null) versions.set(version, (versions.get(version) ?? 0) + 1);
     return {
@@ -90,8 +92,7 @@ export class Application {
   }
 
   #healthWithoutFindings(isExamined: boolean): AppHealth {
-    const isStopped = this.processes.size === 0 && this.services.size > 0 && [...this.services.values()].every((one) => one.isStopped);
-    return isStopped ? 'stopped' : isExamined ? 'healthy' : 'unknown';
+    return this.processes.size === 0 && !this.isExpected ? 'stopped' : isExamined ? 'healthy' : 'unknown';
   }
 }
 

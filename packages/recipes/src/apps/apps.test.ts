@@ -135,6 +135,38 @@ test('gives each application its findings, also those that the doctor has groupe
   expect((await s.c.run(s.ops.apps.get('g'))).app?.findings).toMatchObject([{ code: 'service-down', subject: 'g' }]);
 });
 
+test('keeps an application whose processes have died as critical, and one that was shut down as stopped', async () => {
+  await using s = await store();
+  const { c, ops } = s;
+  const cart = await s.start('cart', 'a');
+  const script = await s.start('main.js', 'b');
+  const cron = await s.start('cron', 'c');
+  const web = await s.start('web', 'd');
+  await c.run(async () => {
+    await serve(cart, 'cart-api', 'a');
+    await serve(script, 'billing', 'b');
+    for (const [name, client] of Object.entries({ invoices: script, nightly: cron }))
+      await schedule(client, name, '0 3 1 1 *', () => undefined);
+    await serve(web, 'web', 'd');
+  });
+  const fed = c.record<AppList>(ops.apps.watch());
+  await c.advance(5_000);
+  for (const client of [cart, script, cron]) c.crash(client);
+  await c.run(web.close());
+  await c.advance(90_000);
+
+  const expected = ['billing critical', 'cart critical', 'cron critical', 'web stopped'];
+  expect(await s.healths()).toEqual(expected);
+  expect(healthsOf(fed.values.at(-1))).toEqual(expected);
+  expect((await c.run(ops.apps.get('billing'))).app).toMatchObject({
+    findings: [{ code: 'service-died' }, { code: 'job-without-process' }],
+    processes: [],
+    services: [{ name: 'billing', instances: [], isStopped: false }],
+  });
+  await c.run(ops.services.forget('cart-api'));
+  expect((await c.run(ops.apps.get('cart'))).app).toBeNull();
+});
+
 test('feeds follow a refused setting, share the watches of the doctor, and keep their last answer in an outage', async () => {
   await using s = await store();
   const { c, ops, calls } = s;

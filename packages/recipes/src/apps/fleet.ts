@@ -1,4 +1,5 @@
 import type { SettingsUse } from '../config/operations/refusing-services.ts';
+import type { Absence } from '../core/absence.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import type { Area } from '../doctor/finding.ts';
 import type { Lists, Survey } from '../doctor/survey.ts';
@@ -27,13 +28,21 @@ export class Fleet {
 
   constructor({ lists, areas }: Survey) {
     const services = lists.services?.services ?? [];
+    const absent = new Map(lists.services?.absent?.map((one) => [one.name, one]));
     const settings = lists.settings?.uses ?? [];
     this.#names = new AppNames([
       ...services.flatMap(({ name, instances }) => instances.map(({ process }) => ({ service: name, process }))),
       ...settings.flatMap(({ service, processes }) => processes.map(({ process }) => ({ service, process }))),
+      ...[...absent.values()].map(({ name, process }) => ({ service: name, process })),
     ]);
-    for (const service of services) this.#addService(service);
-    for (const job of lists.jobs?.jobs ?? []) this.#addJob(job);
+    for (const service of services) this.#addInstances(service);
+    const running = new Set(services.flatMap(({ name, instances }) => (instances.length > 0 ? name : [])));
+    for (const name of new Set([...services.map((one) => one.name), ...absent.keys()]))
+      if (!running.has(name)) this.#addEmptyService(name, absent.get(name));
+    const absentJobs = new Map(lists.jobs?.absent?.map((one) => [one.name, one]));
+    for (const job of lists.jobs?.jobs ?? []) this.#addJob(job, absentJobs.get(job.name));
+    for (const { name, state, process } of lists.shards?.absent ?? [])
+      if (state === 'died' && process !== null) this.#addDeadGroup(name, process);
     for (const queue of lists.queues?.queues ?? []) this.#addQueue(queue);
     if (lists.locks !== undefined) this.#addLocks(lists.locks);
     this.#addKit(lists);
@@ -64,33 +73,43 @@ export class Fleet {
 
   /** Returns the application of a running process, and lists the process in it. */
   #running(process: ProcessInfo, since: string | null = null, version: string | null = null): Application {
-    const app = this.#named(this.#names.ofRunning(process));
+    const app = this.#named(this.#names.of(process));
     app.addProcess(process, since, version);
     return app;
   }
 
-  #addService(service: ServiceInfo): void {
-    const { name, instances } = service;
-    if (instances.length === 0) {
-      const app = this.#named(this.#names.ofService(name, undefined));
-      app.services.set(name, { name, instances: [], isStopped: false });
-      this.#noteUse(app, 'services', name);
-    }
+  #addEmptyService(name: string, absence: Absence | undefined): void {
+    const app = this.#named(absence?.process ? this.#names.of(absence.process) : name);
+    const isStopped = absence?.state === 'stopped';
+    app.services.set(name, { name, instances: [], isStopped });
+    app.isExpected ||= !isStopped;
+    this.#noteUse(app, 'services', name);
+  }
+
+  #addDeadGroup(name: string, process: ProcessInfo): void {
+    const app = this.#named(this.#names.ofPast([process]) ?? process.application);
+    app.isExpected = true;
+    this.#noteUse(app, 'shards', name);
+  }
+
+  #addInstances({ name, instances }: ServiceInfo): void {
     for (const instance of instances) {
       const { process, since, version } = instance;
       const app = process === null ? this.#named(name) : this.#running(process, since, version);
+      app.isExpected = true;
       if (app.services.get(name)?.instances.push(instance) === undefined)
         app.services.set(name, { name, instances: [instance], isStopped: false });
       this.#noteUse(app, 'services', name);
     }
   }
 
-  #addJob(job: JobInfo): void {
+  #addJob(job: JobInfo, absence: Absence | undefined): void {
     if (job.running?.process) this.#running(job.running.process);
-    const name = this.#names.ofPast(job.runs.flatMap(({ process }) => process ?? []));
+    const name = this.#names.ofPast([absence, ...job.runs].flatMap((one) => one?.process ?? []));
     if (name === undefined) return;
     const app = this.#named(name);
     app.jobs.push(job);
+    app.isExpected ||= absence?.state !== 'stopped';
     this.#noteUse(app, 'jobs', job.name);
   }
 
@@ -146,8 +165,10 @@ export class Fleet {
     };
     for (const use of uses)
       for (const { process, since, isRefusing } of use.processes) {
-        const entry = entryOf(process === null ? this.#named(use.service) : this.#running(process, since), use);
+        const app = process === null ? this.#named(use.service) : this.#running(process, since);
+        const entry = entryOf(app, use);
         entry.processes++;
+        app.isExpected = true;
         if (isRefusing) entry.refusing++;
       }
     // Settings on which nobody reports stay with the service or application of their name. They make no application by themselves.

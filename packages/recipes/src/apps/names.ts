@@ -29,20 +29,15 @@ export class AppNames {
     }
   }
 
-  ofRunning(process: ProcessInfo): string {
+  of(process: ProcessInfo): string {
     return (this.#byProcess.size > 0 && this.#byProcess.get(processId(process))) || process.application;
-  }
-
-  /** Names the application of a service that has no process, from that of its last one if that is known. */
-  ofService(service: string, application: string | undefined): string {
-    return application === undefined || scriptName.test(application) ? service : application;
   }
 
   /** Names the application of processes that may have ended, such as those of the runs of a job. @param processes - latest first */
   ofPast(processes: readonly ProcessInfo[]): string | undefined {
     const script = processes[0]?.application;
     if (script === undefined || !this.#byScript.has(script)) return script;
-    const running = processes.find((one) => one.application === script && this.#byProcess.has(processId(one)));
-    return running === undefined ? (this.#byScript.get(script) ?? script) : this.ofRunning(running);
+    const known = processes.find((one) => one.application === script && this.#byProcess.has(processId(one)));
+    return known === undefined ? (this.#byScript.get(script) ?? script) : this.of(known);
   }
 }
