@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs';
 import { cpus } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { lock, register, rollout } from '@conclave/recipes';
+import { queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
@@ -55,6 +56,16 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     note(`${view}, ms from opening the link, median of ${times.join(', ')}`, median(times), 2_000);
     if (view === 'overview') console.log(`overview, ms until all areas are checked: ${median(rounds.map(({ checkedMs }) => checkedMs))}`);
   }
+  // The queues come last, so that they do not change the figures of the other screens.
+  const queueMs: number[] = [];
+  for (const size of [100, Math.min(keys, 100_000)]) {
+    await fillQueue(client, `backlog-${size}`, size);
+    const view = `queues?name=backlog-${size}`;
+    queueMs.push(median([await open(view), await open(view), await open(view)].map(({ shownMs }) => shownMs)));
+    note(`a queue of ${size} items, ms until its items and counts are shown`, queueMs.at(-1) ?? 0, 2_000);
+  }
+  note('the long queue, in openings of the short one', (queueMs[1] ?? 0) / (queueMs[0] ?? 1), 1.2);
+  await client.delete(prefix('conclave/queue/1/backlog-'));
   await using ui = await serve();
   await underLoad({ browser, client, ui, ms }, note);
   return figures;
@@ -104,6 +115,15 @@ async function populate(client: Client, keys: number): Promise<void> {
     await ops.flags.set('shop', `flag-${at}`, rollout({ percent: at }));
     await ops.config.set(`service-${at % 5}`, `limit${at}`, at, { force: true });
   }
+}
+
+async function fillQueue(client: Client, name: string, size: number): Promise<void> {
+  const backlog = await queue(client, name, { maxItems: 1_000_000 });
+  let added = 0;
+  const producer = async (): Promise<void> => {
+    while (added < size) await backlog.add({ to: `customer-${added++}@example.com` });
+  };
+  await Promise.all(Array.from({ length: 32 }, producer));
 }
 
 /** Changes the weights of the instances that the page shows, and measures how long it takes to draw a frame after an event. */

@@ -30,4 +30,20 @@ onEveryTarget('conclave queues', (target) => {
     expect(JSON.parse((await run('queues --json')).stdout).queues).toMatchObject([{ name: 'mails', waiting: 0, delayed: 0, dead: 0 }]);
     expect((await run('changes --kind queue')).stdout).toMatch(/purge.*mistake/);
   });
+
+  test('lists items, runs and removes one, and names the consumers that ignore a pause', async () => {
+    const client = await processOn(target);
+    const mails = await queue<string>(client, 'mails');
+    for (const id of ['a', 'b', 'c']) await mails.add(`to ${id}`, { id });
+    const lease = await client.lease.grant({ ttlSeconds: 60 });
+    await client.put('conclave/queue/1/mails/consumers/1', '{"wants":0,"application":"legacy","host":"web-9","pid":7}', { lease });
+    expect((await run('queues pause mails')).stdout).toContain('legacy on web-9, pid 7');
+    expect((await run('doctor')).stdout).toContain('The pause of the queue mails is ignored by 1 consumer');
+    expect((await run('queues run mails c')).stdout).toContain('The queue is paused');
+    expect((await run('queues remove mails a --yes')).stdout).toContain('Removed "a"');
+    expect((await run('queues remove mails a --yes')).stderr).toContain('does not exist');
+    const { next } = JSON.parse((await run('queues items mails --limit 1 --json')).stdout);
+    expect((await run(`queues items mails --after ${next}`)).stdout).toMatch(/^ITEM.*\nb .*"to b"\n$/);
+    expect((await run('queues resume mails')).stdout).toContain('Resumed "mails"');
+  });
 });

@@ -1,5 +1,13 @@
 import type { FlagDefinition, RolloutOptions } from '@conclave/recipes';
-import type { ChangeOptions, EffectiveSetting, FlagRule, KeyName, Operations, SettingsNames } from '@conclave/recipes/operations';
+import type {
+  ChangeOptions,
+  EffectiveSetting,
+  FlagRule,
+  KeyName,
+  Operations,
+  QueueItemTarget,
+  SettingsNames,
+} from '@conclave/recipes/operations';
 import { isConclaveError, type Key } from '@conclave/sdk';
 import { badRequest, Refusal } from './refusal.ts';
 
@@ -32,6 +40,10 @@ interface Instance extends Seen {
 interface Letters {
   readonly name: string;
   readonly ids?: readonly string[] | undefined;
+}
+
+interface QueueItem extends Named {
+  readonly item: QueueItemTarget;
 }
 
 interface Setting {
@@ -83,6 +95,11 @@ export const calls = {
   'counters.raise': write((ops, { name, value }: Named & { value: number }, by) => ops.counters.raise(name, value, by)),
   'queues.retry': write((ops, { name, ids }: Letters, by) => ops.queues.retry(name, { ids, ...by })),
   'queues.discard': write((ops, { name, ids }: Letters, by) => ops.queues.discard(name, { ids, ...by })),
+  'queues.retryItem': write((ops, { name, item }: QueueItem, by) => ops.queues.retryItem(name, item, by)),
+  'queues.removeItem': write((ops, { name, item }: QueueItem, by) => ops.queues.removeItem(name, item, by)),
+  'queues.runItem': write((ops, { name, item }: QueueItem, by) => ops.queues.runItem(name, item, by)),
+  'queues.pause': write((ops, { name }: Named, by) => ops.queues.pause(name, by)),
+  'queues.resume': write((ops, { name, ifRevision }: Named & Seen, by) => ops.queues.resume(name, { ifRevision, ...by })),
   'queues.purge': write((ops, { name }: Named, by) => ops.queues.purge(name, by)),
   'services.drain': write((ops, { service, id, ifRevision }: Instance, by) => ops.services.drain(service, id, { ifRevision, ...by })),
   'services.restore': write((ops, { service, id, ifRevision }: Instance, by) => ops.services.restore(service, id, { ifRevision, ...by })),

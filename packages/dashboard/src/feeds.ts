@@ -1,5 +1,5 @@
 import type { FlagContext } from '@conclave/recipes';
-import type { ChangeKind, FlagInfo, JobInfo, KeyName, SettingsNames } from '@conclave/recipes/operations';
+import type { ChangeKind, FlagInfo, JobInfo, KeyName, QueueItemFilter, SettingsNames } from '@conclave/recipes/operations';
 import { keyOf } from './calls.ts';
 import { historyOf, leasesOf, mapped, namesOf, searchOf, unusedOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
@@ -100,9 +100,18 @@ export const feeds = {
   queues: namedRows(
     (ops) => ops.queues.watch(),
     ({ queues }) => queues,
-    (one) => one.dead > 0 || one.isUnattended || one.isSlow || one.isFull,
+    (one) =>
+      one.dead > 0 || one.isUnattended || one.isSlow || one.isFull || Boolean(one.pause) || one.consumers.some(({ isHung }) => isHung),
   ),
-  queue: live(({ ops }, { name }: Named) => ops.queues.watchOne(`${name}`), whole),
+  queue: live(
+    ({ ops }, { name }: Named) => ops.queues.watchOne(`${name}`),
+    ({ queue }) => ({ queue }),
+  ),
+  queueItems: live(
+    ({ ops }, { name, state, after }: Named & Pick<QueueItemFilter, 'state' | 'after'>) =>
+      ops.queues.watchItems(`${name}`, { state, after, limit: 10 }),
+    whole,
+  ),
   services: live(({ ops }) => ops.services.watch(), servicesView),
   service: live(({ ops }, { name }: Named) => ops.services.watch(`${name}`), serviceView),
   configured: live(

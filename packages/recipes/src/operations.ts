@@ -6,6 +6,7 @@ import { AppOperations } from './apps/operations.ts';
 import { BarrierOperations, barrierChanges } from './barrier/operations.ts';
 import { ClusterOperations } from './cluster/operations.ts';
 import { settingChanges } from './config/operations/editing.ts';
+import { withoutSecrets } from './config/operations/masking.ts';
 import { ConfigOperations } from './config/operations/operations.ts';
 import { absenceChanges } from './core/absence.ts';
 import { assertClient } from './core/arguments.ts';
@@ -21,7 +22,8 @@ import { JobOperations } from './jobs/operations.ts';
 import { KeyOperations } from './keys/operations.ts';
 import { LockOperations, lockChanges } from './lock/operations.ts';
 import { NameOperations } from './names/operations.ts';
-import { queueChanges, WorkQueueOperations } from './queue/operations.ts';
+import { queueChanges } from './queue/control.ts';
+import { WorkQueueOperations } from './queue/operations.ts';
 import { RateLimitOperations, rateLimitChanges } from './rate-limit/operations.ts';
 import { SemaphoreOperations, semaphoreChanges } from './semaphore/operations.ts';
 import { overrideChanges, ServiceOperations } from './services/operations.ts';
@@ -110,10 +112,13 @@ export type { DeadlockStep } from './lock/deadlocks.ts';
 export type { LockInfo, LockList, LockOperations } from './lock/operations.ts';
 export type { NameList, NameListOptions, NameOperations } from './names/operations.ts';
 export type { NameInfo, NameKind } from './names/places.ts';
+export type { QueueConsumerInfo } from './queue/consumer-info.ts';
+export type { QueueItemTarget, QueuePause, QueueResumeOptions } from './queue/control.ts';
+export type { QueueItemFilter, QueueItemInfo, QueueItemPage } from './queue/item-page.ts';
+export type { QueueItemState } from './queue/layout.ts';
 export type {
   DeadLetter,
   DeadLetterOptions,
-  QueueConsumerInfo,
   WorkQueueChanged,
   WorkQueueDetails,
   WorkQueueInfo,
@@ -201,7 +206,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     leaders: new LeaderOperations(operator),
     shards: new ShardOperations(operator),
     jobs: new JobOperations(operator),
-    queues: new WorkQueueOperations(operator),
+    queues: new WorkQueueOperations(operator, (value) => withoutSecrets({ value }).value),
     config: new ConfigOperations(operator),
     flags: new FlagOperations(operator),
     services: new ServiceOperations(operator),

@@ -1,16 +1,21 @@
-import type { DeadLetter, WorkQueueInfo } from '@conclave/recipes/operations';
+import type { QueueConsumerInfo, QueuePause, WorkQueueInfo } from '@conclave/recipes/operations';
 import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
-import { count, cut, number } from '../format.ts';
-import { Badge, Card, Detail, Empty, Facts, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
+import { count, elapsed, number, processName } from '../format.ts';
+import { Author, Badge, Card, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
+import { QueueItems } from '../queue-items.tsx';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
 
 const example = `import { queue } from '@conclave/recipes/kit';
 const mails = await queue(client, 'mails');
 await mails.add({ to: 'ada@example.com' });`;
+
+/** Number of consumers that a notice names. */
+const namedMax = 5;
+const consumerRows = 50;
 
 export const queuesScreen: Screen = {
   title: 'Queues',
@@ -54,10 +59,11 @@ function All() {
                       </>
                     ),
                   },
-                  { title: 'Oldest', cell: (queue) => <Oldest queue={queue} /> },
+                  { title: 'Longest wait', cell: ({ oldestAt }) => oldestAt && <Time at={oldestAt} isAge /> },
                   { title: 'Waiting', kind: 'number', cell: ({ waiting }) => number(waiting) },
                   { title: 'Delayed', kind: 'number', cell: ({ delayed }) => number(delayed) },
                   { title: 'Running', kind: 'number', cell: ({ running }) => number(running) },
+                  { title: 'Dead', kind: 'number', cell: ({ dead }) => number(dead) },
                   { title: 'Consumers', kind: 'number', cell: ({ consumers }) => number(consumers.length) },
                 ]}
               />
@@ -71,132 +77,199 @@ function All() {
   );
 }
 
+/** Shows the items without waiting for the counts, for which the store visits the whole queue. */
 function One({ name }: { name: string }) {
   const answer = useFeed('queue', { name });
-  const now = answer.value?.queue;
+  const queue = answer.value?.queue;
   return (
     <>
-      <Heading title={name} path={[['Queues', linkTo('queues')]]} badge={now && <Trouble queue={now} />}>
-        {now && now.waiting + now.delayed > 0 && <Purge queue={now} />}
+      <Heading title={name} path={[['Queues', linkTo('queues')]]} badge={queue && <Trouble queue={queue} />}>
+        {queue && (queue.pause ? <Resume name={name} pause={queue.pause} /> : <Pause queue={queue} />)}
+        {queue && queue.waiting + queue.delayed > 0 && <Purge queue={queue} />}
       </Heading>
-      <Loaded answer={answer}>
-        {({ queue, deadLetters }) =>
-          queue === null ? (
-            <Notice tone="info">This queue has neither items nor consumers.</Notice>
-          ) : (
-            <>
-              <Card title="Items">
-                <Facts
-                  facts={{
-                    Waiting: number(queue.waiting),
-                    Oldest: <Oldest queue={queue} />,
-                    Delayed: number(queue.delayed),
-                    Running: number(queue.running),
-                    Limit: queue.maxItems === null ? <Muted>unknown</Muted> : number(queue.maxItems),
-                  }}
-                />
-              </Card>
-              <DeadLetters queue={queue} letters={deadLetters} />
-              <Card title="Consumers">
-                <Table
-                  label="Consumers"
-                  rows={queue.consumers}
-                  idOf={({ id }) => id}
-                  empty="No process consumes this queue."
-                  columns={[
-                    { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
-                    { title: 'Running', cell: ({ running, concurrency }) => `${running} of ${concurrency}` },
-                    { title: 'Lease', cell: ({ id }) => <code>{id}</code> },
-                  ]}
-                />
-              </Card>
-            </>
-          )
-        }
-      </Loaded>
+      {queue === null && <Notice tone="info">This queue has neither items nor consumers.</Notice>}
+      {queue && <Notices queue={queue} />}
+      {queue !== null && <QueueItems name={name} queue={queue} />}
+      <Loaded answer={answer}>{() => queue && <Consumers queue={queue} />}</Loaded>
       <Charts kind="queues" name={name} />
     </>
   );
 }
 
-function Oldest({ queue: { oldestAt } }: { queue: WorkQueueInfo }) {
-  return oldestAt === null ? <Muted>none waits</Muted> : <Time at={oldestAt} isAge />;
-}
-
-function Trouble({ queue: { isUnattended, isSlow, isFull, dead } }: { queue: WorkQueueInfo }) {
+function Trouble({ queue: { isUnattended, isSlow, isFull, dead, pause, consumers } }: { queue: WorkQueueInfo }) {
+  const hung = consumers.filter(({ isHung }) => isHung).length;
   return (
     <>
-      {isUnattended && <Badge tone="critical">no consumer</Badge>} {isFull && <Badge tone="critical">full</Badge>}{' '}
-      {isSlow && <Badge tone="warning">slow</Badge>} {dead > 0 && <Badge tone="warning">{count(dead, 'dead letter')}</Badge>}
+      {pause && <Badge tone="info">Paused</Badge>} {isUnattended && <Badge tone="critical">No consumer</Badge>}{' '}
+      {isFull && <Badge tone="critical">Full</Badge>} {hung > 0 && <Badge tone="warning">{count(hung, 'hung consumer')}</Badge>}{' '}
+      {isSlow && <Badge tone="warning">Slow</Badge>} {dead > 0 && <Badge tone="warning">{count(dead, 'dead letter')}</Badge>}
     </>
   );
 }
 
-function DeadLetters({ queue, letters }: { queue: WorkQueueInfo; letters: readonly DeadLetter[] }) {
+/** Says why items are not being worked on, and what to do. */
+function Notices({ queue }: { queue: WorkQueueInfo }) {
+  const { name, pause, consumers, isUnattended, isFull, isSlow, dead, maxItems } = queue;
+  const state = useParameter('state');
+  const hung = consumers.filter(({ isHung }) => isHung);
   return (
-    <Card
-      title="Dead letters"
-      note={queue.dead > letters.length && `the first ${letters.length} of ${number(queue.dead)}`}
-      tools={queue.dead > 1 && <Decide queue={queue} />}
-    >
+    <>
+      {pause && (
+        <Notice tone={queue.isPausedForLong ? 'warning' : 'info'}>
+          <strong>Paused</strong> by <Author {...pause} />
+          <p>Running items finish, and new items wait until the queue is resumed.</p>
+        </Notice>
+      )}
+      {pause && <Ignoring queue={queue} />}
+      {isUnattended && (
+        <Notice tone="critical">
+          <strong>No consumer is running.</strong> Start one. If the queue is no longer used, purge it.
+        </Notice>
+      )}
+      {isFull && (
+        <Notice tone="critical">
+          <strong>The queue is full, and refuses new items.</strong> Its limit of {number(maxItems ?? 0)} includes dead letters.
+        </Notice>
+      )}
+      {hung.length > 0 && (
+        <Notice tone="warning">
+          <strong>{hung.length === 1 ? 'A consumer seems' : `${number(hung.length)} consumers seem`} hung.</strong> Restart the process, and
+          its <a href={linkTo('queues', { name, state: 'running' })}>running items</a> are repeated.
+          <Named consumers={hung} />
+        </Notice>
+      )}
+      {isSlow && hung.length === 0 && (
+        <Notice tone="warning">
+          <strong>An item has waited for more than 5 minutes.</strong>{' '}
+          {consumers.every((one) => one.isFull) ? 'All consumers are full. ' : ''}Run more consumers, or raise their concurrency.
+        </Notice>
+      )}
+      {dead > 0 && state !== 'dead' && (
+        <Notice tone="warning">
+          <strong>{count(dead, 'item has', 'items have')} used up all attempts.</strong>{' '}
+          <a href={linkTo('queues', { name, state: 'dead' })}>See the errors</a>
+        </Notice>
+      )}
+    </>
+  );
+}
+
+function Ignoring({ queue }: { queue: WorkQueueInfo }) {
+  const old = queue.consumers.filter(({ ignoresPause }) => ignoresPause);
+  if (old.length === 0) return null;
+  return (
+    <Notice tone="warning">
+      <strong>{count(old.length, 'consumer ignores', 'consumers ignore')} the pause.</strong> Older releases may keep taking items. Stop or
+      upgrade:
+      <Named consumers={old} />
+    </Notice>
+  );
+}
+
+function Named({ consumers }: { consumers: readonly QueueConsumerInfo[] }) {
+  return (
+    <ul>
+      {consumers.slice(0, namedMax).map(({ id, process }) => (
+        <li key={id}>{process ? processName(process) : `The consumer with the lease ${id}`}</li>
+      ))}
+      {consumers.length > namedMax && <li>{number(consumers.length - namedMax)} more, which the list of consumers marks</li>}
+    </ul>
+  );
+}
+
+function Consumers({ queue: { consumers, pause } }: { queue: WorkQueueInfo }) {
+  const rank = ({ isHung, ignoresPause }: QueueConsumerInfo): number => (isHung ? 0 : pause && ignoresPause ? 1 : 2);
+  const sorted = consumers.toSorted((one, other) => rank(one) - rank(other));
+  const list = rowsOf(sorted, useWindow().offset ?? 0);
+  return (
+    <Card title="Consumers">
       <Table
-        label="Dead letters"
-        rows={letters}
+        label="Consumers"
+        rows={list.rows}
         idOf={({ id }) => id}
-        empty="No item has used up its attempts."
+        empty="No process consumes this queue."
         columns={[
+          { title: 'Process', kind: 'name', cell: ({ process }) => <Process process={process} /> },
+          { title: 'State', cell: (consumer) => <ConsumerState consumer={consumer} isPaused={Boolean(pause)} /> },
+          { title: 'Running', cell: (consumer) => <Load consumer={consumer} /> },
           {
-            title: 'Item',
-            kind: 'name',
-            cell: ({ id, key, value }) => (
+            title: 'Longest run',
+            cell: ({ busySince, timeLimitMs, running }) => (
               <>
-                <a href={linkTo('keys', { key })}>{id}</a>
-                <Detail>{cut(value ?? 'no value', 120)}</Detail>
+                {(busySince || running > 0) && <Time at={busySince} isAge />}
+                {timeLimitMs && <Detail>Time limit {elapsed(timeLimitMs)}</Detail>}
               </>
             ),
           },
-          { title: 'Error', cell: ({ error }) => cut(error ?? 'unknown', 300) },
-          { title: 'Attempts', kind: 'number', cell: ({ attempts }) => attempts },
-          { title: 'Failed', cell: ({ failedAt }) => <Time at={failedAt} /> },
-          { title: 'Actions', kind: 'actions', cell: ({ id }) => <Decide queue={queue} id={id} /> },
+          { title: 'Lease', cell: ({ id }) => <code>{id}</code> },
         ]}
       />
+      <Pager list={list} />
     </Card>
   );
 }
 
-/** Retries or discards one dead letter, or all of them. */
-function Decide({ queue: { name }, id }: { queue: WorkQueueInfo; id?: string }) {
-  const [ids, subject, all] = id === undefined ? [undefined, `all dead letters of ${name}`, ' all'] : [[id], id, ''];
-  const retry = () => (
-    <Dialog
-      title={`Retry ${subject}?`}
-      verb="Retry"
-      done={`Queued ${subject} again.`}
-      journal="recorded"
-      run={(reason) => call('queues.retry', { name, ids, reason })}
-    >
-      <p>An item that is retried goes to the end of its priority, and has all its attempts again.</p>
-    </Dialog>
-  );
-  const discard = () => (
-    <Dialog
-      title={`Discard ${subject}?`}
-      verb="Discard"
-      done={`Discarded ${subject}.`}
-      isDangerous
-      journal="recorded"
-      run={(reason) => call('queues.discard', { name, ids, reason })}
-    >
-      <Notice tone="warning">The work will never be done. This cannot be undone.</Notice>
-    </Dialog>
-  );
+/** Returns a page of the consumers, all of which come with the queue. */
+function rowsOf(all: readonly QueueConsumerInfo[], from: number) {
+  const offset = from > 0 && from < all.length ? from : 0;
+  return { rows: all.slice(offset, offset + consumerRows), offset, size: consumerRows, matching: all.length, total: all.length };
+}
+
+function ConsumerState({ consumer, isPaused }: { consumer: QueueConsumerInfo; isPaused: boolean }) {
+  const { isHung, isFull, ignoresPause, running, abandoned = 0 } = consumer;
+  const isBusy = running + abandoned > 0;
+  if (isHung) return <Badge tone="critical">Hung</Badge>;
+  if (isPaused && ignoresPause) return <Badge tone="warning">Ignores the pause</Badge>;
+  if (isPaused) return <Badge tone="info">{isBusy ? 'Finishing' : 'Paused'}</Badge>;
+  if (isFull) return <Badge tone="warning">Full</Badge>;
+  return isBusy ? <Badge tone="good">Working</Badge> : <Badge>Idle</Badge>;
+}
+
+function Load({ consumer: { running, abandoned = 0, concurrency, isHung, isFull } }: { consumer: QueueConsumerInfo }) {
+  const used = running + abandoned;
   return (
     <>
-      <Action label={`Retry${all}`} about={id ?? name} dialog={retry} />
-      <Action label={`Discard${all}`} about={id ?? name} kind="danger" dialog={discard} />
+      <span class="gauge">
+        <Meter parts={[[isHung ? 'critical' : isFull ? 'warning' : 'good', used]]} total={concurrency} />
+        {number(used)} of {number(concurrency)}
+      </span>
+      {abandoned > 0 && <Detail>{count(abandoned, 'attempt has', 'attempts have')} not ended after a lost lease</Detail>}
+      {isFull && used < concurrency && <Detail>Takes no more items</Detail>}
     </>
   );
+}
+
+function Pause({ queue }: { queue: WorkQueueInfo }) {
+  const { name } = queue;
+  const dialog = () => (
+    <Dialog
+      title={`Pause ${name}?`}
+      verb="Pause the queue"
+      done={`${name} is paused.`}
+      run={(reason) => call('queues.pause', { name, reason })}
+    >
+      <p>Consumers finish their running items, and take no more. Producers can add items until the queue is full.</p>
+      <Ignoring queue={queue} />
+    </Dialog>
+  );
+  return <Action label="Pause" about={name} dialog={dialog} />;
+}
+
+function Resume({ name, pause }: { name: string; pause: QueuePause }) {
+  const dialog = () => (
+    <Dialog
+      title={`Resume ${name}?`}
+      verb="Resume the queue"
+      done={`${name} was resumed.`}
+      run={(reason) => call('queues.resume', { name, ifRevision: pause.revision, reason })}
+    >
+      <p>
+        Paused by <Author {...pause} />
+      </p>
+      <p>Consumers start on the waiting items at once.</p>
+    </Dialog>
+  );
+  return <Action label="Resume" about={name} kind="primary" dialog={dialog} />;
 }
 
 function Purge({ queue: { name, waiting, delayed } }: { queue: WorkQueueInfo }) {

@@ -1,7 +1,7 @@
 import type { ProcessInfo } from '../core/identity.ts';
 import { type Area, type Fault, type Finding, findingsOf } from '../doctor/finding.ts';
 import type { JobInfo } from '../jobs/job-list.ts';
-import type { QueueConsumerInfo } from '../queue/operations.ts';
+import type { QueueConsumerInfo } from '../queue/consumer-info.ts';
 import type { InstanceInfo } from '../services/service-list.ts';
 import type { AppHealth, AppHolding, AppInfo, AppQueue, AppService, AppSettings, AppSummary } from './app.ts';
 import { processId } from './names.ts';

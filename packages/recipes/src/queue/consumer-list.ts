@@ -1,5 +1,5 @@
 import { type KeyValue, type ListOperation, type ListResult, list, prefix } from '@conclave/sdk';
-import { count, countIn, fieldsOf, keys } from './layout.ts';
+import { count, countIn, fieldsOf, keys, ownerOf } from './layout.ts';
 
 /** Number of consumers up to which each read lists all of them. */
 const shortMax = 32;
@@ -96,8 +96,4 @@ export class ConsumerList {
     this.#listsClaims = hasSurplus;
     return { consumers, hasAllOlder: true, orphans: () => (hasSurplus && !hasListed ? undefined : unlisted) };
   }
-}
-
-function ownerOf(claim: KeyValue): string {
-  return claim.key.split('/')[1] ?? '';
 }

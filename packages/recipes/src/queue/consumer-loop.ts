@@ -63,6 +63,16 @@ interface Plan {
   readonly promotions: readonly Operation[];
 }
 
+/** Numbers in the key of a consumer. */
+interface Declared {
+  /** Number of items that it can take. */
+  readonly wants: number;
+  /** Number of its claims. */
+  readonly holds: number;
+  /** Number of its bodies whose claims were lost. */
+  readonly abandoned: number;
+}
+
 /** Pause before a consumer that has failed takes a new lease. */
 const restartMs = 1_000;
 /** Pause after a failed watch, which keeps a lasting cause from becoming a busy loop. */
@@ -104,8 +114,7 @@ class ConsumerLoop {
   #finished: readonly Settlement[] = [];
   /** Key of the consumer as it was last written. */
   #own: KeyValue | undefined;
-  /** Numbers in the key of the consumer: how many items it can take, and how many claims it has. */
-  #declared = { wants: 0, holds: 0 };
+  #declared: Declared = { wants: 0, holds: 0, abandoned: 0 };
   /** Set while the consumer takes no items. Cancels the timer that ends this time. */
   #cancelHoldBack: (() => void) | undefined;
   #wake = (): void => undefined;
@@ -191,7 +200,8 @@ class ConsumerLoop {
 
   /** Returns whether the consumer has results to record, or numbers in its key that are no longer true. */
   #isOutdated(): boolean {
-    const { wants, holds } = this.#declared;
+    const { wants, holds, abandoned } = this.#declared;
+    if (abandoned !== this.#consumer.abandoned) return true;
     return this.#finished.length > 0 || holds !== this.#claims.size || wants !== Math.min(batchMax, this.#freeSlots());
   }
 
@@ -246,14 +256,15 @@ class ConsumerLoop {
     const declared = {
       wants: this.#isHeldBack ? 0 : Math.min(batchMax, this.#freeSlots() + own.length - newClaims.length),
       holds: this.#claims.size - own.length + newClaims.length,
+      abandoned: this.#consumer.abandoned,
     };
     const after = this.#own?.modRevision ?? 0n;
-    const { concurrency } = this.#consumer.settings;
-    const { passed } = this.#reader.line;
-    const record = JSON.stringify({ ...declared, concurrency, after: `${after}`, passed, ...processOf(this.#consumer.client) });
+    const startedAt = new Date(this.#space.runtime.wall());
+    const record = this.#recordOf(declared, after, newClaims.length > 0 ? startedAt : undefined);
+    const claiming = newClaims.map(({ from, claimKey, entry }) => moving(from, put(claimKey, JSON.stringify({ ...entry, startedAt }))));
     const writes = [
       ...settlements.map((one) => operationOf(one, this.#space.runtime.wall())),
-      ...newClaims.map(({ from, claimKey, entry }) => moving(from, put(claimKey, JSON.stringify(entry)))),
+      ...unlessPaused(claiming),
       ...promotions,
       put(this.#ownKey, record, { lease: this.#lease }),
     ];
@@ -280,6 +291,25 @@ class ConsumerLoop {
     const found = responses.slice(-reads.length) as (KeyValue | undefined)[];
     for (const [at, { entry }] of newClaims.entries()) this.#begin(entry, found[2 * at], found[2 * at + 1]);
     return snapshot;
+  }
+
+  /** Returns the value of the own key. @param startedAt - start of the items that the same transaction claims */
+  #recordOf({ wants, holds, abandoned }: Declared, after: bigint, startedAt: Date | undefined): string {
+    const { settings, busySinceMs, client } = this.#consumer;
+    const busySince = busySinceMs === undefined ? startedAt : new Date(busySinceMs);
+    return JSON.stringify({
+      wants,
+      holds,
+      concurrency: settings.concurrency,
+      after: `${after}`,
+      passed: this.#reader.line.passed,
+      // The fields below are for operators. Other consumers read this record too, so an idle one leaves out what it can.
+      pauses: true,
+      abandoned: abandoned || undefined,
+      busySince,
+      timeLimitMs: busySince && settings.timeLimitMs && Math.min(Math.ceil(settings.timeLimitMs), Number.MAX_SAFE_INTEGER),
+      ...processOf(client),
+    });
   }
 
   async #read(looksFar: boolean): Promise<QueueSnapshot> {
@@ -337,7 +367,7 @@ class ConsumerLoop {
    * watches the one before it, and the second also checks that the first does its work. Resolves with true if the period that was
    * read has ended, and had no delayed entry.
    */
-  #waitForWork({ revision, predecessors, beforeThem, isStuck, nextDueMs, isHorizon }: QueueSnapshot): Promise<boolean> {
+  #waitForWork({ revision, predecessors, beforeThem, isStuck, isPaused, nextDueMs, isHorizon }: QueueSnapshot): Promise<boolean> {
     const space = this.#space;
     const start = (resolve: (looksFar: boolean) => void, reject: (error: unknown) => void): (() => void) => {
       const undo: (() => void)[] = [];
@@ -360,8 +390,12 @@ class ConsumerLoop {
           cancel = atWallTime(space.runtime, atMs, () => onWork(looksFar));
         };
         // The key of a delayed entry has its time, so the second in line need not read it.
-        const onEntry = ({ kv }: WatchEvent): void =>
-          predecessors.length > 0 && kv.key.startsWith(keys.later) ? awaitTime(numberIn(kv), false) : onWork(false);
+        const onEntry = ({ kv }: WatchEvent): void => {
+          const isDelayed = kv.key.startsWith(keys.later);
+          if (isDelayed && predecessors.length > 0) awaitTime(numberIn(kv), false);
+          else if (isDelayed || !isPaused) onWork(false);
+        };
+        if (isPaused) watch(keys.paused, () => onWork(false), 'put');
         watch(prefix(keys.waiting), onEntry, 'delete');
         watch(prefix(keys.consumers), () => onWork(false), 'put');
         awaitTime(nextDueMs, isHorizon);
@@ -409,6 +443,18 @@ class ConsumerLoop {
     });
     this.#stopWatching = () => subscription.unsubscribe();
   }
+}
+
+/** Makes the store refuse claims that were planned before a pause, or that arrive late. */
+function unlessPaused(claims: readonly Operation[]): Operation[] {
+  const isOpen = key(keys.paused).missing();
+  return claims.length === 0
+    ? []
+    : [
+        txn()
+          .if(isOpen)
+          .then(...claims),
+      ];
 }
 
 function operationOf({ claim, nextState }: Settlement, nowMs: number): Operation {

@@ -71,7 +71,8 @@ export class Consumer {
   /** Aborted when the client closes. It interrupts the bodies, because the client waits only briefly. */
   readonly #interrupted = new AbortController();
   readonly #overdue: Overdue;
-  readonly #attempts = new Set<Promise<unknown>>();
+  /** Bodies that have not ended, oldest first. */
+  readonly #attempts = new Map<Promise<unknown>, { readonly startedMs: number; readonly lost: AbortSignal }>();
   #lastError: unknown;
   /** Set while `start` waits. */
   #starting: { readonly hasTimeout: boolean; resolve(): void; reject(error: unknown): void } | undefined;
@@ -98,6 +99,22 @@ export class Consumer {
   /** Number of bodies that have not ended, including those whose claim is lost. */
   get running(): number {
     return this.#attempts.size;
+  }
+
+  /** Number of bodies that have not ended, although their claim is lost. */
+  get abandoned(): number {
+    let count = 0;
+    // Claims are lost together with their lease, so these bodies are the oldest.
+    for (const { lost } of this.#attempts.values()) {
+      if (!lost.aborted) break;
+      count++;
+    }
+    return count;
+  }
+
+  /** Time by the wall clock at which the oldest running body began. */
+  get busySinceMs(): number | undefined {
+    return this.#attempts.values().next().value?.startedMs;
   }
 
   get handle(): QueueConsumer {
@@ -171,13 +188,14 @@ export class Consumer {
 
   /** Runs the body. Passes the next state of the item to `settle`, unless the claim was lost. */
   attempt(claim: Claim, settle: (nextState: NextState) => void): void {
+    const startedMs = this.client.runtime.wall();
     const attempt = this.#attempt(claim).then((nextState) => {
       this.#attempts.delete(attempt);
       if (nextState !== undefined) settle(nextState);
       this.#state.update({ running: this.running });
       this.onChange();
     });
-    this.#attempts.add(attempt);
+    this.#attempts.set(attempt, { startedMs, lost: claim.lost });
     this.#state.update({ running: this.running });
   }
 
@@ -226,7 +244,7 @@ export class Consumer {
     this.#overdue.set(false);
     this.onChange();
     await this.#serving;
-    await Promise.all(this.#attempts);
+    await Promise.all(this.#attempts.keys());
   }
 
   #interrupt(): void {

@@ -32,6 +32,8 @@ export const keys = {
   added: 'added',
   /** Last change by an operator, which the journal records. */
   note: 'note',
+  /** Exists while the queue is paused. */
+  paused: 'paused',
   values: 'values/',
   tails: 'tails/',
   /** Contains the entries that are ready, and `later`, so that one watch covers both. */
@@ -41,6 +43,8 @@ export const keys = {
   consumers: 'consumers/',
   dead: 'dead/',
 } as const;
+
+export type QueueItemState = keyof QueueCounts;
 
 /** State of an item. It lies under exactly one key: ready, later, claimed or dead. */
 export interface Entry {
@@ -86,8 +90,21 @@ export function laterRange(beforeMs: number): KeyRange {
 }
 
 /** Returns the sequence number of a ready entry, or the time at which a delayed one is due; 0 for a key written by hand. */
-export function numberIn(kv: KeyValue): number {
+export function numberIn(kv: Pick<KeyValue, 'key'>): number {
   return Number(/^waiting\/\w+\/(\d{15})/.exec(kv.key)?.[1] ?? 0);
+}
+
+/** Returns the state that the key of an entry stands for; undefined for any other key. */
+export function stateOf(key: string): QueueItemState | undefined {
+  if (key.startsWith(keys.later)) return 'delayed';
+  if (key.startsWith(keys.waiting)) return 'waiting';
+  if (key.startsWith(keys.claims)) return 'running';
+  return key.startsWith(keys.dead) ? 'dead' : undefined;
+}
+
+/** Returns the id of the consumer that has a claim. */
+export function ownerOf(claim: KeyValue): string {
+  return claim.key.split('/')[1] ?? '';
 }
 
 /** Returns the fields of a JSON object, and none for any other value. */

@@ -17,21 +17,30 @@ import {
   type TxnOutcome,
   withCaller,
 } from '@conclave/sdk';
-import { nameOfPart, namePart, toName } from '../core/arguments.ts';
+import { nameOfPart, toName } from '../core/arguments.ts';
 import { compareAndSwap, warnOfRefusal } from '../core/compare-and-swap.ts';
 import { invalidArgument } from '../core/errors.ts';
-import type { ChangeSource } from '../core/history.ts';
-import { type ProcessInfo, processIn } from '../core/identity.ts';
 import { authorshipIn, authorshipRules } from '../core/journal.ts';
 import { etcdStore } from '../core/key-store.ts';
 import { type Listing, liveListing, readableParts, watchParts } from '../core/listing.ts';
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../core/operator.ts';
-import { anything, type CallOptions, OptionTable } from '../core/options.ts';
+import { aBoolean, anything, aRevision, type CallOptions, OptionTable, oneOf, type Rules, rule, wholeNumber } from '../core/options.ts';
+import { consumersIn, type QueueConsumerInfo } from './consumer-info.ts';
 import {
+  changeItem,
+  type ItemChange,
+  pauseIn,
+  type QueueItemTarget,
+  type QueuePause,
+  type QueueResumeOptions,
+  scopeOf,
+  setPaused,
+} from './control.ts';
+import { keyAt, type QueueItemFilter, type QueueItemPage, readItemPage } from './item-page.ts';
+import {
+  count,
   countIn,
-  countReads,
-  countsIn,
   deadKey,
   entryIn,
   fieldsOf,
@@ -48,28 +57,24 @@ import {
 } from './layout.ts';
 import type { QueueCounts } from './types.ts';
 
-export interface QueueConsumerInfo {
-  /** Id of its lease, in hex. */
-  readonly id: string;
-  readonly process: ProcessInfo | null;
-  readonly running: number;
-  readonly concurrency: number;
-}
-
 export interface WorkQueueInfo extends QueueCounts {
   readonly name: string;
   /** Limit of the process that has added the last item. */
   readonly maxItems: number | null;
   /** Earliest time at which one of the items that are next in their priority was added or, after a delay, became due. */
   readonly oldestAt: string | null;
-  /** True if it has no consumer, although an item has waited for 30 s, or a consumer has died with one. */
+  /** True if it has no consumer, although an item has waited for 30 s, or a consumer has died with one. False during a pause. */
   readonly isUnattended: boolean;
-  /** True if it has consumers, but an item has waited for 5 minutes. */
+  /** True if it has consumers, but an item has waited for 5 minutes. False during a pause. */
   readonly isSlow: boolean;
   /** True if it has reached `maxItems`. */
   readonly isFull: boolean;
   /** Number of items that were ever added. */
   readonly added?: number;
+  /** Null unless it is paused. */
+  readonly pause?: QueuePause | null;
+  /** True if it has been paused for 15 minutes. */
+  readonly isPausedForLong?: boolean;
   readonly consumers: readonly QueueConsumerInfo[];
 }
 
@@ -128,22 +133,20 @@ const recountMs = 1_000;
 const refreshMs = 30_000;
 const unattendedMs = 30_000;
 const slowMs = 300_000;
+const longPauseMs = 900_000;
 
 const listTable = new OperationTable<NameFilter & CallOptions>('queues.list', filterRules);
 const watchTable = new OptionTable<NameFilter>('queues.watch', filterRules, 'reject');
-const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead letters', { ...authorshipRules, ids: anything });
-
-/** Retries, discards and purges, for the list of changes. */
-export const queueChanges: ChangeSource = {
-  kind: 'queue',
-  scopes: ['queues/'],
-  prefixes: [],
-  locate(key) {
-    const [part = ''] = key.slice(queueRoot.length).split('/');
-    const name = nameOfPart(part);
-    return key === rootOf(name) + keys.note ? { scope: `queues/${part}`, subject: name, name } : undefined;
-  },
+const itemRules: Rules<QueueItemFilter> = {
+  state: oneOf('waiting', 'delayed', 'running', 'dead'),
+  after: rule('the field next of an earlier page', (value) => typeof value === 'string'),
+  limit: wholeNumber(1, 100),
+  reveal: aBoolean,
 };
+const itemsTable = new OperationTable<QueueItemFilter & CallOptions>('queues.items', itemRules);
+const watchItemsTable = new OptionTable<QueueItemFilter>('queues.watchItems', itemRules, 'reject');
+const resumeTable = new OperationTable<QueueResumeOptions>('queues.resume', { ...authorshipRules, ifRevision: aRevision });
+const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead letters', { ...authorshipRules, ids: anything });
 
 /**
  * Work queues of all processes. The server counts the items, so no answer grows with their number.
@@ -157,6 +160,15 @@ export const queueChanges: ChangeSource = {
  * for (const { id, error } of (await queues.get('mails')).deadLetters) console.log(id, error);
  * queues.watch().subscribe((now) => console.log(now.queues.length)).unsubscribe();
  * queues.watchOne('mails').subscribe((now) => console.log(now.queue?.waiting)).unsubscribe();
+ * const { items, next } = await queues.items('mails', { state: 'delayed' });
+ * if (next !== null) console.log(await queues.items('mails', { state: 'delayed', after: next }));
+ * queues.watchItems('mails', { state: 'running' }).subscribe((now) => console.log(now.items.length)).unsubscribe();
+ * for (const item of items) await (item.attempts > 0 ? queues.runItem('mails', item) : queues.removeItem('mails', item));
+ * for (const item of (await queues.items('mails', { state: 'dead' })).items) await queues.retryItem('mails', item);
+ * for (const { name } of (await queues.list()).queues) {
+ *   await queues.pause(name, { reason: 'maintenance' });
+ *   await queues.resume(name);
+ * }
  * await queues.retry('mails', { reason: 'the mail server is back' });
  * await queues.discard('mails', { ids: ['reminder-42'] });
  * await queues.purge('mails');
@@ -164,10 +176,12 @@ export const queueChanges: ChangeSource = {
  */
 export class WorkQueueOperations {
   readonly #operator: Operator;
+  readonly #hide: (value: string) => string;
 
   /** @internal */
-  constructor(operator: Operator) {
+  constructor(operator: Operator, hide: (value: string) => string) {
     this.#operator = operator;
+    this.#hide = hide;
   }
 
   /** Returns the queues that the user may read, with two calls for each. */
@@ -208,6 +222,71 @@ export class WorkQueueOperations {
     return follow(client, [rootOf(validName)], (_, options) => readDetails(client, validName, options));
   }
 
+  /** Returns a page of the items in one state. It counts nothing, and is empty for an unknown queue. */
+  async items(name: string, options: QueueItemFilter & CallOptions = {}): Promise<QueueItemPage> {
+    const { deadlineMs, signal, ...filter } = itemsTable.check(options);
+    const query = { ...filter, name: toName(name, 'a queue'), hide: this.#hide };
+    try {
+      return { ...(await readItemPage(this.#operator.client, query, { deadlineMs, signal })), isSynced: true, problems: [] };
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  /** Emits the result of `items`, and again after changes, at most once a second. */
+  watchItems(name: string, filter: QueueItemFilter = {}): Feed<QueueItemPage> {
+    const { client } = this.#operator;
+    const query = { ...watchItemsTable.check(filter), name: toName(name, 'a queue'), hide: this.#hide };
+    if (query.after !== undefined) keyAt(query.after, query.state ?? 'waiting');
+    return follow(client, [rootOf(query.name)], (_, options) => readItemPage(client, query, options));
+  }
+
+  /**
+   * Keeps consumers from taking items, except those with `ignoresPause`. Running items finish, and `add` still works.
+   *
+   * @throws ConclaveError `invalid-argument` for an unknown queue, …
+   */
+  async pause(name: string, options: ChangeOptions = {}): Promise<Changed> {
+    return await setPaused(this.#operator, { name: toName(name, 'a queue'), isPaused: true }, changeTable.check(options));
+  }
+
+  /** Ends a pause. @throws ConclaveError `invalid-argument` for an unknown queue, `conflict`, … */
+  async resume(name: string, options: QueueResumeOptions = {}): Promise<Changed> {
+    return await setPaused(this.#operator, { name: toName(name, 'a queue'), isPaused: false }, resumeTable.check(options));
+  }
+
+  /**
+   * Gives one dead letter all its attempts again. It goes to the end of its priority.
+   *
+   * @throws ConclaveError `conflict` if it is no dead letter or has moved. `details.state` is then its state, or `gone`.
+   */
+  async retryItem(name: string, item: QueueItemTarget, options: ChangeOptions = {}): Promise<Changed> {
+    return await this.#changeItem({ action: 'retry', name, item }, options);
+  }
+
+  /**
+   * Deletes one waiting, delayed or dead item for good.
+   *
+   * @throws ConclaveError `conflict` if it is running or has moved. `details.state` is then its state, or `gone`.
+   */
+  async removeItem(name: string, item: QueueItemTarget, options: ChangeOptions = {}): Promise<Changed> {
+    return await this.#changeItem({ action: 'remove', name, item }, options);
+  }
+
+  /**
+   * Puts one waiting or delayed item ahead of all others, except those that already wait with the priority 9. It still needs a free
+   * consumer, and waits during a pause.
+   *
+   * @throws ConclaveError `conflict` if it is running, dead or has moved. `details.state` is then its state, or `gone`.
+   */
+  async runItem(name: string, item: QueueItemTarget, options: ChangeOptions = {}): Promise<Changed> {
+    return await this.#changeItem({ action: 'run', name, item }, options);
+  }
+
+  #changeItem(change: ItemChange, options: ChangeOptions): Promise<Changed> {
+    return changeItem(this.#operator, { ...change, name: toName(change.name, 'a queue') }, changeTable.check(options));
+  }
+
   /** Gives dead letters all their attempts again. They go to the end of their priority. */
   async retry(name: string, options: DeadLetterOptions = {}): Promise<WorkQueueChanged> {
     const change = (kv: KeyValue): Operation => {
@@ -236,7 +315,7 @@ export class WorkQueueOperations {
   async #sweep(given: string, { action, targets, change }: Sweep, options: ChangeOptions): Promise<WorkQueueChanged> {
     const { client, by } = this.#operator;
     const name = toName(given, 'a queue');
-    const record = { client, scope: `queues/${namePart(name)}`, action, ...authorshipIn(options, by) };
+    const record = { client, scope: scopeOf(name), action, ...authorshipIn(options, by) };
     const space = client.namespace(rootOf(name));
     const within = { deadlineMs: options.deadlineMs, signal: options.signal };
     const commit = (operations: readonly Operation[]) =>
@@ -319,38 +398,49 @@ async function readQueues(client: Namespace, targets: readonly KeyRange[], optio
   return queues.sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
+/** Makes the store visit each entry once: a list with a limit also counts its range. */
 async function readQueue(client: Namespace, name: string, options: RequestOptions) {
-  const firsts = [laterRange(client.runtime.wall()), ...priorities.map((priority) => readyRange(priority))];
+  const firsts = [laterRange(Number.POSITIVE_INFINITY), ...priorities.map((priority) => readyRange(priority))];
   const result = await client
     .namespace(rootOf(name))
     .txn()
-    .then(...countReads, list(keys.added), list(prefix(keys.consumers)), ...firsts.map((target) => list(target, { limit: 1 })))
+    .then(
+      count(prefix(keys.claims)),
+      count(prefix(keys.dead)),
+      list(keys.added),
+      list(keys.paused),
+      list(prefix(keys.consumers)),
+      ...firsts.map((target) => list(target, { limit: 1 })),
+    )
     .commit(options);
-  const [added, consumers, due, ...heads] = result.responses.slice(countReads.length) as [ListResult, ListResult, ListResult];
+  const responses = result.responses as readonly ListResult[];
+  const [claims, dead, added, paused, registered] = responses as [ListResult, ListResult, ListResult, ListResult, ListResult];
+  const [delayed, ...heads] = responses.slice(-firsts.length) as [ListResult, ...ListResult[]];
+  const nowMs = client.runtime.wall();
   const readyMs = (kv: KeyValue): number => countIn(fieldsOf(kv)['readyMs']) || Date.parse(entryIn(kv).addedAt ?? '');
-  const times = [...due.kvs.map((kv) => numberIn(kv) || readyMs(kv)), ...(heads as ListResult[]).flatMap(({ kvs }) => kvs.map(readyMs))];
-  const counts = countsIn(result.responses);
+  const due = delayed.kvs.filter((kv) => numberIn(kv) < nowMs);
+  const times = [...due.map((kv) => numberIn(kv) || readyMs(kv)), ...heads.flatMap(({ kvs }) => kvs.map(readyMs))];
+  const waiting = heads.reduce((sum, head) => sum + head.count, 0);
+  const counts = { waiting, delayed: delayed.count, running: claims.count, dead: dead.count };
   const oldestMs = Math.min(...times.filter(Number.isFinite));
-  const alive = consumers.kvs.filter(({ lease }) => lease !== 0n);
+  const consumers = consumersIn(registered.kvs, nowMs);
   const maxItems = countIn(fieldsOf(added.kvs[0])['maxItems']) || null;
+  const pause = pauseIn(paused.kvs[0]);
   const info: WorkQueueInfo = {
     name,
     ...counts,
     maxItems,
     oldestAt: new Date(oldestMs).toJSON(),
-    isUnattended: alive.length === 0 && (counts.running > 0 || oldestMs <= client.runtime.wall() - unattendedMs),
-    isSlow: alive.length > 0 && oldestMs <= client.runtime.wall() - slowMs,
+    isUnattended: pause === null && consumers.length === 0 && (counts.running > 0 || oldestMs <= nowMs - unattendedMs),
+    isSlow: pause === null && consumers.length > 0 && oldestMs <= nowMs - slowMs,
     isFull: maxItems !== null && counts.waiting + counts.delayed + counts.running + counts.dead >= maxItems,
     added: Number(added.kvs[0]?.version ?? 0),
-    consumers: alive.map(consumerIn),
+    pause,
+    // A pause that was written by hand has no time, and must not stay unnoticed.
+    isPausedForLong: pause !== null && (pause.at === null || Date.parse(pause.at) <= nowMs - longPauseMs),
+    consumers,
   };
-  return { info, revision: result.revision, exists: (result.responses as ListResult[]).some(({ count }) => count > 0) };
-}
-
-function consumerIn(kv: KeyValue): QueueConsumerInfo {
-  const fields = fieldsOf(kv);
-  const id = kv.key.slice(keys.consumers.length);
-  return { id, process: processIn(fields), running: countIn(fields['holds']), concurrency: countIn(fields['concurrency']) };
+  return { info, revision: result.revision, exists: responses.some((one) => one.count > 0) };
 }
 
 async function readDetails(client: Namespace, name: string, options: RequestOptions) {

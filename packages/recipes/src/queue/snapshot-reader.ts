@@ -1,7 +1,7 @@
 import { type KeyValue, type ListOperation, type ListResult, list, type Namespace, prefix } from '@conclave/sdk';
 import { ConsumerList, type Listed } from './consumer-list.ts';
 import { type Head, Heads } from './heads.ts';
-import { batchMax, keys, laterRange, numberIn, tailKey } from './layout.ts';
+import { batchMax, count, keys, laterRange, numberIn, tailKey } from './layout.ts';
 import { Line, type LinePlace } from './line.ts';
 
 /** Each read covers the delayed entries that are due within this time. */
@@ -14,7 +14,8 @@ export interface QueueSnapshot extends Pick<LinePlace, 'predecessors' | 'beforeT
   readonly revision: bigint;
   /** Key of this consumer. */
   readonly own: KeyValue | undefined;
-  /** Ready entries after those that the consumers before this one will take. */
+  readonly isPaused: boolean;
+  /** Ready entries after those that the consumers before this one will take. None while the queue is paused. */
   readonly head: Head;
   /** Delayed entries that are due. */
   readonly due: readonly KeyValue[];
@@ -39,6 +40,7 @@ const emptySnapshot: Omit<QueueSnapshot, 'revision' | 'own'> = {
   predecessors: [],
   beforeThem: undefined,
   isStuck: false,
+  isPaused: false,
   head: { entries: [], isComplete: false },
   due: [],
   nextDueMs: Number.POSITIVE_INFINITY,
@@ -75,6 +77,7 @@ export class SnapshotReader {
     const reads = [
       ...consumers.reads,
       list(this.#ownKey),
+      count(keys.paused),
       list(prefix(keys.tails)),
       list(laterRange(untilMs), { limit: batchMax }),
       ...this.#heads.reads(Math.ceil(1.5 * this.#ahead) + wants + extraEntries),
@@ -90,9 +93,11 @@ export class SnapshotReader {
   }
 
   #take(listed: Listed, results: readonly ListResult[], { revision, untilMs }: { revision: bigint; untilMs: number }): QueueSnapshot {
-    const [ownKeys, tails, delayed, ...pages] = results as [ListResult, ListResult, ListResult, ...ListResult[]];
+    const [ownKeys, pause, tails, delayed, ...pages] = results as [ListResult, ListResult, ListResult, ListResult, ...ListResult[]];
     const own = ownKeys.kvs.find(({ lease }) => lease !== 0n);
-    const { entries, isComplete } = this.#heads.take(pages, tails.kvs);
+    const isPaused = pause.count > 0;
+    const head = this.#heads.take(pages, tails.kvs);
+    const { entries, isComplete } = isPaused ? { entries: [], isComplete: true } : head;
     const nowMs = this.#wall();
     const due = delayed.kvs.filter((kv) => numberIn(kv) <= nowMs);
     const next = delayed.kvs.find((kv) => numberIn(kv) > nowMs);
@@ -104,6 +109,7 @@ export class SnapshotReader {
       predecessors,
       beforeThem,
       isStuck,
+      isPaused,
       head: { entries: entries.slice(this.#ahead), isComplete },
       due,
       nextDueMs: next === undefined ? untilMs : numberIn(next),

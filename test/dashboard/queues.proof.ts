@@ -1,0 +1,73 @@
+// Works on the items of a queue in the browser.
+import { queue } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { launchServer } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
+
+const markup = '<img src=x onerror=alert(1)>';
+
+test('pages through items, acts on them by keyboard, and offers a reader nothing', async () => {
+  await using server = await launchServer();
+  await using client = await connect({ endpoints: server.address, log: false });
+  await using browser = await launchBrowser();
+  const mails = await queue<unknown>(client, 'mails');
+  await mails.add({ to: markup }, { id: 'bad' });
+  await mails.add({ to: 'ada@example.com', subject: 'Your order' }, { id: 'slow' });
+  await mails.add({ password: 'hunter2' }, { id: 'late', delayMs: 3_600_000 });
+  for (let at = 0; at < 30; at++) await mails.add({ to: `reader-${at}@example.com`, subject: 'New this week' }, { id: `news-${at}` });
+  await mails.consume({ maxAttempts: 1, ttlSeconds: 600 }, ({ id, signal }) =>
+    id === 'bad' ? Promise.reject(new Error(markup)) : new Promise((resolve) => signal.addEventListener('abort', resolve)),
+  );
+  const lease = await client.lease.grant({ ttlSeconds: 600 });
+  const oldRecord = { wants: 0, holds: 0, concurrency: 1, after: '0', application: 'legacy', host: 'web-9', pid: 7 };
+  await client.put('conclave/queue/1/mails/consumers/1', JSON.stringify(oldRecord), { lease });
+  await using served = await serveDashboard(client);
+  await using tab = await openTab(browser, `${served.link}#/queues?name=mails`);
+  const { page } = tab;
+  const see = (text: string | RegExp) => page.locator('body').getByText(text).first().waitFor();
+  const press = (name: string) => page.getByRole('button', { name, exact: true }).press('Enter');
+  const follow = (name: string | RegExp) => page.getByRole('main').getByRole('link', { name }).press('Enter');
+  const confirm = async (): Promise<void> => {
+    await page.getByRole('dialog').getByLabel('Reason').press('Enter');
+    await page.getByRole('dialog').waitFor({ state: 'detached' });
+  };
+  const act = (name: string) => press(name).then(confirm);
+
+  await follow('Next');
+  await act('Remove news-15');
+  await follow('Previous');
+  await press('Remove news-0');
+  await operations(client).queues.runItem('mails', 'news-0');
+  await page.getByRole('dialog').getByLabel('Reason').press('Enter');
+  await see('has moved to another place');
+  await page.keyboard.press('Escape');
+  await act('Pause mails');
+  await see('1 consumer ignores the pause');
+  await see('legacy on web-9, pid 7');
+  await follow(/^Running/);
+  await page.getByRole('table', { name: 'Running items' }).getByText(`pid\u00a0${process.pid}`).waitFor();
+  await follow(/^Dead/);
+  await see(`Error: ${markup}`);
+  await page.locator('td summary').press('Enter');
+  expect(await page.locator('main img').count()).toBe(0);
+  expect(await violationsOf(page)).toEqual([]);
+  await act('Retry bad');
+  await follow(/^Delayed/);
+  await see('(secret)');
+  expect(await page.content()).not.toContain('hunter2');
+  await act('Run now late');
+  await act('Resume mails');
+  expect(await mails.counts()).toEqual({ waiting: 30, delayed: 1, running: 1, dead: 0 });
+  const { changes } = await operations(client).changes.list({ kind: 'queue' });
+  expect(changes.map(({ action }) => action)).toEqual(['resume', 'run', 'retry', 'pause', 'run', 'remove']);
+  expect(tab.faults.filter((fault) => !fault.includes('409'))).toEqual([]);
+
+  await using readOnly = await serveDashboard(client, { readOnly: true });
+  await using reader = await openTab(browser, readOnly.link, 400);
+  await show(reader.page, 'queues?name=mails');
+  await reader.page.getByRole('table', { name: 'Waiting items' }).waitFor();
+  expect(await reader.page.getByRole('button', { name: /^(Pause|Purge|Remove|Run now)/ }).count()).toBe(0);
+  expect(await violationsOf(reader.page)).toEqual([]);
+});
