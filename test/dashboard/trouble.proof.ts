@@ -36,7 +36,7 @@ test.each(['conclave', 'etcd'] as const)('stays live when the leader of %s is ki
   await show(page, 'cluster');
   await page
     .getByRole('row')
-    .filter({ hasText: new RegExp(`^${leader.name} .*no answer`) })
+    .filter({ hasText: new RegExp(`^${leader.name} .*unreachable`) })
     .waitFor();
   await page.getByRole('region', { name: 'What to do' }).getByText(leader.name).first().waitFor();
 
