@@ -35,7 +35,7 @@ type Case = { readonly fault?: (scene: Scene) => Promise<unknown> } & (
   | { readonly unseen: string }
 );
 
-type Recipe = { readonly [Key in Way]?: Case } & { use(scene: Scene): Promise<unknown> };
+type Recipe = { readonly [Key in Way]: Case } & { use(scene: Scene): Promise<unknown> };
 
 const ttlSeconds = 30;
 const never = new Promise<never>(() => {});
@@ -182,6 +182,7 @@ const recipes: Readonly<Record<string, Recipe>> = {
   },
   shards: {
     use: ({ worker, hangs }) => shards(worker, 'tenants', 4, { ttlSeconds }, hangs ? () => never : serve),
+    ...isGone({ code: 'shards-without-owner', shows: /died/i }),
     hung: { fault: ({ peer }) => shards(peer, 'tenants', 4, { ttlSeconds }, serve), code: 'shards-stuck', shows: /worker.* moving/ },
     refused: { fault: ({ peer }) => shards(peer, 'tenants', 6, { ttlSeconds }, serve), code: 'shards-disagree', shows: /\(4\).*\(6\)/s },
     full: storeFull,
@@ -209,7 +210,7 @@ const recipes: Readonly<Record<string, Recipe>> = {
   },
   schedule: {
     use: ({ worker, hangs }) => schedule(worker, 'sync', '* * * * *', { ttlSeconds }, async () => hangs && (await never)),
-    ...isGone({ code: 'job-overdue', shows: /overdue/ }),
+    ...isGone({ code: 'job-without-process', shows: /sync/ }),
     hung: { code: 'job-overdue', shows: /running/ },
     refused: { code: 'job-overdue', shows: /overdue/ },
     full: storeFull,
@@ -220,7 +221,9 @@ const recipes: Readonly<Record<string, Recipe>> = {
       const health = { check: async () => void (hangs && checks++ > 0 && (await never)), intervalMs: 10_000 };
       return register(worker, 'cart', { id: 'one', address: '10.0.0.7:80', ttlSeconds, drainMs: 0, health });
     },
+    ...isGone({ code: 'service-died', shows: /died/i }),
     hung: { code: 'service-down', shows: /health check/ },
+    refused: { code: 'service-died', shows: /died/i },
     full: storeFull,
   },
   settings: {
@@ -308,10 +311,9 @@ async function enableUsers(client: Client): Promise<void> {
 const pausesMs = [45_000, 75_000, 240_000];
 
 describe.for(Object.entries(recipes))('%s', ([, recipe]) => {
-  const rows = (Object.keys(faults) as Way[]).flatMap((way) => {
+  const rows = (Object.keys(faults) as Way[]).map((way) => {
     const expected = recipe[way];
-    if (expected === undefined) return [];
-    return [[`${way}: ${'unseen' in expected ? `no finding, because ${expected.unseen}` : expected.code}`, way, expected] as const];
+    return [`${way}: ${'unseen' in expected ? `no finding, because ${expected.unseen}` : expected.code}`, way, expected] as const;
   });
 
   test.for(rows)('%s', async ([, way, expected]) => {
