@@ -1,0 +1,47 @@
+// Shows a service, a job and a group that have died, and forgets them.
+import { schedule } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { connect } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
+import { expect, test } from 'vitest';
+import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
+
+const name = '<b>cart';
+const screens = { services: 'service', jobs: 'job', shards: 'shards' };
+
+test('shows what has died, forgets it by keyboard, and offers that only to those who may write', async () => {
+  await using browser = await launchBrowser();
+  await using server = await startServer();
+  await using client = await connect({ endpoints: 'memory', transport: server.transport });
+  await (await schedule(client, name, '0 3 29 2 *', () => undefined)).close();
+  const record = (state: string): string => JSON.stringify({ state, at: new Date(), application: 'shop', host: 'web-1', pid: 7 });
+  for (const kind of Object.values(screens)) await client.put(`conclave/presence/1/${kind}/${name}/record`, record('running'));
+  await client.put('conclave/presence/1/service/search/record', record('stopped'));
+
+  await using readOnly = await serveDashboard(client, { readOnly: true });
+  await using reader = await openTab(browser, readOnly.link);
+  await show(reader.page, 'services');
+  await reader.page.getByRole('row', { name: /search.*stopped/ }).waitFor();
+  expect(await reader.page.getByRole('button', { name: /^Forget/ }).count()).toBe(0);
+
+  await using served = await serveDashboard(client, { readOnly: false });
+  await using tab = await openTab(browser, served.link);
+  const { page } = tab;
+  for (const screen of Object.keys(screens)) {
+    await show(page, screen);
+    await page.getByRole('row', { name: /<b>cart.*died/ }).waitFor();
+    if (screen === 'services') expect(await violationsOf(page)).toEqual([]);
+    await show(page, `${screen}?name=${encodeURIComponent(name)}`);
+    await page.getByText(/have died.*web-1/).waitFor();
+    await page.setViewportSize({ width: 400, height: 700 });
+    await page.emulateMedia({ colorScheme: 'dark' });
+    await page.screenshot({ path: `/tmp/records-tmp/${screen}-one.png` });
+    await page.setViewportSize({ width: 1280, height: 800 });
+    await page.getByRole('button', { name: `Forget ${name}` }).press('Enter');
+    await page.getByRole('dialog').getByRole('textbox').press('Enter');
+    await page.getByText(`${name} was forgotten.`).waitFor();
+  }
+  const { changes } = await operations(client).changes.list({ recordedOnly: true });
+  expect(changes.map(({ subject }) => subject)).toEqual([`shards/${name}`, name, `service/${name}`]);
+  expect(tab.faults).toEqual([]);
+});
