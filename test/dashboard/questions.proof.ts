@@ -161,7 +161,7 @@ test('why is this setting 500? has the fleet taken my change? undo it', async ()
   await follow('cart');
   await row('Changes', '500 → 700').getByRole('button').click();
   await confirm('Undo');
-  await row('Settings', /http.timeoutMs500/).waitFor();
+  await row('Settings', /http.timeoutMsTime limit of a call500/).waitFor();
   await press('Add a setting');
   await dialog.getByLabel('Name').fill('http');
   await dialog.getByRole('textbox', { name: 'Value' }).fill('{"retries":"many"}');
