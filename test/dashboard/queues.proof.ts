@@ -70,4 +70,17 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   await reader.page.getByRole('table', { name: 'Waiting items' }).waitFor();
   expect(await reader.page.getByRole('button', { name: /^(Pause|Purge|Remove|Run now)/ }).count()).toBe(0);
   expect(await violationsOf(reader.page)).toEqual([]);
+
+  await act('Purge mails');
+  expect(await mails.counts()).toEqual({ waiting: 0, delayed: 0, running: 1, dead: 0 });
+  await follow(/^Dead/);
+  for (const [action, delayed] of [
+    ['Remove all', 0],
+    ['Retry all', 2],
+  ] as const) {
+    for (const id of ['x', 'y']) await client.put(`conclave/queue/1/mails/dead/${id}`, '{}');
+    await act(`${action} mails`);
+    expect(await mails.counts()).toMatchObject({ delayed, dead: 0 });
+    await see('No item has used up its attempts');
+  }
 });

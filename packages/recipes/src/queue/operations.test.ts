@@ -1,6 +1,6 @@
 import { type QueueConsumeOptions, queue } from '@conclave/recipes/kit';
 import { operations, type QueueItemInfo, type QueueItemState } from '@conclave/recipes/operations';
-import { connect, type ListResult, type Namespace, prefix, put } from '@conclave/sdk';
+import { connect, type ListResult, type Namespace, type Operation, prefix, put } from '@conclave/sdk';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { describe, expect, test } from 'vitest';
 import { notedCluster } from '../../test/noted-cluster.ts';
@@ -37,7 +37,8 @@ describe('the operations on a queue', () => {
       await wait(130_000);
       calls.length = 0;
       for (const id of ['b', 'c', 'd']) await mails.add(1, { id });
-      await wait(800_000);
+      await wait(70_000);
+      it.store.stepWall(it.other, 900_000);
       expect(calls).toEqual([]);
       expect(began).toEqual(['running']);
       expect(await mails.counts()).toEqual({ waiting: 4, delayed: 0, running: 0, dead: 0 });
@@ -156,7 +157,7 @@ onEveryTarget('a page of waiting items', (target) => {
         get(real, name) {
           if (name === 'namespace') return (path: string) => counting(real.namespace(path));
           if (name !== 'txn') return Reflect.get(real, name, real);
-          const commit = async (reads: Parameters<ReturnType<Namespace['txn']>['then']>) => {
+          const commit = async (reads: readonly Operation[]) => {
             const result = await real
               .txn()
               .then(...reads)
