@@ -91,7 +91,8 @@ export function faultOf(field: SettingField | undefined, text: string): string |
   if (choicesOf(field))
     return choicesOf(field)?.some((choice) => JSON.stringify(choice) === text) ? undefined : enter('This is not a choice.');
   if (kind === 'text') {
-    const { length } = [...text];
+    // JSON Schema counts code points.
+    const { length } = Array.from(text);
     return length < minimum ? enter('This is too short.') : length > maximum ? enter('This is too long.') : undefined;
   }
   if (kind === 'json') {

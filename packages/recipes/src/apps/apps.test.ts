@@ -126,7 +126,7 @@ test('gives a leadership to no application if its value fits several', async () 
 
 test('gives each application its findings, also those that the doctor has grouped', async () => {
   await using s = await store();
-  const names = [...'abcdefgh'];
+  const names = 'abcdefgh'.split('');
   for (const name of names) {
     await s.c.run(serve(await s.start(name, name), name, 'one'));
     if (name !== 'h') await s.c.run(s.ops.services.weight(name, 'one', 0));

@@ -164,7 +164,7 @@ function conditionOf(logic: JsonValue): FlagRuleCondition {
     operator !== undefined && tested !== undefined && values.length > 0 && values.every(isValue)
       ? { operator, attribute: tested, values, logic }
       : { logic };
-  if (name === '$ref' && isDeepStrictEqual(logic, { $ref: `${first}` })) return { operator: 'sharedRule', values: [`${first}`], logic };
+  if (typeof first === 'string' && isDeepStrictEqual(logic, { $ref: first })) return { operator: 'sharedRule', values: [first], logic };
   if (name === '!' && parts.length === 1) {
     const inner = conditionOf(first as JsonValue);
     return inner.operator === 'is' ? { ...inner, operator: 'not', logic } : { logic };
@@ -172,7 +172,7 @@ function conditionOf(logic: JsonValue): FlagRuleCondition {
   if (name === 'sem_ver' && parts.length === 3 && typeof third === 'string') return found(comparisonOf(second), [third]);
   if (parts.length !== 2) return { logic };
   if (name === 'and') {
-    const [sign, [variable, limit] = []] = operationOf(second);
+    const [sign, [variable, limit]] = operationOf(second);
     const pair = found(comparisonOf(sign), typeof limit === 'number' ? [limit] : [], variableIn(variable));
     return pair.operator !== undefined && isDeepStrictEqual(parts, testsOf(pair)) ? pair : { logic };
   }
@@ -266,7 +266,7 @@ function logicOf(result: FlagRuleResult, flag: FlagDefinition): JsonValue {
   return whole !== undefined && whole === onOf(flag) ? { if: [true, whole, split] } : split;
 }
 
-export function isCustom({ variant, shares }: FlagRuleResult): boolean {
+function isCustom({ variant, shares }: FlagRuleResult): boolean {
   return variant === undefined && shares === undefined;
 }
 
