@@ -31,6 +31,16 @@ onEveryTarget('conclave queues', (target) => {
     expect((await run('changes --kind queue')).stdout).toMatch(/purge.*mistake/);
   });
 
+  test('still shows a queue that has the name of a newer command', async () => {
+    expect((await run('queues pause')).stderr).toContain("missing required argument 'name'");
+    const client = await processOn(target);
+    for (const name of ['items', 'pause']) {
+      await (await queue<string>(client, name)).add('first');
+      expect(JSON.parse((await run(`queues ${name} --json`)).stdout)).toMatchObject({ queue: { name } });
+    }
+    expect((await run('queues items items')).stdout).toContain('first');
+  });
+
   test('lists items, runs and removes one, and names the consumers that ignore a pause', async () => {
     const client = await processOn(target);
     const mails = await queue<string>(client, 'mails');

@@ -15,6 +15,8 @@ export interface Command<Input = never> {
   /** Options by `--switch` or `--name <value>`. */
   readonly options?: Parameters;
   readonly verbs?: readonly Command[];
+  /** Set for a verb whose word was an ordinary argument of its parent in a release. Without arguments of its own, it still is. */
+  readonly isAlsoName?: boolean;
   /** Kind of the changes that its verbs record, which `conclave changes --kind` then offers. */
   readonly changeKind?: ChangeKind;
   /** Set if the last argument is a program, which must follow `--`. The command then handles the signals itself. */
