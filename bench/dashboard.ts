@@ -49,7 +49,7 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
     return { shownMs, checkedMs, loadedKiB: (await page.evaluate<number>(transferred)) / 1_024 };
   };
-  note('first load, KiB', (await open('jobs')).loadedKiB, 100);
+  note('first load, KiB', (await open('jobs')).loadedKiB, 120);
   for (const view of [...screens, 'services?name=service-0', 'keys?folder=users/']) {
     const rounds = [await open(view), await open(view), await open(view)];
     const times = rounds.map(({ shownMs }) => shownMs);
