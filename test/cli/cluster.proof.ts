@@ -81,7 +81,7 @@ describe.for(kinds)('on $title', ({ kind, version }) => {
     await (await follower()).kill();
     const { checks, findings } = await diagnosed(['no-leader', 'member-down', 'member-down'], { url });
     expect(JSON.stringify(findings)).not.toContain('members remove');
-    expect(checks.map(({ state }) => state)).toEqual(['failed', ...Array(7).fill('skipped')]);
+    expect(checks.map(({ state }) => state)).toEqual(['failed', ...Array(11).fill('skipped')]);
   });
 
   test.skipIf(isMissing)('reports the certificates of the member, the client and the authority near their end', async () => {

@@ -132,6 +132,6 @@ test('shows a screen that nobody has opened before the store went down, and offe
   expect(await violationsOf(late.page)).toEqual([]);
   await server.restart();
   await late.page.getByRole('button', { name: 'Release accounts/42', disabled: false }).waitFor();
-  await late.page.getByText('The store does not answer').waitFor({ state: 'detached' });
+  await late.page.getByText('The store does not answer.', { exact: true }).waitFor({ state: 'detached' });
   expect(late.faults).toEqual([]);
 });

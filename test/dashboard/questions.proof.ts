@@ -84,7 +84,7 @@ test('every view is accessible in light and dark, wide and narrow', async () => 
 
 test('who holds this lock, since when, and who waits?', async () => {
   await go('Locks');
-  await row('Locks', /accounts\/17.*possible deadlock.*payments on payments-\d · pid\s\d+up to .*1 waiting/).waitFor();
+  await row('Locks', /accounts\/17.*possible deadlock.*payments on payments-\d · pid\s\d+ up to .*1 waiting/).waitFor();
   await page.locator('.graph .box.deadlocked').filter({ hasText: 'accounts/42' }).waitFor();
   await follow('accounts/17');
   await row('Holder and queue', /waiting, #1.*payments/).waitFor();
@@ -132,7 +132,7 @@ test('why does this instance get no traffic?', async () => {
   await see(dialog, 'last instance');
   await confirm('Drain');
   await row('Instances', /payments-1.*draining.*Overridden by on-call/).waitFor();
-  await see(page, 'No instance of this service gets calls');
+  await see(page, 'This service has no healthy instance');
   await press('Restore payments-1');
   await confirm('Restore');
   await see(page, '1 of 2');

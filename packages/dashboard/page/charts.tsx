@@ -109,7 +109,7 @@ export function Charts({ kind, name }: { kind: ChartKind; name?: string | undefi
     <Card title="Last hour" note={notes.filter(Boolean).join(' ')}>
       <div class="charts">
         {definitions[kind].map((definition) => (
-          <section key={definition.title} class="chart" aria-label={definition.title}>
+          <section key={definition.title} class="chart" aria-label={`${definition.title} in the last hour`}>
             <h3>{definition.title}</h3>
             <Plot kind={definition} series={chart} marks={marks} from={from} to={to} />
             {definition.note && <p class="muted">{definition.note}</p>}

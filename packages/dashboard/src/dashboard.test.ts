@@ -98,7 +98,7 @@ describe.each([...routes].map(([name, { need }]) => ({ name, need })))('the rout
 
 test('only these routes are open to those who may only read', () => {
   const names = [...routes].flatMap(([name, { need }]) => (need === 'write' ? [] : [name]));
-  expect(names).toEqual(['page', 'script', 'style', 'watch', 'metrics', 'settings.check', 'keys.deleted']);
+  expect(names).toEqual(['page', 'script', 'style', 'watch', 'metrics', 'settings.check', 'flags.previewRules', 'keys.deleted']);
 });
 
 test('tells the page to keep only the right token of a link', async () => {
@@ -128,7 +128,7 @@ describe('secrets', () => {
   });
 
   test.each<[FeedRequest, string]>([
-    [{ name: 'queue', subject: { name: 'mails' } }, 'cannot reach'],
+    [{ name: 'queueItems', subject: { name: 'mails', state: 'dead' } }, 'cannot reach'],
     [{ name: 'leaders' }, 'primary'],
     [{ name: 'names', window: { search: 'amqp' } }, '@broker'],
     [{ name: 'service', subject: { name: 'broker' } }, 'amqp://'],
