@@ -116,7 +116,7 @@ export async function followTutorial(reader: Reader): Promise<void> {
   saveFile();
   const shop = await start();
   await open('Locks');
-  await see(/No lock is held/);
+  await see(/No locks are held/);
   await Promise.all([complete(), see(/shelves\/mugs/)]);
 
   await complete();
