@@ -22,7 +22,7 @@ test('draws a chart in both themes, has its figures and changes as text, and sho
   ] as const) {
     await page.emulateMedia({ colorScheme });
     const hasLine = `(() => {
-      const canvas = document.querySelector('[aria-label="Size on disk"] canvas');
+      const canvas = document.querySelector('[aria-label="Size on disk in the last hour"] canvas');
       if (!canvas?.width) return false;
       const copy = new OffscreenCanvas(canvas.width, canvas.height).getContext('2d');
       copy.drawImage(canvas, 0, 0);
