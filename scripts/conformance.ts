@@ -28,7 +28,6 @@ const selected = cases.filter((one) => values.only === undefined || one.name.inc
 const ours = [inProcessTarget, inMemoryTarget, stalledTarget, commitPerEntryTarget, serverProcessTarget];
 const lines = ['3.7', '3.5', '3.4'] as const;
 const etcds = lines.flatMap((line) => etcdTarget(line) ?? []);
-const targets = [...ours, ...etcds].filter(fits);
 
 function fits(target: Target): boolean {
   if (values.rest && target === inProcessTarget) return false;
@@ -44,15 +43,16 @@ interface Tally {
 async function runAll(target: Target): Promise<Tally> {
   const counts: Tally['counts'] = { passed: 0, failed: 0, skipped: 0, differs: 0 };
   const started = performance.now();
-  console.log(`${target.name} ${target.version}`);
+  const title = `${target.name} ${target.version}`;
+  console.log(title);
   await using session = new Session(target);
   for (const one of selected) {
     const began = performance.now();
     const verdict = await session.run(one);
     counts[verdict.kind]++;
-    if (verdict.kind === 'failed') console.log(`  FAILED ${one.name}\n${indented(verdict.error)}`);
+    if (verdict.kind === 'failed') console.log(`  FAILED on ${title}: ${one.name}\n${indented(verdict.error)}`);
     const took = performance.now() - began;
-    if (values.slow && took > 500) console.log(`  ${took.toFixed(0)} ms ${one.name}`);
+    if (values.slow && took > 500) console.log(`  ${took.toFixed(0)} ms on ${title}: ${one.name}`);
   }
   return { target, counts, seconds: (performance.now() - started) / 1000 };
 }
@@ -62,8 +62,14 @@ function indented(error: unknown): string {
   return text.replaceAll(/^/gm, '    ');
 }
 
-const tallies: Tally[] = [];
-for (const target of targets) tallies.push(await runAll(target));
+async function runInTurn(chosen: readonly Target[]): Promise<Tally[]> {
+  const ended: Tally[] = [];
+  for (const target of chosen.filter(fits)) ended.push(await runAll(target));
+  return ended;
+}
+
+// The cases on etcd mostly wait for leases to expire, so they run beside ours.
+const tallies = (await Promise.all([runInTurn(ours), runInTurn(etcds)])).flat();
 
 console.log(
   `\n${'target'.padEnd(30)}${'version'.padEnd(10)}${'passed'.padStart(8)}${'failed'.padStart(8)}${'skipped'.padStart(9)}${'differs'.padStart(9)}${'time'.padStart(9)}`,

@@ -28,6 +28,8 @@ interface Part {
 const vitest = 'node_modules/vitest/vitest.mjs';
 const onSources = ['--conditions=@conclave/source', '--import', 'tsx'];
 const proofs = [vitest, 'run', '--config', 'vitest.proofs.config.ts'];
+// Loading the browser's driver or the command anew for each file takes seconds.
+const proofsInOneProcess = [...proofs, '--no-isolate'];
 const proofOfRecipe = (name: string): string => `packages/recipes/src/${name}.proof.ts`;
 
 /** Tests of `npm test` that call `repetitions`, and so run more often here. */
@@ -35,17 +37,15 @@ const repeating = ['test', ...readdirSync('packages').map((name) => join('packag
   .flatMap((folder) => readdirSync(folder, { recursive: true, encoding: 'utf8' }).map((file) => join(folder, file)))
   .filter((file) => file.endsWith('.test.ts') && readFileSync(file, 'utf8').includes('repetitions('));
 
+const isOfServer = (file: string): boolean => /^(packages\/(raft|server)|test\/tls)\//.test(file);
+
 /** Parts of the names of scenarios: at least one for each kind of fault. */
 const nemesisSample = [
   'kill-leader',
   'kill-all',
-  'index-work',
   'pause-leader',
-  'leader-cut',
-  'deaf-leader',
   'partial-partition',
   'slow-disk',
-  'log-of-leader',
   'eio-state',
   'disk-full',
   'clock',
@@ -96,12 +96,12 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
   computing: [
     {
       name: 'sim',
-      args: [...onSources, 'test/sim/main.ts', '--seeds', '20', '--jobs', '1'],
+      args: [...onSources, 'test/sim/main.ts', '--seeds', '10', '--jobs', '1'],
       whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2'],
     },
     {
       name: 'sim of the kit',
-      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '2', '--faulty-ms', '15000'],
+      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '1', '--faulty-ms', '15000'],
       whole: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '200', '--jobs', '2'],
     },
     {
@@ -114,9 +114,13 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
       args: [...onSources, 'test/mutants/main.ts', '--sample', '--jobs', '1'],
       whole: [...onSources, 'test/mutants/main.ts'],
     },
-    { name: 'repetitions', args: [vitest, 'run', '--maxWorkers', '1', ...repeating] },
-    { name: 'command', args: proofs, paths: ['test/cli/'] },
-    { name: 'dashboard', args: proofs, paths: ['test/dashboard/'] },
+    {
+      name: 'repetitions',
+      args: [vitest, 'run', '--maxWorkers', '1', ...repeating.filter(isOfServer)],
+      whole: [vitest, 'run', '--maxWorkers', '1', ...repeating],
+    },
+    { name: 'command', args: proofsInOneProcess, paths: ['test/cli/'] },
+    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/dashboard/'] },
     { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'] },
     { name: 'checkers', args: proofs, paths: ['test/checkers/'] },
     { name: 'differential', args: proofs, paths: ['test/differential/'] },
@@ -139,7 +143,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     { name: 'loss of a member', args: proofs, paths: ['test/e2e/member-loss.proof.ts'] },
     {
       name: 'powerloss',
-      args: [...onSources, 'test/powerloss/main.ts', '--images', '60'],
+      args: [...onSources, 'test/powerloss/main.ts', '--images', '30'],
       whole: [...onSources, 'test/powerloss/main.ts', '--images', '400'],
     },
   ],

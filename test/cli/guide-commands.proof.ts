@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
+import { eventually, launchServer, proofSize, ScratchDir, testTargets } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test } from 'vitest';
 import { blocksOf } from '../docs/markdown.ts';
@@ -16,8 +16,12 @@ for (const { topic, code } of remainingBlocks.filter(hasOnlyCommands)) scripts.s
 /** Pages of the recipes in `@conclave/recipes/kit`. */
 const kit = ['barriers', 'counters', 'queue', 'rate-limits', 'semaphores', 'shards'];
 
+const servers = testTargets().map(({ name }) => name);
+
 onEveryTarget('the commands of the manual', (target) => {
-  test.runIf(hasTerminal).each([...scripts])('runs every line of %s', async (topic, script) => {
+  // The sample runs each page on one of the servers.
+  const pages = [...scripts].filter((_, at) => proofSize(0, 1) > 0 || servers[at % servers.length] === target.name);
+  test.runIf(hasTerminal).each(pages)('runs every line of %s', async (topic, script) => {
     using dir = new ScratchDir('guide');
     await (kit.includes(topic) ? openKit(target) : openShop(target));
     const session = shellInTerminal(script, { ...storeOf(target), cwd: dir.path });

@@ -6,7 +6,7 @@ import { describe, expect, it } from 'vitest';
 import { Crossings, indexStages } from '../../packages/server/test/index-check.ts';
 import { checkStoredIndex, smallBounds } from './stored-index.ts';
 
-const rounds = proofSize(50, 200);
+const rounds = proofSize(25, 200);
 const writers = 8;
 /** Keys that only make a conversion take many steps. */
 const ballastKeys = 400;

@@ -166,8 +166,8 @@ async function addresses(client: Client): Promise<readonly string[]> {
 const waiters = async (client: Client, name: string): Promise<number> => (await client.list(prefix(`${name}/`))).kvs.length - 1;
 
 describe.concurrent.each(examples)('$title', (example) => {
-  // CI takes the previous versions through the shutdown only.
-  const isLeftOut = example.project === 'previous' && proofSize(1, 2) === 1;
+  // CI takes the other examples through the shutdown only.
+  const isLeftOut = !/^(NestJS 12$|Fastify 5|Express 5)/.test(example.title) && proofSize(1, 2) === 1;
 
   test.skipIf(isLeftOut)(
     'three instances restart under traffic, with no failed request, and no tick lost or run twice',

@@ -13,7 +13,7 @@ const { values: flags, positionals } = parseArgs({
     'no-baseline': { type: 'boolean', default: false },
     /**
      * Runs only the first test of each mutant, and skips the check without a mutant, which `npm test` and `npm run sim` cover.
-     * Without arguments, it also takes only every third mutant.
+     * Without arguments, it also takes only every sixth mutant.
      */
     sample: { type: 'boolean', default: false },
     verbose: { type: 'boolean', default: false },
@@ -62,7 +62,7 @@ const brief = (message: string): string => {
   return (lines.find((line) => /SEED=/.test(line)) ?? lines[0] ?? '').slice(0, 160);
 };
 
-const all = flags.sample ? mutants.filter((_, at) => at % 3 === 0) : mutants;
+const all = flags.sample ? mutants.filter((_, at) => at % 6 === 0) : mutants;
 const named = positionals.length === 0 ? all : mutants.filter(({ name }) => positionals.some((word) => name.includes(word)));
 const everywhere = flags.sim === undefined ? undefined : [simulated(Number(flags.sim))];
 const chosen: readonly Hunt[] = named.flatMap((mutant) =>

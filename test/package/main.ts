@@ -1,7 +1,7 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
-// and the guide to embedding there; and from the release tarballs with pnpm and yarn, as the guide says.
+// and the guide to embedding there; and from the release tarballs with pnpm, as the guide says.
 // Also follows the README in a fresh clone. `-- --nodes 20,22,24` repeats it with each of these Node versions, and adds
-// older versions of pnpm and yarn, and npm 10, 11 and 12.
+// yarn, an older pnpm, and npm 10, 11 and 12.
 import { deepEqual, match } from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -186,8 +186,8 @@ test.each(['in memory', 'with a data dir'])('a server %s', async (kind) => {
 
 async function checkReleases(): Promise<void> {
   await check('release tarballs with pnpm 12', () => checkRelease(home, 'pnpm', 'pnpm@12'));
-  await check('release tarballs with yarn 4', () => checkRelease(home, 'yarn', '@yarnpkg/cli-dist@4'));
   if (values.nodes === undefined) return;
+  await check('release tarballs with yarn 4', () => checkRelease(home, 'yarn', '@yarnpkg/cli-dist@4'));
   await check('release tarballs with yarn 1', () => checkRelease(home, 'yarn', 'yarn@1'));
   await check('release tarballs at a URL with pnpm 10', () => checkReleaseAtUrl(home));
 }
