@@ -2,6 +2,7 @@ import { operations, withoutSecrets } from '@conclave/recipes/operations';
 import { type Client, KnownOptions } from '@conclave/sdk';
 import { Access, type AccessOptions, invalidOption } from './access.ts';
 import { Hub } from './hub.ts';
+import { LastFindings } from './last-findings.ts';
 import { type NodeListener, nodeListener } from './node-listener.ts';
 import { Observations } from './observations.ts';
 import { type Failure, Refusal, refusalOf } from './refusal.ts';
@@ -87,7 +88,9 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
     return new Refusal(500, 'internal', 'the dashboard could not answer: the log of its process has the cause');
   };
   const sampler = new Sampler({ namespace, ops }, explain);
-  const hub = new Hub({ client, ops, observations: new Observations(runtime), sampler }, explain);
+  const lastFindings = new LastFindings();
+  sampler.listen(() => sampler.diagnosis && lastFindings.note(sampler.diagnosis.value, sampler.diagnosis.at));
+  const hub = new Hub({ client, ops, observations: new Observations(runtime), lastFindings, sampler }, explain);
   const close = (): void => {
     sampler.close();
     hub.close();

@@ -1,5 +1,6 @@
 import type { Listing, Operations } from '@conclave/recipes/operations';
 import type { Client, Feed } from '@conclave/sdk';
+import type { LastFindings } from './last-findings.ts';
 import type { Observations } from './observations.ts';
 import type { Sampler } from './sampling/sampler.ts';
 import { type Items, type Rows, rowsOf, type Window } from './window.ts';
@@ -8,6 +9,7 @@ export interface FeedContext {
   readonly client: Client;
   readonly ops: Operations;
   readonly observations: Observations;
+  readonly lastFindings: LastFindings;
   readonly sampler: Sampler;
 }
 

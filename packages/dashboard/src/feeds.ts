@@ -31,12 +31,20 @@ interface ChangeSubject {
   readonly before?: string | undefined;
 }
 
-/** Time for which timelines go on after the last page has left them. */
+/** Time for which timelines and the doctor go on after the last page has left them. A doctor that starts anew needs 3 s to confirm a death. */
 const observingMs = 600_000;
 
 /** All feeds, by the name that a screen passes to `useFeed`. */
 export const feeds = {
-  doctor: live(({ ops }) => ops.doctor.watch(), whole),
+  doctor: live(
+    ({ client, ops, lastFindings }) =>
+      mapped(client, ops.doctor.watch(), {
+        map: (diagnosis) => ({ ...diagnosis, earlier: lastFindings.follow(diagnosis, client.runtime.wall()) }),
+        onEnd: () => lastFindings.stopFollowing(client.runtime.wall()),
+      }),
+    whole,
+    observingMs,
+  ),
   cluster: live(
     ({ client, ops, observations }) =>
       mapped(client, ops.cluster.watch(), { map: (status) => ({ ...status, ...observations.noteCluster(status) }) }),

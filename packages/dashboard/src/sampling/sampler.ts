@@ -83,6 +83,11 @@ export class Sampler {
     return () => this.#listeners.delete(listener);
   }
 
+  /** Latest answer of the doctor, who is asked only while the metrics are scraped. */
+  get diagnosis(): Readings['doctor'] {
+    return this.#tracks.doctor.reading as Readings['doctor'];
+  }
+
   /** @param name - undefined for all of the kind together */
   chartOf(kind: ChartKind, name: string | undefined): Chart {
     const { lastHour, reading, failure } = this.#tracks[kind];

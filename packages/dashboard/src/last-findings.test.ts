@@ -1,0 +1,57 @@
+import { type Dashboard, dashboard } from '@conclave/dashboard';
+import { register } from '@conclave/recipes';
+import { cluster } from '@conclave/testing';
+import { expect, onTestFinished, test } from 'vitest';
+import type { Feeds } from './feeds.ts';
+
+const token = 'a-token-of-some-length';
+const death = { code: 'service-died', subject: 'search' };
+
+async function withDeadService() {
+  const store = await cluster({ size: 1 });
+  onTestFinished(() => store.close());
+  const own = await store.client({ log: false });
+  const app = await store.client({ log: false });
+  await store.run(() => register(app, 'search', { address: 'a:1', ttlSeconds: 5 }));
+  store.pause(app);
+  await store.advance(10_000);
+  const board = dashboard(own, { token });
+  return { store, app, board, firstAnswer: () => store.run(() => firstAnswerOf(board)) };
+}
+
+/** Opens the overview's feed, and leaves after its first answer. */
+async function firstAnswerOf(board: Dashboard): Promise<ReturnType<Feeds['doctor']['view']>> {
+  const headers = { 'content-type': 'application/json', 'x-conclave-token': token };
+  const body = JSON.stringify({ feeds: [{ name: 'doctor', subject: {} }] });
+  const response = await board.fetch(new Request('http://localhost/?route=watch', { method: 'POST', headers, body }));
+  for await (const chunk of response.body ?? [])
+    for (const line of Buffer.from(chunk).toString().trimEnd().split('\n')) if ('feed' in JSON.parse(line)) return JSON.parse(line).value;
+  throw new Error('the stream has ended without an answer');
+}
+
+test('makes only the first page wait until a death is confirmed', async () => {
+  const { store, firstAnswer } = await withDeadService();
+  expect(await firstAnswer()).toMatchObject({ isPending: true, findings: [], earlier: null });
+  await store.advance(60_000);
+  expect(await firstAnswer()).toMatchObject({ isPending: false, findings: [death], earlier: null });
+});
+
+test('shows the first page the death that a scrape has found', async () => {
+  const { store, board, firstAnswer } = await withDeadService();
+  const scrape = new Request('http://localhost/?route=metrics', { headers: { authorization: `Bearer ${token}` } });
+  await store.run(() => board.fetch(scrape));
+  expect(await firstAnswer()).toMatchObject({ isPending: true, earlier: { findings: [death] } });
+});
+
+test('keeps the findings through an outage, and drops those that were cured after it', async () => {
+  const { store, app, firstAnswer } = await withDeadService();
+  await firstAnswer();
+  await store.advance(5_000);
+  store.crash(1);
+  await store.advance(15_000);
+  expect(await firstAnswer()).toMatchObject({ findings: [{ code: 'cluster-unreachable' }], earlier: { findings: [death] } });
+  await store.restart(1);
+  store.resume(app);
+  await store.advance(40_000);
+  expect(await firstAnswer()).toMatchObject({ findings: [], earlier: null });
+});

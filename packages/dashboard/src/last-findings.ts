@@ -1,0 +1,50 @@
+import type { Diagnosis, Finding } from '@conclave/recipes/operations';
+
+/** Findings that the doctor had, and cannot confirm now. */
+export interface EarlierFindings {
+  readonly findings: readonly Finding[];
+  /** Time until which the oldest of them was current. */
+  readonly knownAt: number;
+}
+
+const whileFollowed = Number.POSITIVE_INFINITY;
+
+/** Keeps the last findings of each area, for an outage, and for the seconds in which a new feed of the doctor checks a death again. */
+export class LastFindings {
+  readonly #areas = new Map<Finding['area'], EarlierFindings>();
+
+  /** Takes the areas that a diagnosis has examined, unless newer findings are known. */
+  note({ checks, findings, isPending }: Diagnosis, knownAt: number): void {
+    for (const { area, state, readable } of checks) {
+      // An area that may no longer be read counts as examined, so that its findings are not shown again.
+      const isOpen = readable === undefined && (state === 'skipped' || (state === 'failed' && isPending));
+      if (isOpen || knownAt < (this.#areas.get(area)?.knownAt ?? 0)) continue;
+      this.#areas.set(area, { findings: findings.filter((finding) => finding.area === area), knownAt });
+    }
+  }
+
+  /** Takes an answer of the doctor's feed, which stays current until the next one. Returns the findings that it leaves open. */
+  follow(diagnosis: Diagnosis, now: number): EarlierFindings | null {
+    this.stopFollowing(now);
+    this.note(diagnosis, whileFollowed);
+    const current = new Set(diagnosis.findings.map(idOf));
+    const open = [...this.#areas.values()]
+      .map(({ findings, knownAt }) => ({ findings: findings.filter((finding) => !current.has(idOf(finding))), knownAt }))
+      .filter(({ findings }) => findings.length > 0);
+    if (open.length === 0) return null;
+    const findings = open.flatMap((area) => area.findings);
+    return {
+      findings: findings.sort((one, other) => Number(other.severity === 'critical') - Number(one.severity === 'critical')),
+      knownAt: Math.min(...open.map(({ knownAt }) => knownAt)),
+    };
+  }
+
+  stopFollowing(now: number): void {
+    for (const [area, { findings, knownAt }] of this.#areas)
+      if (knownAt === whileFollowed) this.#areas.set(area, { findings, knownAt: now });
+  }
+}
+
+function idOf({ area, code, subject }: Finding): string {
+  return JSON.stringify([area, code, subject]);
+}
