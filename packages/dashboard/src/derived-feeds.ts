@@ -13,6 +13,8 @@ export type History = ChangeList & { readonly isPartial?: boolean };
 const leasesEveryMs = 3_000;
 const unusedEveryMs = 5_000;
 const namesEveryMs = 30_000;
+/** Recipes that leave no key between two uses, so that a store without one may still use them all the time. */
+const tracelessKinds: readonly NameKind[] = ['lock', 'semaphore', 'barrier'];
 
 /** Answers from the journal at once, and again with the changes of other clients, which can take seconds to find. */
 export function historyOf(client: Client, open: (recordedOnly: boolean) => Feed<ChangeList>): Feed<History> {
@@ -62,7 +64,7 @@ export function leasesOf(client: Client, ops: Operations): Feed<LeaseList & { re
 
 /** Emits the kinds of which the store has had no name so far. Asks for one name of each, and no longer for a kind that it has seen. */
 export function unusedOf({ client, ops }: FeedContext): Feed<NameList & { readonly unused: readonly NameKind[] }> {
-  let unused = recipeKinds;
+  let unused = recipeKinds.filter((kind) => !tracelessKinds.includes(kind));
   return polled(client, unusedEveryMs, async (signal) => {
     const list = await ops.names.list({ kinds: unused, limit: 1, signal });
     unused = unused.filter((kind) => !list.incomplete.includes(kind) && !list.names.some((name) => name.kind === kind));
