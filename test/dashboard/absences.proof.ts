@@ -33,10 +33,10 @@ test('shows what has died, forgets it by keyboard, and offers that only to those
     if (screen === 'services') expect(await violationsOf(page)).toEqual([]);
     await show(page, `${screen}?name=${encodeURIComponent(name)}`);
     await page.getByText(/have died.*web-1/).waitFor();
-    await page.setViewportSize({ width: 400, height: 700 });
-    await page.emulateMedia({ colorScheme: 'dark' });
-    await page.screenshot({ path: `/tmp/records-tmp/${screen}-one.png` });
-    await page.setViewportSize({ width: 1280, height: 800 });
+    if (screen === 'jobs') {
+      await page.getByText('not until a process starts').waitFor();
+      expect(await page.getByRole('button', { name: /^Run now/ }).count()).toBe(0);
+    }
     await page.getByRole('button', { name: `Forget ${name}` }).press('Enter');
     await page.getByRole('dialog').getByRole('textbox').press('Enter');
     await page.getByText(`${name} was forgotten.`).waitFor();

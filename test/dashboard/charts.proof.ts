@@ -7,7 +7,7 @@ import { launchServer } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
 
-test('draws a chart in both themes, has its figures and changes as text, and shows nothing green in an outage', async () => {
+test('draws a chart in both themes, has its figures and changes as text, and shows old findings and nothing green in an outage', async () => {
   await using browser = await launchBrowser();
   await using server = await launchServer();
   await using client = await connect(server.address, { log: false });
@@ -34,10 +34,13 @@ test('draws a chart in both themes, has its figures and changes as text, and sho
   await page.getByRole('table', { name: 'Highest figures of each period' }).getByText('set: counter <b>visits</b>, by ada').waitFor();
   expect(await violationsOf(page)).toEqual([]);
 
+  await client.put('conclave/presence/1/service/search/record', JSON.stringify({ state: 'running', at: new Date() }));
   await show(page, 'overview');
+  await page.getByRole('region', { name: 'What to do' }).getByText('service search have died').waitFor();
   await page.locator('main .areas .good').first().waitFor();
   await server.stop();
-  await page.locator('.verdict.critical').waitFor();
+  await page.getByRole('heading', { name: 'The store is down' }).waitFor();
+  await page.getByRole('region', { name: 'Last known findings' }).getByText('service search have died').waitFor();
   expect(await page.locator('main .good').count()).toBe(0);
   expect(tab.faults).toEqual([]);
 });

@@ -6,7 +6,7 @@ import { startServer } from '@conclave/server';
 import { Random } from '@conclave/testing';
 import { eventually } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
-import { draftOf, newCondition, type RuleDraft, ruleOf } from '../../packages/dashboard/page/rules.ts';
+import { draftOf, newCondition, type RuleDraft, ruleOf, tests } from '../../packages/dashboard/page/rules.ts';
 
 const seed = 1;
 const random = new Random(seed);
@@ -240,6 +240,13 @@ test(`saving a flag in the editor changes nobody's result, and keeps every store
     for (const custom of customs.map((one) => JSON.stringify(one)))
       expect(JSON.stringify(definition).split(custom).length).toBe(JSON.stringify(flag.definition).split(custom).length);
   }
+});
+
+test('the editor names each comparison as the sentence of the flag does', () => {
+  const conditions = listed.flatMap(({ rules = [] }) => rules.flatMap((rule) => draftOf(rule).conditions));
+  const compared = conditions.filter(({ test: kind }) => kind !== undefined && !['is', 'not', 'sharedRule'].includes(kind));
+  expect(new Set(compared.map(({ test: kind }) => kind)).size).toBeGreaterThan(6);
+  for (const { stored, test: kind } of compared) expect(stored?.text).toContain(` ${kind && tests[kind]} `);
 });
 
 test('an edited list keeps the types and commas of its other values', () => {

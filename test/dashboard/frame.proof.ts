@@ -2,7 +2,7 @@
 import { lock, register, rollout } from '@conclave/recipes';
 import { queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
-import { connect } from '@conclave/sdk';
+import { connect, prefix } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
 import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
@@ -29,9 +29,9 @@ afterAll(async () => {
 });
 
 test('folds away the recipes that are not in use, and still opens their links', async () => {
-  await menu.getByText('Not in use (6)').waitFor();
+  await menu.getByText('Not in use (4)').waitFor();
   const folded = await menu.locator('details a').allTextContents();
-  expect(folded).toEqual(['Jobs', 'Leaders', 'Semaphores', 'Shards', 'Barriers', 'Counters']);
+  expect(folded).toEqual(['Jobs', 'Leaders', 'Shards', 'Counters']);
   expect(await menu.getByRole('link', { name: 'Jobs' }).isVisible()).toBe(false);
   await show(page, 'jobs');
   await menu.getByRole('link', { name: 'Jobs' }).waitFor();
@@ -48,6 +48,16 @@ test('names the store on the page, in the tab and in a confirmation', async () =
   expect(await page.locator('img').count()).toBe(0);
   await page.keyboard.press('Escape');
   await dialog.waitFor({ state: 'detached' });
+});
+
+test('shows the finding about a lock on its page', async () => {
+  const { kvs } = await client.list(prefix('accounts/42/'));
+  const lease = await client.lease.grant({ ttlSeconds: 600 });
+  const waiter = { ...JSON.parse(Buffer.from(kvs[0]?.value ?? '').toString()), pid: 1, askedAt: new Date(Date.now() - 600_000) };
+  await client.put(`accounts/42/${lease.id.toString(16)}`, JSON.stringify(waiter), { lease });
+  await show(page, 'locks?name=accounts/42');
+  await page.getByRole('region', { name: 'What to do' }).getByText('has waited for the lock accounts/42').waitFor();
+  await lease.revoke();
 });
 
 test('finds a name of any recipe from the keyboard', async () => {
@@ -117,7 +127,7 @@ test('shows the screens that it has seen while the dashboard cannot be reached',
 });
 
 test('shows a screen that nobody has opened before the store went down, and offers no action', async () => {
-  await menu.getByText('Not in use (5)').waitFor();
+  await menu.getByText('Not in use (3)').waitFor();
   await show(page, 'keys');
   await page.getByRole('button', { name: 'Add a key' }).click();
   await server.kill();

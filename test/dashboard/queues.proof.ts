@@ -48,7 +48,8 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   await see('legacy on web-9, pid 7');
   await follow(/^Running/);
   await page.getByRole('table', { name: 'Running items' }).getByText(`pid\u00a0${process.pid}`).waitFor();
-  await follow(/^Dead/);
+  await show(page, 'overview');
+  await follow('The queue mails has 1 dead letter');
   await see(`Error: ${markup}`);
   await page.locator('td summary').press('Enter');
   expect(await page.locator('main img').count()).toBe(0);

@@ -124,7 +124,7 @@ export async function followTutorial(reader: Reader): Promise<void> {
   await complete(2);
   await open('Settings');
   await tab?.follow('shop');
-  await see(/price\s+20\s+service/);
+  await see(/price\s+20\s+service/i);
 
   await complete();
   const { command, output } = nextCommand();

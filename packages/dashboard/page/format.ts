@@ -60,9 +60,13 @@ export function processName(process: ProcessInfo | null | undefined): string {
   return process ? `${process.application} on ${process.host}, pid ${process.pid}` : 'an unknown process';
 }
 
-/** Turns a message into a sentence, unless it begins with a name, whose letter case matters. */
+/** First words of the messages of the operations and the page. Any other word may be a name, whose letter case matters. */
+const openers =
+  /^(the|an?|no|none|nothing|nobody|neither|this|these|they|there|you|its?|another|all|each|every|some|only|paused|reading|cannot) /;
+
+/** Turns a message into a sentence. */
 export function sentence(text: string): string {
-  const start = /^(the|a|an|no|this|you|it|another|nothing|there|neither) /.test(text) ? text[0]?.toUpperCase() + text.slice(1) : text;
+  const start = openers.test(text) ? text[0]?.toUpperCase() + text.slice(1) : text;
   return /[.!?]$/.test(start) ? start : `${start}.`;
 }
 

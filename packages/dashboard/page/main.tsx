@@ -1,11 +1,12 @@
 import { type ComponentType, Fragment, options, render } from 'preact';
 import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
-import { hasLoaded, isCatchingUp, isStale, knownAt, outage, session, useFeed, useIsAway, useIsOld, type View } from './connection.ts';
+import { isCatchingUp, isStale, knownAt, outage, session, useFeed, useIsAway, useIsOld, type View } from './connection.ts';
 import { Overlays } from './dialog.tsx';
+import { FindingCount, useDiagnosis } from './findings.tsx';
 import { sentence, visible } from './format.ts';
 import { screens } from './menu.ts';
 import { NameSearch } from './name-search.tsx';
-import { FindingCount, Navigation } from './navigation.tsx';
+import { Navigation } from './navigation.tsx';
 import { Badge, Heading, Icon, Notice, Time, type Tone } from './parts.tsx';
 import { linkTo, usePlace } from './place.ts';
 import { Screens } from './screen.ts';
@@ -62,7 +63,7 @@ function focusHeading(): void {
 
 /** Sidebar, which becomes a bar with a menu button on a narrow screen. */
 function Side({ cluster }: { cluster: View<'cluster'> | undefined }) {
-  const findings = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value?.findings ?? [];
+  const findings = useDiagnosis()?.findings ?? [];
   const [isOpen, setOpen] = useState(false);
   const button = useRef<HTMLButtonElement>(null);
   const place = usePlace();

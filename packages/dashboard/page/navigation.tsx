@@ -1,6 +1,6 @@
 import type { Finding } from '@conclave/recipes/operations';
 import { hasLoaded, useFeed } from './connection.ts';
-import { count } from './format.ts';
+import { FindingCount } from './findings.tsx';
 import { menu, screens } from './menu.ts';
 import { showsOnly } from './name-kinds.ts';
 import { Icon } from './parts.tsx';
@@ -43,16 +43,6 @@ export function Navigation({ findings, onFollow }: { findings: readonly Finding[
         </details>
       )}
     </nav>
-  );
-}
-
-/** @param findings - worst first */
-export function FindingCount({ findings }: { findings: readonly Finding[] }) {
-  if (findings[0] === undefined) return null;
-  return (
-    <span class={`count ${findings[0].severity}`} role="img" aria-label={count(findings.length, 'finding')}>
-      {findings.length}
-    </span>
   );
 }
 

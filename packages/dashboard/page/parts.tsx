@@ -4,7 +4,7 @@ import type { Listing, ProcessInfo } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { type Answer, clock, now, session, useIsAway } from './connection.ts';
-import { duration, fullTime, sentence, visible } from './format.ts';
+import { duration, fullTime, number, sentence, visible } from './format.ts';
 import { useValue } from './state.ts';
 
 export type Tone = 'good' | 'warning' | 'critical' | 'info' | 'plain';
@@ -91,13 +91,47 @@ export function Facts({ facts }: { facts: Readonly<Record<string, ComponentChild
   );
 }
 
-/** Bar of shares. Decorates figures that stand beside it. */
-export function Meter({ parts, total }: { parts: readonly (readonly [Tone, number])[]; total: number }) {
+/** Bar of shares, with its figures as children beside it. */
+export function Meter({ parts, total, children }: Parent & { parts: readonly (readonly [Tone, number])[]; total: number }) {
   return (
-    <span class="meter" aria-hidden="true">
-      {parts.map(
-        ([tone, value]) => value > 0 && <span key={tone} class={tone} style={{ width: `${(100 * value) / Math.max(total, value)}%` }} />,
-      )}
+    <span class="gauge">
+      <span class="meter" aria-hidden="true">
+        {parts.map(
+          ([tone, value]) => value > 0 && <span key={tone} class={tone} style={{ width: `${(100 * value) / Math.max(total, value)}%` }} />,
+        )}
+      </span>
+      {children}
+    </span>
+  );
+}
+
+/** Share of the instances that are healthy. */
+export function Availability({ available, instances }: { available: number; instances: number }) {
+  const text = `${number(available)} of ${number(instances)}`;
+  return (
+    <Meter
+      total={instances}
+      parts={[
+        ['good', available],
+        [available === 0 ? 'critical' : 'warning', instances - available],
+      ]}
+    >
+      {available === 0 ? <Badge tone="critical">{text}</Badge> : text}
+    </Meter>
+  );
+}
+
+/** Links to values, such as versions, each with the number of those that have it. */
+export function Chips(props: { tally: readonly (readonly [string, number])[]; hasMore: boolean; linkOf(value: string): string }) {
+  const { tally, hasMore, linkOf } = props;
+  return (
+    <span class="chips">
+      {tally.map(([value, many]) => (
+        <a key={value} class="chip" href={linkOf(value)}>
+          {value} <Muted>×{number(many)}</Muted>
+        </a>
+      ))}
+      {hasMore && <Muted>and more</Muted>}
     </span>
   );
 }

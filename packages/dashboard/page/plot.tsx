@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks';
 import type uPlot from 'uplot';
 import type { Series } from '../src/sampling/last-hour.ts';
 import type { Mark } from '../src/views/charts.ts';
-import { clockTime } from './format.ts';
+import { clockTime, cut, visible } from './format.ts';
 import type { Tone } from './parts.tsx';
 
 export interface Line {
@@ -27,12 +27,14 @@ export interface PlotKind {
 interface PlotProps {
   readonly kind: PlotKind;
   readonly series: Series | undefined;
+  /** Newest first. */
   readonly marks: readonly Mark[];
   readonly from: number;
   readonly to: number;
 }
 
-const heightPx = 150;
+const heightPx = 160;
+const markCharactersMax = 20;
 /** Distance within which the pointer selects a mark or a sample. */
 const nearPx = 8;
 const wholeSteps = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((step) => step * 10 ** power)).flat();
@@ -115,26 +117,11 @@ function optionsOf(host: HTMLElement, current: () => PlotProps): uPlot.Options {
     grid: { stroke: () => getComputedStyle(host).borderTopColor, width: 1 },
     ticks: { show: false },
   };
-  const drawMarks = (plot: uPlot): void => {
-    const { ctx, bbox } = plot;
-    ctx.save();
-    ctx.strokeStyle = text();
-    ctx.lineWidth = devicePixelRatio;
-    ctx.setLineDash([3 * devicePixelRatio, 3 * devicePixelRatio]);
-    ctx.beginPath();
-    for (const { at } of current().marks) {
-      const x = Math.round(Math.min(bbox.left + bbox.width - 1, plot.valToPos(at, 'x', true))) + 0.5;
-      ctx.moveTo(x, bbox.top);
-      ctx.lineTo(x, bbox.top + bbox.height);
-    }
-    ctx.stroke();
-    ctx.restore();
-  };
   return {
     width: host.clientWidth,
     height: heightPx,
     ms: 1,
-    padding: [8, 16, 0, 0],
+    padding: [18, 16, 0, 0],
     legend: { show: false },
     cursor: { y: false, points: { show: false }, drag: { x: false, y: false } },
     scales: {
@@ -160,8 +147,34 @@ function optionsOf(host: HTMLElement, current: () => PlotProps): uPlot.Options {
         return { stroke, width: at === 0 ? 2.5 : 1.5, points: { show: false, filter: lonePoints, size: 4, fill: stroke } };
       }),
     ],
-    hooks: { drawAxes: [drawMarks] },
+    hooks: { drawAxes: [(plot) => drawMarks(plot, current().marks, getComputedStyle(host))] },
   };
+}
+
+/** Draws a dashed line for each change, below its name. Changes that lie under the name of a later one are counted with that. */
+function drawMarks(plot: uPlot, marks: readonly Mark[], { color, fontFamily }: CSSStyleDeclaration): void {
+  const { ctx, bbox } = plot;
+  const px = devicePixelRatio;
+  const labels: { readonly name: string; readonly left: number; readonly x: number; others: number }[] = [];
+  ctx.save();
+  Object.assign(ctx, { strokeStyle: color, fillStyle: color, lineWidth: px, textAlign: 'right', textBaseline: 'bottom' });
+  ctx.font = `${11 * px}px ${fontFamily}`;
+  ctx.setLineDash([3 * px, 3 * px]);
+  ctx.beginPath();
+  for (const mark of marks) {
+    const x = Math.round(Math.min(bbox.left + bbox.width - 1, plot.valToPos(mark.at, 'x', true))) + 0.5;
+    ctx.moveTo(x, bbox.top);
+    ctx.lineTo(x, bbox.top + bbox.height);
+    const name = cut(visible(mark.name), markCharactersMax);
+    const width = ctx.measureText(`${name} +00`).width;
+    const end = Math.max(x, width);
+    const later = labels.at(-1);
+    if (later !== undefined && end > later.left) later.others++;
+    else labels.push({ name, left: end - width - nearPx * px, x: end, others: 0 });
+  }
+  ctx.stroke();
+  for (const { name, x, others } of labels) ctx.fillText(others > 0 ? `${name} +${others}` : name, x + 2 * px, bbox.top - 2 * px);
+  ctx.restore();
 }
 
 /** Returns the samples that have a gap on both sides, which a line would not show. */

@@ -27,6 +27,7 @@ export interface RuleDraft {
   readonly splitBy: string;
 }
 
+/** Repeats the words of the flag's sentence, because the page imports no code of the recipes. A test keeps them equal. */
 export const tests = {
   is: 'is one of',
   not: 'is none of',

@@ -5,6 +5,7 @@ import type { LockRow } from '../src/views/waitlists.ts';
 import { cut } from './format.ts';
 import { Scrolling } from './parts.tsx';
 import { linkTo } from './place.ts';
+import { State, useValue } from './state.ts';
 
 interface Box {
   readonly id: string;
@@ -36,6 +37,10 @@ const waitersMax = 4;
 const boxWidth = 168;
 const boxHeight = 42;
 
+const phoneWidth = matchMedia('(width < 760px)');
+const isPhone = new State(phoneWidth.matches);
+phoneWidth.addEventListener('change', ({ matches }) => isPhone.set(matches));
+
 /** Draws an arrow from each waiting process to its lock, and from the lock to its holder. A circle is a possible deadlock. */
 export function WaitGraph({ locks }: { locks: readonly LockRow[] }) {
   return (
@@ -50,7 +55,7 @@ export function WaitGraph({ locks }: { locks: readonly LockRow[] }) {
 }
 
 function Part({ graph }: { graph: Graph }) {
-  const isNarrow = innerWidth < 760;
+  const isNarrow = useValue(isPhone);
   const { boxes, arrows, width, height } = useMemo(() => arranged(graph, isNarrow), [JSON.stringify(graph), isNarrow]);
   const head = useId();
   return (

@@ -2,13 +2,13 @@ import type { AppHealth, AppHolding, HiddenPart, JobInfo } from '@conclave/recip
 import type { ComponentChildren } from 'preact';
 import type { Excerpt, HoldingRow } from '../../src/views/apps.ts';
 import { useFeed, useIsOld, type View } from '../connection.ts';
+import { Findings } from '../findings.tsx';
 import { count, cut, number } from '../format.ts';
 import { History } from '../history.tsx';
-import { Badge, Card, Detail, Empty, Facts, Heading, Loaded, Meter, Muted, Notice, Time, type Tone } from '../parts.tsx';
+import { Availability, Badge, Card, Chips, Detail, Empty, Facts, Heading, Loaded, Muted, Notice, Time, type Tone } from '../parts.tsx';
 import { linkTo, linkWith, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
-import { Findings } from './overview.tsx';
 
 type Summary = View<'apps'>['rows'][number];
 type App = NonNullable<View<'app'>['app']>;
@@ -68,7 +68,7 @@ function All() {
                     { title: 'Application', kind: 'name', cell: ({ name }) => <a href={linkTo('apps', { name })}>{name}</a> },
                     { title: 'Health', kind: 'wide', cell: (app) => <Verdict app={app} /> },
                     { title: 'Processes', kind: 'number', cell: ({ counts }) => number(counts.processes) },
-                    { title: 'Instances up', cell: (app) => <Available app={app} /> },
+                    { title: 'Healthy instances', cell: (app) => <Available app={app} /> },
                     { title: 'Versions', cell: (app) => <Versions app={app} /> },
                     { title: 'Work', cell: workOf },
                   ]}
@@ -121,13 +121,13 @@ function Parts({ app, isPending }: { app: App; isPending: boolean }) {
         <Facts
           facts={{
             Processes: number(counts.processes),
-            ...(counts.instances + app.emptyServices.rows.length > 0 && { 'Instances up': <Available app={app} hasService /> }),
+            ...(counts.instances + app.emptyServices.rows.length > 0 && { 'Healthy instances': <Available app={app} hasService /> }),
             ...(app.versions.length > 0 && { Versions: <Versions app={app} /> }),
             'Last change': history.changes[0] ? <Time at={history.changes[0].at} /> : <Muted>{isPending ? '…' : 'none recently'}</Muted>,
           }}
         />
       </Card>
-      {findings.length > 0 && <Findings findings={findings} />}
+      <Findings findings={findings} />
       <Instances app={app} />
       <Processes app={app} />
       <Holdings app={app} />
@@ -189,34 +189,14 @@ function Verdict({ app }: { app: Summary }) {
 }
 
 function Available({ app: { counts }, hasService = false }: { app: Summary; hasService?: boolean }) {
-  const { available, instances } = counts;
-  if (instances === 0) return hasService ? <>0</> : null;
-  return (
-    <span class="gauge">
-      <Meter
-        total={instances}
-        parts={[
-          ['good', available],
-          [available === 0 ? 'critical' : 'warning', instances - available],
-        ]}
-      />
-      {number(available)} of {number(instances)}
-    </span>
-  );
+  if (counts.instances === 0) return hasService ? <>0</> : null;
+  return <Availability {...counts} />;
 }
 
 function Versions({ app: { name, versions, moreVersions } }: { app: Summary }) {
   if (versions.length === 0) return null;
-  return (
-    <span class="chips">
-      {versions.map(({ version, processes }) => (
-        <a key={version} class="chip" href={linkTo('apps', { name, q: version })}>
-          {version} <Muted>×{number(processes)}</Muted>
-        </a>
-      ))}
-      {moreVersions > 0 && <Muted>and {number(moreVersions)} more</Muted>}
-    </span>
-  );
+  const tally = versions.map(({ version, processes }) => [version, processes] as const);
+  return <Chips tally={tally} hasMore={moreVersions > 0} linkOf={(q) => linkTo('apps', { name, q })} />;
 }
 
 function workOf({ counts }: Summary): string {
@@ -266,7 +246,9 @@ function Instances({ app: { instances, emptyServices } }: { app: App }) {
             cell: (row) =>
               'id' in row ? (
                 <>
-                  <Badge tone={row.whyNoCalls === null ? 'good' : 'warning'}>{row.whyNoCalls === null ? 'Healthy' : 'Gets no calls'}</Badge>
+                  <Badge tone={row.whyNoCalls === null ? 'good' : 'warning'}>
+                    {row.whyNoCalls === null ? 'Healthy' : 'Out of traffic'}
+                  </Badge>
                   {row.whyNoCalls && <Detail>It {row.whyNoCalls.message}</Detail>}
                 </>
               ) : (
@@ -379,7 +361,10 @@ function Jobs({ app: { jobs, findings } }: { app: App }) {
             ),
           },
           { title: 'Last run', cell: ({ runs: [last] }) => (last ? <Time at={last.startedAt} /> : <Muted>never</Muted>) },
-          { title: 'Next run', cell: ({ nextAt, pause }) => pause === null && nextAt !== null && <Time at={nextAt} /> },
+          {
+            title: 'Next run',
+            cell: ({ name, nextAt, pause }) => pause === null && !orphans.has(name) && nextAt !== null && <Time at={nextAt} />,
+          },
         ]}
       />
     </Part>
@@ -398,7 +383,18 @@ function Queues({ app: { queues } }: { app: App }) {
           { title: 'Consumers', kind: 'number', cell: ({ consumers }) => number(consumers) },
           { title: 'Busy slots', kind: 'number', cell: ({ running, concurrency }) => `${number(running)} of ${number(concurrency)}` },
           { title: 'Waiting', kind: 'number', cell: ({ waiting }) => number(waiting) },
-          { title: 'Dead letters', kind: 'number', cell: ({ dead }) => (dead > 0 ? <Badge tone="warning">{number(dead)}</Badge> : 0) },
+          {
+            title: 'Dead letters',
+            kind: 'number',
+            cell: ({ name, dead }) =>
+              dead > 0 ? (
+                <a href={linkTo('queues', { name, state: 'dead' })}>
+                  <Badge tone="warning">{number(dead)}</Badge>
+                </a>
+              ) : (
+                0
+              ),
+          },
         ]}
       />
     </Part>

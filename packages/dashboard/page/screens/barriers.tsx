@@ -1,6 +1,7 @@
 import type { BarrierInfo } from '@conclave/recipes/operations';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
+import { FindingsAbout } from '../findings.tsx';
 import { count, number } from '../format.ts';
 import { Badge, Card, Empty, Heading, Loaded, Meter, Muted, Notice, Process } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
@@ -30,7 +31,7 @@ function All() {
   const answer = useFeed('barriers', {}, useWindow());
   return (
     <>
-      <Heading title="Barriers" badge={answer.value?.hasMore && <Muted>only the first 1,000 of each kind</Muted>}>
+      <Heading title="Barriers" badge={answer.value?.hasMore && <Muted>Only the first 1,000 of each kind</Muted>}>
         <Toggle label="Only with lost participants" />
         <Search label="Filter by name" />
       </Heading>
@@ -68,6 +69,7 @@ function One({ name }: { name: string }) {
   return (
     <>
       <Heading title={name} path={[['Barriers', linkTo('barriers')]]} />
+      <FindingsAbout area="barriers" name={name} />
       <Loaded answer={answer}>
         {({ rows }) =>
           rows.length === 0 ? (
@@ -120,9 +122,9 @@ function Participants({ one }: { one: BarrierInfo }) {
 function Arrived({ one: { kind, arrived, needed } }: { one: BarrierInfo }) {
   if (needed === null) return null;
   return (
-    <>
-      <Meter parts={[['good', arrived]]} total={needed} /> {number(arrived)} of {number(needed)} {kind === 'latch' ? 'done' : 'arrived'}
-    </>
+    <Meter parts={[['good', arrived]]} total={needed}>
+      {number(arrived)} of {number(needed)} {kind === 'latch' ? 'done' : 'arrived'}
+    </Meter>
   );
 }
 

@@ -1,12 +1,12 @@
 import { Charts } from '../charts.tsx';
-import { clock, hasLoaded, now, useFeed, type View } from '../connection.ts';
+import { clock, now, useFeed, type View } from '../connection.ts';
+import { FindingsAbout } from '../findings.tsx';
 import { count, duration, elapsed, number, size } from '../format.ts';
 import { Badge, Card, Detail, Facts, Heading, Loaded, Meter, Muted, Time } from '../parts.tsx';
 import { linkTo } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { useValue } from '../state.ts';
 import { Table } from '../table.tsx';
-import { Findings } from './overview.tsx';
 
 export const clusterScreen: Screen = {
   title: 'Cluster',
@@ -17,11 +17,10 @@ export const clusterScreen: Screen = {
 function Cluster() {
   const answer = useFeed('cluster', {});
   const leases = useFeed('leases', {});
-  const findings = useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value?.findings.filter(({ area }) => area === 'cluster') ?? [];
   return (
     <>
       <Heading title="Cluster" badge={answer.value?.clusterId && <Muted>id {answer.value.clusterId}</Muted>} />
-      {findings.length > 0 && <Findings findings={findings} />}
+      <FindingsAbout area="cluster" />
       <Loaded answer={answer}>
         {(cluster) => (
           <>
@@ -60,10 +59,9 @@ function Summary({ cluster: { members, quotaBytes, alarms, revision, compactRevi
             quotaBytes === null ? (
               <Muted>not reported</Muted>
             ) : (
-              <span class="gauge">
-                <Meter total={quotaBytes} parts={[[share > 0.9 ? 'critical' : share > 0.7 ? 'warning' : 'info', used]]} />
+              <Meter total={quotaBytes} parts={[[share > 0.9 ? 'critical' : share > 0.7 ? 'warning' : 'info', used]]}>
                 {size(used)} of {size(quotaBytes)}
-              </span>
+              </Meter>
             ),
           Revision: isKnown ? number(Number(revision)) : <Muted>unknown</Muted>,
           'Compacted up to':
@@ -128,7 +126,7 @@ function Members({ cluster: { members } }: { cluster: View<'cluster'> }) {
           { title: 'In use', kind: 'number', cell: ({ sizeInUseBytes }) => known(sizeInUseBytes, size) },
           { title: 'Latency', kind: 'number', cell: ({ latencyMs }) => known(latencyMs, elapsed) },
           members.some(({ release }) => release) && { title: 'Release', cell: ({ release }) => release },
-          { title: 'Version', cell: ({ version }) => version },
+          { title: 'etcd version', cell: ({ version }) => version },
           members.some(({ certificateExpiresAt }) => certificateExpiresAt) && {
             title: 'Certificate expires',
             cell: ({ certificateExpiresAt }) => <Time at={certificateExpiresAt} />,
@@ -192,10 +190,9 @@ function Leases({ list: { leases, at } }: { list: View<'leases'> }) {
           cell: ({ ttlSeconds, grantedTtlSeconds }) => {
             const leftMs = Math.max(0, ttlSeconds * 1_000 - Math.max(0, now() - at) + 999);
             return (
-              <span class="gauge">
-                <Meter total={grantedTtlSeconds} parts={[['info', Math.floor(leftMs / 1_000)]]} />
+              <Meter total={grantedTtlSeconds} parts={[['info', Math.floor(leftMs / 1_000)]]}>
                 {duration(leftMs)} <Muted>of {duration(grantedTtlSeconds * 1_000)}</Muted>
-              </span>
+              </Meter>
             );
           },
         },

@@ -38,7 +38,7 @@ function Counters() {
               Counters, ids and rate limits appear here once a process has used them.
             </Empty>
           ) : (
-            <Card title="Counters and ids" note={list.hasMore && 'only the first 1,000 of each'}>
+            <Card title="Counters and ids" note={list.hasMore && 'Only the first 1,000 of each'}>
               <Table
                 label="Counters and ids"
                 rows={list.rows}
@@ -50,7 +50,7 @@ function Counters() {
                     cell: ({ isIds }) =>
                       isIds ? (
                         <>
-                          Ids <Muted>(highest reserved)</Muted>
+                          ID generator <Muted>(highest reserved)</Muted>
                         </>
                       ) : (
                         'Counter'
@@ -76,7 +76,7 @@ function Counters() {
 
 function RateLimits({ list }: { list: View<'rateLimits'> }) {
   return (
-    <Card title="Rate limits" note={list.hasMore && 'only the first 1,000'}>
+    <Card title="Rate limits" note={list.hasMore && 'Only the first 1,000'}>
       <Table
         label="Rate limits"
         rows={list.rows}
@@ -87,10 +87,9 @@ function RateLimits({ list }: { list: View<'rateLimits'> }) {
           {
             title: 'Used',
             cell: ({ used, limit }) => (
-              <>
-                <Meter parts={[[used >= limit ? 'warning' : 'good', used]]} total={limit} /> {number(used)}{' '}
-                {used >= limit && <Badge tone="warning">Limit reached</Badge>}
-              </>
+              <Meter parts={[[used >= limit ? 'warning' : 'good', used]]} total={limit}>
+                {number(used)} {used >= limit && <Badge tone="warning">Limit reached</Badge>}
+              </Meter>
             ),
           },
           { title: 'Last used', cell: ({ reportedAt }) => <Time at={reportedAt} /> },

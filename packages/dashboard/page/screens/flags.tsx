@@ -96,7 +96,9 @@ function Gets({ flag: { evaluation } }: { flag: FlagInfo }) {
       {value === null ? (
         <Badge>the default in the code</Badge>
       ) : (
-        <Badge tone={value === true ? 'good' : value === false ? 'plain' : 'info'}>{cut(JSON.stringify(value), 60)}</Badge>
+        <Badge tone={value === true ? 'good' : value === false ? 'plain' : 'info'}>
+          <code>{cut(JSON.stringify(value), 60)}</code>
+        </Badge>
       )}{' '}
       <Muted>
         {variant !== null && `variant ${variant}, `}
@@ -183,7 +185,7 @@ function One({ project, name }: { project: string; name: string }) {
         {() => (
           <>
             {flag === undefined && shared && (
-              <Card title="Shared rule" note="flags of this project refer to it by its name">
+              <Card title="Shared rule" note="Flags of this project refer to it by its name">
                 <div class="body">
                   <Code text={JSON.stringify(shared.rule, null, 2)} label="shared rule" />
                 </div>

@@ -150,7 +150,7 @@ function Job({ job }: { job: JobRow }) {
   return (
     <>
       {absence && <AbsenceNotice kind="job" absence={absence} />}
-      {overdueSince && (
+      {overdueSince && !absence && (
         <Notice tone="critical">
           A run was due <Time at={overdueSince} /> and has not started. Check that a process with this job is running.
         </Notice>
@@ -210,7 +210,11 @@ function Job({ job }: { job: JobRow }) {
               kind: 'actions',
               cell: ({ dueAt, endedAt }) =>
                 endedAt && (
-                  <Action label="Run again" about={`for ${fullTime(Date.parse(dueAt))}`} dialog={() => <Run name={name} dueAt={dueAt} />} />
+                  <Action
+                    label="Run again"
+                    about={`for ${fullTime(Date.parse(dueAt))}`}
+                    dialog={() => <Run name={name} dueAt={dueAt} hasProcess={!absence} />}
+                  />
                 ),
             },
           ]}
@@ -261,7 +265,8 @@ function Pattern({ job: { definition } }: { job: JobInfo }) {
   );
 }
 
-function Next({ job: { pause, nextAt, definition } }: { job: JobInfo }) {
+function Next({ job: { pause, nextAt, definition, absence } }: { job: JobRow }) {
+  if (absence !== null) return <Muted>not until a process starts</Muted>;
   if (pause !== null) return <Muted>paused</Muted>;
   return nextAt === null && definition !== null ? <Muted>never</Muted> : <Time at={nextAt} />;
 }
@@ -289,7 +294,7 @@ function Runs({ jobs }: { jobs: readonly JobInfo[] }) {
   return (
     <Card
       title="Timeline"
-      note="the store keeps the last 20 runs of a job"
+      note="The store keeps the last 20 runs of a job"
       tools={
         <Choice
           label="Time shown"
@@ -335,24 +340,26 @@ function Controls({ job: { name, pause, definition, absence } }: { job: JobRow }
   );
   return (
     <>
-      <Action label="Run now" about={name} dialog={() => <Run name={name} />} />
+      <Action label={absence ? 'Request a run' : 'Run now'} about={name} dialog={() => <Run name={name} hasProcess={!absence} />} />
       {pause === null ? <Action label="Pause" about={name} dialog={pausing} /> : <Action label="Resume" about={name} dialog={resuming} />}
       {absence && <Forget kind="job" absence={absence} />}
     </>
   );
 }
 
-function Run({ name, dueAt }: { name: string; dueAt?: string }) {
+function Run({ name, dueAt, hasProcess }: { name: string; dueAt?: string; hasProcess: boolean }) {
   return (
     <Dialog
-      title={`Run ${name} now?`}
-      verb="Run"
+      title={hasProcess ? `Run ${name} now?` : `Request a run of ${name}?`}
+      verb={hasProcess ? 'Run' : 'Request the run'}
       done={`A run of ${name} was requested.`}
       journal="recorded"
       run={(reason) => call('jobs.run', { name, dueAt, reason })}
     >
       <p>
-        One process starts it as soon as no other run is in progress.
+        {hasProcess
+          ? 'One process starts it as soon as no other run is in progress.'
+          : 'No process has this job, so nothing runs now. The request waits until one starts.'}
         {dueAt && ` It receives ${fullTime(Date.parse(dueAt))} as its time.`}
       </p>
     </Dialog>

@@ -170,7 +170,7 @@ function Terms({ elections }: { elections: readonly ElectionRow[] }) {
     };
   });
   return (
-    <Card title="Timeline" note="since this dashboard began to watch">
+    <Card title="Timeline" note="Since this dashboard began to watch">
       <Timeline lanes={lanes} rangeMs={[60_000, 120_000, 300_000, 900_000].find((ms) => ms > now() - first) ?? 3_600_000} />
     </Card>
   );

@@ -3,6 +3,7 @@ import type { LockRow } from '../../src/views/waitlists.ts';
 import { Charts } from '../charts.tsx';
 import { call, useFeed, type View } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
+import { FindingsAbout } from '../findings.tsx';
 import { count, processName } from '../format.ts';
 import { Badge, Card, Detail, Empty, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
@@ -123,6 +124,7 @@ function One({ name }: { name: string }) {
           <>
             <Deadlocks deadlocks={list.deadlocks} />
             {lock?.blockedBy && <Blocked by={lock.blockedBy} />}
+            {list.deadlocks.length === 0 && !lock?.blockedBy && <FindingsAbout area="locks" name={name} />}
             <Card title="Holder and queue">
               <Table<Contender>
                 label="Holder and queue"
@@ -211,7 +213,7 @@ function Graph({ list: { contended, contendedCount } }: { list: View<'locks'> })
   return (
     <Card
       title="Who waits for whom"
-      note={contendedCount > contended.length && `the ${contended.length} longest of ${contendedCount} queues`}
+      note={contendedCount > contended.length && `The ${contended.length} longest of ${contendedCount} queues`}
     >
       <WaitGraph locks={contended} />
     </Card>

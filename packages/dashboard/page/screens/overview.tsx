@@ -1,9 +1,10 @@
-import type { Diagnosis, Finding } from '@conclave/recipes/operations';
+import type { Diagnosis } from '@conclave/recipes/operations';
 import { useEffect, useState } from 'preact/hooks';
-import { hasLoaded, session, useFeed, useIsOld } from '../connection.ts';
-import { count, sentence, withLocalTimes } from '../format.ts';
+import { hasLoaded, useFeed, useIsOld } from '../connection.ts';
+import { AllFindings } from '../findings.tsx';
+import { count } from '../format.ts';
 import { History } from '../history.tsx';
-import { Badge, Card, Code, Heading, Loaded } from '../parts.tsx';
+import { Card, Heading, Loaded } from '../parts.tsx';
 import { linkTo } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { useValue } from '../state.ts';
@@ -35,7 +36,7 @@ function Overview() {
         {(value) => (
           <>
             <Verdict diagnosis={value} isDown={isDown} isOld={isOld} />
-            {value.findings.length > 0 && <Findings findings={value.findings} />}
+            <AllFindings diagnosis={value} />
             <Areas diagnosis={value} isOld={isOld} />
           </>
         )}
@@ -92,41 +93,4 @@ function Areas({ diagnosis: { checks, findings }, isOld }: { diagnosis: Diagnosi
       })}
     </div>
   );
-}
-
-export function Findings({ findings }: { findings: readonly Finding[] }) {
-  const user = useValue(session);
-  return (
-    <Card title="What to do">
-      <ul class="findings">
-        {findings.map((finding) => (
-          <li key={`${finding.code} ${finding.subject} ${finding.title}`}>
-            <h3>
-              <Badge tone={finding.severity}>{finding.severity}</Badge> <a href={linkOf(finding)}>{sentence(finding.title).slice(0, -1)}</a>
-            </h3>
-            {finding.evidence.map((line, at) => (
-              <p key={at} class="muted">
-                {sentence(withLocalTimes(line))}
-              </p>
-            ))}
-            <p>{sentence(finding.cure)}</p>
-            {finding.command && <Code text={forThisStore(finding.command, user)} label="command" />}
-          </li>
-        ))}
-      </ul>
-    </Card>
-  );
-}
-
-/** Adds the store and the namespace to each command of a line, which would otherwise act on the default ones. */
-function forThisStore(line: string, user: typeof session.value): string {
-  const quoted = (word: string): string => (/^[\w./:,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-  const options =
-    user === undefined ? '' : ` --endpoints=${quoted(user.endpoints.join())}${user.namespace && ` --namespace=${quoted(user.namespace)}`}`;
-  return line.replace(/'[^']*'|(?<=^|&& )conclave(?= )/g, (match) => (match === 'conclave' ? match + options : match));
-}
-
-function linkOf({ area, subject }: Finding): string {
-  if (subject === null || area === 'cluster') return linkTo(area);
-  return linkTo(area, area === 'settings' || area === 'flags' || area === 'counters' ? { q: subject } : { name: subject });
 }

@@ -59,7 +59,7 @@ function All() {
                       </>
                     ),
                   },
-                  { title: 'Longest wait', cell: ({ oldestAt }) => oldestAt && <Time at={oldestAt} isAge /> },
+                  { title: 'Longest wait', cell: ({ oldestAt }) => (oldestAt ? <Time at={oldestAt} isAge /> : <Muted>none</Muted>) },
                   { title: 'Waiting', kind: 'number', cell: ({ waiting }) => number(waiting) },
                   { title: 'Delayed', kind: 'number', cell: ({ delayed }) => number(delayed) },
                   { title: 'Running', kind: 'number', cell: ({ running }) => number(running) },
@@ -229,10 +229,9 @@ function Load({ consumer: { running, abandoned = 0, concurrency, isHung, isFull 
   const used = running + abandoned;
   return (
     <>
-      <span class="gauge">
-        <Meter parts={[[isHung ? 'critical' : isFull ? 'warning' : 'good', used]]} total={concurrency} />
+      <Meter parts={[[isHung ? 'critical' : isFull ? 'warning' : 'good', used]]} total={concurrency}>
         {number(used)} of {number(concurrency)}
-      </span>
+      </Meter>
       {abandoned > 0 && <Detail>{count(abandoned, 'attempt has', 'attempts have')} not ended after a lost lease</Detail>}
       {isFull && used < concurrency && <Detail>Takes no more items</Detail>}
     </>

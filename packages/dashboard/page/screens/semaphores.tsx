@@ -3,6 +3,7 @@ import { useState } from 'preact/hooks';
 import type { SemaphoreRow } from '../../src/views/waitlists.ts';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
+import { FindingsAbout } from '../findings.tsx';
 import { count, processName } from '../format.ts';
 import { Badge, Card, Empty, Facts, Heading, Loaded, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
@@ -72,6 +73,7 @@ function One({ name }: { name: string }) {
       <Heading title={name} path={[['Semaphores', linkTo('semaphores')]]}>
         {one && <Changes of={one} />}
       </Heading>
+      <FindingsAbout area="semaphores" name={name} />
       <Loaded answer={answer}>
         {() => (
           <>

@@ -6,7 +6,22 @@ import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
 import { count, number, processName } from '../format.ts';
-import { Author, Badge, Card, Detail, Empty, Facts, Heading, Loaded, Meter, Muted, Notice, Time, type Tone } from '../parts.tsx';
+import {
+  Author,
+  Availability,
+  Badge,
+  Card,
+  Chips,
+  Detail,
+  Empty,
+  Facts,
+  Heading,
+  Loaded,
+  Muted,
+  Notice,
+  Time,
+  type Tone,
+} from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, Toggle, useWindow } from '../table.tsx';
@@ -65,8 +80,8 @@ function All() {
                     title: 'Out of traffic',
                     cell: (service) => service.causes.map(([cause, many]) => `${number(many)} ${causes[cause] ?? cause}`).join(', '),
                   },
-                  { title: 'Zones', cell: ({ name, zones }) => <Chips service={name} field="zone" tally={zones} /> },
-                  { title: 'Versions', cell: ({ name, versions }) => <Chips service={name} field="version" tally={versions} /> },
+                  { title: 'Zones', cell: ({ name, zones }) => <Spread service={name} field="zone" tally={zones} /> },
+                  { title: 'Versions', cell: ({ name, versions }) => <Spread service={name} field="version" tally={versions} /> },
                   list.rows.some(({ absence }) => absence !== null) && {
                     title: 'Actions',
                     kind: 'actions',
@@ -116,8 +131,8 @@ function One({ name }: { name: string }) {
                 <Facts
                   facts={{
                     Healthy: <Available service={list.summary} />,
-                    Zones: <Chips service={name} field="zone" tally={list.summary.zones} />,
-                    Versions: <Chips service={name} field="version" tally={list.summary.versions} />,
+                    Zones: <Spread service={name} field="zone" tally={list.summary.zones} />,
+                    Versions: <Spread service={name} field="version" tally={list.summary.versions} />,
                   }}
                 />
               </Card>
@@ -214,33 +229,13 @@ function One({ name }: { name: string }) {
 }
 
 function Available({ service: { available, instances, absence } }: { service: ServiceRow }) {
-  if (absence) return <AbsenceBadge absence={absence} />;
-  return (
-    <span class="gauge">
-      <Meter
-        total={instances}
-        parts={[
-          ['good', available],
-          [available === 0 ? 'critical' : 'warning', instances - available],
-        ]}
-      />
-      {available === 0 ? <Badge tone="critical">0 of {number(instances)}</Badge> : `${number(available)} of ${number(instances)}`}
-    </span>
-  );
+  return absence ? <AbsenceBadge absence={absence} /> : <Availability available={available} instances={instances} />;
 }
 
-function Chips({ service, field, tally }: { service: string; field: 'zone' | 'version'; tally: Tally }) {
+function Spread({ service, field, tally }: { service: string; field: 'zone' | 'version'; tally: Tally }) {
   if (tally.length === 0) return <Muted>none</Muted>;
-  return (
-    <span class="chips">
-      {tally.slice(0, chipsMax).map(([name, many]) => (
-        <a key={name} class="chip" href={linkTo('services', { name: service, q: `${field}=${name}` })}>
-          {name} <Muted>×{number(many)}</Muted>
-        </a>
-      ))}
-      {tally.length > chipsMax && <Muted>and more</Muted>}
-    </span>
-  );
+  const linkOf = (name: string): string => linkTo('services', { name: service, q: `${field}=${name}` });
+  return <Chips tally={tally.slice(0, chipsMax)} hasMore={tally.length > chipsMax} linkOf={linkOf} />;
 }
 
 function State({ instance: { state, whyNoCalls, health, override, hasLease } }: { instance: InstanceInfo }) {
@@ -249,7 +244,7 @@ function State({ instance: { state, whyNoCalls, health, override, hasLease } }: 
   return (
     <>
       <Badge tone={tone}>{state}</Badge> <Muted>{health === null ? 'no health check' : `check ${health.state}`}</Muted>
-      {whyNoCalls && <span class="why">Gets no calls: it {whyNoCalls.message}</span>}
+      {whyNoCalls && <span class="why">Out of traffic: it {whyNoCalls.message}</span>}
       {health?.reason && whyNoCalls?.cause !== 'health' && <Detail>{health.reason}</Detail>}
       {note && (
         <Detail>

@@ -123,7 +123,7 @@ function All() {
                 />
                 <Pager list={list} />
               </Card>
-              <Card title="Layers below the services" note="a service overrides its environment, which overrides the shared layer">
+              <Card title="Layers below the services" note="A service overrides its environment, which overrides the shared layer">
                 <Table
                   label="Layers below the services"
                   rows={[{ environment: undefined, settings: list.sharedSettings }, ...list.environments]}
@@ -282,7 +282,7 @@ function Why({ target, path }: { target: Target; path: string }) {
                 {field.description && sentence(field.description)} {field.accepts && `Accepts ${cut(field.accepts, 300)}.`}
               </p>
             )}
-            <Card title="Why it has this value" note="the highest layer that sets it wins">
+            <Card title="Why it has this value" note="The highest layer that sets it wins">
               <Table
                 label="Layers"
                 rows={origins}
@@ -364,7 +364,7 @@ function Past({ target, path }: { target: Target; path?: string }) {
   return (
     <>
       <Progress target={target} />
-      <Card title="History" note={path !== undefined && history.value?.hasMore && 'among the last 20 changes of these layers'}>
+      <Card title="History" note={path !== undefined && history.value?.hasMore && 'Among the last 20 changes of these layers'}>
         <Loaded answer={history}>
           {(list) => <History list={{ ...list, changes: list.changes.filter(({ edits }) => edits.some(isOwn)) }} />}
         </Loaded>
@@ -412,18 +412,17 @@ function Value({ shown: { value, hidden }, charactersMax = 120 }: { shown: Shown
 function Progress({ target }: { target: Target }) {
   const answer = useFeed('progress', target, { offset: useWindow('process').offset });
   const gauge = ({ total, accepted, refused, lagging }: View<'progress'>) => (
-    <span class="gauge">
-      <Meter
-        total={total}
-        parts={[
-          ['good', accepted],
-          ['critical', refused],
-          ['warning', lagging],
-        ]}
-      />
+    <Meter
+      total={total}
+      parts={[
+        ['good', accepted],
+        ['critical', refused],
+        ['warning', lagging],
+      ]}
+    >
       {number(accepted)} of {count(total, 'process', 'processes')} accepted{refused > 0 && `, ${refused} refused`}
       {lagging > 0 && `, ${lagging} behind`}
-    </span>
+    </Meter>
   );
   return (
     <Card title="Rollout to the processes" tools={answer.value?.total ? gauge(answer.value) : undefined}>

@@ -2,6 +2,7 @@ import type { ShardMemberInfo } from '@conclave/recipes/operations';
 import type { GroupRow, GroupView } from '../../src/views/shards.ts';
 import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { useFeed } from '../connection.ts';
+import { FindingsAbout } from '../findings.tsx';
 import { count, cut, number } from '../format.ts';
 import { Badge, Card, Empty, Heading, Loaded, Muted, Notice, Process } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
@@ -99,6 +100,7 @@ function One({ name }: { name: string }) {
                   uneven.
                 </Notice>
               )}
+              <FindingsAbout area="shards" name={name} />
               <Members view={view} />
               <Items view={view} />
             </>
@@ -111,7 +113,7 @@ function One({ name }: { name: string }) {
 
 function Members({ view: { members, moreMembers } }: { view: GroupView }) {
   return (
-    <Card title="Members" note="oldest first">
+    <Card title="Members" note="Oldest first">
       <Table
         label="Members"
         rows={members}

@@ -14,6 +14,8 @@ export interface ChartSubject {
 /** Recorded change, as a chart shows it. */
 export interface Mark {
   readonly at: number;
+  /** Name of the thing that was changed. */
+  readonly name: string;
   readonly text: string;
 }
 
@@ -38,7 +40,7 @@ export function marksView({ changes, hasMore }: ChangeList): { readonly marks: r
     const name = labelOf(edits[0]?.name ?? subject);
     const place = name === labelOf(subject) ? '' : ` in ${labelOf(subject)}`;
     const text = `${action}: ${kind} ${name}${edits.length > 1 ? ' and more' : ''}${place}${by === null ? '' : `, by ${labelOf(by)}`}`;
-    return at === null ? [] : [{ at: Date.parse(at), text }];
+    return at === null ? [] : [{ at: Date.parse(at), name, text }];
   });
   return { marks, hasMore };
 }

@@ -1,0 +1,107 @@
+/** Findings of the doctor, with their evidence and cures. */
+
+import type { Finding } from '@conclave/recipes/operations';
+import type { ComponentChildren } from 'preact';
+import { hasLoaded, knownAt, session, useFeed, type View } from './connection.ts';
+import { count, sentence, withLocalTimes } from './format.ts';
+import { Badge, Card, Code, Time } from './parts.tsx';
+import { linkTo } from './place.ts';
+import { useValue } from './state.ts';
+
+/** Tabs of a queue's page that show the items of a finding, by its code. */
+const itemStates: Readonly<Record<string, string>> = { 'dead-letters': 'dead', 'consumer-hung': 'running' };
+
+/** Follows the doctor once the screen has loaded, because its many requests would delay the screen's own. */
+export function useDiagnosis(): View<'doctor'> | undefined {
+  return useFeed('doctor', useValue(hasLoaded) ? {} : undefined).value;
+}
+
+/** Shows the findings about one entry of an area. Without a name, it shows all of the area. */
+export function FindingsAbout({ area, name }: { area: Finding['area']; name?: string }) {
+  const diagnosis = useDiagnosis();
+  const isAbout = (finding: Finding): boolean => finding.area === area && (name === undefined || finding.subject === name);
+  return diagnosis === undefined ? null : <AllFindings diagnosis={diagnosis} only={isAbout} />;
+}
+
+/** Shows the current findings, and below them those that the doctor cannot confirm now. */
+export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<'doctor'>; only?(finding: Finding): boolean }) {
+  const { findings, earlier, isPending } = diagnosis;
+  // A silent store is noticed late, which the age of the screen allows for.
+  const screenKnownAt = useValue(knownAt) ?? Number.POSITIVE_INFINITY;
+  return (
+    <>
+      <Findings findings={findings.filter(only)} />
+      {earlier && (
+        <Findings
+          title="Last known findings"
+          note={
+            <>
+              Seen <Time at={Math.min(earlier.knownAt, screenKnownAt)} />. They{' '}
+              {isPending ? 'are being checked again' : 'cannot be checked now'}.
+            </>
+          }
+          findings={earlier.findings.filter(only)}
+        />
+      )}
+    </>
+  );
+}
+
+export function Findings({
+  findings,
+  title = 'What to do',
+  note,
+}: {
+  findings: readonly Finding[];
+  title?: string;
+  note?: ComponentChildren;
+}) {
+  const user = useValue(session);
+  if (findings.length === 0) return null;
+  return (
+    <Card title={title} note={note}>
+      <ul class="findings">
+        {findings.map((finding) => (
+          <li key={`${finding.code} ${finding.subject} ${finding.title}`}>
+            <h3>
+              <Badge tone={finding.severity}>{finding.severity}</Badge> <a href={linkOf(finding)}>{sentence(finding.title).slice(0, -1)}</a>
+            </h3>
+            <div class="evidence muted">
+              {finding.evidence.map((line, at) => (
+                <p key={at}>{sentence(withLocalTimes(line))}</p>
+              ))}
+            </div>
+            <p>{sentence(finding.cure)}</p>
+            {finding.command && <Code text={forThisStore(finding.command, user)} label="command" />}
+          </li>
+        ))}
+      </ul>
+    </Card>
+  );
+}
+
+/** @param findings - worst first */
+export function FindingCount({ findings }: { findings: readonly Finding[] }) {
+  if (findings[0] === undefined) return null;
+  return (
+    <span class={`count ${findings[0].severity}`} role="img" aria-label={count(findings.length, 'finding')}>
+      {findings.length}
+    </span>
+  );
+}
+
+/** Adds the store and the namespace to each command of a line, which would otherwise act on the default ones. */
+function forThisStore(line: string, user: typeof session.value): string {
+  const quoted = (word: string): string => (/^[\w./:,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+  const options =
+    user === undefined ? '' : ` --endpoints=${quoted(user.endpoints.join())}${user.namespace && ` --namespace=${quoted(user.namespace)}`}`;
+  return line.replace(/'[^']*'|(?<=^|&& )conclave(?= )/g, (match) => (match === 'conclave' ? match + options : match));
+}
+
+function linkOf({ area, code, subject }: Finding): string {
+  if (subject === null || area === 'cluster') return linkTo(area);
+  return linkTo(
+    area,
+    area === 'settings' || area === 'flags' || area === 'counters' ? { q: subject } : { name: subject, state: itemStates[code] },
+  );
+}
