@@ -1,4 +1,6 @@
+import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
+import { operations } from '../../operations.ts';
 import { withoutSecrets } from './masking.ts';
 
 test('hides secrets in items, addresses, flags and errors, and keeps names and fencing tokens', () => {
@@ -21,4 +23,22 @@ test.each([
   ['there is no lock "token:42": try "db.password": it exists', 'there is no lock "token:42": try "db.password": it exists'],
 ])('keeps the sentence of the error %s', (message, shown) => {
   expect(withoutSecrets({ code: 'conflict', message }).message).toBe(shown);
+});
+
+test('hides the password of a URL that is a name, also where a key has escaped it', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const ops = operations(client);
+  const name = 'postgres://app:hunter2@db/shop';
+  await c.run(ops.counters.set(name, 1));
+  await c.run(ops.flags.set(name, 'api-key', { state: 'ENABLED', variants: { on: 'abc' } }));
+  await c.run(client.put('conclave/counter/1/postgres:%2F%2Fapp:hunter2@db%2Fshop/value', 'many'));
+  const { changes } = withoutSecrets(await c.run(ops.changes.list()));
+  expect(changes.at(-1)?.edits).toMatchObject([{ key: 'conclave/counter/1/postgres:%2F%2Fapp:***@db%2Fshop/value', value: '1' }]);
+  expect(JSON.stringify(changes)).not.toContain('hunter2');
+  const { findings } = withoutSecrets(await c.run(ops.doctor.check()));
+  expect(findings).toMatchObject([{ title: expect.stringContaining('app:***@db') }]);
+  expect(JSON.stringify(findings)).not.toContain('hunter2');
+  const key = 'conclave/counter/1/https:%2F%2Fshop:8080%2Fada@example.com/value';
+  expect(withoutSecrets({ key })).toEqual({ key });
 });

@@ -1,7 +1,8 @@
 import { isDeepStrictEqual } from 'node:util';
-import { looksSecret } from '../storage/secrets.ts';
+import { beforePassword, looksSecret } from '../storage/secrets.ts';
 
 const mask = '(secret)';
+const urlPassword = new RegExp(String.raw`(${beforePassword})\S{1,1024}@`, 'g');
 /** Fields with data of the application, within which names such as `password` count. */
 const dataFields = new Set(['value', 'metadata', 'variants']);
 /** Fields that identify something, such as the lock `token:42`. They lose only the password of a URL. */
@@ -30,7 +31,7 @@ function inResult(part: unknown, field: string, owner: readonly string[]): unkno
   if (isFailure(part)) return { ...(inResult({ ...part, message: null }, field, owner) as object), message: inSentence(part.message) };
   const isEdit = hidden === null && typeof key === 'string' && old !== undefined;
   if (isEdit && [old, value].some((text) => typeof text === 'string' && looksSecret([`${name}`], parsed(text))))
-    return { ...part, old: null, value: null, hidden: 'secret', ...summariesOf(part, true) };
+    return inResult({ ...part, old: null, value: null, hidden: 'secret', ...summariesOf(part, true) }, field, owner);
   const own = definition !== undefined && action === undefined ? [`${name}`] : owner;
   const entries = Object.entries(part).map(([inner, one]) => {
     const isData = dataFields.has(inner) && !isEdit;
@@ -59,7 +60,7 @@ function inData(value: unknown, path: readonly string[]): unknown {
 function inText(text: string): string {
   if (!looksSecret([], text)) return text;
   // The rest of a URL says where a leader or an instance is.
-  return looksSecret([], text.replace(/:\/\/[^\s/:]{0,256}:[^\s]{1,1024}@/g, '://')) ? mask : withoutPassword(text);
+  return looksSecret([], text.replace(urlPassword, '://')) ? mask : withoutPassword(text);
 }
 
 /** Returns whether an object is an error or a problem of a listing, whose message is a sentence of ours. */
@@ -78,7 +79,7 @@ function inSentence(text: string): string {
 }
 
 function withoutPassword(text: string): string {
-  return text.replace(/(:\/\/[^\s/:]{0,256}:)(?!\d{1,5}[/?])\S{1,1024}@/g, '$1***@');
+  return text.replace(urlPassword, '$1***@');
 }
 
 function parsed(text: string): unknown {

@@ -29,9 +29,11 @@ const textName = new RegExp(
 );
 /** Matches a name of a secret number. A name such as `maxTokens` or `passwordMinLength` is none. */
 const numberName = new RegExp(`(?:passw(?:or)?d|passphrase|secret|token|(?:^|_)(?:pass|pwd|pin|${keyWords}))$`);
+/** Matches a URL up to its password, also in a key, where the recipes have escaped its slashes. Leaves out a host with a port. */
+export const beforePassword: string = String.raw`:(?://[^\s/:]{0,256}:(?!\d{1,5}[/?])|%2F%2F(?:(?!%2F)[^\s/:]){0,256}:(?!\d{1,5}(?:%2F|[/?])))`;
 /** Match a password in a URL, a secret in a query, a connection string or broken JSON, and a private key. */
 const secretTexts = [
-  /:\/\/[^\s/:]{0,256}:(?!\d{1,5}[/?])[^\s@]{1,1024}@/,
+  new RegExp(String.raw`${beforePassword}[^\s@]{1,1024}@`),
   /(?:passw(?:or)?d|pwd|secret|token|(?:api|access|account|private)[_-]?key)\\?["']? ?[=:]/i,
   /PRIVATE KEY-----/,
 ];
