@@ -1,6 +1,6 @@
 // Processes of an earlier release and of today share flags.
 import { join } from 'node:path';
-import { flags, rollout } from '@conclave/recipes';
+import { type FlagDefinition, flags, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
@@ -50,19 +50,30 @@ test.for(recipeReleases)('processes of %s and of today read the flags, records a
   expect([reached(theirsAgain), reached(oursAgain)]).toEqual([reached(ours), reached(ours)]);
 });
 
-test('processes of ac16f633 read a flag with a description without a warning, and keep it when they change the percentage', async ({
-  skip,
-}) => {
+test('processes of ac16f633 read a flag with a description without a warning, and keep it in their changes', async ({ skip }) => {
   const earlier = (await loadRecipes('ac16f633')) ?? skip('the checkout lacks ac16f633');
   await using server = await launchServer();
-  await using old = await earlier.connect({ endpoints: server.address });
+  const warnings: unknown[] = [];
+  const warn = (fields: unknown): void => void warnings.push(fields);
+  await using old = await earlier.connect({ endpoints: server.address, log: { debug() {}, info() {}, warn, error: warn } });
   await using client = await connect({ endpoints: server.address });
   const ops = operations(client);
-  await ops.flags.set('shop', 'a', rollout({ users: ['ada'] }));
-  await ops.flags.setDescription('shop', 'a', 'Has "if": and {"fractional": in its text');
+  const description = 'Has "if": and {"fractional": in its text';
+  await ops.flags.set('shop', 'described', rollout({ users: ['ada'] }));
+  await ops.flags.setDescription('shop', 'described', description);
+  await ops.flags.set('shop', 'created', { description, ...rollout({ users: ['ada'] }) });
+  await ops.flags.import('shop', { flags: { imported: { description, ...rollout({ users: ['ada'] }) } } });
   await using theirs = await earlier.flags(old, 'shop');
+  expect(theirs.list()).toHaveLength(3);
+  for (const { name, definition } of theirs.list()) {
+    expect(theirs.boolean(name, false, { targetingKey: 'ada' })).toBe(true);
+    // The dashboard of that release saves a rule by setting the listed definition with another targeting.
+    await theirs.set(name, { ...(definition as FlagDefinition), targeting: rollout({ users: ['bob'] }).targeting });
+    await theirs.setPercent(name, 50);
+    await theirs.kill(name);
+    await theirs.revive(name);
+    expect((await ops.flags.list({ name })).flags).toMatchObject([{ state: 'enabled', percent: 50, description }]);
+  }
   expect(theirs.state.issues).toEqual([]);
-  expect(theirs.boolean('a', false, { targetingKey: 'ada' })).toBe(true);
-  await theirs.setPercent('a', 50);
-  expect((await ops.flags.list()).flags).toMatchObject([{ percent: 50, description: expect.stringMatching(/^Has/) }]);
+  expect(warnings).toEqual([]);
 });

@@ -3,7 +3,7 @@
 import { createHash } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { invalidArgument } from './core/errors.ts';
-import { parseJson } from './core/json-text.ts';
+import { isObject, parseJson } from './core/json-text.ts';
 import { aFunction, OptionTable, rule } from './core/options.ts';
 import type { FlagContext } from './flags/flag-definition.ts';
 import type { FlagDetails } from './flags/flag-set.ts';
@@ -232,8 +232,4 @@ async function contextIn(body: unknown): Promise<FlagContext> {
   if (!isObject(context)) throw new TypeError('the body must be an object whose context is an object');
   if (typeof (context['targetingKey'] ?? '') !== 'string') throw new TypeError('targetingKey must be text');
   return context;
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }

@@ -43,3 +43,8 @@ export function isTooDeep(json: string, wrapping = 0): boolean {
   }
   return false;
 }
+
+/** Returns whether a value is an object in the sense of JSON: neither null nor a list. */
+export function isObject(value: unknown): value is Record<string, unknown> {
+  return typeof value === 'object' && value !== null && !Array.isArray(value);
+}

@@ -1,10 +1,11 @@
 import { fieldChanges, objectIn, valueChange } from '../core/edit-summary.ts';
 import type { Edit } from '../core/journal.ts';
+import { fromStored } from './description.ts';
 
 /** Describes the change of a flag, an evaluator or a kill switch in a few words, such as `on 10% → on 50%`. */
 export function summarizeFlagEdit({ old, value }: Pick<Edit, 'old' | 'value'>): string {
-  const before = objectIn(old);
-  const after = objectIn(value);
+  const before = fromStored(objectIn(old));
+  const after = fromStored(objectIn(value));
   // A kill switch is the only part of a flag that is no object.
   if (before === undefined && after === undefined) return value === null ? 'revived' : 'killed';
   if (before === undefined || after === undefined) return value === null ? 'removed' : ['created', ...audienceOf(after)].join(', ');

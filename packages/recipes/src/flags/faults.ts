@@ -1,4 +1,5 @@
 import { nearest } from '../core/arguments.ts';
+import { isObject } from '../core/json-text.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { bucketsFault, hashingField, hashings } from './fractional.ts';
 import { operationsIn, variantsIn } from './rule.ts';
@@ -70,8 +71,4 @@ export function forSchema(rule: unknown): unknown {
       name === 'sem_ver' && Array.isArray(given) ? given.map(complete) : forSchema(given),
     ]),
   );
-}
-
-function isObject(value: unknown): value is object {
-  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }

@@ -3,6 +3,7 @@ import { compareAndSwap } from '../core/compare-and-swap.ts';
 import type { Authorship } from '../core/journal.ts';
 import { isTooDeep, parseJson } from '../core/json-text.ts';
 import type { KeyStore, Snapshot, StoredKey, Writes } from '../core/key-store.ts';
+import { fromStored } from './description.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import type { FlagKeyKind, FlagLayout } from './layout.ts';
 
@@ -111,7 +112,7 @@ export async function readChanges({ name: project, layout, store }: FlagStore, n
     at: new Date(at),
     by,
     reason,
-    flag: flag as FlagDefinition | undefined,
+    flag: fromStored(flag as FlagDefinition | undefined),
   }));
 }
 

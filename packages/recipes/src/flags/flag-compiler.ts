@@ -3,6 +3,7 @@ import type { FeatureFlag } from '@openfeature/flagd-core';
 import { nearest } from '../core/arguments.ts';
 import { depthMax, isTooDeep, parseJson, withDigits } from '../core/json-text.ts';
 import type { StoredKey } from '../core/key-store.ts';
+import { fromStored } from './description.ts';
 import { adaptVersions, compileAdapted } from './engine.ts';
 import { effectFault, forSchema, ruleFault, structureFault } from './faults.ts';
 import type { FlagDefinition } from './flag-definition.ts';
@@ -152,7 +153,7 @@ export class FlagCompiler {
     if (isTooDeep(text)) return { fault: tooDeep };
     let definition: FlagDefinition;
     try {
-      definition = parseJson(text) as FlagDefinition;
+      definition = fromStored(parseJson(text) as FlagDefinition);
     } catch (error) {
       return { fault: `the value is not JSON: ${(error as Error).message}` };
     }

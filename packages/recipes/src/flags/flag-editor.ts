@@ -9,6 +9,7 @@ import type { Snapshot, StoredKey, Writes } from '../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../core/options.ts';
 import { audienceOf } from './audience.ts';
 import { summarizeFlagEdit } from './change-summary.ts';
+import { fromStored, toStored } from './description.ts';
 import { type FlagStore, type PlannedChange, writeChange } from './flag-change.ts';
 import type { FlagCompiler } from './flag-compiler.ts';
 import type { FlagDefinition } from './flag-definition.ts';
@@ -133,7 +134,7 @@ export class FlagEditor {
   async setPercent(name: string, percent: number, options: Options): Promise<bigint> {
     const plan = (now: Snapshot): Writes => {
       const key = this.#existing(now, name);
-      return new Map([[key, JSON.stringify(withPercent(name, Object(parsed(now, key)), percent))]]);
+      return new Map([[key, toStored(withPercent(name, Object(parsed(now, key)), percent))]]);
     };
     return await this.#change({ action: 'set', only: ['flag', name], plan }, options);
   }
@@ -211,7 +212,7 @@ export class FlagEditor {
         differences.map(({ kind, name, action, value }) =>
           action === 'kill'
             ? [layout.keyOf('kill', name), options.by ?? '']
-            : [layout.keyOf(kind, name), action === 'remove' ? undefined : JSON.stringify(value)],
+            : [layout.keyOf(kind, name), action === 'remove' ? undefined : kind === 'flag' ? toStored(value) : JSON.stringify(value)],
         ),
       );
     };
@@ -237,11 +238,10 @@ export class FlagEditor {
     definitionTable.check(flag);
     const text = toJson(this.#init.client, `the flag ${name}`, flag);
     return (oldText) => {
-      if (!isRollout(flag)) return text;
+      if (!isRollout(flag)) return toStored(JSON.parse(text));
       const old: FlagDefinition = Object(tryParse(oldText));
-      const kept = keepingBucketsOf(old, text);
       // `rollout` has no description, and must not remove the one that a person has written.
-      return old.description === undefined ? kept : JSON.stringify({ description: old.description, ...JSON.parse(kept) });
+      return toStored({ description: old.description, ...JSON.parse(keepingBucketsOf(old, text)) });
     };
   }
 
@@ -322,8 +322,8 @@ export class FlagEditor {
     const old: FlagDefinition = Object(parsed(now, key));
     if (typeof old.variants !== 'object' || old.variants === null)
       throw invalidArgument(`the flag ${name} is invalid, so nothing was written: set its whole definition`);
-    const text = JSON.stringify(change(old));
-    return new Map(text === JSON.stringify(old) ? [] : [[key, text]]);
+    const text = toStored(change(old));
+    return new Map(text === toStored(old) ? [] : [[key, text]]);
   }
 
   /** Returns the key of a flag. @throws ConclaveError `invalid-argument` if it does not exist */
@@ -374,7 +374,8 @@ export class FlagEditor {
         const key = layout.keyOf(kind, name);
         const old = parsed(now, key) ?? null;
         const json = JSON.parse(toJson(this.#init.client, `the ${kind} ${name}`, given));
-        const { flag: value, isKilled } = kind === 'flag' ? fromKilled(json) : { flag: json, isKilled: false };
+        const { flag: value, isKilled } =
+          kind === 'flag' ? fromKilled(fromStored(JSON.parse(toStored(json)))) : { flag: json, isKilled: false };
         if (!now.keys.has(key) || !isDeepStrictEqual(old, value))
           differences.push({ kind, name, action: now.keys.has(key) ? 'change' : 'add', old, value });
         if (isKilled && !now.keys.has(layout.keyOf('kill', name))) differences.push({ kind, name, action: 'kill', old: null, value: null });
@@ -406,7 +407,7 @@ function parsed({ keys }: Snapshot, key: string): JsonValue | undefined {
 
 function tryParse(text: string | undefined): JsonValue | undefined {
   try {
-    return text === undefined || isTooDeep(text) ? undefined : (parseJson(text) as JsonValue);
+    return text === undefined || isTooDeep(text) ? undefined : fromStored(parseJson(text) as JsonValue);
   } catch {
     // The caller treats the key as missing.
     return undefined;

@@ -3,7 +3,7 @@ import { isConclaveError, type JsonValue } from '@conclave/sdk';
 import { contentOf, type DataFile, onlyDocument, parseJsonFile, parseYamlFile } from '../core/data-file.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { repeatedNames } from '../core/json-fault.ts';
-import { withoutMark } from '../core/json-text.ts';
+import { isObject, withoutMark } from '../core/json-text.ts';
 import { decodeText, faultAt } from '../core/text-file.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 
@@ -120,8 +120,4 @@ function flagsIn(content: unknown): unknown {
   if (flagSpec === undefined)
     throw invalidArgument('the manifest has no FeatureFlag with spec.flagSpec: import a file with the field "flags"');
   return flagSpec;
-}
-
-function isObject(value: unknown): value is Record<string, unknown> {
-  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }

@@ -1,7 +1,9 @@
 /** Converts between the JsonLogic of a flag and a list of rules that a form can show. */
+
 import { isDeepStrictEqual } from 'node:util';
 import type { JsonValue } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
+import { isObject } from '../core/json-text.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { bucketsFault, hashingField } from './fractional.ts';
 import { type AttributeValue, isMissing, onOf, splitIdOf, weightOf } from './rollout.ts';
@@ -78,7 +80,7 @@ export function rulesOf(flag: FlagDefinition): FlagRule[] {
 
 /** Returns a flag with other rules. Each part that has not changed keeps its stored form. @throws ConclaveError `invalid-argument` */
 export function withRules(flag: FlagDefinition, rules: readonly FlagRule[]): FlagDefinition {
-  const isRule = (rule: FlagRule): boolean => Array.isArray(rule?.conditions) && [rule.result, ...rule.conditions].every(isRecord);
+  const isRule = (rule: FlagRule): boolean => Array.isArray(rule?.conditions) && [rule.result, ...rule.conditions].every(isObject);
   if (!Array.isArray(rules) || !rules.every(isRule))
     throw invalidArgument('the rules must be a list of { conditions, result }, as in the field rules of a listed flag');
   if (rules.length === 0 || rules.some(({ conditions }, at) => (conditions.length === 0) !== (at === rules.length - 1)))
@@ -88,7 +90,7 @@ export function withRules(flag: FlagDefinition, rules: readonly FlagRule[]): Fla
   if (isDeepStrictEqual(branches, branchesOf(old, flag))) return flag;
   const last = (rules.at(-1) as FlagRule).result;
   if (rules.length === 1 && last.variant !== undefined) return { ...flag, defaultVariant: last.variant, targeting: undefined };
-  if (rules.length === 1 && !isRecord(branches[0])) throw invalidArgument('the last rule needs a variant or percentages');
+  if (rules.length === 1 && !isObject(branches[0])) throw invalidArgument('the last rule needs a variant or percentages');
   const targeting = rules.length === 1 ? branches[0] : { if: branches };
   const maySplit = (logic: unknown): boolean => operationsIn(logic).some(([operator]) => operator === 'fractional' || operator === '$ref');
   if (maySplit(flag.targeting) || !rules.some(({ result }) => result.shares)) return { ...flag, targeting };
@@ -129,13 +131,10 @@ export function splitIn(logic: JsonValue, flag: FlagDefinition): Split | undefin
   const id = Array.isArray(parts[0]) ? [] : parts.slice(0, 1);
   const given = parts.slice(id.length);
   if (bucketsFault(given, false) !== undefined) return undefined;
-  const buckets = (given as unknown as readonly (readonly [string, number?])[]).map(([variant, weight = 1]) => [variant, weight] as const);
+  const buckets = given.filter((part) => Array.isArray(part)).map(([variant, weight = 1]) => [variant, weight] as const);
+  if (!buckets.every((bucket) => isBucketOf(flag, bucket))) return undefined;
   const total = buckets.reduce((sum, [, weight]) => sum + weight, 0);
-  if (
-    total === 0 ||
-    buckets.some(([variant, weight]) => typeof variant !== 'string' || !Object.hasOwn(flag.variants, variant) || weight < 0)
-  )
-    return undefined;
+  if (total === 0) return undefined;
   const splitBy = id.length === 0 ? 'targetingKey' : attributeIn(operationsIn(id).findLast(([name]) => name === 'var')?.[1][0]);
   if (splitBy === undefined) return undefined;
   const isJoined = isDeepStrictEqual(id, [{ cat: [{ var: '$flagd.flagKey' }, { var: splitBy }] }]);
@@ -145,7 +144,7 @@ export function splitIn(logic: JsonValue, flag: FlagDefinition): Split | undefin
 
 /** Returns the operator and the list of arguments of an operation, or an empty name for anything else. */
 export function operationOf(logic: JsonValue | undefined): readonly [operator: string, parts: readonly JsonValue[]] {
-  const [entry, ...others] = isRecord(logic) ? Object.entries(logic as object) : [];
+  const [entry, ...others] = isObject(logic) ? Object.entries<JsonValue>(logic) : [];
   if (entry === undefined || others.length > 0) return ['', []];
   return [entry[0], Array.isArray(entry[1]) ? entry[1] : [entry[1]]];
 }
@@ -251,7 +250,7 @@ function logicOf(result: FlagRuleResult, flag: FlagDefinition): JsonValue {
   const fieldsOf = (one: FlagRuleResult): unknown => [one.variant, one.shares, one.splitBy];
   if (logic !== undefined && (isCustom(result) || isDeepStrictEqual(fieldsOf(result), fieldsOf(resultOf(logic, flag))))) return logic;
   if (shares === undefined && (typeof variant === 'string' || (variant === null && !flag.defaultVariant))) return variant;
-  if (variant !== undefined || !Array.isArray(shares) || !shares.every(isRecord))
+  if (variant !== undefined || !Array.isArray(shares) || shares.some((share) => !isObject(share)))
     throw invalidArgument('the result needs either the name of a variant, or shares');
   if (attributeIn(splitBy) === undefined) throw invalidArgument('percentages need an attribute to split by, such as targetingKey');
   const buckets = shares.map((share): [string, number] => [share.variant, weightOf(share.percent)]);
@@ -264,6 +263,11 @@ function logicOf(result: FlagRuleResult, flag: FlagDefinition): JsonValue {
   const whole = buckets.find(([, weight]) => weight === total)?.[0];
   // As in `rollout`, 100 % includes the users without an id.
   return whole !== undefined && whole === onOf(flag) ? { if: [true, whole, split] } : split;
+}
+
+function isBucketOf({ variants }: FlagDefinition, bucket: readonly unknown[]): bucket is Split['buckets'][number] {
+  const [variant, weight] = bucket;
+  return typeof variant === 'string' && Object.hasOwn(variants, variant) && typeof weight === 'number' && weight >= 0;
 }
 
 function isCustom({ variant, shares }: FlagRuleResult): boolean {
@@ -284,8 +288,4 @@ function attributeIn(name: unknown): string | undefined {
 
 function isValue(value: unknown): value is AttributeValue {
   return typeof value === 'string' || typeof value === 'boolean' || Number.isFinite(value);
-}
-
-function isRecord(value: unknown): boolean {
-  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }

@@ -1,4 +1,5 @@
 import { isDate } from 'node:util/types';
+import { isObject } from '../core/json-text.ts';
 import { type Engine, missesMax } from './engine.ts';
 import { operationsIn } from './rule.ts';
 
@@ -69,9 +70,9 @@ function withCheckedIds(engine: Engine, rule: unknown, onFault: FractionalInit['
   });
   const checked = (part: unknown): unknown => {
     if (Array.isArray(part)) return part.map(checked);
-    if (!isOperation(part)) return part;
+    if (!isObject(part)) return part;
     const entries = Object.entries(part as object).map(([operator, given]) => {
-      if (operator !== 'fractional' || !Array.isArray(given) || !isOperation(given[0])) return [operator, checked(given)];
+      if (operator !== 'fractional' || !Array.isArray(given) || !isObject(given[0])) return [operator, checked(given)];
       const nth = ids.push(attributesIn(given[0]).map((names) => ({ names, misses: 0 }))) - 1;
       return [operator, [{ checkedId: [checked(given[0]), nth] }, ...given.slice(1).map(checked)]];
     });
@@ -98,16 +99,16 @@ function attributesIn(id: unknown): readonly (readonly string[])[] {
 export function bucketsFault(buckets: readonly unknown[], isRule: boolean): string | undefined {
   let sum = 0;
   for (const bucket of buckets) {
-    if (isRule && isOperation(bucket)) continue;
+    if (isRule && isObject(bucket)) continue;
     if (!Array.isArray(bucket) || bucket.length === 0 || bucket.length > 2)
       return 'each share of fractional must be a list such as ["on", 10]';
     const [, weight = 1] = bucket;
-    if (isRule && isOperation(weight)) continue;
+    if (isRule && isObject(weight)) continue;
     if (!Number.isInteger(weight))
       return `the weights of fractional must be whole numbers, not ${JSON.stringify(weight)}: for 12.5 %, use 125 and 875`;
     sum += Math.max(0, weight);
   }
-  const isComputed = buckets.some((bucket) => isOperation(bucket) || isOperation((bucket as readonly unknown[])[1]));
+  const isComputed = buckets.some((bucket) => isObject(bucket) || isObject((bucket as readonly unknown[])[1]));
   if (isRule && !isComputed && sum === 0)
     return 'fractional needs a weight above 0: to reach nobody, give all the weight to another variant';
   return sum > weightsMax ? `the weights of fractional must not add up to more than ${weightsMax}` : undefined;
@@ -117,10 +118,6 @@ export function bucketsFault(buckets: readonly unknown[], isRule: boolean): stri
 export function isSplitting(given: readonly unknown[]): boolean {
   const shares = given.filter((bucket) => Array.isArray(bucket) && !(bucket[1] <= 0)) as readonly (readonly unknown[])[];
   return new Set(shares.map(([variant]) => JSON.stringify(variant))).size > 1;
-}
-
-function isOperation(rule: unknown): boolean {
-  return typeof rule === 'object' && rule !== null && !Array.isArray(rule);
 }
 
 /** Prepares a value for CBOR. Other languages encode each whole number that fits in 64 bits as an integer. */

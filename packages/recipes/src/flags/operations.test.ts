@@ -261,3 +261,19 @@ test('setRules keeps the places of users, previews without writing, and names th
   await c.run(ops.setDescription('shop', 'a', ''));
   expect((await flagOf())?.definition).toEqual(rollout({ percent: 20 }));
 });
+
+test('keeps a description out of the metadata that callers get, and carries it through a file and the history', async () => {
+  await using c = await cluster({ size: 1 });
+  const client = await c.client();
+  const ops = operations(client).flags;
+  const flag = { description: 'Sale', state: 'ENABLED', variants: { on: true }, defaultVariant: 'on', metadata: { team: 'web' } } as const;
+  await c.run(ops.set('shop', 'a', flag));
+  const shop = await c.run(flags(client, 'shop'));
+  expect(shop.details('a', false).flagMetadata).toEqual({ team: 'web' });
+  expect((await c.run(shop.history('a')))[0]?.flag).toEqual(flag);
+  const { file } = await c.run(ops.export('shop'));
+  expect(file.flags).toEqual({ a: flag });
+  expect((await c.run(ops.import('shop', file))).differences).toEqual([]);
+  await c.run(ops.setDescription('shop', 'a', 'Winter sale'));
+  expect((await c.run(ops.history('shop'))).changes[0]?.edits[0]?.summary).toMatch(/^description/);
+});
