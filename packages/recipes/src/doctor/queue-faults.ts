@@ -93,7 +93,7 @@ function pauseFaults({ name, pause, isPausedForLong, consumers }: WorkQueueInfo,
   return faults;
 }
 
-function itemFaults({ name, dead, isFull, pause }: WorkQueueInfo, about: About): Fault[] {
+function itemFaults({ name, dead, isFull, pause, lastFailure }: WorkQueueInfo, about: About): Fault[] {
   const faults: Fault[] = [];
   if (isFull) {
     const cure = `It refuses new items. ${pause ? 'Resume it' : 'Run more consumers'}, retry or discard its dead letters, or raise maxItems.`;
@@ -105,10 +105,15 @@ function itemFaults({ name, dead, isFull, pause }: WorkQueueInfo, about: About):
       code: 'dead-letters',
       severity: 'warning',
       title: `The queue ${name} has ${counted(dead, 'dead letter')}`,
+      evidence: lastFailure?.error ? [...about.evidence, failureOf(lastFailure)] : about.evidence,
       cure: 'Remove the cause that their errors name, then retry or discard them.',
     });
   }
   return faults;
+}
+
+function failureOf({ error, failedAt, isLatest }: NonNullable<WorkQueueInfo['lastFailure']>): string {
+  return `${isLatest ? 'the latest error' : 'one of the errors'}${failedAt === null ? '' : `, at ${failedAt}`}: ${error}`;
 }
 
 function nameOf({ id, process }: QueueConsumerInfo): string {

@@ -1,23 +1,27 @@
 import {
   get,
+  type Key,
   type KeyRange,
   type KeyValue,
-  type ListResult,
   list,
   type Namespace,
   type Operation,
+  type OperationResults,
   prefix,
   type RequestOptions,
   range,
+  type TxnOutcome,
 } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { timeIn } from '../core/identity.ts';
 import type { Listing } from '../core/listing.ts';
 import { consumersIn, isHung, type QueueConsumerInfo } from './consumer-info.ts';
+import { type Landmarks, readAhead } from './landmarks.ts';
 import {
   entryIn,
   fieldsOf,
   keys,
+  laterKey,
   numberIn,
   ownerOf,
   priorities,
@@ -81,17 +85,16 @@ export interface QueueItemPage extends Listing {
 
 export interface PageQuery extends QueueItemFilter {
   readonly name: string;
+  readonly landmarks: Landmarks;
   /** Replaces a value that looks secret. It gets the whole value, because a part may not show that. */
   hide(value: string): string;
 }
 
-/** Sends reads in one transaction. */
-type Read = (operations: readonly Operation[]) => Promise<readonly unknown[]>;
-
 /** Entries to read: up to `limit`, at one revision, and beyond the entry `after`. */
 interface Search {
-  readonly read: Read;
-  readonly revision: bigint;
+  /** Namespace of the queue. */
+  readonly space: Namespace;
+  readonly options: RequestOptions & { readonly revision: bigint };
   readonly after: Buffer | undefined;
   readonly limit: number;
 }
@@ -102,7 +105,8 @@ const windowSize = 128;
 /** Number and width of the samples with which one request looks for the start of a backlog. */
 const samples = 32;
 const sampleWidth = 4;
-const prefixes = { delayed: keys.later, running: keys.claims, dead: keys.dead } as const;
+/** Ends of the reads of delayed entries, after the last known time. */
+const stepsMs = [100, 1_600, 25_000, 400_000, 6_400_000];
 
 /** Reads one page at one revision. Counts nothing, and reads only the values on the page. */
 export async function readItemPage(
@@ -113,22 +117,24 @@ export async function readItemPage(
   const { name, state = 'waiting', limit = 25, reveal = false } = query;
   const after = query.after === undefined ? undefined : keyAt(query.after, state);
   const space = client.namespace(rootOf(name));
-  const commit = (operations: readonly Operation[]) =>
-    space
-      .txn()
-      .then(...operations)
-      .commit(options);
-  const read: Read = async (operations) => (operations.length === 0 ? [] : (await commit(operations)).responses);
-  const { responses, revision } = await commit([
-    state === 'waiting' ? list(prefix(keys.tails)) : list(beyond(after, prefix(prefixes[state])), { limit: limit + 1 }),
-    ...(state === 'running' ? [list(prefix(keys.consumers))] : []),
-  ]);
-  const [first, registered] = responses as unknown as [ListResult, ListResult?];
-  const found = state === 'waiting' ? await readWaiting(first.kvs, { read, revision, after, limit: limit + 1 }) : first.kvs;
+  const { responses, revision } = await readAll(space, [list(prefix(state === 'running' ? keys.consumers : keys.tails))], options);
+  const [{ kvs: listed }] = responses;
+  const search = { space, options: { ...options, revision }, after, limit: limit + 1 };
+  const readers = {
+    waiting: () => readWaiting(listed, search),
+    running: () => readRunning(search),
+    delayed: () => readParked(query, 'delayed', search),
+    dead: () => readParked(query, 'dead', search),
+  };
+  const found = await readers[state]();
   const kvs = found.slice(0, limit);
-  const values = (await read(kvs.map((kv) => get(valueKey(entryIn(kv).id), { revision })))) as readonly (KeyValue | undefined)[];
+  const values = await readKeys(
+    space,
+    kvs.map((kv) => valueKey(entryIn(kv).id)),
+    search.options,
+  );
   const nowMs = client.runtime.wall();
-  const consumers = consumersIn(registered?.kvs ?? [], nowMs);
+  const consumers = consumersIn(state === 'running' ? listed : [], nowMs);
   const items = kvs.map((kv, at): QueueItemInfo => {
     const entry = entryIn(kv);
     const stored = values[at];
@@ -154,6 +160,30 @@ export async function readItemPage(
   return { state, items, next: found.length > limit ? (items.at(-1)?.position ?? null) : null, revision: `${revision}` };
 }
 
+/** Sends reads in one transaction. */
+export async function readAll<const Reads extends readonly Operation[]>(
+  space: Namespace,
+  reads: Reads,
+  options: RequestOptions,
+): Promise<TxnOutcome<true, OperationResults<Reads>>> {
+  const result = await space
+    .txn()
+    .then<Reads>(...reads)
+    .commit(options);
+  if (!result.succeeded) throw new Error('the store has failed a transaction without conditions');
+  return result;
+}
+
+/** Reads single keys at one revision. */
+export async function readKeys(
+  space: Namespace,
+  wanted: readonly Key[],
+  { revision, ...options }: Search['options'],
+): Promise<readonly (KeyValue | undefined)[]> {
+  const reads = wanted.map((key) => get(key, { revision }));
+  return reads.length === 0 ? [] : (await readAll(space, reads, options)).responses;
+}
+
 /** Returns the key of the entry at a position. @param state - state that the entry must have. Default: any. */
 export function keyAt(position: string, state?: QueueItemState): Buffer {
   const key = Buffer.from(typeof position === 'string' ? position : '', 'base64url');
@@ -164,12 +194,42 @@ export function keyAt(position: string, state?: QueueItemState): Buffer {
   );
 }
 
-function cut(text: string): string {
+export function cut(text: string): string {
   return text.length > charactersMax ? text.slice(0, charactersMax).replace(/[\ud800-\udbff]$/, '') : text;
 }
 
 function beyond(after: Buffer | undefined, whole: KeyRange): KeyRange {
-  return after === undefined ? whole : { ...whole, start: Buffer.concat([after, Buffer.of(0)]) };
+  return after === undefined ? whole : { ...whole, start: justAfter(after) };
+}
+
+function justAfter(key: Uint8Array): Buffer {
+  return Buffer.concat([key, Buffer.of(0)]);
+}
+
+async function readRunning({ space, options, after, limit }: Search): Promise<readonly KeyValue[]> {
+  return (await space.list(beyond(after, prefix(keys.claims)), { ...options, limit })).kvs;
+}
+
+/** Reads adjacent ranges until the page is full: up to each landmark, for delayed entries then in growing spans of time, then the rest. */
+async function readParked({ name, landmarks }: PageQuery, state: 'delayed' | 'dead', search: Search): Promise<KeyValue[]> {
+  const { space, options, after, limit } = search;
+  const whole = beyond(after, prefix(state === 'dead' ? keys.dead : keys.later));
+  const known = landmarks.of(name, state).filter((key) => Buffer.compare(key, whole.start) >= 0);
+  const last = known.at(-1) ?? after;
+  const fromMs = last === undefined ? space.runtime.wall() : numberIn({ key: last.toString() });
+  const guessed = state === 'dead' ? [] : stepsMs.map((ms) => Buffer.from(laterKey('', fromMs + ms)));
+  const entries: KeyValue[] = [];
+  let { start } = whole;
+  for (const [at, end] of [...known.map(justAfter), ...guessed, whole.end as Uint8Array].entries()) {
+    if (Buffer.compare(start, end) >= 0) continue;
+    const isKnown = at < known.length;
+    const { kvs, count } = await space.list(range(start, end), { ...options, limit: isKnown ? limit - entries.length : readAhead });
+    // A landmark that is too far ahead must make way for a nearer one.
+    if (!isKnown || count > readAhead) landmarks.paged(name, state, kvs);
+    if (entries.push(...kvs) >= limit) break;
+    start = end;
+  }
+  return entries;
 }
 
 async function readWaiting(tails: readonly KeyValue[], search: Search): Promise<KeyValue[]> {
@@ -187,7 +247,7 @@ async function readWaiting(tails: readonly KeyValue[], search: Search): Promise<
 
 /** Reads adjacent ranges of positions until the page is full. A single list with a limit would make etcd visit the whole backlog. */
 async function readPriority(priority: number, tail: number, search: Search): Promise<KeyValue[]> {
-  const { read, revision, after, limit } = search;
+  const { space, options, after, limit } = search;
   const entries: KeyValue[] = [];
   const from = after === undefined ? 0 : numberIn({ key: after.toString() });
   let { start } = beyond(after, readyRange(priority));
@@ -195,7 +255,7 @@ async function readPriority(priority: number, tail: number, search: Search): Pro
     const isLast = to > tail;
     const end = readyRange(priority, 0, isLast ? undefined : to).end as Uint8Array;
     if (Buffer.compare(start, end) >= 0) return entries;
-    const [page] = (await read([list(range(start, end), { limit: limit - entries.length, revision })])) as [ListResult];
+    const page = await space.list(range(start, end), { ...options, limit: limit - entries.length });
     entries.push(...page.kvs);
     if (isLast || entries.length === limit) return entries;
     start = end;
@@ -207,13 +267,14 @@ async function readPriority(priority: number, tail: number, search: Search): Pro
  * Returns a position shortly after the start of the entries in a span, from narrow samples. The samples may miss scattered entries,
  * so the result only says where a read may end.
  */
-async function backlogStart(priority: number, span: { from: number; to: number }, { read, revision }: Search): Promise<number> {
+async function backlogStart(priority: number, span: { from: number; to: number }, { space, options }: Search): Promise<number> {
+  const { revision, ...request } = options;
   let { from, to } = span;
   while (to - from > windowSize) {
     const step = Math.ceil((to - from) / samples);
     const starts = Array.from({ length: samples }, (_, at) => from + at * step).filter((start) => start < to);
     const reads = starts.map((start) => list(readyRange(priority, start, start + sampleWidth), { countOnly: true, revision }));
-    const hit = ((await read(reads)) as readonly ListResult[]).findIndex((sample) => sample.count > 0);
+    const hit = (await readAll(space, reads, request)).responses.findIndex((sample) => sample.count > 0);
     if (hit === 0) return from;
     to = starts[hit] ?? to;
     from = starts.at(hit < 0 ? -1 : hit - 1) as number;

@@ -1,6 +1,6 @@
 import { type QueueConsumeOptions, queue } from '@conclave/recipes/kit';
-import { operations, type QueueItemInfo, type QueueItemState } from '@conclave/recipes/operations';
-import { connect, type ListResult, type Namespace, type Operation, prefix, put } from '@conclave/sdk';
+import { operations, type QueueItemInfo, type QueueItemState, withoutSecrets } from '@conclave/recipes/operations';
+import { connect, type Namespace, prefix, put, range } from '@conclave/sdk';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { describe, expect, test } from 'vitest';
 import { notedCluster } from '../../test/noted-cluster.ts';
@@ -116,6 +116,22 @@ describe('the operations on a queue', () => {
     });
   });
 
+  test('names the latest error in the finding of dead letters, where a secret can be hidden', async () => {
+    await using it = await start();
+    const evidence = async () => withoutSecrets(await it.findings())[0]?.evidence;
+    const fail = async (id: string): Promise<void> => {
+      await it.mails.add(1, { id });
+      await it.wait(1_000);
+    };
+    await it.run(async () => {
+      await it.join((id) => Promise.reject(new Error(id === 'login' ? 'wrong password=hunter2' : `<${id}> is away`)), { maxAttempts: 1 });
+      for (const id of ['ada', 'eve', 'bob']) await fail(id);
+      expect(await evidence()).toEqual([expect.any(String), expect.stringMatching(/^the latest error, at \S+Z: Error: <bob> is away$/)]);
+      await fail('login');
+      expect(await evidence()).toEqual([expect.any(String), '(secret)']);
+    });
+  });
+
   test('hides a secret before it cuts a value, and shows other bytes as text', async () => {
     await using it = await start();
     await it.run(async () => {
@@ -145,41 +161,108 @@ async function backlog(space: Namespace, from: number, size: number): Promise<vo
   await Promise.all(Array.from({ length: from + size }, () => space.put('tails/0', '')));
 }
 
-onEveryTarget('a page of waiting items', (target) => {
-  test('makes the store visit only the start of a backlog, and pages without gaps', async () => {
-    await backlog(target.namespace.namespace(root), 300, 1_500);
+/** Writes 3,000 entries, and returns their ids. */
+async function park(space: Namespace, keyOf: (id: string, at: number) => string): Promise<string[]> {
+  const ids = Array.from({ length: 3_000 }, (_, at) => `item-${1_000 + at}`);
+  for (let from = 0; from < ids.length; from += 100)
+    await space
+      .txn()
+      .then(...ids.slice(from, from + 100).map((id, at) => put(keyOf(id, from + at), '{}')))
+      .commit();
+  return ids;
+}
+
+const laterKey = (id: string, dueMs: number): string => `waiting/later/${`${dueMs}`.padStart(15, '0')}/${id}`;
+
+onEveryTarget('a long queue', (target) => {
+  /** Connects operations that add up the keys in the ranges of their reads, which is the work of etcd whatever their limits. */
+  async function counting() {
     let visited = 0;
-    await using client = await connect({ endpoints: target.server.address });
-    const space = client.namespace(target.space);
-    // Adds up the keys in the ranges of all reads, which is the work of etcd whatever their limits.
-    const counting = (inner: Namespace): Namespace =>
-      new Proxy(inner, {
+    const add = <Result>(result: Result): Result => {
+      for (const one of Array.isArray(result) ? result : [result]) visited += one?.count ?? 1;
+      return result;
+    };
+    const observed = <Part extends object>(part: Part): Part =>
+      new Proxy(part, {
         get(real, name) {
-          if (name === 'namespace') return (path: string) => counting(real.namespace(path));
-          if (name !== 'txn') return Reflect.get(real, name, real);
-          const commit = async (reads: readonly Operation[]) => {
-            const result = await real
-              .txn()
-              .then(...reads)
-              .commit();
-            for (const one of result.responses as readonly (ListResult | undefined)[]) visited += one?.count ?? 1;
-            return result;
+          const member = Reflect.get(real, name, real);
+          if (typeof member !== 'function') return member;
+          return (...given: unknown[]) => {
+            const result = member.apply(real, given);
+            if (name === 'list' || name === 'commit') return result.then(add);
+            return ['namespace', 'txn', 'if', 'then'].includes(String(name)) ? observed(result) : result;
           };
-          // biome-ignore lint/suspicious/noThenProperty: stands for a transaction
-          return () => ({ then: (...reads: Parameters<typeof commit>[0]) => ({ commit: () => commit(reads) }) });
         },
       });
-    const { queues } = operations(counting(space));
-    const page = await queues.items('mails');
+    const client = await connect({ endpoints: target.server.address });
+    await target.namespace.delete(prefix('conclave/queue/'));
+    const ops = operations(observed(client.namespace(target.space)));
+    const visits = async (read: () => Promise<unknown>): Promise<number> => {
+      visited = 0;
+      await read();
+      return visited;
+    };
+    const idsOf = async (state: QueueItemState): Promise<string[]> => {
+      const ids: string[] = [];
+      for (let after: string | undefined; ; ) {
+        const { items, next } = await ops.queues.items('mails', { state, after, limit: 100 });
+        ids.push(...items.map(({ id }) => id));
+        if (next === null) return ids;
+        after = next;
+      }
+    };
+    const page = (state: QueueItemState) => visits(() => ops.queues.items('mails', { state }));
+    return { ops, space: target.namespace.namespace(root), visits, page, idsOf, [Symbol.asyncDispose]: () => client.close() };
+  }
+
+  test('has a page of waiting items that visits only the start of the backlog', async () => {
+    await using it = await counting();
+    await backlog(it.space, 300, 1_500);
+    const visited = await it.page('waiting');
     expect(visited).toBeGreaterThan(25);
     expect(visited).toBeLessThan(400);
-    expect(JSON.stringify(page).length).toBeLessThan(15_000);
-    const ids = page.items.map(({ id }) => Number(id));
-    for (let { next } = page; next !== null; ) {
-      const more = await queues.items('mails', { after: next, limit: 100 });
-      ids.push(...more.items.map(({ id }) => Number(id)));
-      next = more.next;
-    }
-    expect(ids).toEqual(Array.from({ length: 1_500 }, (_, at) => 300 + at));
+    expect(await it.idsOf('waiting')).toEqual(Array.from({ length: 1_500 }, (_, at) => `${300 + at}`));
+  });
+
+  test('has a page of delayed items that visits only those that are due next', async () => {
+    await using it = await counting();
+    const nowMs = Date.now();
+    const ids = await park(it.space, (id, at) => laterKey(id, nowMs + at * 60_000));
+    expect(await it.page('delayed')).toBeLessThan(400);
+    expect(await it.idsOf('delayed')).toEqual(ids);
+  });
+
+  test.for([
+    ['dead', (id: string) => `dead/${id}`],
+    ['delayed', (id: string) => laterKey(id, 9e12)],
+  ] as const)('has a page of %s items in one heap that visits about 500 of them, once they were counted', async ([state, keyOf]) => {
+    await using it = await counting();
+    const ids = await park(it.space, keyOf);
+    await it.ops.queues.list();
+    expect(await it.page(state)).toBeLessThan(600);
+    expect(await it.idsOf(state)).toEqual(ids);
+    // The landmarks are now outdated.
+    await it.space.delete(range(keyOf('item-1000'), keyOf('item-1490')));
+    await it.space.put(keyOf('first'), '{}');
+    expect(await it.idsOf(state)).toEqual(['first', ...ids.slice(490)]);
+  });
+
+  test('is only counted by repeated lists and checks, which still notice other queues come and go', async () => {
+    await using it = await counting();
+    const names = async () => (await it.ops.queues.list()).queues.map(({ name }) => name);
+    const keyOf = (name: string): string => `conclave/queue/1/${name}/added`;
+    await park(it.space, (id) => `dead/${id}`);
+    await park(it.space, (id) => `values/${id}`);
+    for (const name of ['a', 'b', 'c']) await target.namespace.put(keyOf(name), '{}');
+    const first = await it.visits(names);
+    expect(first).toBeGreaterThan(3_000);
+    expect(first).toBeLessThan(9_100);
+    expect(await it.visits(names)).toBeLessThan(3_100);
+    expect(await it.visits(() => it.ops.doctor.check())).toBeLessThan(3_100);
+    expect(await it.visits(() => it.ops.queues.get('mails'))).toBeLessThan(3_200);
+    expect((await it.ops.queues.get('mails')).queue?.lastFailure).toMatchObject({ isLatest: false });
+    await target.namespace.delete(keyOf('b'));
+    for (const name of ['0', 'mails-eu', 'z']) await target.namespace.put(keyOf(name), '{}');
+    expect(await names()).toEqual(['0', 'a', 'c', 'mails', 'mails-eu', 'z']);
   });
 });

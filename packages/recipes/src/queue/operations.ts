@@ -2,7 +2,6 @@ import {
   ConclaveError,
   del,
   type Feed,
-  get,
   isConclaveError,
   type KeyRange,
   type KeyValue,
@@ -13,6 +12,7 @@ import {
   prefix,
   put,
   type RequestOptions,
+  range,
   type Target,
   type TxnOutcome,
   withCaller,
@@ -37,7 +37,8 @@ import {
   scopeOf,
   setPaused,
 } from './control.ts';
-import { keyAt, type QueueItemFilter, type QueueItemPage, readItemPage } from './item-page.ts';
+import { cut, keyAt, type PageQuery, type QueueItemFilter, type QueueItemPage, readAll, readItemPage, readKeys } from './item-page.ts';
+import { Landmarks, readAhead } from './landmarks.ts';
 import {
   count,
   countIn,
@@ -46,7 +47,6 @@ import {
   fieldsOf,
   keys,
   laterKey,
-  laterRange,
   moving,
   numberIn,
   priorities,
@@ -75,6 +75,8 @@ export interface WorkQueueInfo extends QueueCounts {
   readonly pause?: QueuePause | null;
   /** True if it has been paused for 15 minutes. */
   readonly isPausedForLong?: boolean;
+  /** Dead letter that failed last. Of more than 500, only the first 500 by id are compared, and `isLatest` is false. Null without any. */
+  readonly lastFailure?: (Pick<DeadLetter, 'id' | 'error' | 'failedAt'> & { readonly isLatest: boolean }) | null;
   readonly consumers: readonly QueueConsumerInfo[];
 }
 
@@ -122,8 +124,13 @@ interface Sweep {
   change(kv: KeyValue): Operation;
 }
 
+interface Reader {
+  readonly client: Namespace;
+  readonly landmarks: Landmarks;
+  readonly options: RequestOptions;
+}
+
 const deadLettersMax = 50;
-const valueCharactersMax = 1_000;
 const idsMax = 100;
 /** Number of items that one transaction changes. */
 const sweepSize = 64;
@@ -177,6 +184,7 @@ const deadLetterTable = new OperationTable<DeadLetterOptions>('a change of dead 
 export class WorkQueueOperations {
   readonly #operator: Operator;
   readonly #hide: (value: string) => string;
+  readonly #landmarks = new Landmarks();
 
   /** @internal */
   constructor(operator: Operator, hide: (value: string) => string) {
@@ -184,7 +192,7 @@ export class WorkQueueOperations {
     this.#hide = hide;
   }
 
-  /** Returns the queues that the user may read, with two calls for each. */
+  /** Returns the queues that the user may read, with up to three calls for each. */
   async list(options: NameFilter & CallOptions = {}): Promise<WorkQueueList> {
     const { deadlineMs, signal, ...filter } = listTable.check(options);
     const request = { deadlineMs, signal };
@@ -192,7 +200,7 @@ export class WorkQueueOperations {
     const { client } = this.#operator;
     try {
       const { targets, revision, problems } = await readableParts(client, prefixes, request);
-      return { queues: await readQueues(client, targets, request), revision: `${revision}`, isSynced: true, problems };
+      return { queues: await readQueues(this.#readerOf(request), targets), revision: `${revision}`, isSynced: true, problems };
     } catch (error) {
       throw withCaller(error);
     }
@@ -202,14 +210,14 @@ export class WorkQueueOperations {
   watch(filter: NameFilter = {}): Feed<WorkQueueList> {
     const prefixes = new Selection(watchTable.check(filter), 'a queue').below(queueRoot);
     const { client } = this.#operator;
-    return follow(client, prefixes, async (targets, options) => ({ queues: await readQueues(client, targets, options) }));
+    return follow(client, prefixes, async (targets, options) => ({ queues: await readQueues(this.#readerOf(options), targets) }));
   }
 
   /** Returns one queue with its first dead letters. */
   async get(name: string, options: CallOptions = {}): Promise<WorkQueueDetails> {
     const request = readTable.check(options);
     try {
-      return { ...(await readDetails(this.#operator.client, toName(name, 'a queue'), request)), isSynced: true, problems: [] };
+      return { ...(await readDetails(this.#readerOf(request), toName(name, 'a queue'))), isSynced: true, problems: [] };
     } catch (error) {
       throw withCaller(error);
     }
@@ -219,13 +227,13 @@ export class WorkQueueOperations {
   watchOne(name: string): Feed<WorkQueueDetails> {
     const { client } = this.#operator;
     const validName = toName(name, 'a queue');
-    return follow(client, [rootOf(validName)], (_, options) => readDetails(client, validName, options));
+    return follow(client, [rootOf(validName)], (_, options) => readDetails(this.#readerOf(options), validName));
   }
 
   /** Returns a page of the items in one state. It counts nothing, and is empty for an unknown queue. */
   async items(name: string, options: QueueItemFilter & CallOptions = {}): Promise<QueueItemPage> {
     const { deadlineMs, signal, ...filter } = itemsTable.check(options);
-    const query = { ...filter, name: toName(name, 'a queue'), hide: this.#hide };
+    const query = this.#queryOf(name, filter);
     try {
       return { ...(await readItemPage(this.#operator.client, query, { deadlineMs, signal })), isSynced: true, problems: [] };
     } catch (error) {
@@ -236,9 +244,17 @@ export class WorkQueueOperations {
   /** Emits the result of `items`, and again after changes, at most once a second. */
   watchItems(name: string, filter: QueueItemFilter = {}): Feed<QueueItemPage> {
     const { client } = this.#operator;
-    const query = { ...watchItemsTable.check(filter), name: toName(name, 'a queue'), hide: this.#hide };
+    const query = this.#queryOf(name, watchItemsTable.check(filter));
     if (query.after !== undefined) keyAt(query.after, query.state ?? 'waiting');
     return follow(client, [rootOf(query.name)], (_, options) => readItemPage(client, query, options));
+  }
+
+  #readerOf(options: RequestOptions): Reader {
+    return { client: this.#operator.client, landmarks: this.#landmarks, options };
+  }
+
+  #queryOf(name: string, filter: QueueItemFilter): PageQuery {
+    return { ...filter, name: toName(name, 'a queue'), landmarks: this.#landmarks, hide: this.#hide };
   }
 
   /**
@@ -380,45 +396,74 @@ function deadTargets({ ids }: DeadLetterOptions): Target[] {
   return ids === undefined ? [prefix(keys.dead)] : [...new Set(ids)].map(deadKey);
 }
 
-/** Finds each name by the first key after the queue before it. */
-async function readQueues(client: Namespace, targets: readonly KeyRange[], options: RequestOptions): Promise<WorkQueueInfo[]> {
+async function readQueues(reader: Reader, targets: readonly KeyRange[]): Promise<WorkQueueInfo[]> {
   const queues: WorkQueueInfo[] = [];
   for (const target of targets) {
-    for (let { start } = target; ; ) {
-      const [first] = (await client.list({ ...target, start }, { ...options, limit: 1, keysOnly: true })).kvs;
-      if (first === undefined) break;
-      const bytes = Buffer.from(first.keyBytes);
-      const slash = bytes.indexOf('/', queueRoot.length);
-      start = slash < 0 ? Buffer.concat([bytes, Buffer.of(0)]) : Buffer.concat([bytes.subarray(0, slash), Buffer.from('0')]);
-      const name = nameOfPart(bytes.subarray(queueRoot.length, Math.max(0, slash)).toString());
-      if (name !== '' && first.key.startsWith(rootOf(name))) queues.push((await readQueue(client, name, options)).info);
-      if (target.end !== undefined && Buffer.compare(start, target.end) >= 0) break;
+    const known = reader.landmarks.names
+      .map((name) => ({ name, keys: prefix(rootOf(name)) }))
+      .filter(
+        ({ keys }) =>
+          Buffer.compare(keys.start, target.start) >= 0 && Buffer.compare(keys.end as Uint8Array, target.end as Uint8Array) <= 0,
+      )
+      .sort((one, other) => Buffer.compare(one.keys.start, other.keys.start));
+    // The search for new queues leaves out the known ones, because it would make the store visit all their keys.
+    let { start } = target;
+    for (const next of [...known, undefined]) {
+      for (const name of await namesIn(reader, start, next?.keys.start ?? (target.end as Uint8Array)))
+        queues.push((await readQueue(reader, name)).info);
+      if (next === undefined) break;
+      const { info, exists } = await readQueue(reader, next.name);
+      if (exists) queues.push(info);
+      start = next.keys.end as Uint8Array;
     }
   }
   return queues.sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
+/** Finds the names of the queues between two keys. Each read continues after the last queue that the one before has reached. */
+async function namesIn({ client, options }: Reader, from: Uint8Array, end: Uint8Array): Promise<Set<string>> {
+  const names = new Set<string>();
+  for (let start = from; Buffer.compare(start, end) < 0; ) {
+    const { kvs, more } = await client.list(range(start, end), { ...options, limit: readAhead, keysOnly: true });
+    for (const { key, keyBytes } of kvs) {
+      const bytes = Buffer.from(keyBytes);
+      const slash = bytes.indexOf('/', queueRoot.length);
+      start = slash < 0 ? Buffer.concat([bytes, Buffer.of(0)]) : Buffer.concat([bytes.subarray(0, slash), Buffer.from('0')]);
+      const name = nameOfPart(bytes.subarray(queueRoot.length, Math.max(0, slash)).toString());
+      if (name !== '' && key.startsWith(rootOf(name))) names.add(name);
+    }
+    if (!more) break;
+  }
+  return names;
+}
+
 /** Makes the store visit each entry once: a list with a limit also counts its range. */
-async function readQueue(client: Namespace, name: string, options: RequestOptions) {
-  const firsts = [laterRange(Number.POSITIVE_INFINITY), ...priorities.map((priority) => readyRange(priority))];
-  const result = await client
-    .namespace(rootOf(name))
-    .txn()
-    .then(
+async function readQueue({ client, landmarks, options }: Reader, name: string) {
+  const space = client.namespace(rootOf(name));
+  const { responses, revision } = await readAll(
+    space,
+    [
       count(prefix(keys.claims)),
-      count(prefix(keys.dead)),
+      list(prefix(keys.dead), { limit: readAhead, keysOnly: true }),
+      list(prefix(keys.later), { limit: readAhead, keysOnly: true }),
       list(keys.added),
       list(keys.paused),
       list(prefix(keys.consumers)),
-      ...firsts.map((target) => list(target, { limit: 1 })),
-    )
-    .commit(options);
-  const responses = result.responses as readonly ListResult[];
-  const [claims, dead, added, paused, registered] = responses as [ListResult, ListResult, ListResult, ListResult, ListResult];
-  const [delayed, ...heads] = responses.slice(-firsts.length) as [ListResult, ...ListResult[]];
+      ...priorities.map((priority) => list(readyRange(priority), { limit: 1 })),
+    ],
+    options,
+  );
+  const [claims, dead, delayed, added, paused, registered, ...heads] = responses;
+  const exists = responses.some((one) => one.count > 0);
+  if (exists) landmarks.counted(name, { delayed: delayed.kvs, dead: dead.kvs });
+  else landmarks.forget(name);
+  const latest = dead.kvs.toSorted((one, other) => Number(other.modRevision - one.modRevision))[0];
+  const wanted = [latest, delayed.kvs[0]].flatMap((kv) => (kv === undefined ? [] : [kv.keyBytes]));
+  const records = (await readKeys(space, wanted, { ...options, revision })).filter((kv) => kv !== undefined);
+  const [failure] = records.filter(({ key }) => key.startsWith(keys.dead)).map(entryIn);
   const nowMs = client.runtime.wall();
   const readyMs = (kv: KeyValue): number => countIn(fieldsOf(kv)['readyMs']) || Date.parse(entryIn(kv).addedAt ?? '');
-  const due = delayed.kvs.filter((kv) => numberIn(kv) < nowMs);
+  const due = records.filter((kv) => kv.key.startsWith(keys.later) && numberIn(kv) < nowMs);
   const times = [...due.map((kv) => numberIn(kv) || readyMs(kv)), ...heads.flatMap(({ kvs }) => kvs.map(readyMs))];
   const waiting = heads.reduce((sum, head) => sum + head.count, 0);
   const counts = { waiting, delayed: delayed.count, running: claims.count, dead: dead.count };
@@ -438,25 +483,34 @@ async function readQueue(client: Namespace, name: string, options: RequestOption
     pause,
     // A pause that was written by hand has no time, and must not stay unnoticed.
     isPausedForLong: pause !== null && (pause.at === null || Date.parse(pause.at) <= nowMs - longPauseMs),
+    lastFailure: failure
+      ? { id: failure.id, error: failure.error && cut(failure.error), failedAt: failure.failedAt, isLatest: !dead.more }
+      : null,
     consumers,
   };
-  return { info, revision: result.revision, exists: responses.some((one) => one.count > 0) };
+  return { info, revision, exists, firstDead: dead.kvs };
 }
 
-async function readDetails(client: Namespace, name: string, options: RequestOptions) {
-  const space = client.namespace(rootOf(name));
-  const { info, revision, exists } = await readQueue(client, name, options);
-  const entries = info.dead === 0 ? [] : (await space.list(prefix(keys.dead), { ...options, limit: deadLettersMax })).kvs.map(entryIn);
-  const reading = space.txn().then(...entries.map(({ id }) => get(valueKey(id))));
-  const values = entries.length === 0 ? [] : ((await reading.commit(options)).responses as (KeyValue | undefined)[]);
-  const deadLetters = entries.map(
-    (entry, at): DeadLetter => ({
-      ...entry,
-      error: entry.error?.slice(0, valueCharactersMax) ?? null,
-      value: values[at]?.value.slice(0, valueCharactersMax) ?? null,
-      key: rootOf(name) + valueKey(entry.id),
-    }),
+async function readDetails(reader: Reader, name: string) {
+  const space = reader.client.namespace(rootOf(name));
+  const { info, revision, exists, firstDead } = await readQueue(reader, name);
+  const options = { ...reader.options, revision };
+  const wanted = firstDead.slice(0, deadLettersMax).map((kv) => kv.keyBytes);
+  const entries = (await readKeys(space, wanted, options)).filter((kv) => kv !== undefined).map(entryIn);
+  const values = await readKeys(
+    space,
+    entries.map(({ id }) => valueKey(id)),
+    options,
   );
+  const deadLetters = entries.map((entry, at): DeadLetter => {
+    const stored = values[at];
+    return {
+      ...entry,
+      error: entry.error && cut(entry.error),
+      value: stored ? cut(stored.value) : null,
+      key: rootOf(name) + valueKey(entry.id),
+    };
+  });
   return { queue: exists ? info : null, deadLetters, revision: `${revision}` };
 }
 

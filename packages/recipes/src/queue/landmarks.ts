@@ -1,0 +1,54 @@
+import type { KeyValue } from '@conclave/sdk';
+
+/** Number of entries that a read of an unknown range takes, so that the next reads know where to end. */
+export const readAhead = 500;
+
+interface Marks {
+  /** Last of the first entries, as the latest count has seen them. */
+  head?: Buffer;
+  /** Last entry that the latest page has read ahead. */
+  page?: Buffer;
+}
+
+/**
+ * Remembers where earlier reads have found queues and entries. etcd visits the whole range of a list, whatever its limit, so a read is
+ * cheap only if it knows where to end. An outdated landmark costs time, and never changes a result.
+ */
+export class Landmarks {
+  readonly #queues = new Map<string, { readonly delayed: Marks; readonly dead: Marks }>();
+
+  /** Names of the queues that existed when they were last counted. */
+  get names(): readonly string[] {
+    return [...this.#queues.keys()];
+  }
+
+  /** Notes the first delayed and dead entries of a queue. */
+  counted(name: string, first: Readonly<Record<'delayed' | 'dead', readonly KeyValue[]>>): void {
+    const marks = this.#queues.get(name) ?? { delayed: {}, dead: {} };
+    this.#queues.set(name, marks);
+    for (const state of ['delayed', 'dead'] as const) mark(marks[state], 'head', first[state]);
+  }
+
+  /** Notes the entries that a page has read. */
+  paged(name: string, state: 'delayed' | 'dead', entries: readonly KeyValue[]): void {
+    if (entries.length === 0) return;
+    const marks = this.#queues.get(name) ?? { delayed: {}, dead: {} };
+    this.#queues.set(name, marks);
+    mark(marks[state], 'page', entries);
+  }
+
+  forget(name: string): void {
+    this.#queues.delete(name);
+  }
+
+  /** Returns the keys of the remembered entries, in their order. */
+  of(name: string, state: 'delayed' | 'dead'): Buffer[] {
+    return Object.values<Buffer>({ ...this.#queues.get(name)?.[state] }).sort(Buffer.compare);
+  }
+}
+
+function mark(marks: Marks, kind: keyof Marks, entries: readonly KeyValue[]): void {
+  const last = entries.at(-1);
+  if (last === undefined) delete marks[kind];
+  else marks[kind] = Buffer.from(last.keyBytes);
+}
