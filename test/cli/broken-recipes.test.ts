@@ -35,7 +35,11 @@ type Case = { readonly fault?: (scene: Scene) => Promise<unknown> } & (
   | { readonly unseen: string }
 );
 
-type Recipe = { readonly [Key in Way]: Case } & { use(scene: Scene): Promise<unknown> };
+type Recipe = { readonly [Key in Way]: Case } & {
+  use(scene: Scene): Promise<unknown>;
+  /** Further cases, each with the way that sets its scene. */
+  readonly others?: readonly (readonly [Way, Case])[];
+};
 
 const ttlSeconds = 30;
 const never = new Promise<never>(() => {});
@@ -207,6 +211,11 @@ const recipes: Readonly<Record<string, Recipe>> = {
       code: 'queue-full',
       shows: /mails/,
     },
+    others: [
+      ['hung', { fault: (scene) => addMails(scene, ['a']), code: 'consumer-hung', shows: /worker.* 1 of 1 .* hung/ }],
+      ['refused', { fault: ({ ops }) => ops.queues.pause('mails'), code: 'queue-paused', cures: true }],
+      ['refused', { fault: pauseBesideOldConsumer, code: 'pause-ignored', shows: /ignore a pause.*\n.*legacy/ }],
+    ],
   },
   schedule: {
     use: ({ worker, hangs }) => schedule(worker, 'sync', '* * * * *', { ttlSeconds }, async () => hangs && (await never)),
@@ -248,6 +257,14 @@ const recipes: Readonly<Record<string, Recipe>> = {
 async function addMails({ peer }: Scene, values: readonly string[]): Promise<void> {
   const mails = await queue<string>(peer, 'mails');
   for (const value of values) await mails.add(value);
+}
+
+/** Writes the record of a consumer as ac16f633 does, without the field `pauses`. */
+async function pauseBesideOldConsumer({ peer, ops }: Scene): Promise<void> {
+  const lease = await peer.lease.grant({ ttlSeconds });
+  const record = { application: 'shop', host: 'legacy', pid: 7, concurrency: 1, wants: 1, holds: 0 };
+  await peer.put(`conclave/queue/1/mails/consumers/${lease.id.toString(16)}`, JSON.stringify(record), { lease });
+  await ops.queues.pause('mails');
 }
 
 /** Context of a command whose store is a test cluster. */
@@ -309,10 +326,12 @@ async function enableUsers(client: Client): Promise<void> {
 
 /** Times after the fault at which the doctor is asked: after the leases have ended, and after a wait has become long. */
 const pausesMs = [45_000, 75_000, 240_000];
+/** Further time after which a pause has become long. */
+const longPauseMs = 600_000;
 
 describe.for(Object.entries(recipes))('%s', ([, recipe]) => {
-  const rows = (Object.keys(faults) as Way[]).map((way) => {
-    const expected = recipe[way];
+  const usual = (Object.keys(faults) as Way[]).map((way) => [way, recipe[way]] as const);
+  const rows = [...usual, ...(recipe.others ?? [])].map(([way, expected]) => {
     return [`${way}: ${'unseen' in expected ? `no finding, because ${expected.unseen}` : expected.code}`, way, expected] as const;
   });
 
@@ -327,7 +346,7 @@ describe.for(Object.entries(recipes))('%s', ([, recipe]) => {
     await c.run((expected.fault ?? faults[way])(scene));
     const code = 'code' in expected ? expected.code : undefined;
     let findings: readonly Finding[] = [];
-    for (const pauseMs of pausesMs) {
+    for (const pauseMs of code === 'queue-paused' ? [...pausesMs, longPauseMs] : pausesMs) {
       await c.advance(pauseMs);
       findings = await check();
       if (findings.some((one) => one.code === code)) break;
