@@ -34,7 +34,7 @@ test('shows what has died, forgets it by keyboard, and offers that only to those
     await show(page, `${screen}?name=${encodeURIComponent(name)}`);
     await page.getByText(/have died.*web-1/).waitFor();
     if (screen === 'jobs') {
-      await page.getByText('not until a process starts').waitFor();
+      await page.getByText('no process', { exact: true }).waitFor();
       expect(await page.getByRole('button', { name: /^Run now/ }).count()).toBe(0);
     }
     await page.getByRole('button', { name: `Forget ${name}` }).press('Enter');

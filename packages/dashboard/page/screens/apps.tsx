@@ -68,7 +68,7 @@ function All() {
                     { title: 'Application', kind: 'name', cell: ({ name }) => <a href={linkTo('apps', { name })}>{name}</a> },
                     { title: 'Health', kind: 'wide', cell: (app) => <Verdict app={app} /> },
                     { title: 'Processes', kind: 'number', cell: ({ counts }) => number(counts.processes) },
-                    { title: 'Healthy instances', cell: (app) => <Available app={app} /> },
+                    { title: 'Instances', cell: (app) => <Available app={app} /> },
                     { title: 'Versions', cell: (app) => <Versions app={app} /> },
                     { title: 'Work', cell: workOf },
                   ]}

@@ -249,7 +249,7 @@ function Result({ run: { result, attempt, error, retryAt, earlierAttempts } }: {
 function State({ job: { isOverdue, isFailing, pause, requests, absence } }: { job: JobRow }) {
   return (
     <>
-      {absence && <AbsenceBadge absence={absence} />} {isOverdue && <Badge tone="critical">overdue</Badge>}{' '}
+      {absence && <AbsenceBadge absence={absence} />} {isOverdue && !absence && <Badge tone="critical">overdue</Badge>}{' '}
       {isFailing && <Badge tone="critical">failing</Badge>} {pause && <Badge tone="warning">paused</Badge>}{' '}
       {requests.length > 0 && <Badge tone="info">run requested</Badge>}
     </>
@@ -266,7 +266,7 @@ function Pattern({ job: { definition } }: { job: JobInfo }) {
 }
 
 function Next({ job: { pause, nextAt, definition, absence } }: { job: JobRow }) {
-  if (absence !== null) return <Muted>not until a process starts</Muted>;
+  if (absence !== null) return <Muted>no process</Muted>;
   if (pause !== null) return <Muted>paused</Muted>;
   return nextAt === null && definition !== null ? <Muted>never</Muted> : <Time at={nextAt} />;
 }
