@@ -3,7 +3,7 @@ import { EventEmitter, once } from 'node:events';
 import { PassThrough } from 'node:stream';
 import { campaign, config, flags, lock, register, schedule } from '@conclave/recipes';
 import { barrier, counter, ids, latch, queue, rateLimit, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
-import { type Finding, type Operations, operations, withoutSecrets } from '@conclave/recipes/operations';
+import { type Notice, type Operations, operations, withoutSecrets } from '@conclave/recipes/operations';
 import { type Client, isConclaveError, prefix } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { describe, expect, test } from 'vitest';
@@ -18,7 +18,7 @@ interface Scene {
   readonly worker: Client;
   /** Healthy process, which is also that of the operator. */
   readonly peer: Client;
-  readonly ops: Operations;
+  readonly ops: Required<Operations>;
   /** Makes the worker's handlers, and its health check, never return. */
   readonly hangs: boolean;
 }
@@ -26,7 +26,7 @@ interface Scene {
 type Way = 'dead' | 'hung' | 'cut off' | 'refused' | 'full';
 
 /**
- * Expected result: a finding whose command `cures` it or `shows` a text, or no finding, with the reason.
+ * Expected result: a finding or notice whose command `cures` it or `shows` a text, or no finding, with the reason.
  * `fault` replaces the usual fault of the way.
  */
 type Case = { readonly fault?: (scene: Scene) => Promise<unknown> } & (
@@ -276,7 +276,7 @@ class VirtualContext extends Context {
   }
 
   // These two would load modules, for which virtual time does not wait.
-  override async operations(): Promise<Operations> {
+  override async operations(): Promise<Required<Operations>> {
     return this.scene.ops;
   }
 
@@ -338,14 +338,17 @@ describe.for(Object.entries(recipes))('%s', ([, recipe]) => {
   test.for(rows)('%s', async ([, way, expected]) => {
     await using c = await cluster({ heartbeatMs: 2_000, electionMs: 10_000, quotaBackendBytes: 1_000_000, bcryptCost: 4 });
     const scene = await sceneOf(c, way);
-    const check = async (): Promise<readonly Finding[]> => (await c.run(scene.ops.doctor.check())).findings;
+    const check = async (): Promise<readonly Notice[]> => {
+      const { findings, notices = [] } = await c.run(scene.ops.doctor.check());
+      return [...findings, ...notices];
+    };
     await c.run(recipe.use(scene));
     await c.advance(1_000);
     expect(await check()).toEqual([]);
 
     await c.run((expected.fault ?? faults[way])(scene));
     const code = 'code' in expected ? expected.code : undefined;
-    let findings: readonly Finding[] = [];
+    let findings: readonly Notice[] = [];
     for (const pauseMs of code === 'queue-paused' ? [...pausesMs, longPauseMs] : pausesMs) {
       await c.advance(pauseMs);
       findings = await check();

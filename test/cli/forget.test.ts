@@ -1,4 +1,4 @@
-// Runs the commands that show and forget what has died or stopped.
+// Runs the commands that show and forget what has died or stopped, and the doctor beside a standby.
 import { register, schedule } from '@conclave/recipes';
 import { shards } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
@@ -37,4 +37,18 @@ test('lists a stopped service, job and group, and forgets each only after its en
     expect((await run(command)).stdout).not.toContain('cart');
   }
   expect((await run('changes --kind absence')).stdout).toMatch(/forget +absence shards\/cart +.*retired/);
+});
+
+test('the doctor exits with 0 beside a standby that has waited for a lock for long, and names the holder', async () => {
+  await using server = await startServer({ listen: '127.0.0.1:0' });
+  const url = `${server.endpoints[0]}`;
+  await using client = await connect(url);
+  for (const host of ['active', 'standby']) {
+    const lease = await client.lease.grant({ ttlSeconds: 600 });
+    const asker = { kind: 'lock', application: 'shop', host, pid: 7, askedAt: new Date(Date.now() - 3_600_000) };
+    await client.put(`report/${lease.id.toString(16)}`, JSON.stringify(asker), { lease });
+  }
+  const { code, stdout } = await inProcess(['doctor'], { url }).ended;
+  expect(code).toBe(0);
+  expect(stdout).toMatch(/notice: A process has waited for the lock report.*shop \(active, pid 7\) holds it/s);
 });

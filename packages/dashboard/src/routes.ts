@@ -13,7 +13,7 @@ import type { StoreLabelOptions } from './store-label.ts';
 interface Exchange {
   readonly request: Request;
   readonly session: Session;
-  readonly ops: Operations;
+  readonly ops: Required<Operations>;
   readonly hub: Hub;
   readonly sampler: Sampler;
   readonly tokenInLink: 'encoded' | 'raw' | undefined;

@@ -83,7 +83,7 @@ export type { NamePrefix } from './core/named-keys.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { CallOptions } from './core/options.ts';
 export type { CounterInfo, CounterList, CounterOperations } from './counter/operations.ts';
-export type { Area, Check, Diagnosis, Finding } from './doctor/finding.ts';
+export type { Area, Check, Diagnosis, Finding, Notice } from './doctor/finding.ts';
 export type { DoctorOperations } from './doctor/operations.ts';
 export type { ElectionInfo, ElectionList, LeaderOperations } from './election/operations.ts';
 export type { FlagDifference, FlagImport, FlagImportOptions, FlagRulesChange, FlagRulesOptions } from './flags/flag-editor.ts';
@@ -154,7 +154,10 @@ export interface OperationsOptions {
   readonly asksServe?: boolean | undefined;
 }
 
-/** Questions and changes for each recipe. All results are plain data for `JSON.stringify`. Created by {@link operations}. */
+/**
+ * Questions and changes for each recipe. All results are plain data for `JSON.stringify`. Newer parts are optional, so that earlier
+ * implementations still compile. {@link operations} returns all parts, as `Required<Operations>`.
+ */
 export interface Operations {
   readonly locks: LockOperations;
   readonly semaphores: SemaphoreOperations;
@@ -170,10 +173,10 @@ export interface Operations {
   readonly barriers: BarrierOperations;
   readonly changes: ChangeOperations;
   readonly keys: KeyOperations;
-  readonly names: NameOperations;
+  readonly names?: NameOperations;
   readonly cluster: ClusterOperations;
   readonly doctor: DoctorOperations;
-  readonly apps: AppOperations;
+  readonly apps?: AppOperations;
   readonly access: AccessOperations;
 }
 
@@ -194,7 +197,7 @@ const operationsTable = new OptionTable<OperationsOptions>(
  * for (const { at, by, action, subject } of (await ops.changes.list()).changes) console.log(at, by, action, subject);
  * ```
  */
-export function operations(client: Namespace, options: OperationsOptions = {}): Operations {
+export function operations(client: Namespace, options: OperationsOptions = {}): Required<Operations> {
   assertClient(client);
   const { by, asksServe = false, client: whole = client } = operationsTable.check(options);
   const operator = { client, by };

@@ -10,10 +10,15 @@ import type {
   OnceResult,
   ScheduledRun,
 } from '@conclave/recipes';
+import type { Operations } from '@conclave/recipes/operations';
 import { assertType } from 'vitest';
 
 declare const shared: LockOptions | ContendOptions;
+declare const recipeParts: Pick<Operations, 'locks' | 'leaders' | 'jobs' | 'services' | 'config' | 'flags'>;
+declare const kitParts: Pick<Operations, 'semaphores' | 'shards' | 'queues' | 'counters' | 'rateLimits' | 'barriers'>;
+declare const storeParts: Pick<Operations, 'changes' | 'keys' | 'cluster' | 'doctor' | 'access'>;
 
+assertType<Operations>({ ...recipeParts, ...kitParts, ...storeParts });
 assertType<OnceOptions>(shared);
 assertType<OnceResult>({ ran: true, token: 1n });
 assertType<ScheduledRun>({ dueAt: new Date(), token: 1n, startedAt: new Date(), endedAt: undefined, error: undefined });

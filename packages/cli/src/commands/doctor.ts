@@ -1,4 +1,4 @@
-import type { Check, Diagnosis, Finding } from '@conclave/recipes/operations';
+import type { Check, Diagnosis, Finding, Notice } from '@conclave/recipes/operations';
 import { patienceOf, reachMachines } from '../cluster/status.ts';
 import { whileShowing } from '../cluster/waiting.ts';
 import { type Command, watchOption } from '../command.ts';
@@ -8,12 +8,13 @@ import { details, line, paragraph, table, type View } from '../output/layout.ts'
 import { count, tinted } from '../output/text.ts';
 
 const stateTones = { passed: 'good', failed: 'bad', skipped: 'warn' } as const;
+const levelTones = { critical: 'bad', warning: 'warn', notice: 'dim' } as const;
 
 export const doctor: Command = {
   name: 'doctor',
   summary: 'Find what is wrong with the cluster and the recipes, and how to cure it',
   details: [
-    'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, machines of conclave serve that wait or have stopped, backups that fail or are late, only two voters under serve, possible deadlocks, blocked locks and elections, long waits for locks, semaphores and barriers, latches that have lost a participant, shards that cannot move or whose lists differ, full counters, overdrawn rate limits, overdue and failing jobs, trouble in queues, services without a healthy instance, refused settings and invalid flags. It changes nothing.',
+    'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, machines of conclave serve that wait or have stopped, backups that fail or are late, only two voters under serve, possible deadlocks, blocked locks and elections, barriers and latches that lack a participant, shards that cannot move or whose lists differ, full counters, overdrawn rate limits, overdue and failing jobs, trouble in queues, services without a healthy instance, refused settings and invalid flags. It changes nothing. A wait of five minutes for a lock, a semaphore or a barrier may be healthy, so it is a notice, which does not change the exit code.',
     `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. If no member answers, it prints the cure and exits with ${exitCodes.unavailable.code}. If a service, a job or shards have lost their processes, it looks again for 3 s.`,
   ],
   examples: [
@@ -26,7 +27,11 @@ export const doctor: Command = {
     const last = await cli.list({
       read: () => whileShowing(cli, 'Examining', ops.doctor.check({ ...patienceOf(cli), ...cli.request })),
       watch: () => ops.doctor.watch(patienceOf(cli)),
-      select: (diagnosis) => ({ ...diagnosis, findings: diagnosis.findings.map((finding) => withConnection(finding, cli)) }),
+      select: (diagnosis) => ({
+        ...diagnosis,
+        findings: diagnosis.findings.map((finding) => withConnection(finding, cli)),
+        ...(diagnosis.notices && { notices: diagnosis.notices.map((notice) => withConnection(notice, cli)) }),
+      }),
       view,
     });
     cli.suggestPrefix(last?.checks ?? []);
@@ -44,7 +49,7 @@ async function failWithCure(error: unknown, cli: Context): Promise<never> {
   throw failure;
 }
 
-export function withConnection(finding: Finding, cli: Context): Finding {
+export function withConnection<T extends Notice>(finding: T, cli: Context): T {
   return { ...finding, cure: cli.withConnection(finding.cure), command: finding.command && cli.withConnection(finding.command) };
 }
 
@@ -53,14 +58,19 @@ function exitCodeOf({ findings, checks }: Diagnosis): number {
   return checks.some(({ state }) => state === 'skipped') ? exitCodes.incomplete.code : 0;
 }
 
-function view({ findings, checks }: Diagnosis): View {
+function view({ findings, notices = [], checks }: Diagnosis): View {
   const rows = checks.map(({ area, state, summary }) => [area, tinted(stateTones[state], state), summary]);
-  return [findings.map(findingView), table(['CHECK', 'RESULT', 'DETAILS'], rows), '', verdictOf(findings, checks)];
+  return [
+    [...findings, ...notices].map(findingView),
+    table(['CHECK', 'RESULT', 'DETAILS'], rows),
+    '',
+    verdictOf(findings, notices, checks),
+  ];
 }
 
-export function findingView({ severity, title, evidence, cure, command }: Finding): View {
+export function findingView({ severity, title, evidence, cure, command }: Notice & Partial<Finding>): View {
   return [
-    paragraph([tinted(severity === 'critical' ? 'bad' : 'warn', `${severity}: `), tinted('strong', title)]),
+    paragraph([tinted(levelTones[severity ?? 'notice'], `${severity ?? 'notice'}: `), tinted('strong', title)]),
     details([...evidence.map((text, at) => [at === 0 ? '  Evidence' : '', text] as const), ['  Cure', cure]]),
     // A table would break the line, which is there to be copied.
     command !== null && line(tinted('dim', '  Run       '), command),
@@ -68,7 +78,7 @@ export function findingView({ severity, title, evidence, cure, command }: Findin
   ];
 }
 
-function verdictOf(findings: readonly Finding[], checks: readonly Check[]): View {
+function verdictOf(findings: readonly Finding[], notices: readonly Notice[], checks: readonly Check[]): View {
   const sumOf = (severity: Finding['severity']): number =>
     findings.reduce((sum, one) => sum + (one.severity === severity ? one.count : 0), 0);
   const critical = sumOf('critical');
@@ -79,6 +89,7 @@ function verdictOf(findings: readonly Finding[], checks: readonly Check[]): View
     warnings > 0 && count(warnings, 'warning'),
     skipped > 0 && `${count(skipped, 'check')} skipped`,
   ].filter(Boolean);
+  if (parts.length === 0 && notices.length > 0) return tinted('good', 'All checks have passed. Read the notices if work seems stuck.');
   if (parts.length === 0) return tinted('good', 'All is well.');
   return tinted(critical > 0 ? 'bad' : 'warn', `${findings.length === 0 ? 'Nothing found, but ' : ''}${parts.join(', ')}.`);
 }

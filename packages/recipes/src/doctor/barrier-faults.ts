@@ -2,7 +2,7 @@ import type { KeyValue } from '@conclave/sdk';
 import { barrierKeys, barrierRoot, describeParticipant, isWaiting, memberIn, passedIn } from '../barrier/layout.ts';
 import type { BarrierInfo, BarrierList } from '../barrier/operations.ts';
 import { entriesBelow } from '../core/named-keys.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, isLongAgo, longWait, summaryOf } from './finding.ts';
+import { commandLine, counted, type Examination, type Fault, grouped, isLongAgo, type LongWait, longWait, summaryOf } from './finding.ts';
 
 /** @param kvs - keys of the list, which have the times of the arrivals */
 export function examineBarriers(list: Pick<BarrierList, 'barriers' | 'hasMore'>, now: number, kvs: readonly KeyValue[]): Examination {
@@ -14,8 +14,18 @@ export function examineBarriers(list: Pick<BarrierList, 'barriers' | 'hasMore'>,
     barriers.length > 0 && counted(barriers.length, 'barrier'),
     latches.length > 0 && counted(latches.length, 'latch', 'latches'),
   ];
+  const faults: Fault[] = [];
+  const longWaits: LongWait[] = [];
+  for (const barrier of barriers) {
+    const firstArrival = arrivals.get(barrier.name) ?? null;
+    if (barrier.needed === null || !isLongAgo(firstArrival, now)) continue;
+    // Participants that are all there may have much to do.
+    if (missingAt(barrier) === 0) longWaits.push(longWaitOf(barrier, firstArrival));
+    else faults.push({ ...longWaitOf(barrier, firstArrival), severity: 'warning' });
+  }
   return {
-    faults: [...barriers.flatMap((one) => barrierFault(one, arrivals.get(one.name) ?? null, now)), ...latches.flatMap(latchFault)],
+    faults: [...faults, ...latches.flatMap(latchFault)],
+    longWaits,
     summary: summaryOf(facts, list.hasMore),
   };
 }
@@ -27,27 +37,27 @@ function firstArrivalOf(name: string, kvs: readonly KeyValue[]): string | null {
   return waiting.flatMap(({ arrivedAt }) => arrivedAt ?? []).sort()[0] ?? null;
 }
 
-function barrierFault({ name, needed, arrived, participants }: BarrierInfo, firstArrival: string | null, now: number): Fault[] {
-  if (needed === null || !isLongAgo(firstArrival, now)) return [];
-  const working = participants.filter(({ state }) => state === 'working');
-  const absent = needed - arrived - working.length;
-  // The list may have left out working participants.
-  const isComplete = participants.length > working.length;
-  return [
-    {
-      code: 'barrier-slow',
-      severity: 'warning',
-      subject: name,
-      title: `A process has waited at the barrier ${name} for ${longWait}`,
-      evidence: [
-        `${grouped(arrived)} of ${grouped(needed)} have arrived, the first at ${firstArrival}`,
-        ...(absent > 0 && isComplete ? [`${counted(absent, 'participant has', 'participants have')} died or never joined`] : []),
-        ...working.map((one) => `${describeParticipant(one)} has joined, but not arrived`),
-      ],
-      cure: 'Start the participants that are missing, and restart those that hang.',
-      command: commandLine('barriers', [name]),
-    },
-  ];
+function longWaitOf(barrier: BarrierInfo, firstArrival: string | null): LongWait {
+  const { name, needed, arrived, participants } = barrier;
+  const missing = missingAt(barrier);
+  return {
+    code: 'barrier-slow',
+    subject: name,
+    title: `A process has waited at the barrier ${name} for ${longWait}`,
+    evidence: [
+      `${grouped(arrived)} of ${grouped(needed ?? 0)} have arrived, the first at ${firstArrival}`,
+      ...(missing > 0 ? [`${counted(missing, 'participant has', 'participants have')} died or never joined`] : []),
+      ...participants.filter(({ state }) => state === 'working').map((one) => `${describeParticipant(one)} has joined, but not arrived`),
+    ],
+    cure: 'Start the participants that are missing, and restart those that hang.',
+    command: commandLine('barriers', [name]),
+  };
+}
+
+/** Returns the number of participants that have died or never joined, or 0 if the list may have left out working ones. */
+function missingAt({ needed, arrived, participants }: BarrierInfo): number {
+  const working = participants.filter(({ state }) => state === 'working').length;
+  return participants.length > working ? Math.max(0, (needed ?? 0) - arrived - working) : 0;
 }
 
 function latchFault({ name, needed, arrived, lost, participants }: BarrierInfo): Fault[] {

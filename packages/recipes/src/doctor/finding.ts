@@ -34,6 +34,9 @@ export interface Finding {
   readonly count: number;
 }
 
+/** Long wait that the store cannot tell from healthy work, such as that of a standby. It does not fail a check. */
+export interface Notice extends Omit<Finding, 'severity'> {}
+
 /** Result for one area. It is `skipped` if it has no finding, but could not be examined in full. */
 export interface Check {
   readonly area: Area;
@@ -50,14 +53,19 @@ export interface Diagnosis extends Listing {
   readonly isPending: boolean;
   /** Worst first. */
   readonly findings: readonly Finding[];
+  /** Missing if there are none. */
+  readonly notices?: readonly Notice[];
   readonly checks: readonly Check[];
 }
 
 export type Fault = Omit<Finding, 'area' | 'count'>;
+export type LongWait = Omit<Fault, 'severity'>;
 
 /** Outcome of examining one area. */
 export interface Examination {
   readonly faults: readonly Fault[];
+  /** Waits that become notices. Default: none. */
+  readonly longWaits?: readonly LongWait[];
   readonly summary: string;
   /** Reason why the area, or a part of it, could not be examined. */
   readonly gap?: string | undefined;
@@ -89,7 +97,8 @@ const listCommands: Readonly<Record<Area, string>> = {
   counters: 'conclave counters && conclave rate-limits',
 };
 
-export function checkOf(area: Area, { faults, summary, gap, readable }: Examination): Check {
+export function checkOf(area: Area, { faults, longWaits = [], summary: content, gap, readable }: Examination): Check {
+  const summary = longWaits.length === 0 ? content : `${content}; ${counted(longWaits.length, 'wait')} of ${longWait}`;
   if (gap === undefined) return { area, state: faults.length > 0 ? 'failed' : 'passed', summary };
   const denial = readable === undefined ? {} : { readable };
   return faults.length > 0
@@ -115,6 +124,15 @@ export function findingsOf(area: Area, faults: readonly Fault[]): Finding[] {
   });
 }
 
+/** Bounds the notices of an area like its findings. */
+export function noticesOf(area: Area, { longWaits = [] }: Examination): Notice[] {
+  const faults = longWaits.map((wait): Fault => ({ ...wait, severity: 'warning' }));
+  return findingsOf(area, faults).map((finding) => {
+    const { severity: _, ...notice } = finding;
+    return notice;
+  });
+}
+
 function firstLines(lines: readonly string[]): string[] {
   const shown = lines.slice(0, lines.length > evidenceMax ? evidenceMax - 1 : evidenceMax).map(shortened);
   return shown.length === lines.length ? shown : [...shown, `and ${lines.length - shown.length} more`];
@@ -125,7 +143,7 @@ function shortened(text: string): string {
 }
 
 /** Adds the keys that a list has left out, and the prefixes that the user may not read. */
-export function withProblems({ faults, summary, gap, readable }: Examination, problems: readonly Problem[]): Examination {
+export function withProblems({ faults, longWaits = [], summary, gap, readable }: Examination, problems: readonly Problem[]): Examination {
   const invalid = problems
     .filter(({ code }) => code !== 'permission-denied')
     .map(
@@ -140,7 +158,7 @@ export function withProblems({ faults, summary, gap, readable }: Examination, pr
       }),
     );
   const denial = problems.find(({ code }) => code === 'permission-denied');
-  return { faults: [...faults, ...invalid], summary, gap: denial?.message ?? gap, readable: denial?.readable ?? readable };
+  return { faults: [...faults, ...invalid], longWaits, summary, gap: denial?.message ?? gap, readable: denial?.readable ?? readable };
 }
 
 /** Returns a line for a shell, or null if an argument cannot be typed. */

@@ -36,12 +36,32 @@ test('a feed reports long waits after five minutes without any write, and says w
   expect(fed.values.flatMap(codesOf)).toEqual([]);
   await c.advance(15_000);
   const diagnosis = await s.check();
-  expect(codesOf(diagnosis)).toEqual(['lock-slow', 'semaphore-slow', 'barrier-slow']);
-  expect(fed.values.at(-1)?.findings).toEqual(diagnosis.findings);
-  const [ofLock, ofSemaphore, ofBarrier] = diagnosis.findings.map(({ evidence }) => evidence.join('\n'));
+  const { findings, notices = [] } = diagnosis;
+  expect(codesOf(diagnosis)).toEqual(['barrier-slow']);
+  expect(notices.map(({ code }) => code)).toEqual(['lock-slow', 'semaphore-slow']);
+  expect(fed.values.at(-1)).toMatchObject({ findings, notices });
+  const [ofLock, ofSemaphore, ofBarrier] = [...notices, ...findings].map(({ evidence }) => evidence.join('\n'));
   expect(ofLock).toContain('shop (web-2, pid 7) holds it');
   expect(ofSemaphore).toContain('the callers ask for the limits 1 and 2');
   expect(ofBarrier).toContain('1 participant has died or never joined\n"us" (shop on web-2, pid 7) has joined, but not arrived');
+});
+
+test('standbys, and a barrier whose participants all work, pass every check with a notice', async () => {
+  await using s = await store();
+  const { c, client } = s;
+  const active = await s.processOn('web-2');
+  await c.run(lock(active, 'report', { ttlSeconds }));
+  await c.run(semaphore(active, 'exports', { limit: 1, ttlSeconds }));
+  await c.run(barrier(active, 'import', { parties: 2, participant: 'us', ttlSeconds }));
+  ignore(lock(client, 'report', { ttlSeconds }));
+  ignore(semaphore(client, 'exports', { limit: 1, ttlSeconds }));
+  ignore(barrier(client, 'import', { parties: 2, participant: 'eu', ttlSeconds }).then((step) => step.wait()));
+  await c.advance(6 * minuteMs);
+  const { findings, notices, checks } = await s.check();
+  expect(findings).toEqual([]);
+  expect(checks.filter(({ state }) => state !== 'passed')).toEqual([]);
+  expect(notices?.map(({ code }) => code)).toEqual(['lock-slow', 'semaphore-slow', 'barrier-slow']);
+  expect(checks.find(({ area }) => area === 'locks')?.summary).toBe('1 held, 1 waiting; 1 wait of more than 5 minutes');
 });
 
 test('a long wait is not reported again if a deadlock or an overdue job explains it', async () => {
@@ -54,7 +74,9 @@ test('a long wait is not reported again if a deadlock or an overdue job explains
   ignore(lock(other, 'a', { ttlSeconds }));
   for (const one of [client, other]) await c.run(schedule(one, 'sync', '* * * * *', { ttlSeconds }, () => new Promise(() => {})));
   await c.advance(8 * minuteMs);
-  expect(codesOf(await s.check())).toEqual(['possible-deadlock', 'job-overdue']);
+  const diagnosis = await s.check();
+  expect(codesOf(diagnosis)).toEqual(['possible-deadlock', 'job-overdue']);
+  expect(diagnosis.notices).toBeUndefined();
 });
 
 test('a slow rolling deploy that changes the items and a limit gives no finding at any time', async () => {

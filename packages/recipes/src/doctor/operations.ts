@@ -22,7 +22,7 @@ import { withAbsentJobs, withAbsentServices, withAbsentShards } from './absence-
 import { examineBarriers } from './barrier-faults.ts';
 import { examineCluster } from './cluster-faults.ts';
 import { countsQuery, examineCounters } from './counter-faults.ts';
-import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, withProblems } from './finding.ts';
+import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, noticesOf, withProblems } from './finding.ts';
 import { examineQueues } from './queue-faults.ts';
 import { rechecked } from './recheck.ts';
 import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings, slowLocks } from './recipe-faults.ts';
@@ -276,8 +276,10 @@ export class DoctorOperations {
     });
     const listings = [...results.values()].flatMap((result) => ('listing' in result ? [result.listing] : []));
     const findings = examined.flatMap(({ area, examination }) => findingsOf(area, examination.faults));
+    const notices = examined.flatMap(({ area, examination }) => noticesOf(area, examination));
     return {
       findings: findings.sort((one, other) => Number(other.severity === 'critical') - Number(one.severity === 'critical')),
+      ...(notices.length > 0 && { notices }),
       checks: examined.map(({ area, examination }) => checkOf(area, examination)),
       revision: `${listings.reduce((most, { revision }) => (BigInt(revision) > most ? BigInt(revision) : most), 0n)}`,
       isSynced: listings.length > 0 && listings.every(({ isSynced }) => isSynced),

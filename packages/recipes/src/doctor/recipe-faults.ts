@@ -14,6 +14,7 @@ import {
   type Fault,
   grouped,
   isLongAgo,
+  type LongWait,
   longWait,
   processOf,
   sinceOf,
@@ -42,7 +43,8 @@ export function examineLocks(queues: Queues): Examination {
   const held = locks.length - blocked.length;
   const deadlocked = new Set(deadlocks.flat().map(({ lock }) => lock));
   return {
-    faults: [...deadlocks.map(deadlockFault), ...blocked, ...slow.filter(({ name }) => !deadlocked.has(name)).flatMap(slowFault)],
+    faults: [...deadlocks.map(deadlockFault), ...blocked],
+    longWaits: slow.filter(({ name }) => !deadlocked.has(name)).flatMap(longWaitOf),
     summary: locks.length === 0 ? 'none' : `${held} held, ${waiting} waiting`,
   };
 }
@@ -96,18 +98,17 @@ function blockedFault({ noun, name, waiters, blockedBy }: Blocked, holders: Read
   return { ...fault, severity: 'critical', title, cure, command: commandLine('del', [blockedBy]) };
 }
 
-function slowFault({ name, holder, coReaders = [], waiters }: LockInfo): Fault[] {
+function longWaitOf({ name, holder, coReaders = [], waiters }: LockInfo): LongWait[] {
   if (holder === null) return [];
   const holding = (one: Contender): string =>
     `${whoIs(one)} holds it${one.isReader ? ' for reading' : ''}${one.askedAt === null ? '' : `, and asked for it at ${one.askedAt}`}`;
   return [
     {
       code: 'lock-slow',
-      severity: 'warning',
       subject: name,
       title: `A process has waited for the lock ${name} for ${longWait}`,
       evidence: [...[holder, ...coReaders].map(holding), ...waiters.map((one) => `${whoIs(one)} waits${sinceOf(one)}`)],
-      cure: 'If the holder hangs, restart it or release the lock. Its work may go on after a release. If the waiters are standbys, use an election.',
+      cure: 'Standbys need no cure. If the holder hangs, restart it or release the lock. Its work may go on after a release.',
       command: commandLine('locks release', [name], ['--token', holder.token]),
     },
   ];
