@@ -37,12 +37,16 @@ export const recipeReleases: readonly string[] = ['e1cadc5', '5237666'];
 /** The SDK's `connect` and the recipes of a commit, with today's types. */
 export type RecipesRelease = typeof import('@conclave/recipes') & Pick<typeof import('@conclave/sdk'), 'connect'>;
 
-/** Builds the SDK's `connect` and the recipes of a commit into one module, in a new folder. Returns undefined if the checkout lacks the commit. */
-export async function buildRecipes(commit: string): Promise<string | undefined> {
+/**
+ * Builds the SDK's `connect` and the recipes of a commit into one module, in a new folder. Returns undefined if the checkout lacks the commit.
+ *
+ * @param more - further statements of export
+ */
+export async function buildRecipes(commit: string, more = ''): Promise<string | undefined> {
   const dir = unpack(commit, `recipes-${randomUUID()}`);
   if (dir === undefined) return undefined;
   const outfile = join(dir, 'recipes.mjs');
-  const contents = "export * from '@conclave/recipes'; export { connect } from '@conclave/sdk';";
+  const contents = `export * from '@conclave/recipes'; export { connect } from '@conclave/sdk'; ${more}`;
   await bundle({ stdin: { contents, resolveDir: join(dir, 'tree') }, outfile });
   return outfile;
 }
