@@ -48,7 +48,9 @@ process.send('ready');
 
 type Release = 'old' | 'new';
 
-test(`processes of ${commit} and of today run no time twice, hold a lock one at a time, find each other, and give no finding`, async ({ skip }) => {
+test(`processes of ${commit} and of today run no time twice, hold a lock one at a time, find each other, and give no finding`, async ({
+  skip,
+}) => {
   const dir = dirname((await buildRecipes(commit, moreExports)) ?? skip(`the checkout lacks ${commit}`));
   const program = join(dir, 'member.mjs');
   writeFileSync(program, member);

@@ -7,7 +7,7 @@ import { type ProcessInfo, processIn, timeIn } from './identity.ts';
 import type { Snapshot, Targets, Writes } from './key-store.ts';
 import { type Problem, parseRecord } from './listing.ts';
 import type { Changed, ChangeOptions, Operator } from './operator.ts';
-import { type AbsenceKind, type PresenceKeys, presenceKeysOf, presenceRoot } from './presence.ts';
+import { type AbsenceKind, type PresenceKeys, presenceKeysOf, presenceRoot, warnOfRecord } from './presence.ts';
 import { recordedChange } from './recorded-change.ts';
 
 /** Service, schedule or group that had a process, and has none now. */
@@ -36,6 +36,8 @@ export interface Listed {
   readonly name: string;
   /** @param recordedAt - revision of the last start or stop */
   hasProcess(recordedAt: bigint): boolean;
+  /** Whether a key of its own recipe serves as a mark. Default: false. */
+  readonly isMarked?: boolean;
   /** False if it has only keys that were written by hand, and so has no process to lose. Default: true. */
   readonly isMortal?: boolean;
   /** Revisions of the overrides that drain its instances. Default: none. */
@@ -57,7 +59,7 @@ export function withoutRecords(kvs: readonly KeyValue[]): readonly KeyValue[] {
 /** Compares the records among the keys of a list with its entries. Takes a missing permission for the records out of `problems`. */
 export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], problems: Problem[]): Absences {
   const records = new Map<string, StoredRecord>();
-  const marked = new Set<string>();
+  const marked = new Set(listed.flatMap(({ name, isMarked }) => (isMarked === true ? name : [])));
   for (const kv of kvs) {
     const place = placeOf(kv.key);
     if (place?.path.startsWith('live/')) marked.add(place.name);
@@ -68,6 +70,8 @@ export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], 
   const absent: Absence[] = [];
   const unrecorded = listed.flatMap(({ name, isMortal = true }) => (isMortal && !records.has(name) ? [name] : []));
   for (const [name, { isStopped, revision, drains, at, process }] of records) {
+    // A member of a group that leaves beside older ones records a stop, although others go on.
+    if (marked.has(name) && isStopped) unrecorded.push(name);
     if (marked.has(name)) continue;
     const entry = entries.get(name);
     const standing = new Set<unknown>(entry?.drains);
@@ -119,22 +123,20 @@ export async function noteDrains(
 /** Deletes the record of an entry that was removed, unless a process still has the entry. */
 export async function dropRecord(
   client: Namespace,
-  { record, marks }: PresenceKeys,
+  { subject, record, marks }: PresenceKeys,
   { deadlineMs, signal }: RequestOptions,
 ): Promise<void> {
   const deletion = client
     .txn()
     .if(keyOf(prefix(marks)).version.equals(0))
     .then(del(record));
-  // The removal has succeeded, and lists leave out a record that is left over.
-  await deletion.commit({ deadlineMs, signal }).catch(() => undefined);
+  const message = `${subject} was removed, but its record was not: lists leave it out, and conclave del deletes ${record}`;
+  await deletion.commit({ deadlineMs, signal }).catch((err: unknown) => warnOfRecord(client, err, message));
 }
 
 export interface Forgetting {
   readonly kind: AbsenceKind;
   readonly name: string;
-  /** For messages, such as `the service "cart"`. */
-  readonly subject: string;
   /** Prefix of the keys that its processes hold. */
   readonly processes: string;
   /** Prefix of further keys to delete. Default: none. */
@@ -143,8 +145,8 @@ export interface Forgetting {
 
 /** Deletes the record of an entry that has no process, with an entry in the journal. Writes nothing if there is no record. */
 export async function forget(operator: Operator, forgetting: Forgetting, options: ChangeOptions): Promise<Changed> {
-  const { kind, name, subject, processes, leftovers } = forgetting;
-  const { record, marks } = presenceKeysOf(kind, name);
+  const { kind, name, processes, leftovers } = forgetting;
+  const { subject, record, marks } = presenceKeysOf(kind, name);
   const targets: Targets = [record, prefix(marks), prefix(processes), ...(leftovers === undefined ? [] : [prefix(leftovers)])];
   const plan = ({ keys }: Snapshot): Writes => {
     const all = [...keys.keys()];

@@ -11,7 +11,7 @@ export interface NamePrefix {
 /** Number of entries of one kind in a list. */
 const entriesMax = 1_000;
 
-function nameBelow(root: string, key: string): string | undefined {
+export function nameBelow(root: string, key: string): string | undefined {
   const end = key.indexOf('/', root.length);
   if (!key.startsWith(root) || end <= root.length) return undefined;
   return nameOfPart(key.slice(root.length, end));

@@ -1,6 +1,19 @@
 /** Records that a service, a schedule or a group should have a process. `absence.ts` reads the records. See DESIGN.md. */
 
-import { del, isConclaveError, isRetryable, key, type Lease, type Namespace, prefix, put, range, type Session, txn } from '@conclave/sdk';
+import {
+  del,
+  isConclaveError,
+  isRetryable,
+  key,
+  type Lease,
+  type Namespace,
+  prefix,
+  put,
+  range,
+  type Session,
+  txn,
+  waitUntil,
+} from '@conclave/sdk';
 import { namePart } from './arguments.ts';
 import { processOf } from './identity.ts';
 import { sleep } from './time.ts';
@@ -11,10 +24,13 @@ export type AbsenceKind = 'service' | 'job' | 'shards';
 /** Prefix of all records. Ends with the version of the format. */
 export const presenceRoot = 'conclave/presence/1/';
 
+const nouns: Readonly<Record<AbsenceKind, string>> = { service: 'service', job: 'job', shards: 'group' };
 const retryMsMin = 500;
 const retryMsMax = 30_000;
 /** Time limit for the write of a stop. A pending request keeps the process alive. */
 const stopMs = 2_000;
+/** Time for which a recipe that closes waits for that write. */
+export const leaveMs = 250;
 
 export function presenceRootOf(kind: AbsenceKind): string {
   return `${presenceRoot}${kind}/`;
@@ -22,6 +38,8 @@ export function presenceRootOf(kind: AbsenceKind): string {
 
 /** Keys of one name. */
 export interface PresenceKeys {
+  /** For messages, such as `the service "cart"`. */
+  readonly subject: string;
   /** Last start or clean stop. It has no lease. */
   readonly record: string;
   /** Prefix of the marks: an empty key for each running process, on its lease. */
@@ -30,7 +48,7 @@ export interface PresenceKeys {
 
 export function presenceKeysOf(kind: AbsenceKind, name: string): PresenceKeys {
   const folder = `${presenceRootOf(kind)}${namePart(name)}/`;
-  return { record: `${folder}record`, marks: `${folder}live/` };
+  return { subject: `the ${nouns[kind]} ${JSON.stringify(name)}`, record: `${folder}record`, marks: `${folder}live/` };
 }
 
 /** Returns the pause before another attempt at a record, in milliseconds. */
@@ -38,16 +56,42 @@ export function retryMsOf({ runtime }: Namespace, failures: number): number {
   return Math.min(retryMsMax, retryMsMin * 2 ** failures) * (0.5 + runtime.random() / 2);
 }
 
-/**
- * Writes the start and the clean stop of one process. It never throws or warns, because the recipe works without its record, and
- * the doctor names the entries that have none.
- */
+/** Resolves when a write has ended, or after 250 ms. */
+export function waitBriefly(client: Namespace, written: Promise<unknown>): Promise<void> {
+  const wait = (resolve: () => void): undefined => void written.then(() => resolve());
+  return waitUntil<void>(client, { deadlineMs: leaveMs }, wait, () => undefined);
+}
+
+/** Warns of a failed write of a record. A missing permission is skipped, because older roles lack it, and the doctor says so. */
+export function warnOfRecord({ runtime }: Namespace, err: unknown, message: string): void {
+  if (!isConclaveError(err, 'permission-denied')) runtime.log.warn({ code: 'CONCLAVE_PRESENCE_NOT_RECORDED', err }, message);
+}
+
+/** Warns of a start that was not recorded. */
+export function warnOfStart(client: Namespace, err: unknown, subject: string): void {
+  warnOfRecord(
+    client,
+    err,
+    `the start of ${subject} was not recorded, so the doctor may be wrong about it: remove the cause, and restart the process`,
+  );
+}
+
+/** Result of a write: its revision, or its error. */
+type Written = { readonly revision?: bigint; readonly error?: unknown };
+
+export type Marking =
+  /** Puts a mark of its own on the lease. The tag tells the users of one lease apart. */
+  | { readonly tag: string }
+  /** Uses a key of the recipe as the mark, which it neither writes nor deletes. `marks` is then the prefix of such keys. */
+  | { readonly key: string };
+
+/** Writes the start and the clean stop of one process. It never throws, because the recipe works without its record. */
 export class Presence {
   /** Set if the store refuses the record for good, as it does for a role that is older than the records. */
   isRefused = false;
   readonly #client: Namespace;
   readonly #keys: PresenceKeys;
-  readonly #tag: string;
+  readonly #marking: Marking;
   #lease: Lease | undefined;
   /** Lease under which this process counts as running. Undefined before the start and after the stop. */
   #announced: Lease | undefined;
@@ -55,13 +99,12 @@ export class Presence {
   /** Marks that this process may have in the store. A lost lease can live on there. */
   #marks: readonly string[] = [];
   /** Write of a start that has no answer yet. */
-  #starting: Promise<unknown> | undefined;
+  #starting: Promise<Written> | undefined;
 
-  /** @param tag - tells the users of one lease apart */
-  constructor(client: Namespace, keys: PresenceKeys, tag: string) {
+  constructor(client: Namespace, keys: PresenceKeys, marking: Marking) {
     this.#client = client;
     this.#keys = keys;
-    this.#tag = tag;
+    this.#marking = marking;
   }
 
   /** Uses each lease of a session, and stops when the program closes it. Returns a function that ends this. */
@@ -89,19 +132,23 @@ export class Presence {
     void this.#announce();
   }
 
-  /** Records a clean stop. Sends its write at once, and resolves when that has ended. Idempotent. */
-  async stop(): Promise<void> {
+  /**
+   * Records a clean stop. Sends its write at once, and resolves when that has ended. Idempotent.
+   *
+   * @param ignoresOthers - records the stop although other marks exist
+   */
+  async stop(ignoresOthers = false): Promise<void> {
     const lease = this.#announced;
     this.#isRunning = false;
     this.#announced = undefined;
     // After a hand-over, the mark belongs to the successor.
     if (lease === undefined || lease.state === 'handed-over' || this.isRefused) return;
     const starting = this.#starting;
-    await this.#writeStop();
-    if (starting === undefined) return;
-    // The start may have been applied after the stop.
-    await starting;
-    if (!this.#isRunning && !this.isRefused) await this.#writeStop();
+    const stoppedAt = await this.#writeStop(ignoresOthers);
+    if (starting === undefined || stoppedAt === undefined) return;
+    const { revision, error } = await starting;
+    const mayBeLater = revision === undefined ? isConclaveError(error) && error.outcome !== 'not-applied' : revision > stoppedAt;
+    if (mayBeLater && !this.#isRunning) await this.#writeStop(ignoresOthers);
   }
 
   async #announce(): Promise<void> {
@@ -109,42 +156,54 @@ export class Presence {
     if (!this.#isRunning || lease === undefined || lease === this.#announced) return;
     this.#announced = lease;
     const client = this.#client;
-    const { record, marks } = this.#keys;
+    const { subject, record, marks } = this.#keys;
+    const marking = this.#marking;
     // A key that ends with the id of its lease would be listed as a lock.
-    const mark = `${marks}${lease.id.toString(16)}-${this.#tag}`;
+    const mark = 'key' in marking ? marking.key : `${marks}${lease.id.toString(16)}-${marking.tag}`;
     const former = this.#marks.filter((one) => one !== mark);
     this.#marks = [...former.slice(-2), mark];
+    const moves = 'key' in marking ? [] : [put(mark, '', { lease }), ...former.map((one) => del(one))];
     for (let failures = 0; this.#announced === lease && lease.state === 'held'; failures++) {
       const written = client
         .txn()
-        .then(put(mark, '', { lease }), put(record, this.#recordOf('running')), ...former.map((one) => del(one)))
+        .then(...moves, put(record, this.#recordOf('running')))
         .commit()
         .then(
-          () => undefined,
-          (error: unknown) => error,
+          ({ revision }): Written => ({ revision }),
+          (error: unknown): Written => ({ error }),
         );
       this.#starting = written;
-      const error = await written;
+      const { error } = await written;
       if (this.#starting === written) this.#starting = undefined;
       if (error === undefined && this.#marks.at(-1) === mark) this.#marks = [mark];
       this.isRefused = isConclaveError(error, 'permission-denied');
-      if (error === undefined || !isRetryable(error, 'no-space')) return;
+      // The next lease, or the stop, writes again.
+      if (error === undefined || this.#announced !== lease || isConclaveError(error, 'lease-not-found')) return;
+      if (!isRetryable(error, 'no-space')) return warnOfStart(client, error, subject);
       await sleep(client.runtime, retryMsOf(client, failures));
     }
   }
 
-  /** Deletes the own mark and looks for others in one transaction, so that exactly the last of several leaving processes finds none. */
-  async #writeStop(): Promise<void> {
-    const { record, marks } = this.#keys;
+  /**
+   * Deletes the own mark and looks for others in one transaction, so that exactly the last of several leaving processes finds none.
+   * Returns the revision, or undefined after a failure.
+   */
+  async #writeStop(ignoresOthers: boolean): Promise<bigint | undefined> {
+    const { subject, record, marks } = this.#keys;
     const own = this.#marks.toSorted();
-    const starts = [marks, ...own.map((mark) => `${mark}\0`)];
+    const starts = ignoresOthers ? [] : [marks, ...own.map((mark) => `${mark}\0`)];
     const others = starts.map((start, at) => range(start, own[at] ?? (prefix(marks).end as Uint8Array)));
     const asLast = txn()
       .if(key(record).exists(), ...others.map((gap) => key(gap).version.equals(0)))
       .then(put(record, this.#recordOf('stopped')));
-    const stop = this.#client.txn().then(asLast, ...own.map((mark) => del(mark)));
-    // Without this write the stop looks like a death, which the doctor reports with its cure.
-    await stop.commit({ deadlineMs: stopMs }).catch(() => undefined);
+    const stop = this.#client.txn().then(asLast, ...('key' in this.#marking ? [] : own.map((mark) => del(mark))));
+    const message = `the stop of ${subject} was not recorded, so the doctor may report a death: if it is gone for good, run conclave forget`;
+    try {
+      return (await stop.commit({ deadlineMs: stopMs })).revision;
+    } catch (err) {
+      warnOfRecord(this.#client, err, message);
+      return undefined;
+    }
   }
 
   #recordOf(state: 'running' | 'stopped'): string {

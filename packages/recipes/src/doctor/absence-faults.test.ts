@@ -3,13 +3,14 @@ import { once } from 'node:events';
 import { goEndpoints, register, schedule } from '@conclave/recipes';
 import { shards } from '@conclave/recipes/kit';
 import { type Absences, type Changed, type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
-import { type Client, type Operation, prefix } from '@conclave/sdk';
+import { type Client, type Comparison, type Operation, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { describe, expect, test } from 'vitest';
 
 const recordsRoot = 'conclave/presence/1/';
 /** Time after which the leases of a crashed process have expired. */
 const expiryMs = 12_000;
+const warning = 'CONCLAVE_PRESENCE_NOT_RECORDED';
 const untilAborted = async ({ signal }: { signal: AbortSignal }): Promise<unknown> => signal.aborted || (await once(signal, 'abort'));
 const codesOf = ({ findings }: Diagnosis): string[] => findings.map(({ severity, code, subject }) => `${severity} ${code} ${subject}`);
 
@@ -84,7 +85,7 @@ async function storeWithRoles() {
       await client.users.grantRole(username, username);
     }
     await client.auth.enable();
-    return { cart: cart!, old: { username: 'old', password: 'secret' } };
+    return { cart: cart!, old: { username: 'old', password: 'secret' }, root };
   });
   const warnings: unknown[] = [];
   const warn = (fields: object): void => void ('code' in fields && warnings.push(fields));
@@ -154,11 +155,10 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
     await c.run(start(await s.process()));
     const fed = c.record<Diagnosis>(ops.doctor.watch());
     await c.advance(1_000);
-    const [mark] = (await c.run(client.list(prefix(`${recordsRoot}${kind}/cart/live/`)))).kvs;
     // A schedule learns of the loss with its next renewal, which is due after a third of 10 s.
     await c.advance(1_500);
     const leases = await c.run(client.lease.list());
-    expect(leases).toContain(mark?.lease);
+    expect(leases).toHaveLength(1);
     await c.run(Promise.all(leases.map((lease) => client.lease.revoke(lease))));
     expect((await c.run(list(ops))).absent).toMatchObject([{ state: 'died' }]);
     expect(await s.check()).toEqual([]);
@@ -196,6 +196,8 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
       await c.advance(2_000);
       expect(codesOf(await c.run(ops.doctor.check()))).toEqual([]);
     }
+    await c.run(Promise.all(fleet.map((process) => process.close())));
+    await c.advance(expiryMs);
     expect(fed.values.flatMap(codesOf)).toEqual([]);
     expect(s.warnings).toEqual([]);
   });
@@ -212,6 +214,24 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
     expect(s.warnings).toEqual([]);
   });
 
+  test('warns of a stop that the store has missed', async () => {
+    await using s = await storeWithRoles();
+    const process = await s.login('cart');
+    const running = await s.c.run(start(process));
+    await s.c.advance(1_000);
+    s.c.isolate(process);
+    running.close().catch(() => undefined);
+    await s.c.advance(30_000);
+    expect(s.warnings).toContainEqual(expect.objectContaining({ code: warning }));
+  });
+
+  test('warns of a start that the store rejects', async () => {
+    await using s = await storeWithRoles();
+    await s.c.run(start(rejectingRecords(await s.login('cart'))));
+    await s.c.advance(1_000);
+    expect(s.warnings).toMatchObject([{ code: warning }]);
+  });
+
   test('costs nothing at rest', async () => {
     await using s = await store();
     await s.c.run(start(await s.process()));
@@ -226,24 +246,34 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
     await using s = await store();
     const timed = async (isHanging: boolean): Promise<number> => {
       const process = await s.process();
-      const { txn } = process;
-      process.txn = () => {
-        const built = txn.call(process);
-        const then: (...all: Operation[]) => unknown = built.then.bind(built);
-        const hanging = { commit: () => new Promise(() => undefined) };
-        const value = (...all: Operation[]) => (isHanging && isRecordWrite(all) ? hanging : then(...all));
-        return Object.defineProperty(built, 'then', { value });
-      };
+      if (isHanging) answeringRecords(process, () => new Promise(() => undefined));
       const before = s.c.runtime.monotonic();
       await s.c.run(async () => await (await start(process)).close());
       return s.c.runtime.monotonic() - before;
     };
     const usualMs = await timed(false);
-    // A schedule sends nothing else when it closes, so it waits 250 ms for the answer.
-    expect(await timed(true)).toBeLessThan(usualMs + (kind === 'job' ? 300 : 50));
+    // Schedules and shards send nothing after that write, so they wait 250 ms for the answer.
+    expect(await timed(true)).toBeLessThan(usualMs + (kind === 'service' ? 50 : 300));
     expect((await s.c.run(s.client.get(`${recordsRoot}${kind}/cart/record`)))?.value).toContain('"pid":1');
   });
 });
+
+/** Replaces the commit of each transaction of a client that writes a record. */
+function answeringRecords(client: Client, commit: () => Promise<never>): Client {
+  const { txn } = client;
+  const tapped = (built: ReturnType<typeof txn>): ReturnType<typeof txn> => {
+    const when = built.if.bind(built);
+    const then: (...all: Operation[]) => unknown = built.then.bind(built);
+    Object.defineProperty(built, 'if', { value: (...all: Comparison[]) => tapped(when(...all)) });
+    return Object.defineProperty(built, 'then', { value: (...all: Operation[]) => (isRecordWrite(all) ? { commit } : then(...all)) });
+  };
+  client.txn = () => tapped(txn.call(client));
+  return client;
+}
+
+function rejectingRecords(client: Client): Client {
+  return answeringRecords(client, () => Promise.reject(new Error('rejected')));
+}
 
 function isRecordWrite(operations: readonly unknown[]): boolean {
   const text = (_: string, value: unknown): unknown => {
@@ -286,6 +316,16 @@ describe('a service', () => {
     await c.run(ops.services.forget('cart'));
     expect(await c.run(ops.services.list())).toMatchObject({ services: [] });
     expect(await c.run(ops.services.forget('cart'))).toEqual({ revision: '0' });
+  });
+
+  test('that an operator has drained stays critical while it runs, and its cure says how it stops', async () => {
+    await using s = await store();
+    const instance = await s.c.run(register(await s.process(), 'cart', { id: 'a', address: '10.0.0.1:80' }));
+    await s.c.run(s.ops.services.drain('cart', 'a'));
+    const { findings } = await s.c.run(s.ops.doctor.check());
+    expect(findings).toMatchObject([{ code: 'service-down', severity: 'critical', cure: expect.stringContaining('end its instances') }]);
+    await s.c.run(instance.close());
+    expect(await s.check()).toEqual([]);
   });
 
   test('with another layout is noticed too', async () => {
@@ -338,6 +378,70 @@ test('the schedules of a client share one lease, which ends with the last of the
   expect((await c.run(s.ops.jobs.list())).absent).toMatchObject([{ name: 'a', state: 'stopped' }]);
   await c.run(jobs[1]!.close());
   expect(await c.run(client.lease.list())).toEqual([]);
+});
+
+test.for(['before', 'after'])('a schedule that starts %s a registration uses its lease, and outlives it', async (order) => {
+  await using s = await store();
+  const { c, client } = s;
+  const process = await s.process();
+  const [service, job, group] = recipes as [Recipe, Recipe, Recipe];
+  const fed = c.record<Diagnosis>(s.ops.doctor.watch());
+  if (order === 'before') await c.run(job.start(process).then(() => c.advance(1_000)));
+  const instance = await c.run(service.start(process));
+  if (order === 'after') await c.run(job.start(process));
+  await c.run(group.start(process));
+  await c.advance(1_000);
+  const leases = await c.run(client.lease.list());
+  expect(leases).toHaveLength(2);
+  await c.run(Promise.all(leases.map((lease) => client.lease.revoke(lease))));
+  await c.advance(expiryMs);
+  expect(await c.run(client.lease.list())).toHaveLength(2);
+  await c.run(instance.close());
+  expect((await c.run(s.ops.jobs.list())).absent).toBeUndefined();
+  await c.advance(expiryMs);
+  expect(fed.values.flatMap(codesOf)).toEqual([]);
+  c.crash(process);
+  await c.advance(expiryMs);
+  expect(await s.check()).toEqual(['critical job-without-process cart', 'critical shards-without-owner cart']);
+});
+
+test('a job is overdue after a death and after a clean stop, and all cures name one command', async () => {
+  await using s = await store();
+  const { c } = s;
+  const process = await s.process();
+  await c.run(schedule(process, 'dead', '* * * * *', () => undefined));
+  await c.run((await c.run(schedule(process, 'stopped', '* * * * *', () => undefined))).close());
+  c.crash(process);
+  await c.advance(120_000);
+  const { findings } = await c.run(s.ops.doctor.check());
+  expect(findings.map(({ code, cure }) => `${code}: ${/conclave .*/.exec(cure)}`)).toEqual([
+    'job-without-process: conclave forget job dead',
+    'job-overdue: conclave forget job dead',
+    'job-overdue: conclave forget job stopped',
+  ]);
+  expect(findings[2]?.evidence).toContainEqual(expect.stringContaining('shop (web-1, pid 1), closed the schedule'));
+});
+
+test('a drain and the removal of a job succeed with a warning if their write of the record fails', async () => {
+  await using s = await storeWithRoles();
+  const { c } = s;
+  const process = await s.login('cart');
+  await c.run(register(process, 'cart', { id: 'a', address: '10.0.0.1:80' }));
+  await c.run((await c.run(schedule(process, 'cart', '0 3 29 2 *', () => undefined))).close());
+  const ops = operations(rejectingRecords(await s.login('root')));
+  await c.run(ops.services.drain('cart', 'a'));
+  await c.run(ops.jobs.remove('cart'));
+  expect(s.warnings).toMatchObject([{ code: warning }, { code: warning }]);
+});
+
+test('a live group beyond the first 1,000 is not dead', async () => {
+  await using s = await store();
+  const { c, client } = s;
+  await c.run(shards(client, 'last', 1, untilAborted));
+  await c.run(Promise.all(Array.from({ length: 1_000 }, (_, at) => client.put(`conclave/shards/1/${at}/grants/turn`, ''))));
+  const { hasMore, absent } = await c.run(s.ops.shards.list());
+  expect(hasMore).toBe(true);
+  expect(absent).toBeUndefined();
 });
 
 test('items that nobody assigns are a finding while the group has members', async () => {

@@ -5,7 +5,7 @@ import type { JobList } from '../jobs/operations.ts';
 import type { ServiceList } from '../services/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';
 import type { ShardGroupInfo, ShardGroupList } from '../shards/operations.ts';
-import { commandLine, counted, type Examination, type Fault, grouped, processOf } from './finding.ts';
+import { commandLine, counted, type Examination, type Fault, forgetLine, grouped, processOf } from './finding.ts';
 
 /** Codes of the faults that a lost lease or a hand-over causes for a moment. They count only if they last. */
 export const absenceCodes: ReadonlySet<string> = new Set(['service-died', 'job-without-process', 'shards-without-owner']);
@@ -99,8 +99,7 @@ function evidenceOf({ at, process }: Absence, noun: string): string[] {
 }
 
 function cureOf(start: string, kind: string, { name }: Absence): string {
-  const forget = commandLine(`forget ${kind}`, [name]) ?? `conclave forget ${kind}, with its name`;
-  return `${start}. If one still runs, it hangs or cannot reach the store. If this is gone for good, run ${forget}`;
+  return `${start}. If one still runs, it hangs or cannot reach the store. If this is gone for good, run ${forgetLine(kind, name)}`;
 }
 
 /** Adds the faults, and says what the records leave unknown. */

@@ -167,6 +167,11 @@ export function commandLine(verb: string, names: readonly string[], options: rea
   return words.some((word) => /[\0\ufffd]/.test(word)) ? null : ['conclave', verb, ...words.map(quoted)].join(' ');
 }
 
+/** Returns the command that forgets an entry, for the text of a cure. */
+export function forgetLine(kind: string, name: string): string {
+  return commandLine(`forget ${kind}`, [name]) ?? `conclave forget ${kind}, with its name`;
+}
+
 function quoted(word: string): string {
   if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
   if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;

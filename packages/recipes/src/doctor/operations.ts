@@ -102,7 +102,7 @@ export class DoctorOperations {
         areas: ['jobs'],
         read: (options) => jobs.list(options),
         watch: () => jobs.watch(),
-        examine: (all) => [withProblems(withAbsentJobs(all, examineJobs(all.jobs)), all.problems)],
+        examine: (all) => [withProblems(withAbsentJobs(all, examineJobs(all)), all.problems)],
       }),
       rechecked(client, {
         areas: ['services'],

@@ -1,8 +1,10 @@
 import type { Refusals, RefusingService } from '../config/operations/refusing-services.ts';
+import type { Absence } from '../core/absence.ts';
 import type { ElectionInfo } from '../election/operations.ts';
 import type { FlagList } from '../flags/operations.ts';
 import type { JobInfo } from '../jobs/job-list.ts';
 import { scheduleRoot } from '../jobs/layout.ts';
+import type { JobList } from '../jobs/operations.ts';
 import type { DeadlockStep } from '../lock/deadlocks.ts';
 import type { LockInfo, LockList } from '../lock/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';
@@ -12,6 +14,7 @@ import {
   counted,
   type Examination,
   type Fault,
+  forgetLine,
   grouped,
   isLongAgo,
   type LongWait,
@@ -129,25 +132,30 @@ function deadlockFault(steps: readonly DeadlockStep[]): Fault {
   };
 }
 
-export function examineJobs(jobs: readonly JobInfo[]): Examination {
+export function examineJobs({ jobs, absent = [] }: JobList): Examination {
+  const absences = new Map(absent.map((absence) => [absence.name, absence]));
   const paused = jobs.filter(({ pause }) => pause !== null).length;
   const summary = jobs.length === 0 ? 'none' : `${jobs.length} scheduled${paused === 0 ? '' : `, ${paused} paused`}`;
-  return { faults: jobs.flatMap((job) => [...overdueFault(job), ...failingFault(job)]), summary };
+  return { faults: jobs.flatMap((job) => [...overdueFault(job, absences.get(job.name)), ...failingFault(job)]), summary };
 }
 
-function overdueFault({ name, overdueSince, running, runs: [last] }: JobInfo): Fault[] {
+function overdueFault({ name, overdueSince, running, runs: [last] }: JobInfo, absence: Absence | undefined): Fault[] {
   if (overdueSince === null) return [];
   const before = last === undefined ? 'it has never run' : `its last run began at ${last.startedAt}, on ${processOf(last.process)}`;
+  const stops =
+    absence?.state === 'stopped' ? [`its last process, ${processOf(absence.process)}, closed the schedule at ${absence.at}`] : [];
+  // `forget` refuses a job whose processes write no record.
+  const retire = absence === undefined ? 'remove it with conclave jobs remove.' : `run ${forgetLine('job', name)}`;
   return [
     {
       code: 'job-overdue',
       severity: 'warning',
       subject: name,
       title: `The job ${name} is overdue`,
-      evidence: [`a run should have begun at ${overdueSince}`, running === null ? before : `${before}, and has not ended`],
+      evidence: [`a run should have begun at ${overdueSince}`, running === null ? before : `${before}, and has not ended`, ...stops],
       cure:
         running === null
-          ? 'Start a process that has this schedule. If the job is retired, remove it with conclave jobs remove.'
+          ? `Start a process that has this schedule. If the job is retired, ${retire}`
           : 'Find out why the run takes so long, and give the schedule a timeLimitMs.',
       command: commandLine('jobs', [name]),
     },
@@ -212,6 +220,8 @@ function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault 
     return { ...fault, severity: 'warning', title: `The service ${name} has no instance`, evidence, cure };
   }
   const overridden = instances.find(({ whyNoCalls, own }) => whyNoCalls?.cause === 'operator' && own.state === 'up' && own.weight > 0);
+  const isDrained = instances.every(({ state }) => state === 'draining');
+  const stop = isDrained ? ' If the service is meant to stop, end its instances. It is then shown as stopped.' : '';
   return {
     ...fault,
     severity: instances.every(({ health }) => health?.state === 'pending') ? 'warning' : 'critical',
@@ -220,7 +230,7 @@ function serviceFault({ name, instances, unusedOverrides }: ServiceInfo): Fault 
     cure:
       overridden === undefined
         ? 'Remove the cause that the instances give, or start another one.'
-        : 'Bring back an instance that an operator has taken out.',
+        : `Bring back an instance that an operator has taken out.${stop}`,
     command: overridden === undefined ? fault.command : commandLine('services restore', [name, overridden.id]),
   };
 }

@@ -12,7 +12,7 @@ import { type Listing, type ListQuery, readableParts, readListing, watchListing 
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operator.ts';
 import { aRevision, assertValue, type CallOptions, OptionTable, rule } from '../core/options.ts';
-import { presenceKeysOf, presenceRootOf } from '../core/presence.ts';
+import { presenceKeysOf, presenceRootOf, warnOfRecord } from '../core/presence.ts';
 import { withoutLogin } from './address.ts';
 import { givenInstance, overrideIn } from './instance.ts';
 import { aLayout, assertText, homeOf, overridesOf, ownLayout, type ServiceLayout, servicesRoot, toServiceName } from './layout.ts';
@@ -128,8 +128,10 @@ export class ServiceOperations {
    */
   async drain(service: string, id: string, options: OverrideOptions = {}): Promise<Changed> {
     const changed = await this.#change({ service, id }, { action: 'drain', field: 'state', value: 'draining' }, options);
-    // The drain is made. Without the note, instances that are killed after it count as dead.
-    await this.#noteIfDrained(service, tables.override.check(options)).catch(() => undefined);
+    await this.#noteIfDrained(service, tables.override.check(options)).catch((err: unknown) => {
+      const message = `an instance of ${JSON.stringify(service)} was drained, but the service may count as dead if all are killed: repeat the drain`;
+      warnOfRecord(this.#operator.client, err, message);
+    });
     return changed;
   }
 
@@ -170,7 +172,7 @@ export class ServiceOperations {
     const checked = changeTable.check(options);
     const name = toServiceName(service);
     const keys = { processes: ownLayout.prefix(name), leftovers: overridesOf(name) };
-    return await forget(this.#operator, { kind: 'service', name, subject: `the service ${JSON.stringify(name)}`, ...keys }, checked);
+    return await forget(this.#operator, { kind: 'service', name, ...keys }, checked);
   }
 
   async #noteIfDrained(service: string, { layout, deadlineMs, signal }: OverrideOptions): Promise<void> {

@@ -13,6 +13,7 @@ import {
 import { beforeClose } from '../core/closing.ts';
 import { processOf } from '../core/identity.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
+import { lendToMarks } from '../core/leased-presence.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
@@ -76,6 +77,7 @@ export class Registration implements AsyncDisposable {
   readonly #init: RegistrationInit;
   readonly #entry: HeldEntry;
   readonly #presence: Presence;
+  readonly #endLending: (() => Promise<void>) | undefined;
   readonly #checker: HealthChecker | undefined;
   readonly #origin: InstanceDetails | undefined;
   readonly #status: LiveValue<RegistrationStatus>;
@@ -109,12 +111,11 @@ export class Registration implements AsyncDisposable {
       onChange: () => this.#publish(),
     });
     // The successor of a session gets the same tag. The id itself may contain a password.
-    this.#presence = new Presence(
-      client,
-      presenceKeysOf('service', service),
-      createHash('sha256').update(withoutLogin(id)).digest('hex').slice(0, 8),
-    );
+    this.#presence = new Presence(client, presenceKeysOf('service', service), {
+      tag: createHash('sha256').update(withoutLogin(id)).digest('hex').slice(0, 8),
+    });
     if (session !== undefined) this.#life.defer(this.#presence.follow(session));
+    this.#endLending = session !== undefined && init.ownsSession ? lendToMarks(client, session) : undefined;
     this.#status = new LiveValue(this.#statusNow());
     this.#checkAddress();
     // Leaving can fail, so the client and the signal call `asyncDispose`, which turns the error into a warning.
@@ -327,6 +328,7 @@ export class Registration implements AsyncDisposable {
       this.#warn({ err }, 'leaves without draining, because its state could not be written');
     }
     try {
+      await this.#endLending?.();
       if (ownsSession) await session?.close();
       else await this.#entry.release();
     } finally {

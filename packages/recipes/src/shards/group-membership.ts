@@ -1,14 +1,14 @@
 import { type HeldKey, key, type Lease, onAbort, prefix, put, type Session } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { Following } from '../core/following.ts';
-import { LeasedPresence } from '../core/leased-presence.ts';
-import { presenceKeysOf } from '../core/presence.ts';
+import { Presence, presenceKeysOf, waitBriefly } from '../core/presence.ts';
 import { Coordinator, type CoordinatorInit } from './coordinator.ts';
 import { Holdings, type HoldingsHost } from './holdings.ts';
 import type { ItemList } from './item-list.ts';
 import { type MemberEntry, type Roster, recordOf, type ShardMember } from './layout.ts';
 
 export interface MembershipHost extends CoordinatorInit, Pick<HoldingsHost, 'own'> {
+  readonly id: string;
   readonly ttlSeconds: number;
   self(): ShardMember;
   list(): ItemList;
@@ -20,8 +20,8 @@ export interface MembershipHost extends CoordinatorInit, Pick<HoldingsHost, 'own
 export class GroupMembership {
   readonly #host: MembershipHost;
   readonly #following: Following;
-  /** Has a lease of its own. A coordinator may attach grants to a lease only if its role covers all keys of that lease. */
-  readonly #presence: LeasedPresence;
+  /** Uses the member's key as its mark. A coordinator may attach grants to a lease only if its role covers all keys of that lease. */
+  readonly #presence: Presence;
   #session: Session | undefined;
   #record: HeldKey | undefined;
   /** Latest record without its time, and that time. */
@@ -40,7 +40,7 @@ export class GroupMembership {
   constructor(host: MembershipHost) {
     const { client, name, layout } = host;
     this.#host = host;
-    this.#presence = new LeasedPresence(client, presenceKeysOf('shards', name), host.ttlSeconds);
+    this.#presence = new Presence(client, { ...presenceKeysOf('shards', name), marks: layout.members }, { key: layout.members + host.id });
     this.#following = new Following({
       client,
       targets: [prefix(layout.roster)],
@@ -65,15 +65,14 @@ export class GroupMembership {
 
   /** Joins the group. Unless it is lazy, it resolves when the store has the record. */
   async open({ timeoutMs, lazy, signal }: StartOptions): Promise<void> {
-    const { client, layout, ttlSeconds } = this.#host;
+    const { client, id, layout, ttlSeconds } = this.#host;
     const startedAt = client.runtime.monotonic();
     const rest = () => ({ signal, deadlineMs: timeoutMs ? Math.max(1, startedAt + timeoutMs - client.runtime.monotonic()) : undefined });
-    if (!this.#following.signal.aborted) this.#presence.start();
     const session = await client.session({ ttlSeconds, lazy, ...rest() });
     if (this.#following.signal.aborted) return await session.close();
     this.#session = session;
-    const self = this.#host.self();
-    this.#record = session.hold(layout.members + self.id, this.#presentRecord(), { ifTaken: 'overwrite' });
+    this.#presence.start();
+    this.#record = session.hold(layout.members + id, this.#presentRecord(), { ifTaken: 'overwrite' });
     this.#record.status().subscribe(({ state }) => {
       if (state === 'failed') void this.#rewrite();
     });
@@ -94,16 +93,17 @@ export class GroupMembership {
     return written;
   }
 
-  /** Records that this member stops on purpose, before it waits for its bodies. */
-  beginToLeave(): void {
-    void this.#presence.stop();
-  }
-
   /** Revokes the lease, which deletes the record and the remaining grants. */
   async close(): Promise<void> {
     void this.#following.close();
-    void this.#presence.stop();
-    await this.#session?.close();
+    // Members that record no stop would otherwise leave the group as dead.
+    const ignoresOthers = this.#roster.entries.some(({ recordsPresence }) => !recordsPresence);
+    try {
+      await this.#session?.close();
+    } finally {
+      // Comes after the revocation, so that the last of several leaving members finds no other.
+      await waitBriefly(this.#host.client, this.#presence.stop(ignoresOthers));
+    }
   }
 
   /** Keeps the time while the rest is the same, so that a repeated list does not look like a deploy to the doctor. */
@@ -111,7 +111,7 @@ export class GroupMembership {
     const self = this.#host.self();
     const content = recordOf(self);
     if (this.#change?.content !== content) this.#change = { content, at: new Date(this.#host.client.runtime.wall()).toISOString() };
-    return recordOf(self, this.#change.at);
+    return recordOf(self, { changedAt: this.#change.at, recordsPresence: !this.#presence.isRefused });
   }
 
   /** Resolves when the record is in place, or the member has closed. A session does not repeat a write that was refused. */
@@ -140,8 +140,8 @@ export class GroupMembership {
     const host = this.#host;
     const { entries } = this.#roster;
     const lease = this.#holdings?.lease;
-    const { id } = host.self();
-    const entry = entries.find(({ member, kv }) => member.id === id && kv.lease === lease?.id);
+    const entry = entries.find(({ member, kv }) => member.id === host.id && kv.lease === lease?.id);
+    if (lease !== undefined && entry !== undefined && entry.kv.lease !== this.#entry?.kv.lease) void this.#recordStart(lease);
     this.#entry = entry;
     const own = entry === entries[0] ? entry?.kv : undefined;
     if (this.#coordinator?.own.createRevision !== own?.createRevision || this.#coordinator?.own.lease !== own?.lease) {
@@ -151,6 +151,13 @@ export class GroupMembership {
     this.#coordinator?.setRoster(this.#roster, host.list());
     if (lease !== undefined && entry !== undefined && this.#mustPublish(entry)) void this.#publish(lease);
     host.onSynced();
+  }
+
+  async #recordStart(lease: Lease): Promise<void> {
+    const wasRefused = this.#presence.isRefused;
+    await this.#presence.use(lease);
+    // After a rejection, `announce` keeps trying, and reports an issue.
+    if (this.#presence.isRefused !== wasRefused && !this.#following.signal.aborted) await this.announce().catch(() => undefined);
   }
 
   /** The coordinator knows its own list. It gets each other list from the oldest member that has it. */

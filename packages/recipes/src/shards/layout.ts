@@ -29,6 +29,8 @@ export interface MemberEntry {
   readonly member: ShardMember;
   /** Time at which it joined, changed its list or began to leave, by its own clock. Null in the records of earlier releases. */
   readonly changedAt: string | null;
+  /** False if it has an older release or role, and so will not record its stop. */
+  readonly recordsPresence: boolean;
   readonly kv: KeyValue;
 }
 
@@ -97,8 +99,11 @@ export class Layout {
   }
 }
 
-export function recordOf({ value, process, listed, digest, isLeaving }: ShardMember, changedAt?: string): string {
-  return JSON.stringify({ value, listed, digest, isLeaving, changedAt, ...process });
+export function recordOf(
+  { value, process, listed, digest, isLeaving }: ShardMember,
+  more?: Pick<MemberEntry, 'changedAt' | 'recordsPresence'>,
+): string {
+  return JSON.stringify({ value, listed, digest, isLeaving, ...more, ...process });
 }
 
 function memberIn(id: string, text: string): Omit<MemberEntry, 'kv'> | undefined {
@@ -107,7 +112,7 @@ function memberIn(id: string, text: string): Omit<MemberEntry, 'kv'> | undefined
     const { value, listed, digest, isLeaving } = record;
     if (typeof value !== 'string' || !Number.isSafeInteger(listed) || typeof digest !== 'string') return undefined;
     const member = Object.freeze({ id, value, process: processIn(record), listed, digest, isLeaving: isLeaving === true });
-    return { member, changedAt: timeIn(record.changedAt) };
+    return { member, changedAt: timeIn(record.changedAt), recordsPresence: record.recordsPresence === true };
   } catch {
     // The operations report the key as a problem.
     return undefined;

@@ -3,7 +3,7 @@ import { type Absences, absencesIn, forget } from '../core/absence.ts';
 import { toName } from '../core/arguments.ts';
 import type { Listing, ListQuery, Problem } from '../core/listing.ts';
 import { NamedList, type NameFilter, type Selection } from '../core/name-filter.ts';
-import { entriesBelow } from '../core/named-keys.ts';
+import { entriesBelow, nameBelow } from '../core/named-keys.ts';
 import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operator.ts';
 import type { CallOptions } from '../core/options.ts';
 import { presenceRootOf } from '../core/presence.ts';
@@ -110,8 +110,7 @@ export class ShardOperations {
   async forget(group: string, options: ChangeOptions = {}): Promise<Changed> {
     const checked = changeTable.check(options);
     const name = toName(group, 'a group');
-    const subject = `the group ${JSON.stringify(name)}`;
-    return await forget(this.#operator, { kind: 'shards', name, subject, processes: new Layout(name).members }, checked);
+    return await forget(this.#operator, { kind: 'shards', name, processes: new Layout(name).members }, checked);
   }
 }
 
@@ -120,11 +119,20 @@ export function shardQuery(selection: Selection): ListQuery<Omit<ShardGroupList,
     subject: 'the shards',
     prefixes: selection.below(shardsRoot, presenceRootOf('shards')),
     build(kvs, problems) {
-      const describe = (name: string, own: readonly KeyValue[]) => groupOf(name, own, { problems, hasItems: selection.name !== undefined });
+      const marked = new Set<string>();
+      const describe = (name: string, own: readonly KeyValue[]): ShardGroupInfo => {
+        const layout = new Layout(name);
+        if (own.some((kv) => layout.entryIn(kv)?.recordsPresence)) marked.add(name);
+        return groupOf(name, own, { problems, hasItems: selection.name !== undefined });
+      };
       const { entries, hasMore } = entriesBelow(shardsRoot, kvs, describe);
       const groups = entries.filter(({ members, owned }) => members.length + owned > 0);
-      const listed = groups.map(({ name, members }) => ({ name, hasProcess: () => members.some(({ isLeaving }) => !isLeaving) }));
-      return { groups, hasMore, ...absencesIn(kvs, listed, problems) };
+      const listed = groups.map(({ name, members }) => ({ name, hasProcess: () => members.length > 0, isMarked: marked.has(name) }));
+      const { absent = [], ...unknown } = absencesIn(kvs, listed, problems);
+      // A group beyond the end of the list may have members.
+      const alive = new Set(hasMore ? kvs.map(({ key }) => nameBelow(shardsRoot, key)) : []);
+      const gone = absent.filter(({ name }) => !alive.has(name));
+      return { groups, hasMore, ...(gone.length > 0 && { absent: gone }), ...unknown };
     },
   };
 }

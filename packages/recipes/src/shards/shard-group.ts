@@ -85,6 +85,7 @@ export class ShardGroup implements AsyncDisposable {
     if (init.isFixed) return;
     this.#membership = new GroupMembership({
       ...this.#host,
+      id: this.id,
       layout: new Layout(name),
       settleMs,
       self: () => this.#self(),
@@ -174,7 +175,6 @@ export class ShardGroup implements AsyncDisposable {
   async #leave(): Promise<void> {
     // Lets a caller that is in the middle of a change, such as a listener of a body's signal, finish it first.
     await Promise.resolve();
-    this.#membership?.beginToLeave();
     // If the record cannot be written, the end of the lease tells the others.
     if (this.#running.size > 0) this.#membership?.announce().catch(() => undefined);
     for (const ownership of [...this.#running]) this.#releaseIfUnwanted(ownership);

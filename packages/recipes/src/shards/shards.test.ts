@@ -365,8 +365,8 @@ scenario(
   'a lazy member joins when it may write',
   async (fleet, c) => {
     const client = await fleet.connect();
-    // The first transactions write the record of the group, and the key of the session.
-    fleet.unrefused = 2;
+    // The first transaction writes the key of the session.
+    fleet.unrefused = 1;
     fleet.refused.add(client);
     const group = await shards(client, 'tenants', 1, { lazy: true }, untilAborted);
     await c.advance(3_000);
