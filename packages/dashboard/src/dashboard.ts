@@ -103,7 +103,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
     const route = routes.get(name);
     const session = await access.admit(request, context, route?.need ?? 'read');
     if (hub.isClosed) throw new Refusal(503, 'closed', 'the dashboard was closed');
-    sampler.start();
+    sampler.start(() => hub.untilLoaded());
     if (route === undefined) throw new Refusal(404, 'unknown-route', 'the dashboard has no such route: load the page again');
     if (route.method !== (request.method === 'HEAD' ? 'GET' : request.method))
       throw new Refusal(405, 'wrong-method', `this route takes ${route.method}`);

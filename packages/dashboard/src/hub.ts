@@ -42,6 +42,8 @@ const heartbeatMs = 5_000;
 /** Time after which a page must open a new stream, so that `authorize` decides again. */
 const streamLifeMs = 60_000;
 const retryMs = 2_000;
+/** Interval at which background reads look whether the feeds have loaded. */
+const loadingMs = 500;
 /** Shortest pause between two readings of the lists that no page shows. */
 const keepingMs = 30_000;
 /** Ratio of that pause to the time of a reading, which limits the load on a large store. */
@@ -163,6 +165,16 @@ export class Hub {
     for (const source of this.#sources.values()) source.stop();
   }
 
+  /** Resolves when a page has all its answers, or after 5 s. Background reads wait for this, so that a person's screen goes first. */
+  async untilLoaded(): Promise<void> {
+    const isLoaded = (): boolean => this.#streams.size > 0 && ![...this.#sources.values()].some(isLoading);
+    for (let waits = 0; waits < 10 && !isLoaded(); waits++) await this.#sleep(loadingMs);
+  }
+
+  #sleep(ms: number): Promise<void> {
+    return new Promise((resolve) => this.#context.client.runtime.timer(ms, resolve, { background: true }));
+  }
+
   /** Returns the empty text while the feed has no answer. */
   #lineOf(feed: number, { request, source }: { readonly request: FeedRequest; readonly source: Source }, { readOnly }: Session): string {
     const { name, window = {} } = request;
@@ -196,13 +208,12 @@ export class Hub {
     if (this.#isKeeping) return;
     this.#isKeeping = true;
     const { runtime } = this.#context.client;
-    const sleep = (ms: number) => new Promise<void>((resolve) => runtime.timer(ms, resolve, { background: true }));
-    // The screen that a person waits for goes first.
-    for (let waits = 0; waits === 0 || (waits < 10 && [...this.#sources.values()].some(isLoading)); waits++) await sleep(500);
+    await this.#sleep(loadingMs);
+    await this.untilLoaded();
     do {
       const startedAt = runtime.monotonic();
       for (const request of keptFeeds) if (!this.isClosed && !this.#store.isDown) await this.#readOnce(request);
-      await sleep(Math.min(10 * keepingMs, Math.max(keepingMs, keepingRatio * (runtime.monotonic() - startedAt))));
+      await this.#sleep(Math.min(10 * keepingMs, Math.max(keepingMs, keepingRatio * (runtime.monotonic() - startedAt))));
     } while (this.#streams.size > 0);
     this.#isKeeping = false;
   }

@@ -34,9 +34,23 @@ async function open() {
 
 function startSampler(client: Client): Sampler {
   const sampler = new Sampler({ namespace: client, ops: operations(client) }, (error) => error as never);
-  sampler.start();
+  sampler.start(async () => undefined);
   return sampler;
 }
+
+test('reads nothing until the first page has loaded', async () => {
+  const { store, own, calls } = await open();
+  const sampler = new Sampler({ namespace: own, ops: operations(own) }, (error) => error as never);
+  onTestFinished(() => sampler.close());
+  let load = (): void => undefined;
+  sampler.start(() => new Promise((resolve) => (load = resolve)));
+  calls.length = 0;
+  await store.advance(4_000);
+  expect(calls).toEqual([]);
+  load();
+  await store.advance(1_000);
+  expect(sampler.chartOf('locks', undefined).times).toHaveLength(1);
+});
 
 test('reads nothing before the first request that it admits, and nothing after it has closed', async () => {
   const { store, own, calls, scrape } = await open();

@@ -24,7 +24,7 @@ interface Track {
   read?: { readonly done: Promise<void>; cancel(): void } | undefined;
 }
 
-/** Time for which the first samples wait, so that they do not slow down the first page. */
+/** Shortest time for which the first samples wait. */
 const firstMs = 1_000;
 /** A source rests this many times as long as its read took, so that a large store is read less often. */
 const restFactor = 30;
@@ -66,9 +66,17 @@ export class Sampler {
     this.#explain = explain;
   }
 
-  /** Does nothing after the first call. */
-  start(): void {
-    if (this.#timer === undefined) this.#roundIn(firstMs);
+  /**
+   * Does nothing after the first call.
+   *
+   * @param untilLoaded - resolves when the first page has its answers, which the first samples would delay
+   */
+  start(untilLoaded: () => Promise<void>): void {
+    const begin = async (): Promise<void> => {
+      await untilLoaded();
+      if (this.#roundAt === undefined) await this.#round();
+    };
+    this.#timer ??= this.#runtime.timer(firstMs, () => void begin(), { background: true });
   }
 
   close(): void {
