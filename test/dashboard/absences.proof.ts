@@ -1,8 +1,9 @@
-// Shows a service, a job and a group that have died, and forgets them.
-import { schedule } from '@conclave/recipes';
+// Shows a service, a job and a group that have died, and forgets them. Shows a lock whose holder may hang.
+import { lock, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
+import { systemRuntime } from '@conclave/wire';
 import { expect, test } from 'vitest';
 import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
 
@@ -43,5 +44,28 @@ test('shows what has died, forgets it by keyboard, and offers that only to those
   }
   const { changes } = await operations(client).changes.list({ recordedOnly: true });
   expect(changes.map(({ subject }) => subject)).toEqual([`shards/${name}`, name, `service/${name}`]);
+  expect(tab.faults).toEqual([]);
+});
+
+test('leads from the overview to a lock for which a process has waited long', async () => {
+  await using browser = await launchBrowser();
+  await using server = await startServer();
+  const tenMinutesAgo = { ...systemRuntime(), wall: () => Date.now() - 600_000 };
+  const startOn = (host: string) =>
+    connect({ endpoints: 'memory', transport: server.transport, runtime: tenMinutesAgo, identity: { host }, log: false });
+  await using holder = await startOn('web-1');
+  await lock(holder, name, { ttlSeconds: 600 });
+  await using waiter = await startOn('web-2');
+  lock(waiter, name, { ttlSeconds: 600 }).catch(() => undefined);
+
+  await using client = await connect({ endpoints: 'memory', transport: server.transport });
+  await using served = await serveDashboard(client);
+  await using tab = await openTab(browser, served.link);
+  const { page } = tab;
+  await page.getByRole('heading', { name: 'No findings, but 1 long wait' }).waitFor();
+  await page.getByRole('link', { name: `A process has waited for the lock ${name}` }).press('Enter');
+  await page.getByRole('heading', { name, exact: true }).waitFor();
+  await page.getByText('If the holder hangs').waitFor();
+  expect(await violationsOf(page)).toEqual([]);
   expect(tab.faults).toEqual([]);
 });

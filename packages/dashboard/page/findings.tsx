@@ -1,6 +1,6 @@
 /** Findings of the doctor, with their evidence and cures. */
 
-import type { Finding } from '@conclave/recipes/operations';
+import type { Finding, Notice } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { hasLoaded, knownAt, session, useFeed, type View } from './connection.ts';
 import { count, sentence, withLocalTimes } from './format.ts';
@@ -19,18 +19,19 @@ export function useDiagnosis(): View<'doctor'> | undefined {
 /** Shows the findings about one entry of an area. Without a name, it shows all of the area. */
 export function FindingsAbout({ area, name }: { area: Finding['area']; name?: string }) {
   const diagnosis = useDiagnosis();
-  const isAbout = (finding: Finding): boolean => finding.area === area && (name === undefined || finding.subject === name);
+  const isAbout = (finding: Notice): boolean => finding.area === area && (name === undefined || finding.subject === name);
   return diagnosis === undefined ? null : <AllFindings diagnosis={diagnosis} only={isAbout} />;
 }
 
-/** Shows the current findings, and below them those that the doctor cannot confirm now. */
-export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<'doctor'>; only?(finding: Finding): boolean }) {
-  const { findings, earlier, isPending } = diagnosis;
+/** Shows the current findings and notices, and below them those that the doctor cannot confirm now. */
+export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<'doctor'>; only?(finding: Notice): boolean }) {
+  const { findings, notices = [], earlier, isPending } = diagnosis;
   // A silent store is noticed late, which the age of the screen allows for.
   const screenKnownAt = useValue(knownAt) ?? Number.POSITIVE_INFINITY;
   return (
     <>
       <Findings findings={findings.filter(only)} />
+      <Findings title="Long waits" note="These may be healthy. Look here if work seems stuck." findings={notices.filter(only)} />
       {earlier && (
         <Findings
           title="Last known findings"
@@ -52,7 +53,7 @@ export function Findings({
   title = 'What to do',
   note,
 }: {
-  findings: readonly Finding[];
+  findings: readonly (Notice & Partial<Pick<Finding, 'severity'>>)[];
   title?: string;
   note?: ComponentChildren;
 }) {
@@ -64,7 +65,8 @@ export function Findings({
         {findings.map((finding) => (
           <li key={`${finding.code} ${finding.subject} ${finding.title}`}>
             <h3>
-              <Badge tone={finding.severity}>{finding.severity}</Badge> <a href={linkOf(finding)}>{sentence(finding.title).slice(0, -1)}</a>
+              <Badge tone={finding.severity ?? 'info'}>{finding.severity ?? 'notice'}</Badge>{' '}
+              <a href={linkOf(finding)}>{sentence(finding.title).slice(0, -1)}</a>
             </h3>
             <div class="evidence muted">
               {finding.evidence.map((line, at) => (
@@ -98,7 +100,7 @@ function forThisStore(line: string, user: typeof session.value): string {
   return line.replace(/'[^']*'|(?<=^|&& )conclave(?= )/g, (match) => (match === 'conclave' ? match + options : match));
 }
 
-function linkOf({ area, code, subject }: Finding): string {
+function linkOf({ area, code, subject }: Notice): string {
   if (subject === null || area === 'cluster') return linkTo(area);
   return linkTo(
     area,

@@ -49,7 +49,7 @@ function Overview() {
 }
 
 function Verdict({ diagnosis, isDown, isOld }: { diagnosis: Diagnosis; isDown: boolean; isOld: boolean }) {
-  const { findings, checks, isSynced, isPending } = diagnosis;
+  const { findings, notices = [], checks, isSynced, isPending } = diagnosis;
   const critical = findings.filter(({ severity }) => severity === 'critical').length;
   const skipped = checks.filter(({ state }) => state === 'skipped').length;
   const isWell = findings.length === 0 && skipped === 0 && isSynced && !isPending && !isOld;
@@ -58,7 +58,8 @@ function Verdict({ diagnosis, isDown, isOld }: { diagnosis: Diagnosis; isDown: b
     findings.length > critical && count(findings.length - critical, 'warning'),
   ];
   const tone = isDown || critical > 0 ? 'critical' : findings.length > 0 ? 'warning' : isWell ? 'good' : 'plain';
-  const otherwise = isWell ? 'All is well' : isOld ? 'Health unknown' : isPending ? 'Checking…' : 'No findings so far';
+  const well = notices.length > 0 ? `No findings, but ${count(notices.length, 'long wait')}` : 'All is well';
+  const otherwise = isWell ? well : isOld ? 'Health unknown' : isPending ? 'Checking…' : 'No findings so far';
   return (
     <div aria-busy={isPending} class={`verdict ${tone}`}>
       <span class="dot" />

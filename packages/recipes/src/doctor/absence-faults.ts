@@ -32,14 +32,14 @@ export function withAbsentServices(list: ServiceList, examine: (services: readon
       command: commandLine('services', [absence.name]),
     }),
   );
-  return extended(examine(others), list, faults);
+  return extended(examine(others), list, faults, others.length > 0 ? 'more service' : 'service');
 }
 
 export function withAbsentJobs(list: JobList, examination: Examination): Examination {
   const jobs = new Map(list.jobs.map((job) => [job.name, job]));
   const faults = diedIn(list).map((absence): Fault => {
     const { pause = null, nextAt = null } = jobs.get(absence.name) ?? {};
-    const next = pause === null ? `its next run is due at ${nextAt}` : 'it is paused';
+    const next = pause === null ? `without a process, it misses the run at ${nextAt}` : 'it is paused';
     return {
       code: 'job-without-process',
       severity: pause === null ? 'critical' : 'warning',
@@ -50,7 +50,7 @@ export function withAbsentJobs(list: JobList, examination: Examination): Examina
       command: commandLine('jobs', [absence.name]),
     };
   });
-  return extended(examination, list, faults);
+  return extended(examination, list, faults, 'job');
 }
 
 export function withAbsentShards(list: Pick<ShardGroupList, 'groups'> & Absences, examination: Examination): Examination {
@@ -65,7 +65,7 @@ export function withAbsentShards(list: Pick<ShardGroupList, 'groups'> & Absences
       command: commandLine('shards', [absence.name]),
     }),
   );
-  return extended(examination, list, [...died, ...list.groups.flatMap(unownedFault)]);
+  return extended(examination, list, [...died, ...list.groups.flatMap(unownedFault)], 'group');
 }
 
 function unownedFault({ name, unowned, listed, members }: ShardGroupInfo): Fault[] {
@@ -107,13 +107,14 @@ function extended(
   examination: Examination,
   { absent = [], unrecorded = [], recordsDenied }: Absences,
   faults: readonly Fault[],
+  noun: string,
 ): Examination {
   const died = absent.filter(({ state }) => state === 'died').length;
   const names = `${unrecorded.slice(0, 3).join(', ')}${unrecorded.length > 3 ? ` and ${grouped(unrecorded.length - 3)} more` : ''}`;
   const facts = [
     examination.summary !== 'none' && examination.summary,
-    died > 0 && `${grouped(died)} died`,
-    absent.length > died && `${grouped(absent.length - died)} stopped`,
+    died > 0 && `${counted(died, noun)} died`,
+    absent.length > died && `${counted(absent.length - died, noun)} stopped`,
   ];
   const blind = unrecorded.length === 0 ? '' : `; would not notice the death of ${names} (older release or role)`;
   const denial = recordsDenied && {
