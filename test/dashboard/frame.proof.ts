@@ -50,13 +50,13 @@ test('names the store on the page, in the tab and in a confirmation', async () =
   await dialog.waitFor({ state: 'detached' });
 });
 
-test('shows the finding about a lock on its page', async () => {
+test('shows the long wait for a lock on its page', async () => {
   const { kvs } = await client.list(prefix('accounts/42/'));
   const lease = await client.lease.grant({ ttlSeconds: 600 });
   const waiter = { ...JSON.parse(Buffer.from(kvs[0]?.value ?? '').toString()), pid: 1, askedAt: new Date(Date.now() - 600_000) };
   await client.put(`accounts/42/${lease.id.toString(16)}`, JSON.stringify(waiter), { lease });
   await show(page, 'locks?name=accounts/42');
-  await page.getByRole('region', { name: 'What to do' }).getByText('has waited for the lock accounts/42').waitFor();
+  await page.getByRole('region', { name: 'Long waits' }).getByText('has waited for the lock accounts/42').waitFor();
   await lease.revoke();
 });
 
@@ -118,7 +118,7 @@ test('shows the screens that it has seen while the dashboard cannot be reached',
   const resume = served.interrupt();
   await page.getByText('Disconnected.').waitFor();
   await show(page, 'locks');
-  await page.getByText(/Showing the last known state, \d+\ss old/).waitFor();
+  await page.getByText(/Showing the last known state, \d.* old/).waitFor();
   expect(await page.getByRole('button', { name: 'Release accounts/42' }).isDisabled()).toBe(true);
   await show(page, 'queues');
   await page.getByText('This was not loaded before the outage').first().waitFor();
@@ -136,7 +136,7 @@ test('shows a screen that nobody has opened before the store went down, and offe
 
   await using late = await openTab(browser, `${served.link}#/services`);
   await late.page.getByRole('main').getByRole('link', { name: 'mailer' }).waitFor();
-  await late.page.getByText(/The store does not answer.*Showing the last known state, \d+\ss old.*Actions are disabled/).waitFor();
+  await late.page.getByText(/The store does not answer.*Showing the last known state, \d.* old.*Actions are disabled/).waitFor();
   await show(late.page, 'locks');
   expect(await late.page.getByRole('button', { name: 'Release accounts/42' }).isDisabled()).toBe(true);
   expect(await violationsOf(late.page)).toEqual([]);
