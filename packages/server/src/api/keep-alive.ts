@@ -29,6 +29,8 @@ export class KeepAlives {
   #streams = 0;
   /** Resolves when the renewals that are being gathered may go on. */
   #gathered: Promise<void> | undefined;
+  /** The last of those renewals, and its connection. */
+  #latest: { readonly peer: string; readonly renewed: Promise<number> } | undefined;
 
   constructor(member: ServedMember) {
     this.#member = member;
@@ -37,19 +39,38 @@ export class KeepAlives {
   serve(stream: ServedStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>): void {
     this.#streams++;
     stream.onClosed(() => this.#streams--);
-    new KeepAliveCall(this.#member, stream, (id) => this.#renew(id));
+    new KeepAliveCall(this.#member, stream, (id) => this.#renew(id, stream.peer));
   }
 
-  #renew(id: bigint): Promise<number> {
+  /**
+   * Sends a reply in one packet with that to a renewal, if both requests came in one. Otherwise sends it at once. A packet costs
+   * several times as much as a message in it.
+   */
+  replyWithRenewal(peer: string, reply: () => void): void {
+    if (this.#streams < crowdedStreams) {
+      reply();
+      return;
+    }
+    // The renewal may come later in the packet.
+    queueMicrotask(() => {
+      if (this.#latest?.peer === peer) this.#latest.renewed.then(reply, reply);
+      else reply();
+    });
+  }
+
+  #renew(id: bigint, peer: string): Promise<number> {
     const { replica, runtime } = this.#member;
     if (this.#streams < crowdedStreams) return replica.renewLease(id);
     this.#gathered ??= new Promise((resolve) => {
       runtime.timer(gatherMs, () => {
         this.#gathered = undefined;
+        this.#latest = undefined;
         resolve();
       });
     });
-    return this.#gathered.then(() => replica.renewLease(id));
+    const renewed = this.#gathered.then(() => replica.renewLease(id));
+    this.#latest = { peer, renewed };
+    return renewed;
   }
 }
 

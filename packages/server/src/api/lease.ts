@@ -12,16 +12,15 @@ import { refusal } from '../refusal.ts';
 import type { LeaseRemaining } from '../replica/lease-keeper.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { headerNow } from './header.ts';
-import { KeepAlives } from './keep-alive.ts';
+import type { KeepAlives } from './keep-alive.ts';
 import type { ServedMember } from './member.ts';
 import { propose } from './propose.ts';
 import { refuseWithoutSpace } from './quota.ts';
 import type { Caller, RouteBinder, ServiceRoutes } from './route.ts';
 
 /** `etcdserverpb.Lease`. */
-export function leaseRoutes(member: ServedMember, bind: RouteBinder): ServiceRoutes<typeof Lease> {
+export function leaseRoutes(member: ServedMember, bind: RouteBinder, keepAlives: KeepAlives): ServiceRoutes<typeof Lease> {
   const { leaseGrant, leaseRevoke, leaseKeepAlive, leaseTimeToLive, leaseLeases } = Lease.methods;
-  const keepAlives = new KeepAlives(member);
   return {
     leaseGrant: bind.unary(leaseGrant, (request, caller) => serveGrant(member, request, caller)),
     leaseRevoke: bind.proposal(leaseRevoke, ({ bytes }, caller) => propose(member, 'leaseRevoke', bytes, caller)),

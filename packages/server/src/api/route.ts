@@ -136,6 +136,7 @@ export class ServedStream<I, O> {
   #onHalfClose: (() => void) | undefined;
   /** Set while a message is reconsidered. Holds the input that follows it, to keep the order. */
   #backlog: (Uint8Array | 'half-close')[] | undefined;
+  #peer: string | undefined;
   #isPaused = false;
   #isOpen = true;
 
@@ -155,6 +156,12 @@ export class ServedStream<I, O> {
 
   get isCancelled(): boolean {
     return !this.#isOpen;
+  }
+
+  /** Address and port of the client, which are the same for all streams of a connection. */
+  get peer(): string {
+    this.#peer ??= this.#raw.peer;
+    return this.#peer;
   }
 
   /** Calls the listener once, when the client or the server has ended the call. */

@@ -5,6 +5,7 @@ import { authRoutes } from './auth.ts';
 import { clusterRoutes } from './cluster.ts';
 import { electionRoutes } from './election.ts';
 import { healthRoutes } from './health.ts';
+import { KeepAlives } from './keep-alive.ts';
 import { kvRoutes } from './kv.ts';
 import { leaseRoutes } from './lease.ts';
 import { lockRoutes } from './lock.ts';
@@ -23,10 +24,11 @@ import { watchRoutes } from './watch.ts';
 export function createRoutes(member: ServedMember): Routes {
   const bind = new RouteBinder(member.leaderGuard, member.access);
   const admission = new Admission(member.runtime);
+  const keepAlives = new KeepAlives(member);
   return new Map([
     ...rows(KV, kvRoutes(member, bind, admission)),
-    ...rows(Watch, watchRoutes(member, bind, admission)),
-    ...rows(Lease, leaseRoutes(member, bind)),
+    ...rows(Watch, watchRoutes(member, bind, { admission, keepAlives })),
+    ...rows(Lease, leaseRoutes(member, bind, keepAlives)),
     ...rows(Cluster, clusterRoutes(member, bind)),
     ...rows(Maintenance, maintenanceRoutes(member, bind)),
     ...rows(Auth, authRoutes(member, bind)),

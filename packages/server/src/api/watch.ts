@@ -12,6 +12,7 @@ import { noWatch, type WatchStream } from '../mvcc/watch/watch-stream.ts';
 import { overLimit } from '../refusal.ts';
 import type { Admission } from './admission.ts';
 import { headerAt, headerNow } from './header.ts';
+import type { KeepAlives } from './keep-alive.ts';
 import type { ServedMember } from './member.ts';
 import type { Caller, RouteBinder, ServedStream, ServiceRoutes } from './route.ts';
 
@@ -21,9 +22,15 @@ import type { Caller, RouteBinder, ServedStream, ServiceRoutes } from './route.t
  */
 const maxUnreadReplies = 1000;
 
+/** The parts that all streams share, and that decide when their requests are answered. */
+interface Pacing {
+  readonly admission: Admission;
+  readonly keepAlives: KeepAlives;
+}
+
 /** `etcdserverpb.Watch`. */
-export function watchRoutes(member: ServedMember, bind: RouteBinder, admission: Admission): ServiceRoutes<typeof Watch> {
-  return { watch: bind.duplex(Watch.methods.watch, (stream) => new WatchCall(member, stream, admission)) };
+export function watchRoutes(member: ServedMember, bind: RouteBinder, pacing: Pacing): ServiceRoutes<typeof Watch> {
+  return { watch: bind.duplex(Watch.methods.watch, (stream) => new WatchCall(member, stream, pacing)) };
 }
 
 /** A stream of watches. As in etcd, it stays open and sends events after the client has half-closed it. */
@@ -34,13 +41,15 @@ class WatchCall {
   #caller: Caller | undefined;
   readonly #stream: ServedStream<WatchRequest, WatchResponse>;
   readonly #admission: Admission;
+  readonly #keepAlives: KeepAlives;
   /** Number of requests that wait for their admission. The stream is not read meanwhile. */
   #waiting = 0;
 
-  constructor(member: ServedMember, stream: ServedStream<WatchRequest, WatchResponse>, admission: Admission) {
+  constructor(member: ServedMember, stream: ServedStream<WatchRequest, WatchResponse>, { admission, keepAlives }: Pacing) {
     this.#member = member;
     this.#stream = stream;
     this.#admission = admission;
+    this.#keepAlives = keepAlives;
     this.#watches = member.watches.open((response) => stream.write(response));
     stream.onClosed(() => this.#watches.close());
     stream.onClosed(member.applier.auth.listen({ changed: () => this.#recheck() }));
@@ -106,7 +115,15 @@ class WatchCall {
   #serve({ createRequest, cancelRequest, progressRequest }: WatchRequest): void {
     if (createRequest !== undefined) this.#create(createRequest);
     else if (cancelRequest !== undefined) this.#cancel(cancelRequest);
-    else if (progressRequest !== undefined) this.#watches.requestProgress();
+    else if (progressRequest !== undefined) this.#keepAlives.replyWithRenewal(this.#stream.peer, () => this.#tellProgress());
+  }
+
+  #tellProgress(): void {
+    try {
+      if (this.#stream.isOpen) this.#watches.requestProgress();
+    } catch (error) {
+      this.#stream.fail(error);
+    }
   }
 
   #create(request: WatchCreateRequest): void {

@@ -9,6 +9,11 @@ import { WatcherIndex } from './watcher-index.ts';
 
 // Maximum time that one slice reads, so that other work on this thread does not wait.
 const maxSliceMs = 2;
+/** Number of streams and time of a sweep from which a pause follows, that pause as a multiple of the time, and its limit. */
+const crowdedStreams = 100;
+const longSweepMs = 10;
+const restFactor = 8;
+const restMsMax = 1_000;
 // Maximum history that is read before it is delivered. The number of revisions is etcd's limit for one response.
 // The number of bytes is well below the 4 MiB that clients accept in one message by default, and large enough to
 // make the cost of a message small.
@@ -25,6 +30,7 @@ export interface CatchUpOptions {
   readonly runtime: Runtime;
   header(revision: number): Uint8Array;
   readonly fragmentBytes: number;
+  streamCount(): number;
   /** Called when the watcher has everything up to the source's revision. It was removed from here before. */
   caughtUp(watcher: Watcher): void;
   /** Called when the history that the watcher needs is gone. It was removed from here before. */
@@ -57,6 +63,9 @@ interface HistoryRead {
  * what it reads. It starts again at the bottom while watchers are left. So history is read once for a thousand watchers that
  * return after a restart, and watchers that are added later delay the others by one sweep at most. A watcher on a stream that
  * does not drain is skipped until it does.
+ *
+ * The watchers of a fleet return one after the other, and would keep the member sweeping. So a member with many streams
+ * pauses after a long sweep that has found little to send. Watchers gather for the next meanwhile.
  */
 export class CatchUp {
   sentEvents = 0;
@@ -68,6 +77,10 @@ export class CatchUp {
   /** Set if the last slice ended before there was enough to send. */
   #current: HistoryRead | undefined;
   #isScheduled = false;
+  /** Time that the present sweep has spent on reads with little to send. */
+  #sweepMs = 0;
+  /** Instant before which no sweep begins, on `runtime.monotonic()`. */
+  #restsUntil = 0;
 
   constructor(options: CatchUpOptions) {
     this.#options = options;
@@ -92,10 +105,14 @@ export class CatchUp {
   schedule(): void {
     if (this.#isScheduled || this.#watchers.size === 0) return;
     this.#isScheduled = true;
-    this.#options.runtime.endOfTurn(() => {
+    const { runtime } = this.#options;
+    const slice = (): void => {
       this.#isScheduled = false;
       this.#slice();
-    });
+    };
+    const restMs = this.#restsUntil - runtime.monotonic();
+    if (restMs > 0) runtime.timer(restMs, slice, { background: true });
+    else runtime.endOfTurn(slice);
   }
 
   #slice(): void {
@@ -104,7 +121,11 @@ export class CatchUp {
     const read = this.#current ?? this.#start();
     this.#current = undefined;
     if (read === undefined) return;
-    if (this.#continue(read)) this.#finish(read);
+    const { runtime } = this.#options;
+    const startedAt = runtime.monotonic();
+    const isRead = this.#continue(read);
+    this.#sweepMs += runtime.monotonic() - startedAt;
+    if (isRead) this.#finish(read);
     else this.#current = read;
     this.schedule();
   }
@@ -114,10 +135,13 @@ export class CatchUp {
   }
 
   /** Sends the watchers what was read for them. */
-  #finish({ watchers, dirty, next }: HistoryRead): void {
+  #finish({ watchers, dirty, next, bytes }: HistoryRead): void {
     for (const subscription of dirty) this.#deliver(subscription, watchers);
     this.#position = next;
     const isDone = next > this.#options.source.revision;
+    // A reader of much history must not wait each time that it has caught up.
+    if (bytes >= maxReadBytes) this.#sweepMs = 0;
+    if (isDone) this.#rest();
     for (const watcher of watchers) {
       // A write may have closed its stream.
       if (watcher.state !== 'behind') continue;
@@ -126,6 +150,13 @@ export class CatchUp {
       this.delete(watcher);
       this.#options.caughtUp(watcher);
     }
+  }
+
+  #rest(): void {
+    const isDue = this.#sweepMs >= longSweepMs && this.#options.streamCount() >= crowdedStreams;
+    const restMs = isDue ? Math.min(restMsMax, restFactor * this.#sweepMs) : 0;
+    this.#restsUntil = this.#options.runtime.monotonic() + restMs;
+    this.#sweepMs = 0;
   }
 
   #dropCompacted(): void {

@@ -401,6 +401,27 @@ describe('watch history', () => {
     expect(it.received.flatMap(({ events }) => events)).toHaveLength(640);
   });
 
+  test('is read once for all watchers that arrive shortly after a long sweep of a crowded member', () => {
+    const { runtime, store, caller } = setUp({ msPerRead: 2, revisionsPerRead: 1 });
+    const { create, take } = bound(caller());
+    for (let n = 0; n < 100; n++) caller();
+    store.put('a');
+    for (let n = 0; n < 9; n++) store.put('b');
+    create({ key: bytes('a'), startRevision: 2 });
+    runtime.settle();
+    expect(take()).toEqual(['0/11 +a@2']);
+    const sweepMs = runtime.now;
+    for (let n = 0; n < 3; n++) {
+      create({ key: bytes('a'), startRevision: 2 });
+      runtime.settle();
+    }
+    expect(runtime.now).toBe(sweepMs);
+    runtime.advance(1_000);
+    runtime.settle();
+    expect(take()).toEqual(['1/11 +a@2', '2/11 +a@2', '3/11 +a@2']);
+    expect(runtime.now).toBe(1_000 + 2 * sweepMs);
+  });
+
   test('is sent in one response, however many slices it is read in', () => {
     const { runtime, store, caller } = setUp({ msPerRead: 2, revisionsPerRead: 1 });
     const { create, take } = bound(caller());

@@ -73,6 +73,7 @@ export class WatchHub {
       runtime: this.#runtime,
       header: (revision) => this.#headerField(revision),
       fragmentBytes: this.#fragmentBytes,
+      streamCount: () => this.#streams.size,
       caughtUp: (watcher) => this.#join(watcher),
       compacted: (watcher) => this.#tellCompacted(watcher),
     });
