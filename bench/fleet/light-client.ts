@@ -28,8 +28,6 @@ export interface Crowd {
 }
 
 interface Stream {
-  /** Chooses the connection. */
-  readonly slot: number;
   /** Messages that bring a new stream to the state of a broken one. */
   readonly history: Message[];
   open: ClientStream | undefined;
@@ -157,7 +155,7 @@ export class LightClient {
   #streamOf(message: Message): Stream {
     const known = this.#streams.get(message.stream ?? 0);
     if (known !== undefined) return known;
-    const stream: Stream = { slot: this.#streams.size, history: [], open: undefined, revision: this.#revision };
+    const stream: Stream = { history: [], open: undefined, revision: this.#revision };
     this.#streams.set(message.stream ?? 0, stream);
     this.#open(stream, message);
     return stream;
@@ -184,7 +182,8 @@ export class LightClient {
       for (const message of stream.history) this.#write(stream, message, stream.revision + 1);
     };
     const receiver = { onMessage, onEnd: (end: CallEnd) => void reopen(end) };
-    stream.open = this.#connection(stream.slot).stream(first.path, { metadata: this.#metadata(first) }, receiver);
+    // The streams of the SDK share one connection too.
+    stream.open = this.#connection(0).stream(first.path, { metadata: this.#metadata(first) }, receiver);
   }
 
   #write({ open }: Stream, message: Message, revision: number): void {

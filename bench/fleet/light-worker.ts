@@ -3,8 +3,9 @@ import { readFileSync } from 'node:fs';
 import { systemRuntime } from '@conclave/wire';
 import { http2Transport } from '@conclave/wire/http2-client';
 import { type Crowd, LightClient } from './light-client.ts';
-import { inParallel, type Order, type Share } from './orders.ts';
+import { chooseCurve, inParallel, type Order, type Share } from './orders.ts';
 
+chooseCurve();
 const share = JSON.parse(process.argv[2] ?? '') as Share;
 const runtime = systemRuntime();
 const transport = http2Transport({ runtime, tls: { ca: readFileSync(share.caFile) } });

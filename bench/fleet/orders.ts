@@ -1,4 +1,5 @@
 /** The messages between the benchmark and its worker processes, and the names that both use. */
+import tls from 'node:tls';
 import type { Message } from './observed-transport.ts';
 
 export type Counts = Record<string, number>;
@@ -62,6 +63,14 @@ export const lostLease = 'lease lost';
 
 export function serviceName(number: number, services: number): string {
   return `service-${number % services}`;
+}
+
+/**
+ * Makes this process offer the curve that Node and Go prefer, whatever the system's OpenSSL puts first, so that machines compare.
+ * With P-384, a handshake costs several times as much. `CONCLAVE_BENCH_CURVE=auto` keeps the system's choice.
+ */
+export function chooseCurve(): void {
+  tls.DEFAULT_ECDH_CURVE = process.env['CONCLAVE_BENCH_CURVE'] ?? 'X25519';
 }
 
 export function credentialsOf(service: string): { readonly username: string; readonly password: string } {

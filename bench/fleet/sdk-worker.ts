@@ -9,7 +9,7 @@ import type * as Wire from '@conclave/wire';
 import type * as Http2 from '@conclave/wire/http2-client';
 import { z } from 'zod';
 import { observedTransport, type Sent } from './observed-transport.ts';
-import { count, credentialsOf, inParallel, type Order, type Report, type Share, serviceName } from './orders.ts';
+import { chooseCurve, count, credentialsOf, inParallel, type Order, type Report, type Share, serviceName } from './orders.ts';
 
 interface Instance {
   readonly client: Sdk.Client;
@@ -24,6 +24,7 @@ const arrivals = new Map<number, Map<number, number>>();
 const instances: Instance[] = [];
 const log: Wire.Logger = { debug() {}, info() {}, warn: countWarning, error: countWarning };
 
+chooseCurve();
 const share = JSON.parse(process.argv[2] ?? '') as Share;
 const sdk = await load<typeof Sdk>('@conclave/sdk');
 const recipes = await load<typeof Recipes>('@conclave/recipes');
