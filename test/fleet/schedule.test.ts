@@ -5,6 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, prefix } from '@conclave/sdk';
 import { proofSize } from '@conclave/testkit';
 import { expect, test, vi } from 'vitest';
+import { Recovery } from '../../packages/sdk/src/connection/recovery.ts';
 import { CountedFleet, type Counts } from './counted-fleet.ts';
 
 const periodMs = 10_000;
@@ -130,6 +131,20 @@ test('few processes try the lock of a busy store, and the job still runs if the 
     const before = scene.runs.length;
     await fleet.cluster.until(() => scene.runs.length > before, { deadlineMs: 2 * periodMs });
     expect(grants).toBeLessThanOrEqual(20);
+  }));
+
+test('processes whose watches are held back after an outage wait for them before they look after a run', () =>
+  play(10, async (scene) => {
+    const { cluster } = scene.fleet;
+    await scene.start();
+    await scene.toTick(5_000);
+    cluster.crash(scene.last.client);
+    using isHoldingBack = vi.spyOn(Recovery.prototype, 'isHoldingBack', 'get').mockReturnValue(true);
+    expect((await scene.countTick()).requests).toBe(0);
+    const before = scene.runs.length;
+    isHoldingBack.mockReturnValue(false);
+    await cluster.advance(1_000);
+    expect(scene.runs).toHaveLength(before + 1);
   }));
 
 test('a job of every minute causes no reads in the processes that do not run it', () =>

@@ -107,5 +107,6 @@ export const sessionOptions: KnownOptions<SessionOptions> = new KnownOptions('se
   ...request,
   ttlSeconds: true,
   lazy: true,
+  regains: true,
   from: true,
 });

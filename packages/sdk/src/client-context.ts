@@ -72,6 +72,11 @@ export interface ClientContext {
    * @param cancel - for work that only waits for another process. `drain` calls it rather than wait for ever
    */
   readonly addWork?: (name: string, stop: () => void, cancel?: () => void) => () => void;
+  /**
+   * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
+   * should do so too. Missing before 0.3.0.
+   */
+  readonly isRecovering?: boolean;
   /** Returns the keys of this namespace that the roles of the user may read, or undefined if the client has no user name. */
   readable(options?: RequestOptions): Promise<readonly KeyRange[] | undefined>;
 }
@@ -107,6 +112,9 @@ export function contextOf(
     identity,
     get username() {
       return engine.username;
+    },
+    get isRecovering() {
+      return engine.balancer.recovery.isHoldingBack;
     },
     prefix: namespace.bytes,
     metrics: engine.meter?.metrics,

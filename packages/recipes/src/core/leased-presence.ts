@@ -64,7 +64,10 @@ export class LeasedPresence {
     const shared = this.#shared;
     if (shared === undefined) return this.#stopped ?? Promise.resolve();
     this.#shared = undefined;
-    this.#stopped = waitBriefly(this.#client, Promise.all([this.#presence.stop(), shared.remove(this.#presence)]));
+    const stopped = this.#presence.stop();
+    // A borrowed lease goes on, and would keep the mark.
+    void stopped.then(() => this.#presence.completeStop(() => shared.hasLender));
+    this.#stopped = waitBriefly(this.#client, Promise.all([stopped, shared.remove(this.#presence)]));
     return this.#stopped;
   }
 }
@@ -79,6 +82,8 @@ class SharedLease {
   #lease: Lease | undefined;
   /** Latest lease that was granted instead of borrowed. */
   #own: Lease | undefined;
+  /** Session whose lease was borrowed last. */
+  #lender: Session | undefined;
   /** Resolves when the marks are on `#lease`. */
   #moved: Promise<unknown> = Promise.resolve();
 
@@ -87,6 +92,11 @@ class SharedLease {
     this.#ttlSeconds = ttlSeconds;
     this.#onEnd = onEnd;
     void this.#keep();
+  }
+
+  /** Whether the session whose lease was borrowed last still lends it. */
+  get hasLender(): boolean {
+    return this.#lender !== undefined && lenders.get(this.#client)?.has(this.#lender) === true;
   }
 
   add(user: Presence): void {
@@ -109,6 +119,7 @@ class SharedLease {
     for (const session of lenders.get(this.#client) ?? []) {
       // A shorter TTL would report a process as dead whose pauses are within its `ttlSeconds`.
       if (session.slackMs <= 0 || session.lease.ttlSeconds < this.#ttlSeconds) continue;
+      this.#lender = session;
       this.#moveTo(session.lease);
       void this.#moved.then(() => this.#revoke(own));
       return;
@@ -164,7 +175,8 @@ class SharedLease {
 
   async #acquire(): Promise<void> {
     this.borrowIfPossible();
-    if (this.#isHeld) return;
+    // A lender that has lost its lease is about to have another.
+    if (this.#isHeld || this.hasLender) return;
     const { signal } = this.#life;
     const lease = await this.#client.lease.grant({ ttlSeconds: this.#ttlSeconds, signal });
     // A session may have lent its lease in the meantime.

@@ -95,7 +95,11 @@ export class Presence {
   #lease: Lease | undefined;
   /** Lease under which this process counts as running. Undefined before the start and after the stop. */
   #announced: Lease | undefined;
+  /** Id of that lease, once the store has the start. A lease that is regained keeps its id and its mark. */
+  #confirmedId: bigint | undefined;
   #isRunning = false;
+  /** Set while the last stop has not reached the store, so that the mark may still be there. */
+  #isStopPending = false;
   /** Marks that this process may have in the store. A lost lease can live on there. */
   #marks: readonly string[] = [];
   /** Write of a start that has no answer yet. */
@@ -141,6 +145,7 @@ export class Presence {
     const lease = this.#announced;
     this.#isRunning = false;
     this.#announced = undefined;
+    this.#confirmedId = undefined;
     // After a hand-over, the mark belongs to the successor.
     if (lease === undefined || lease.state === 'handed-over' || this.isRefused) return;
     const starting = this.#starting;
@@ -151,10 +156,21 @@ export class Presence {
     if (mayBeLater && !this.#isRunning) await this.#writeStop(ignoresOthers);
   }
 
+  /** Repeats a stop that has not reached the store, for as long as the lease of the mark may last. */
+  async completeStop(mayLast: () => boolean): Promise<void> {
+    const isNeeded = (): boolean => this.#isStopPending && !this.#isRunning && mayLast();
+    for (let failures = 0; isNeeded(); failures++) {
+      await sleep(this.#client.runtime, retryMsOf(this.#client, Math.min(1, failures)));
+      if (isNeeded()) await this.#writeStop(false);
+    }
+  }
+
   async #announce(): Promise<void> {
     const lease = this.#lease;
     if (!this.#isRunning || lease === undefined || lease === this.#announced) return;
     this.#announced = lease;
+    if (lease.id === this.#confirmedId) return;
+    this.#confirmedId = undefined;
     const client = this.#client;
     const { subject, record, marks } = this.#keys;
     const marking = this.#marking;
@@ -176,6 +192,7 @@ export class Presence {
       const { error } = await written;
       if (this.#starting === written) this.#starting = undefined;
       if (error === undefined && this.#marks.at(-1) === mark) this.#marks = [mark];
+      if (error === undefined && this.#announced === lease) this.#confirmedId = lease.id;
       this.isRefused = isConclaveError(error, 'permission-denied');
       // The next lease, or the stop, writes again.
       if (error === undefined || this.#announced !== lease || isConclaveError(error, 'lease-not-found')) return;
@@ -199,9 +216,12 @@ export class Presence {
     const stop = this.#client.txn().then(asLast, ...('key' in this.#marking ? [] : own.map((mark) => del(mark))));
     const message = `the stop of ${subject} was not recorded, so the doctor may report a death: if it is gone for good, run conclave forget`;
     try {
-      return (await stop.commit({ deadlineMs: stopMs })).revision;
+      const { revision } = await stop.commit({ deadlineMs: stopMs });
+      this.#isStopPending = false;
+      return revision;
     } catch (err) {
-      warnOfRecord(this.#client, err, message);
+      if (!this.#isStopPending) warnOfRecord(this.#client, err, message);
+      this.#isStopPending = isRetryable(err);
       return undefined;
     }
   }

@@ -288,11 +288,16 @@ export class FleetRunner implements Runner {
 
   /** Waits for the first process. Then reads, which is cheaper than trying the lock if only the events of its run are late. */
   #startWait(): Wait {
-    const { runtime } = this.#job.client;
+    const { runtime, context } = this.#job.client;
     const precedence = this.#precedence;
     const readLater = (isLong: boolean): (() => void) =>
       later(runtime, isLong ? precedence.longWaitMs() : precedence.waitMs(this.#planner.gapMs), () => void read(isLong));
     const read = async (isLast: boolean): Promise<void> => {
+      // The events of the run are held back. A read by every process would compete with the renewals of the fleet.
+      if (context?.isRecovering === true) {
+        wait.cancel = readLater(false);
+        return;
+      }
       await this.#refresh();
       if (this.#wait !== wait) return;
       wait.isOver = isLast || !precedence.wasReadSlow;

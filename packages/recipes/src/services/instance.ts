@@ -68,7 +68,7 @@ const fields: { readonly [Name in keyof InstanceValues]-?: Field } = {
 };
 
 /** Further fields of entries and overrides. Looking for a similar name is too slow to do it for each of them. */
-const otherNames: ReadonlySet<string> = new Set(['application', 'host', 'pid', 'since', 'health', 'setBy', 'notes']);
+const otherNames: ReadonlySet<string> = new Set(['application', 'applicationVersion', 'host', 'pid', 'since', 'health', 'setBy', 'notes']);
 
 /** Returns the known fields of `given`. Ignores others, which a later format may add. Throws for a field of the wrong type. */
 function valuesIn(given: unknown): Partial<InstanceValues> {

@@ -102,7 +102,8 @@ async function openRegistration(client: Namespace | undefined, service: string, 
     signal?.throwIfAborted();
     const namespace = client ?? (await offlineClient());
     const startedAt = namespace.runtime.monotonic();
-    const session = fixed ? undefined : (options.session ?? (await namespace.session({ deadlineMs: timeoutMs, signal, ttlSeconds, lazy })));
+    const own = { deadlineMs: timeoutMs, signal, ttlSeconds, lazy, regains: true };
+    const session = fixed ? undefined : (options.session ?? (await namespace.session(own)));
     const ownsSession = options.session === undefined;
     const init = { client: namespace, service: name, id, session, ownsSession, drainMs, layout, values, health, signal };
     const registration = new Registration(init);

@@ -18,7 +18,7 @@ test.each(['the server is down', 'the instances are cut off'])(
     const clients = await Promise.all(Array.from({ length: 50 }, () => c.client()));
     await c.run(async () => {
       const cart = await discover(watcher, 'cart');
-      await Promise.all(clients.map((client, at) => register(client, 'cart', { address: `10.0.0.${at}:80` })));
+      const instances = await Promise.all(clients.map((client, at) => register(client, 'cart', { address: `10.0.0.${at}:80` })));
       await c.until(() => fresh(cart).length === 50);
       const leases = async (): Promise<readonly bigint[]> => {
         const { kvs } = await watcher.list(prefix('conclave/services/1/cart/instances/'));
@@ -34,8 +34,10 @@ test.each(['the server is down', 'the instances are cut off'])(
       if (outage === 'the server is down') await c.restart();
       else c.heal();
       const healedAt = c.runtime.monotonic();
-      await c.until(async () => (await leases()).filter((lease) => !before.has(lease)).length === 50);
+      await c.until(() => instances.every(({ state }) => state.isRegistered));
       expect(c.runtime.monotonic() - healedAt).toBeLessThan(2_000);
+      // A restarted store still has the leases.
+      expect((await leases()).filter((lease) => before.has(lease))).toHaveLength(outage === 'the server is down' ? 50 : 0);
       await c.advance(100);
       expect(fresh(cart)).toHaveLength(50);
     });

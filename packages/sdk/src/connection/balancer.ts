@@ -58,6 +58,8 @@ export function describeEndpoints(endpoints: readonly EndpointStatus[]): string 
 /** Spreads calls over the ready endpoints, round-robin, and queues calls while none is ready. */
 export class Balancer {
   readonly recovery: Recovery;
+  /** Set once the client has asked for a lease. Its writes under that lease reach all endpoints, and show whether they are one store. */
+  usesLeases = false;
   readonly #runtime: Runtime;
   readonly #open: (address: string) => Endpoint;
   #endpoints: readonly Endpoint[] = [];
@@ -144,9 +146,9 @@ export class Balancer {
     const home = this.#home;
     if (home !== undefined && home !== avoid && this.#ready.includes(home)) {
       if (home.streamCount >= homeStreamsMax) return this.pick(avoid);
-      // The second stream goes elsewhere, so that views notice endpoints that are separate stores.
+      // The second stream of a client that only watches goes elsewhere, so that its views notice endpoints that are separate stores.
       const isSecond = home.streamCount === 1 && this.#endpoints.every((one) => one === home || one.streamCount === 0);
-      return isSecond && avoid === undefined ? this.pick(home) : home;
+      return isSecond && avoid === undefined && !this.usesLeases ? this.pick(home) : home;
     }
     const others = this.#ready.filter((endpoint) => endpoint !== avoid);
     this.#lacksChoice = others.length === 0 && this.#ready.length > 0 && !this.recovery.isUnderWay;
@@ -240,11 +242,16 @@ export class Balancer {
       if (endpoint.state !== 'ready' || witness.state !== 'ready' || !this.#endpoints.includes(witness)) this.#excluded.delete(endpoint);
     this.#clusterFilter.update(this.#endpoints);
     this.#select();
-    if (this.#ready.length > 0) this.recovery.onConnected();
-    else if (this.isUnreachable) this.recovery.onOutage();
+    if (this.#ready.length > 0) this.recovery.onConnected(this.#ready[0]?.connectMs);
+    else if (this.isUnreachable || this.#hasLostAll) this.recovery.onOutage();
     this.#owner.onChange();
     if (this.#ready.length > 0) this.#release();
     else if (this.#waiters.size > 0) for (const endpoint of this.#endpoints) endpoint.wake();
+  }
+
+  /** Whether the connections to several members have all ended. A busy process may notice that only when the members are back. */
+  get #hasLostAll(): boolean {
+    return this.#endpoints.length > 1 && this.#endpoints.every(({ state, failure }) => state !== 'ready' && failure !== undefined);
   }
 
   /** Lets a client that returns from an outage make one handshake at a time, and only one until its leases are renewed. */
@@ -252,7 +259,7 @@ export class Balancer {
     const isLate = this.recovery.noteDelay(lateMs);
     if (this.#ready.length > 0) return !this.recovery.needsOneConnection && this.#isSpareDue(endpoint, isLate);
     // In a congested process, an attempt takes long although its member is well.
-    if (this.recovery.isCongested) return !this.#endpoints.some(({ hasTurn }) => hasTurn);
+    if (this.recovery.isCongested || (isLate && this.recovery.isUnderWay)) return !this.#endpoints.some(({ hasTurn }) => hasTurn);
     return !this.recovery.isUnderWay || !this.#endpoints.some(({ isRetrying }) => isRetrying);
   }
 
@@ -265,7 +272,9 @@ export class Balancer {
     if (this.#lacksChoice || recovery.needsAnotherConnection) return true;
     const waitedMs = this.#runtime.monotonic() - Math.max(failedAt, recovery.endedAt);
     if (isLate) return waitedMs >= spareMsMax;
-    if (this.#endpoints.every(({ connectMs }) => connectMs < uncrowdedMs) || this.#ready.every(({ isSuspect }) => isSuspect)) return true;
+    if (this.#endpoints.every(({ connectMs }) => connectMs < uncrowdedMs)) return true;
+    // An unanswered ping is no reason: a crowded member leaves those of all its clients unanswered for a while.
+    if (this.#ready.every(({ failure }) => failure !== undefined)) return true;
     this.#sparePart ??= this.#runtime.random();
     return waitedMs >= this.#sparePart * spareMsMax;
   }

@@ -30,6 +30,19 @@ test('a responsive process is never congested, and goes on after the random wait
   expect(recovery.isUnderWay).toBe(false);
 });
 
+test.each([
+  [10, true],
+  [1_500, false],
+])('a first connection that took %i ms decides whether an answer is overdue after 3 s', async (connectMs, isOverdue) => {
+  const time = new VirtualRuntime();
+  const recovery = new Recovery(Object.assign(new Machine(time, { name: 'app' }).boot(), { random: () => 0.5 }));
+  recovery.onOutage();
+  recovery.onConnected(connectMs);
+  recovery.onRenewalSent();
+  await time.advance(3_000);
+  expect([recovery.needsAnotherConnection, recovery.needsOneConnection]).toEqual([isOverdue, !isOverdue]);
+});
+
 test('the wait stands still while the event loop lags', async () => {
   const { time, recovery, lag } = await renewed();
   for (let turn = 0; turn < 20; turn++) await lag();

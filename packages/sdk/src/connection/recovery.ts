@@ -2,7 +2,10 @@ import type { Runtime, Timer } from '@conclave/wire';
 
 /** Time for which the first renewal after an outage may hold back other work. */
 const renewalMs = 2_000;
-/** The same if the renewal needs a login first. */
+/** Further time, as a multiple of the time that the first connection took to open, and its limit. A crowded member is slow at both. */
+const crowdFactor = 2;
+const crowdMsMax = 6_000;
+/** Time for that renewal if it needs a login first. */
 const loginMs = 15_000;
 /** Longest random wait after that renewal, as a multiple of the time that it took. */
 const spreadFactor = 4;
@@ -29,6 +32,7 @@ export class Recovery {
   #stage: 'over' | 'outage' | 'connected' | 'renewing' | 'spreading' = 'over';
   #connectedAt = 0;
   #endedAt = 0;
+  #crowdMs = 0;
   /** Failure of the first renewal. */
   #failure: 'ended' | 'overdue' | undefined;
   /** Longest delay of a timer since the outage began. */
@@ -45,6 +49,16 @@ export class Recovery {
   /** Whether watches and new leases must wait. */
   get isUnderWay(): boolean {
     return this.#stage !== 'over';
+  }
+
+  /** Whether a member can be reached again, but watches and new leases still wait. */
+  get isHoldingBack(): boolean {
+    return this.#stage !== 'over' && this.#stage !== 'outage';
+  }
+
+  /** Time for the answer to a renewal, after which another member is tried. */
+  get answerMs(): number {
+    return renewalMs + this.#crowdMs;
   }
 
   /** Instant at which the last recovery ended, on `runtime.monotonic()`. */
@@ -65,9 +79,9 @@ export class Recovery {
 
   /** Whether further connections can wait, because the first one is expected to do its job. */
   get needsOneConnection(): boolean {
-    if (this.#stage === 'over' || this.#stage === 'outage' || this.needsAnotherConnection) return false;
+    if (!this.isHoldingBack || this.needsAnotherConnection) return false;
     if (this.isCongested) return true;
-    return this.#stage !== 'renewing' || this.#runtime.monotonic() - this.#connectedAt < renewalMs;
+    return this.#stage !== 'renewing' || this.#runtime.monotonic() - this.#connectedAt < this.answerMs;
   }
 
   /**
@@ -100,9 +114,10 @@ export class Recovery {
     this.#wake();
   }
 
-  /** Called before the streams that wait for an endpoint are opened. */
-  onConnected(): void {
+  /** Called before the streams that wait for an endpoint are opened, with the time that its connection took to open. */
+  onConnected(connectMs = 0): void {
     if (this.#stage !== 'outage') return;
+    this.#crowdMs = Math.min(crowdMsMax, crowdFactor * connectMs);
     this.#stage = 'connected';
     this.#connectedAt = this.#runtime.monotonic();
     // Ends the recovery of a client that has nothing to renew.
@@ -112,7 +127,7 @@ export class Recovery {
   onRenewalSent(): void {
     if (this.#stage !== 'connected') return;
     this.#stage = 'renewing';
-    this.#after(renewalMs, () => this.#giveUp());
+    this.#after(this.answerMs, () => this.#giveUp());
   }
 
   /** Called when a member has refused the token, as it does after a restart. It works, so the client is patient with it. */
@@ -137,6 +152,7 @@ export class Recovery {
   end(): void {
     this.#timer?.cancel();
     this.#stage = 'over';
+    this.#crowdMs = 0;
     this.#lateMs = 0;
     this.#stalls = 0;
     this.#endedAt = this.#runtime.monotonic();

@@ -1,6 +1,7 @@
 import { getEventListeners } from 'node:events';
 import { Lease as LeaseService } from '@conclave/protocol';
 import { KnownOptions, type Runtime } from '@conclave/wire';
+import { onAbort } from '../connection/abort.ts';
 import type { Engine } from '../connection/engine.ts';
 import { Gate } from '../connection/gate.ts';
 import { type Procedure, procedure, type RequestOptions } from '../connection/procedure.ts';
@@ -15,6 +16,7 @@ import { Lease, type LeaseHolder, type LeaseState } from './lease.ts';
 import { LeaseKeeper } from './lease-keeper.ts';
 import { wasNamed } from './named-leases.ts';
 import { Occupants } from './occupants.ts';
+import { renewOnce } from './renew-once.ts';
 
 const sessionCallsMax = 64;
 const idleMax = 64;
@@ -98,6 +100,7 @@ export class LeaseRegistry implements LeaseHolder {
   async grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<Granted> {
     const attempt = new GrantAttempt(this.#engine.runtime);
     const id = randomId(this.#engine.runtime);
+    this.#engine.balancer.usesLeases = true;
     try {
       const ttl = await this.#request(grantProcedure, { ttl: ttlSeconds, id }, attempt, options);
       return { id, ttlSeconds: ttl, provenAt: attempt.lastSentAt };
@@ -119,6 +122,26 @@ export class LeaseRegistry implements LeaseHolder {
     const goneMs = (info.grantedTtlSeconds - info.ttlSeconds) * 1_000;
     const provenAt = { monotonic: sentAt.monotonic - goneMs, boot: sentAt.boot - goneMs };
     return this.#hold({ id, ttlSeconds: info.grantedTtlSeconds, provenAt }, true);
+  }
+
+  async regain(lost: Lease, signal: AbortSignal): Promise<Lease | undefined> {
+    const engine = this.#engine;
+    let lease = lost;
+    while (lease.isOverdue && !signal.aborted) {
+      const renewed = await renewOnce(engine, lost.id, signal);
+      if (renewed === undefined) break;
+      lease = this.#hold(renewed);
+      const recovered = (resolve: () => void): (() => void) => {
+        const stops = [onAbort(lease.signal, resolve), engine.balancer.recovery.wait(resolve)];
+        return () => {
+          for (const stop of stops) stop();
+        };
+      };
+      await waitUntil<void>(engine, { signal }, recovered, ignore);
+      if (lease.state === 'held' && !signal.aborted) return lease;
+    }
+    if (signal.aborted && (lease.isOverdue || lease.state === 'held') && !engine.isClosed) lease.revoke().catch(ignore);
+    return undefined;
   }
 
   async revoke(lease: Lease, options: RequestOptions | undefined): Promise<void> {
@@ -285,6 +308,25 @@ export class LeaseClient {
    */
   beforeClose(giveBack: () => void): () => void {
     return this.#registry.occupants.enter(giveBack);
+  }
+
+  /**
+   * Returns a new object for a lease that was lost because its renewals got no answer, if the store still has it. Its keys are then
+   * still in place, which saves a fleet all writes after an outage. Waits until the store answers. Returns undefined for any other
+   * lease. An aborted signal revokes the lease. For packages built on this client.
+   *
+   * The lease must carry no lock, and no other key that was given up with it: such a key would stay.
+   *
+   * @hidden
+   * @example
+   * ```ts
+   * const { signal } = new AbortController();
+   * const next = (await client.lease.regain(lease, signal)) ?? (await client.lease.grant({ ttlSeconds: 10, signal }));
+   * await next.revoke();
+   * ```
+   */
+  regain(lost: Lease, signal: AbortSignal): Promise<Lease | undefined> {
+    return this.#registry.regain(lost, signal);
   }
 
   /**

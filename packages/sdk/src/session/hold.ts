@@ -26,6 +26,8 @@ export interface HoldHost {
   readonly gate: Gate;
   readonly namespace: BaseNamespace;
   readonly holds: ReadonlySet<Hold>;
+  /** Called when the release of a hold begins. */
+  onRelease(): void;
   /** Removes a released hold from the session. */
   forget(hold: Hold): void;
   /**
@@ -296,6 +298,7 @@ export abstract class Hold implements AsyncDisposable {
   async #releaseNow(): Promise<void> {
     const sessionLease = this.#sessionLease;
     this.#isReleased = true;
+    this.host.onRelease();
     this.onRelease();
     this.wake('asked');
     // Waits for the pending attempt. No other follows.

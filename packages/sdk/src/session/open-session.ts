@@ -27,6 +27,13 @@ export interface SessionOptions extends RequestOptions {
   readonly lazy?: boolean | undefined;
   /** Token of a session to take over from another process. Default: a new session. */
   readonly from?: SessionToken | undefined;
+  /**
+   * Whether a lease that ran out during an outage is used again if the store still has it. The lease must carry no lock. For
+   * packages built on this client. Default: false.
+   *
+   * @hidden
+   */
+  readonly regains?: boolean | undefined;
 }
 
 const ttlSecondsDefault = 10;
@@ -53,7 +60,7 @@ export async function openSession(
     throw invalidArgument('the options ttlSeconds and lazy cannot be used with from');
   const limit = new TimeLimit(engine, options);
   const owner = drawId(engine.runtime);
-  const keeper = new SessionKeeper({ engine, namespace, prefix, leases, ttlSeconds, owner });
+  const keeper = new SessionKeeper({ engine, namespace, prefix, leases, ttlSeconds, owner, regains: options.regains === true });
   const session = new Session(keeper);
   try {
     if (from !== undefined) await takeOver(keeper, session, from, limit);

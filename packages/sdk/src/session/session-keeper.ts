@@ -48,6 +48,7 @@ export interface SessionInit {
   readonly ttlSeconds: number;
   /** Random id of this process as owner of the session. */
   readonly owner: string;
+  readonly regains: boolean;
 }
 
 /** Keeps a session alive: replaces lost leases, and restores the holds under each. */
@@ -61,12 +62,16 @@ export class SessionKeeper implements HoldHost {
   owner: string;
   readonly #prefix: KeyPrefix;
   readonly #ttlSeconds: number;
+  readonly #regains: boolean;
   readonly #life = new AbortController();
   /** Earlier leases. Keys attached to them still belong to the session. */
   readonly #formerLeases = new Set<bigint>();
   /** Functions that stop the renewals of earlier leases. */
   readonly #prolonged: (() => void)[] = [];
   #lease: Lease | undefined;
+  /** Latest lease, unless a hold was released under it. The removal of that key may rely on the end of the lease. */
+  #regainable: Lease | undefined;
+  #isRegained = false;
   /** The session mark under the present lease. */
   #mark: HeldKey | undefined;
   #current: SessionLease | undefined;
@@ -78,13 +83,14 @@ export class SessionKeeper implements HoldHost {
   /** Closes a session that was handed over with the client. Such a session has no lease whose end would do that. */
   readonly #parked = { close: (): void => void this.end(this.engine.closedError()) };
 
-  constructor({ engine, namespace, prefix, leases, ttlSeconds, owner }: SessionInit) {
+  constructor({ engine, namespace, prefix, leases, ttlSeconds, owner, regains }: SessionInit) {
     this.engine = engine;
     this.namespace = namespace;
     this.leases = leases;
     this.owner = owner;
     this.#prefix = prefix;
     this.#ttlSeconds = ttlSeconds;
+    this.#regains = regains;
     this.state = new ObservableState<SessionState>({ state: 'connecting', at: engine.runtime.wall() }, ['closed'], () =>
       this.onSubscription(),
     );
@@ -178,6 +184,12 @@ export class SessionKeeper implements HoldHost {
     return hold;
   }
 
+  onRelease(): void {
+    this.#regainable = undefined;
+    // The hold has not begun under this lease, so it does not know of its key there.
+    if (this.#isRegained && this.#current === undefined) this.#lease?.end('lost', 'it has a key that was released');
+  }
+
   forget(hold: Hold): void {
     this.holds.delete(hold);
   }
@@ -202,6 +214,7 @@ export class SessionKeeper implements HoldHost {
     let deadlineMs = grantMs;
     for (let lease = first; ; lease = undefined) {
       try {
+        lease ??= await this.#regain();
         if (lease === undefined && this.#leaseCount > 0) await this.#awaitTurn();
         const { signal } = this.#life;
         lease ??= await this.gate.pass(() => this.leases.grant({ ttlSeconds: this.#ttlSeconds, deadlineMs, signal }), signal);
@@ -228,6 +241,18 @@ export class SessionKeeper implements HoldHost {
     }
   }
 
+  /** Returns the lease that was lost last, if the session may use it again and the store still has it. */
+  async #regain(): Promise<Lease | undefined> {
+    const lost = this.#regainable;
+    const lease = lost && (await this.leases.regain(lost, this.#life.signal));
+    this.#isRegained = lease !== undefined && this.#regainable === lost;
+    this.#regainable = undefined;
+    if (this.#isRegained) return lease;
+    // It counts as an earlier lease, and is revoked once the keys have moved.
+    lease?.end('revoked', 'it has a key that was released');
+    return undefined;
+  }
+
   /** Waits before the request for another lease. Without an endpoint, the request is made all the same, to report the outage. */
   async #awaitTurn(): Promise<void> {
     const { engine } = this;
@@ -239,6 +264,7 @@ export class SessionKeeper implements HoldHost {
 
   /** Uses a lease until it ends. */
   async #use(lease: Lease): Promise<void> {
+    if (this.#regains) this.#regainable = lease;
     // The lease may have expired before its grant was answered. The mark would be put under it again and again, without a pause.
     if (lease.state !== 'held') return;
     this.#lease = lease;
@@ -328,7 +354,8 @@ export class SessionKeeper implements HoldHost {
     }
     this.#formerLeases.add(lease.id);
     for (const id of this.#formerLeases) if (this.#formerLeases.size > formerLeasesMax) this.#formerLeases.delete(id);
-    if (lease.isOverdue && !this.engine.isClosed && [...this.holds].some((hold) => hold instanceof HeldKey))
+    const hasKeys = [...this.holds].some((hold) => hold instanceof HeldKey);
+    if (lease.isOverdue && lease !== this.#regainable && !this.engine.isClosed && hasKeys)
       this.#prolonged.push(prolongFormerLease(this.engine, lease.id));
     if (this.#prolonged.length > formerLeasesMax) this.#prolonged.shift()?.();
     if (this.engine.isClosed) void this.end(this.engine.closedError());

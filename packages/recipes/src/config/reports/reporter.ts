@@ -188,11 +188,15 @@ export class Reporter {
   }
 
   async #heldLease(): Promise<Lease> {
-    if (this.#lease?.state === 'held') return this.#lease;
-    const lease = await this.#init.client.lease.grant({ ttlSeconds, signal: this.#life.signal });
+    const last = this.#lease;
+    if (last?.state === 'held') return last;
+    const leases = this.#init.client.lease;
+    const { signal } = this.#life;
+    if (last !== undefined) this.#overdue.set(true);
+    const lease = (last && (await leases.regain(last, signal))) ?? (await leases.grant({ ttlSeconds, signal }));
     this.#lease = lease;
     onAbort(lease.signal, () => this.#wake());
-    if (this.#life.signal.aborted) await lease.revoke({ deadlineMs: revokeMs });
+    if (signal.aborted) await lease.revoke({ deadlineMs: revokeMs });
     return lease;
   }
 
