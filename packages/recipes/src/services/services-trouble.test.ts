@@ -1,5 +1,5 @@
 // Tests of services under failures of the store, the network and the instances, with real servers in virtual time.
-import { type Discovery, discover, goEndpoints, type Registration, register } from '@conclave/recipes';
+import { type Discovery, discover, goEndpoints, type Registration, type RegistrationStatus, register } from '@conclave/recipes';
 import { type Client, prefix } from '@conclave/sdk';
 import { cluster, Random } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
@@ -24,6 +24,11 @@ test.each(['the server is down', 'the instances are cut off'])(
         const { kvs } = await watcher.list(prefix('conclave/services/1/cart/instances/'));
         return kvs.map(({ lease }) => lease);
       };
+      const statuses: (RegistrationStatus | undefined)[] = instances.map(() => undefined);
+      for (const [at, instance] of instances.entries())
+        instance.status().subscribe((status) => {
+          statuses[at] = status;
+        });
       const before = new Set(await leases());
       if (outage === 'the server is down') c.crash(1);
       else for (const client of clients) c.isolate(client);
@@ -34,7 +39,7 @@ test.each(['the server is down', 'the instances are cut off'])(
       if (outage === 'the server is down') await c.restart();
       else c.heal();
       const healedAt = c.runtime.monotonic();
-      await c.until(() => instances.every(({ state }) => state.isRegistered));
+      await c.until(() => statuses.every((status) => status?.isSynced));
       expect(c.runtime.monotonic() - healedAt).toBeLessThan(2_000);
       // A restarted store still has the leases.
       expect((await leases()).filter((lease) => before.has(lease))).toHaveLength(outage === 'the server is down' ? 50 : 0);
