@@ -198,7 +198,7 @@ class World {
       applier,
       leases,
       watches: { open: (write) => this.#openWatches(write) },
-      access: new Access(applier, new SimpleTokens(runtime, applier.auth, store, 300_000), replica),
+      access: new Access(applier, new SimpleTokens(runtime, { table: applier.auth, store, announce: async () => {} }, 300_000), replica),
       budget: new MemoryBudget(runtime, 2 ** 30),
       passwords: new Passwords(runtime, 4),
       waitingCalls: new Set(),

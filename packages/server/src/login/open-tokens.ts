@@ -1,9 +1,7 @@
 import type { Runtime } from '@conclave/wire';
-import type { AuthTable } from '../auth/auth-table.ts';
 import { refusal } from '../refusal.ts';
 import { defaultSettings, type MemberSettings } from '../settings.ts';
-import type { Store } from '../storage/backend/store.ts';
-import { SimpleTokens } from './simple-tokens.ts';
+import { SimpleTokens, type TokenHost } from './simple-tokens.ts';
 import { type JwtOptions, parseTokenOptions } from './token-options.ts';
 import type { TokenKeys, Tokens } from './tokens.ts';
 
@@ -16,16 +14,11 @@ const derivedJwt: JwtOptions = { signMethod: 'HS256', privateKeyFile: '', public
  *
  * @param keys - yields the current secret keys for JWTs of one hour, which then replace the tokens of the settings
  */
-export async function openTokens(
-  runtime: Runtime,
-  { table, store }: { readonly table: AuthTable; readonly store: Store },
-  settings: MemberSettings,
-  keys?: () => TokenKeys,
-): Promise<Tokens> {
+export async function openTokens(runtime: Runtime, host: TokenHost, settings: MemberSettings, keys?: () => TokenKeys): Promise<Tokens> {
   const options = keys === undefined ? parseTokenOptions(settings.authToken) : derivedJwt;
   if (options === 'none') return noTokens;
   if (options === 'simple')
-    return new SimpleTokens(runtime, table, store, 1000 * (settings.authTokenTtlSeconds || defaultSettings.authTokenTtlSeconds));
+    return new SimpleTokens(runtime, host, 1000 * (settings.authTokenTtlSeconds || defaultSettings.authTokenTtlSeconds));
   const { SignedTokens } = await import('./signed-tokens.ts');
   return new SignedTokens(runtime, options, keys);
 }

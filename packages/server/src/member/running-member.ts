@@ -10,6 +10,7 @@ import { isOlderThanMembers } from '../apply/founding.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { openTokens } from '../login/open-tokens.ts';
 import { Passwords } from '../login/passwords.ts';
+import type { Announce } from '../login/simple-tokens.ts';
 import type { TokenKeys } from '../login/tokens.ts';
 import { newMember } from '../membership/founders.ts';
 import { MemberTable } from '../membership/member-table.ts';
@@ -90,7 +91,8 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   if (isOlderThanMembers(members, applier.appliedIndex, recovered.entries)) {
     applier.adopt(newMember(memberId, options.name, options.peerUrls));
   }
-  const tokens = await openTokens(runtime, { table: applier.auth, store }, settings, options.tokenKeys);
+  const announce: Announce = (digest, { user, authRevision }) => replica.propose('authLogin', digest, { user, authRevision });
+  const tokens = await openTokens(runtime, { table: applier.auth, store, announce }, settings, options.tokenKeys);
   const passwords = new Passwords(runtime, settings.bcryptCost);
   const indexer = new Indexer({ runtime, mvcc, applier, store, fatal });
   const compactor = new Compactor({ runtime, mvcc, applier, store, indexer, room, quotaBytes, fatal });

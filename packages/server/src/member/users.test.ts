@@ -284,6 +284,34 @@ test('a simple token expires only when it is not used, and its watches go on', (
     { authTokenTtlSeconds: 2 },
   ));
 
+test('a simple token that is used on one member stays valid on the others, until it is idle', () =>
+  onCluster(
+    async ({ ann, follower, wait }) => {
+      for (let n = 0; n < 10; n++) await wait(3_000).then(() => ann.ok(m.range, { key }));
+      expect(await ann.at(follower).error(m.range, { key })).toBe('');
+      await wait(10_200);
+      expect([await ann.error(m.range, { key }), await ann.at(follower).error(m.range, { key })]).toEqual([invalid, invalid]);
+    },
+    { authTokenTtlSeconds: 10 },
+  ));
+
+test.each([
+  ['a change of the password', (root: Caller) => root.ok(m.userChangePassword, { name: 'ann', password: 'another' })],
+  ['authentication was disabled', (root: Caller) => root.ok(m.authDisable, {}).then(() => root.ok(m.authEnable, {}))],
+])('a member that lags does not bring back a simple token after %s', (_, revoke) =>
+  onCluster(
+    async ({ root, ann, follower, lag, wait }) => {
+      await wait(6_000);
+      lag(500);
+      await revoke(root);
+      expect(await ann.at(follower).error(m.range, { key, serializable: true })).toBe('');
+      await wait(2_000);
+      expect([await ann.error(m.range, { key }), await ann.at(follower).error(m.range, { key })]).toEqual([invalid, invalid]);
+    },
+    { authTokenTtlSeconds: 10 },
+  ),
+);
+
 test('the server expires leases, compacts and raises alarms without a user', () =>
   onCluster(
     async ({ root, ann, wait }) => {
