@@ -175,7 +175,7 @@ const cases: readonly Case[] = [
     whole: 300,
     requests: 20,
     eventsEach: 1,
-    bytesEach: 250,
+    bytesEach: 300,
     async run(fleet) {
       const { join } = await startShards(fleet);
       const client = await fleet.client();
