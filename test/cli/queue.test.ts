@@ -53,7 +53,7 @@ onEveryTarget('conclave queues', (target) => {
     expect((await run('queues remove mails a --yes')).stdout).toContain('Removed "a"');
     expect((await run('queues remove mails a --yes')).stderr).toContain('does not exist');
     const { next } = JSON.parse((await run('queues items mails --limit 1 --json')).stdout);
-    expect((await run(`queues items mails --after ${next}`)).stdout).toMatch(/^ITEM.*\nb .*"to b"\n$/);
+    expect((await run(`queues items mails --after ${next}`)).stdout).toMatch(/^ITEM.*\nb .*"to b"\nOnly waiting items.*--state.*\n$/);
     expect((await run('queues resume mails')).stdout).toContain('Resumed "mails"');
   });
 });

@@ -60,7 +60,7 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   expect(await page.content()).not.toContain('hunter2');
   await act('Run now late');
   await act('Resume mails');
-  expect(await mails.counts()).toEqual({ waiting: 30, delayed: 1, running: 1, dead: 0 });
+  expect(await mails.counts()).toEqual({ waiting: 31, delayed: 0, running: 1, dead: 0 });
   const { changes } = await operations(client).changes.list({ kind: 'queue' });
   expect(changes.map(({ action }) => action)).toEqual(['resume', 'run', 'retry', 'pause', 'run', 'remove']);
   expect(tab.faults.filter((fault) => !fault.includes('409'))).toEqual([]);
@@ -75,13 +75,13 @@ test('pages through items, acts on them by keyboard, and offers a reader nothing
   await act('Purge mails');
   expect(await mails.counts()).toEqual({ waiting: 0, delayed: 0, running: 1, dead: 0 });
   await follow(/^Dead/);
-  for (const [action, delayed] of [
+  for (const [action, waiting] of [
     ['Remove all', 0],
     ['Retry all', 2],
   ] as const) {
     for (const id of ['x', 'y']) await client.put(`conclave/queue/1/mails/dead/${id}`, '{}');
     await act(`${action} mails`);
-    expect(await mails.counts()).toMatchObject({ delayed, dead: 0 });
+    expect(await mails.counts()).toMatchObject({ waiting, dead: 0 });
     await see('No item has used up its attempts');
   }
 });

@@ -31,7 +31,7 @@ const idOption = { '--id <id>': { help: 'Take only the dead letter with this id'
 const items: Command<{ name: string; state: QueueItemState; limit: number; after?: string }> = {
   name: 'items',
   isAlsoName: true,
-  summary: 'List the items of a queue that are in one state',
+  summary: 'List the waiting items of a queue, or those in another state',
   examples: [
     ['What comes next?', 'conclave queues items mails'],
     ['Who works on what, and for how long?', 'conclave queues items mails --state running'],
@@ -297,6 +297,7 @@ function itemsOf({ state, items: all, next }: QueueItemPage): View {
   return [
     table(['ITEM', 'ADDED', ...Object.keys(columns[state]), 'PRIORITY', 'ATTEMPTS', 'ERROR', 'VALUE'], rows, `No item is ${state}.`),
     next !== null && tinted('dim', `More items follow with --after ${next}`),
+    state === 'waiting' && tinted('dim', 'Only waiting items are listed. --state delayed, running or dead lists the others.'),
   ];
 }
 

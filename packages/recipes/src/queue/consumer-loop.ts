@@ -24,21 +24,7 @@ import { recipeError } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import { atWallTime, later, pause } from '../core/time.ts';
 import type { Consumer, NextState } from './consumer.ts';
-import {
-  batchMax,
-  deadKey,
-  type Entry,
-  entryIn,
-  keys,
-  latenessMax,
-  laterKey,
-  moving,
-  numberIn,
-  readyKey,
-  rootOf,
-  tailKey,
-  valueKey,
-} from './layout.ts';
+import { batchMax, deadKey, type Entry, entryIn, keys, laterKey, moving, numberIn, promotionsOf, rootOf, valueKey } from './layout.ts';
 import { patienceMs } from './line.ts';
 import { type QueueSnapshot, SnapshotReader } from './snapshot-reader.ts';
 
@@ -463,21 +449,6 @@ function operationOf({ claim, nextState }: Settlement, nowMs: number): Operation
   if (nextState.kind === 'dead') return moving(claim, put(deadKey(id), JSON.stringify(nextState.entry)));
   // Without a delay, the entry is due by every clock.
   return moving(claim, put(laterKey(id, nextState.delayMs === 0 ? 0 : nowMs + nextState.delayMs), JSON.stringify(nextState.entry)));
-}
-
-function promotionsOf({ due, sequenceOf }: QueueSnapshot, nowMs: number): Operation[] {
-  const entries = due.map((from) => ({ from, entry: entryIn(from) }));
-  const moves = entries.map(({ from, entry }, rank) => {
-    const sequence = sequenceOf(entry.priority);
-    return txn()
-      .if(key(tailKey(entry.priority)).version.lessThan(sequence + latenessMax))
-      .then(
-        moving(from, put(readyKey(entry, { sequence, rank }), JSON.stringify({ ...entry, readyMs: numberIn(from) || Math.floor(nowMs) }))),
-      );
-  });
-  const priorities = new Set(entries.map(({ entry }) => entry.priority));
-  const tails = [...priorities].map((priority) => put(tailKey(priority), ''));
-  return [...moves, ...tails];
 }
 
 /** Keeps the first of the values with the same id. A transaction must not write a key twice, which records written by hand could cause. */

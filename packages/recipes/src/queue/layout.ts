@@ -8,6 +8,7 @@ import {
   list,
   type Operation,
   prefix,
+  put,
   range,
   type Target,
   txn,
@@ -138,6 +139,33 @@ export function moving(from: KeyValue, ...operations: Operation[]): Operation {
   return txn()
     .if(key(from.keyBytes).modRevision.equals(from.modRevision))
     .then(del(from.keyBytes), ...operations);
+}
+
+export interface DueEntries {
+  readonly due: readonly KeyValue[];
+  /** Returns the position for the next ready entry of a priority. */
+  sequenceOf(priority: number): number;
+}
+
+/** Returns the operations that put up to 100 due entries at the end of their priorities. */
+export function promotionsOf({ due, sequenceOf }: DueEntries, nowMs: number): Operation[] {
+  const entries = due.map((from) => ({ from, entry: entryIn(from) }));
+  const moves = entries.map(({ from, entry }, rank) => {
+    const sequence = sequenceOf(entry.priority);
+    return txn()
+      .if(key(tailKey(entry.priority)).version.lessThan(sequence + latenessMax))
+      .then(
+        moving(from, put(readyKey(entry, { sequence, rank }), JSON.stringify({ ...entry, readyMs: numberIn(from) || Math.floor(nowMs) }))),
+      );
+  });
+  const used = new Set(entries.map(({ entry }) => entry.priority));
+  const tails = [...used].map((priority) => put(tailKey(priority), ''));
+  return [...moves, ...tails];
+}
+
+/** Returns the position for the next ready entry of a priority. */
+export function sequenceIn(tails: readonly KeyValue[], priority: number): number {
+  return Number(tails.find((tail) => tail.key === tailKey(priority))?.version ?? 0n);
 }
 
 export const count = (target: Target): ListOperation => list(target, { countOnly: true });

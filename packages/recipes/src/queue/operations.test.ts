@@ -88,7 +88,7 @@ describe('the operations on a queue', () => {
       expect(dead).toMatchObject({ id: 'bad', attempts: 1, error: 'Error: no paper', value: '"bad"' });
       const both = await Promise.allSettled([queues.retryItem('mails', dead), queues.retryItem('mails', dead)]);
       expect(both.map(({ status }) => status).sort()).toEqual(['fulfilled', 'rejected']);
-      expect(await mails.counts()).toEqual({ waiting: 0, delayed: 1, running: 1, dead: 0 });
+      expect(await mails.counts()).toEqual({ waiting: 1, delayed: 0, running: 1, dead: 0 });
       expect((await it.other.list(prefix(`${root}values/`))).count).toBe(2);
       expect((await it.ops.changes.list({ recordedOnly: true })).changes).toMatchObject([
         { action: 'retry', by: 'ada', canUndo: false, edits: [{ name: 'bad', summary: 'was a dead letter' }] },

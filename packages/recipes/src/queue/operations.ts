@@ -47,12 +47,15 @@ import {
   fieldsOf,
   keys,
   laterKey,
+  laterRange,
   moving,
   numberIn,
   priorities,
+  promotionsOf,
   queueRoot,
   readyRange,
   rootOf,
+  sequenceIn,
   valueKey,
 } from './layout.ts';
 import type { QueueCounts } from './types.ts';
@@ -277,7 +280,9 @@ export class WorkQueueOperations {
    * @throws ConclaveError `conflict` if it is no dead letter or has moved. `details.state` is then its state, or `gone`.
    */
   async retryItem(name: string, item: QueueItemTarget, options: ChangeOptions = {}): Promise<Changed> {
-    return await this.#changeItem({ action: 'retry', name, item }, options);
+    const changed = await this.#changeItem({ action: 'retry', name, item }, options);
+    await this.#lineUp(name, options);
+    return changed;
   }
 
   /**
@@ -313,7 +318,31 @@ export class WorkQueueOperations {
       );
     };
     const checked = deadLetterOptionsOf(options);
-    return await this.#sweep(name, { action: 'retry', targets: deadTargets(checked), change }, checked);
+    const changed = await this.#sweep(name, { action: 'retry', targets: deadTargets(checked), change }, checked);
+    if (changed.count > 0) await this.#lineUp(name, checked);
+    return changed;
+  }
+
+  /** Moves retried items from the delayed to the waiting ones, as a consumer would. The queue may have none. */
+  async #lineUp(name: string, options: CallOptions): Promise<void> {
+    const space = this.#operator.client.namespace(rootOf(toName(name, 'a queue')));
+    const within = { deadlineMs: options?.deadlineMs, signal: options?.signal };
+    const batch: KeyValue[] = [];
+    const flush = async (): Promise<void> => {
+      const tails = (await space.list(prefix(keys.tails), within)).kvs;
+      const moves = promotionsOf({ due: batch.splice(0), sequenceOf: (priority) => sequenceIn(tails, priority) }, space.runtime.wall());
+      await space
+        .txn()
+        .then(...moves)
+        .commit(within);
+    };
+    try {
+      for await (const kv of space.scan(laterRange(1), within)) if (batch.push(kv) === sweepSize) await flush();
+      if (batch.length > 0) await flush();
+    } catch (error) {
+      // The retry has been applied. Its items are due, so the next consumer moves the rest.
+      if (!isConclaveError(error)) throw error;
+    }
   }
 
   /** Deletes dead letters for good. */

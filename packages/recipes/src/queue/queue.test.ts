@@ -405,6 +405,7 @@ describe('in virtual time', () => {
     expect(await c.run(ops.queues.discard('mails', { ids: [] }))).toEqual({ revision: '0', count: 0 });
     expect((await c.run(ops.queues.discard('mails', { ids: ['m/0', 'none'] }))).count).toBe(1);
     expect((await c.run(ops.queues.retry('mails', { reason: 'mended' }))).count).toBe(69);
+    expect(await counts()).toEqual({ ...empty, waiting: 69 });
     await add('more');
     expect((await c.run(ops.queues.purge('mails'))).count).toBe(70);
     expect([await counts(), (await c.run(client.list(prefix(`${root}values/`)))).count]).toEqual([empty, 0]);

@@ -1,7 +1,7 @@
 import { type KeyValue, type ListOperation, type ListResult, list, type Namespace, prefix } from '@conclave/sdk';
 import { ConsumerList, type Listed } from './consumer-list.ts';
 import { type Head, Heads } from './heads.ts';
-import { batchMax, count, keys, laterRange, numberIn, tailKey } from './layout.ts';
+import { batchMax, count, keys, laterRange, numberIn, sequenceIn } from './layout.ts';
 import { Line, type LinePlace } from './line.ts';
 
 /** Each read covers the delayed entries that are due within this time. */
@@ -115,7 +115,7 @@ export class SnapshotReader {
       nextDueMs: next === undefined ? untilMs : numberIn(next),
       isHorizon: next === undefined,
       orphans: listed.orphans(beforeThem === undefined),
-      sequenceOf: (priority) => Number(tails.kvs.find(({ key }) => key === tailKey(priority))?.version ?? 0n),
+      sequenceOf: (priority) => sequenceIn(tails.kvs, priority),
     };
   }
 }
