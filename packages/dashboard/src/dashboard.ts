@@ -6,7 +6,7 @@ import { LastFindings } from './last-findings.ts';
 import { type NodeListener, nodeListener } from './node-listener.ts';
 import { Observations } from './observations.ts';
 import { type Failure, Refusal, refusalOf } from './refusal.ts';
-import { routes } from './routes.ts';
+import { routeNameOf, routes } from './routes.ts';
 import { Sampler } from './sampling/sampler.ts';
 import { signInPage, signInSource } from './sign-in.ts';
 import { assertLabel, type StoreLabelOptions } from './store-label.ts';
@@ -99,8 +99,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
   const letDrain = client.context?.addWork?.('the dashboard', close);
 
   const answer = async (request: Request, context: Context): Promise<Response> => {
-    const name = new URL(request.url).searchParams.get('route') ?? 'page';
-    const route = routes.get(name);
+    const route = routes.get(routeNameOf(request));
     const session = await access.admit(request, context, route?.need ?? 'read');
     if (hub.isClosed) throw new Refusal(503, 'closed', 'the dashboard was closed');
     sampler.start(() => hub.untilLoaded());
@@ -128,7 +127,13 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
     let isSignIn = false;
     const response = await answer(request, context as Context).catch((error: unknown) => {
       const refusal = explain(error);
-      isSignIn = refusal.status === 401 && options.token !== undefined && request.method === 'GET';
+      const lacksToken = refusal.status === 401 && options.token !== undefined && request.method === 'GET';
+      if (lacksToken && routeNameOf(request) === 'metrics')
+        return responseOf(
+          request,
+          new Refusal(401, refusal.code, 'the metrics need the token in the header "Authorization: Bearer <token>"'),
+        );
+      isSignIn = lacksToken;
       return isSignIn ? signInPage(refusal.message) : responseOf(request, refusal);
     });
     for (const [name, value] of Object.entries(securityHeaders))

@@ -38,7 +38,7 @@ const bodyBytesMax = 8 * 1_024 * 1_024;
 const icon =
   "data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 24 24' fill='%234f5bd5'%3E%3Ccircle cx='12' cy='6' r='4'/%3E%3Ccircle cx='5' cy='18' r='4'/%3E%3Ccircle cx='19' cy='18' r='4'/%3E%3C/svg%3E";
 
-/** All routes, by the parameter `route` of the query. The path plays no part, so the handler works wherever it is mounted. */
+/** All routes, by the parameter `route` of the query. The handler therefore works wherever it is mounted. */
 export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
   ['page', { method: 'GET', need: 'page', answer: page }],
   ['script', { method: 'GET', need: 'file', answer: ({ request }) => file(request, 'script', 'text/javascript') }],
@@ -59,6 +59,13 @@ export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
     },
   ]),
 ]);
+
+/** Scrapers ask for `/metrics` by default. A browser gets the page there, because an application may have mounted it at that path. */
+export function routeNameOf({ url, headers }: Request): string {
+  const { pathname, searchParams } = new URL(url);
+  const isScrape = pathname.endsWith('/metrics') && headers.get('accept')?.includes('text/html') !== true;
+  return searchParams.get('route') ?? (isScrape ? 'metrics' : 'page');
+}
 
 let files: Promise<Record<'script' | 'style', PageFile>> | undefined;
 

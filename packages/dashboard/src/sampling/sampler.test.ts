@@ -90,6 +90,30 @@ test('serves findings and figures, leaves them out during an outage, and serves 
   expect(await scrape(board)).toContain(finding);
 });
 
+test('counts no instances for a service that has died or stopped', async () => {
+  const { store, own, app, scrape } = await open();
+  await store.run(async () => {
+    await register(app, 'dead', { address: 'a:1' });
+    await (await register(own, 'stopped', { address: 'a:1', drainMs: 0 })).close();
+  });
+  store.crash(app);
+  await store.advance(15_000);
+  expect((await scrape(dashboard(own, { token }))).match(/^conclave_service_instances.*/gm)).toEqual([
+    'conclave_service_instances{name="dead"} 0',
+    'conclave_service_instances{name="stopped"} 0',
+  ]);
+});
+
+test('serves the metrics at /metrics, says how to send the token, and leaves a browser the page', async () => {
+  const { store, own } = await open();
+  const board = dashboard(own, { token });
+  const get = (headers: Record<string, string>) =>
+    store.run(async () => await (await board.fetch(new Request('http://localhost/metrics', { headers }))).text());
+  expect(await get({ authorization: `Bearer ${token}` })).toContain('conclave_store_up 1\n');
+  expect(await get({})).toMatch(/^Conclave: .*Authorization: Bearer/);
+  expect(await get({ accept: 'text/html' })).toMatch(/^<!doctype html>/);
+});
+
 test('bounds the names in its metrics, escapes them, and hides their passwords', async () => {
   const { store, own, app, scrape } = await open();
   await store.run(async () => {

@@ -77,7 +77,9 @@ export const sources: { readonly [Name in keyof Values]: (turn: Turn<Values[Name
   },
   services: async ({ ops, signal }) => {
     const list = await ops.services.list({ signal });
-    const all = list.services.map(({ name, instances, available }) => [name, { instances: instances.length, available }] as const);
+    const rows = new Map(list.absent?.map(({ name }) => [name, { instances: 0, available: 0 }]));
+    for (const { name, instances, available } of list.services) rows.set(name, { instances: instances.length, available });
+    const all = [...rows];
     return figuresOf(list, all, { total: sumOf(all, ['instances', 'available']), sizeOf: ({ instances }) => instances });
   },
   jobs: readJobs,
