@@ -144,11 +144,11 @@ describe.each(testTargets())('$title', ({ skip, start: startStore }) => {
     const { code, stdout, stderr } = await reading.ended;
     expect([code, (stdout + stderr).includes(token), stderr.includes('warning')]).toEqual([0, false, false]);
 
-    const writing = inProcess(['ui', '--port', '0', '--namespace', 'team'], options);
+    const writing = inProcess(['ui', '--port', '0', '--namespace', 'team', '--name', 'staging'], options);
     expect((await write((await opened(writing)).link)).status).toBe(200);
     await using client = await connect(store.address);
     expect((await client.get('team/from-the-page'))?.value).toBe('yes');
-    expect(writing.stdout).toContain('namespace team/');
+    expect(writing.stdout).toMatch(/Store +staging at .*, namespace team\//);
     writing.signal('SIGINT');
     await writing.ended;
   });

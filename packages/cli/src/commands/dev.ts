@@ -102,7 +102,8 @@ export const ui: Command<PageOptions> = {
     // The dashboard enters the namespace itself, so that its page can name it.
     const [client, { servePage }] = await Promise.all([cli.connect({ namespace: undefined }), import('../local/page.ts')]);
     const page = await servePage(client, input, cli);
-    const store = `${cli.address}${cli.namespace === undefined ? '' : `, namespace ${cli.namespace}`}${input.readOnly === true ? ', read-only' : ''}`;
+    const address = input.name === undefined ? cli.address : `${input.name} at ${cli.address}`;
+    const store = `${address}${cli.namespace === undefined ? '' : `, namespace ${cli.namespace}`}${input.readOnly === true ? ', read-only' : ''}`;
     cli.show({ dashboard: page.link }, [entry('Dashboard', page.link), entry('Store', store)]);
     if (cli.options.json !== true) cli.terminal.say('', 'Ctrl-C stops the dashboard.');
     await interruption(cli);

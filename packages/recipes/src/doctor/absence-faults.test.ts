@@ -108,7 +108,8 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
 
     c.crash(processes[0]!);
     await c.advance(expiryMs);
-    const { findings } = await c.run(ops.doctor.check());
+    const { findings, checks } = await c.run(ops.doctor.check());
+    expect(checks.find((check) => check.area === area)?.summary).toMatch(/^1 (service|job|group) died$/);
     expect(findings).toMatchObject([{ code, severity: 'critical', area, cure: expect.stringContaining(`conclave forget ${kind} cart`) }]);
     expect((await c.run(list(ops))).absent).toMatchObject([{ name: 'cart', state: 'died', process: { pid: 3 } }]);
     expect(await s.keys()).toEqual([`${recordsRoot}${kind}/cart/record`]);
@@ -411,9 +412,11 @@ test('a job is overdue after a death and after a clean stop, and all cures name 
   const process = await s.process();
   await c.run(schedule(process, 'dead', '* * * * *', () => undefined));
   await c.run((await c.run(schedule(process, 'stopped', '* * * * *', () => undefined))).close());
+  await c.run(schedule(s.client, 'alive', '0 3 29 2 *', () => undefined));
   c.crash(process);
   await c.advance(120_000);
-  const { findings } = await c.run(s.ops.doctor.check());
+  const { findings, checks } = await c.run(s.ops.doctor.check());
+  expect(checks.find(({ area }) => area === 'jobs')?.summary).toBe('1 scheduled, 1 more job died, 1 more job stopped');
   expect(findings.map(({ code, cure }) => `${code}: ${/conclave .*/.exec(cure)}`)).toEqual([
     'job-without-process: conclave forget job dead',
     'job-overdue: conclave forget job dead',

@@ -32,7 +32,7 @@ export function withAbsentServices(list: ServiceList, examine: (services: readon
       command: commandLine('services', [absence.name]),
     }),
   );
-  return extended(examine(others), list, faults, others.length > 0 ? 'more service' : 'service');
+  return extended(examine(others), list, faults, 'service');
 }
 
 export function withAbsentJobs(list: JobList, examination: Examination): Examination {
@@ -102,7 +102,7 @@ function cureOf(start: string, kind: string, { name }: Absence): string {
   return `${start}. If one still runs, it hangs or cannot reach the store. If this is gone for good, run ${forgetLine(kind, name)}`;
 }
 
-/** Adds the faults, and says what the records leave unknown. */
+/** Adds the faults, and says what the records leave unknown. The summary of `examination` must not count the absent entries. */
 function extended(
   examination: Examination,
   { absent = [], unrecorded = [], recordsDenied }: Absences,
@@ -111,10 +111,11 @@ function extended(
 ): Examination {
   const died = absent.filter(({ state }) => state === 'died').length;
   const names = `${unrecorded.slice(0, 3).join(', ')}${unrecorded.length > 3 ? ` and ${grouped(unrecorded.length - 3)} more` : ''}`;
+  const more = examination.summary === 'none' ? noun : `more ${noun}`;
   const facts = [
     examination.summary !== 'none' && examination.summary,
-    died > 0 && `${counted(died, noun)} died`,
-    absent.length > died && `${counted(absent.length - died, noun)} stopped`,
+    died > 0 && `${counted(died, more)} died`,
+    absent.length > died && `${counted(absent.length - died, more)} stopped`,
   ];
   const blind = unrecorded.length === 0 ? '' : `; would not notice the death of ${names} (older release or role)`;
   const denial = recordsDenied && {

@@ -134,8 +134,9 @@ function deadlockFault(steps: readonly DeadlockStep[]): Fault {
 
 export function examineJobs({ jobs, absent = [] }: JobList): Examination {
   const absences = new Map(absent.map((absence) => [absence.name, absence]));
-  const paused = jobs.filter(({ pause }) => pause !== null).length;
-  const summary = jobs.length === 0 ? 'none' : `${jobs.length} scheduled${paused === 0 ? '' : `, ${paused} paused`}`;
+  const present = jobs.filter(({ name }) => !absences.has(name));
+  const paused = present.filter(({ pause }) => pause !== null).length;
+  const summary = present.length === 0 ? 'none' : `${present.length} scheduled${paused === 0 ? '' : `, ${paused} paused`}`;
   return { faults: jobs.flatMap((job) => [...overdueFault(job, absences.get(job.name)), ...failingFault(job)]), summary };
 }
 
