@@ -1,5 +1,5 @@
 import { type Dashboard, dashboard } from '@conclave/dashboard';
-import { register } from '@conclave/recipes';
+import { lock, register } from '@conclave/recipes';
 import { cluster } from '@conclave/testing';
 import { expect, onTestFinished, test } from 'vitest';
 import type { Feeds } from './feeds.ts';
@@ -29,11 +29,13 @@ async function firstAnswerOf(board: Dashboard): Promise<ReturnType<Feeds['doctor
   throw new Error('the stream has ended without an answer');
 }
 
-test('makes only the first page wait until a death is confirmed', async () => {
+test('knows a death at once for a minute after the last page, and later shows it while it checks again', async () => {
   const { store, firstAnswer } = await withDeadService();
   expect(await firstAnswer()).toMatchObject({ isPending: true, findings: [], earlier: null });
-  await store.advance(60_000);
+  await store.advance(50_000);
   expect(await firstAnswer()).toMatchObject({ isPending: false, findings: [death], earlier: null });
+  await store.advance(70_000);
+  expect(await firstAnswer()).toMatchObject({ isPending: true, earlier: { findings: [death] } });
 });
 
 test('shows the first page the death that a scrape has found', async () => {
@@ -41,6 +43,20 @@ test('shows the first page the death that a scrape has found', async () => {
   const scrape = new Request('http://localhost/?route=metrics', { headers: { authorization: `Bearer ${token}` } });
   await store.run(() => board.fetch(scrape));
   expect(await firstAnswer()).toMatchObject({ isPending: true, earlier: { findings: [death] } });
+});
+
+test('keeps a long wait through an outage, after the findings', async () => {
+  const { store, firstAnswer } = await withDeadService();
+  const worker = await store.client({ log: false });
+  await store.run(() => lock(worker, 'stock'));
+  lock(await store.client({ log: false }), 'stock').catch(() => undefined);
+  await store.advance(310_000);
+  await firstAnswer();
+  await store.advance(5_000);
+  expect(await firstAnswer()).toMatchObject({ notices: [{ code: 'lock-slow' }], earlier: null });
+  store.crash(1);
+  await store.advance(15_000);
+  expect((await firstAnswer()).earlier?.findings).toMatchObject([death, { code: 'lock-slow' }]);
 });
 
 test('keeps the findings through an outage, and drops those that were cured after it', async () => {

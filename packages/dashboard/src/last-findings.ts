@@ -1,20 +1,26 @@
-import type { Diagnosis, Finding } from '@conclave/recipes/operations';
+import type { Diagnosis, Finding, Notice } from '@conclave/recipes/operations';
 
-/** Findings that the doctor had, and cannot confirm now. */
+/** Finding, or a notice, which has no severity. */
+type Remark = Notice & Partial<Pick<Finding, 'severity'>>;
+
+/** Findings and notices that the doctor had, and cannot confirm now. */
 export interface EarlierFindings {
-  readonly findings: readonly Finding[];
+  readonly findings: readonly Remark[];
   /** Time until which the oldest of them was current. */
   readonly knownAt: number;
 }
 
 const whileFollowed = Number.POSITIVE_INFINITY;
+const worstFirst: readonly Remark['severity'][] = ['critical', 'warning', undefined];
 
 /** Keeps the last findings of each area, for an outage, and for the seconds in which a new feed of the doctor checks a death again. */
 export class LastFindings {
   readonly #areas = new Map<Finding['area'], EarlierFindings>();
 
   /** Takes the areas that a diagnosis has examined, unless newer findings are known. */
-  note({ checks, findings, isPending }: Diagnosis, knownAt: number): void {
+  note(diagnosis: Diagnosis, knownAt: number): void {
+    const { checks, isPending } = diagnosis;
+    const findings = remarksOf(diagnosis);
     for (const { area, state, readable } of checks) {
       // An area that may no longer be read counts as examined, so that its findings are not shown again.
       const isOpen = readable === undefined && (state === 'skipped' || (state === 'failed' && isPending));
@@ -27,14 +33,14 @@ export class LastFindings {
   follow(diagnosis: Diagnosis, now: number): EarlierFindings | null {
     this.stopFollowing(now);
     this.note(diagnosis, whileFollowed);
-    const current = new Set(diagnosis.findings.map(idOf));
+    const current = new Set(remarksOf(diagnosis).map(idOf));
     const open = [...this.#areas.values()]
       .map(({ findings, knownAt }) => ({ findings: findings.filter((finding) => !current.has(idOf(finding))), knownAt }))
       .filter(({ findings }) => findings.length > 0);
     if (open.length === 0) return null;
     const findings = open.flatMap((area) => area.findings);
     return {
-      findings: findings.sort((one, other) => Number(other.severity === 'critical') - Number(one.severity === 'critical')),
+      findings: findings.sort((one, other) => worstFirst.indexOf(one.severity) - worstFirst.indexOf(other.severity)),
       knownAt: Math.min(...open.map(({ knownAt }) => knownAt)),
     };
   }
@@ -45,6 +51,10 @@ export class LastFindings {
   }
 }
 
-function idOf({ area, code, subject }: Finding): string {
+function remarksOf({ findings, notices = [] }: Diagnosis): Remark[] {
+  return [...findings, ...notices];
+}
+
+function idOf({ area, code, subject }: Remark): string {
   return JSON.stringify([area, code, subject]);
 }
