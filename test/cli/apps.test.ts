@@ -1,4 +1,4 @@
-import { campaign, lock, register } from '@conclave/recipes';
+import { campaign, lock, register, schedule } from '@conclave/recipes';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, test } from 'vitest';
 import { inProcess } from './conclave.ts';
@@ -22,5 +22,12 @@ onEveryTarget('conclave apps', (target) => {
     expect(stdout).toMatch(/web-3 +41 +1\.4\.2.*lock +stock\\u001b +held.*leadership +boss +leader.*cart +prod +1 +0.*ada +drain/s);
     expect(JSON.parse((await run('apps cart --json')).stdout).app).toMatchObject({ health: 'critical', counts: { locks: 1 } });
     expect((await run('apps carts')).stderr).toContain('did you mean "cart"');
+
+    await (await schedule(client, 'nightly', '0 3 29 2 *', () => undefined)).close();
+    const states = { 'service/search': 'running', 'job/nightly': 'running', 'shards/tenants': 'stopped' };
+    for (const [path, state] of Object.entries(states))
+      await client.put(`conclave/presence/1/${path}/record`, JSON.stringify({ state, application: 'shop', host: 'web-1', pid: 7 }));
+    expect((await run('apps shop')).stdout).toMatch(/^search [ -]+died$.*^shards +tenants +stopped.*^nightly +died[ -]*$/ms);
+    expect((await run('jobs')).stdout).toMatch(/^nightly .* died[ -]*$/m);
   });
 });

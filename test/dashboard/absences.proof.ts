@@ -24,6 +24,12 @@ test('shows what has died, forgets it by keyboard, and offers that only to those
   await show(reader.page, 'services');
   await reader.page.getByRole('row', { name: /search.*stopped/ }).waitFor();
   expect(await reader.page.getByRole('button', { name: /^Forget/ }).count()).toBe(0);
+  await show(reader.page, 'apps?name=shop');
+  for (const table of ['Instances', 'Jobs', 'Shards without a process'])
+    await reader.page
+      .getByRole('table', { name: table })
+      .getByRole('row', { name: /<b>cart.*died/ })
+      .waitFor();
 
   await using served = await serveDashboard(client, { readOnly: false });
   await using tab = await openTab(browser, served.link);

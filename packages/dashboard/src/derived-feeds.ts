@@ -54,6 +54,22 @@ export function mapped<From, To>(client: Client, feed: Feed<From>, { map, onEnd 
   });
 }
 
+/** Leaves out the first answers of a feed, until one is worth showing. */
+export function onceReady<Value>(client: Client, feed: Feed<Value>, isReady: (value: Value) => boolean): Feed<Value> {
+  return client.feed<Value>((sink) => {
+    let hasBegun = false;
+    const subscription = feed.subscribe({
+      next: (value) => {
+        hasBegun ||= isReady(value);
+        if (hasBegun) sink.next(value);
+      },
+      error: (error: unknown) => sink.error(error),
+      complete: () => sink.complete(),
+    });
+    return { cancel: () => subscription.unsubscribe(), pause: () => undefined, resume: () => undefined };
+  });
+}
+
 /** Asks again and again, because leases cannot be watched. */
 export function leasesOf(client: Client, ops: Operations): Feed<LeaseList & { readonly at: number }> {
   return polled(client, leasesEveryMs, async (signal) => ({

@@ -1,10 +1,10 @@
 import type { FlagContext } from '@conclave/recipes';
 import type { ChangeKind, FlagInfo, JobInfo, KeyName, QueueItemFilter, SettingsNames } from '@conclave/recipes/operations';
 import { keyOf } from './calls.ts';
-import { historyOf, leasesOf, mapped, namesOf, searchOf, unusedOf } from './derived-feeds.ts';
+import { historyOf, leasesOf, mapped, namesOf, onceReady, searchOf, unusedOf } from './derived-feeds.ts';
 import { live, namedRows, whole } from './feed.ts';
 import { type WithAbsence, withAbsent } from './views/absences.ts';
-import { appsView, appView } from './views/apps.ts';
+import { appsView, appView, hasMainAreas } from './views/apps.ts';
 import { historyView } from './views/changes.ts';
 import { chartOf, marksMax, marksView } from './views/charts.ts';
 import { namesView } from './views/names.ts';
@@ -31,8 +31,10 @@ interface ChangeSubject {
   readonly before?: string | undefined;
 }
 
-/** Time for which timelines and the doctor go on after the last page has left them. A doctor that starts anew needs 3 s to confirm a death. */
+/** Time for which timelines go on after the last page has left them. */
 const observingMs = 600_000;
+/** Time for which the doctor outlasts the last page, as for a glance at another tab. A new one reads all lists again. */
+const doctorMs = 60_000;
 
 /** All feeds, by the name that a screen passes to `useFeed`. */
 export const feeds = {
@@ -43,7 +45,7 @@ export const feeds = {
         onEnd: () => lastFindings.stopFollowing(client.runtime.wall()),
       }),
     whole,
-    observingMs,
+    doctorMs,
   ),
   cluster: live(
     ({ client, ops, observations }) =>
@@ -51,8 +53,8 @@ export const feeds = {
     whole,
     observingMs,
   ),
-  apps: live(({ ops }) => ops.apps.watch(), appsView),
-  app: live(({ ops }, { name }: Named) => ops.apps.watchOne(`${name}`), appView),
+  apps: live(({ client, ops }) => onceReady(client, ops.apps.watch(), hasMainAreas), appsView),
+  app: live(({ client, ops }, { name }: Named) => onceReady(client, ops.apps.watchOne(`${name}`), hasMainAreas), appView),
   chart: live(chartOf, whole, 0),
   marks: live(({ ops }) => ops.changes.watch({ limit: marksMax, recordedOnly: true }), marksView),
   leases: live(({ client, ops }) => leasesOf(client, ops), whole),

@@ -165,10 +165,14 @@ export class Hub {
     for (const source of this.#sources.values()) source.stop();
   }
 
-  /** Resolves when a page has all its answers, or after 5 s. Background reads wait for this, so that a person's screen goes first. */
+  /** Waits up to 5 s for a page, and then up to 5 s for its answers. Background reads call it, so that a person's screen goes first. */
   async untilLoaded(): Promise<void> {
-    const isLoaded = (): boolean => this.#streams.size > 0 && ![...this.#sources.values()].some(isLoading);
-    for (let waits = 0; waits < 10 && !isLoaded(); waits++) await this.#sleep(loadingMs);
+    await this.#waitWhile(() => this.#streams.size === 0);
+    await this.#waitWhile(() => [...this.#sources.values()].some(isLoading));
+  }
+
+  async #waitWhile(condition: () => boolean): Promise<void> {
+    for (let waits = 0; waits < 10 && condition(); waits++) await this.#sleep(loadingMs);
   }
 
   #sleep(ms: number): Promise<void> {

@@ -33,6 +33,7 @@ export type { Access, AccessOperations, AccessOptions, AccessResult } from './ac
 export type { AccessKind } from './access/role.ts';
 export { scopeOf } from './access/scope.ts';
 export type {
+  AppAbsence,
   AppDetails,
   AppHealth,
   AppHolding,

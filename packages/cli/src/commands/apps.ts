@@ -1,8 +1,19 @@
-import type { AppDetails, AppHealth, AppHolding, AppInfo, AppList, AppSummary, JobInfo } from '@conclave/recipes/operations';
+import type {
+  Absence,
+  AppAbsence,
+  AppDetails,
+  AppHealth,
+  AppHolding,
+  AppInfo,
+  AppList,
+  AppSummary,
+  JobInfo,
+} from '@conclave/recipes/operations';
 import { patienceOf } from '../cluster/status.ts';
 import { type Command, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
+import { absenceState } from '../output/absence.ts';
 import { changeTable } from '../output/change.ts';
 import { line, paragraph, table, type View } from '../output/layout.ts';
 import { age, brief, count, type Text, type Tone, tinted } from '../output/text.ts';
@@ -77,8 +88,9 @@ function listView(list: AppList): View {
 function hiddenView({ hidden, isPending }: Omit<AppList, 'apps'>): View {
   const denied = hidden.filter(({ isDenied }) => isDenied).map(({ area }) => area);
   const failed = isPending ? [] : hidden.filter(({ isDenied }) => !isDenied);
+  const unread = hidden.filter(({ isUnread }) => isUnread).map(({ area }) => area);
   const notes = [
-    isPending && 'Still reading the store.',
+    isPending && `Still reading ${unread.join(', ') || 'the store'}.`,
     denied.length > 0 && `Hidden from this user, in whole or in part: ${denied.join(', ')}.`,
     ...[...new Set(failed.map(({ reason }) => reason))].map(
       (reason) => `Not read: ${failed.flatMap((one) => (one.reason === reason ? one.area : [])).join(', ')} (${reason}).`,
@@ -97,13 +109,30 @@ function versionsOf({ versions }: AppSummary): Text {
 }
 
 function appView(app: AppInfo, details: AppDetails): View {
-  const { name, counts, findings, processes, services, holdings, jobs, queues, settings } = app;
+  const { name, counts, findings, processes, services, holdings, jobs, queues, settings, absent = [] } = app;
+  const absenceOf = (kind: AppAbsence['kind'], entry: string) => absent.find((one) => one.kind === kind && one.name === entry);
   const section = (header: readonly string[], rows: readonly (readonly Text[])[]): View => rows.length > 0 && [table(header, rows), ''];
-  const instanceRows = services.flatMap(({ name: service, instances, isStopped }): Text[][] =>
-    instances.length === 0
-      ? [[service, null, null, isStopped ? tinted('dim', 'stopped') : tinted('bad', 'no instance')]]
-      : instances.map(({ id, address, whyNoCalls }) => [service, id, address, whyNoCalls ? tinted('warn', whyNoCalls.message) : 'up']),
-  );
+  const instanceRows = services.flatMap(({ name: service, instances }): Text[][] => {
+    if (instances.length > 0)
+      return instances.map(({ id, address, whyNoCalls }) => [service, id, address, whyNoCalls ? tinted('warn', whyNoCalls.message) : 'up']);
+    const absence = absenceOf('service', service);
+    return [[service, null, null, absence === undefined ? tinted('bad', 'no instance') : absenceState(absence)]];
+  });
+  const holdingRows = [
+    ...holdings.map((one) => [
+      one.kind,
+      one.name,
+      stateOf(one),
+      one.process && `${one.process.host}, pid ${one.process.pid}`,
+      age(one.askedAt),
+    ]),
+    ...absent.filter(({ kind }) => kind === 'shards').map((one) => [one.kind, one.name, absenceState(one), null, null]),
+  ];
+  const jobRows = jobs.map((job) => {
+    const absence = absenceOf('job', job.name);
+    const next = absence === undefined && job.pause === null ? age(job.nextAt) : null;
+    return [job.name, jobStateOf(job, absence), age(job.runs[0]?.startedAt), next];
+  });
   return [
     line(tinted('strong', name), ': ', healthOf(app), `, ${count(counts.processes, 'process', 'processes')}`),
     '',
@@ -113,20 +142,8 @@ function appView(app: AppInfo, details: AppDetails): View {
       processes.map(({ host, pid, version, since }) => [host, `${pid}`, version, age(since)]),
     ),
     section(['SERVICE', 'INSTANCE', 'ADDRESS', 'STATE'], instanceRows),
-    section(
-      ['KIND', 'NAME', 'STATE', 'PROCESS', 'ASKED'],
-      holdings.map((one) => [
-        one.kind,
-        one.name,
-        stateOf(one),
-        one.process && `${one.process.host}, pid ${one.process.pid}`,
-        age(one.askedAt),
-      ]),
-    ),
-    section(
-      ['JOB', 'STATE', 'LAST RUN', 'NEXT'],
-      jobs.map((job) => [job.name, jobStateOf(job), age(job.runs[0]?.startedAt), age(job.nextAt)]),
-    ),
+    section(['KIND', 'NAME', 'STATE', 'PROCESS', 'ASKED'], holdingRows),
+    section(['JOB', 'STATE', 'LAST RUN', 'NEXT'], jobRows),
     section(
       ['QUEUE', 'CONSUMERS', 'RUNNING', 'WAITING', 'DEAD'],
       queues.map((one) => [
@@ -154,7 +171,8 @@ function stateOf({ kind, isWaiting, items }: AppHolding): Text {
   return { lock: 'held', leadership: 'leader', semaphore: 'held', shards: `owns ${count(items ?? 0, 'item')}`, barrier: 'working' }[kind];
 }
 
-function jobStateOf({ pause, running, isOverdue, isFailing, runs }: JobInfo): Text {
+function jobStateOf({ pause, running, isOverdue, isFailing, runs }: JobInfo, absence: Absence | undefined): Text {
+  if (absence !== undefined) return absenceState(absence);
   if (isFailing || isOverdue) return tinted('bad', isFailing ? 'failing' : 'overdue');
   return running !== null ? 'running' : pause !== null ? tinted('warn', 'paused') : (runs[0]?.result ?? 'not run yet');
 }

@@ -222,7 +222,7 @@ function overview({ jobs: all, absent = [] }: JobList): View {
       stateOf(job, absences.get(job.name)),
       age(last?.startedAt),
       last ? resultOf(last) : null,
-      job.pause ? null : age(job.nextAt),
+      job.pause || absences.has(job.name) ? null : age(job.nextAt),
     ];
   });
   return table(['JOB', 'SCHEDULE', 'STATE', 'LAST RUN', 'RESULT', 'NEXT'], rows, 'No job is scheduled.');
@@ -241,7 +241,7 @@ function jobDetails(job: JobInfo, absence: Absence | undefined): View {
       ['State', stateOf(job, absence)],
       absence !== undefined && ['Processes', absenceText(absence)],
       overdueSince !== null && ['Overdue since', moment(overdueSince)],
-      pause === null ? ['Next', moment(nextAt)] : ['Paused', order(pause)],
+      pause === null ? ['Next', absence === undefined ? moment(nextAt) : 'none without a process'] : ['Paused', order(pause)],
       ...requests.map((request) => ['Requested', order(request)] as const),
       !!runs[0]?.retryAt && ['Next attempt', moment(runs[0].retryAt)],
       !!runs[0]?.error && ['Last error', runs[0].error],

@@ -1,6 +1,7 @@
-import type { AppHealth, AppHolding, HiddenPart, JobInfo } from '@conclave/recipes/operations';
+import type { AppHealth, AppHolding, HiddenPart } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import type { Excerpt, HoldingRow } from '../../src/views/apps.ts';
+import { AbsenceBadge } from '../absence.tsx';
 import { useFeed, useIsOld, type View } from '../connection.ts';
 import { Findings } from '../findings.tsx';
 import { count, cut, number } from '../format.ts';
@@ -131,6 +132,7 @@ function Parts({ app, isPending }: { app: App; isPending: boolean }) {
       <Instances app={app} />
       <Processes app={app} />
       <Holdings app={app} />
+      <AbsentGroups app={app} />
       <Jobs app={app} />
       <Queues app={app} />
       <Settings app={app} />
@@ -148,13 +150,14 @@ function Parts({ app, isPending }: { app: App; isPending: boolean }) {
 /** Says which parts of the store the answer lacks. */
 function Hidden({ hidden, isPending }: { hidden: readonly HiddenPart[]; isPending: boolean }) {
   const denied = hidden.filter(({ isDenied }) => isDenied);
+  const unread = hidden.filter(({ isUnread }) => isUnread);
   const failed = isPending ? [] : hidden.filter(({ isDenied }) => !isDenied);
   const areasOf = (parts: readonly HiddenPart[]): string => parts.map(({ area }) => area).join(', ');
   return (
     <>
       {isPending && (
-        <p class="loading" role="status">
-          Still reading the store…
+        <p class="muted" role="status">
+          {unread.length > 0 ? `Still being read: ${areasOf(unread)}.` : 'Still checking…'}
         </p>
       )}
       {denied.length > 0 && <Notice tone="warning">Hidden from the dashboard’s user, in whole or in part: {areasOf(denied)}.</Notice>}
@@ -221,7 +224,7 @@ function Part({ title, list, children }: { title: string; list: Excerpt<unknown>
 }
 
 function Instances({ app: { instances, emptyServices } }: { app: App }) {
-  const rows = [...emptyServices.rows.map(({ name, isStopped }) => ({ service: name, isStopped })), ...instances.rows];
+  const rows = [...emptyServices.rows.map(({ name, absence }) => ({ service: name, absence })), ...instances.rows];
   return (
     <Part title="Instances" list={{ rows, more: instances.more + emptyServices.more }}>
       <Table
@@ -251,8 +254,10 @@ function Instances({ app: { instances, emptyServices } }: { app: App }) {
                   </Badge>
                   {row.whyNoCalls && <Detail>It {row.whyNoCalls.message}</Detail>}
                 </>
+              ) : row.absence !== null ? (
+                <AbsenceBadge absence={row.absence} />
               ) : (
-                <Badge tone={row.isStopped ? 'plain' : 'critical'}>{row.isStopped ? 'Stopped' : 'No instance'}</Badge>
+                <Badge tone="critical">No instance</Badge>
               ),
           },
           instances.rows.some(({ zone }) => zone !== null) && { title: 'Zone', cell: (row) => 'id' in row && row.zone },
@@ -334,10 +339,24 @@ function Holders({ list: { rows, more } }: { list: Excerpt<AppHolding> }) {
   );
 }
 
-function Jobs({ app: { jobs, findings } }: { app: App }) {
-  const orphans = new Set(findings.flatMap(({ code, subject }) => (code === 'job-without-process' ? subject : [])));
-  const stateOf = ({ name, pause, running, isOverdue, isFailing, runs }: JobInfo): readonly [Tone, string] => {
-    if (orphans.has(name)) return ['critical', 'No process'];
+function AbsentGroups({ app: { absentGroups } }: { app: App }) {
+  return (
+    <Part title="Shards without a process" list={absentGroups}>
+      <Table
+        label="Shards without a process"
+        rows={absentGroups.rows}
+        idOf={({ name }) => name}
+        columns={[
+          { title: 'Group', kind: 'name', cell: ({ name }) => <a href={linkTo('shards', { name })}>{name}</a> },
+          { title: 'State', kind: 'wide', cell: (absence) => <AbsenceBadge absence={absence} /> },
+        ]}
+      />
+    </Part>
+  );
+}
+
+function Jobs({ app: { jobs } }: { app: App }) {
+  const stateOf = ({ pause, running, isOverdue, isFailing, runs }: App['jobs']['rows'][number]): readonly [Tone, string] => {
     if (isFailing || isOverdue) return ['warning', isFailing ? 'Failing' : 'Overdue'];
     if (running !== null) return ['info', 'Running'];
     return pause !== null ? ['warning', 'Paused'] : runs.length === 0 ? ['plain', 'Not run yet'] : ['good', 'Healthy'];
@@ -355,7 +374,7 @@ function Jobs({ app: { jobs, findings } }: { app: App }) {
             kind: 'wide',
             cell: (job) => (
               <>
-                <Badge tone={stateOf(job)[0]}>{stateOf(job)[1]}</Badge>
+                {job.absence !== null ? <AbsenceBadge absence={job.absence} /> : <Badge tone={stateOf(job)[0]}>{stateOf(job)[1]}</Badge>}
                 {job.runs[0]?.error && <Detail>{cut(job.runs[0].error, 160)}</Detail>}
               </>
             ),
@@ -363,7 +382,7 @@ function Jobs({ app: { jobs, findings } }: { app: App }) {
           { title: 'Last run', cell: ({ runs: [last] }) => (last ? <Time at={last.startedAt} /> : <Muted>never</Muted>) },
           {
             title: 'Next run',
-            cell: ({ name, nextAt, pause }) => pause === null && !orphans.has(name) && nextAt !== null && <Time at={nextAt} />,
+            cell: ({ nextAt, pause, absence }) => pause === null && absence === null && nextAt !== null && <Time at={nextAt} />,
           },
         ]}
       />

@@ -1,4 +1,13 @@
-import type { AppDetails, AppHealth, AppHolding, AppList, AppSummary, InstanceInfo, JobInfo } from '@conclave/recipes/operations';
+import type {
+  AppAbsence,
+  AppDetails,
+  AppHealth,
+  AppHolding,
+  AppList,
+  AppSummary,
+  InstanceInfo,
+  JobInfo,
+} from '@conclave/recipes/operations';
 import { mapRows, rowsOf, selected, type Window } from '../window.ts';
 import { historyView } from './changes.ts';
 
@@ -21,6 +30,11 @@ const processesPerCell = 3;
 const versionsMax = 6;
 const order: readonly AppHealth[] = ['critical', 'warning', 'unknown', 'healthy', 'stopped'];
 
+/** Returns false while a screen would lack whole applications. Locks and leaders take longest, and mostly add to the known ones. */
+export function hasMainAreas({ hidden }: Pick<AppList, 'hidden'>): boolean {
+  return hidden.every(({ area, isUnread }) => isUnread !== true || area === 'locks' || area === 'leaders');
+}
+
 /** Lists the applications in trouble first. */
 export function appsView({ apps, hidden, isPending }: AppList, window: Window) {
   const sorted = apps.toSorted((one, other) => order.indexOf(one.health) - order.indexOf(other.health));
@@ -32,7 +46,9 @@ export function appsView({ apps, hidden, isPending }: AppList, window: Window) {
 export function appView(details: AppDetails, window: Window) {
   const { app, changes, hidden, isPending, unknownLeaders, revision, isSynced } = details;
   if (app === null) return { app, hidden, isPending };
-  const { findings, processes, services, holdings, jobs, queues, settings, ...summary } = app;
+  const { findings, processes, services, holdings, jobs, queues, settings, absent = [], ...summary } = app;
+  const absences = new Map(absent.map((one) => [`${one.kind} ${one.name}`, one]));
+  const absenceOf = (kind: AppAbsence['kind'], name: string): AppAbsence | null => absences.get(`${kind} ${name}`) ?? null;
   const matching = <Item>(items: readonly Item[], wordsOf: (item: Item) => readonly (string | null)[]) =>
     selected(items, window, { wordsOf });
   const placeOf = (process: { readonly host: string; readonly pid: number } | null): string =>
@@ -45,15 +61,20 @@ export function appView(details: AppDetails, window: Window) {
   const troubled = new Set(findings.map(({ subject }) => subject));
   const isTroubled = ({ name }: { readonly name: string }): boolean => troubled.has(name);
   const holdingRows = holdingRowsOf(matching(holdings, (one) => [one.name, one.kind, placeOf(one.process)]));
+  const jobRows = matching(jobs, ({ name }) => [name]).map((job) => ({ ...withoutAttempts(job), absence: absenceOf('job', job.name) }));
+  const absentGroups = matching(absent, ({ name }) => [name]).filter(({ kind }) => kind === 'shards');
   return {
     app: {
       ...briefly(summary),
       findings,
       processes: rowsOf(processes, window, { wordsOf: (one) => [placeOf(one), one.version] }),
-      emptyServices: excerptOf(services.flatMap(({ name, isStopped, instances: all }) => (all.length === 0 ? { name, isStopped } : []))),
+      emptyServices: excerptOf(
+        services.flatMap(({ name, instances: all }) => (all.length === 0 ? { name, absence: absenceOf('service', name) } : [])),
+      ),
       instances: excerptOf(urgentFirst(instances, ({ whyNoCalls }) => whyNoCalls !== null)),
       holdings: excerptOf(urgentFirst(holdingRows, isTroubled)),
-      jobs: excerptOf(urgentFirst(matching(jobs, ({ name }) => [name]).map(withoutAttempts), isTroubled)),
+      absentGroups: excerptOf(urgentFirst(absentGroups, isTroubled)),
+      jobs: excerptOf(urgentFirst(jobRows, isTroubled)),
       queues: excerptOf(
         urgentFirst(
           matching(queues, ({ name }) => [name]),

@@ -1,3 +1,4 @@
+import type { Absence } from '../core/absence.ts';
 import type { Change } from '../core/history.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import type { Listing } from '../core/listing.ts';
@@ -7,8 +8,8 @@ import type { WorkQueueInfo } from '../queue/operations.ts';
 import type { InstanceInfo } from '../services/service-list.ts';
 
 /**
- * Severity of the worst finding that concerns an application. Without one, it is `stopped` if its services and jobs were shut down and no
- * process is left, and `unknown` if a part of the store could not be examined.
+ * Severity of the worst finding that concerns an application. Without one, it is `stopped` if its services, jobs and groups were shut down
+ * and no process is left, and `unknown` if a part of the store could not be examined.
  */
 export type AppHealth = 'critical' | 'warning' | 'unknown' | 'healthy' | 'stopped';
 
@@ -79,6 +80,11 @@ export interface AppSettings {
   readonly refusing: number;
 }
 
+/** Service, job or group of shards whose last process belonged to the application. */
+export interface AppAbsence extends Absence {
+  readonly kind: 'service' | 'job' | 'shards';
+}
+
 /** Everything that the store knows about an application. */
 export interface AppInfo extends AppSummary {
   /** Findings of the doctor about anything below, worst first. */
@@ -92,6 +98,8 @@ export interface AppInfo extends AppSummary {
   readonly jobs: readonly JobInfo[];
   readonly queues: readonly AppQueue[];
   readonly settings: readonly AppSettings[];
+  /** Services, jobs and groups that have died or stopped, in this order. Missing if there are none. */
+  readonly absent?: readonly AppAbsence[];
 }
 
 /** Part of the store that an answer lacks in whole or in part. */
@@ -100,6 +108,8 @@ export interface HiddenPart {
   /** True if the user may not read it. Otherwise it has failed, or is still being read. */
   readonly isDenied: boolean;
   readonly reason: string;
+  /** Set in a feed until the first answer or failure of the area. */
+  readonly isUnread?: boolean;
 }
 
 /** `problems` is empty: a missing permission is in `hidden`. */

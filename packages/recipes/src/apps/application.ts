@@ -3,7 +3,7 @@ import { type Area, type Fault, type Finding, findingsOf } from '../doctor/findi
 import type { JobInfo } from '../jobs/job-list.ts';
 import type { QueueConsumerInfo } from '../queue/consumer-info.ts';
 import type { InstanceInfo } from '../services/service-list.ts';
-import type { AppHealth, AppHolding, AppInfo, AppQueue, AppService, AppSettings, AppSummary } from './app.ts';
+import type { AppAbsence, AppHealth, AppHolding, AppInfo, AppQueue, AppService, AppSettings, AppSummary } from './app.ts';
 import { processId } from './names.ts';
 
 interface Seen {
@@ -23,6 +23,7 @@ export class Application {
   readonly jobs: JobInfo[] = [];
   readonly queues: Map<string, AppQueue & { readonly consumers: QueueConsumerInfo[] }> = new Map();
   readonly settings: Map<string, { -readonly [Field in keyof AppSettings]: AppSettings[Field] }> = new Map();
+  readonly absent: AppAbsence[] = [];
   /** True if it has a service, a job or a group that was not shut down on purpose. */
   isExpected = false;
   readonly #faults = new Map<Area, Fault[]>();
@@ -84,6 +85,7 @@ export class Application {
       jobs: this.jobs.map((job) => ({ ...job, runs: job.runs.slice(0, 1) })),
       queues: [...this.queues.values()],
       settings: [...this.settings.values()],
+      ...(this.absent.length > 0 && { absent: this.absent }),
     };
   }
 

@@ -1,6 +1,7 @@
 // Tests of the applications in virtual time.
+import { once } from 'node:events';
 import { campaign, config, lock, register, rollout, schedule } from '@conclave/recipes';
-import { queue, semaphore } from '@conclave/recipes/kit';
+import { queue, semaphore, shards } from '@conclave/recipes/kit';
 import { type AppDetails, type AppList, operations } from '@conclave/recipes/operations';
 import { type Client, type Middleware, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
@@ -142,20 +143,24 @@ test('keeps an application whose processes have died as critical, and one that w
   const script = await s.start('main.js', 'b');
   const cron = await s.start('cron', 'c');
   const web = await s.start('web', 'd');
+  const reader = await s.start('reader', 'e');
   await c.run(async () => {
     await serve(cart, 'cart-api', 'a');
     await serve(script, 'billing', 'b');
     for (const [name, client] of Object.entries({ invoices: script, nightly: cron }))
       await schedule(client, name, '0 3 1 1 *', () => undefined);
     await serve(web, 'web', 'd');
+    for (const [name, client] of Object.entries({ tenants: cron, feeds: reader }))
+      await shards(client, name, 1, ({ signal }) => signal.aborted || once(signal, 'abort'));
   });
   const fed = c.record<AppList>(ops.apps.watch());
   await c.advance(5_000);
+  expect((await c.run(ops.apps.get('cron'))).app?.jobs).toMatchObject([{ name: 'nightly', runs: [] }]);
   for (const client of [cart, script, cron]) c.crash(client);
-  await c.run(web.close());
+  await c.run(Promise.all([web.close(), reader.close()]));
   await c.advance(90_000);
 
-  const expected = ['billing critical', 'cart critical', 'cron critical', 'web stopped'];
+  const expected = ['billing critical', 'cart critical', 'cron critical', 'reader stopped', 'web stopped'];
   expect(await s.healths()).toEqual(expected);
   expect(healthsOf(fed.values.at(-1))).toEqual(expected);
   expect((await c.run(ops.apps.get('billing'))).app).toMatchObject({
@@ -163,6 +168,11 @@ test('keeps an application whose processes have died as critical, and one that w
     processes: [],
     services: [{ name: 'billing', instances: [], isStopped: false }],
   });
+  const absentOf = async (app: string) =>
+    (await c.run(ops.apps.get(app))).app?.absent?.map((one) => `${one.kind} ${one.name} ${one.state}`);
+  expect(await absentOf('billing')).toEqual(['service billing died', 'job invoices died']);
+  expect(await absentOf('cron')).toEqual(['job nightly died', 'shards tenants died']);
+  expect(await absentOf('reader')).toEqual(['shards feeds stopped']);
   await c.run(ops.services.forget('cart-api'));
   expect((await c.run(ops.apps.get('cart'))).app).toBeNull();
 });

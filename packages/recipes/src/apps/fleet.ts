@@ -40,9 +40,8 @@ export class Fleet {
     for (const name of new Set([...services.map((one) => one.name), ...absent.keys()]))
       if (!running.has(name)) this.#addEmptyService(name, absent.get(name));
     const absentJobs = new Map(lists.jobs?.absent?.map((one) => [one.name, one]));
-    for (const job of lists.jobs?.jobs ?? []) this.#addJob(job, absentJobs.get(job.name));
-    for (const { name, state, process } of lists.shards?.absent ?? [])
-      if (state === 'died' && process !== null) this.#addDeadGroup(name, process);
+    for (const job of lists.jobs?.jobs ?? []) this.#addJob(job, absentJobs.get(job.name), lists.jobs?.lastProcesses.get(job.name));
+    for (const absence of lists.shards?.absent ?? []) this.#addAbsentGroup(absence);
     for (const queue of lists.queues?.queues ?? []) this.#addQueue(queue);
     if (lists.locks !== undefined) this.#addLocks(lists.locks);
     this.#addKit(lists);
@@ -82,13 +81,17 @@ export class Fleet {
     const app = this.#named(absence?.process ? this.#names.of(absence.process) : name);
     const isStopped = absence?.state === 'stopped';
     app.services.set(name, { name, instances: [], isStopped });
+    if (absence !== undefined) app.absent.push({ kind: 'service', ...absence });
     app.isExpected ||= !isStopped;
     this.#noteUse(app, 'services', name);
   }
 
-  #addDeadGroup(name: string, process: ProcessInfo): void {
+  #addAbsentGroup(absence: Absence): void {
+    const { name, state, process } = absence;
+    if (process === null) return;
     const app = this.#named(this.#names.ofPast([process]) ?? process.application);
-    app.isExpected = true;
+    app.absent.push({ kind: 'shards', ...absence });
+    app.isExpected ||= state === 'died';
     this.#noteUse(app, 'shards', name);
   }
 
@@ -103,12 +106,13 @@ export class Fleet {
     }
   }
 
-  #addJob(job: JobInfo, absence: Absence | undefined): void {
+  #addJob(job: JobInfo, absence: Absence | undefined, lastProcess: ProcessInfo | undefined): void {
     if (job.running?.process) this.#running(job.running.process);
-    const name = this.#names.ofPast([absence, ...job.runs].flatMap((one) => one?.process ?? []));
+    const name = this.#names.ofPast([absence, ...job.runs, { process: lastProcess }].flatMap((one) => one?.process ?? []));
     if (name === undefined) return;
     const app = this.#named(name);
     app.jobs.push(job);
+    if (absence !== undefined) app.absent.push({ kind: 'job', ...absence });
     app.isExpected ||= absence?.state !== 'stopped';
     this.#noteUse(app, 'jobs', job.name);
   }

@@ -81,8 +81,8 @@ export class AppOperations {
   }
 
   /**
-   * Emits the result of `list` after 0.4 s at most, and again after each change. It shares its watches with the other feeds of `apps`
-   * and `doctor` on the same operations. An outage or a missing permission does not end it.
+   * Emits the result of `list` after 0.4 s at most, and again after each change. Reads locks and leaders last. It shares its watches
+   * with the other feeds of `apps` and `doctor` on the same operations. An outage or a missing permission does not end it.
    */
   watch(filter: NameFilter = {}): Feed<AppList> {
     const selection = new Selection(watchTable.check(filter), noun);
@@ -153,9 +153,12 @@ function assertAnswered(survey: Survey): Survey {
 }
 
 /** Returns the fields that every answer has, and whether a missing finding means that all is well. */
-function headOf({ areas, revision, isSynced, isPending, outage }: Survey): Omit<AppList, 'apps'> & { readonly isExamined: boolean } {
+function headOf(survey: Survey): Omit<AppList, 'apps'> & { readonly isExamined: boolean } {
+  const { areas, revision, isSynced, isPending, unread, outage } = survey;
   const hidden = [...areas].flatMap(([area, { gap, readable }]) =>
-    gap === undefined || unrelated.has(area) ? [] : [{ area, isDenied: readable !== undefined, reason: gap }],
+    gap === undefined || unrelated.has(area)
+      ? []
+      : [{ area, isDenied: readable !== undefined, reason: gap, ...(unread.has(area) && { isUnread: true }) }],
   );
   const isCurrent = isSynced && outage === undefined;
   return { hidden, isPending, revision, isSynced: isCurrent, problems: [], isExamined: isCurrent && !isPending && hidden.length === 0 };

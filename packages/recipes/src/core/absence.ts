@@ -88,6 +88,17 @@ export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], 
   };
 }
 
+/** Returns the process that has last started or stopped each name among the keys of a list. `absencesIn` reports invalid records. */
+export function lastProcessesIn(kvs: readonly KeyValue[]): ReadonlyMap<string, ProcessInfo> {
+  const processes = new Map<string, ProcessInfo>();
+  for (const kv of kvs) {
+    const place = placeOf(kv.key);
+    const process = place?.path === 'record' && parseRecord(kv, [], processIn);
+    if (process) processes.set(place.name, process);
+  }
+  return processes;
+}
+
 function recordIn(json: unknown, revision: bigint): StoredRecord {
   const { state, at, drains } = Object(json) as Record<string, unknown>;
   if (state !== 'running' && state !== 'stopped') throw new TypeError('a record needs the state running or stopped');

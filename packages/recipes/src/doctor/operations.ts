@@ -3,6 +3,7 @@ import { barrierQuery } from '../barrier/operations.ts';
 import { type ClusterOperations, memberRequestOf } from '../cluster/operations.ts';
 import type { ClusterStatus } from '../cluster/status.ts';
 import { refusalQuery } from '../config/operations/refusing-services.ts';
+import { lastProcessesIn } from '../core/absence.ts';
 import { recipeError } from '../core/errors.ts';
 import { type Listing, type ListingSource, type ListQuery, liveListing, readListing, watchListing } from '../core/listing.ts';
 import { Selection } from '../core/name-filter.ts';
@@ -11,7 +12,7 @@ import { sharedFeed } from '../core/shared-feed.ts';
 import { controllerUnder, pause } from '../core/time.ts';
 import { electionsIn } from '../election/operations.ts';
 import type { FlagOperations } from '../flags/operations.ts';
-import type { JobOperations } from '../jobs/operations.ts';
+import { jobQuery } from '../jobs/job-list.ts';
 import { locksIn } from '../lock/operations.ts';
 import type { WorkQueueOperations } from '../queue/operations.ts';
 import { semaphoreQuery } from '../semaphore/operations.ts';
@@ -29,11 +30,10 @@ import { examineFlags, examineJobs, examineLeaders, examineLocks, examineService
 import { examineSemaphores } from './semaphore-faults.ts';
 import { examineShards } from './shard-faults.ts';
 import type { Source } from './source.ts';
-import type { Lists, Survey } from './survey.ts';
+import type { Lists, RecordedJobs, Survey } from './survey.ts';
 
 interface Examined {
   readonly cluster: ClusterOperations;
-  readonly jobs: JobOperations;
   readonly services: ServiceOperations;
   readonly flags: FlagOperations;
   readonly queues: WorkQueueOperations;
@@ -75,7 +75,7 @@ export class DoctorOperations {
   readonly #shared: ReadonlyMap<Source, () => Feed<Listing>>;
 
   /** @internal */
-  constructor(client: Namespace, { cluster, jobs, services, flags, queues: workQueues }: Examined) {
+  constructor(client: Namespace, { cluster, services, flags, queues: workQueues }: Examined) {
     const queuesIn = (queues: readonly Queue[]) => {
       const now = client.runtime.wall();
       const list = locksIn(queues, now);
@@ -100,8 +100,8 @@ export class DoctorOperations {
       }),
       rechecked(client, {
         areas: ['jobs'],
-        read: (options) => jobs.list(options),
-        watch: () => jobs.watch(),
+        read: (options) => readListing(client, recordedJobsQuery(everything, client), options),
+        watch: () => watchListing(client, recordedJobsQuery(everything, client)),
         examine: (all) => [withProblems(withAbsentJobs(all, examineJobs(all)), all.problems)],
       }),
       rechecked(client, {
@@ -173,7 +173,9 @@ export class DoctorOperations {
 
   /** @internal */
   async followSurvey(feed: ListingSource): Promise<() => Survey> {
-    const results = await this.#followAll(feed, {});
+    // Locks are found by asking about every lease, which would delay the lists that name most applications.
+    const last = this.#sources.find(({ areas }) => areas.includes('locks'));
+    const results = await this.#followAll(feed, {}, last);
     return () => this.#surveyOf(results);
   }
 
@@ -198,18 +200,29 @@ export class DoctorOperations {
     return results;
   }
 
-  /** Resolves with results that stay current, once all sources have answered or the first answer is due. */
-  async #followAll(feed: ListingSource, options: Pick<RequestOptions, 'deadlineMs'>): Promise<Results> {
+  /**
+   * Resolves with results that stay current, once all sources have answered or the first answer is due.
+   *
+   * @param last - source that starts only when the other lists have answered. Default: none.
+   */
+  async #followAll(feed: ListingSource, options: Pick<RequestOptions, 'deadlineMs'>, last?: Source): Promise<Results> {
     const results: Results = new Map();
+    const first = this.#sources.filter((source) => source !== last);
+    let heldBack = last;
     await waitUntil<void>(
       this.#client,
       { deadlineMs: firstAnswerMs, signal: feed.signal },
       (resolve) => {
+        const start = (source: Source): void => void this.#follow(source, results, { ...feed, changed }, options);
         const changed = (): void => {
           feed.changed();
           if (results.size === this.#sources.length) resolve();
+          const next = heldBack;
+          if (next === undefined || !first.every((source) => source === this.#cluster || results.has(source))) return;
+          heldBack = undefined;
+          start(next);
         };
-        for (const source of this.#sources) void this.#follow(source, results, { ...feed, changed }, options);
+        for (const source of first) start(source);
       },
       () => undefined,
     );
@@ -260,7 +273,8 @@ export class DoctorOperations {
         } else areas.set(area, { faults: [], summary: '', gap: outage ?? result.failure, readable: result.isDenied ? 'none' : undefined });
       }
     }
-    return { revision, isSynced, isPending, outage, lists: lists as Lists, areas };
+    const unread = new Set(this.#sources.flatMap((source) => (outage !== undefined || results.has(source) ? [] : source.areas)));
+    return { revision, isSynced, isPending, unread, outage, lists: lists as Lists, areas };
   }
 
   #diagnosisOf(results: Results): Diagnosis {
@@ -287,6 +301,11 @@ export class DoctorOperations {
       problems: [],
     };
   }
+}
+
+function recordedJobsQuery(selection: Selection, client: Namespace): ListQuery<RecordedJobs> {
+  const query = jobQuery(selection, client);
+  return { ...query, build: async (kvs, problems) => ({ ...(await query.build(kvs, problems)), lastProcesses: lastProcessesIn(kvs) }) };
 }
 
 interface ExaminedQuery<T> extends ListQuery<T> {

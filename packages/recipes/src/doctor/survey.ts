@@ -1,5 +1,6 @@
 import type { BarrierInfo } from '../barrier/operations.ts';
 import type { SettingsUse } from '../config/operations/refusing-services.ts';
+import type { ProcessInfo } from '../core/identity.ts';
 import type { Listing } from '../core/listing.ts';
 import type { ElectionInfo } from '../election/operations.ts';
 import type { JobList } from '../jobs/operations.ts';
@@ -10,13 +11,18 @@ import type { ServiceList } from '../services/operations.ts';
 import type { ShardGroupList } from '../shards/operations.ts';
 import type { Area, Examination } from './finding.ts';
 
+export interface RecordedJobs extends Omit<JobList, keyof Listing> {
+  /** Process that has last started or stopped each job. No other key names a process before the first run. */
+  readonly lastProcesses: ReadonlyMap<string, ProcessInfo>;
+}
+
 /** Lists that name processes, by area. A list is missing if it could not be read. */
 export interface Lists {
   readonly locks?: Pick<LockList, 'locks' | 'deadlocks'>;
   readonly leaders?: { readonly elections: readonly ElectionInfo[] };
   readonly services?: Omit<ServiceList, keyof Listing>;
   readonly settings?: { readonly uses: readonly SettingsUse[] };
-  readonly jobs?: Omit<JobList, keyof Listing>;
+  readonly jobs?: RecordedJobs;
   readonly queues?: { readonly queues: readonly WorkQueueInfo[] };
   readonly semaphores?: { readonly semaphores: readonly SemaphoreInfo[] };
   readonly shards?: Omit<ShardGroupList, keyof Listing>;
@@ -27,6 +33,8 @@ export interface Lists {
 export interface Survey extends Pick<Listing, 'revision' | 'isSynced'> {
   /** True while areas are still being read. */
   readonly isPending: boolean;
+  /** Areas that have neither answered nor failed yet. */
+  readonly unread: ReadonlySet<Area>;
   /** Reason why the cluster does not serve. */
   readonly outage: string | undefined;
   readonly lists: Lists;
