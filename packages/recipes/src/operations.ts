@@ -178,7 +178,7 @@ export interface Operations {
   readonly cluster: ClusterOperations;
   readonly doctor: DoctorOperations;
   readonly apps?: AppOperations;
-  readonly access: AccessOperations;
+  readonly access?: AccessOperations;
 }
 
 const operationsTable = new OptionTable<OperationsOptions>(
