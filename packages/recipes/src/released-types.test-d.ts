@@ -16,7 +16,7 @@ import { assertType } from 'vitest';
 declare const shared: LockOptions | ContendOptions;
 declare const recipeParts: Pick<Operations, 'locks' | 'leaders' | 'jobs' | 'services' | 'config' | 'flags'>;
 declare const kitParts: Pick<Operations, 'semaphores' | 'shards' | 'queues' | 'counters' | 'rateLimits' | 'barriers'>;
-declare const storeParts: Pick<Operations, 'changes' | 'keys' | 'cluster' | 'doctor' | 'access'>;
+declare const storeParts: Pick<Operations, 'changes' | 'keys' | 'cluster' | 'doctor'>;
 
 assertType<Operations>({ ...recipeParts, ...kitParts, ...storeParts });
 assertType<OnceOptions>(shared);
