@@ -21,6 +21,11 @@ interface Figure {
 const locks = 1_000;
 const instances = 5_000;
 const changesPerSecond = 2_000;
+/** Screens that show a first answer early, with a selector that matches once all areas are in. */
+const whenChecked: Readonly<Record<string, string>> = {
+  overview: '.verdict[aria-busy=false]',
+  apps: 'main:has(table):not(:has(p[role=status]))',
+};
 
 /** Measures the command's start, and the dashboard on a large and busy store. Exits with 1 if a figure is above its limit. */
 export async function benchDashboard({ keys, ms }: { readonly keys: number; readonly ms: number }): Promise<readonly Figure[]> {
@@ -44,7 +49,8 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     await using tab = await openTab(browser, `${ui.dashboard}#/${view}`);
     const { page } = tab;
     const shownMs = await timeOf(page, 'main:has(h1):not(:has(.loading))');
-    const checkedMs = view === 'overview' ? await timeOf(page, '.verdict[aria-busy=false]') : 0;
+    const checked = whenChecked[view];
+    const checkedMs = checked === undefined ? 0 : await timeOf(page, checked);
     if ((await page.locator('[role=alert] *').count()) > 0) throw new Error(`${view}: ${await page.locator('main').textContent()}`);
     const transferred = `performance.getEntries().filter((one) => one.initiatorType !== 'fetch').reduce((sum, one) => sum + (one.transferSize ?? 0), 0)`;
     return { shownMs, checkedMs, loadedKiB: (await page.evaluate<number>(transferred)) / 1_024 };
@@ -54,7 +60,7 @@ export async function benchDashboard({ keys, ms }: { readonly keys: number; read
     const rounds = [await open(view), await open(view), await open(view)];
     const times = rounds.map(({ shownMs }) => shownMs);
     note(`${view}, ms from opening the link, median of ${times.join(', ')}`, median(times), 2_000);
-    if (view === 'overview') console.log(`overview, ms until all areas are checked: ${median(rounds.map(({ checkedMs }) => checkedMs))}`);
+    if (view in whenChecked) console.log(`${view}, ms until all areas are checked: ${median(rounds.map(({ checkedMs }) => checkedMs))}`);
   }
   // The queues come last, so that they do not change the figures of the other screens.
   const queueMs: number[] = [];
