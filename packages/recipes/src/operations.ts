@@ -33,6 +33,7 @@ export type { Access, AccessOperations, AccessOptions, AccessResult } from './ac
 export type { AccessKind } from './access/role.ts';
 export { scopeOf } from './access/scope.ts';
 export type {
+  AppAbsence,
   AppDetails,
   AppHealth,
   AppHolding,
@@ -177,7 +178,7 @@ export interface Operations {
   readonly cluster: ClusterOperations;
   readonly doctor: DoctorOperations;
   readonly apps?: AppOperations;
-  readonly access: AccessOperations;
+  readonly access?: AccessOperations;
 }
 
 const operationsTable = new OptionTable<OperationsOptions>(
