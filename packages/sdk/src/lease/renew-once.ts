@@ -1,18 +1,24 @@
 import type { Timer } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
 import { waitUntil } from '../connection/wait-until.ts';
-import type { Granted } from './lease-client.ts';
+import type { Instant } from './instant.ts';
 import { RenewalStream } from './renewal-stream.ts';
 
 /** Longest time for an answer. Each further member that is asked gets twice as long, because all may be busy. */
 const answerMsMax = 8_000;
 
+interface Renewed {
+  readonly id: bigint;
+  readonly ttlSeconds: number;
+  readonly provenAt: Instant;
+}
+
 /**
  * Renews a lease that no keeper has, however long the store takes to answer. Resolves with undefined if the store no longer has
  * the lease or refuses to renew it, and when the signal aborts or the client closes.
  */
-export function renewOnce(engine: Engine, id: bigint, signal: AbortSignal): Promise<Granted | undefined> {
-  const start = (resolve: (granted: Granted | undefined) => void): (() => void) => {
+export function renewOnce(engine: Engine, id: bigint, signal: AbortSignal): Promise<Renewed | undefined> {
+  const start = (resolve: (renewed: Renewed | undefined) => void): (() => void) => {
     let factor = 1;
     let timer: Timer | undefined;
     const askAnother = (): void => {
@@ -38,5 +44,5 @@ export function renewOnce(engine: Engine, id: bigint, signal: AbortSignal): Prom
       stream.close();
     };
   };
-  return waitUntil<Granted | undefined>(engine, { signal }, start, () => undefined);
+  return waitUntil<Renewed | undefined>(engine, { signal }, start, () => undefined);
 }

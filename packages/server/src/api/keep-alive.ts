@@ -52,7 +52,7 @@ export class KeepAlives {
       return;
     }
     // The renewal may come later in the packet.
-    queueMicrotask(() => {
+    void Promise.resolve().then(() => {
       if (this.#latest?.peer === peer) this.#latest.renewed.then(reply, reply);
       else reply();
     });
