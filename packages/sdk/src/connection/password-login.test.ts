@@ -74,6 +74,18 @@ describe('a slow login', () => {
     expect(store.logins[1]!.at - store.logins[0]!.at).toBeGreaterThanOrEqual(store.loginMs + 1_000);
   });
 
+  test('is repeated ever more seldom while working members keep timing out', async () => {
+    const store = new Store();
+    store.timeouts = Number.POSITIVE_INFINITY;
+    const { client, runtime } = await store.connect({ lazy: true });
+    client.watch('k').subscribe({ error: expect.unreachable });
+    await runtime.advance(300_000);
+    expect(store.logins.length).toBeLessThan(12);
+    store.timeouts = 0;
+    await runtime.advance(120_000 + store.loginMs);
+    await runtime.run(client.put('k', 'v'));
+  });
+
   test.each(['silent', 'leaderless', 'overloaded'] as const)('moves from a member that is %s to one that works', async (state) => {
     const store = new Store();
     store.loginMs = 100;

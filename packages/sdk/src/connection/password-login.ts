@@ -20,6 +20,8 @@ const compareMs = 1_000;
 const promptMs = 500;
 /** Pause after a working member has timed out: between a quarter and all of this. */
 const restMs = 4_000;
+/** Limit of that pause. After further failures, it grows to twice the time since the first. */
+const restMsMax = 120_000;
 /** Time after which a login counts as lost, even at a working member. */
 const lostMs = 300_000;
 
@@ -48,6 +50,7 @@ export class PasswordLogin implements PendingLogin {
   #timer: Timer | undefined;
   #compareMs = compareMs;
   /** Instants on `runtime.monotonic()`. */
+  #firstFailedAt: number | undefined;
   #restsUntil = Number.NEGATIVE_INFINITY;
   #servedUntil = Number.NEGATIVE_INFINITY;
 
@@ -106,9 +109,14 @@ export class PasswordLogin implements PendingLogin {
     this.#endAttempt();
     if (!wasServed) return 0;
     const { runtime } = this.#host;
-    // A timeout at a member that had a leader means overload, and the other members share it.
-    const pauseMs = fromCallEnd(end, false).code.startsWith('request-timeout') ? (restMs * (1 + 3 * runtime.random())) / 4 : 0;
-    this.#restsUntil = runtime.monotonic() + pauseMs;
+    const now = runtime.monotonic();
+    this.#firstFailedAt ??= now;
+    // A timeout at a member that had a leader means overload, and the other members share it. So do repeated failures: the hashes
+    // of a fleet can keep etcd too busy to finish any login.
+    const leastMs = fromCallEnd(end, false).code.startsWith('request-timeout') ? restMs : 0;
+    const longestMs = Math.max(leastMs, Math.min(restMsMax, 2 * (now - this.#firstFailedAt)));
+    const pauseMs = (longestMs * (1 + 3 * runtime.random())) / 4;
+    this.#restsUntil = now + pauseMs;
     this.#servedUntil = this.#restsUntil + servedMs;
     return pauseMs;
   }
