@@ -239,6 +239,9 @@ onEveryTarget('conclave', (target) => {
     await output('flags remove shop dark --yes');
     await output('flags create shop dark');
     expect(await output('flags list')).toMatch(/shop +dark +enabled +0%.*\nstaging +dark +enabled +5%/);
+    await output('flags set shop dark --users ada --percent 10 --yes');
+    expect(await output('flags list')).toMatch(/shop +dark +enabled +by a rule, otherwise 10%/);
+    expect(await output('flags history shop dark')).toContain('on 0% → by a rule, otherwise on 10%');
   });
 
   test('lets no stored control character through, and names keys that it cannot read', async () => {

@@ -62,7 +62,7 @@ export function processName(process: ProcessInfo | null | undefined): string {
 
 /** First words of the messages of the operations and the page. Any other word may be a name, whose letter case matters. */
 const openers =
-  /^(the|an?|no|none|nothing|nobody|neither|this|these|they|there|you|its?|another|all|each|every|some|only|paused|reading|cannot) /;
+  /^(the|an?|no|none|nothing|nobody|neither|this|these|they|there|you|its?|another|all|each|every|some|only|paused|reading|cannot|without) /;
 
 /** Turns a message into a sentence. */
 export function sentence(text: string): string {

@@ -81,7 +81,8 @@ function ruleSummary({ percent, definition }: FlagInfo): string | null {
   if (definition === null) return null;
   const rule = JSON.stringify(definition.targeting ?? {});
   if (percent === null) return rule === '{}' ? `always ${definition.defaultVariant ?? "the caller's default"}` : 'by a rule';
-  return isOfAll(definition.targeting) ? `${percent}%` : `${percent}% within a rule`;
+  if (isOfAll(definition.targeting)) return `${percent}%`;
+  return isOfRest(definition.targeting) ? `by a rule, otherwise ${percent}%` : `${percent}% within a rule`;
 }
 
 /** Returns the attributes of a context that the rule of a flag reads, also through the shared rules of its project. */
@@ -115,4 +116,10 @@ function attributeName(name: string): string {
 /** Returns whether the rule of a flag is nothing but a percentage. */
 function isOfAll(targeting: unknown): boolean {
   return /^\{"(fractional"|if":\[true,)/.test(JSON.stringify(targeting ?? {}));
+}
+
+/** Returns whether a percentage applies to all whom no condition matches. */
+function isOfRest(targeting: unknown): boolean {
+  const branches = (Object(targeting) as { readonly if?: unknown }).if;
+  return isOfAll(targeting) || (Array.isArray(branches) && branches.length % 2 === 1 && isOfRest(branches.at(-1)));
 }

@@ -20,13 +20,21 @@ function audienceOf(flag: object | undefined): string[] {
   const { targeting, state } = Object(flag) as { readonly targeting?: unknown; readonly state?: unknown };
   const shares = sharesIn(targeting);
   const hasRule = Object.keys(targeting ?? {}).length > 0;
-  const audience = !hasRule || isOfAll(targeting) ? shares : [shares.length === 0 ? 'by a rule' : `${shares.join(' ')} within a rule`];
-  return state === 'DISABLED' ? ['disabled'] : audience;
+  if (state === 'DISABLED') return ['disabled'];
+  if (!hasRule || isOfAll(targeting)) return shares;
+  if (shares.length === 0) return ['by a rule'];
+  return [shares.length === 1 && isOfRest(targeting) ? `by a rule, otherwise ${shares[0]}` : `${shares.join(' ')} within a rule`];
 }
 
 /** Returns whether the rule of a flag is nothing but a percentage. */
 function isOfAll(targeting: unknown): boolean {
   return /^\{"(fractional"|if":\[true,)/.test(JSON.stringify(targeting ?? {}));
+}
+
+/** Returns whether a percentage applies to all whom no condition matches. */
+function isOfRest(targeting: unknown): boolean {
+  const branches = (Object(targeting) as { readonly if?: unknown }).if;
+  return isOfAll(targeting) || (Array.isArray(branches) && branches.length % 2 === 1 && isOfRest(branches.at(-1)));
 }
 
 /** Returns the first share of each percentage in a rule of flagd, such as `on 10%`. */
