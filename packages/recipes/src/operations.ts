@@ -8,6 +8,7 @@ import { ClusterOperations } from './cluster/operations.ts';
 import { settingChanges } from './config/operations/editing.ts';
 import { withoutSecrets } from './config/operations/masking.ts';
 import { ConfigOperations } from './config/operations/operations.ts';
+import { TrialOperations } from './config/operations/trial-operations.ts';
 import { absenceChanges } from './core/absence.ts';
 import { assertClient } from './core/arguments.ts';
 import { ChangeOperations } from './core/change-operations.ts';
@@ -69,6 +70,10 @@ export type { EffectiveSetting, EffectiveSettings, SettingExplanation, SettingOr
 export type { ProcessProgress, SettingsProgress } from './config/operations/progress.ts';
 export type { SettingField } from './config/operations/setting-field.ts';
 export type { ConfiguredService, ConfiguredServices, SettingsNames, SettingsTarget } from './config/operations/target.ts';
+export type { TrialInfo, TrialProcess, TrialSetting } from './config/operations/trial-info.ts';
+export type { TrialEndOptions, TrialOperations } from './config/operations/trial-operations.ts';
+export type { TrialOptions, TrialPlan } from './config/operations/trial-plan.ts';
+export type { TrialState } from './config/operations/trial-runner.ts';
 export type { SettingIssue } from './config/reports/report.ts';
 export type { JsonSchema } from './config/validation/json-schema.ts';
 export type { ConfigLayer, StoredLayer } from './config/values/setting.ts';
@@ -83,6 +88,7 @@ export type { NameFilter } from './core/name-filter.ts';
 export type { NamePrefix } from './core/named-keys.ts';
 export type { Changed, ChangeOptions } from './core/operator.ts';
 export type { CallOptions } from './core/options.ts';
+export type { StageContext, StagedOutcome, StagedRun, StagedState, StageOptions } from './core/stages.ts';
 export type { CounterInfo, CounterList, CounterOperations } from './counter/operations.ts';
 export type { Area, Check, Diagnosis, Finding, Notice } from './doctor/finding.ts';
 export type { DoctorOperations } from './doctor/operations.ts';
@@ -167,6 +173,7 @@ export interface Operations {
   readonly jobs: JobOperations;
   readonly queues: WorkQueueOperations;
   readonly config: ConfigOperations;
+  readonly trials?: TrialOperations;
   readonly flags: FlagOperations;
   readonly services: ServiceOperations;
   readonly counters: CounterOperations;
@@ -202,6 +209,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   assertClient(client);
   const { by, asksServe = false, client: whole = client } = operationsTable.check(options);
   const operator = { client, by };
+  const services = new ServiceOperations(operator);
   const parts = {
     cluster: new ClusterOperations(client, isClient(whole) ? whole : undefined, asksServe),
     access: new AccessOperations(client, isClient(whole) ? whole : undefined),
@@ -212,8 +220,9 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
     jobs: new JobOperations(operator),
     queues: new WorkQueueOperations(operator, (value) => withoutSecrets({ value }).value),
     config: new ConfigOperations(operator),
+    trials: new TrialOperations(operator, async (service, request) => (await services.get(service, request)).instances),
     flags: new FlagOperations(operator),
-    services: new ServiceOperations(operator),
+    services,
     counters: new CounterOperations(operator),
     rateLimits: new RateLimitOperations(operator),
     barriers: new BarrierOperations(operator),

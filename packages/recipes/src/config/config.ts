@@ -114,14 +114,20 @@ export class Config<T> implements AsyncDisposable {
 
   /**
    * Returns the origin of the value at a path: layer, key, revision, author, time and reason. For an object, this is the highest
-   * layer that sets any part of it. Returns undefined if no layer sets the value. It is then a default of the schema, or does not
+   * layer that sets any part of it. A value under trial names the trial. Returns undefined if no layer sets the value. It is then a default of the schema, or does not
    * exist.
    */
   why(path: SettingPath<T>): ConfigOrigin | undefined {
     const setting = winningSetting(this.#init.accepted.value.settings, namesOf(path));
     if (setting === undefined) return undefined;
     const { layer, key, revision } = setting;
-    return withDigits({ layer, key, revision, ...authorshipOf(this.#init.active.inUse, setting) });
+    const { active, layout } = this.#init;
+    const trial = active.trialLayer?.trial;
+    if (trial?.edits.some((edit) => layout.prefixOf('service') + edit.path === key)) {
+      const made = { by: trial.by ?? undefined, at: trial.at ?? undefined, reason: trial.reason ?? undefined };
+      return withDigits({ layer, key, revision, ...made, trial: trial.id });
+    }
+    return withDigits({ layer, key, revision, ...authorshipOf(active.inUse, setting) });
   }
 
   /**

@@ -7,7 +7,7 @@ import { LastGood } from '../core/last-good.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
-import { aBoolean, anything, OptionTable, rule, startRules } from '../core/options.ts';
+import { aBoolean, aFunction, anything, OptionTable, rule, startRules } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
 import { Reporter } from './reports/reporter.ts';
@@ -17,6 +17,7 @@ import { referringPaths } from './sources/expand.ts';
 import { followSecretFiles, readSecretFile } from './sources/secret-files.ts';
 import { StoreFollower } from './sources/store-follower.ts';
 import { byKey, type Layers, Layout, namesOf, storedLayers } from './storage/layout.ts';
+import { isTrialKey } from './storage/trial-record.ts';
 import { ActiveSettings } from './validation/active-settings.ts';
 import { type Accepted, refusal, SchemaValidator, type SchemaValidatorInit } from './validation/schema-validator.ts';
 import { isPlain, type Setting, type SettingPath } from './values/setting.ts';
@@ -64,6 +65,11 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    * process accepts or refuses, for the operations. Never delays or fails the service. Default: false.
    */
   readonly report?: boolean | ConfigReportOptions | undefined;
+  /**
+   * Called every second while this process tries a new value, and once more at the end of each stage. It ends the trial if it takes
+   * more than 10 s, throws, or returns `false`, an error, or a response whose `ok` is false. Needs `report`. Default: none.
+   */
+  verify?(settings: SchemaOutput<Schema>, context: { readonly signal: AbortSignal }): unknown;
   /** Name of the environment. Only the layer `shared` applies to all environments. Default: `default`. */
   readonly environment?: string | undefined;
   /** Name of this instance. Enables the layer `instance`. Default: none. */
@@ -105,6 +111,7 @@ const configTable = new OptionTable<ConfigOptions>('config', {
     (value) => isPlain(value) && Object.values(value).every((file) => file === undefined || isPath(file)),
   ),
   report: rule('true, false or { jsonSchema }', (value) => typeof value === 'boolean' || isPlain(value)),
+  verify: aFunction,
   ...startRules,
 });
 const reportTable = OptionTable.nested<ConfigReportOptions>('report', { jsonSchema: rule('a JSON Schema as a plain object', isPlain) });
@@ -160,7 +167,9 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const active = new ActiveSettings({ service, layout, validator, log: runtime.log, onRejected });
   const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
   const reporter =
-    fixed === undefined && report !== false ? new Reporter({ client: namespace, names, active, validator, schema, jsonSchema }) : undefined;
+    fixed === undefined && report !== false
+      ? new Reporter({ client: namespace, names, active, validator, schema, jsonSchema, verify: options.verify })
+      : undefined;
   const lifetime: Lifetime = new Lifetime(`the configuration of ${service}`, () =>
     Promise.all([reporter?.close(), follower?.close() ?? active.end()]),
   );
@@ -195,7 +204,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const store = follower === undefined ? fixedStore(active) : etcdStore(namespace);
   const read = async (at?: bigint): Promise<Layers> => {
     const { revision, keys } = await store.read(layout.targets, { revision: at });
-    return { revision, stored: byKey(keys.values()) };
+    return { revision, stored: byKey([...keys.values()].filter(({ key }) => !isTrialKey(key))) };
   };
   const accepted = active.accepted as LiveValue<Accepted<SchemaOutput<Schema>>>;
   const journaled = follower === undefined ? undefined : namespace;
@@ -211,6 +220,8 @@ function checkOptions<Schema extends StandardSchemaV1>(given: ConfigOptions<Sche
     throw invalidArgument('the schema must follow the Standard Schema specification, like those of zod, valibot and arktype');
   // The result is not used, because `jsonSchema: null` differs from leaving it out.
   if (typeof report === 'object') reportTable.check(report);
+  if (options.verify !== undefined && !report)
+    throw invalidArgument('verify has no effect by itself: pass report: true, so that the process takes part in trials');
   if (envFile !== undefined && env === undefined && !(expand && file !== undefined))
     throw invalidArgument('envFile has no effect by itself: name its variables in the option env, or use them in a file with expand');
   return options;

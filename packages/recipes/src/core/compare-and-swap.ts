@@ -14,6 +14,8 @@ export interface Swap {
   readonly targets: Targets;
   /** Keys that must not be written between the read and the write. Default: `targets`. */
   readonly guarded?: Targets | undefined;
+  /** Further keys among `targets` that must not be deleted between the read and the write. Up to 64. Default: none. */
+  readonly kept?: readonly string[] | undefined;
   /** Entry in the journal; undefined for a change that is not made by a person, or not in etcd. */
   readonly record?: Recording | undefined;
   /** Computes the keys to write. Called again after a conflict. */
@@ -29,7 +31,7 @@ export interface Swap {
  * @throws the error of `plan`; ConclaveError `conflict`, …
  */
 export async function compareAndSwap(store: KeyStore, swap: Swap, given?: RequestOptions): Promise<bigint> {
-  const { subject, targets, guarded = targets, record } = swap;
+  const { subject, targets, guarded = targets, kept = [], record } = swap;
   const options = { deadlineMs: given?.deadlineMs, signal: given?.signal };
   /** Reason why the change cannot be recorded. */
   let refusal: unknown;
@@ -46,7 +48,7 @@ export async function compareAndSwap(store: KeyStore, swap: Swap, given?: Reques
       const writes = await swap.plan(now);
       if (writes.size === 0) return 0n;
       const entry = record && journalWrites(record, now, writes, surplus ?? []);
-      const existing = writes.size > existingMax ? [] : [...writes.keys()].flatMap((key) => now.keys.get(key) ?? []);
+      const existing = [...kept, ...(writes.size > existingMax ? [] : writes.keys())].flatMap((key) => now.keys.get(key) ?? []);
       const guard = { targets: guarded, since: now.revision, existing };
       let revision: bigint | undefined;
       const deletions = record && deletionsIn(writes, record);

@@ -33,6 +33,6 @@ export function objectIn(text: string | null): object | undefined {
   }
 }
 
-function shortened(text: string): string {
+export function shortened(text: string): string {
   return text.length <= valueCharactersMax ? text : `${text.slice(0, valueCharactersMax - 1).replace(/[\ud800-\udbff]$/, '')}…`;
 }

@@ -25,6 +25,8 @@ export interface Recording extends Authorship {
   isEdit?(key: string): boolean;
   /** Returns whether a value must stay out of the journal. */
   isSecret?(key: string, value: string): boolean;
+  /** Edits to record in place of the writes, for a change that was tried and not made. */
+  readonly attempted?: readonly Partial<Edit>[];
 }
 
 /** Change of one key. */
@@ -85,12 +87,13 @@ export async function surplusOf({ client, scope }: Recording, options: RequestOp
 
 /** Returns the writes that record a change, and delete the surplus. Returns none if no value changes. */
 export function journalWrites(recording: Recording, now: Snapshot, writes: Writes, surplus: readonly string[]): Writes {
-  const { client, scope, action, by, reason, undoes, isEdit, isSecret } = recording;
-  const edits = [...writes].flatMap(([key, value]): object[] => {
+  const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted } = recording;
+  const made = [...writes].flatMap(([key, value]): object[] => {
     const old = now.keys.get(key)?.value;
     if (old === value || isEdit?.(key) === false) return [];
     return [old, value].some((text) => text !== undefined && isSecret?.(key, text)) ? [{ key, hidden: 'secret' }] : [{ key, old, value }];
   });
+  const edits = attempted ?? made;
   if (edits.length === 0) return new Map();
   const { runtime } = client;
   const head = {

@@ -1,10 +1,10 @@
-import { isNativeError } from 'node:util/types';
 import type { Namespace } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
+import { failureOf } from '../core/failure-reason.ts';
 import { anything, OptionTable, rule, shared } from '../core/options.ts';
 import { later } from '../core/time.ts';
 import { withoutLogin } from './address.ts';
-import { type Health, reasonOf } from './records.ts';
+import type { Health } from './records.ts';
 
 /** Argument of a function that checks the health of an instance. */
 export interface HealthContext {
@@ -129,7 +129,7 @@ export class HealthChecker {
       this.#recordResult(late);
       running.controller.abort(new DOMException(`the health check did not end within ${timeLimitMs} ms`, 'TimeoutError'));
     });
-    void failureOf(check, { address: this.#address, signal }).then((failure) => {
+    void runCheck(check, { address: this.#address, signal }).then((failure) => {
       if (this.#running !== running) return;
       this.#running = undefined;
       this.#intervalsToWait = hungIntervals;
@@ -162,19 +162,9 @@ export class HealthChecker {
   }
 }
 
-/** Runs a check. Returns the reason of its failure, or null. */
-async function failureOf(check: HealthCheck, context: HealthContext): Promise<string | null> {
-  try {
-    const result = typeof check === 'string' ? await request(check, context) : await check(context);
-    if (result === false) return 'it returned false';
-    if (isNativeError(result)) return reasonOf(result);
-    const { ok, status, statusCode } = Object(result) as Partial<Response> & { readonly statusCode?: unknown };
-    if (typeof statusCode === 'number' && (statusCode < 200 || statusCode > 299)) return `it got the status ${statusCode}`;
-    if (ok !== false) return null;
-    return typeof status === 'number' ? `it got the status ${status}` : 'it returned ok: false';
-  } catch (error) {
-    return reasonOf(error);
-  }
+/** Runs a check. Resolves with the reason of its failure, or with null. */
+function runCheck(check: HealthCheck, context: HealthContext): Promise<string | null> {
+  return failureOf(() => (typeof check === 'string' ? request(check, context) : check(context)));
 }
 
 /** Uses a new connection each time, as a new caller would. Not `fetch`, whose dispatcher may lead to a proxy or another instance. */

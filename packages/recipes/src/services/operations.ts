@@ -4,6 +4,7 @@ import { namePart, nearest, type RevisionLike, toRevision } from '../core/argume
 import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { fieldChanges, objectIn } from '../core/edit-summary.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
+import { toLine } from '../core/failure-reason.ts';
 import { type ChangeSource, undoWrites } from '../core/history.ts';
 import { type Authorship, authorshipIn, authorshipRules, type Recording } from '../core/journal.ts';
 import { parseJson } from '../core/json-text.ts';
@@ -16,7 +17,7 @@ import { presenceKeysOf, presenceRootOf, warnOfRecord } from '../core/presence.t
 import { withoutLogin } from './address.ts';
 import { givenInstance, overrideIn } from './instance.ts';
 import { aLayout, assertText, homeOf, overridesOf, ownLayout, type ServiceLayout, servicesRoot, toServiceName } from './layout.ts';
-import { overrideRecordIn, toLine } from './records.ts';
+import { overrideRecordIn } from './records.ts';
 import { type OverrideInfo, placeOf, type ServiceInfo, ServiceLister } from './service-list.ts';
 
 export interface ServiceList extends Listing, Absences {

@@ -1,4 +1,4 @@
-import { describeError } from '@conclave/sdk';
+import { toLine } from '../core/failure-reason.ts';
 import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { type InstanceValues, instanceIn, overrideIn } from './instance.ts';
 
@@ -64,7 +64,6 @@ export interface OverrideRecord {
   readonly notes: { readonly state: OverrideNote | null; readonly weight: OverrideNote | null };
 }
 
-const lineCharactersMax = 200;
 /** Longest author or reason that the operations write. */
 const noteCharactersMax = 2_000;
 
@@ -119,27 +118,6 @@ function byOperator(fact: string, note: OverrideNote | null): WhyNoCalls {
 /** Describes a check that does not pass. */
 export function describeHealth(health: Health | null): string {
   return `its health check ${health?.state === 'pending' ? 'has not passed yet' : 'fails'}${health?.reason ? `: ${health.reason}` : ''}`;
-}
-
-/** Shortens a text to one line without control characters. */
-export function toLine(text: string): string {
-  const line = text.replaceAll(/[\s\p{Cc}\p{Bidi_Control}]+/gu, ' ').trim();
-  return line.length <= lineCharactersMax ? line : `${line.slice(0, lineCharactersMax - 1).replace(/\p{Surrogate}$/u, '')}…`;
-}
-
-/** Returns the reason of a failure for other processes and people: short, and without the credentials that messages often quote. */
-export function reasonOf(thrown: unknown): string {
-  const text = describeError(thrown ?? '')
-    .slice(0, 20 * lineCharactersMax)
-    .replaceAll(/(?<=:\/\/)\S*@|(?<!\S)[^\s:]+:(?!\/\/)\S+@/g, '')
-    .replaceAll(/(:\/\/[^\s?]*)\?\S*/g, '$1')
-    .replaceAll(/(authorization *[=:] *)\w+ +[^\s,;&]+/gi, '$1***')
-    .replaceAll(/\b(Bearer|Basic) +\S{8,}/gi, '$1 ***')
-    .replaceAll(
-      /((?:pass(?:word|wd|phrase)?|pwd|secret|token|key|credentials?|authorization)["']? *[=:] *)(?:"[^"]*"|'[^']*'|[^\s,;&]+)/gi,
-      '$1***',
-    );
-  return toLine(text) || 'it failed without a message';
 }
 
 /** Problem of a `Discovery` or a `Registration`. */

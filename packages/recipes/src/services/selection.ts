@@ -1,8 +1,8 @@
 import type { Namespace } from '@conclave/sdk';
+import { reasonOf } from '../core/failure-reason.ts';
 import { assertValue, notNull, OptionTable, type Rule, required, rule } from '../core/options.ts';
 import type { Instance } from './instance.ts';
 import { hashOf, uniformOf } from './key-hash.ts';
-import { reasonOf } from './records.ts';
 
 /** Conditions that an instance must all meet. */
 export interface InstanceFilter {

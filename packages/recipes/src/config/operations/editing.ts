@@ -21,19 +21,18 @@ import {
 } from '../storage/layout.ts';
 import { readSecrets } from '../storage/secrets.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';
-import { type Plan, replacing, toJson, writeSettings } from '../storage/writing.ts';
+import { concerns, trialIn } from '../storage/trial-record.ts';
+import { type Plan, replacing, type SettingsEdit, toJson, writeSettings } from '../storage/writing.ts';
 import { unknownName } from '../validation/json-schema.ts';
 import { areRelated, depthMax, isTooDeep, partsOf, setsPath } from '../values/setting.ts';
 import { type CheckResult, checkChange } from './change-check.ts';
 import { toPlace } from './target.ts';
 
 /** Change by the operations. */
-export interface OperatorEdit extends Authorship {
+export interface OperatorEdit extends Authorship, Pick<SettingsEdit, 'secret' | 'endsTrial'> {
   readonly place: LayerAddress;
   readonly action: string;
   readonly undoes?: bigint | undefined;
-  /** Path that the change marks as secret. */
-  readonly secret?: readonly string[] | undefined;
   plan(now: Layers & Snapshot, reports: readonly KeyValue[]): Writes;
   /** False if the values may have been typed by a person. */
   readonly isExact: boolean;
@@ -63,6 +62,8 @@ export function planOf(
     return (now, reports) => {
       const writes = plan(now);
       if ([...writes.keys()].some((one) => now.stored.has(one))) return writes;
+      // The processes of a trial have the value, and drop it when they see this change.
+      if (place.layer === 'service' && concerns(trialIn(now.stored, place.names)?.edits ?? [], key)) return writes;
       assertNoPart(now, place, namesOf(path));
       if (force !== true) assertSpelling(now, reports, place, namesOf(path));
       return new Map();
@@ -143,7 +144,7 @@ export async function writeChecked(
   return { revision, whyUnchecked };
 }
 
-function refusalOf({ issues, services }: CheckResult, key: string): ConclaveError {
+export function refusalOf({ issues, services }: CheckResult, key: string): ConclaveError {
   const sentences = issues.slice(0, 10).map(({ path, reason }) => {
     const objecting = services.filter((one) => one.issues.some((issue) => issue.path === path && issue.reason === reason));
     const names = [...new Set(objecting.map(({ service, environment }) => `${service} in ${environment}`))].slice(0, 5);

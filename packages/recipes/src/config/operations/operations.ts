@@ -308,7 +308,7 @@ export class ConfigOperations {
     const place = toPlace(target);
     const plan = planOf(place, { path, value, isText, ifRevision, force });
     assertKeptAsJson(client, value, `the value for ${path}`);
-    const secret = options.secret === true ? namesOf(path) : undefined;
+    const secret = options.secret === true ? [namesOf(path)] : [];
     const edit = {
       place,
       plan,

@@ -5,14 +5,16 @@ import type { ProcessInfo } from '../../core/identity.ts';
 import type { Listing, Problem } from '../../core/listing.ts';
 import { type LocalValue, type ReportedProcess, reportPrefixes, reportsIn, type SettingIssue } from '../reports/report.ts';
 import { authorshipOf } from '../storage/authorship.ts';
-import { byKey, type LayerAddress, Layout, locate, prefixesAround, type Stored, textOf } from '../storage/layout.ts';
+import { byKey, type LayerAddress, Layout, locate, namesOf, prefixesAround, type Stored, textOf } from '../storage/layout.ts';
 import { Secrets, secretRoot } from '../storage/secrets.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';
+import { settingKeyOf, trialIn } from '../storage/trial-record.ts';
 import { defaultsFor, type JsonSchema, unknownName } from '../validation/json-schema.ts';
 import { readBySchema, unknownValue } from '../validation/json-schema-validator.ts';
-import { type ConfigLayer, isPlain, merged, partsOf, type Setting, setsPath, valueAt } from '../values/setting.ts';
+import { areRelated, type ConfigLayer, isPlain, merged, partsOf, type Setting, setsPath, valueAt } from '../values/setting.ts';
 import { unusable, withLocal } from './change-check.ts';
 import { fieldAt, pathsIn, type SettingField } from './setting-field.ts';
+import { TrialFleet, type TrialInfo } from './trial-info.ts';
 
 /** Value for people to see. */
 export interface ShownValue {
@@ -56,12 +58,16 @@ export interface EffectiveSettings extends Listing {
   readonly fields?: readonly SettingField[];
   /** Process whose defaults, file and variables are shown: the one that has started last. Null if none is known. */
   readonly reportedBy: ProcessInfo | null;
+  /** Trial of the service, whose participants have other values. Missing if there is none. */
+  readonly trial?: TrialInfo;
 }
 
 /** Reason why a path has its value. */
 export interface SettingExplanation extends EffectiveSetting, Listing {
   /** Accepted values. Missing if no reported schema has the path. */
   readonly field?: SettingField;
+  /** Trial of this path, a parent or a child. Missing if there is none. */
+  readonly trial?: TrialInfo;
   /** Reporting processes in which another layer or value wins, such as a variable or the layer of their instance. */
   readonly exceptions: readonly {
     readonly process: ProcessInfo | null;
@@ -137,6 +143,7 @@ export class Overview {
       issues,
       schema,
       reportedBy: this.#sample?.process ?? null,
+      ...this.#trialAt([]),
     };
   }
 
@@ -166,7 +173,28 @@ export class Overview {
       }))
       .filter(({ origin }) => JSON.stringify(origin) !== usual);
     const field = this.#fieldAt(path);
-    return { path: textOf(path), value: hidden === null ? plain(value) : null, hidden, origins, exceptions, ...(field && { field }) };
+    return {
+      path: textOf(path),
+      value: hidden === null ? plain(value) : null,
+      hidden,
+      origins,
+      exceptions,
+      ...(field && { field }),
+      ...this.#trialAt(path),
+    };
+  }
+
+  #trialAt(path: readonly string[]): { readonly trial?: TrialInfo } {
+    const { place, kvs, reveal } = this.#init;
+    const names = place.names.slice(0, 2);
+    const record = names.length < 2 ? undefined : trialIn(this.#stored, names);
+    if (!record?.edits.some((edit) => areRelated(namesOf(edit.path), path))) return {};
+    // A path can have become secret since the trial began.
+    const edits = record.edits.map((edit) => ({
+      ...edit,
+      isSecret: edit.isSecret || (edit.text !== undefined && this.#secrets.inKey(settingKeyOf(names, edit), edit.text)),
+    }));
+    return { trial: new TrialFleet(names, edits, kvs).describe({ ...record, edits }, reveal) };
   }
 
   #fieldAt(path: readonly string[]): SettingField | undefined {

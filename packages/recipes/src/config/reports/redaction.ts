@@ -2,7 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { textOf } from '../storage/layout.ts';
 import { looksSecret } from '../storage/secrets.ts';
 import { type JsonSchema, rewritten } from '../validation/json-schema.ts';
-import type { Accepted, ConfigIssue } from '../validation/schema-validator.ts';
+import type { Accepted } from '../validation/schema-validator.ts';
 import { areRelated, isTooDeep, leavesOf, partsOf, type Setting, setsPath } from '../values/setting.ts';
 import type { LocalValue, SettingIssue } from './report.ts';
 
@@ -55,7 +55,7 @@ export class Redaction {
   }
 
   /** Returns issues without the hidden values of the settings, which the messages of a schema may quote. */
-  issues(issues: readonly ConfigIssue[], settings: readonly Setting[]): readonly SettingIssue[] {
+  issues(issues: readonly SettingIssue[], settings: readonly Setting[]): readonly SettingIssue[] {
     if (issues.length === 0) return [];
     const hidden = this.#hiddenParts(settings);
     const forms = textsOf(hidden)

@@ -31,6 +31,15 @@ export interface Refusal {
   readonly issues: readonly SettingIssue[];
 }
 
+/** Answer of a process to a trial in which it takes part. */
+export interface TrialAnswer {
+  readonly id: string;
+  /** Latest round after which it had the value, and `verify` has passed. */
+  readonly round: number;
+  /** Reason why it has dropped the value, to follow the name of the process. */
+  readonly failure: string | null;
+}
+
 /** Content of the key `schema/<environment>/<service>/<version>`, which each process writes at its start and which outlasts it. */
 export interface VersionRecord {
   readonly schema: JsonSchema | null;
@@ -49,6 +58,11 @@ export interface ProcessRecord {
   readonly keys: number;
   readonly refusals: readonly Refusal[];
   readonly issues: readonly SettingIssue[];
+  /** False for a release that cannot take part in trials. */
+  readonly hasTrials: boolean;
+  readonly trial: TrialAnswer | undefined;
+  /** Set in the last report of a process, so that a trial can tell its end from a crash. */
+  readonly isClosing: boolean;
 }
 
 export interface ReportedVersion extends VersionRecord {
@@ -134,7 +148,7 @@ function toVersion(json: unknown): Omit<ReportedVersion, 'version' | 'key'> {
 }
 
 function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'layers'> {
-  const { instance, version, since, revision, keys, refusals, issues } = Object(json);
+  const { instance, version, since, revision, keys, refusals, issues, hasTrials, trial, isClosing } = Object(json);
   if (typeof version !== 'string' || !Number.isSafeInteger(keys)) throw new TypeError('the report of a process needs version and keys');
   return {
     process: processIn(json),
@@ -149,7 +163,16 @@ function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'layers'> {
       issues: toIssues(one['issues']),
     })),
     issues: toIssues(issues),
+    hasTrials: hasTrials === true,
+    trial: toAnswer(trial),
+    isClosing: isClosing === true,
   };
+}
+
+function toAnswer(json: unknown): TrialAnswer | undefined {
+  const { id, round, failure } = Object(json);
+  if (typeof id !== 'string' || !Number.isSafeInteger(round)) return undefined;
+  return { id, round, failure: typeof failure === 'string' ? failure : null };
 }
 
 function toLayers(json: unknown): readonly LocalValue[] {

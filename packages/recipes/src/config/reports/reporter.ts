@@ -20,6 +20,7 @@ import { secretKeyOf } from '../storage/secrets.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import { type JsonSchema, jsonSchemaOf } from '../validation/json-schema.ts';
 import type { SchemaValidator } from '../validation/schema-validator.ts';
+import { Participant, type Verify } from './participant.ts';
 import { Redaction } from './redaction.ts';
 import { layersSuffix, type ProcessRecord, type Refusal, reportsIn, type VersionRecord } from './report.ts';
 
@@ -45,6 +46,7 @@ export interface ReporterInit {
   readonly schema: StandardSchemaV1;
   /** Replaces the JSON Schema of `schema`. */
   readonly jsonSchema: object | null | undefined;
+  readonly verify: Verify<unknown> | undefined;
 }
 
 /** Refused change of a key. */
@@ -57,6 +59,10 @@ interface RefusedKey extends Refusal {
 export class Reporter {
   readonly #init: ReporterInit;
   readonly #life = new Lifetime('the report of the settings', () => this.#withdraw());
+  /** Ends before the report, when the client drains. */
+  readonly #service = new Lifetime('the report of the settings', () => this.#announceClosing());
+  readonly #key: string;
+  readonly #participant: Participant;
   readonly #redaction: Redaction;
   readonly #overdue: Overdue;
   #refused = new Map<string, RefusedKey>();
@@ -64,13 +70,30 @@ export class Reporter {
   #past: readonly Refusal[] = [];
   /** Undefined until the store has answered. */
   #acceptance: Pick<ProcessRecord, 'revision' | 'keys' | 'refusals' | 'issues'> | undefined;
+  /** Returns the current report. Undefined until the schema is described. */
+  #record: (() => string) | undefined;
   #lease: Lease | undefined;
   #lastError: unknown;
   #wake = (): void => undefined;
 
   constructor(init: ReporterInit) {
     this.#init = init;
-    this.#redaction = new Redaction(init.validator.secretPaths);
+    const { client, names, active, verify } = init;
+    const id = Math.floor(client.runtime.random() * 2 ** 52).toString(16);
+    this.#key = prefixBelow('process', names.slice(0, 2)) + id;
+    const redaction = new Redaction(init.validator.secretPaths);
+    this.#redaction = redaction;
+    this.#participant = new Participant({
+      client,
+      id,
+      names,
+      active,
+      redaction,
+      verify,
+      lease: () => this.#lease,
+      onAnswer: () => this.#wake(),
+    });
+    active.trialLayer = this.#participant;
     this.#overdue = new Overdue(init.client.runtime, () =>
       this.#warn('the store has not taken it for 30 s: check the network and the cluster'),
     );
@@ -80,6 +103,7 @@ export class Reporter {
     if (this.#life.signal.aborted) return;
     this.#setReported(false);
     this.#life.closeWithClient(this.#init.client);
+    this.#service.closeOnDrain(this.#init.client);
     this.#keepReporting().catch((error: unknown) => {
       this.#lastError = error;
       this.#warn('its schema or its settings have no form in JSON: correct report.jsonSchema');
@@ -106,7 +130,20 @@ export class Reporter {
     this.#setReported(false);
     this.#overdue.set(false);
     this.#wake();
-    await this.#lease?.revoke({ deadlineMs: revokeMs }).catch(() => undefined);
+    const { runtime } = this.#init.client;
+    const due = runtime.monotonic() + revokeMs;
+    await this.#service.close();
+    await this.#lease?.revoke({ deadlineMs: Math.max(paceMs, due - runtime.monotonic()) }).catch(() => undefined);
+  }
+
+  /** Reports the closing also without a trial, because one may have just named this process. */
+  async #announceClosing(): Promise<void> {
+    const { client } = this.#init;
+    const lease = this.#lease;
+    this.#participant.close();
+    if (lease?.state !== 'held' || this.#record === undefined) return;
+    // Without this write, a trial takes the process for crashed, and returns to the old value.
+    await client.put(this.#key, this.#record(), { lease, deadlineMs: revokeMs }).catch(() => undefined);
   }
 
   #recordDecisions(revision: bigint | string): void {
@@ -149,12 +186,16 @@ export class Reporter {
     const { runtime } = client;
     const { signal } = this.#life;
     const since = new Date(runtime.wall()).toISOString();
-    const key = prefixBelow('process', names.slice(0, 2)) + Math.floor(runtime.random() * 2 ** 52).toString(16);
+    const key = this.#key;
     // Building the report must not delay the start of the service.
     await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
     const description = this.#describe();
     const version = createHash('sha256').update(JSON.stringify(description.schema)).digest('hex').slice(0, 16);
-    const record = (): string => JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance });
+    const record = (): string => {
+      const trials = { hasTrials: true, trial: this.#participant.answer, isClosing: this.#service.isClosing || undefined };
+      return JSON.stringify({ ...processOf(client), instance: names[2], version, since, ...this.#acceptance, ...trials });
+    };
+    this.#record = record;
     while (!signal.aborted && this.#acceptance === undefined) await this.#woken();
     while (!signal.aborted) {
       try {

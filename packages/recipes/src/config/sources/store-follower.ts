@@ -2,6 +2,7 @@ import { type Namespace, type View, type ViewChange, type ViewResync, waitUntil 
 import { Following, type FollowingStart } from '../../core/following.ts';
 import { type LastGood, parseKeys, writeKeys } from '../../core/last-good.ts';
 import { byKey, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
+import { isTrialKey } from '../storage/trial-record.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import { type Refused, refusal } from '../validation/schema-validator.ts';
 
@@ -198,7 +199,8 @@ export class StoreFollower<T> {
     const { cache, active, layout } = this.#init;
     if (cache === undefined || active.accepted === undefined || this.#saved === active.inUse) return;
     this.#saved = active.inUse;
-    const keys = [...active.inUse.values()].map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
+    const lasting = [...active.inUse.values()].filter(({ key }) => !isTrialKey(key));
+    const keys = lasting.map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
     cache.save(writeKeys(layout.prefixOf('service'), keys));
   }
 }

@@ -232,6 +232,16 @@ export function namesOf(path: string): readonly string[] {
   return names;
 }
 
+/** Same as {@link namesOf}, for the rest of a key, which may be no valid path. */
+export function pathIn(text: string): readonly string[] {
+  try {
+    return namesOf(text);
+  } catch {
+    // A key that is no valid setting may still hold a secret.
+    return text.split('.');
+  }
+}
+
 /** Reverses {@link namesOf}. */
 export function textOf(names: readonly string[]): string {
   return names.map((name) => namePart(name).replaceAll('.', '%2E')).join('.');

@@ -3,7 +3,8 @@ import { journalRoot, readEntry } from '../../core/journal.ts';
 import { parseJson } from '../../core/json-text.ts';
 import { type Listing, type Problem, readListing } from '../../core/listing.ts';
 import { areRelated, isTooDeep, setsPath } from '../values/setting.ts';
-import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, placeOf, prefixBelow, prefixesAround, root, textOf } from './layout.ts';
+import { isAuthorKey, isNoteKey, locate, namesIn, namesOf, pathIn, placeOf, prefixBelow, prefixesAround, root, textOf } from './layout.ts';
+import { isTrialKey, parseTrial, settingKeyOf, triedSettingIn } from './trial-record.ts';
 
 interface Entry {
   readonly key: string;
@@ -77,6 +78,12 @@ export class Secrets {
 
   /** Returns whether the text of any key is secret, or contains a secret. */
   inKey(key: string, text: string): boolean {
+    const tried = triedSettingIn(key);
+    if (tried !== undefined) return this.inKey(tried, text);
+    if (isTrialKey(key)) {
+      const names = locate(key)?.place.names ?? [];
+      return parseTrial(text)?.edits.some((one) => one.isSecret || this.inKey(settingKeyOf(names, one), one.text ?? 'null')) ?? true;
+    }
     let value: unknown = text;
     try {
       value = parseJson(text);
@@ -180,14 +187,5 @@ function declarationsIn(key: string, value: string): readonly Declaration[] {
   } catch {
     // A damaged note declares nothing.
     return [];
-  }
-}
-
-function pathIn(text: string): Path {
-  try {
-    return namesOf(text);
-  } catch {
-    // The key is no valid setting, and may hold a secret nevertheless.
-    return text.split('.');
   }
 }

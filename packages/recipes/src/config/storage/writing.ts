@@ -17,6 +17,7 @@ import {
   textOf,
 } from './layout.ts';
 import { type Declaration, Secrets, secretKeyOf, secretRoot } from './secrets.ts';
+import { type TrialRecord, trialKeyOf } from './trial-record.ts';
 
 /** Computes the settings to write from the current content of the store. */
 export type Plan = (now: Layers & Snapshot) => Writes | Promise<Writes>;
@@ -32,16 +33,19 @@ export interface SettingsEdit extends ChangeDescription {
   readonly targets: Targets;
   /** Service that makes the change, with its secret paths; undefined for the operations. */
   readonly own?: { readonly place: LayerAddress; readonly paths: readonly (readonly string[])[] };
-  /** Path that the change marks as secret. */
-  readonly secret?: readonly string[] | undefined;
+  /** Paths that the change marks as secret. */
+  readonly secret?: readonly (readonly string[])[] | undefined;
+  /** Trial whose key the change deletes. */
+  readonly endsTrial?: TrialRecord | undefined;
   readonly plan: Plan;
 }
 
 /** Writes settings together with their authors, their notes and the entry in the journal. Resolves with the revision. */
 export async function writeSettings(edit: SettingsEdit, options?: RequestOptions): Promise<bigint> {
-  const { store, client, place, action, undoes, by, reason, targets, own, secret } = edit;
+  const { store, client, place, action, undoes, by, reason, targets, own, secret = [], endsTrial } = edit;
   const change = { action, undoes, by, reason };
-  const marked: Declaration[] = secret === undefined ? [] : [{ names: place.names.slice(0, 2), path: secret }];
+  const marked: Declaration[] = secret.map((path) => ({ names: place.names.slice(0, 2), path }));
+  const ended = endsTrial === undefined ? [] : [trialKeyOf(place.names)];
   const declared = [...marked, ...(own?.paths.map((path) => ({ names: own.place.names, path })) ?? [])];
   // The note marks a path for all who read its layer. Other instances and environments of a service need a key in `secret/`.
   let marks = marked.filter(({ names }) => names.length === 2).map(({ names, path }) => [secretKeyOf(names, path), ''] as const);
@@ -57,12 +61,13 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
     if (reported !== undefined || (own !== undefined && place.names.length >= 2)) isSecret = (key, value) => secrets.inKey(key, value);
     const secretPaths = [...new Set(secrets.declaredFor(place.names).map(({ path }) => textOf(path)))];
     const at = new Date(edit.runtime.wall());
-    return new Map([...withAuthorship(writes, change, { at, secretPaths }), ...marks]);
+    return new Map([...withAuthorship(writes, change, { at, secretPaths }), ...marks, ...ended.map((key) => [key, undefined] as const)]);
   };
   const scope = `config/${subjectOf(place)}`;
   const isEdit = (key: string): boolean => !isAuthorKey(key) && !key.startsWith(secretRoot);
   const record = client && { client, scope, ...change, isEdit, isSecret: (key: string, text: string) => isSecret(key, text) };
-  const swap = { subject: 'settings', targets, record, plan };
+  const kept = [...ended, ...(endsTrial?.base ?? [])].slice(0, 64);
+  const swap = { subject: 'settings', targets, kept, record, plan };
   try {
     return await compareAndSwap(store, swap, options);
   } catch (err) {

@@ -2,6 +2,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { Gate, type Logger } from '@conclave/sdk';
 import { LiveValue } from '../../core/live-value.ts';
 import { authorKeyOf, authorOf, type Changes, type Layout, type Stored, type StoredKey, withChanges } from '../storage/layout.ts';
+import type { TrialRecord } from '../storage/trial-record.ts';
 import { areRelated, type Setting, valueAt } from '../values/setting.ts';
 import {
   type Accepted,
@@ -24,6 +25,14 @@ export interface ConfigState {
   readonly issues: readonly ConfigIssue[];
   /** With the option `report`: true while the store has the report of this process. Otherwise missing. */
   readonly isReported?: boolean;
+}
+
+/** Lays the values of a trial over those of the store. */
+export interface TrialLayer<T> {
+  /** Trial in which the process takes part now. */
+  readonly trial: TrialRecord | undefined;
+  /** Resolves with the settings under the trial that the store has, or with undefined if the process does not use them. */
+  apply(actual: Stored, inUse: Stored): Promise<Accepted<T> | undefined>;
 }
 
 export interface ActiveSettingsInit<T> {
@@ -50,6 +59,10 @@ export class ActiveSettings<T> {
   #rejectedCount: number | undefined;
   /** Changes of the store and of secret files are decided one after another. */
   readonly #deciding = new Gate(1);
+  /** Valid settings without the values of a trial. */
+  #untried: Accepted<T> | undefined;
+  /** Set if the process reports. */
+  trialLayer: TrialLayer<T> | undefined;
   /** Valid settings in use; undefined before the first ones. */
   accepted: LiveValue<Accepted<T>> | undefined;
   readonly state: LiveValue<ConfigState> = new LiveValue<ConfigState>({ isSynced: false, issues: [] });
@@ -149,8 +162,8 @@ export class ActiveSettings<T> {
         } else if ([...changes.values()].some((one) => stored.get(one.key) === one))
           refused.push(...this.#blameChanges(again.issues, repaired, changes));
       }
-      this.#use(repaired, result);
-    }
+      this.#use(repaired, result, await this.#tried(repaired));
+    } else await this.#keep();
     this.#report(refused, whole.issues);
     return this.accepted === undefined ? (whole as Refused) : undefined;
   }
@@ -160,7 +173,7 @@ export class ActiveSettings<T> {
     this.#actual = withChanges(before, changes);
     const whole = await this.validate(this.#actual);
     if (whole.issues === undefined) {
-      this.#use(this.#actual, whole);
+      this.#use(this.#actual, whole, await this.#tried(this.#actual));
       this.#report([]);
       return;
     }
@@ -168,9 +181,29 @@ export class ActiveSettings<T> {
     const withOnlyThese = withChanges(this.#inUse, changes);
     const result = this.#inUse === before ? whole : await this.validate(withOnlyThese);
     if (result.issues === undefined) {
-      this.#use(withOnlyThese, result);
+      this.#use(withOnlyThese, result, await this.#tried(withOnlyThese));
       this.#report(open, whole.issues);
-    } else this.#report([...this.#blameChanges(result.issues, before, changes), ...open]);
+    } else {
+      await this.#keep();
+      this.#report([...this.#blameChanges(result.issues, before, changes), ...open]);
+    }
+  }
+
+  /** Returns to the settings of the store at once. */
+  dropTrial(): void {
+    if (this.#untried !== undefined && this.accepted?.value !== this.#untried) this.accepted?.set(this.#untried);
+  }
+
+  #tried(stored: Stored): Promise<Accepted<T> | undefined> | undefined {
+    return this.trialLayer?.apply(this.#actual, stored);
+  }
+
+  /** Keeps the content in use after a refused change, which may still end a trial. */
+  async #keep(): Promise<void> {
+    if (this.#untried === undefined) return;
+    const tried = await this.#tried(this.#inUse);
+    if (tried === undefined) this.dropTrial();
+    else this.#use(this.#inUse, this.#untried, tried);
   }
 
   setSynced(isSynced: boolean): void {
@@ -188,8 +221,11 @@ export class ActiveSettings<T> {
     this.state.end();
   }
 
-  #use(stored: Stored, accepted: Accepted<T>): void {
+  /** @param tried - same settings with the values of a trial, which the process may have left since */
+  #use(stored: Stored, untried: Accepted<T>, tried?: Accepted<T>): void {
+    const accepted = (this.trialLayer?.trial && tried) ?? untried;
     this.#inUse = stored;
+    this.#untried = untried;
     if (this.accepted === undefined) this.accepted = new LiveValue(accepted);
     else this.accepted.set(accepted);
   }

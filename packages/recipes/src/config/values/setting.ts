@@ -20,6 +20,8 @@ export interface ConfigOrigin {
   readonly at?: string | undefined;
   /** Reason for the change, if specified. */
   readonly reason?: string | undefined;
+  /** Id of the trial that the value belongs to. Missing for a value that its layer has. */
+  readonly trial?: string;
 }
 
 /** Value of a layer, such as a number or the content of a whole file. */

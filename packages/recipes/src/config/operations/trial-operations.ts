@@ -1,0 +1,147 @@
+import { isConclaveError, type RequestOptions, withCaller } from '@conclave/sdk';
+import { unknownNameError } from '../../core/errors.ts';
+import type { ProcessInfo } from '../../core/identity.ts';
+import { authorshipIn, authorshipRules } from '../../core/journal.ts';
+import { etcdStore } from '../../core/key-store.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
+import { aBoolean, aRevision, notNull, rule } from '../../core/options.ts';
+import { type StagedRun, stageRules } from '../../core/stages.ts';
+import { byKey, subjectOf } from '../storage/layout.ts';
+import { trialIn, trialKeyOf } from '../storage/trial-record.ts';
+import { type SettingsTarget, toPlace } from './target.ts';
+import { promoteTrial, returnTrial, type Trial, verdictOf } from './trial-end.ts';
+import { assertServiceLayer, prepareTrial, type TrialOptions, type TrialPlan } from './trial-plan.ts';
+import { TrialRunner, type TrialState } from './trial-runner.ts';
+
+export interface TrialEndOptions extends ChangeOptions {
+  /** Rejects unless the service has this trial, so that the call cannot hit a later one. Default: any trial. */
+  readonly id?: string | undefined;
+}
+
+/** Lists the registered instances of a service. */
+type Instances = (service: string, options: RequestOptions) => Promise<readonly { readonly process: ProcessInfo | null }[]>;
+
+const trialTable = new OperationTable<TrialOptions>('a trial', {
+  ...stageRules,
+  isText: aBoolean,
+  ifRevision: aRevision,
+  force: aBoolean,
+  secret: aBoolean,
+});
+const endTable = new OperationTable<TrialEndOptions>('the end of a trial', {
+  ...authorshipRules,
+  id: notNull(rule('the id of a trial', (value) => typeof value === 'string')),
+});
+
+/**
+ * Tries a change of settings on a few processes of a service first, and writes it only after every stage has passed. The processes
+ * need the option `report` of `config`. `config.get` and `config.why` show a trial to everybody, as `trial`.
+ *
+ * @example
+ * ```ts
+ * import { operations } from '@conclave/recipes/operations';
+ *
+ * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number().default(10) }), report: true });
+ * for await (const { isReported } of settings.status()) if (isReported) break;
+ *
+ * const { trials } = operations(client, { by: 'ada' });
+ * const options = { stages: [1, '25%', '100%'], soakMs: 120_000 };
+ * console.log((await trials.plan('cart', { limit: 20 }, options)).stages[0]); // { stage: '1', processes: 1 }
+ * const first = await trials.start('cart', { limit: 20 }, options);
+ * await trials.abort('cart', { reason: 'wrong value' });
+ * console.log((await first.result).outcome); // aborted
+ * const second = await trials.start('cart', { limit: 30 }, options);
+ * await trials.promote('cart', { id: second.state.id });
+ * console.log((await second.result).outcome); // completed
+ * ```
+ */
+export class TrialOperations {
+  readonly #operator: Operator;
+  readonly #instances: Instances;
+
+  /** @internal */
+  constructor(operator: Operator, instances: Instances) {
+    this.#operator = operator;
+    this.#instances = instances;
+  }
+
+  /** Returns the processes that each stage would have. Rejects as `start` would, and writes nothing. */
+  async plan(target: SettingsTarget, settings: Readonly<Record<string, unknown>>, options: TrialOptions): Promise<TrialPlan> {
+    const checked = trialTable.check(options);
+    const place = toPlace(target);
+    const { stages, fleet, processes, revision, problems } = await prepareTrial(this.#operator.client, place, {
+      settings,
+      options: checked,
+    });
+    const request = { deadlineMs: checked.deadlineMs, signal: checked.signal };
+    const instances = await this.#instances(place.names[1] as string, request).catch((error: unknown) => {
+      // A service need not register.
+      if (isConclaveError(error, 'invalid-argument') || isConclaveError(error, 'permission-denied')) return [];
+      throw error;
+    });
+    const idOf = (process: ProcessInfo | null): string => `${process?.host} ${process?.pid}`;
+    const reporting = new Set(processes.map(({ process }) => idOf(process)));
+    const unreported = instances.flatMap(({ process }) => (process === null || reporting.has(idOf(process)) ? [] : [process]));
+    const sizes = stages.map((stage) => fleet.sizeOf(stage));
+    const planned = stages.map(({ text }, at) => ({ stage: text, processes: Math.max(...sizes.slice(0, at + 1)) }));
+    return { stages: planned, processes, unreported, revision, isSynced: true, problems };
+  }
+
+  /**
+   * Begins a trial, which this process runs. Resolves once the store has the first stage. If this process ends or loses the store,
+   * everybody returns to the old values within 10 s.
+   *
+   * @param settings - up to 50 values by their paths. `undefined` removes a setting from the layer.
+   * @throws ConclaveError `invalid-argument` for invalid stages and if no process can take part, `invalid-value` if the reported
+   * schema refuses a value, `conflict` if the service has a trial, `permission-denied`, …
+   */
+  async start(target: SettingsTarget, settings: Readonly<Record<string, unknown>>, options: TrialOptions): Promise<StagedRun<TrialState>> {
+    const { client, by } = this.#operator;
+    const given = trialTable.check(options);
+    const checked = { ...given, ...authorshipIn(given, by) };
+    try {
+      return await TrialRunner.start(client, await prepareTrial(client, toPlace(target), { settings, options: checked }), checked);
+    } catch (error) {
+      throw withCaller(error);
+    }
+  }
+
+  /**
+   * Skips the remaining stages of a trial, whoever runs it, and writes its values for all processes.
+   *
+   * @throws ConclaveError `invalid-argument` if there is no such trial, `conflict` if it has failed or is superseded, …
+   */
+  async promote(target: SettingsTarget, options: TrialEndOptions = {}): Promise<Changed> {
+    const checked = endTable.check(options);
+    const trial = await this.#running(target, checked);
+    return { revision: `${await promoteTrial(trial, { ...checked, ...authorshipIn(checked, this.#operator.by) })}` };
+  }
+
+  /**
+   * Ends a trial, whoever runs it. Its processes return to the old values.
+   *
+   * @throws ConclaveError `invalid-argument` if there is no such trial, …
+   */
+  async abort(target: SettingsTarget, options: TrialEndOptions = {}): Promise<Changed> {
+    const checked = endTable.check(options);
+    const { by, reason } = authorshipIn(checked, this.#operator.by);
+    const trial = await this.#running(target, checked);
+    const verdict = verdictOf(trial.record, 'aborted', `${by || 'an operator'} has ended it${reason ? `: ${reason}` : ''}`);
+    const revision = await returnTrial(trial, verdict, { ...checked, by });
+    if (revision === 0n) throw unknownNameError(`the trial ${trial.record.id} has just ended: look at the history of the settings`);
+    return { revision: `${revision}` };
+  }
+
+  async #running(target: SettingsTarget, options: TrialEndOptions): Promise<Trial> {
+    const { client } = this.#operator;
+    const { id } = options;
+    const place = toPlace(target);
+    assertServiceLayer(place);
+    const { keys } = await etcdStore(client).read([trialKeyOf(place.names)], options);
+    const record = trialIn(byKey(keys.values()), place.names);
+    if (record !== undefined && (id ?? record.id) === record.id) return { client, place, record };
+    throw unknownNameError(
+      `${subjectOf(place)} has no trial${id === undefined ? '' : ` ${id}`}: if it had one, its history says how it ended`,
+    );
+  }
+}

@@ -1,0 +1,427 @@
+import {
+  ConclaveError,
+  get,
+  isConclaveError,
+  isRetryable,
+  type KeyValue,
+  key,
+  type Lease,
+  type Namespace,
+  onAbort,
+  prefix,
+  put,
+  type RequestOptions,
+  type View,
+  type ViewChange,
+  type ViewResync,
+  waitUntil,
+} from '@conclave/sdk';
+import { reasonOf } from '../../core/failure-reason.ts';
+import { Following } from '../../core/following.ts';
+import { readHistory } from '../../core/history.ts';
+import { etcdStore } from '../../core/key-store.ts';
+import { LiveValue } from '../../core/live-value.ts';
+import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/stages.ts';
+import { later, pause } from '../../core/time.ts';
+import { type ReportedProcess, reportsIn } from '../reports/report.ts';
+import { changesOf } from '../storage/changes.ts';
+import { authorKeyOf, byKey, locate, prefixBelow, prefixesAround, type Stored } from '../storage/layout.ts';
+import {
+  parseTrial,
+  settingKeyOf,
+  supersedingPath,
+  type TrialRecord,
+  trialIn,
+  trialKeyOf,
+  trialTtlSeconds,
+  writeTrial,
+} from '../storage/trial-record.ts';
+import { nameOf, promoteTrial, returnAction, returnTrial, type Trial, verdictOf } from './trial-end.ts';
+import { layersIn, TrialFleet, type TrialInfo, type TrialProcess } from './trial-info.ts';
+import { type PreparedTrial, type TrialOptions, trialRuns } from './trial-plan.ts';
+
+/** Progress of a trial, in the process that runs it. */
+export interface TrialState extends StagedState, TrialInfo {
+  /** Process that has made a stage fail; otherwise null. */
+  readonly failedProcess: TrialProcess | null;
+}
+
+type Ending = Verdict & Partial<TrialState>;
+
+/** Time for the participants to answer a round. It exceeds the lease of a report, so that a death is reported as one. */
+const answerMs = 20_000;
+/** Number of participants that may close in a stage beyond its size. A value can make every process that gets it shut down. */
+const spareClosings = 2;
+const retryMs = 500;
+/** Time for which the end of a trial is tried again while the store does not answer. */
+const endMs = 20_000;
+const callMs = 5_000;
+/** Shortest time between two descriptions of the processes. */
+const paceMs = 100;
+
+/** Takes a trial through its stages. The first verdict stops it, and `#settle` then finds out what the store holds. */
+export class TrialRunner {
+  readonly #client: Namespace;
+  readonly #prepared: PreparedTrial;
+  readonly #options: TrialOptions;
+  readonly #key: string;
+  readonly #following: Following;
+  readonly #state: LiveValue<TrialState>;
+  readonly #stop = new AbortController();
+  /** Layers and reports, as of the changes received so far. The view may be further, past the last report of a process that closes. */
+  #keys = new Map<string, KeyValue>();
+  /** Latest report of each participant. */
+  readonly #participants = new Map<string, ReportedProcess>();
+  #record: TrialRecord;
+  #writtenAt = 0n;
+  /** Number of participants that have closed in this stage. */
+  #closings = 0;
+  /** Size of the stage when it began. */
+  #size = 0;
+  #verdict: Ending | undefined;
+  /** Set once a promotion was sent without an answer. */
+  #mayBePromoted = false;
+  #wake = (): void => undefined;
+  #cancelShowing: (() => void) | undefined;
+
+  private constructor(client: Namespace, prepared: PreparedTrial, options: TrialOptions) {
+    const { place, stages, record, fleet } = prepared;
+    this.#client = client;
+    this.#prepared = prepared;
+    this.#options = options;
+    this.#record = record;
+    this.#key = trialKeyOf(place.names);
+    this.#state = new LiveValue<TrialState>({ ...firstState(stages, record.soakMs), ...fleet.describe(record), failedProcess: null });
+    this.#following = new Following({
+      client,
+      targets: [...prefixesAround(place), prefixBelow('process', place.names)].map((start) => prefix(start)),
+      subject: 'the trial',
+      onView: (view) => this.#onView(view),
+      onChange: (_, change) => this.#onChange(change),
+      onSynced: (isSynced) => this.#state.update({ isSynced }),
+      onFailure: (error) => this.#end('interrupted', `the reports cannot be read: ${reasonOf(error)}`),
+      onEnd: () => this.#end('interrupted', 'the client was closed'),
+    });
+  }
+
+  /** Resolves once the store has the first stage. */
+  static async start(client: Namespace, prepared: PreparedTrial, options: TrialOptions): Promise<StagedRun<TrialState>> {
+    const runner = new TrialRunner(client, prepared, options);
+    const lease = await runner.#begin({ deadlineMs: options.deadlineMs, signal: options.signal });
+    const subject = `the trial of ${prepared.place.names[1]}`;
+    return new StagedRun({ client, subject, state: runner.#state, signal: options.signal, run: (signal) => runner.#run(lease, signal) });
+  }
+
+  get #trial(): Trial {
+    return { client: this.#client, place: this.#prepared.place, record: this.#record };
+  }
+
+  get #names(): readonly string[] {
+    return this.#prepared.place.names;
+  }
+
+  async #begin(options: RequestOptions): Promise<Lease> {
+    let lease: Lease | undefined;
+    try {
+      await this.#following.open({ timeoutMs: options.deadlineMs });
+      lease = await this.#client.lease.grant({ ttlSeconds: trialTtlSeconds, ...options });
+      this.#beginStage(0);
+      const { succeeded, revision, responses } = await this.#client
+        .txn()
+        .if(key(this.#key).missing())
+        .then(put(this.#key, writeTrial(this.#nextRound()), { lease }))
+        .else(get(this.#key))
+        .commit(options);
+      if (!succeeded) throw trialRuns(this.#names, parseTrial((responses[0] as KeyValue).value));
+      this.#writtenAt = revision;
+      return lease;
+    } catch (error) {
+      await this.#release(lease);
+      throw error;
+    }
+  }
+
+  async #run(lease: Lease, signal: AbortSignal): Promise<Ending> {
+    const lost = `the process that runs it was paused or without the store for ${trialTtlSeconds} s`;
+    onAbort(lease.signal, () => this.#end('interrupted', lost));
+    onAbort(signal, () =>
+      isConclaveError(signal.reason, 'client-closed')
+        ? this.#end('interrupted', 'the process that runs it is closing')
+        : this.#end('aborted', 'the process that runs it was told to stop'),
+    );
+    let end: Ending | undefined;
+    try {
+      await this.#passStages(lease);
+      end = this.#completed(await this.#repeat(() => this.#promote()));
+    } catch (error) {
+      this.#end('failed', reasonOf(error));
+    }
+    end ??= await this.#settle(lease);
+    await this.#release(lease);
+    return { ...end, processes: [] };
+  }
+
+  async #passStages(lease: Lease): Promise<void> {
+    const { signal } = this.#stop;
+    for (const at of this.#prepared.stages.keys()) {
+      if (at > 0) this.#beginStage(at);
+      await this.#answers(lease, at > 0);
+      for (let isSoaked = false; !isSoaked; ) {
+        const soaking = [...this.#participants.keys()];
+        const failure = await this.#whileReplacing(lease, soak(this.#client, this.#state, { check: this.#options.check, signal }));
+        if (failure !== null) this.#end('failed', `the check has failed: ${failure}`);
+        await this.#answers(lease, true);
+        // If all have closed since, nobody has had the value for the whole time.
+        isSoaked = soaking.some((id) => this.#participants.has(id));
+      }
+    }
+  }
+
+  #beginStage(at: number): void {
+    const fleet = this.#fleet();
+    this.#closings = 0;
+    this.#size = Math.max(1, this.#participants.size, fleet.sizeOf(this.#prepared.stages[at] as Stage));
+    this.#record = { ...this.#record, stage: at + 1, stageAt: new Date(this.#client.runtime.wall()).toISOString() };
+    this.#addParticipants(fleet.candidates('oldest'), this.#size);
+    this.#state.update({ stage: at + 1, phase: 'applying' });
+  }
+
+  /** Chooses processes in place of those that have closed: the newest, which a deploy leaves running. Returns whether there are any. */
+  #replace(): boolean {
+    const before = this.#participants.size;
+    if (before >= this.#size) return false;
+    const fleet = this.#fleet();
+    const size = Math.min(this.#size, fleet.sizeOf(this.#prepared.stages[this.#record.stage - 1] as Stage));
+    this.#addParticipants(fleet.candidates('newest'), size);
+    return this.#participants.size > before;
+  }
+
+  #addParticipants(candidates: readonly string[], size: number): void {
+    const start = prefixBelow('process', this.#names);
+    for (const id of candidates) {
+      const report = this.#participants.size < size ? reportOf(this.#keys.get(start + id)) : undefined;
+      if (report !== undefined) this.#participants.set(id, report);
+    }
+  }
+
+  /** Resolves once there are participants, and all have answered the latest round. @param isAsking - whether to begin a new round */
+  async #answers(lease: Lease, isAsking: boolean): Promise<void> {
+    const { runtime } = this.#client;
+    const { signal } = this.#stop;
+    signal.throwIfAborted();
+    if (this.#replace() || isAsking) await this.#write(lease);
+    let due = runtime.monotonic() + answerMs;
+    for (;;) {
+      signal.throwIfAborted();
+      if (this.#replace()) {
+        await this.#write(lease);
+        due = runtime.monotonic() + answerMs;
+        continue;
+      }
+      const { id, round } = this.#record;
+      const silent = [...this.#participants.values()].find(({ trial }) => trial?.id !== id || trial.round < round);
+      if (silent === undefined && this.#participants.size > 0) return;
+      if (runtime.monotonic() < due) await this.#changed(Math.ceil(due - runtime.monotonic()));
+      else if (silent === undefined) this.#end('failed', 'its processes have closed, and no other can take part');
+      else this.#fail(silent, `has not answered for ${answerMs / 1_000} s`);
+    }
+  }
+
+  async #whileReplacing<T>(lease: Lease, work: Promise<T>): Promise<T> {
+    let isDone = false;
+    const done = work.finally(() => {
+      isDone = true;
+      this.#wake();
+    });
+    while (!isDone && !this.#stop.signal.aborted) await (this.#replace() ? this.#write(lease) : this.#changed());
+    return await done;
+  }
+
+  #changed(deadlineMs?: number): Promise<void> {
+    const listen = (resolve: () => void): undefined => {
+      this.#wake = resolve;
+    };
+    return waitUntil<void>(this.#client, { deadlineMs, signal: this.#stop.signal }, listen, () => undefined);
+  }
+
+  #nextRound(): TrialRecord {
+    this.#record = { ...this.#record, round: this.#record.round + 1, participants: [...this.#participants.keys()] };
+    this.#showSoon();
+    return this.#record;
+  }
+
+  /** Writes a new round. The condition keeps a late copy from bringing back an older round, or a trial that has ended. */
+  async #write(lease: Lease): Promise<void> {
+    const record = this.#nextRound();
+    await this.#repeat(async () => {
+      const { succeeded, revision, responses } = await this.#client
+        .txn()
+        .if(key(this.#key).modRevision.equals(this.#writtenAt))
+        .then(put(this.#key, writeTrial(record), { lease }))
+        .else(get(this.#key))
+        .commit({ deadlineMs: callMs, signal: this.#stop.signal });
+      const found = succeeded ? undefined : (responses[0] as KeyValue | undefined);
+      this.#writtenAt = found?.modRevision ?? revision;
+      if (!succeeded && found?.value !== writeTrial(record)) this.#end('aborted', 'its key was changed or deleted');
+    });
+  }
+
+  async #promote(): Promise<bigint> {
+    const { signal } = this.#stop;
+    try {
+      return await promoteTrial(this.#trial, { by: this.#options.by, deadlineMs: callMs }, () => signal.throwIfAborted());
+    } catch (error) {
+      if (isConclaveError(error) && error.outcome === 'unknown') this.#mayBePromoted = true;
+      throw error;
+    }
+  }
+
+  /** Repeats a write while the store does not answer. The loss of the lease limits that. */
+  async #repeat<T>(write: () => Promise<T>): Promise<T> {
+    const { signal } = this.#stop;
+    for (;;) {
+      signal.throwIfAborted();
+      try {
+        return await write();
+      } catch (error) {
+        if (!isRetryable(error)) throw error;
+        await pause(this.#client, retryMs, signal);
+      }
+    }
+  }
+
+  #onView(view: View): void {
+    this.#keys = new Map([...view.values()].map((kv) => [kv.key, kv]));
+    this.#checkLayers();
+  }
+
+  #onChange(change: ViewChange | ViewResync): void {
+    if (change.type === 'resync') return;
+    const { kv } = change;
+    const { key: name } = kv ?? change.old;
+    if (kv === undefined) this.#keys.delete(name);
+    else this.#keys.set(name, kv);
+    const start = prefixBelow('process', this.#names);
+    const participant = name.startsWith(start) ? this.#participants.get(name.slice(start.length)) : undefined;
+    if (participant !== undefined) this.#onReport(participant, reportOf(kv));
+    else if (name === this.#key) {
+      if (kv === undefined && parseTrial(change.old?.value ?? '')?.id === this.#record.id) this.#end('aborted', 'its key was deleted');
+    } else if (locate(name) !== undefined) this.#checkLayers();
+    this.#showSoon();
+  }
+
+  #onReport(before: ReportedProcess, report: ReportedProcess | undefined): void {
+    const failure = report?.trial?.id === this.#record.id ? report.trial.failure : null;
+    if (report === undefined) this.#fail(before, 'has ended without closing, is blocked, or has lost the store');
+    else if (failure !== null) this.#fail(report, failure);
+    else if (!report.isClosing) this.#participants.set(report.id, report);
+    else {
+      this.#participants.delete(report.id);
+      if (++this.#closings > this.#size + spareClosings)
+        this.#fail(report, `has closed, like ${this.#closings - 1} other processes with the value in this stage`);
+    }
+  }
+
+  #checkLayers(): void {
+    const path = supersedingPath(this.#record, layersIn(this.#keys.values()));
+    if (path !== undefined) this.#end('superseded', `${path} was changed`);
+  }
+
+  #fail(report: ReportedProcess, reason: string): void {
+    const { id, instance, process } = report;
+    this.#end('failed', `${nameOf(report)} ${reason}`, { id, instance, process, state: 'failed', reason });
+  }
+
+  #end(outcome: Verdict['outcome'], cause: string, failedProcess: TrialProcess | null = null): void {
+    this.#verdict ??= { ...verdictOf(this.#record, outcome, cause), failedProcess };
+    this.#stop.abort(new ConclaveError({ code: 'cancelled', message: this.#verdict.message, outcome: 'not-applied' }));
+  }
+
+  #fleet(): TrialFleet {
+    return new TrialFleet(this.#names, this.#record.edits, [...this.#keys.values()]);
+  }
+
+  /** Updates the state and looks at the answers, once for many reports. */
+  #showSoon(): void {
+    if (this.#stop.signal.aborted) return;
+    this.#cancelShowing ??= later(this.#client.runtime, paceMs, () => {
+      this.#cancelShowing = undefined;
+      this.#state.update(this.#fleet().describe(this.#record));
+      this.#wake();
+    });
+  }
+
+  /** Ends the trial in the store after a verdict, unless it was promoted or aborted in the meantime. */
+  async #settle(lease: Lease): Promise<Ending> {
+    const { runtime } = this.#client;
+    const due = runtime.monotonic() + endMs;
+    for (;;) {
+      try {
+        const end = await this.#tryToSettle(lease);
+        if (end !== undefined) return end;
+      } catch (error) {
+        if (!isRetryable(error) || runtime.monotonic() >= due) return this.#unsettled(error);
+        await pause(this.#client, retryMs, new AbortController().signal);
+      }
+    }
+  }
+
+  /** Resolves with undefined if the key has gone between its requests. */
+  async #tryToSettle(lease: Lease): Promise<Ending | undefined> {
+    const { place } = this.#prepared;
+    const { id, since } = this.#record;
+    const verdict = this.#verdict as Ending;
+    const options = { by: this.#options.by, deadlineMs: callMs };
+    const layer = prefixBelow('service', place.names);
+    const { keys } = await etcdStore(this.#client).read([prefix(layer)], options);
+    const stored = byKey(keys.values());
+    if (trialIn(stored, place.names)?.id === id) return (await returnTrial(this.#trial, verdict, options)) === 0n ? undefined : verdict;
+    const query = { sources: [changesOf([layer])], recordedOnly: true };
+    const { changes } = await readHistory(this.#client, query, { deadlineMs: callMs }, since);
+    const entry = changes.find(({ action, reason }) => action.startsWith(returnAction) && reason?.startsWith(`the trial ${id} `));
+    // An earlier attempt has ended it, or a person.
+    if (entry?.reason?.startsWith(verdict.message)) return verdict;
+    if (entry !== undefined) return { outcome: 'aborted', message: entry.reason as string };
+    const revision = this.#promotionIn(stored);
+    if (revision !== undefined) return this.#completed(revision);
+    // The deletion of its key may be the first sign that the lease has expired.
+    const isLost = verdict.outcome === 'aborted' && lease.state === 'lost';
+    const last = isLost ? verdictOf(this.#record, 'interrupted', 'its lease has expired') : verdict;
+    await returnTrial(this.#trial, last, { ...options, isGone: true });
+    return last;
+  }
+
+  /** Returns the revision of a change since the start that has written all values of the trial. */
+  #promotionIn(stored: Stored): bigint | undefined {
+    const revisions = this.#record.edits.map((edit) => {
+      const name = settingKeyOf(this.#names, edit);
+      return stored.get(name)?.value === edit.text ? (stored.get(authorKeyOf(name))?.revision ?? 0n) : 0n;
+    });
+    return revisions.every((revision) => revision > this.#record.since) ? revisions[0] : undefined;
+  }
+
+  #completed(revision: bigint): Ending {
+    const message = `the trial ${this.#record.id} has completed: its values are written to ${this.#state.value.subject}`;
+    return { outcome: 'completed', message, revision: `${revision}` };
+  }
+
+  #unsettled(error: unknown): Ending {
+    const verdict = this.#verdict as Ending;
+    if (!this.#mayBePromoted)
+      return { ...verdict, message: `${verdict.message}. It ends with its lease, without an entry in the journal: ${reasonOf(error)}` };
+    const message = `the trial ${this.#record.id} has passed, but the store has not confirmed its last write: look at the history of the settings`;
+    return { outcome: 'unknown', message };
+  }
+
+  async #release(lease: Lease | undefined): Promise<void> {
+    this.#stop.abort();
+    this.#cancelShowing?.();
+    await this.#following.close();
+    // A lease that is not renewed expires by itself.
+    await lease?.revoke({ deadlineMs: callMs }).catch(() => undefined);
+  }
+}
+
+function reportOf(kv: KeyValue | undefined): ReportedProcess | undefined {
+  return kv && reportsIn([kv], [])[0]?.processes[0];
+}
