@@ -93,6 +93,7 @@ export class Presence {
   readonly #keys: PresenceKeys;
   readonly #marking: Marking;
   #lease: Lease | undefined;
+  #markedAt = 0n;
   /** Lease under which this process counts as running. Undefined before the start and after the stop. */
   #announced: Lease | undefined;
   /** Id of that lease, once the store has the start. A lease that is regained keeps its id and its mark. */
@@ -124,9 +125,14 @@ export class Presence {
     return () => status.unsubscribe();
   }
 
-  /** Moves the mark to a new lease. Resolves when the store has accepted or refused it. */
-  async use(lease: Lease): Promise<void> {
+  /**
+   * Moves the mark to a new lease. Resolves when the store has accepted or refused it.
+   *
+   * @param markedAt - revision of the mark, if it is a key of the recipe
+   */
+  async use(lease: Lease, markedAt = 0n): Promise<void> {
     this.#lease = lease;
+    this.#markedAt = markedAt;
     await this.#announce();
   }
 
@@ -179,9 +185,12 @@ export class Presence {
     const former = this.#marks.filter((one) => one !== mark);
     this.#marks = [...former.slice(-2), mark];
     const moves = 'key' in marking ? [] : [put(mark, '', { lease }), ...former.map((one) => del(one))];
+    // A late copy must not turn a stop into a start. With a mark of its own, it fails once the lease is gone.
+    const conditions = 'key' in marking ? [key(mark).exists(), key(record).modRevision.lessThan(this.#markedAt)] : [];
     for (let failures = 0; this.#announced === lease && lease.state === 'held'; failures++) {
       const written = client
         .txn()
+        .if(...conditions)
         .then(...moves, put(record, this.#recordOf('running')))
         .commit()
         .then(

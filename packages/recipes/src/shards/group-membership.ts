@@ -141,7 +141,8 @@ export class GroupMembership {
     const { entries } = this.#roster;
     const lease = this.#holdings?.lease;
     const entry = entries.find(({ member, kv }) => member.id === host.id && kv.lease === lease?.id);
-    if (lease !== undefined && entry !== undefined && entry.kv.lease !== this.#entry?.kv.lease) void this.#recordStart(lease);
+    if (lease !== undefined && entry !== undefined && entry.kv.lease !== this.#entry?.kv.lease)
+      void this.#recordStart(lease, entry.kv.modRevision);
     this.#entry = entry;
     const own = entry === entries[0] ? entry?.kv : undefined;
     if (this.#coordinator?.own.createRevision !== own?.createRevision || this.#coordinator?.own.lease !== own?.lease) {
@@ -153,9 +154,9 @@ export class GroupMembership {
     host.onSynced();
   }
 
-  async #recordStart(lease: Lease): Promise<void> {
+  async #recordStart(lease: Lease, joinedAt: bigint): Promise<void> {
     const wasRefused = this.#presence.isRefused;
-    await this.#presence.use(lease);
+    await this.#presence.use(lease, joinedAt);
     // After a rejection, `announce` keeps trying, and reports an issue.
     if (this.#presence.isRefused !== wasRefused && !this.#following.signal.aborted) await this.announce().catch(() => undefined);
   }

@@ -20,10 +20,7 @@ async function start(holdsBack = (_request: string) => false) {
     const unary = connection.unary.bind(connection);
     connection.unary = (path, request, options, done) => {
       const bytes = request.slice();
-      // The record of the group is written without a condition, and decides nothing about the items.
-      const isRecord = Buffer.from(bytes).includes('conclave/presence/');
-      if (path === KV.methods.txn.path && !isRecord)
-        copies.push(() => unary(path, bytes, { deadline: runtime.monotonic() + 3_000 }, () => undefined));
+      if (path === KV.methods.txn.path) copies.push(() => unary(path, bytes, { deadline: runtime.monotonic() + 3_000 }, () => undefined));
       if (holdsBack(Buffer.from(bytes).toString())) return unary(path, new Uint8Array(), options, () => undefined);
       return unary(path, request, options, done);
     };
