@@ -1,4 +1,5 @@
 // Client process of `npm run bench -- locks`. Arguments: way to lock, address. Receives orders and sends outcomes over IPC.
+import { randomUUID } from 'node:crypto';
 import { createRequire } from 'node:module';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { lock } from '@conclave/recipes';
@@ -11,6 +12,8 @@ export interface LockOrder {
   readonly callers: number;
   /** Whether all callers use one name, and work for 1 ms. */
   readonly isContended: boolean;
+  /** Whether each lock has a new name, as that of an order or a request does. */
+  readonly isFresh?: boolean;
   /** Whether each caller has a client of its own, as separate processes have. */
   readonly isApart?: boolean;
   readonly ms: number;
@@ -83,7 +86,7 @@ const ways: Readonly<Record<LockWay, (address: string) => Promise<Take>>> = {
   },
 };
 
-async function perform({ callers, isContended, isApart, ms }: LockOrder): Promise<LockOutcome> {
+async function perform({ callers, isContended, isFresh, isApart, ms }: LockOrder): Promise<LockOutcome> {
   while (clients.length < (isApart ? callers : 1)) clients.push(await ways[way as LockWay](address));
   const startedAt = performance.now();
   const cpuBefore = process.cpuUsage();
@@ -93,7 +96,7 @@ async function perform({ callers, isContended, isApart, ms }: LockOrder): Promis
   const call = async (_: unknown, at: number): Promise<void> => {
     const take = clients[isApart ? at : 0] as Take;
     for (let askedAt = startedAt; askedAt < startedAt + ms; askedAt = performance.now()) {
-      await take(isContended ? 'accounts/all' : `accounts/${at}`, async () => {
+      await take(isContended ? 'accounts/all' : `accounts/${isFresh ? randomUUID() : at}`, async () => {
         longestWaitMs = Math.max(longestWaitMs, performance.now() - askedAt);
         if (isContended) await sleep(1);
       });

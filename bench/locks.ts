@@ -1,11 +1,7 @@
-import { type ChildProcess, fork, spawnSync } from 'node:child_process';
-import { once } from 'node:events';
-import { dirname } from 'node:path';
-import { createInterface } from 'node:readline';
-import { fileURLToPath } from 'node:url';
-import { type EtcdLine, freePort, launch, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
-import { cpuOf, median, spread } from './figures.ts';
+import { type EtcdLine, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
+import { cpuOf, median } from './figures.ts';
 import type { LockOrder, LockOutcome, LockWay } from './lock-load.ts';
+import { forkLoad, judge, launchRedis, perform } from './peers.ts';
 
 type Store = 'ours' | 'etcd' | 'redis';
 
@@ -38,9 +34,16 @@ const uncontended: readonly Ratio[] = [
   ['lock()', 'redlock'],
 ];
 
+const fresh: readonly Ratio[] = [
+  ['lock()', 'transaction and delete', 0.8],
+  ['lock()', 'redlock'],
+];
+
 const rows: readonly (Omit<LockOrder, 'ms'> & { readonly title: string; readonly ratios: readonly Ratio[] })[] = [
   { title: 'one caller', callers: 1, isContended: false, ratios: uncontended },
   { title: '32 callers, each with its own name', callers: 32, isContended: false, ratios: uncontended },
+  { title: 'one caller, names that never repeat', callers: 1, isContended: false, isFresh: true, ratios: fresh },
+  { title: '32 callers, names that never repeat', callers: 32, isContended: false, isFresh: true, ratios: fresh },
   { title: '16 callers on one name, 1 ms of work', callers: 16, isContended: true, ratios: [['lock()', 'redlock', 1]] },
   { title: 'the same, each with its own client', callers: 16, isContended: true, isApart: true, ratios: [['lock()', 'redlock']] },
 ];
@@ -59,16 +62,14 @@ export async function benchLocks({
   await using ours = await launchServer();
   await using theirs = await launchEtcd({ version: etcd });
   const stores: Readonly<Record<Store, RunningProcess>> = { ours, etcd: theirs, redis };
-  // Runs the built packages, as users do, instead of the sources.
-  const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
-  const script = fileURLToPath(new URL('./lock-load.ts', import.meta.url));
-  const loads = subjects.map((subject) => ({
-    ...subject,
-    child: fork(script, [subject.way, stores[subject.store].address], { execArgv }),
-  }));
+  const loads = await Promise.all(
+    subjects.map(async (subject) => ({
+      ...subject,
+      child: await forkLoad('./lock-load.ts', [subject.way, stores[subject.store].address]),
+    })),
+  );
   const results: Record<string, object> = {};
   try {
-    await Promise.all(loads.map(({ child }) => answerOf(child)));
     for (const { child } of loads) await perform(child, { callers: 32, isContended: false, ms: 4_000 });
     for (const { title, ratios, ...order } of rows) {
       const { isContended, isApart } = order;
@@ -78,7 +79,7 @@ export async function benchLocks({
       for (let round = 0; round <= rounds; round++) {
         for (const { name, child, store } of taking) {
           const before = cpuOf(stores[store].pid) ?? 0;
-          const outcome = await perform(child, { ...order, ms });
+          const outcome = await perform<LockOutcome>(child, { ...order, ms });
           const serverMicros = (((cpuOf(stores[store].pid) ?? 0) - before) * 1_000) / (outcome.perSecond * ms);
           if (round > 0) outcomes.get(name)?.push({ ...outcome, serverMicros });
         }
@@ -108,40 +109,23 @@ export async function benchLocks({
   } finally {
     for (const { child } of loads) child.kill();
   }
-  return results;
+  return { ...results, cold: await firstSeconds(Math.min(rounds, 5)) };
 }
 
-function judge(title: string, ours: readonly number[], theirs: readonly number[], floor: number | undefined): void {
-  const ratio = spread(ours, theirs);
-  const isMissed = floor !== undefined && !(Number.parseFloat(ratio) >= floor);
-  if (isMissed) process.exitCode = 1;
-  console.log(`  ${title}: ${ratio}${floor === undefined ? '' : `, floor ${floor} ${isMissed ? 'MISSED' : 'met'}`}`);
-}
-
-function perform(child: ChildProcess, order: LockOrder): Promise<LockOutcome> {
-  child.send(order);
-  return answerOf(child) as Promise<LockOutcome>;
-}
-
-async function answerOf(child: ChildProcess): Promise<unknown> {
-  const ended = new AbortController();
-  const onExit = (): void => ended.abort(new Error('a client process has ended: see its error above'));
-  child.once('exit', onExit);
-  const [answer] = await once(child, 'message', { signal: ended.signal });
-  child.off('exit', onExit);
-  return answer;
-}
-
-function launchRedis(): Promise<RunningProcess> {
-  const { stdout, error } = spawnSync('redis-server', ['--version'], { encoding: 'utf8' });
-  if (error !== undefined) throw new Error('this benchmark needs Redis (on Debian: apt-get install redis-server)');
-  const durable = ['--appendonly', 'yes', '--appendfsync', 'always', '--save', ''];
-  return launch({
-    name: 'redis',
-    version: stdout,
-    choosePort: freePort,
-    command: (dataDir, port) => ['redis-server', '--bind', '127.0.0.1', '--port', `${port}`, '--dir', dirname(dataDir), ...durable],
-    ready: ({ stdout: log }) =>
-      new Promise((resolve) => log && createInterface(log).on('line', (line) => line.includes('Ready to accept') && resolve())),
-  });
+/** Measures one caller in the first two seconds of a new server and a new client, before V8 has optimised them. */
+async function firstSeconds(rounds: number): Promise<object> {
+  const rates = { lock: [] as number[], redlock: [] as number[] };
+  for (let round = 0; round < rounds; round++) {
+    for (const way of ['lock', 'redlock'] as const) {
+      await using store = await (way === 'lock' ? launchServer() : launchRedis());
+      const child = await forkLoad('./lock-load.ts', [way, store.address]);
+      const order: LockOrder = { callers: 1, isContended: false, ms: 2_000 };
+      rates[way].push((await perform<LockOutcome>(child, order).finally(() => child.kill())).perSecond);
+    }
+  }
+  console.log(
+    `one caller, in the first 2 s: lock() ${median(rates.lock).toFixed(0)} a second, redlock ${median(rates.redlock).toFixed(0)}`,
+  );
+  judge('lock() / redlock', rates.lock, rates.redlock, undefined);
+  return rates;
 }

@@ -18,7 +18,7 @@
 //   npm run bench -- semaphore [--keys 1000,10000]                     Conclave only: hand-overs of a semaphore with that many waiters
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //   npm run bench -- shards                                            time, moves and calls when members of a group come and go
-//   npm run bench -- queue [--keys 10000,100000]                       a queue of that many items with 20 consumers, on each installed server
+//   npm run bench -- queue [--rounds 5] [--keys 10000,100000]          the queue beside etcd and BullMQ; checks the floor. Then long queues
 //   npm run bench -- picks [--rounds 5] [--ms 1000]                    Conclave only: picks and changes among 10 and 5,000 instances
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store
 //
@@ -41,7 +41,7 @@ import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLockList } from './lock-list.ts';
 import { benchLocks } from './locks.ts';
 import { benchPicks } from './picks.ts';
-import { benchQueue } from './queue.ts';
+import { benchQueue, benchQueuePeers } from './queue.ts';
 import { benchSemaphore } from './semaphore.ts';
 import { benchServe } from './serve.ts';
 import { benchServer } from './server.ts';
@@ -73,6 +73,7 @@ if (unknown !== undefined) {
   process.exit(1);
 }
 const etcd = etcdBinary('3.5', 'etcd') === undefined ? '3.4' : '3.5';
+const newestEtcd = etcdBinary('3.7', 'etcd') === undefined ? etcd : '3.7';
 const timing = { heartbeatMs: Number(options.heartbeat), electionMs: Number(options.election) };
 const compared = {
   rounds: Number(options.rounds ?? 5),
@@ -88,14 +89,17 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   keys: () => benchKeys(options),
   fleet: () => benchFleet(options),
   connections: () => benchConnections(options),
-  queue: () => benchQueue((options.keys ?? '10000,100000').split(',').map(Number)),
+  queue: async () => ({
+    peers: await benchQueuePeers({ rounds: compared.rounds, etcd: newestEtcd }),
+    sizes: await benchQueue((options.keys ?? '10000,100000').split(',').filter(Boolean).map(Number)),
+  }),
   failover: () => benchFailover({ ...compared, rounds: Number(options.rounds ?? 20) }),
   serve: () => benchServe({ rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000), keys: Number(options.keys ?? 100_000) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
-  locks: () => benchLocks({ ...compared, rounds: Number(options.rounds ?? 9) }),
+  locks: () => benchLocks({ ...compared, etcd: newestEtcd, rounds: Number(options.rounds ?? 9) }),
   semaphore: () => benchSemaphore((options.keys ?? '1000,10000').split(',').map(Number)),
   'lock-list': () => benchLockList(compared.rounds),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
@@ -138,6 +142,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);

@@ -1,12 +1,16 @@
 import { EventEmitter, once } from 'node:events';
 import { queue } from '@conclave/recipes/kit';
 import { connect, Gate, type Middleware } from '@conclave/sdk';
-import { testTargets } from '@conclave/testkit';
+import { type EtcdLine, launchEtcd, launchServer, testTargets } from '@conclave/testkit';
+import { cpuOf, median } from './figures.ts';
+import { forkLoad, judge, launchRedis, perform } from './peers.ts';
+import type { QueueOutcome } from './queue-load.ts';
 
 const consumerCount = 20;
 /** Number of items whose taking is timed. A larger queue keeps the rest, so that each call meets the whole backlog. */
 const takenMax = 10_000;
 const addsAtOnce = 32;
+const peerItems = 5_000;
 
 interface Row {
   readonly server: string;
@@ -15,6 +19,55 @@ interface Row {
   readonly callsPerAdd: number;
   readonly itemsPerSecond: number;
   readonly callsPerItem: number;
+}
+
+/** Adds 5,000 items and works them off with 4 consumers of 8, in turns on our server, on etcd and with BullMQ. Fails below a floor. */
+export async function benchQueuePeers({ rounds, etcd }: { readonly rounds: number; readonly etcd: EtcdLine }): Promise<object> {
+  await using redis = await launchRedis();
+  await using ours = await launchServer();
+  await using theirs = await launchEtcd({ version: etcd });
+  const subjects = [
+    { name: 'queue()', way: 'queue', store: ours },
+    { name: `queue() on etcd ${etcd}`, way: 'queue', store: theirs },
+    { name: 'BullMQ', way: 'bullmq', store: redis },
+  ];
+  const loads = await Promise.all(
+    subjects.map(async (one) => ({
+      ...one,
+      child: await forkLoad('./queue-load.ts', [one.way, one.store.address]),
+      rates: { add: [] as number[], work: [] as number[] },
+      cpu: { add: [] as string[], work: [] as string[] },
+    })),
+  );
+  try {
+    // The first two rounds warm up.
+    for (let round = -2; round < rounds; round++) {
+      for (const { child, store, rates, cpu } of loads) {
+        for (const action of ['add', 'work'] as const) {
+          const before = cpuOf(store.pid) ?? 0;
+          const { perSecond, cpuMicros } = await perform<QueueOutcome>(child, { action, items: peerItems });
+          if (round < 0) continue;
+          rates[action].push(perSecond);
+          cpu[action].push(
+            `${cpuMicros.toFixed(0)} µs in the client and ${(((cpuOf(store.pid) ?? 0) - before) / peerItems).toFixed(0)} in the server`,
+          );
+        }
+      }
+    }
+  } finally {
+    for (const { child } of loads) child.kill();
+  }
+  const [own, onEtcd, bull] = loads as [(typeof loads)[0], (typeof loads)[0], (typeof loads)[0]];
+  for (const action of ['add', 'work'] as const) {
+    console.log(action === 'add' ? `adding ${peerItems} items, 32 at a time` : 'working on them with 4 consumers of 8');
+    for (const { name, rates, cpu } of loads) {
+      const rate = median(rates[action]);
+      console.log(`  ${name.padEnd(24)} ${rate.toFixed(0).padStart(6)} a second, CPU ${cpu[action][rates[action].indexOf(rate)]}`);
+    }
+    judge(`${own.name} / ${onEtcd.name}`, own.rates[action], onEtcd.rates[action], action === 'work' ? 1.2 : undefined);
+    judge(`${own.name} / ${bull.name}`, own.rates[action], bull.rates[action], undefined);
+  }
+  return Object.fromEntries(loads.map(({ name, rates }) => [name, rates]));
 }
 
 /** Fills a queue, and lets 20 consumers with a connection each take one item at a time. */

@@ -1,0 +1,53 @@
+// Shared by the benchmarks that compare recipes with libraries on Redis.
+import { type ChildProcess, fork, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import { dirname } from 'node:path';
+import { createInterface } from 'node:readline';
+import { fileURLToPath } from 'node:url';
+import { freePort, launch, type RunningProcess } from '@conclave/testkit';
+import { spread } from './figures.ts';
+
+/** Prints the ratio of two subjects, and fails the benchmark if it is below its floor. */
+export function judge(title: string, ours: readonly number[], theirs: readonly number[], floor: number | undefined): void {
+  const ratio = spread(ours, theirs);
+  const isMissed = floor !== undefined && !(Number.parseFloat(ratio) >= floor);
+  if (isMissed) process.exitCode = 1;
+  console.log(`  ${title}: ${ratio}${floor === undefined ? '' : `, floor ${floor} ${isMissed ? 'MISSED' : 'met'}`}`);
+}
+
+/** Starts a client process on the built packages, as users run them, and waits until it is ready. */
+export async function forkLoad(script: string, args: readonly string[]): Promise<ChildProcess> {
+  const execArgv = process.execArgv.filter((flag) => !flag.startsWith('--conditions'));
+  const child = fork(fileURLToPath(new URL(script, import.meta.url)), args, { execArgv });
+  await answerOf(child);
+  return child;
+}
+
+export function perform<Outcome>(child: ChildProcess, order: object): Promise<Outcome> {
+  child.send(order);
+  return answerOf(child) as Promise<Outcome>;
+}
+
+async function answerOf(child: ChildProcess): Promise<unknown> {
+  const ended = new AbortController();
+  const onExit = (): void => ended.abort(new Error('a client process has ended: see its error above'));
+  child.once('exit', onExit);
+  const [answer] = await once(child, 'message', { signal: ended.signal });
+  child.off('exit', onExit);
+  return answer;
+}
+
+/** Starts a Redis that flushes every write, as the other stores do. */
+export function launchRedis(): Promise<RunningProcess> {
+  const { stdout, error } = spawnSync('redis-server', ['--version'], { encoding: 'utf8' });
+  if (error !== undefined) throw new Error('this benchmark needs Redis (on Debian: apt-get install redis-server)');
+  const durable = ['--appendonly', 'yes', '--appendfsync', 'always', '--save', ''];
+  return launch({
+    name: 'redis',
+    version: stdout,
+    choosePort: freePort,
+    command: (dataDir, port) => ['redis-server', '--bind', '127.0.0.1', '--port', `${port}`, '--dir', dirname(dataDir), ...durable],
+    ready: ({ stdout: log }) =>
+      new Promise((resolve) => log && createInterface(log).on('line', (line) => line.includes('Ready to accept') && resolve())),
+  });
+}
