@@ -46,7 +46,7 @@ export class DifferenceError extends Error {
  * Sends the same commands in the same order to our server and to etcd. Their revisions stay equal, so both share one position.
  */
 export class Pair implements AsyncDisposable {
-  readonly #ours: Side;
+  #ours: Side;
   readonly #etcd: Side;
   #position: Position = { revision: 1, compacted: 0 };
 
@@ -102,6 +102,14 @@ export class Pair implements AsyncDisposable {
     if (ours !== etcds) throw new DifferenceError(`a lease of ${ttl} s with id ${id}, granted and revoked`, ours, etcds);
     // The revoke may have deleted keys. This read updates the position with the new revision.
     await this.send(call(KV.methods.range, { key: allKeys().key, countOnly: true }));
+  }
+
+  /** Kills our server, and starts it again on its data. */
+  async killOurs(): Promise<void> {
+    const { process, client } = this.#ours;
+    client.connection.close();
+    await process.restart();
+    this.#ours = new Side(process);
   }
 
   async both<T>(act: (side: Side) => Promise<T>): Promise<[T, T]> {

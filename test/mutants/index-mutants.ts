@@ -113,7 +113,7 @@ export const indexMutants: readonly Mutant[] = [
   {
     name: 'index-receiver-keeps-cache',
     origin: 'cached rows of the old state are read after a snapshot',
-    edits: [server('mvcc/key-index', '    this.#cache.clear();\n', '')],
+    edits: [server('mvcc/key-index', '    this.#hot.clear();\n', '')],
     finders: [snapshots],
   },
   {

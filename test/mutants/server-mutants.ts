@@ -26,7 +26,7 @@ export const serverMutants: readonly Mutant[] = [
   {
     name: 'cached-rows-outlive-their-change',
     origin: 'a read returns cached rows that have changed since',
-    edits: [server('mvcc/key-index', '    this.#cache.changed(key);\n', '')],
+    edits: [server('mvcc/key-index', '    this.#hot.changed(key, version === 0 ? undefined : change);\n', '')],
     finders: [unit('mvcc/key-index'), simulated(40)],
   },
   {

@@ -49,7 +49,6 @@ export interface Plan {
       readonly flushDelayMs: number;
       readonly flushBytes: number;
       readonly generationBytesMax: number;
-      readonly cachedRowsMin: number;
       readonly deferredChanges?: number;
     };
   };
@@ -149,8 +148,6 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
         flushDelayMs: random.pick([0, 10, 50, 500]),
         flushBytes: random.pick([1, 4 * 1024, 4 * 1024 * 1024]),
         generationBytesMax: random.pick([4 * 1024, 64 * 1024, 16 * 1024 * 1024]),
-        // The ranges in a simulation are short.
-        cachedRowsMin: 1,
         // Otherwise it follows from `flushBytes`: 1, 512, or more than a run has changes.
         ...(aimsCrashes && { deferredChanges: aimed.pick([8, 64, 600, 4_000]) }),
       },

@@ -327,7 +327,7 @@ class Member {
   }
 
   open(): void {
-    this.store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 8, cachedRowsMin: 1 } });
+    this.store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 8 } });
     this.mvcc = new Mvcc(this.store);
     this.leases = new LeaseTable(this.store);
     this.applier = new Applier({ store: this.store, mvcc: this.mvcc, leases: this.leases, members: new MemberTable(this.store) });

@@ -1,4 +1,4 @@
-import { RangeRequest, RangeRequest_SortOrder } from '@conclave/protocol';
+import { RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { repetitions } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
 import fc from 'fast-check';
@@ -109,7 +109,7 @@ class Member {
   }
 
   #open(): void {
-    const bounds = { deferredChanges: this.#deferredChanges, cachedRowsMin: 1, flushBytes: 1 << 30 };
+    const bounds = { deferredChanges: this.#deferredChanges, flushBytes: 1 << 30 };
     this.store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds });
     this.mvcc = new Mvcc(this.store);
   }
@@ -273,7 +273,8 @@ describe('deferred rows', () => {
     for (const key of ['a', 'b']) member.write({ key, value: 'x'.repeat(500_000) });
     member.settle();
     member.write({ key: 'a' });
-    member.read({ limit: 1 });
+    // This order is never answered from memory.
+    member.read({ limit: 1, sortTarget: RangeRequest_SortTarget.VERSION });
     expect(member.mvcc.index.isBehind).toBe(true);
   });
 

@@ -1,14 +1,14 @@
 import type { BackendView, RowCount } from '../storage/backend/backend.ts';
-import { compareBytes } from '../storage/backend/bytes.ts';
+import { bytesOfText, compareBytes } from '../storage/backend/bytes.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
-import { RowCache } from '../storage/backend/row-cache.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { type DataFormat, FormatConverter } from './format-converter.ts';
 import { encodePointer, type Head, isNewPointer, isPointer, readHead, storedPointer } from './head-row.ts';
+import { type HotKey, HotRanges } from './hot-ranges.ts';
 import { isTombstone, keyOf } from './key-value.ts';
 import { logKey, type Position, pastKey, pastValue, readLogKey } from './row.ts';
-import { type KeyScan, kvOf, scanAt } from './versions.ts';
+import { type KeyScan, kvOf, scanAt, type Version, versionAt } from './versions.ts';
 
 /** A put or a deletion, as a row of `log`. */
 export interface KeyChange extends Position {
@@ -40,8 +40,7 @@ export class KeyIndex {
   /** Rows that a step of background work handles. */
   readonly stepRows: number;
   readonly #store: Store;
-  /** The store's rows of `head` with their KeyValues, for ranges that are read repeatedly. */
-  readonly #cache: RowCache;
+  readonly #hot: HotRanges;
   /** Undefined in format 1. */
   #deferred: DeferredRows | undefined;
   readonly #converter: FormatConverter;
@@ -52,8 +51,12 @@ export class KeyIndex {
   /** Opens the index of a store. After a crash, this reads the rows of `log` above the watermark. */
   constructor(store: Store) {
     this.#store = store;
-    this.#cache = new RowCache(store.bounds);
     this.stepRows = Math.ceil(store.bounds.deferredChanges / 512);
+    this.#hot = new HotRanges({
+      bytesMax: store.bounds.cachedBytesMax ?? 16 << 20,
+      stepRows: this.stepRows,
+      heads: (start, end) => this.heads({ start, end, reverse: false, keysOnly: false }),
+    });
     this.#converter = new FormatConverter(store, this.stepRows, (key, row) => this.#storeHead(key, row));
     this.reload();
   }
@@ -78,7 +81,7 @@ export class KeyIndex {
 
   /** Continues from the rows in the store, for example after a snapshot has replaced them. */
   reload(): void {
-    this.#cache.clear();
+    this.#hot.clear();
     this.#converter.reload();
     const watermark = storedWatermark(this.#store);
     this.#deferred = watermark === undefined ? undefined : this.#rebuilt(watermark);
@@ -92,7 +95,33 @@ export class KeyIndex {
 
   // ---- reads ------------------------------------------------------------------------------------------------------------------
 
+  /** Ranges that are kept in memory. Undefined while a snapshot replaces the rows, so that a read fails as any other does. */
+  get hot(): HotRanges | undefined {
+    return this.#store.isReadable ? this.#hot : undefined;
+  }
+
+  /** Returns the live KeyValue of a key, a view of storage. */
+  get(key: Uint8Array): Uint8Array | undefined {
+    const live = this.hot?.get(key);
+    if (live === null) return undefined;
+    if (live !== undefined) return this.kvOf(live, live.main);
+    const head = this.#storedHead(key);
+    return head && kvOf(this.#store, head);
+  }
+
+  /** Returns the KeyValue of a key in a hot range. @param revision - one at which it was live, and which can still be read */
+  kvOf(live: HotKey, revision: number): Uint8Array {
+    if (live.kv !== undefined) return live.kv;
+    const kv = kvOf(this.#store, live.sub < 0 ? (versionAt(this.tables, bytesOfText(live.text), revision) as Version) : live);
+    this.#hot.keep(live, kv);
+    return kv;
+  }
+
   head(key: Uint8Array): Head | undefined {
+    return this.hot?.get(key) === null ? undefined : this.#storedHead(key);
+  }
+
+  #storedHead(key: Uint8Array): Head | undefined {
     const row = this.tables.get('head', key);
     return row && readHead(row);
   }
@@ -106,9 +135,8 @@ export class KeyIndex {
   /** Returns the live keys with their KeyValues. Deleted keys may appear, without a value, so that the reader can pause among them. */
   scan(scan: KeyScan): Iterable<LayerRow> {
     if (scan.keysOnly) return this.heads(scan);
-    const { start, end } = scan;
-    const stored = scan.reverse ? this.#stored(start, end, true) : this.#cache.scan(start, end, this.#stored);
-    return this.#withDeferred(stored, scan, true);
+    const rows = this.#store.scanWithDeleted('head', scan.start, scan.end, { reverse: scan.reverse });
+    return this.#withDeferred(this.#deferred === undefined ? rows : resolved(this.#store, rows), scan, true);
   }
 
   /** Counts the live keys in a first part of a range, without reading them. Returns undefined if they have to be scanned. */
@@ -143,6 +171,7 @@ export class KeyIndex {
   add(change: KeyChange, previous: Head | undefined): void {
     const { main, sub, key, kv, version } = change;
     this.#store.put('log', logKey(main, sub), kv);
+    this.#hot.changed(key, version === 0 ? undefined : change);
     const deferred = this.#deferred;
     if (deferred === undefined) {
       this.#storeHead(key, version === 0 ? undefined : kv);
@@ -222,7 +251,6 @@ export class KeyIndex {
   }
 
   #storeHead(key: Uint8Array, row: Uint8Array | undefined): number {
-    this.#cache.changed(key);
     if (row === undefined) this.#store.delete('head', key);
     else this.#store.put('head', key, row);
     return row?.length ?? 0;
@@ -254,12 +282,6 @@ export class KeyIndex {
     deferred.catchUp();
     return deferred;
   }
-
-  /** Returns the store's rows of `head` with their KeyValues. */
-  readonly #stored = (start: Uint8Array, end: Uint8Array | undefined, reverse = false): Iterable<LayerRow> => {
-    const rows = this.#store.scanWithDeleted('head', start, end, { reverse });
-    return this.#deferred === undefined ? rows : resolved(this.#store, rows);
-  };
 
   #withDeferred(stored: Iterable<LayerRow>, scan: KeyScan, withKvs: boolean): Iterable<LayerRow> {
     return this.#deferred === undefined || this.#deferred.heads.size === 0 ? stored : this.#merged(stored, scan, withKvs, this.#deferred);
@@ -295,7 +317,7 @@ export class KeyIndex {
       }
       while (next !== undefined) yield take(next);
     } finally {
-      // Deferred rows are not cached, and deleted ones are passed again by every scan of a queue or a lock.
+      // Deleted keys would be passed again by every scan of their range.
       if (passed >= Math.min(crowdedRows, this.stepRows) && 3 * passed >= others) {
         deferred.hurry(scan.reverse ? last : first, scan.reverse ? first : last);
         this.#onWork?.();

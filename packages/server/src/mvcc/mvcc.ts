@@ -165,8 +165,7 @@ export class Mvcc {
 
   /** Returns the live KeyValue of a key in wire form, a view of storage; undefined if there is none. Sees the writes of an open txn. */
   get(key: Uint8Array): Uint8Array | undefined {
-    const head = this.index.head(key);
-    return head && kvOf(this.#store, head);
+    return this.index.get(key);
   }
 
   /**

@@ -1,4 +1,5 @@
 import { type RangeRequest, RangeRequest_SortTarget } from '@conclave/protocol';
+import { textOf } from '../storage/backend/bytes.ts';
 import { isCutEarly, type RangeRest } from './range-read.ts';
 
 /** Number of pages, of all readers together, from which reading can continue without counting again. */
@@ -40,6 +41,5 @@ function isPage(request: RangeRequest): boolean {
 }
 
 function idOf(start: Uint8Array, end: Uint8Array, revision: number): string {
-  const text = (bytes: Uint8Array): string => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1');
-  return `${revision} ${start.length} ${text(start)}${text(end)}`;
+  return `${revision} ${start.length} ${textOf(start)}${textOf(end)}`;
 }

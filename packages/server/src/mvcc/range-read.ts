@@ -1,5 +1,7 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { successor } from '../storage/backend/bytes.ts';
+import type { HotKey } from './hot-ranges.ts';
+import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
 import type { KeyIndex } from './key-index.ts';
 import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
 import { KvSorter } from './kv-sorter.ts';
@@ -53,6 +55,8 @@ export interface RangeRest {
 const rowsPerCheck = 32;
 // Number of bytes that take about as long to read and copy as an ordinary row.
 const bytesPerRow = 8192;
+// Number of keys in memory that take about as long to pass as an ordinary row.
+const hotKeysPerRow = 64;
 
 /**
  * Reads a range at one revision, however long the read takes.
@@ -87,9 +91,16 @@ export class RangeRead {
   #bytes = 0;
   readonly #sink: KvSink | undefined;
   /** Set if KeyValues are not found in the order of the response. */
-  readonly #sorter: KvSorter | undefined;
+  #sorter: KvSorter | undefined;
   /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
   #sorted: Iterator<Uint8Array, undefined> | undefined;
+  /** Keys of the response that are not collected yet, the next one last. Set if the range is in memory, and needs no scan. */
+  #selected: HotKey[] | undefined;
+  /** Number of keys that pass the filters, for a range in memory. */
+  #matched: number | undefined;
+  #hasBegun = false;
+  /** Bytes of the KeyValues that the scan has read; undefined once it has only counted a key. */
+  #scannedBytes: number | undefined = 0;
 
   constructor(index: KeyIndex, revisions: Revisions, request: RangeRequest, { revision, total, sink }: ReadOptions) {
     this.#index = index;
@@ -104,7 +115,6 @@ export class RangeRead {
     this.#total = total;
     this.#wanted = wantedOf(request);
     this.#sink = sink;
-    if (this.#range !== undefined && !isInOrder(request)) this.#sorter = new KvSorter(request, sink?.maxBytes ?? Number.POSITIVE_INFINITY);
   }
 
   /**
@@ -115,13 +125,47 @@ export class RangeRead {
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;
     const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
+    if (!this.#hasBegun) this.#begin(pause);
+    if (this.#selected !== undefined) return this.#collectSelected(this.#selected, pause);
     if (this.#sorted === undefined) {
       const isAtEnd = this.#scan(pause);
       if (this.#endsEarly) return true;
+      if (isAtEnd && this.#total === undefined)
+        this.#index.hot?.scanned(this.#range.start, this.#range.end, this.#count, this.#scannedBytes);
       if (!isAtEnd || this.#sorter === undefined) return isAtEnd;
       this.#sorted = this.#sorter.sorted();
     }
     for (let kv = this.#sorted.next().value; kv !== undefined; kv = this.#sorted.next().value) {
+      this.#collect(kv);
+      if (pause.isDue(kv.length)) return this.#endsEarly;
+    }
+    return true;
+  }
+
+  /** Selects the keys in memory, or prepares the scan. */
+  #begin(pause: Pause): void {
+    const request = this.#request;
+    const { hot } = this.#index;
+    this.#hasBegun = true;
+    if (hot !== undefined && this.revision === this.#revisions.written && this.#total === undefined && canSelect(request)) {
+      const loaded = hot.loaded;
+      const range = hot.read(this.#start, this.#end);
+      const selection = range && select(range, request);
+      pause.spend(hot.loaded - loaded + (range === undefined || isInOrder(request) ? 0 : range.count / hotKeysPerRow));
+      if (range !== undefined && selection !== undefined) {
+        this.#count = range.count;
+        this.#matched = selection.matched;
+        this.#selected = selection.keys.toReversed();
+        return;
+      }
+    }
+    if (!isInOrder(request)) this.#sorter = new KvSorter(request, this.#sink?.maxBytes ?? Number.POSITIVE_INFINITY);
+  }
+
+  #collectSelected(selected: HotKey[], pause: Pause): boolean {
+    if (pause.isOver) return false;
+    for (let live = selected.pop(); live !== undefined; live = selected.pop()) {
+      const kv = this.#index.kvOf(live, this.revision);
       this.#collect(kv);
       if (pause.isDue(kv.length)) return this.#endsEarly;
     }
@@ -179,14 +223,20 @@ export class RangeRead {
   result(): RangeResult {
     const request = this.#request;
     const count = this.#total ?? this.#count;
-    const matched = isCutEarly(request) ? count : (this.#sorter?.added ?? this.#kvs.length);
+    const matched = this.#matched ?? (isCutEarly(request) ? count : (this.#sorter?.added ?? this.#kvs.length));
     return { kvs: asRequested(this.#kvs, request), count, more: !request.countOnly && request.limit > 0 && matched > request.limit };
   }
 
   #readKey(): boolean {
     const { key } = this.#request;
     const index = this.#index;
-    const version = this.revision === this.#revisions.written ? index.head(key) : versionAt(index.tables, key, this.revision);
+    const isLatest = this.revision === this.#revisions.written;
+    if (isLatest && this.#wanted > 0) {
+      const kv = index.get(key);
+      if (kv !== undefined) this.#take(kv);
+      return true;
+    }
+    const version = isLatest ? index.head(key) : versionAt(index.tables, key, this.revision);
     if (version !== undefined) this.#take(this.#wanted > 0 ? kvOf(index.tables, version) : undefined);
     return true;
   }
@@ -196,6 +246,7 @@ export class RangeRead {
     // Keys that are only counted, above all those beyond a limit, are read without their values. If they are many, they are not read at all.
     for (;;) {
       const keysOnly = this.#wanted <= 0;
+      if (keysOnly) this.#scannedBytes = undefined;
       if (this.#scanRest(keysOnly, pause)) return true;
       if (keysOnly && !pause.isOver && this.#countRest(pause)) return true;
       if (pause.isOver) return false;
@@ -235,6 +286,7 @@ export class RangeRead {
 
   #take(kv: Uint8Array | undefined): void {
     this.#count++;
+    if (this.#scannedBytes !== undefined) this.#scannedBytes += kv?.length ?? 0;
     if (kv === undefined || this.#wanted <= 0 || !passes(kv, this.#request)) return;
     this.#wanted--;
     if (this.#wanted === 0) this.#lastWanted = new Uint8Array(keyOf(kv));
@@ -281,6 +333,11 @@ class Pause {
     return this.isOver;
   }
 
+  /** Counts work that could not pause, in rows. */
+  spend(rows: number): void {
+    for (let left = rows; left >= rowsPerCheck && !this.isOver; left -= rowsPerCheck) this.isDue(rowsPerCheck * bytesPerRow);
+  }
+
   #isSpent(bytes: number): boolean {
     this.#work += 1 + bytes / bytesPerRow;
     if (this.#slicer === undefined || this.#work < rowsPerCheck) return false;
@@ -312,17 +369,8 @@ function isReversed(request: RangeRequest): boolean {
   return request.sortOrder === RangeRequest_SortOrder.DESCEND && isInOrder(request);
 }
 
-function hasFilter(request: RangeRequest): boolean {
-  return request.minModRevision !== 0 || request.maxModRevision !== 0 || request.minCreateRevision !== 0 || request.maxCreateRevision !== 0;
-}
-
 function passes(kv: Uint8Array, request: RangeRequest): boolean {
   if (!hasFilter(request)) return true;
   const { modRevision, createRevision } = fieldsOf(kv);
-  return (
-    (request.minModRevision === 0 || modRevision >= request.minModRevision) &&
-    (request.maxModRevision === 0 || modRevision <= request.maxModRevision) &&
-    (request.minCreateRevision === 0 || createRevision >= request.minCreateRevision) &&
-    (request.maxCreateRevision === 0 || createRevision <= request.maxCreateRevision)
-  );
+  return passesFilter(request, modRevision, createRevision);
 }

@@ -51,8 +51,7 @@ export class WriteTxn {
 
   /** Returns the live KeyValue of a key, including writes of this txn. It is a view of storage. */
   get(key: Uint8Array): Uint8Array | undefined {
-    const head = this.#index.head(key);
-    return head && this.kvOf(head);
+    return this.#index.get(key);
   }
 
   /** Returns the KeyValue of a version that this txn has replaced. It is a view of storage. */

@@ -120,7 +120,7 @@ class Jobs {
       failures.push(cause);
       throw cause;
     };
-    const store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 500, cachedRowsMin: 1 } });
+    const store = new BufferedStore({ backend: this.backend, runtime, fatal, bounds: { deferredChanges: 500 } });
     this.store = store;
     this.state = new StoppedMember(store);
     const { mvcc, applier } = this.state;

@@ -16,7 +16,6 @@ import {
 } from './backend.ts';
 import { type LayerRow, merge, mergeLayers } from './merge-layers.ts';
 import { OrderedRows } from './ordered-rows.ts';
-import type { RowCacheBounds } from './row-cache.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
 import type { Store } from './store.ts';
 
@@ -34,7 +33,7 @@ export interface BufferedStoreOptions {
 }
 
 /** @hidden */
-export interface StoreBounds extends RowCacheBounds {
+export interface StoreBounds {
   /** Delay from the first change to its flush, so that more changes can join it. Milliseconds, default 200. */
   readonly flushDelayMs: number;
   /** Size at which the filling generation is flushed without delay. Bytes, default 2 MiB. */
@@ -46,6 +45,10 @@ export interface StoreBounds extends RowCacheBounds {
    * twice as many again. Default: an eighth of `flushBytes`, which is 262,144, but at least 2,048.
    */
   readonly deferredChanges?: number;
+  /** Approximate memory for the keys of ranges that are read repeatedly, and again for their values. Bytes, default 16 MiB. */
+  readonly cachedBytesMax?: number;
+  /** @deprecated Has no effect. */
+  readonly cachedRowsMin?: number;
 }
 
 export const defaultBounds: StoreBounds = { flushDelayMs: 200, flushBytes: 2 << 20, generationBytesMax: 16 << 20 };

@@ -28,3 +28,15 @@ export function successor(key: Uint8Array): Uint8Array {
   next.set(key);
   return next;
 }
+
+/** Returns a key as latin1 text, with one code unit per byte. Such texts have the order of their keys. */
+export function textOf(key: Uint8Array): string {
+  return Buffer.prototype.latin1Slice.call(key, 0, key.length);
+}
+
+/** Reverses {@link textOf}. */
+export function bytesOfText(text: string): Uint8Array {
+  const bytes = new Uint8Array(text.length);
+  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
+  return bytes;
+}

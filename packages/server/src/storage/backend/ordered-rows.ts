@@ -1,3 +1,4 @@
+import { bytesOfText, textOf } from './bytes.ts';
 import type { LayerRow } from './merge-layers.ts';
 
 /** Adjacent rows. A deleted row has the value undefined. */
@@ -10,7 +11,7 @@ interface Chunk {
  * Rows in memory, in sorted chunks. Holds one table of a generation or of the in-memory backend.
  *
  * Keys are stored as latin1 strings, with one code unit per byte. The JavaScript engine compares strings in place; comparing
- * byte arrays costs two more memory accesses each time.
+ * byte arrays costs two more memory accesses each time. A byte array for each row would also be most of the work of garbage collection.
  */
 export class OrderedRows {
   /** Invariants: no chunk is empty; chunks and the texts in them ascend; `#firsts[i]` is the first text of `#chunks[i]`. */
@@ -93,7 +94,7 @@ export class OrderedRows {
       const { texts, values } = this.#chunks[at]!;
       for (; position < texts.length; position++) {
         if (to !== undefined && texts[position]! >= to) return;
-        yield { key: bytesOf(texts[position]!), value: values[position] };
+        yield { key: bytesOfText(texts[position]!), value: values[position] };
         if (this.#shape !== shape) throw new Error('a scan was continued after a write to its table');
       }
     }
@@ -109,7 +110,7 @@ export class OrderedRows {
       const { texts, values } = this.#chunks[at]!;
       for (let position = (to === undefined ? texts.length : lowerBound(texts, to)) - 1; position >= 0; position--) {
         if (texts[position]! < from) return;
-        yield { key: bytesOf(texts[position]!), value: values[position] };
+        yield { key: bytesOfText(texts[position]!), value: values[position] };
         if (this.#shape !== shape) throw new Error('a scan was continued after a write to its table');
       }
     }
@@ -151,20 +152,6 @@ const rowOverheadBytes = 200;
 function isBelow(key: Uint8Array, text: string): boolean {
   for (let at = 0; at < key.length && at < text.length; at++) if (key[at] !== text.charCodeAt(at)) return key[at]! < text.charCodeAt(at);
   return key.length < text.length;
-}
-
-function textOf(key: Uint8Array): string {
-  return Buffer.prototype.latin1Slice.call(key, 0, key.length);
-}
-
-/**
- * Decodes a key. Keeping a byte array per row instead would be most of the work of garbage collection, and rows
- * are written more often than read.
- */
-function bytesOf(text: string): Uint8Array {
-  const bytes = new Uint8Array(text.length);
-  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
-  return bytes;
 }
 
 /** Returns the position of the first text that is not below `text`. */

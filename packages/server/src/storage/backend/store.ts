@@ -1,6 +1,5 @@
 import type { Row, RowCount, ScanOptions, Table } from './backend.ts';
 import type { LayerRow } from './merge-layers.ts';
-import type { RowCacheBounds } from './row-cache.ts';
 
 /**
  * The applied state as the layers above see it: applied changes that are not committed yet, merged over the backend. Writes are
@@ -12,7 +11,7 @@ import type { RowCacheBounds } from './row-cache.ts';
  */
 export interface Store {
   /** Limits for the layers above. */
-  readonly bounds: RowCacheBounds & { readonly deferredChanges: number };
+  readonly bounds: { readonly deferredChanges: number; readonly cachedBytesMax?: number };
   get(table: Table, key: Uint8Array): Uint8Array | undefined;
   /**
    * Like `Backend.scan`, but lazy and over the merged layers. Consume the rows without returning to the event loop and

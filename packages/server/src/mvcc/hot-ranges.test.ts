@@ -1,0 +1,177 @@
+import { type Init, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import { VirtualRuntime } from '@conclave/testing';
+import { repetitions } from '@conclave/testkit';
+import fc from 'fast-check';
+import { describe, expect, it } from 'vitest';
+import type { Row, ScanOptions, Table } from '../storage/backend/backend.ts';
+import { BufferedStore, type StoreBounds } from '../storage/backend/buffered-store.ts';
+import { MemoryBackend } from '../storage/backend/memory.ts';
+import type { DataFormat } from './format-converter.ts';
+import { Mvcc } from './mvcc.ts';
+import type { RangeResult } from './range-read.ts';
+
+const bytes = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, 'latin1'));
+const keyAt = (at: number): Uint8Array => bytes(`k${`${at}`.padStart(6, '0')}`);
+const between = (from: number, to: number) => ({ key: keyAt(from), rangeEnd: keyAt(to) });
+const shown = ({ kvs, count, more }: RangeResult): string => `${kvs.map((kv) => Buffer.from(kv).toString('hex')).join()} ${count} ${more}`;
+const newestTwo = { sortTarget: RangeRequest_SortTarget.CREATE, sortOrder: RangeRequest_SortOrder.DESCEND, limit: 2 };
+
+class CountingBackend extends MemoryBackend {
+  /** Scans that were begun, and rows that were read. */
+  reads = 0;
+
+  override get(table: Table, key: Uint8Array): Uint8Array | undefined {
+    this.reads++;
+    return super.get(table, key);
+  }
+
+  override *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Generator<Row, undefined> {
+    this.reads++;
+    for (const row of super.scan(table, start, end, options)) {
+      this.reads++;
+      yield row;
+    }
+  }
+}
+
+function open(bounds: Partial<StoreBounds> = {}, format: DataFormat = 2) {
+  const backend = new CountingBackend();
+  const store = new BufferedStore({ backend, runtime: new VirtualRuntime(), fatal: (cause) => expect.fail(cause.message), bounds });
+  const mvcc = new Mvcc(store);
+  mvcc.index.setFormat(format, 1);
+  mvcc.index.convert(true);
+  /** Puts a value under the keys from `from` to before `to`, or deletes them. */
+  const write = (from: number, to: number, value?: string): void => {
+    const txn = mvcc.begin();
+    if (value === undefined) txn.deleteRange(keyAt(from), to === from + 1 ? bytes('') : keyAt(to));
+    else for (let at = from; at < to; at++) txn.put(keyAt(at), bytes(value), 0n);
+    txn.end();
+  };
+  const commit = async (): Promise<void> => {
+    while (mvcc.index.watermark <= mvcc.revision) mvcc.index.writeDeferred();
+    store.applied(1);
+    await store.flush();
+  };
+  const read = (init: Init<RangeRequest>): RangeResult => mvcc.rangeSync(RangeRequest.create(init));
+  const readsOf = (work: () => unknown): number => {
+    const before = backend.reads;
+    work();
+    return backend.reads - before;
+  };
+  return { mvcc, write, commit, read, readsOf };
+}
+
+describe('a range that is read from memory', () => {
+  const span = fc.tuple(fc.nat(40), fc.constantFrom(1, 1, 1, 3, 12, 50)).map(([from, length]) => [from, from + length] as const);
+  const behind = fc.oneof({ weight: 5, arbitrary: fc.constant(-1) }, fc.nat(12));
+  const request = fc.record({
+    span,
+    limit: fc.constantFrom(0, 1, 2, 9),
+    sortOrder: fc.nat(2),
+    sortTarget: fc.constantFrom(0, 0, 2, 3),
+    countOnly: fc.constantFrom(false, false, false, true),
+    filters: fc.tuple(behind, behind, behind, behind),
+  });
+  const step = fc.oneof(
+    { weight: 5, arbitrary: fc.record({ span, value: fc.constantFrom(undefined, '', 'v', 'w'.repeat(1_100), 'x'.repeat(17_000)) }) },
+    { weight: 8, arbitrary: fc.record({ request }) },
+    fc.record({ format: fc.constantFrom<DataFormat>(1, 2) }),
+  );
+  const bounds = fc.record({
+    deferredChanges: fc.constantFrom(2, 3_000, 262_144),
+    cachedBytesMax: fc.constantFrom(4_000, 70_000, 1 << 24),
+  });
+
+  it('equals a scan of the same revision, also if the read pauses while its keys change and are compacted', async () => {
+    const property = fc.asyncProperty(fc.array(step, { minLength: 60, maxLength: 120 }), bounds, async (steps, limits) => {
+      const { mvcc, write, read, commit } = open(limits, 1);
+      for (const one of steps) {
+        if ('span' in one) write(...one.span, one.value);
+        if ('format' in one) {
+          mvcc.index.setFormat(one.format, mvcc.revision);
+          mvcc.index.convert(mvcc.isCompacted);
+          await commit();
+        }
+        if (!('request' in one)) continue;
+        const {
+          span: [from, to],
+          filters,
+          ...plain
+        } = one.request;
+        const { revision } = mvcc;
+        const [minModRevision, maxModRevision, minCreateRevision, maxCreateRevision] = filters.map((by) =>
+          by < 0 ? 0 : Math.max(1, revision - by),
+        );
+        const init = { ...between(from, to), ...plain, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision };
+        const paused = mvcc.range(RangeRequest.create(init), { isSpent: () => true, nextSlice: () => Promise.resolve() });
+        const single = shown(read({ key: keyAt(from) }));
+        write(from, from + 2, 'changed');
+        // Reads of an older revision always scan.
+        const scanned = shown(read({ ...init, revision }));
+        expect(single).toBe(shown(read({ key: keyAt(from), revision })));
+        mvcc.compact(mvcc.revision);
+        mvcc.compactStep(100);
+        expect(shown(await paused)).toBe(scanned);
+      }
+    });
+    await fc.assert(property, { numRuns: repetitions(15, 200), seed: 1 });
+  });
+
+  it('needs no read of the store to find the newest of 10,000 waiters', async () => {
+    const { write, commit, read, readsOf } = open();
+    write(0, 10_000, 'waits');
+    await commit();
+    for (let time = 0; time < 7; time++) read({ ...between(0, 20_000), ...newestTwo });
+    write(10_000, 10_001, 'waits');
+    await commit();
+    expect(readsOf(() => expect(read({ ...between(0, 20_000), ...newestTwo }).count).toBe(10_001))).toBe(0);
+  });
+
+  it('reads each key about once for a window that slides over a queue', async () => {
+    const { write, commit, read, readsOf } = open();
+    write(0, 5_000, 'item');
+    await commit();
+    const reads = readsOf(() => {
+      for (let from = 0; from < 4_000; from += 8) expect(read({ ...between(from, from + 512), limit: 8 }).count).toBe(512);
+    });
+    // A key has a row in `head`, and one in `log`. Scans would read 512 rows for each window.
+    expect(reads).toBeLessThan(3 * 5_000);
+  });
+
+  it('needs hardly a read of the store for locks whose names never repeat', () => {
+    const { write, read, readsOf } = open();
+    const reads = readsOf(() => {
+      for (let time = 1; time <= 1_000; time++) {
+        const at = (time * 7_919) % 100_003;
+        write(at, at + 1, 'holder');
+        read({ ...between(at, at + 1), ...newestTwo });
+        write(at, at + 1);
+      }
+    });
+    expect(reads).toBeLessThan(50);
+  });
+});
+
+describe('the memory for hot ranges', () => {
+  it('takes nothing of large ranges that are read once', () => {
+    const { mvcc, write, read } = open();
+    write(0, 5_000, '');
+    for (let from = 0; from < 5_000; from += 500) read(between(from, from + 500));
+    expect(mvcc.index.hot?.bytes).toBe(0);
+  });
+
+  it('stays within its bound', () => {
+    const { mvcc, write, read } = open({ cachedBytesMax: 100_000 });
+    write(0, 5_000, '');
+    for (let from = 0; from < 5_000; from += 5) read(between(from, from + 5));
+    expect(mvcc.index.hot?.bytes).toBeGreaterThan(50_000);
+    expect(mvcc.index.hot?.bytes).toBeLessThanOrEqual(100_000);
+  });
+
+  it('gives up a range that is only written', () => {
+    const { mvcc, write, read } = open();
+    read(between(0, 100_000));
+    for (let time = 0; time < 30_000; time++) write((time * 7_919) % 100_003, ((time * 7_919) % 100_003) + 1, '');
+    expect(mvcc.index.hot?.bytes).toBe(0);
+  });
+});
