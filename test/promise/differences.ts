@@ -17,6 +17,11 @@ export const differences: readonly Difference[] = [
     wrong: 'An add with the id of a dead letter had the same result as a harmless duplicate. The result now has a state.',
   },
   {
+    file: 'packages/recipes/src/queue/queue.test.ts',
+    test: 'adds that overlap share one count',
+    wrong: 'Adds that began together each sent the same read. They now share it.',
+  },
+  {
     file: 'packages/recipes/src/services/services-trouble.test.ts',
     test: '50 registrations are back within 2 s after an outage of three TTLs (the server is down)',
     wrong: 'Each registration took a new lease although the store still had its own. In a large fleet, those writes made others expire.',

@@ -18,14 +18,14 @@ export class Attempt {
   readonly #startedAt: number;
   readonly #cleanups: (() => void)[] = [];
   #isTimedOut = false;
+  #interruption: { readonly err: unknown } | undefined;
+  #hasSignal = false;
 
   constructor(init: AttemptInit) {
     const { runtime, interrupts, timeLimitMs } = init;
     this.#init = init;
-    // Everything that the body starts may listen to the signal.
-    setMaxListeners(0, this.signal);
     for (const source of interrupts) {
-      const interrupt = (): void => this.#controller.abort(source?.reason);
+      const interrupt = (): void => this.#abort(source?.reason);
       if (source?.aborted === true) interrupt();
       else if (source !== undefined) this.#cleanups.push(onAbort(source, interrupt));
     }
@@ -35,7 +35,15 @@ export class Attempt {
 
   /** Once this has aborted, the body has not succeeded even if it returns, because it may have left its work undone. */
   get signal(): AbortSignal {
+    // Node creates the signal when it is first read, which is slow. Everything that the body starts may listen to it.
+    if (!this.#hasSignal) setMaxListeners(0, this.#controller.signal);
+    this.#hasSignal = true;
     return this.#controller.signal;
+  }
+
+  /** Reason with which `signal` has aborted; undefined if it has not. */
+  get interruption(): { readonly err: unknown } | undefined {
+    return this.#interruption;
   }
 
   /** Whether the time limit is the reason why `signal` has aborted. */
@@ -55,12 +63,17 @@ export class Attempt {
   /** Removes the timer and the listeners. @param reason - aborts `signal`, to stop work that the body has left behind */
   end(reason?: Error): void {
     for (const cleanup of this.#cleanups) cleanup();
-    if (reason !== undefined) this.#controller.abort(reason);
+    if (reason !== undefined) this.#abort(reason);
   }
 
   #timeOut(): void {
-    if (this.signal.aborted) return;
+    if (this.#interruption !== undefined) return;
     this.#isTimedOut = true;
-    this.#controller.abort(this.#init.onTimeLimit());
+    this.#abort(this.#init.onTimeLimit());
+  }
+
+  #abort(err: unknown): void {
+    this.#interruption ??= { err };
+    this.#controller.abort(err);
   }
 }

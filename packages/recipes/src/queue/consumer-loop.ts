@@ -34,11 +34,15 @@ interface Settlement {
   readonly nextState: NextState;
 }
 
-/** Ready entry that a transaction claims for this consumer. */
-interface NewClaim {
+/** Ready entry with its key. */
+interface Ready {
   readonly from: KeyValue;
-  readonly claimKey: string;
   readonly entry: Entry;
+}
+
+/** Ready entry that a transaction claims for this consumer. */
+interface NewClaim extends Ready {
+  readonly claimKey: string;
 }
 
 /** Changes of one transaction. */
@@ -159,9 +163,9 @@ class ConsumerLoop {
   }
 
   /** Returns the entries that can start now. Stops taking items when one must run alone, until the others have ended. */
-  #startable(share: readonly KeyValue[]): readonly KeyValue[] {
+  #startable(share: readonly Ready[]): readonly Ready[] {
     const { runtime } = this.#space;
-    const at = share.findIndex((kv) => this.#consumer.mustRunAlone(entryIn(kv)));
+    const at = share.findIndex(({ entry }) => this.#consumer.mustRunAlone(entry));
     if (at < 0) return share;
     if (at > 0) return share.slice(0, at);
     if (this.#consumer.running === 0 && !runningAlone.has(runtime)) {
@@ -227,11 +231,11 @@ class ConsumerLoop {
     const duePriority = Math.max(0, ...(snapshot?.due ?? []).map((kv) => entryIn(kv).priority));
     const share = (snapshot?.head.entries ?? [])
       .slice(0, Math.min(batchMax, this.#freeSlots()))
-      .filter((kv) => entryIn(kv).priority >= duePriority);
-    const newClaims = this.#startable(share).map((from): NewClaim => {
+      .map((from) => ({ from, entry: entryIn(from) }))
+      .filter(({ entry }) => entry.priority >= duePriority);
+    const newClaims = this.#startable(share).map(({ from, entry }): NewClaim => {
       // Claims use the same few keys again, because each deleted key slows down the reads of its range.
       while (this.#claims.has(`${keys.claims}${this.#id}/${slot}`)) slot++;
-      const entry = entryIn(from);
       return { from, claimKey: `${keys.claims}${this.#id}/${slot++}`, entry: { ...entry, attempts: entry.attempts + 1 } };
     });
     return { settlements, newClaims, promotions: snapshot === undefined ? [] : promotionsOf(snapshot, this.#space.runtime.wall()) };
@@ -245,7 +249,7 @@ class ConsumerLoop {
       abandoned: this.#consumer.abandoned,
     };
     const after = this.#own?.modRevision ?? 0n;
-    const startedAt = new Date(this.#space.runtime.wall());
+    const startedAt = new Date(this.#space.runtime.wall()).toJSON();
     const record = this.#recordOf(declared, after, newClaims.length > 0 ? startedAt : undefined);
     const claiming = newClaims.map(({ from, claimKey, entry }) => moving(from, put(claimKey, JSON.stringify({ ...entry, startedAt }))));
     const writes = [
@@ -280,7 +284,7 @@ class ConsumerLoop {
   }
 
   /** Returns the value of the own key. @param startedAt - start of the items that the same transaction claims */
-  #recordOf({ wants, holds, abandoned }: Declared, after: bigint, startedAt: Date | undefined): string {
+  #recordOf({ wants, holds, abandoned }: Declared, after: bigint, startedAt: string | undefined): string {
     const { settings, busySinceMs, client } = this.#consumer;
     const busySince = busySinceMs === undefined ? startedAt : new Date(busySinceMs);
     return JSON.stringify({

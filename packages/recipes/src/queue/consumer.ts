@@ -308,7 +308,7 @@ export class Consumer {
       (err: unknown) => ({ err }),
     );
     attempt.end();
-    return attempt.signal.aborted ? { err: attempt.signal.reason } : failure;
+    return attempt.interruption ?? failure;
   }
 
   #warn(code: string, text: string, err: unknown, id?: string): void {

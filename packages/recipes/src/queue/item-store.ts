@@ -6,11 +6,13 @@ import {
   isRetryable,
   type KeyValue,
   key,
+  type ListResult,
   list,
   type Namespace,
   prefix,
   put,
   type RequestOptions,
+  waitUntil,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { Overdue } from '../core/overdue.ts';
@@ -29,6 +31,7 @@ import {
   laterKey,
   readyKey,
   rootOf,
+  sequenceIn,
   tailKey,
   valueKey,
 } from './layout.ts';
@@ -64,6 +67,15 @@ interface Room {
   readonly version: bigint;
 }
 
+/** State of the queue before an `add`. */
+interface Counters {
+  /** Keys of the values that were looked for and found. */
+  readonly existing: ReadonlySet<string>;
+  readonly tails: readonly KeyValue[];
+  readonly added: KeyValue | undefined;
+  readonly hasConsumer: boolean;
+}
+
 /** Number of items that one object adds at a time. Far below `latenessMax`, so that they do not overtake each other too far. */
 const addsMax = 32;
 /** Number of writes with an unknown outcome that one object remembers. */
@@ -84,6 +96,8 @@ export class SharedStore implements ItemStore {
   readonly #noConsumer: Overdue;
   /** Markers of the writes with an unknown outcome, by id. A repeated `add` uses the same marker, so only one of the writes applies. */
   readonly #unknownWrites = new Map<string, string>();
+  /** Read that is not sent yet, with the keys of the values that it looks for. */
+  #nextRead: { readonly values: string[]; readonly found: Promise<Counters> } | undefined;
   #room: Room | undefined;
   /** Version that `added` has certainly reached. A lower one shows a restore. */
   #reached = 0n;
@@ -137,17 +151,10 @@ export class SharedStore implements ItemStore {
     const value = valueKey(entry.id);
     const tail = tailKey(entry.priority);
     for (let round = 0; ; round++) {
-      const reached = this.#reached;
-      const [existing, last, added, consumers] = await space
-        .txn()
-        .then(count(value), get(tail), get(keys.added), count(prefix(keys.consumers)))
-        .commit(rest());
+      // A generated id can exist only after a write of this call.
+      const { existing, tails, added, hasConsumer } = await this.#read(entry.id === unique && round === 0 ? [] : [value], rest, waiting);
       const version = added?.version ?? 0n;
-      if (version < reached) {
-        this.#room = undefined;
-        this.#reached = 0n;
-      }
-      if (existing?.count !== 0) {
+      if (existing.has(value)) {
         const state = await this.#stateOf(entry.id, rest());
         if (state !== undefined) return state;
         continue;
@@ -157,7 +164,7 @@ export class SharedStore implements ItemStore {
       // A room that was counted before the key `added` existed stays valid when the first add creates that key.
       const isSameKey = room.createRevision === 0n ? [] : [key(keys.added).createRevision.equals(room.createRevision)];
       const hasRoom = [...isSameKey, key(keys.added).version.lessThan(room.version)];
-      const sequence = Number(last?.version ?? 0n);
+      const sequence = sequenceIn(tails, entry.priority);
       const record = JSON.stringify(entry);
       const place =
         delayMs > 0
@@ -176,9 +183,48 @@ export class SharedStore implements ItemStore {
       if (version >= this.#reached) this.#reached = version + 1n;
       if (delayMs > 0) return undefined;
       this.#lastId = entry.id;
-      this.#noConsumer.set(consumers?.count === 0);
+      this.#noConsumer.set(!hasConsumer);
       return undefined;
     }
+  }
+
+  /**
+   * Reads the counters, together with the other calls of the same turn of the event loop. A call never joins a read that was sent
+   * before it began, so its item follows every item that was added by then.
+   */
+  async #read(values: readonly string[], rest: () => RequestOptions, waiting: AbortSignal): Promise<Counters> {
+    const shared = this.#nextRead;
+    if (shared !== undefined) {
+      shared.values.push(...values);
+      const join = (resolve: (found: Counters | undefined) => void): undefined => void shared.found.then(resolve, () => resolve(undefined));
+      const found = await waitUntil(this.#space, { signal: waiting }, join, (): never => {
+        throw waiting.reason;
+      });
+      // The failure may be due to the limits of the call that has sent it.
+      return found ?? (await this.#readNow(values, rest()));
+    }
+    const all = [...values];
+    const found = new Promise<void>((resolve) => this.#space.runtime.endOfTurn(resolve)).then(() => {
+      this.#nextRead = undefined;
+      return this.#readNow(all, rest());
+    });
+    this.#nextRead = { values: all, found };
+    return await found;
+  }
+
+  async #readNow(values: readonly string[], options: RequestOptions): Promise<Counters> {
+    const reached = this.#reached;
+    const { responses } = await this.#space
+      .txn()
+      .then(get(keys.added), list(prefix(keys.tails)), count(prefix(keys.consumers)), ...values.map(count))
+      .commit(options);
+    const [added, tails, consumers, ...counts] = responses as readonly [KeyValue | undefined, ListResult, ListResult, ...ListResult[]];
+    if ((added?.version ?? 0n) < reached) {
+      this.#room = undefined;
+      this.#reached = 0n;
+    }
+    const existing = new Set(values.filter((_, at) => counts[at]?.count !== 0));
+    return { existing, tails: tails.kvs, added, hasConsumer: consumers.count > 0 };
   }
 
   #afterFailedWrite(error: unknown, id: string, marker: string): { readonly succeeded: false } {

@@ -279,11 +279,11 @@ describe('in virtual time', () => {
     await c.run(others);
   });
 
-  test('adds that overlap share one count', async () => {
+  test('adds that overlap share one read and one count', async () => {
     await add('first');
     const mails = await queue(await c.client({ middleware: [counting] }), 'mails');
     await c.run(Promise.all(numbers(20).map((value) => mails.add(value))));
-    expect(calls).toBe(2 * 20 + 1);
+    expect(calls).toBe(20 + 2);
   });
 
   test('the doctor reports an item that waits long for busy consumers, and does not count its delay', async () => {

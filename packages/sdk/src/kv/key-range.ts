@@ -114,14 +114,22 @@ export class KeyPrefix {
   key(key: Key): Uint8Array {
     const bytes = toBytes(key);
     if (bytes.length === 0) throw invalidArgument('a key must not be empty');
-    return this.bytes.length === 0 ? bytes : concatBytes(this.bytes, bytes);
+    return this.bytes.length === 0 ? bytes : this.#before(bytes);
   }
 
   range(target: Target): WireRange {
     if (!isKeyRange(target)) return { key: this.key(target), rangeEnd: noBytes };
     const { start, end } = target;
     if (this.bytes.length === 0) return { key: start.length === 0 ? zero : start, rangeEnd: end ?? zero };
-    return { key: concatBytes(this.bytes, start), rangeEnd: end === undefined ? endOf(this.bytes) : concatBytes(this.bytes, end) };
+    return { key: this.#before(start), rangeEnd: end === undefined ? endOf(this.bytes) : this.#before(end) };
+  }
+
+  /** Uses Node's pool of buffers, because memory of its own for each key of a request is slow. */
+  #before(key: Uint8Array): Uint8Array {
+    const joined = Buffer.allocUnsafe(this.bytes.length + key.length);
+    joined.set(this.bytes);
+    joined.set(key, this.bytes.length);
+    return joined;
   }
 
   /** Removes the prefix from a stored key. */
