@@ -103,7 +103,12 @@ export function writeChange(target: FlagStore, change: PlannedChange, options: A
 export async function readChanges({ name: project, layout, store }: FlagStore, name: string): Promise<readonly FlagChange[]> {
   const key = layout.changesKeyOf('flag', name);
   const { keys } = await store.read([key]);
-  return storedIn(keys.get(key)).map(({ did, at, by, reason, flag, revision }) => ({
+  return changesIn(project, keys.get(key));
+}
+
+/** Returns the changes in the record of a flag, newest first. */
+export function changesIn(project: string, record: StoredKey | undefined): readonly FlagChange[] {
+  return storedIn(record).map(({ did, at, by, reason, flag, revision }) => ({
     kind: 'flag',
     subject: project,
     action: did,

@@ -115,7 +115,7 @@ export class FlagEditor {
 
   async remove(name: string, options: Options): Promise<bigint> {
     return await this.#change(
-      { action: 'remove', only: ['flag', name], plan: (now) => new Map([[this.#existing(now, name), undefined]]) },
+      { action: 'remove', only: ['flag', name], plan: (now) => new Map([[this.existing(now, name), undefined]]) },
       options,
     );
   }
@@ -132,11 +132,18 @@ export class FlagEditor {
   }
 
   async setPercent(name: string, percent: number, options: Options): Promise<bigint> {
-    const plan = (now: Snapshot): Writes => {
-      const key = this.#existing(now, name);
-      return new Map([[key, toStored(withPercent(name, Object(parsed(now, key)), percent))]]);
-    };
-    return await this.#change({ action: 'set', only: ['flag', name], plan }, options);
+    return await this.#change({ action: 'set', only: ['flag', name], plan: (now) => this.percentWrites(now, name, percent) }, options);
+  }
+
+  percentWrites(now: Snapshot, name: string, percent: number): Writes {
+    const key = this.existing(now, name);
+    return new Map([[key, toStored(withPercent(name, Object(parsed(now, key)), percent))]]);
+  }
+
+  /** Writes a definition as it was stored. Unlike `rollBack`, it needs no history. */
+  async restore(name: string, text: string, options: Options): Promise<bigint> {
+    const plan = (now: Snapshot): Writes => new Map([[this.existing(now, name), text]]);
+    return await this.#change({ action: 'roll back', only: ['flag', name], plan }, options);
   }
 
   async setDescription(name: string, description: string, options: Options): Promise<bigint> {
@@ -165,7 +172,7 @@ export class FlagEditor {
     const key = this.#init.layout.keyOf('kill', name);
     const plan = (now: Snapshot): Writes => {
       // With a misspelt name, the call would succeed without an effect.
-      this.#existing(now, name);
+      this.existing(now, name);
       return new Map([[key, options.by ?? '']]);
     };
     return await this.#change({ action: 'kill', only: ['flag', name], isSwitch: true, plan }, options);
@@ -175,7 +182,7 @@ export class FlagEditor {
   async revive(name: string, options: Options, isChecked = false): Promise<bigint> {
     const key = this.#init.layout.keyOf('kill', name);
     const plan = (now: Snapshot): Writes => {
-      if (isChecked && !now.keys.has(key)) this.#existing(now, name);
+      if (isChecked && !now.keys.has(key)) this.existing(now, name);
       return new Map([[key, undefined]]);
     };
     return await this.#change({ action: 'revive', only: ['flag', name], isSwitch: true, plan }, options);
@@ -188,7 +195,7 @@ export class FlagEditor {
     const plan = async (now: Snapshot): Promise<Writes> => {
       // The record of changes has the revision of a removal.
       const last = now.keys.get(key) ?? now.keys.get(layout.changesKeyOf('flag', name));
-      if (last === undefined && to === undefined) this.#existing(now, name);
+      if (last === undefined && to === undefined) this.existing(now, name);
       let earlier = await this.#versionAt(key, to ?? (last?.modRevision ?? 1n) - 1n, now, options);
       // The present definition may have been written several times.
       while (to === undefined && earlier !== undefined && earlier.value === now.keys.get(key)?.value)
@@ -318,7 +325,7 @@ export class FlagEditor {
 
   /** Plans to change a part of a flag. Its other fields stay, also those that `set` does not know. */
   #rewrite(now: Snapshot, name: string, change: (flag: FlagDefinition) => FlagDefinition): Writes {
-    const key = this.#existing(now, name);
+    const key = this.existing(now, name);
     const old: FlagDefinition = Object(parsed(now, key));
     if (typeof old.variants !== 'object' || old.variants === null)
       throw invalidArgument(`the flag ${name} is invalid, so nothing was written: set its whole definition`);
@@ -327,7 +334,7 @@ export class FlagEditor {
   }
 
   /** Returns the key of a flag. @throws ConclaveError `invalid-argument` if it does not exist */
-  #existing({ keys }: Snapshot, name: string): string {
+  existing({ keys }: Snapshot, name: string): string {
     const { layout, name: project } = this.#init;
     const key = layout.keyOf('flag', name);
     if (keys.has(key)) return key;

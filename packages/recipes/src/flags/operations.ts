@@ -17,6 +17,7 @@ import { isReadable, type Listing, type ListQuery, type Problem, readListing, wa
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../core/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule } from '../core/options.ts';
+import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts';
 import { holdingTime } from '../core/time.ts';
 import { FlagCompiler } from './flag-compiler.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
@@ -25,6 +26,7 @@ import {
   editRules,
   type FlagEditOptions,
   FlagEditor,
+  type FlagEditorInit,
   type FlagImport,
   type FlagImportOptions,
   type FlagRulesChange,
@@ -37,6 +39,8 @@ import { exportOf, type FlagExport, type FlagInfo, flagsIn } from './flag-info.t
 import type { FlagRule } from './flag-rules.ts';
 import type { FlagRollBackOptions } from './flags.ts';
 import { FlagLayout, flagsRoot, placeOf } from './layout.ts';
+import { prepareRollout, type RolloutPlan } from './rollout-plan.ts';
+import { RolloutRunner, type RolloutState } from './rollout-runner.ts';
 
 /** Selects flags. `name` and `prefix` concern the names of flags and evaluators. */
 export interface FlagFilter extends NameFilter {
@@ -89,6 +93,7 @@ const tables = {
   edit: new OperationTable<FlagChangeOptions>('a change of a flag', editRules),
   setRules: new OperationTable<ChangeOptions & FlagRulesOptions>('flags.setRules', { ...editRules, preview: aBoolean }),
   rollBack: new OperationTable<FlagChangeOptions & FlagRollBackOptions>('flags.rollBack', { ...editRules, to: aRevision }),
+  rollout: new OperationTable<StageOptions>('a rollout in stages', stageRules),
   import: new OperationTable<ChangeOptions & FlagImportOptions>('flags.import', importRules),
 };
 
@@ -105,6 +110,10 @@ const tables = {
  * await ops.flags.set('shop', 'new-checkout', rollout({ percent: 10 }));
  * await ops.flags.setPercent('shop', 'new-checkout', 50);
  * await ops.flags.rollBack('shop', 'new-checkout');
+ * const stages = { stages: ['25%', '50%'], soakMs: 10 };
+ * console.log((await ops.flags.planRollout('shop', 'new-checkout', stages)).percent); // 10
+ * const run = await ops.flags.startRollout('shop', 'new-checkout', stages);
+ * console.log((await run.result).outcome); // completed
  * await ops.flags.setDescription('shop', 'new-checkout', 'Checkout on one page');
  * const { audience } = await ops.flags.setRules('shop', 'new-checkout', [
  *   { conditions: [{ attribute: 'country', operator: 'is', values: ['de'] }], result: { variant: 'on' } },
@@ -207,6 +216,27 @@ export class FlagOperations {
     return this.#change(project, tables.edit, options, (editor, given) => editor.setPercent(name, percent, given));
   }
 
+  /** Returns the stages that `startRollout` would go through. Rejects as it would, and writes nothing. */
+  async planRollout(project: string, name: string, options: StageOptions): Promise<RolloutPlan> {
+    const checked = tables.rollout.check(options);
+    const { percent, stages, revision } = await prepareRollout(await targetOf(this.#operator.client, project), name, checked);
+    return { percent, stages: stages.map(({ text, amount }) => ({ stage: text, isSkipped: amount < percent })), revision };
+  }
+
+  /**
+   * Raises the percentage of a flag stage by stage, and skips the stages below the present one. A failed check restores the flag as it
+   * was before. Any other change of the flag ends the run. If the run is closed, or is without the store for 20 s, the flag stays.
+   *
+   * @throws ConclaveError `invalid-argument` for stages that are no percentages or are all below the present one, and for a flag that
+   * is not enabled; `permission-denied`, …
+   */
+  async startRollout(project: string, name: string, options: StageOptions): Promise<StagedRun<RolloutState>> {
+    const { client, by } = this.#operator;
+    const given = tables.rollout.check(options);
+    const checked = { ...given, ...authorshipIn(given, by) };
+    return await RolloutRunner.start(await prepareRollout(await targetOf(client, project), name, checked), checked);
+  }
+
   /** Changes the description of a flag. An empty text removes it. */
   setDescription(project: string, name: string, description: string, options: FlagChangeOptions = {}): Promise<Changed> {
     return this.#change(project, tables.edit, options, (editor, given) => editor.setDescription(name, description, given));
@@ -293,8 +323,12 @@ function compilerOf(client: Namespace, layout: FlagLayout): Promise<FlagCompiler
 }
 
 async function editorOf(client: Namespace, name: string): Promise<FlagEditor> {
+  return new FlagEditor(await targetOf(client, name));
+}
+
+async function targetOf(client: Namespace, name: string): Promise<FlagEditorInit> {
   const layout = new FlagLayout(name);
-  return new FlagEditor({ client, name, layout, compiler: await compilerOf(client, layout), store: etcdStore(client), isFixed: false });
+  return { client, name, layout, compiler: await compilerOf(client, layout), store: etcdStore(client), isFixed: false };
 }
 
 function queryOf(project: string, { name, since, before, limit, recordedOnly }: FlagHistoryOptions): HistoryQuery {
