@@ -71,6 +71,14 @@ onEveryTarget('conclave access', (target) => {
       expect((await run('changes')).stdout).toContain('ken (user linus)');
     });
 
+    test('refuses a rollout in stages without the permission, also if its first stage needs no write', async () => {
+      await run('flags create shop dark --percent 1');
+      const line = 'flags rollout shop dark --stages 1%,2% --soak 0s';
+      const reader = (await run('access add viewer --read-only')).stdout.trim();
+      expect(await runAt(reader, line)).toMatchObject(failed(5, 'the user may not roll out dark: grant'));
+      expect(await runAt((await run('access add releaser --operator')).stdout.trim(), line)).toMatchObject({ code: 0 });
+    });
+
     test('warns about a user of the same name, which keeps its wider role', async () => {
       await inProcess(['users', 'add', 'legacy', '--role', 'root'], { url: rootUrl(), stdin: 'secret' }).ended;
       expect((await run('access add legacy --read-only')).stderr).toContain('users remove legacy');

@@ -7,6 +7,7 @@ import { blocksOf } from './markdown.ts';
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
   'test/cli/access.test.ts': ['access'],
   'test/cli/cluster-guides.proof.ts': ['backups', 'clusters', 'tls', 'upkeep', 'users'],
+  'test/cli/stages.test.ts': ['trials'],
   'test/docs/tutorial.proof.ts': ['tutorial'],
   'test/frameworks/guides.proof.ts': ['nestjs'],
   'test/operations/manual-setup.proof.ts': ['manual-setup'],

@@ -14,11 +14,15 @@ export const exitCodes = {
   incomplete: { code: 9, meaning: '`doctor`, `status`: nothing is wrong as far as is known, but not everything could be checked' },
   warning: { code: 10, meaning: '`doctor`: the worst finding is a warning. `status`: a member is down or behind' },
   critical: { code: 11, meaning: '`doctor`: a finding is critical. `status`: there is no leader, or an alarm' },
-  unfinished: { code: 12, meaning: '`--wait`: the change was refused, the run has failed, or either is not done' },
+  unfinished: {
+    code: 12,
+    meaning:
+      '`--wait`: the change was refused, the run has failed, or either is not done. `--stages`: a stage has failed, or the trial was aborted',
+  },
   taken: { code: 75, meaning: '`lock`, `lead`, `once`: another process kept the turn, so the program was not started' },
   lost: { code: 76, meaning: '`lock`, `lead`, `once`: the turn was lost, so the program was ended or not started' },
-  'not-executable': { code: 126, meaning: '`lock`, `lead`, `once`: the program cannot be run' },
-  'no-program': { code: 127, meaning: '`lock`, `lead`, `once`: there is no such program' },
+  'not-executable': { code: 126, meaning: '`lock`, `lead`, `once`, `--check`: the program cannot be run' },
+  'no-program': { code: 127, meaning: '`lock`, `lead`, `once`, `--check`: there is no such program' },
   interrupted: {
     code: 130,
     meaning:

@@ -2,9 +2,9 @@ import type { Change, ChangeKind, ChangeList, HistoryOptions } from '@conclave/r
 import { type Command, confirmOptions, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { assertPermitted, Failure } from '../failure.ts';
-import { changeDetails, changeTable, undoLines } from '../output/change.ts';
+import { changeDetails, changeTable, isTrialEnd, undoLines } from '../output/change.ts';
 import { line } from '../output/layout.ts';
-import { age } from '../output/text.ts';
+import { age, shellWord } from '../output/text.ts';
 import { parseLimit, parseRevision, parseTime } from '../values.ts';
 
 /** Options of every list of changes. Their values are the `HistoryOptions` of the operations. */
@@ -106,6 +106,13 @@ export function latestOf(list: ChangeList): Change | undefined {
 export async function undoChange(change: Change, cli: Context): Promise<void> {
   const shown = await cli.forPeople(change);
   const { revision, action, subject, by, at } = shown;
+  // Whoever wants a failed trial undone must not hit the change before it.
+  if (isTrialEnd(change))
+    throw new Failure(
+      'usage',
+      `revision ${revision} is the end of a trial that has changed nothing, so there is nothing to undo`,
+      `To undo an earlier change, name its revision from "conclave config history ${shellWord(subject)}".`,
+    );
   await (await cli.operations()).changes.checkUndo(revision, cli.request);
   const plan = [
     line(

@@ -3,12 +3,15 @@ import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOpti
 import type { Context } from '../context.ts';
 import { exitCodes, Failure, missingValue, nearest } from '../failure.ts';
 import { decodeText } from '../files.ts';
-import { changeLine, changeTable, outcome } from '../output/change.ts';
+import { changeLine, changeTable, isTrialEnd, outcome } from '../output/change.ts';
 import { line, type View } from '../output/layout.ts';
 import { directoryTable, explanation, issuesText, progressTable, settingsTable, settingValue } from '../output/settings.ts';
 import { shellWord } from '../output/text.ts';
+import { trialNotice } from '../output/trials.ts';
 import { parseRevision } from '../values.ts';
 import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
+import { checkDetails, Stages } from './stages.ts';
+import { readTrial, runTrial, type TrialInput, trialOptions } from './trials.ts';
 
 interface Layer {
   readonly service: string;
@@ -16,19 +19,15 @@ interface Layer {
   readonly instance?: string;
 }
 
-interface Edit extends Layer {
+interface Edit extends Layer, TrialInput {
   readonly path: string;
-  readonly force?: boolean;
   readonly wait?: boolean;
-  readonly ifRevision?: string;
 }
 
 const serviceArgument: Parameters = { '<service>': 'Name of a service, or a layer such as shared, environment/prod or service/prod/cart' };
 const pathArguments: Parameters = { ...serviceArgument, '<path>': 'Path of the setting, such as http.timeoutMs' };
-const layerOptions: Parameters = {
-  '-e, --env <name>': 'Environment. Default: the only one that has the service, else "default"',
-  '--instance <name>': 'Use the layer of one instance',
-};
+const environmentOption: Parameters = { '-e, --env <name>': 'Environment. Default: the only one that has the service, else "default"' };
+const layerOptions: Parameters = { ...environmentOption, '--instance <name>': 'Use the layer of one instance' };
 const readOptions: Parameters = { ...layerOptions, '--reveal': 'Show secret values', ...watchOption };
 const waitOption: Parameters = { '--wait': 'Wait up to 30 s for the processes, and fail unless all accept' };
 const editOptions: Parameters = {
@@ -36,9 +35,14 @@ const editOptions: Parameters = {
   ...waitOption,
   '--force': 'Write although the check fails or a name looks mistyped',
   '--if-revision <revision>': { help: 'Write only if the setting was not changed after this revision', parse: parseRevision },
+  ...trialOptions,
   ...reasonOption,
   ...dryRunOption,
 };
+const trialDetails = [
+  'With --stages, a few processes with the option report try the change, and it is written only after the last stage. If a stage fails, or the command ends, they return to the old value.',
+  checkDetails('the names in CONCLAVE_SERVICE and CONCLAVE_ENVIRONMENT'),
+];
 
 const show: Command<Layer & { reveal?: boolean }> = {
   name: 'show',
@@ -57,6 +61,7 @@ const show: Command<Layer & { reveal?: boolean }> = {
       view: (settings) => [
         `Settings of ${target.subject}:`,
         settingsTable(settings),
+        settings.trial && ['', trialNotice(settings.trial)],
         instanceHint('show', config.namesOf(target), settings.instanceSettings, cli),
       ],
     });
@@ -77,9 +82,13 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
     const last = await cli.list({
       read: () => config.why(target, path, { reveal, ...cli.request }),
       watch: () => config.watchWhy(target, path, { reveal }),
-      view: (setting) => [explanation(setting), instanceHint('why', { ...config.namesOf(target), path }, setting.exceptions, cli)],
+      view: (setting) => [
+        explanation(setting),
+        setting.trial && ['', trialNotice(setting.trial)],
+        instanceHint('why', { ...config.namesOf(target), path }, setting.exceptions, cli),
+      ],
     });
-    if (cli.options.watch === true || last?.origins.length !== 0) return;
+    if (cli.options.watch === true || last?.origins.length !== 0 || last.trial !== undefined) return;
     cli.exitCode = exitCodes[last.problems.some(({ code }) => code === 'permission-denied') ? 'denied' : 'not-found'].code;
     const paths = (await config.get(target, cli.request)).settings.map((setting) => setting.path);
     const lastName = (one: string): string => one.slice(one.lastIndexOf('.') + 1);
@@ -89,15 +98,17 @@ const why: Command<Layer & { path: string; reveal?: boolean }> = {
   },
 };
 
-const set: Command<Edit & { value?: string; file?: string; secret?: boolean }> = {
+const set: Command<Edit & { value?: string; file?: string }> = {
   name: 'set',
   summary: 'Change a setting, after checking it against the schema of the service',
   details: [
     'The schema decides whether 500 is a number or a text. Lists and objects are JSON. A service reports its schema with the option report; without one, the change is written with a warning.',
     'Without a value, it is read from the standard input, or from a hidden prompt.',
+    ...trialDetails,
   ],
   examples: [
     ['Change a setting, and see whether the fleet takes it', "conclave config set cart http.timeoutMs 800 --wait --reason 'slow backend'"],
+    ['Try it on a few processes first', 'conclave config set cart http.timeoutMs 50 --stages 1,25%,100% --soak 2m --check ./error-rate.sh'],
     ['Only check it', 'conclave config set cart http.timeoutMs 800 --dry-run'],
     ['Set a secret, which is then never shown', 'conclave config set cart db.login --secret --file login.txt'],
   ],
@@ -109,21 +120,63 @@ const set: Command<Edit & { value?: string; file?: string; secret?: boolean }> =
   },
   complete: completeNames,
   async run(input, cli) {
+    const stages = await Stages.of(input, cli);
     const given = await cli.readValue(input.value, input.file);
     const value = typeof given === 'string' ? given : decodeText(given, input.file ?? 'the input').replace(/\n$/, '');
     if (value === '' && input.value === undefined) throw missingValue();
-    await edit(input, value, cli);
+    await (stages === undefined ? edit(input, value, cli) : editInStages(input, { value, stages }, cli));
   },
 };
 
 const unset: Command<Edit> = {
   name: 'unset',
   summary: 'Remove a setting from a layer, so that a lower one wins',
+  details: ['--stages and its options work as for "conclave config set".'],
   examples: [['Go back to the default', 'conclave config unset cart http.timeoutMs']],
   arguments: pathArguments,
   options: editOptions,
   complete: completeNames,
-  run: (input, cli) => edit(input, undefined, cli),
+  async run(input, cli) {
+    const stages = await Stages.of(input, cli);
+    await (stages === undefined ? edit(input, undefined, cli) : editInStages(input, { value: undefined, stages }, cli));
+  },
+};
+
+const promote: Command<Layer> = {
+  name: 'promote',
+  isAlsoName: true,
+  summary: 'Skip the remaining stages of a trial, and write its values for all processes',
+  examples: [['The trial looks good, and I cannot wait', 'conclave config promote cart']],
+  arguments: serviceArgument,
+  options: { ...environmentOption, ...reasonOption, ...confirmOptions },
+  complete: completeServices,
+  async run(input, cli) {
+    const { subject } = await targetOf(input, cli);
+    const trial = await readTrial(subject, cli);
+    const { id } = trial;
+    const plan = [trialNotice(await cli.forPeople(trial)), `This writes its values to ${subject}, for all processes.`];
+    if (!(await cli.confirm('Promote it?', plan, { trial }))) return;
+    const changed = await (await cli.operations()).trials.promote({ subject }, { id, ...cli.change });
+    cli.show({ ...changed, id, subject }, `Promoted the trial ${id} of ${subject} (revision ${changed.revision}).`);
+  },
+};
+
+const abort: Command<Layer> = {
+  name: 'abort',
+  isAlsoName: true,
+  summary: 'End a trial, so that its processes return to the old values',
+  examples: [['End the trial that a pipeline runs', "conclave config abort cart --reason 'orders are slow'"]],
+  arguments: serviceArgument,
+  options: { ...environmentOption, ...reasonOption, ...dryRunOption },
+  complete: completeServices,
+  async run(input, cli) {
+    const { subject } = await targetOf(input, cli);
+    const trial = await readTrial(subject, cli);
+    const { id } = trial;
+    if (cli.isDryRun([trialNotice(await cli.forPeople(trial)), 'This aborts it.'], { trial })) return;
+    const changed = await (await cli.operations()).trials.abort({ subject }, { id, ...cli.change });
+    cli.show({ ...changed, id, subject }, `Aborted the trial ${id} of ${subject} (revision ${changed.revision}).`);
+  },
 };
 
 const progress: Command<Layer & { revision?: string; wait?: boolean }> = {
@@ -212,7 +265,7 @@ export const config: Command<Partial<Layer> & { reveal?: boolean }> = {
   arguments: { '[service]': 'Show the settings of this service, as "show" does' },
   options: readOptions,
   changeKind: 'setting',
-  verbs: [show, why, set, unset, progress, history, undo],
+  verbs: [show, why, set, unset, promote, abort, progress, history, undo],
   async run(input, cli) {
     if (input.service !== undefined) return await show.run?.({ ...input, service: input.service }, cli);
     if (input.env !== undefined || input.instance !== undefined)
@@ -269,14 +322,14 @@ async function progressHeading(target: Target, revision: string | undefined, cli
   if (cli.options.json === true || (revision === undefined && cli.options.watch === true)) return current;
   const before = revision === undefined ? undefined : BigInt(revision) + 1n;
   // The progress is of use without the history too, and reports the faults of the target itself.
-  const found = await (await cli.operations()).config.history(target, { before, limit: 1, ...cli.request }).catch(() => undefined);
-  const change = await cli.forPeople(found?.changes[0]);
+  const found = await (await cli.operations()).config.history(target, { before, limit: 20, ...cli.request }).catch(() => undefined);
+  const change = await cli.forPeople(found?.changes.find((one) => !isTrialEnd(one)));
   if (revision === undefined) return [current, change && line('The latest is ', changeLine(change))];
   return line('Progress of ', change?.revision === revision ? changeLine(change) : `change ${revision}.`);
 }
 
 /** Sets a value, or removes the setting for undefined. */
-async function edit(input: Edit & { secret?: boolean }, value: string | undefined, cli: Context): Promise<void> {
+async function edit(input: Edit, value: string | undefined, cli: Context): Promise<void> {
   const { config } = await cli.operations();
   const target = await targetOf(input, cli, true);
   const { path, force, ifRevision, secret } = input;
@@ -310,6 +363,18 @@ async function edit(input: Edit & { secret?: boolean }, value: string | undefine
     cli.terminal.say(cli.withConnection(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`));
   if (fleet?.isComplete === false && changed.revision !== '0')
     cli.terminal.say(cli.withConnection(`The change stays. To take it back: conclave changes undo ${changed.revision}`));
+}
+
+/** Makes the same change as a trial. */
+async function editInStages(input: Edit, { value, stages }: { value: string | undefined; stages: Stages }, cli: Context): Promise<void> {
+  const target = await targetOf(input, cli, true);
+  const end = await runTrial({ ...target, setting: [input.path, value], stages }, input, cli);
+  if (end === undefined) return;
+  const { id, subject, revision } = end;
+  if (cli.options.json !== true)
+    cli.terminal.print(`The trial ${id} has completed, and its change is written to ${subject} (revision ${revision}).`);
+  const fleet = input.wait === true ? await waitFor(target, revision, cli) : undefined;
+  cli.show({ ...end, progress: fleet }, fleet && progressTable(await cli.forPeople(fleet)));
 }
 
 /** Says which value now applies, and warns if the change was not checked or a higher layer hides it. */

@@ -11,6 +11,7 @@ import { count, jsonText } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
 import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 import { type Attribute, contextOf, type Definition, definitionOf, definitionOptions, parseAttribute, parsePercent } from './flag-input.ts';
+import { checkDetails, type StageInput, Stages, stageOptions } from './stages.ts';
 
 interface Named {
   readonly project: string;
@@ -133,16 +134,34 @@ const set: Command<Named & Definition> = {
   },
 };
 
-const rollout: Command<Named & { percent: number }> = {
+const rollout: Command<Named & StageInput & { percent?: number }> = {
   name: 'rollout',
-  summary: 'Change the percentage of a flag',
-  details: ['Raising it keeps those who had the flag. The users and conditions of the flag stay.'],
-  examples: [['Give a flag to a quarter', 'conclave flags rollout shop new-checkout 25']],
-  arguments: { ...named.arguments, '<percent>': { help: 'From 0 to 100, with up to two decimals', parse: parsePercent } },
-  options: { ...reasonOption, ...dryRunOption },
+  summary: 'Change the percentage of a flag, at once or in stages',
+  details: [
+    'Raising it keeps those who had the flag. The users and conditions of the flag stay.',
+    'With --stages, a failed check restores the flag, and any other change of the flag ends the command. If the command is interrupted, the flag stays. Stages below its percentage are skipped, so the same line goes on from there.',
+    checkDetails('the names in CONCLAVE_PROJECT and CONCLAVE_FLAG'),
+  ],
+  examples: [
+    ['Give a flag to a quarter', 'conclave flags rollout shop new-checkout 25'],
+    [
+      'Raise it while few requests fail',
+      'conclave flags rollout shop new-checkout --stages 1%,10%,50%,100% --soak 10m --check ./error-rate.sh',
+    ],
+  ],
+  arguments: { ...named.arguments, '[percent]': { help: 'From 0 to 100, with up to two decimals', parse: parsePercent } },
+  options: {
+    ...stageOptions('Rising percentages to go through in place of one, such as 1%,10%,50%,100%'),
+    ...reasonOption,
+    ...dryRunOption,
+  },
   complete: completeNames,
   async run(input, cli) {
     const { project, flag, percent } = input;
+    if (percent !== undefined && input.stages !== undefined) throw new Failure('usage', 'pass a percentage or --stages, not both');
+    const stages = await Stages.of(input, cli);
+    if (stages !== undefined) return await rollOutInStages(input, stages, cli);
+    if (percent === undefined) throw new Failure('usage', 'the percentage is missing: pass one such as 25, or --stages 1%,10%,100%');
     const old = await readFlag(input, cli);
     const step = `${flag} in ${project}${old.percent === null ? '' : ` from ${old.percent}%`} to ${percent}%`;
     if (cli.isDryRun(`This changes ${step}.`, { flag: old, percent })) return;
@@ -326,6 +345,24 @@ export const flags: Command<{ project?: string }> = {
   changeKind: 'flag',
   verbs: [list, show, evaluate, kill, revive, rollout, create, set, describe, remove, history, undo, importFile, exportFile],
 };
+
+async function rollOutInStages({ project, flag }: Named, stages: Stages, cli: Context): Promise<void> {
+  await readFlag({ project, flag }, cli);
+  const ops = await cli.operations();
+  const options = stages.options({ CONCLAVE_PROJECT: project, CONCLAVE_FLAG: flag });
+  const plan = await ops.flags.planRollout(project, flag, options);
+  const listed = (isSkipped: boolean): string => plan.stages.flatMap((one) => (one.isSkipped === isSkipped ? one.stage : [])).join(', ');
+  const course = [
+    `This takes ${flag} in ${project} from ${plan.percent}% through ${listed(false)}.`,
+    listed(true) !== '' && `It skips ${listed(true)}, which the flag is past already.`,
+    stages.course,
+  ];
+  if (cli.isDryRun(course, plan)) return;
+  cli.terminal.say(course);
+  const run = await ops.flags.startRollout(project, flag, options);
+  const end = await stages.follow(run, { reach: ({ percent }) => `${flag} is at ${percent}%` });
+  cli.show(end, outcome(end, `Rolled ${flag} in ${project} out to ${end.percent}%`, `${flag} was at ${end.percent}% already`));
+}
 
 /** Returns the flags of all projects, of one, or exactly one flag. Rejects a name that does not exist. */
 async function readFlags(

@@ -7,6 +7,11 @@ export function outcome({ revision }: Changed, done: string, unchanged: string):
   return revision === '0' ? `${unchanged}, so nothing was changed.` : `${done} (revision ${revision}).`;
 }
 
+/** Returns whether an entry records a trial that has ended without a change. */
+export function isTrialEnd({ kind, action }: Change): boolean {
+  return kind === 'setting' && action.startsWith('trial-');
+}
+
 export function changeTable({ changes, hasMore }: ChangeList): View {
   const rows = changes.map((change) => [
     change.revision,
@@ -52,10 +57,7 @@ export function changeDetails(change: Change): View {
       '',
       tinted('strong', name),
       hidden === null
-        ? details([
-            ['  Before', shown(old)],
-            ['  After', shown(value)],
-          ])
+        ? details([!isTrialEnd(change) && ['  Before', shown(old)], [isTrialEnd(change) ? '  Tried' : '  After', shown(value)]])
         : `  The values are hidden (${hidden}).`,
     ]),
   ];

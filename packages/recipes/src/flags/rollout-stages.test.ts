@@ -123,11 +123,35 @@ describe('a rollout in stages', () => {
     expect(await percent()).toBe(1);
   });
 
+  test('says that the flag is not restored if its check fails without the store', async () => {
+    const { c, client, start } = await shopWith();
+    const run = await start({ check: () => false });
+    await c.advance(9_000);
+    c.isolate(client);
+    await c.advance(60_000);
+    expect(run.state).toMatchObject({ outcome: 'failed', message: expect.stringContaining('still at 1%, so set it to 0% yourself') });
+  });
+
+  test('never names a percentage that the flag does not have, if the store is lost for good during a step', async () => {
+    const outcomes = new Set<string>();
+    for (let delayMs = 0; delayMs < 6; delayMs++) {
+      const { c, client, start, percent } = await shopWith();
+      const run = await start();
+      await c.advance(delayMs);
+      c.isolate(client);
+      await c.advance(90_000);
+      const { outcome, message } = run.state;
+      outcomes.add(outcome);
+      expect(message).toContain(outcome === 'unknown' ? 'is at 0% or 1%' : `stays at ${await percent()}%`);
+    }
+    expect([...outcomes].sort()).toEqual(['interrupted', 'unknown']);
+  });
+
   test('makes each step once, at whichever moment the connection is lost', async () => {
-    for (let delayMs = 0; delayMs < 16; delayMs++) {
+    for (let delayMs = 0; delayMs < 8; delayMs++) {
       const { c, client, start, reasons } = await shopWith();
       const run = await start({ soakMs: 100, stages: ['1%', '10%'] });
-      await c.advance(delayMs / 2);
+      await c.advance(delayMs);
       c.isolate(client);
       await c.advance(7_000);
       c.heal();

@@ -1,0 +1,79 @@
+/** Trials of settings, for the verbs of `config`. */
+import type { TrialInfo, TrialState } from '@conclave/recipes/operations';
+import type { Parameters } from '../command.ts';
+import type { Context } from '../context.ts';
+import { assertPermitted, Failure } from '../failure.ts';
+import { line } from '../output/layout.ts';
+import { shellWord } from '../output/text.ts';
+import { participants, planLines, triedSettings } from '../output/trials.ts';
+import { type StageInput, type Stages, stageOptions } from './stages.ts';
+
+type Setting = readonly [path: string, value: string | undefined];
+
+export interface TrialInput extends StageInput {
+  readonly also?: readonly Setting[];
+  readonly force?: boolean;
+  readonly secret?: boolean;
+  readonly ifRevision?: string;
+}
+
+export const trialOptions: Parameters = {
+  ...stageOptions('Try it first on rising numbers or shares of the processes, such as 1,25%,100%'),
+  '--also <path=value>': { help: 'Further setting to try together with it', parse: parseSetting, isRepeatable: true },
+};
+
+/** Runs a trial to its end. Resolves with its last state if it has completed, and with undefined after a dry run. */
+export async function runTrial(
+  { subject, setting, stages }: { readonly subject: string; readonly setting: Setting; readonly stages: Stages },
+  { also = [], force, secret, ifRevision }: TrialInput,
+  cli: Context,
+): Promise<TrialState | undefined> {
+  const { config, trials } = await cli.operations();
+  const all = [setting, ...also];
+  const paths = all.map(([path]) => path);
+  const repeated = paths.find((path, at) => paths.indexOf(path) < at);
+  if (repeated !== undefined) throw new Failure('usage', `--also names ${repeated} again: give each setting once`);
+  const settings = Object.fromEntries(all);
+  const { service = '', environment = '' } = config.namesOf({ subject });
+  const options = {
+    ...stages.options({ CONCLAVE_SERVICE: service, CONCLAVE_ENVIRONMENT: environment }),
+    isText: true,
+    force,
+    secret,
+    ifRevision,
+  };
+
+  const plan = await trials.plan({ subject }, settings, options);
+  const course = [planLines(plan), stages.course];
+  if (cli.isDryRun([`This tries a change of ${paths.join(', ')} in ${subject}.`, course], plan)) return undefined;
+  cli.terminal.say(course);
+  const run = await trials.start({ subject }, settings, options);
+  cli.terminal.say(
+    line(`The trial ${run.state.id} tries `, triedSettings(run.state), ` in ${subject}.`),
+    cli.withConnection(`To end it, press Ctrl-C, or run: conclave config abort ${shellWord(subject)}`),
+  );
+  return await stages.follow<TrialState>(run, {
+    reach: participants,
+    hints: ({ outcome }) =>
+      outcome === 'unknown' ? [] : ['The trial has written nothing, and its processes return to the stored settings.'],
+  });
+}
+
+/** Returns the trial of a service. Rejects if there is none. */
+export async function readTrial(subject: string, cli: Context): Promise<TrialInfo> {
+  const settings = await (await cli.operations()).config.get({ subject }, cli.request);
+  if (settings.trial !== undefined) return settings.trial;
+  assertPermitted(settings);
+  throw new Failure(
+    'not-found',
+    `${subject} has no trial`,
+    `"conclave config history ${shellWord(subject)}" shows how earlier ones ended.`,
+  );
+}
+
+function parseSetting(text: string): Setting {
+  const at = text.indexOf('=');
+  // Does not quote the text, which may be a secret.
+  if (at < 1) throw new Error('it is not written as path=value');
+  return [text.slice(0, at), text.slice(at + 1)];
+}

@@ -1,0 +1,108 @@
+import { spawn, spawnSync } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { accessSync, constants, statSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { stripVTControlCharacters } from 'node:util';
+import { Failure, fileProblemOf } from '../failure.ts';
+import { Family, machineTime, markVariable } from './family.ts';
+import { shellPath } from './launch.ts';
+
+/** Time between SIGTERM and SIGKILL. */
+const graceMs = 1_000;
+/** Time to wait for the end of the output, which a daemon that the check has started may keep open. */
+const drainMs = 500;
+const keptCharacters = 8_192;
+const hasShell = process.platform !== 'win32';
+
+/** Line for a shell that decides whether a stage passes. It gets no input, and its output is only used as the reason of a failure. */
+export class Check {
+  readonly #line: string;
+  readonly #env: NodeJS.ProcessEnv;
+  #running: Promise<unknown> | undefined;
+
+  /** @throws Failure if the line is invalid, or begins with a program that cannot be run */
+  constructor(line: string, env: NodeJS.ProcessEnv) {
+    this.#line = line;
+    this.#env = env;
+    if (hasShell) assertRunnable(line, env);
+  }
+
+  /** Rejects with the last line of the output unless the exit code is 0. The signal ends the check with all that it has started. */
+  run(variables: Readonly<Record<string, string>>, signal: AbortSignal): Promise<void> {
+    const running = this.#run(variables, signal);
+    // The caller gets the failure.
+    this.#running = running.catch(() => undefined);
+    return running;
+  }
+
+  /** Resolves once no process of the latest run is left. */
+  async ended(): Promise<void> {
+    await this.#running;
+  }
+
+  async #run(variables: Readonly<Record<string, string>>, signal: AbortSignal): Promise<void> {
+    const mark = randomUUID();
+    const family = new Family(mark, process.pid);
+    // An outer `conclave lock` must still find its mark.
+    const env = { ...this.#env, ...variables, [markVariable]: `${this.#env[markVariable] ?? ''} ${mark}`.trim() };
+    // One pipe keeps the order of both streams. In its own session, the check does not fail of a Ctrl-C that is meant for the command.
+    const line = hasShell ? `exec 2>&1; ${this.#line}` : this.#line;
+    const child = spawn(line, { shell: true, env, stdio: ['ignore', 'pipe', 'pipe'], detached: hasShell });
+    family.root = child.pid;
+    let output = '';
+    for (const stream of [child.stdout, child.stderr])
+      stream.setEncoding('utf8').on('data', (text: string) => {
+        output = (output + text).slice(-keptCharacters);
+      });
+    const closed = new Promise((resolve) => child.once('close', resolve));
+    try {
+      await once(child, 'exit', { signal });
+      family.spared = 'daemons';
+    } finally {
+      await family.end(machineTime() + graceMs);
+      await Promise.race([closed, sleep(drainMs, undefined, { ref: false })]);
+      child.stdout.destroy();
+      child.stderr.destroy();
+    }
+    if (child.exitCode === 0) return;
+    const last = stripVTControlCharacters(output)
+      .trim()
+      .split(/[\r\n]/)
+      .at(-1);
+    throw new Error(last || (child.signalCode === null ? `it exited with ${child.exitCode}` : `it died of ${child.signalCode}`));
+  }
+}
+
+function assertRunnable(line: string, env: NodeJS.ProcessEnv): void {
+  const syntax = spawnSync(shellPath, ['-n', '-c', '--', line], { env, encoding: 'utf8' });
+  if (syntax.error !== undefined) throw new Failure('no-program', `--check needs ${shellPath}: ${fileProblemOf(syntax.error)}`);
+  if (syntax.status !== 0) throw new Failure('usage', `--check is not a valid line for a shell: ${syntax.stderr.trim()}`);
+  // Only the shell knows the meaning of any other first word, such as one with a variable.
+  const [, plain, quoted] = /^\s*(?:([\w@%+:,./-]+)|'([^']+)')(?=$|[\s;|&])(?!\s*\()/.exec(line) ?? [];
+  const file = plain ?? quoted;
+  if (file === undefined) return;
+  const missing = new Failure(
+    'no-program',
+    `--check: there is no program "${file}"`,
+    'Check PATH, or write ./ before a file of this folder.',
+  );
+  if (!file.includes('/')) {
+    if (spawnSync(shellPath, ['-c', 'command -v -- "$1"', 'conclave', file], { env }).status !== 0) throw missing;
+    return;
+  }
+  let problem: string | undefined;
+  try {
+    accessSync(file, constants.X_OK);
+    if (statSync(file).isDirectory()) problem = 'it is a folder';
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === 'ENOENT') throw missing;
+    problem = fileProblemOf(error);
+  }
+  if (problem !== undefined)
+    throw new Failure(
+      'not-executable',
+      `--check: cannot run "${file}": ${problem}`,
+      'Name a file that you may execute: "chmod +x" allows that.',
+    );
+}
