@@ -1,9 +1,9 @@
 // Tests of trials in virtual time. test/sim has the model with crashes at every step.
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type ConfigOptions, config } from '@conclave/recipes';
+import { type Config, type ConfigOptions, config } from '@conclave/recipes';
 import { operations, type TrialOptions } from '@conclave/recipes/operations';
-import { prefix } from '@conclave/sdk';
+import { type Client, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { captureWarnings, ScratchDir } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
@@ -25,6 +25,7 @@ async function fleetOf(size: number, options: Options | ((at: number) => Options
   const c = await cluster({ size: 1 });
   const client = await c.client({ identity: { application: 'conclave', host: 'laptop', pid: 1 } });
   const ops = operations(client, { by: 'ada' });
+  const processes: { client: Client; settings: Config<z.infer<typeof schema>>; seen: number[] }[] = [];
   const add = async (own: Options = {}) => {
     const pid = 100 + processes.length;
     const connection = await c.client({ identity: { application: 'cart', host: 'web', pid } });
@@ -36,7 +37,6 @@ async function fleetOf(size: number, options: Options | ((at: number) => Options
     processes.push(added);
     return added;
   };
-  const processes: Awaited<ReturnType<typeof add>>[] = [];
   for (let at = 0; at < size; at++) await add(typeof options === 'function' ? options(at) : options);
   return {
     c,
@@ -104,6 +104,25 @@ describe('a trial that passes', () => {
     expect(processes.map(({ state }) => state)).toEqual(['unaffected', 'waiting', 'waiting', 'waiting', 'unsupported']);
     await f.start();
     expect(f.values()).toEqual([7, 50, 1_000, 1_000]);
+  });
+
+  test('leaves out a process between its participants, and names one whose report was deleted and written again', async () => {
+    await using f = await fleetOf(4, (at) => ({ instance: `i${at}` }));
+    const [first] = (await f.c.run(f.client.list(prefix('conclave/config/1/process/'), { sort: { by: 'createRevision' } }))).kvs;
+    await f.c.run(f.client.delete(first?.key ?? ''));
+    await f.c.run(f.ops.config.set({ service: 'cart', instance: 'i2' }, 'http.timeoutMs', 7));
+    await f.c.run(f.ops.config.set('cart', 'http.retries', 4));
+    await f.c.advance(1_000);
+    const trial = await f.start({ stages: ['100%'] });
+    expect(trial.state.processes.map(({ instance, state }) => `${instance} ${state}`)).toEqual([
+      'i1 trying',
+      'i2 unaffected',
+      'i3 trying',
+      'i0 trying',
+    ]);
+    await f.c.run(f.client.delete('conclave/config/1/instance/default/cart/i2/http.timeoutMs'));
+    await f.c.advance(1_000);
+    expect(f.values()).toEqual([50, 50, 1_000, 50]);
   });
 
   test('gives the place of a process that closes or drains to another, which soaks for the whole time', async () => {
@@ -274,6 +293,18 @@ describe('a trial ends', () => {
       [1_000, 50],
     ]);
     expect((await f.changes()).map(({ action, by }) => `${action} ${by}`)).toEqual(['set bob', 'trial-aborted bob']);
+  });
+
+  test('as completed if it was promoted and changed again while its runner was paused', async () => {
+    await using f = await fleetOf(2);
+    const { trials, config: settings } = operations(await f.c.client());
+    const trial = await f.start();
+    f.c.pause(f.client);
+    const { revision } = await f.c.run(trials.promote('cart'));
+    await f.c.run(settings.set('cart', 'http.timeoutMs', 70));
+    f.c.resume(f.client);
+    expect(await f.c.run(trial.result)).toMatchObject({ outcome: 'completed', revision });
+    expect((await f.changes()).map(({ action }) => action)).toEqual(['set', 'set']);
   });
 
   test('when it is closed, or its client', async () => {

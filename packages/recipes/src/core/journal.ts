@@ -27,6 +27,8 @@ export interface Recording extends Authorship {
   isSecret?(key: string, value: string): boolean;
   /** Edits to record in place of the writes, for a change that was tried and not made. */
   readonly attempted?: readonly Partial<Edit>[];
+  /** Id of the trial that the change ends. */
+  readonly trial?: string | undefined;
 }
 
 /** Change of one key. */
@@ -87,7 +89,7 @@ export async function surplusOf({ client, scope }: Recording, options: RequestOp
 
 /** Returns the writes that record a change, and delete the surplus. Returns none if no value changes. */
 export function journalWrites(recording: Recording, now: Snapshot, writes: Writes, surplus: readonly string[]): Writes {
-  const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted } = recording;
+  const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted, trial } = recording;
   const made = [...writes].flatMap(([key, value]): object[] => {
     const old = now.keys.get(key)?.value;
     if (old === value || isEdit?.(key) === false) return [];
@@ -104,6 +106,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
     ...processOf(client),
     action,
     undoes: undoes?.toString(),
+    trial,
   };
   let text = JSON.stringify({ ...head, edits });
   if (Buffer.byteLength(text) > entryBytesMax)
@@ -114,7 +117,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
 }
 
 /** Returns the entries of the changes that have read this revision or a later one. */
-export function entriesFrom({ scope }: Recording, revision: bigint): KeyRange {
+export function entriesFrom({ scope }: Pick<Recording, 'scope'>, revision: bigint): KeyRange {
   return range(`${journalRoot}${scope}/${hexOf(revision)}`, `${journalRoot}${scope}0`);
 }
 

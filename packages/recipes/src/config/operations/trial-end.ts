@@ -1,10 +1,11 @@
 /** Makes the last write of a trial, for the process that runs it or for any other. */
 
-import { ConclaveError, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, type KeyRange, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
 import { compareAndSwap } from '../../core/compare-and-swap.ts';
 import { describeProcess } from '../../core/identity.ts';
-import type { Authorship, Edit } from '../../core/journal.ts';
+import { type Authorship, type Edit, entriesFrom } from '../../core/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
+import { parseRecord } from '../../core/listing.ts';
 import type { Verdict } from '../../core/stages.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
 import { byKey, type LayerAddress, type Layers, namesOf, subjectOf } from '../storage/layout.ts';
@@ -27,7 +28,14 @@ export interface Trial {
 }
 
 /** Begins the `action` of the journal's entry for a trial that has changed nothing. The outcome follows. */
-export const returnAction = 'trial-';
+const returnAction = 'trial-';
+
+/** End of a trial, as the journal has it. */
+export interface RecordedEnd {
+  /** Undefined if the values were written. */
+  readonly verdict: Verdict | undefined;
+  readonly revision: bigint;
+}
 
 /**
  * Writes the values to the layer, as one ordinary change, and deletes the key of the trial in the same transaction.
@@ -71,27 +79,55 @@ function notPromoted({ id }: TrialRecord, cause: string): ConclaveError {
 /**
  * Deletes the key of a trial, and records the verdict in the journal. Resolves with the revision, or with 0 if the key is gone.
  *
- * @param options - with `isGone`, only records the verdict
+ * @param options - with `isGone`, only records the verdict, and resolves with 0 if the journal has an end already
  */
 export function returnTrial(
-  { client, place, record }: Trial,
+  trial: Trial,
   { outcome, message }: Verdict,
   options: Pick<Authorship, 'by'> & RequestOptions & { readonly isGone?: boolean },
 ): Promise<bigint> {
+  const { client, place, record } = trial;
   const { names } = place;
   const key = trialKeyOf(names);
   const attempted = record.edits.map((edit): Partial<Edit> => {
     const tried = triedKeyOf(settingKeyOf(names, edit));
     return edit.isSecret ? { key: tried, hidden: 'secret' } : { key: tried, value: edit.text ?? null };
   });
-  const plan = ({ keys }: Snapshot): Writes => {
+  const plan = (now: Snapshot): Writes => {
     // The key may be that of a later trial. An entry needs a write, so this deletes a key that never exists.
-    if (options.isGone) return new Map([[triedKeyOf(key), undefined]]);
-    return new Map(trialIn(byKey(keys.values()), names)?.id === record.id ? [[key, undefined]] : []);
+    if (options.isGone) return new Map(endIn(now, record) ? [] : [[triedKeyOf(key), undefined]]);
+    return new Map(trialIn(byKey(now.keys.values()), names)?.id === record.id ? [[key, undefined]] : []);
   };
   const reason = `${message}${record.reason === null ? '' : ` (its reason: ${record.reason})`}`;
-  const recording = { client, scope: `config/${subjectOf(place)}`, action: returnAction + outcome, by: options.by, reason, attempted };
-  return compareAndSwap(etcdStore(client), { subject: 'settings', targets: [key], record: recording, plan }, options);
+  const recording = { client, scope: scopeOf(place), action: returnAction + outcome, by: options.by, reason, attempted, trial: record.id };
+  const targets = [options.isGone ? entriesSince(trial) : key];
+  return compareAndSwap(etcdStore(client), { subject: 'settings', targets, record: recording, plan }, options);
+}
+
+/** Finds the end of a trial in the journal, which has it also after later changes. @throws ConclaveError `permission-denied`, … */
+export async function readEnd(trial: Trial, options: RequestOptions): Promise<RecordedEnd | undefined> {
+  return endIn(await etcdStore(trial.client).read([entriesSince(trial)], options), trial.record);
+}
+
+function endIn({ keys }: Snapshot, { id }: TrialRecord): RecordedEnd | undefined {
+  for (const kv of keys.values() as Iterable<KeyValue>) {
+    const { trial, action, reason } = parseRecord(kv, [], Object) ?? {};
+    if (trial !== id) continue;
+    const outcome = String(action).slice(returnAction.length) as Verdict['outcome'];
+    return {
+      verdict: String(action).startsWith(returnAction) ? { outcome, message: String(reason) } : undefined,
+      revision: kv.createRevision,
+    };
+  }
+  return undefined;
+}
+
+function entriesSince({ place, record }: Trial): KeyRange {
+  return entriesFrom({ scope: scopeOf(place) }, record.since);
+}
+
+function scopeOf(place: LayerAddress): string {
+  return `config/${subjectOf(place)}`;
 }
 
 /** Returns the sentence for a trial that has ended without a change, such as `the trial 1f3a failed at stage 1 of 3: …`. */

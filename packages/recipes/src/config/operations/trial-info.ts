@@ -5,7 +5,7 @@ import type { Stage } from '../../core/stages.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
 import { byKey, locate, namesOf, placeOf, prefixBelow, type Stored, subjectOf, withChanges } from '../storage/layout.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';
-import { changesOfTrial, type TrialEdit, type TrialRecord } from '../storage/trial-record.ts';
+import { changesOfTrial, type Span, type TrialEdit, type TrialRecord, takesPart } from '../storage/trial-record.ts';
 import { areRelated, merged, valueAt } from '../values/setting.ts';
 import { fromStored, valueFields } from '../values/typed-text.ts';
 import { withLocal } from './change-check.ts';
@@ -105,15 +105,30 @@ export class TrialFleet {
     return (order === 'oldest' ? able : able.reverse()).sort((one, other) => other.changes - one.changes).map(({ id }) => id);
   }
 
+  /** Returns the fewest spans that name the chosen processes, and no other that could take part. */
+  spansOf(isChosen: (id: string) => boolean): readonly Span[] {
+    const spans: [number, number][] = [];
+    let open: [number, number] | undefined;
+    for (const { id, createdAt } of this.#processes.filter(({ hasTrials }) => hasTrials)) {
+      if (!isChosen(id)) open = undefined;
+      else if (open !== undefined) open[1] = Number(createdAt);
+      else {
+        open = [Number(createdAt), Number(createdAt)];
+        spans.push(open);
+      }
+    }
+    return spans;
+  }
+
   /** @param record - undefined before the trial has begun */
   processes(record?: TrialRecord): readonly TrialProcess[] {
-    const participants = new Set(record?.participants);
-    return this.#processes.map(({ id, instance, process, hasTrials, changes, trial }) => {
+    return this.#processes.map(({ id, createdAt, instance, process, hasTrials, changes, trial }) => {
       const answer = trial?.id === record?.id ? trial : undefined;
       const reason = answer?.failure ?? null;
       const outside = changes === 0 ? 'unaffected' : hasTrials ? 'waiting' : 'unsupported';
       const inside = reason !== null ? 'failed' : answer ? 'trying' : 'joining';
-      return { id, instance, process, state: participants.has(id) ? inside : outside, reason };
+      const isInside = hasTrials && record !== undefined && takesPart(record, createdAt);
+      return { id, instance, process, state: isInside ? inside : outside, reason };
     });
   }
 

@@ -18,13 +18,11 @@ import {
 } from '@conclave/sdk';
 import { reasonOf } from '../../core/failure-reason.ts';
 import { Following } from '../../core/following.ts';
-import { readHistory } from '../../core/history.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { LiveValue } from '../../core/live-value.ts';
 import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/stages.ts';
 import { later, pause } from '../../core/time.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
-import { changesOf } from '../storage/changes.ts';
 import { authorKeyOf, byKey, locate, prefixBelow, prefixesAround, type Stored } from '../storage/layout.ts';
 import {
   parseTrial,
@@ -36,7 +34,7 @@ import {
   trialTtlSeconds,
   writeTrial,
 } from '../storage/trial-record.ts';
-import { nameOf, promoteTrial, returnAction, returnTrial, type Trial, verdictOf } from './trial-end.ts';
+import { nameOf, promoteTrial, readEnd, returnTrial, type Trial, verdictOf } from './trial-end.ts';
 import { layersIn, TrialFleet, type TrialInfo, type TrialProcess } from './trial-info.ts';
 import { type PreparedTrial, type TrialOptions, trialRuns } from './trial-plan.ts';
 
@@ -245,7 +243,8 @@ export class TrialRunner {
   }
 
   #nextRound(): TrialRecord {
-    this.#record = { ...this.#record, round: this.#record.round + 1, participants: [...this.#participants.keys()] };
+    const participants = this.#fleet().spansOf((id) => this.#participants.has(id));
+    this.#record = { ...this.#record, round: this.#record.round + 1, participants };
     this.#showSoon();
     return this.#record;
   }
@@ -366,29 +365,32 @@ export class TrialRunner {
     }
   }
 
-  /** Resolves with undefined if the key has gone between its requests. */
+  /** Resolves with undefined if the trial has ended between its requests. */
   async #tryToSettle(lease: Lease): Promise<Ending | undefined> {
     const { place } = this.#prepared;
-    const { id, since } = this.#record;
+    const { id } = this.#record;
     const verdict = this.#verdict as Ending;
     const options = { by: this.#options.by, deadlineMs: callMs };
     const layer = prefixBelow('service', place.names);
     const { keys } = await etcdStore(this.#client).read([prefix(layer)], options);
     const stored = byKey(keys.values());
     if (trialIn(stored, place.names)?.id === id) return (await returnTrial(this.#trial, verdict, options)) === 0n ? undefined : verdict;
-    const query = { sources: [changesOf([layer])], recordedOnly: true };
-    const { changes } = await readHistory(this.#client, query, { deadlineMs: callMs }, since);
-    const entry = changes.find(({ action, reason }) => action.startsWith(returnAction) && reason?.startsWith(`the trial ${id} `));
+    let refusal: unknown;
+    const end = await readEnd(this.#trial, options).catch((error: unknown) => {
+      if (!isConclaveError(error, 'permission-denied')) throw error;
+      refusal = error;
+      return undefined;
+    });
     // An earlier attempt has ended it, or a person.
-    if (entry?.reason?.startsWith(verdict.message)) return verdict;
-    if (entry !== undefined) return { outcome: 'aborted', message: entry.reason as string };
-    const revision = this.#promotionIn(stored);
+    if (end?.verdict !== undefined) return end.verdict.message.startsWith(verdict.message) ? verdict : end.verdict;
+    // An operator without the permission for the journal leaves no entry.
+    const revision = end?.revision ?? this.#promotionIn(stored);
     if (revision !== undefined) return this.#completed(revision);
     // The deletion of its key may be the first sign that the lease has expired.
     const isLost = verdict.outcome === 'aborted' && lease.state === 'lost';
     const last = isLost ? verdictOf(this.#record, 'interrupted', 'its lease has expired') : verdict;
-    await returnTrial(this.#trial, last, { ...options, isGone: true });
-    return last;
+    if (refusal !== undefined) return this.#mayBePromoted ? this.#unsettled(refusal) : last;
+    return (await returnTrial(this.#trial, last, { ...options, isGone: true })) === 0n ? undefined : last;
   }
 
   /** Returns the revision of a change since the start that has written all values of the trial. */

@@ -2,7 +2,15 @@ import { type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 import { failureWithin } from '../../core/failure-reason.ts';
 import { later } from '../../core/time.ts';
 import { Layout, type Stored, withChanges } from '../storage/layout.ts';
-import { changesOfTrial, supersedingPath, type TrialRecord, trialIn, trialKeyOf, trialTtlSeconds } from '../storage/trial-record.ts';
+import {
+  changesOfTrial,
+  supersedingPath,
+  type TrialRecord,
+  takesPart,
+  trialIn,
+  trialKeyOf,
+  trialTtlSeconds,
+} from '../storage/trial-record.ts';
 import type { ActiveSettings, TrialLayer } from '../validation/active-settings.ts';
 import { type Accepted, toIssue } from '../validation/schema-validator.ts';
 import type { Setting } from '../values/setting.ts';
@@ -18,14 +26,14 @@ const cutOff = `was without the store for ${trialTtlSeconds} s`;
 
 export interface ParticipantInit {
   readonly client: Namespace;
-  /** Id of the report. */
-  readonly id: string;
   readonly names: readonly string[];
   readonly active: ActiveSettings<unknown>;
   readonly redaction: Redaction;
   readonly verify: Verify<unknown> | undefined;
   /** Returns the lease of the report. */
   lease(): Lease | undefined;
+  /** Returns the revision at which the report was created; undefined while the store may not have it. */
+  createdAt(): bigint | undefined;
   /** Called when `answer` has changed. */
   onAnswer(): void;
 }
@@ -58,9 +66,9 @@ export class Participant implements TrialLayer<unknown> {
   }
 
   async apply(actual: Stored, inUse: Stored): Promise<Accepted<unknown> | undefined> {
-    const { id, names, active } = this.#init;
+    const { names, active } = this.#init;
     const record = this.#isClosed ? undefined : trialIn(actual, names);
-    const isNamed = record?.participants.includes(id) === true && record.id !== this.#leftId;
+    const isNamed = record !== undefined && this.#isNamedBy(record);
     if (!isNamed || record.id !== this.trial?.id) this.#leave();
     if (!isNamed) return undefined;
     const isNew = this.#joined === undefined;
@@ -84,11 +92,23 @@ export class Participant implements TrialLayer<unknown> {
     return result;
   }
 
+  /** Joins a trial that has named the report before the store's answer to its creation arrived. */
+  async onCreated(): Promise<void> {
+    const { active, names } = this.#init;
+    if (active.actual.has(trialKeyOf(names))) await active.decide(new Map());
+  }
+
   /** Returns to the old value, and takes part in no further trial. */
   close(): void {
     this.#isClosed = true;
     this.#leave();
     this.#init.active.dropTrial();
+  }
+
+  #isNamedBy(record: TrialRecord): boolean {
+    if (record.id === this.trial?.id) return true;
+    const createdAt = this.#init.createdAt();
+    return record.id !== this.#leftId && createdAt !== undefined && takesPart(record, createdAt);
   }
 
   #leave(): void {

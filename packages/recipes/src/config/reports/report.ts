@@ -74,6 +74,7 @@ export interface ReportedVersion extends VersionRecord {
 
 export interface ReportedProcess extends ProcessRecord {
   readonly id: string;
+  readonly createdAt: bigint;
   readonly process: ProcessInfo | null;
   readonly layers: readonly LocalValue[];
 }
@@ -121,7 +122,13 @@ export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): readon
     }
     const process = parseOnce(kv, problems, toProcess);
     const layers = byKey.get(key + layersSuffix);
-    if (process !== undefined) report.processes.push({ ...process, id, layers: (layers && parseOnce(layers, problems, toLayers)) ?? [] });
+    if (process === undefined) continue;
+    report.processes.push({
+      ...process,
+      id,
+      createdAt: kv.createRevision,
+      layers: (layers && parseOnce(layers, problems, toLayers)) ?? [],
+    });
   }
   return [...reports].sort(([one], [other]) => (one < other ? -1 : 1)).map(([, report]) => report);
 }
@@ -147,7 +154,7 @@ function toVersion(json: unknown): Omit<ReportedVersion, 'version' | 'key'> {
   return { schema, layers: toLayers(layers), process: processIn(json) };
 }
 
-function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'layers'> {
+function toProcess(json: unknown): Omit<ReportedProcess, 'id' | 'createdAt' | 'layers'> {
   const { instance, version, since, revision, keys, refusals, issues, hasTrials, trial, isClosing } = Object(json);
   if (typeof version !== 'string' || !Number.isSafeInteger(keys)) throw new TypeError('the report of a process needs version and keys');
   return {

@@ -1,7 +1,9 @@
 import { createHash } from 'node:crypto';
 import {
+  get,
   isConclaveError,
   isRetryable,
+  type KeyValue,
   key as keyOf,
   type Lease,
   type Namespace,
@@ -73,6 +75,8 @@ export class Reporter {
   /** Returns the current report. Undefined until the schema is described. */
   #record: (() => string) | undefined;
   #lease: Lease | undefined;
+  /** Revision at which the key of the report was created, by which a trial names the process. */
+  #createdAt: bigint | undefined;
   #lastError: unknown;
   #wake = (): void => undefined;
 
@@ -85,12 +89,12 @@ export class Reporter {
     this.#redaction = redaction;
     this.#participant = new Participant({
       client,
-      id,
       names,
       active,
       redaction,
       verify,
       lease: () => this.#lease,
+      createdAt: () => (this.#lease?.state === 'held' ? this.#createdAt : undefined),
       onAnswer: () => this.#wake(),
     });
     active.trialLayer = this.#participant;
@@ -204,18 +208,20 @@ export class Reporter {
         let writtenAt = await this.#publish({ ...description, version, lease, key, text });
         this.#overdue.set(false);
         if (!signal.aborted) this.#setReported(true);
-        while (!signal.aborted && lease.state === 'held') {
+        while (!signal.aborted && lease.state === 'held' && this.#createdAt !== undefined) {
           if (text === record()) await this.#woken();
           else {
             text = record();
             // The condition keeps a late copy from bringing back an older report.
             const update = client
               .txn()
-              .if(keyOf(key).modRevision.lessThan(writtenAt + 1n))
-              .then(put(key, text, { lease }));
-            const { succeeded, revision } = await update.commit({ signal });
+              .if(keyOf(key).modRevision.lessThan(writtenAt + 1n), keyOf(key).createRevision.equals(this.#createdAt))
+              .then(put(key, text, { lease }))
+              .else(get(key));
+            const { succeeded, revision, responses } = await update.commit({ signal });
             writtenAt = revision;
             if (!succeeded) text = '';
+            if (!succeeded && (responses[0] as KeyValue | undefined)?.createRevision !== this.#createdAt) this.#createdAt = undefined;
             await sleep(runtime, paceMs);
           }
         }
@@ -233,6 +239,7 @@ export class Reporter {
     if (last?.state === 'held') return last;
     const leases = this.#init.client.lease;
     const { signal } = this.#life;
+    this.#createdAt = undefined;
     if (last !== undefined) this.#overdue.set(true);
     const lease = (last && (await leases.regain(last, signal))) ?? (await leases.grant({ ttlSeconds, signal }));
     this.#lease = lease;
@@ -258,17 +265,20 @@ export class Reporter {
     if (secrets.size > 0) await etcdStore(client).write(secrets, always, options);
     const versions = prefixBelow('schema', names);
     const before = await client.list(key, { ...options, countOnly: true });
-    const { succeeded, revision } = await client
+    const { succeeded, revision, responses } = await client
       .txn()
       .if(keyOf(key).modRevision.lessThan(before.revision + 1n))
       .then(
         put(versions + version, JSON.stringify({ ...processOf(client), schema, layers })),
         put(key + layersSuffix, JSON.stringify(layers), { lease }),
         put(key, text, { lease }),
+        get(key),
       )
       .commit(options);
     // A late copy of an earlier request has changed the key since it was read.
     if (!succeeded) return await this.#publish({ schema, layers, version, lease, key, text });
+    this.#createdAt = (responses[3] as KeyValue).createRevision;
+    void this.#participant.onCreated();
     const { kvs } = await client.list(prefix(versions), { ...options, keysOnly: true, sort: { by: 'modRevision', order: 'descend' } });
     if (kvs.length <= versionsMax) return revision;
     const [report] = reportsIn((await client.list(prefix(prefixBelow('process', names)), options)).kvs, []);

@@ -32,9 +32,12 @@ export interface TrialRecord {
   readonly stageAt: string | null;
   /** Rises with each write. A participant answers a round once `verify` has passed after it. */
   readonly round: number;
-  /** Ids of the reports of the processes that take part. */
-  readonly participants: readonly string[];
+  /** Processes that take part. Every process receives each round, so a list of them would cost the square of the fleet. */
+  readonly participants: readonly Span[];
 }
+
+/** Names the processes whose reports were created at these two revisions, or between them. */
+export type Span = readonly [first: number, last: number];
 
 /** Time after which a trial ends by itself, without its runner or in a process without the store. */
 export const trialTtlSeconds = 10;
@@ -102,7 +105,7 @@ export function parseTrial(text: string): TrialRecord | undefined {
       stage,
       stageAt: timeIn(json.stageAt),
       round,
-      participants: json.participants.map(String),
+      participants: json.participants.map(([first, last]: unknown[]) => [Number(first), Number(last)]),
     };
   } catch {
     // Nobody takes part in a trial that cannot be read.
@@ -114,6 +117,11 @@ function toEdit({ path, text, base64 }: Record<string, string | undefined>): Tri
   namesOf(path as string);
   if (base64 !== undefined) return { path: path as string, text: Buffer.from(base64, 'base64').toString(), isSecret: true };
   return { path: path as string, text: text === undefined ? undefined : String(text), isSecret: false };
+}
+
+/** @param createdAt - revision at which the report of a process was created */
+export function takesPart({ participants }: TrialRecord, createdAt: bigint): boolean {
+  return participants.some(([first, last]) => first <= createdAt && createdAt <= last);
 }
 
 /** Returns whether a key of any layer is the setting, the author or the note of one of the paths, of a parent or of a child. */

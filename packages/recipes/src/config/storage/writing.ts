@@ -65,7 +65,8 @@ export async function writeSettings(edit: SettingsEdit, options?: RequestOptions
   };
   const scope = `config/${subjectOf(place)}`;
   const isEdit = (key: string): boolean => !isAuthorKey(key) && !key.startsWith(secretRoot);
-  const record = client && { client, scope, ...change, isEdit, isSecret: (key: string, text: string) => isSecret(key, text) };
+  const trial = endsTrial?.id;
+  const record = client && { client, scope, ...change, trial, isEdit, isSecret: (key: string, text: string) => isSecret(key, text) };
   const kept = [...ended, ...(endsTrial?.base ?? [])].slice(0, 64);
   const swap = { subject: 'settings', targets, kept, record, plan };
   try {
