@@ -20,6 +20,7 @@
 //   npm run bench -- shards                                            time, moves and calls when members of a group come and go
 //   npm run bench -- queue [--keys 10000,100000]                       a queue of that many items with 20 consumers, on each installed server
 //   npm run bench -- picks [--rounds 5] [--ms 1000]                    Conclave only: picks and changes among 10 and 5,000 instances
+//   npm run bench -- trials [--rounds 5]                               return of 20 processes from a failed trial, on each installed server; checks the limit
 //   npm run bench -- dashboard [--ms 60000] [--keys 1000000]           Conclave only: the command's start, and the page on a large store
 //
 // Further options: [--heartbeat 100] [--election 1000] for the clusters, [--out bench/results/<benchmark>.json]. Each round gives
@@ -48,6 +49,7 @@ import { benchServer } from './server.ts';
 import { benchShards } from './shards.ts';
 import { benchSingle } from './single.ts';
 import { benchStart } from './start.ts';
+import { benchTrials } from './trials.ts';
 import { benchViews } from './views.ts';
 import { workloadNames } from './workload.ts';
 
@@ -100,6 +102,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   'lock-list': () => benchLockList(compared.rounds),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
   shards: benchShards,
+  trials: () => benchTrials(compared.rounds),
   picks: () => benchPicks(compared),
   views: () => benchViews({ etcd, rounds: Number(options.rounds ?? 3), sizes: (options.keys ?? '100000,1000000').split(',').map(Number) }),
 };
@@ -124,6 +127,7 @@ if (
     'lock-list',
     'picks',
     'shards',
+    'trials',
     'dashboard',
   ].includes(what)
 ) {

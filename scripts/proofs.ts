@@ -92,6 +92,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
     { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/frameworks/'] },
     { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
+    { name: 'trials', args: proofs, paths: ['test/trials/'] },
   ],
   computing: [
     {
@@ -109,6 +110,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
       args: [...onSources, 'test/sim/main.ts', '--serve', '--seeds', '8'],
       whole: [...onSources, 'test/sim/main.ts', '--serve', '--seeds', '1000', '--jobs', '2'],
     },
+    { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'] },
     {
       name: 'mutants',
       args: [...onSources, 'test/mutants/main.ts', '--sample', '--jobs', '1'],

@@ -12,10 +12,12 @@ export interface Counts {
   /** Size of the responses to unary calls. */
   bytes: number;
   events: number;
+  /** Size of the messages of watches. */
+  eventBytes: number;
   renewals: number;
 }
 
-const nothing: Counts = { requests: 0, bytes: 0, events: 0, renewals: 0 };
+const nothing: Counts = { requests: 0, bytes: 0, events: 0, eventBytes: 0, renewals: 0 };
 /** Time within which the last consequences of an action have happened. */
 const settleMs = 3_000;
 
@@ -90,6 +92,7 @@ export class CountedFleet implements AsyncDisposable {
       const opened = stream(path, options, {
         onMessage: (bytes) => {
           if (path === watch.path) this.#counts.events += watch.output.decode(bytes).events.length;
+          if (path === watch.path) this.#counts.eventBytes += bytes.length;
           receiver.onMessage(bytes);
         },
         onOpen: () => receiver.onOpen?.(),

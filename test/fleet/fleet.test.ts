@@ -3,6 +3,7 @@
 import { once } from 'node:events';
 import { campaign, config, discover, flags, type Leadership, observe, register, rollout } from '@conclave/recipes';
 import { queue, type RateLimitOptions, rateLimit, shards } from '@conclave/recipes/kit';
+import { operations } from '@conclave/recipes/operations';
 import type { Client } from '@conclave/sdk';
 import { proofSize } from '@conclave/testkit';
 import { expect, test } from 'vitest';
@@ -23,6 +24,8 @@ interface Case {
   readonly eventsEach?: number;
   /** Bytes of responses for each further process. Default: 0. */
   readonly bytesEach?: number;
+  /** Bytes of watch events for each further process. Default: any. */
+  readonly eventBytesEach?: number;
   run(fleet: CountedFleet): Promise<Counts>;
 }
 
@@ -119,8 +122,14 @@ async function waitForTokens(fleet: CountedFleet, options: RateLimitOptions): Pr
   return per(counts, taken - before);
 }
 
-function per({ requests, bytes, events, renewals }: Counts, things: number): Counts {
-  return { requests: requests / things, bytes: bytes / things, events: events / things, renewals: renewals / things };
+function per({ requests, bytes, events, eventBytes, renewals }: Counts, things: number): Counts {
+  return {
+    requests: requests / things,
+    bytes: bytes / things,
+    events: events / things,
+    eventBytes: eventBytes / things,
+    renewals: renewals / things,
+  };
 }
 
 const cases: readonly Case[] = [
@@ -278,6 +287,31 @@ const cases: readonly Case[] = [
     },
   },
   {
+    name: 'half a minute at rest with reports and verify',
+    requests: 0,
+    async run(fleet) {
+      await fleet.each((client) => config(client, 'shop', { ...settings, report: true, verify: () => true }));
+      return await fleet.count(() => fleet.cluster.advance(27_000));
+    },
+  },
+  // Each process gets and reports six rounds and the end. The size of a round must not depend on the number of its processes.
+  {
+    name: 'a trial in three stages',
+    requests: 60,
+    requestsEach: 10,
+    eventsEach: 20,
+    bytesEach: 1_800,
+    eventBytesEach: 6_500,
+    async run(fleet) {
+      await fleet.each((client) => config(client, 'shop', { ...settings, report: true }));
+      const { trials } = operations(await fleet.client());
+      return await fleet.count(async () => {
+        const trial = await trials.start('shop', { limit: 2 }, { stages: [1, '25%', '100%'], soakMs: 1_000 });
+        expect((await trial.result).outcome).toBe('completed');
+      });
+    },
+  },
+  {
     name: 'a changed flag',
     requests: 4,
     eventsEach: 1,
@@ -296,7 +330,7 @@ async function countIn(size: number, { run, members }: Case): Promise<Counts> {
 test.each(cases.map((one) => [one.name, one] as const))(
   'the cost of %s grows only where it must',
   async (name, one) => {
-    const { requests, requestsEach = 0, eventsEach = 0, bytesEach = 0 } = one;
+    const { requests, requestsEach = 0, eventsEach = 0, bytesEach = 0, eventBytesEach = Number.POSITIVE_INFINITY } = one;
     const largeSize = proofSize(40, one.whole ?? 1_000);
     const small = await countIn(smallSize, one);
     const large = await countIn(largeSize, one);
@@ -307,6 +341,7 @@ test.each(cases.map((one) => [one.name, one] as const))(
     // The constants allow for longer numbers and for another order of events.
     expect(large.events - small.events).toBeLessThanOrEqual(5 + eventsEach * added);
     expect(large.bytes - small.bytes).toBeLessThanOrEqual(3_000 + bytesEach * added);
+    expect(large.eventBytes - small.eventBytes).toBeLessThanOrEqual(eventBytesEach * added);
   },
   proofSize(180_000, 1_800_000),
 );

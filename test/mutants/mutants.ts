@@ -9,6 +9,7 @@ import { rateLimitMutants } from './rate-limit-mutants.ts';
 import { serveMutants } from './serve-mutants.ts';
 import { serverMutants } from './server-mutants.ts';
 import { shardsMutants } from './shards-mutants.ts';
+import { trialMutants } from './trial-mutants.ts';
 
 export const mutants: readonly Mutant[] = [
   ...raftMutants,
@@ -21,4 +22,5 @@ export const mutants: readonly Mutant[] = [
   ...shardsMutants,
   ...queueMutants,
   ...serveMutants,
+  ...trialMutants,
 ];

@@ -85,7 +85,7 @@ async function bundle(options: BuildOptions): Promise<void> {
     format: 'esm',
     target: 'node20',
     conditions: ['@conclave/source'],
-    external: ['lmdb', 'fs-native-extensions', '@grpc/grpc-js', '@openfeature/*', 'yaml'],
+    external: ['lmdb', 'fs-native-extensions', '@grpc/grpc-js', '@openfeature/*', 'yaml', '#page'],
     tsconfigRaw: {},
     logLevel: 'error',
   });

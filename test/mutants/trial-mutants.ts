@@ -1,0 +1,68 @@
+import type { Finder, Mutant } from './mutant.ts';
+
+const folder = 'packages/recipes/src/config';
+const modelled = (seeds: number): Finder => ({ file: 'test/sim/trials.proof.ts', seeds });
+
+/** Bugs in the trials of settings. */
+export const trialMutants: readonly Mutant[] = [
+  {
+    name: 'trial-reaches-newer-processes',
+    origin: 'planted: a span of participants has no end',
+    edits: [{ file: `${folder}/storage/trial-record.ts`, find: ' && createdAt <= last', replace: '' }],
+    finders: [modelled(10)],
+  },
+  {
+    name: 'trial-passes-without-evidence',
+    origin: 'planted: a stage passes after its soak, without a further answer of its processes',
+    edits: [{ file: `${folder}/operations/trial-runner.ts`, find: '        await this.#answers(lease, true);\n', replace: '' }],
+    finders: [modelled(200)],
+  },
+  {
+    name: 'trial-outlasts-its-runner',
+    origin: 'planted: a later round takes the key of the trial off its lease',
+    edits: [{ file: `${folder}/operations/trial-runner.ts`, find: 'writeTrial(record), { lease })', replace: 'writeTrial(record))' }],
+    finders: [modelled(200)],
+  },
+  {
+    name: 'trial-flickers-at-its-end',
+    origin: 'planted: a process returns to the old value before it uses the written one',
+    edits: [
+      {
+        file: `${folder}/reports/participant.ts`,
+        find: 'if (!isNamed) return undefined;',
+        replace: 'if (!isNamed) return void active.dropTrial();',
+      },
+    ],
+    finders: [modelled(20)],
+  },
+  {
+    name: 'trial-overwrites-a-change',
+    origin: 'planted: the last write relies on the runner to have seen each change of the path',
+    edits: [{ file: `${folder}/operations/trial-end.ts`, find: 'supersedingPath(record, stored);', replace: 'undefined;' }],
+    finders: [modelled(1_000)],
+  },
+  {
+    name: 'trial-is-written-after-its-end',
+    origin: 'planted: the last write does not notice that the key of the trial is gone',
+    edits: [
+      {
+        file: 'packages/recipes/src/core/compare-and-swap.ts',
+        find: 'since: now.revision, existing };',
+        replace: "since: now.revision, existing: existing.filter(({ key }) => !key.includes('.trial')) };",
+      },
+    ],
+    finders: [modelled(1_000)],
+  },
+  {
+    name: 'trial-denies-its-promotion',
+    origin: 'found in review: the runner looks for the values in the layer, where a later change has replaced them',
+    edits: [{ file: `${folder}/operations/trial-runner.ts`, find: 'end?.revision ?? this.#promotionIn', replace: 'this.#promotionIn' }],
+    finders: [{ file: `${folder}/trials.test.ts`, test: 'promoted and changed again' }, modelled(1_000)],
+  },
+  {
+    name: 'trial-ends-twice-in-the-journal',
+    origin: 'found by the model: a late copy of the entry for a lost trial arrives after its repetition',
+    edits: [{ file: `${folder}/operations/trial-end.ts`, find: '[options.isGone ? entriesSince(trial) : key]', replace: '[key]' }],
+    finders: [modelled(1_000)],
+  },
+];
