@@ -99,7 +99,7 @@ describe('conclave with --stages', () => {
     await carts();
     await run('config set cart limit 11');
     expect(await run('config set cart limit 13 --stages 1,100%')).toMatchObject(failed(12, 'web-1, pid 41 fails verify: no database'));
-    const [, revision] = /^(\d+) .* trial-failed .* limit: tried 13/m.exec((await run('config history cart')).stdout) ?? [];
+    const [, revision] = /^(\d+) .* trial-failed .* limit: tried 13 .*no database$/m.exec((await run('config history cart')).stdout) ?? [];
     expect((await run(`changes ${revision}`)).stdout).toMatch(/limit\n +Tried +13/);
     expect(await run('config undo cart --yes')).toMatchObject(failed(2, 'a trial that has changed nothing'));
     expect((await run('config progress cart')).stdout).toMatch(/The latest is .* → 11/);
@@ -152,7 +152,7 @@ describe('conclave with --stages', () => {
     await stopped.until('dark is at 10%');
     stopped.signal('SIGINT');
     expect(await stopped.ended).toMatchObject(failed(130, 'The flag stays at 10%'));
-    expect(await run(line)).toMatchObject({ ...failed(0, 'It skips 1%'), stdout: expect.stringContaining('out to 100%') });
+    expect(await run(line)).toMatchObject({ ...failed(0, 'It skips 1%'), stdout: expect.stringContaining('in shop to 100%') });
   });
 
   test('runs the lines of the guide as a process, without their soak', async () => {
@@ -164,6 +164,6 @@ describe('conclave with --stages', () => {
       .join('')
       .replaceAll(/--soak \w+/g, '--soak 0s');
     const ended = await shell(lines, { url: url(), cwd: dir.path });
-    expect(ended).toMatchObject({ code: 0, stdout: expect.stringMatching(/has completed.*out to 100%/s) });
+    expect(ended).toMatchObject({ code: 0, stdout: expect.stringMatching(/has completed.*in shop to 100%/s) });
   });
 });

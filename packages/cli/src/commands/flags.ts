@@ -361,7 +361,7 @@ async function rollOutInStages({ project, flag }: Named, stages: Stages, cli: Co
   cli.terminal.say(course);
   const run = await ops.flags.startRollout(project, flag, options);
   const end = await stages.follow(run, { reach: ({ percent }) => `${flag} is at ${percent}%` });
-  cli.show(end, outcome(end, `Rolled ${flag} in ${project} out to ${end.percent}%`, `${flag} was at ${end.percent}% already`));
+  cli.show(end, outcome(end, `Rolled out ${flag} in ${project} to ${end.percent}%`, `${flag} was at ${end.percent}% already`));
 }
 
 /** Returns the flags of all projects, of one, or exactly one flag. Rejects a name that does not exist. */

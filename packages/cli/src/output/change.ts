@@ -20,7 +20,8 @@ export function changeTable({ changes, hasMore }: ChangeList): View {
     change.undoes === null ? change.action : `undo ${change.undoes}`,
     `${change.kind} ${change.subject}`,
     summaryOf(change),
-    change.reason && brief(change.reason),
+    // The reason of a trial ends with the process and its failure.
+    change.reason && brief(change.reason, isTrialEnd(change) ? 400 : undefined),
   ]);
   return [
     table(['REVISION', 'WHEN', 'BY', 'ACTION', 'SUBJECT', 'CHANGE', 'REASON'], rows, 'No changes.'),

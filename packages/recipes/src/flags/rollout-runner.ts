@@ -145,7 +145,7 @@ export class RolloutRunner {
   async #restore(failure: string): Promise<void> {
     const { name, percent, text } = this.#prepared;
     if (this.#state.value.revision === '0') return;
-    const reason = this.#reasonFor(`the rollout ${this.#state.value.id} failed at ${this.#stageText}: the check has failed: ${failure}`);
+    const reason = this.#reasonFor(`the check has failed: ${failure} (${this.#stageText} of the rollout ${this.#state.value.id})`);
     await this.#make({ percent, reason, isReturn: true, write: (options) => this.#editor.restore(name, text, options) });
   }
 

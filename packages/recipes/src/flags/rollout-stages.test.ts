@@ -58,7 +58,7 @@ describe('a rollout in stages', () => {
     await c.advance(10_000);
     expect(run.state).toMatchObject({ outcome: 'failed', stage: 2, message: expect.stringMatching(/7% errors. The flag is back at 0/) });
     expect((await c.run(other.get(flagKey)))?.value).toBe(before);
-    expect((await reasons()).at(-1)).toMatch(/failed at stage 2 of 3: the check has failed: 7% errors/);
+    expect((await reasons()).at(-1)).toMatch(/^the check has failed: 7% errors \(stage 2 of 3 /);
   });
 
   test.each(['killed', 'changed', 'removed'] as const)('ends during a soak when the flag is %s, and aborts its check', async (how) => {
