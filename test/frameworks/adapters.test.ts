@@ -17,12 +17,12 @@ import {
   tokens,
   WhileLeading,
 } from '@conclave/frameworks/nestjs';
-import { type Discovery, flags, type Leadership, leader, lock } from '@conclave/recipes';
+import { type Config, config, type Discovery, flags, type Leadership, leader, lock } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
 import { captureWarnings, eventually } from '@conclave/testkit';
-import { Controller, Get, Injectable, type ModuleMetadata, Scope } from '@nestjs/common';
+import { Controller, Get, type INestApplication, Injectable, type ModuleMetadata, Scope } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import Fastify, { type FastifyServerOptions } from 'fastify';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
@@ -69,6 +69,17 @@ describe('NestJS', () => {
     expect(`http://${app.get(Conclave).registration?.id}`).toBe(await app.getUrl());
     await app.close();
     expect([await instances(), logged]).toEqual([0, []]);
+  });
+
+  test('fails a trial of its settings by its health check', async () => {
+    const settings = { schema: z.object({ limit: z.number().default(10) }), report: true };
+    const check = (): boolean => app.get(Conclave<{ limit: number }>).settings.value.limit > 0;
+    const app: INestApplication = await create([], { settings, register: { health: { check, failureThreshold: 1 } } });
+    await app.listen(0, '127.0.0.1');
+    const conclave = app.get(Conclave);
+    await eventually('it is up and reports', () => conclave.registration?.state === 'up' && conclave.settings.state.isReported === true);
+    const trial = await operations(client).trials.start('cart', { limit: 0 }, { stages: [1], soakMs: 0 });
+    expect((await trial.result).message).toContain('the health check fails: it returned false');
   });
 
   test.for([Scope.DEFAULT, Scope.TRANSIENT, Scope.REQUEST])('@Locked waits for the lock in the scope %i', async (scope) => {
@@ -266,6 +277,68 @@ describe('Fastify', () => {
     expect((await app.inject('/')).body).toBe('hello');
     await closed;
     expect(await instances()).toBe(0);
+  });
+
+  describe('in a trial of its settings', () => {
+    const schema = z.object({ limit: z.number().default(10) });
+    const start = (limit: number, soakMs = 0) => operations(client).trials.start('cart', { limit }, { stages: [1], soakMs });
+
+    /** The regular check runs once, so a later verdict comes from the trial. */
+    async function reporting(isHealthy: (limit: number) => boolean, options: object = {}) {
+      const health = { check: '/healthz', intervalMs: 3_600_000, failureThreshold: 2 };
+      const app = await create({ settings: { schema, report: true }, register: { health }, ...options });
+      const settings = app.conclave.settings as Config<z.infer<typeof schema>>;
+      app.get('/healthz', (_, reply) => reply.code(isHealthy(settings.value.limit) ? 200 : 503).send());
+      for await (const { isReported } of settings.status()) if (isReported) break;
+      const listen = async (): Promise<void> => {
+        await app.listen({ host: '127.0.0.1', port: 0 });
+        await eventually('it is up', () => app.conclave.registration?.state === 'up');
+      };
+      return { app, settings, listen };
+    }
+
+    test('passes before it listens and despite a flake, and fails by its health check', async () => {
+      const checked: number[] = [];
+      const { app, settings, listen } = await reporting((limit) => {
+        const isFlake = limit === 30 && !checked.includes(30);
+        checked.push(limit);
+        return !isFlake && limit !== 0;
+      });
+      expect((await (await start(20)).result).outcome).toBe('completed');
+      await listen();
+      expect((await (await start(30)).result).outcome).toBe('completed');
+      const { failedProcess } = await (await start(0)).result;
+      expect(failedProcess?.reason).toBe('fails verify: the health check fails: it got the status 503');
+      expect(checked.filter((limit) => limit === 0)).toHaveLength(2);
+      expect(settings.value.limit).toBe(30);
+      expect(app.conclave.registration?.state).toBe('up');
+    });
+
+    test('prefers a given verify to its health check', async () => {
+      await (await reporting((limit) => limit !== 0, { settings: { schema, report: true, verify: () => true } })).listen();
+      expect((await (await start(0)).result).outcome).toBe('completed');
+    });
+
+    test('hands over to another process when it drains, before its requests have ended', async () => {
+      const first = await reporting(() => true);
+      first.app.get('/gate', () => first.app.conclave.lock('gate', async () => 'passed'));
+      await first.listen();
+      const gate = await lock(client, 'gate');
+      const other = await config(client, 'cart', { schema, report: true });
+      for await (const { isReported } of other.status()) if (isReported) break;
+      await using trial = await start(20, 3_600_000);
+      await eventually('the older process has the value', () => first.settings.value.limit === 20);
+      // A request that waits holds the shutdown up.
+      const { port } = first.app.server.address() as AddressInfo;
+      const request = fetch(`http://127.0.0.1:${port}/gate`);
+      await eventually('the request waits', async () => (await client.list(prefix('gate/'))).kvs.length === 2);
+      const closed = first.app.close();
+      await eventually('the other has the value', () => other.value.limit === 20);
+      await gate.release();
+      expect(await (await request).text()).toBe('passed');
+      await closed;
+      expect(trial.state.outcome).toBe('running');
+    });
   });
 
   test('finishes a request on the second address of localhost', async () => {

@@ -113,6 +113,14 @@ export class LifeCycle {
     return await this.#registration;
   }
 
+  /** Judges the settings of a trial by the health check. A server that does not listen yet, or shuts down, says nothing against them. */
+  async verify(signal: AbortSignal): Promise<void> {
+    // The caller of `register` has got its error.
+    const registration = await this.#registration?.catch(() => undefined);
+    const failure = await registration?.checkNow(signal);
+    if (failure && !this.signal.aborted) throw new Error(`the health check fails: ${failure}`);
+  }
+
   /** Leaves the service, and finishes its requests and jobs within the time limit. Idempotent, and never rejects. */
   drain(): Promise<void> {
     this.#drain ??= this.#drainNow();

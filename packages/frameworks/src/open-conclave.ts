@@ -1,7 +1,17 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Dashboard } from '@conclave/dashboard';
-import { config, type DiscoverOptions, type Discovery, discover, type Flags, type FlagsOptions, flags } from '@conclave/recipes';
+import {
+  type Config,
+  type ConfigOptions,
+  config,
+  type DiscoverOptions,
+  type Discovery,
+  discover,
+  type Flags,
+  type FlagsOptions,
+  flags,
+} from '@conclave/recipes';
 import { type Client, connect, type Logger } from '@conclave/sdk';
 import { Conclave } from './conclave.ts';
 import { invalidArgument } from './errors.ts';
@@ -29,9 +39,17 @@ export async function openConclave(options: ConclaveOptions, log: Logger | undef
       other,
       await discover(client, other, { ...cacheOf('service', other), ...given, ...(fixed && { fixed: fixed.services?.[other] ?? [] }) }),
     ];
+    const openSettings = (given: ConfigOptions): Promise<Config<unknown>> => {
+      const verify = given.verify ?? (given.report ? verifyByHealth(life, options) : undefined);
+      return config(client, name, {
+        ...cacheOf('settings', name),
+        ...given,
+        ...(verify && { verify }),
+        ...(fixed && { fixed: fixed.settings ?? {} }),
+      });
+    };
     const [settings, project, services] = await Promise.all([
-      options.settings &&
-        config(client, name, { ...cacheOf('settings', name), ...options.settings, ...(fixed && { fixed: fixed.settings ?? {} }) }),
+      options.settings && openSettings(options.settings),
       options.flags === undefined ? undefined : openFlags(typeof options.flags === 'string' ? { project: options.flags } : options.flags),
       Promise.all(Object.entries(servicesOf(options.discover)).map(openService)),
     ]);
@@ -45,6 +63,11 @@ export async function openConclave(options: ConclaveOptions, log: Logger | undef
     if (client !== options.client) await client?.close();
     throw error;
   }
+}
+
+function verifyByHealth(life: LifeCycle | undefined, { register }: ConclaveOptions): ConfigOptions['verify'] {
+  if (life === undefined || register === false || !register?.health) return undefined;
+  return (_, { signal }) => life.verify(signal);
 }
 
 async function openDashboard(client: Client, { path, ...options }: NonNullable<ConclaveOptions['dashboard']>): Promise<Dashboard<never>> {

@@ -41,6 +41,33 @@ describe('a health check', () => {
     });
   });
 
+  test('that is run for a trial fails by its threshold within 10 s, unless the instance starts or drains', async () => {
+    await using c = await cluster({ size: 1 });
+    const client = await c.client();
+    const { signal } = new AbortController();
+    let check = (): unknown => false;
+    const health = { check: () => check(), intervalMs: 3_600_000, failureThreshold: 5 };
+    await c.run(async () => {
+      const starting = await register(client, 'cart', { address: 'a:1', health });
+      expect(await starting.checkNow(signal)).toBeNull();
+      check = () => true;
+      const instance = await register(client, 'cart', { address: 'b:1', health });
+      await c.advance(100);
+      let calls = 0;
+      check = () => ++calls === 5;
+      expect(await instance.checkNow(signal)).toBeNull();
+      expect(await instance.checkNow(signal)).toBe('it returned false');
+      expect(calls).toBe(10);
+      check = () => new Promise(() => undefined);
+      const startedAt = client.runtime.monotonic();
+      expect(await instance.checkNow(signal)).toBe('it did not end within 2 s');
+      expect(client.runtime.monotonic() - startedAt).toBeLessThan(10_000);
+      const checked = instance.checkNow(signal);
+      await instance.drain();
+      expect(await checked).toBeNull();
+    });
+  });
+
   test('that hangs has failed, is aborted, and holds back the next one for ever longer', async () => {
     using warnings = captureWarnings();
     await using c = await cluster({ size: 1 });

@@ -1,8 +1,8 @@
 import type { Namespace } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
-import { failureOf } from '../core/failure-reason.ts';
+import { failureOf, failureWithin } from '../core/failure-reason.ts';
 import { anything, OptionTable, rule, shared } from '../core/options.ts';
-import { later } from '../core/time.ts';
+import { later, pause } from '../core/time.ts';
 import { withoutLogin } from './address.ts';
 import type { Health } from './records.ts';
 
@@ -49,6 +49,10 @@ const healthTable = OptionTable.nested<HealthOptions>('health', {
 const reasonMs = 30_000;
 /** Number of intervals for which a check that ignores its signal holds back the next one. Doubles while the checks hang. */
 const hungIntervals = 10;
+/** Time for all attempts of {@link lastingFailure}. It is below the 10 s of `verify`, so that a trial gets the reason of the check. */
+const attemptsMs = 9_000;
+/** Longest pause between two of these attempts, in which a bad value stays in use. */
+const attemptPauseMs = 1_000;
 
 /** @throws ConclaveError `invalid-argument` */
 export function toHealthSettings(given: HealthCheck | HealthOptions): HealthSettings {
@@ -129,7 +133,7 @@ export class HealthChecker {
       this.#recordResult(late);
       running.controller.abort(new DOMException(`the health check did not end within ${timeLimitMs} ms`, 'TimeoutError'));
     });
-    void runCheck(check, { address: this.#address, signal }).then((failure) => {
+    void failureOf(() => callCheck(check, { address: this.#address, signal })).then((failure) => {
       if (this.#running !== running) return;
       this.#running = undefined;
       this.#intervalsToWait = hungIntervals;
@@ -162,9 +166,30 @@ export class HealthChecker {
   }
 }
 
-/** Runs a check. Resolves with the reason of its failure, or with null. */
-function runCheck(check: HealthCheck, context: HealthContext): Promise<string | null> {
-  return failureOf(() => (typeof check === 'string' ? request(check, context) : check(context)));
+/**
+ * Runs a check now, and again until it passes. Resolves with the last reason once it has failed `failureThreshold` times in a row or
+ * for 9 s. Otherwise resolves with null, also if the signal is aborted.
+ */
+export async function lastingFailure(
+  client: Namespace,
+  { check, intervalMs, timeLimitMs, failureThreshold }: HealthSettings,
+  { address, signal }: HealthContext,
+): Promise<string | null> {
+  const { runtime } = client;
+  const due = runtime.monotonic() + attemptsMs;
+  const leftMs = (): number => Math.floor(due - runtime.monotonic());
+  const pauseMs = Math.ceil(Math.min(intervalMs, attemptPauseMs, attemptsMs / failureThreshold));
+  for (let attempt = 1; !signal.aborted; attempt++) {
+    const limits = { timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
+    const failure = await failureWithin(client, (own) => callCheck(check, { address, signal: own }), limits);
+    if (failure === null || attempt >= failureThreshold || leftMs() <= pauseMs) return failure;
+    await pause(client, pauseMs, signal);
+  }
+  return null;
+}
+
+function callCheck(check: HealthCheck, context: HealthContext): unknown {
+  return typeof check === 'string' ? request(check, context) : check(context);
 }
 
 /** Uses a new connection each time, as a new caller would. Not `fetch`, whose dispatcher may lead to a proxy or another instance. */

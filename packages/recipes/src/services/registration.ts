@@ -20,7 +20,7 @@ import { type CallOptions, callRules, OptionTable, requestOf } from '../core/opt
 import { Overdue } from '../core/overdue.ts';
 import { Presence, presenceKeysOf } from '../core/presence.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
-import { assertCheckable, HealthChecker, type HealthSettings } from './health-check.ts';
+import { assertCheckable, HealthChecker, type HealthSettings, lastingFailure } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';
 import { givenInstance, type InstanceState, type InstanceValues, valueRules } from './instance.ts';
 import type { ServiceLayout } from './layout.ts';
@@ -207,6 +207,25 @@ export class Registration implements AsyncDisposable {
         'could not leave, and stays listed until its lease ends: check the permissions of the user',
       );
     }
+  }
+
+  /**
+   * Runs the health check now, for `verify` of the adapters. Resolves with the reason if it fails `failureThreshold` times in a row,
+   * and otherwise with null. A failure does not count while the instance starts or drains. The state of the instance stays as it is.
+   *
+   * @hidden
+   * @example
+   * ```ts
+   * const instance = await register(client, 'cart', { address: '10.0.0.7:8080', health: () => true });
+   * console.log(await instance.checkNow(new AbortController().signal)); // null
+   * ```
+   */
+  async checkNow(signal: AbortSignal): Promise<string | null> {
+    const { client, health } = this.#init;
+    const isLeaving = (): boolean => this.state === 'draining' || this.#life.signal.aborted;
+    if (health === undefined || isLeaving()) return null;
+    const failure = await lastingFailure(client, health, { address: this.#values.address, signal });
+    return this.state === 'starting' || isLeaving() ? null : failure;
   }
 
   /** @internal Writes the first entry. With `isLazy`, problems cause warnings. Otherwise the instance leaves, and the call rejects. */
