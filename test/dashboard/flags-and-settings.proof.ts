@@ -159,6 +159,53 @@ test('gives each setting the field of its schema, and explains a value outside i
   await page.keyboard.press('Escape');
 });
 
+test('tries a setting in stages, and shows how each trial ends', async () => {
+  const verify = ({ limit }: { limit: number }): void => {
+    if (limit === 13) throw new Error('<b>unlucky</b>');
+  };
+  const fleet = await Promise.all(
+    [1, 2, 3].map((at) => config(client, 'stock', { schema, report: true, verify, instance: `stock-${at}` })),
+  );
+  await expect.poll(() => fleet.every(({ state }) => state.isReported)).toBe(true);
+  const limits = (): number[] => fleet.map(({ value }) => value.limit).sort((one, other) => one - other);
+  const card = page.getByRole('region', { name: 'Trial' });
+  const edit = async (limit: number): Promise<void> => {
+    await button('Edit limit').click();
+    await dialog.getByRole('spinbutton').fill(`${limit}`);
+    await dialog.getByLabel('Rollout').selectOption('stages');
+  };
+  await show(page, 'settings?service=stock');
+  await edit(13);
+  await dialog.getByLabel('Stages numbers').fill('2, 1');
+  await see(dialog, 'The stage 1 cannot follow 2');
+  expect(await button('Start the trial').isDisabled()).toBe(true);
+  await dialog.getByLabel('Stages numbers').fill('1, 50%');
+  await see(dialog, 'Stage 2: 2 of 3 processes');
+  await see(dialog, '1 process beyond the last stage');
+  expect(await violationsOf(page)).toEqual([]);
+  await confirm('Start the trial');
+  await see(page.getByRole('status'), /limit was not saved.*stock-\d.*fails verify: <b>unlucky<\/b>/);
+  await see(page.getByRole('table', { name: 'Changes' }), 'tried 13');
+  expect(await page.locator('b').count()).toBe(0);
+
+  await edit(20);
+  await confirm('Start the trial');
+  await see(card, '1 of 3 processes');
+  expect(limits()).toEqual([10, 10, 20]);
+  expect(await violationsOf(page)).toEqual([]);
+  await button('Promote the trial of limit').press('Enter');
+  await confirm('Promote');
+  await see(page, 'the change of limit is saved for all processes');
+  await expect.poll(limits).toEqual([20, 20, 20]);
+
+  const other = await ops.trials.start('stock', { limit: 30 }, { stages: [1], soakMs: 3_600_000 });
+  await see(card, 'grace');
+  await button('Abort the trial of limit').press('Enter');
+  await confirm('Abort the trial');
+  await see(page.getByRole('status'), 'ada has ended it');
+  expect((await other.result).outcome).toBe('aborted');
+});
+
 test('offers no switch or button when read-only, and hides the secrets in rules', async () => {
   await ops.flags.set('shop', 'replica', rollout({ when: { db: 'postgres://app:hunter2@db/shop' } }));
   await using readOnly = await serveDashboard(client, { readOnly: true });

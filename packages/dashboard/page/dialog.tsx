@@ -88,7 +88,8 @@ interface DialogProps {
   readonly isBlocked?: boolean;
   /** `undoable` and `recorded` changes go into the journal, and ask for a reason. Default: `undoable`. */
   readonly journal?: 'undoable' | 'recorded' | 'none';
-  run(reason: string): Promise<Changed>;
+  /** Resolves without a revision if the change has only begun. */
+  run(reason: string): Promise<Partial<Changed>>;
   readonly children?: ComponentChildren;
 }
 

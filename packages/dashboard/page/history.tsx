@@ -3,11 +3,12 @@ import { useState } from 'preact/hooks';
 import { call, type View } from './connection.ts';
 import { Action, Dialog } from './dialog.tsx';
 import { Diff } from './diff.tsx';
-import { count, cut, processName } from './format.ts';
+import { count, cut, processName, sentence } from './format.ts';
 import { Badge, Detail, Muted, Time } from './parts.tsx';
 import { linkTo } from './place.ts';
 import { type ChangeView, useChangeViews } from './screen.ts';
 import { Table } from './table.tsx';
+import { outcomeOf } from './trial.tsx';
 
 const editsMax = 10;
 
@@ -35,25 +36,30 @@ function Rows({ changes }: Pick<ChangeList, 'changes'>) {
           kind: 'name',
           cell: (change) => (
             <>
-              <Badge tone={change.action === 'kill' ? 'critical' : 'plain'}>{change.action}</Badge> <Subject change={change} />{' '}
-              {undone.has(change.revision) && <Badge>undone</Badge>}
+              <Verb change={change} /> <Subject change={change} /> {undone.has(change.revision) && <Badge>undone</Badge>}
               <Detail>{change.subject === namesOf(change) ? change.kind : `${change.kind} in ${change.subject}`}</Detail>
             </>
           ),
         },
-        { title: 'Difference', kind: 'wide', cell: (change) => <Summary change={change} /> },
+        {
+          title: 'Difference',
+          kind: 'wide',
+          cell: (change) => (outcomeOf(change) ? <Attempt change={change} /> : <Summary change={change} />),
+        },
         {
           title: 'Who',
-          cell: ({ isRecorded, by, user, reason, process }) =>
-            isRecorded ? (
+          cell: (change) => {
+            const { isRecorded, by, user, reason, process } = change;
+            return isRecorded ? (
               <span title={processName(process)}>
                 {by ?? process?.application ?? 'unknown'}
                 {user !== undefined && user !== by && <Detail>logged in as {user}</Detail>}
-                {reason && <Detail>{reason}</Detail>}
+                {reason && !outcomeOf(change) && <Detail>{reason}</Detail>}
               </span>
             ) : (
               <Muted>another client</Muted>
-            ),
+            );
+          },
         },
         { title: 'When', cell: ({ at, revision }) => (at === null ? <Muted>revision {revision}</Muted> : <Time at={at} />) },
         {
@@ -66,6 +72,37 @@ function Rows({ changes }: Pick<ChangeList, 'changes'>) {
         },
       ]}
     />
+  );
+}
+
+function Verb({ change }: { change: Change }) {
+  const outcome = outcomeOf(change);
+  return (
+    <Badge tone={change.action === 'kill' || outcome === 'failed' ? 'critical' : 'plain'}>
+      {outcome ? `trial ${outcome}` : change.action}
+    </Badge>
+  );
+}
+
+/** Shows the values of a trial that has changed nothing, and why it has ended. */
+function Attempt({ change: { edits, reason } }: { change: Change }) {
+  return (
+    <>
+      {edits.slice(0, editsMax).map((edit) => (
+        <div key={edit.key}>
+          <Muted>tried</Muted> {edits.length > 1 && `${edit.name} `}
+          {edit.hidden !== null ? (
+            <Muted>a value ({hiddenText(edit)})</Muted>
+          ) : edit.value === null ? (
+            <Muted>to remove it</Muted>
+          ) : (
+            <code>{cut(edit.value, 120)}</code>
+          )}
+        </div>
+      ))}
+      {edits.length > editsMax && <Muted>and {count(edits.length - editsMax, 'more setting')}</Muted>}
+      {reason && <Detail>{sentence(reason)}</Detail>}
+    </>
   );
 }
 

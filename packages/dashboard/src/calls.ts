@@ -7,15 +7,19 @@ import type {
   Operations,
   QueueItemTarget,
   SettingsNames,
+  TrialOptions,
 } from '@conclave/recipes/operations';
 import { isConclaveError, type Key } from '@conclave/sdk';
-import { badRequest, Refusal } from './refusal.ts';
+import { badRequest, Refusal, refusalOf } from './refusal.ts';
+import { planView } from './views/trials.ts';
 
 /** Request of the page that has one answer. The operations validate its arguments. */
 interface Call<Arguments, Result> {
   readonly need: 'read' | 'write';
+  /** Set if its work goes on after the answer. It then gets a signal that aborts when the dashboard closes. */
+  readonly isLasting?: boolean;
   /** A change gets its author and reason, and a read the signal of its request. */
-  run(ops: Operations, given: Arguments, options: ChangeOptions): Promise<Result>;
+  run(ops: Required<Operations>, given: Arguments, options: ChangeOptions): Promise<Result>;
 }
 
 interface Named {
@@ -51,6 +55,19 @@ interface Setting {
   readonly path: string;
 }
 
+interface NewSetting extends Setting, Seen {
+  readonly text: string;
+  readonly secret: boolean;
+}
+
+export interface NewTrial extends NewSetting, Pick<TrialOptions, 'stages' | 'soakMs'> {}
+
+/** Trial that the person saw. A later one of the same service is left alone. */
+interface SeenTrial {
+  readonly target: SettingsNames;
+  readonly id: string;
+}
+
 interface Flag {
   readonly project: string;
   readonly name: string;
@@ -66,6 +83,7 @@ export type Calls = typeof calls;
 
 const read = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arguments, Result> => ({ need: 'read', run });
 const write = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arguments, Result> => ({ need: 'write', run });
+const lasting = <Arguments, Result>(run: Call<Arguments, Result>['run']): Call<Arguments, Result> => ({ ...write(run), isLasting: true });
 
 /** All calls, by the name that a screen passes to `call`. */
 export const calls = {
@@ -114,10 +132,27 @@ export const calls = {
     return { ...check, replaced: (await ops.config.get(target, { signal })).settings.filter(isReplaced) };
   }),
   'settings.reveal': write((ops, { target, path }: Setting) => ops.config.why(target, path, { reveal: true })),
-  'settings.set': write((ops, { target, path, text, secret, ifRevision }: Setting & Seen & { text: string; secret: boolean }, by) =>
+  'settings.set': write((ops, { target, path, text, secret, ifRevision }: NewSetting, by) =>
     ops.config.set(target, path, text, { isText: true, secret, ifRevision, ...by }),
   ),
   'settings.unset': write((ops, { target, path, ifRevision }: Setting & Seen, by) => ops.config.unset(target, path, { ifRevision, ...by })),
+  // A plan tells whether a value equals a secret, so it needs the right to write.
+  'trials.plan': write(async (ops, given: NewTrial) => {
+    try {
+      return { plan: planView(await ops.trials.plan(given.target, ...trialOf(given))), fault: null };
+    } catch (error) {
+      // Stages that are not valid yet are normal while a person types.
+      const refusal = refusalOf(error);
+      if (refusal?.status !== 400 && refusal?.status !== 409) throw error;
+      return { plan: null, fault: refusal.message };
+    }
+  }),
+  'trials.start': lasting(async (ops, given: NewTrial, by) => {
+    const [settings, options] = trialOf(given);
+    return { id: (await ops.trials.start(given.target, settings, { ...options, ...by })).state.id };
+  }),
+  'trials.promote': write((ops, { target, id }: SeenTrial, by) => ops.trials.promote(target, { id: `${id}`, ...by })),
+  'trials.abort': write((ops, { target, id }: SeenTrial, by) => ops.trials.abort(target, { id: `${id}`, ...by })),
   'flags.create': write(async (ops, { project, name, percent, users, description }: NewFlag, by) => {
     const { rollout } = await import('@conclave/recipes');
     return await ops.flags.set(project, name, { description, ...rollout({ percent, users }) }, { ifRevision: 0, ...by });
@@ -162,6 +197,12 @@ export const calls = {
   ),
   'keys.undelete': write((ops, name: KeyName) => ops.keys.undelete(keyOf(name))),
 };
+
+/** Names each option, so that a request cannot pass another, such as `force` or `check`. */
+function trialOf({ path, text, secret, ifRevision, stages, soakMs }: NewTrial): [Record<string, string>, TrialOptions] {
+  if (typeof path !== 'string' || typeof text !== 'string') throw badRequest('a trial needs the path of a setting, and its value as text');
+  return [{ [path]: text }, { isText: true, secret, ifRevision, stages, soakMs }];
+}
 
 export function keyOf(name: KeyName): Key {
   if (typeof name?.keyBase64 === 'string') return Buffer.from(name.keyBase64, 'base64');

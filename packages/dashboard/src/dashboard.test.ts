@@ -1,11 +1,12 @@
 import { type Dashboard, type DashboardOptions, dashboard } from '@conclave/dashboard';
-import { campaign, lock, register } from '@conclave/recipes';
+import { campaign, config, lock, register } from '@conclave/recipes';
 import { queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { captureWarnings, eventually } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { z } from 'zod';
 import type { FeedRequest } from './feeds.ts';
 import { routes } from './routes.ts';
 
@@ -189,6 +190,37 @@ test('records a change under the name of the user, whatever the request says', a
   expect((await board.fetch(requestOf('flags.create', {}, body), 'grace')).status).toBe(200);
   expect((await board.fetch(requestOf('flags.create', {}, { ...body, percent: 6 }), 'ada')).status).toBe(409);
   expect((await operations(client.namespace('named/')).changes.list()).changes).toMatchObject([{ by: 'grace', reason: 'first users' }]);
+});
+
+test('runs a trial until it closes, with only the options of the page, and keeps its secret', async () => {
+  const namespace = client.namespace('tried/');
+  const schema = z.object({ signing: z.string().default('') });
+  await using settings = await config(namespace, 'cart', { schema, report: true });
+  await eventually('it reports', () => settings.state.isReported === true);
+  const board = open({ token, namespace: 'tried/' });
+  const target = { service: 'cart' };
+  const trial = { target, path: 'signing', text: 'hunter2', secret: true, stages: [1], soakMs: 3_600_000, check: 'exit 1', force: true };
+  expect(await statusOf(board, 'trials.start', withToken, { ...trial, path: 'signin' })).toBe(400);
+  expect(await statusOf(board, 'trials.start', withToken, { ...trial, text: undefined })).toBe(400);
+  expect(await statusOf(board, 'trials.start', withToken, trial)).toBe(200);
+  for (const route of ['trials.promote', 'trials.abort'])
+    for (const id of [undefined, 'another']) expect(await statusOf(board, route, withToken, { target, id })).toBe(400);
+  await eventually('it has the value', () => settings.value.signing === 'hunter2');
+  const feeds: FeedRequest[] = [
+    { name: 'settings', subject: target },
+    { name: 'why', subject: { target, path: 'signing' } },
+    { name: 'trialProcesses', subject: target },
+    { name: 'settingHistory', subject: target },
+  ];
+  const { lines } = await linesOf(open({ token, namespace: 'tried/' }), feeds);
+  const latest = (feed: number) => lines.findLast((line) => line.feed === feed)?.value;
+  await eventually('all feeds have answered', () => [0, 1, 2, 3].every(latest));
+  expect(latest(0)?.['trial']).toMatchObject({ by: 'dashboard', settings: [{ hidden: 'secret' }] });
+  expect(latest(1)?.['trial']).not.toHaveProperty('processes');
+  board.close();
+  await eventually('the journal has its end', () => JSON.stringify(latest(3)).includes('trial-aborted'));
+  await eventually('it has returned', () => settings.value.signing === '');
+  expect(JSON.stringify(lines)).not.toContain('hunter2');
 });
 
 test('refuses a body that is not an object in JSON, or is too large', async () => {

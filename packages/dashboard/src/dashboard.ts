@@ -24,8 +24,8 @@ export interface Dashboard<Context = unknown> {
   /** Answers a request of Express, Fastify or `node:http`. */
   readonly listener: NodeListener;
   /**
-   * Ends the streams to open pages, for which a closing server would wait, and refuses further requests. Leaves the client open.
-   * `client.drain()` calls it.
+   * Ends the streams to open pages, for which a closing server would wait, and refuses further requests. Aborts the trials of
+   * settings that it runs. Leaves the client open. `client.drain()` calls it.
    */
   readonly close: () => void;
 }
@@ -91,7 +91,9 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
   const lastFindings = new LastFindings();
   sampler.listen(() => sampler.diagnosis && lastFindings.note(sampler.diagnosis.value, sampler.diagnosis.at));
   const hub = new Hub({ client, ops, observations: new Observations(runtime), lastFindings, sampler }, explain);
+  const life = new AbortController();
   const close = (): void => {
+    life.abort();
     sampler.close();
     hub.close();
     letDrain?.();
@@ -112,6 +114,7 @@ export function dashboard<Context = unknown>(client: Client, options: DashboardO
       ops,
       hub,
       sampler,
+      closed: life.signal,
       tokenInLink: access.tokenInLink(request),
       namespace: options.namespace ?? '',
       label: { name: options.name, color: options.color },

@@ -10,6 +10,7 @@ import { chartOf, marksMax, marksView } from './views/charts.ts';
 import { namesView } from './views/names.ts';
 import { servicesView, serviceView } from './views/services.ts';
 import { groupsView, groupView } from './views/shards.ts';
+import { summaryOf, trialProcessesView } from './views/trials.ts';
 import { leaderView, lockView, semaphoreView } from './views/waitlists.ts';
 import { mapRows, pageRows, rowsOf, type Window } from './window.ts';
 
@@ -134,17 +135,23 @@ export const feeds = {
   ),
   settings: live(
     ({ ops }, target: SettingsNames) => ops.config.watchOne(target),
-    ({ settings, instanceSettings, issues, fields = [] }, window) => {
+    ({ settings, instanceSettings, issues, fields = [], trial }, window) => {
       const list = rowsOf(settings, window, { wordsOf: ({ path }) => [path] });
       // The fields beyond those of the rows serve for adding a setting.
       const sent = fields.filter((field, at) => at < 4 * pageRows || list.rows.some(({ path }) => path === field.path));
-      return { ...list, instanceSettings: instanceSettings.slice(0, pageRows), issues, fields: sent };
+      return { ...list, instanceSettings: instanceSettings.slice(0, pageRows), issues, fields: sent, trial: summaryOf(trial) };
     },
   ),
   why: live(
     ({ ops }, { target, path }: { target: SettingsNames; path: string }) => ops.config.watchWhy(target, path),
-    (why) => ({ ...why, exceptionCount: why.exceptions.length, exceptions: why.exceptions.slice(0, pageRows) }),
+    (why) => ({
+      ...why,
+      exceptionCount: why.exceptions.length,
+      exceptions: why.exceptions.slice(0, pageRows),
+      trial: summaryOf(why.trial),
+    }),
   ),
+  trialProcesses: live(({ ops }, target: SettingsNames) => ops.config.watchOne(target), trialProcessesView),
   progress: live(
     ({ ops }, target: SettingsNames) => ops.config.watchProgress(target),
     ({ processes, ...counts }, window) => {

@@ -16,6 +16,8 @@ interface Exchange {
   readonly ops: Required<Operations>;
   readonly hub: Hub;
   readonly sampler: Sampler;
+  /** Aborts when the dashboard closes. */
+  readonly closed: AbortSignal;
   readonly tokenInLink: 'encoded' | 'raw' | undefined;
   readonly namespace: string;
   readonly label: StoreLabelOptions;
@@ -45,14 +47,18 @@ export const routes: ReadonlyMap<string, Route> = new Map<string, Route>([
   ['style', { method: 'GET', need: 'file', answer: ({ request }) => file(request, 'style', 'text/css') }],
   ['watch', { method: 'POST', need: 'read', answer: watch }],
   ['metrics', { method: 'GET', need: 'read', answer: metrics }],
-  ...Object.entries(calls).map(([name, { need, run }]): [string, Route] => [
+  ...Object.entries(calls).map(([name, { need, isLasting, run }]): [string, Route] => [
     name,
     {
       method: 'POST',
       need,
-      answer: async ({ request, session, ops }) => {
+      answer: async ({ request, session, ops, closed }) => {
         const body = await bodyOf(request);
-        const options = { by: session.name, reason: (body['reason'] as string | undefined) || undefined };
+        const options = {
+          by: session.name,
+          reason: (body['reason'] as string | undefined) || undefined,
+          ...(isLasting && { signal: closed }),
+        };
         const result = await run(ops, body as never, need === 'read' ? { signal: request.signal } : options);
         return Response.json({ result: name.endsWith('.reveal') ? result : withoutSecrets(result) });
       },

@@ -8,7 +8,8 @@ import type {
   StoredLayer,
 } from '@conclave/recipes/operations';
 import { useState } from 'preact/hooks';
-import { call, useFeed, type View } from '../connection.ts';
+import type { TrialSummary } from '../../src/views/trials.ts';
+import { type Answer, call, useFeed, type View } from '../connection.ts';
 import { Action, Choice, Dialog, Field, tellError, useCanWrite, useCheck } from '../dialog.tsx';
 import { Diff } from '../diff.tsx';
 import { count, cut, number, sentence } from '../format.ts';
@@ -18,6 +19,7 @@ import { linkTo, linkWith, type Parameters, usePlace } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { faultOf, inputOf, SettingInput, storedOf } from '../setting-input.tsx';
 import { Pager, Search, Table, useWindow } from '../table.tsx';
+import { defaultStaging, optionsOf, Plan, planOf, StagingFields, Trial } from '../trial.tsx';
 
 /** Layer whose settings a screen shows, with those below it. */
 type Target = SettingsNames & { readonly layer: StoredLayer };
@@ -38,6 +40,10 @@ const layerNames: Readonly<Record<SettingOrigin['layer'], string>> = {
   'secret-file': 'secret file',
   env: 'variable',
 };
+const paces = [
+  ['once', 'To all processes at once'],
+  ['stages', 'In stages: try it on a few processes first'],
+] as const;
 
 export const settingsScreen: Screen = {
   title: 'Settings',
@@ -151,19 +157,25 @@ function All() {
 
 function Layer({ target }: { target: Target }) {
   const answer = useFeed('settings', target, useWindow());
-  const { revision, fields = [] } = answer.value ?? {};
+  const { revision, fields = [], trial } = answer.value ?? {};
+  const history = useHistory(answer.value && target);
   return (
     <>
       <Heading title={titleOf(target)} path={[['Settings', linkTo('settings')]]}>
         {target.service !== undefined && <Instances target={target} />}
         <Search label="Filter by name" />
         {revision && (
-          <Action label="Add a setting" kind="primary" dialog={() => <Edit target={target} fields={fields} ifRevision={revision} />} />
+          <Action
+            label="Add a setting"
+            kind="primary"
+            dialog={() => <Edit target={target} fields={fields} ifRevision={revision} trial={trial} />}
+          />
         )}
       </Heading>
       <Loaded answer={answer}>
         {(list) => (
           <>
+            <Trial key={titleOf(target)} target={target} trial={trial} revision={list.revision} changes={history.value?.changes} />
             {list.issues.map(({ path, reason }) => (
               <Notice key={path + reason} tone="critical">
                 <code>{path}</code> {sentence(reason)}
@@ -222,7 +234,7 @@ function Layer({ target }: { target: Target }) {
                       <Action
                         label="Edit"
                         about={setting.path}
-                        dialog={() => <Edit target={target} setting={setting} fields={fields} ifRevision={list.revision} />}
+                        dialog={() => <Edit target={target} setting={setting} fields={fields} ifRevision={list.revision} trial={trial} />}
                       />
                     ),
                   },
@@ -233,7 +245,7 @@ function Layer({ target }: { target: Target }) {
           </>
         )}
       </Loaded>
-      {answer.value && <Past target={target} />}
+      {answer.value && <Past target={target} history={history} />}
     </>
   );
 }
@@ -256,6 +268,7 @@ function Instances({ target: { service, environment, instance = '' } }: { target
 function Why({ target, path }: { target: Target; path: string }) {
   const answer = useFeed('why', { target, path });
   const why = answer.value;
+  const history = useHistory(why && target, path);
   return (
     <>
       <Heading
@@ -270,18 +283,21 @@ function Why({ target, path }: { target: Target; path: string }) {
             label="Edit"
             about={path}
             kind="primary"
-            dialog={() => <Edit target={target} setting={why} fields={why.field ? [why.field] : []} ifRevision={why.revision} />}
+            dialog={() => (
+              <Edit target={target} setting={why} fields={why.field ? [why.field] : []} ifRevision={why.revision} trial={why.trial} />
+            )}
           />
         )}
       </Heading>
       <Loaded answer={answer}>
-        {({ origins, exceptions, exceptionCount, revision, hidden, field }) => (
+        {({ origins, exceptions, exceptionCount, revision, hidden, field, trial }) => (
           <>
             {(field?.description || field?.accepts) && (
               <p class="muted">
                 {field.description && sentence(field.description)} {field.accepts && `Accepts ${cut(field.accepts, 300)}.`}
               </p>
             )}
+            <Trial key={titleOf(target) + path} target={target} trial={trial} revision={revision} changes={history.value?.changes} />
             <Card title="Why it has this value" note="The highest layer that sets it wins">
               <Table
                 label="Layers"
@@ -351,23 +367,30 @@ function Why({ target, path }: { target: Target; path: string }) {
           </>
         )}
       </Loaded>
-      {why && <Past target={target} path={path} />}
+      {why && <Past target={target} path={path} history={history} />}
     </>
   );
 }
 
+/** Follows the latest changes of the layers. With a path, keeps only those that concern it. */
+function useHistory(target: Target | undefined, path?: string): Answer<View<'settingHistory'>> {
+  const answer = useFeed('settingHistory', target);
+  const { value } = answer;
+  if (value === undefined || path === undefined) return answer;
+  return { ...answer, value: { ...value, changes: value.changes.filter(({ edits }) => edits.some(({ name }) => areRelated(name, path))) } };
+}
+
+function areRelated(path: string, other: string): boolean {
+  return `${path}.`.startsWith(`${other}.`) || other.startsWith(`${path}.`);
+}
+
 /** Shows how far the changes have come, and their history. */
-function Past({ target, path }: { target: Target; path?: string }) {
-  const history = useFeed('settingHistory', target);
-  const isOwn = ({ name }: { name: string }): boolean =>
-    path === undefined || `${name}.`.startsWith(`${path}.`) || path.startsWith(`${name}.`);
+function Past({ target, path, history }: { target: Target; path?: string; history: Answer<View<'settingHistory'>> }) {
   return (
     <>
       <Progress target={target} />
       <Card title="History" note={path !== undefined && history.value?.hasMore && 'Among the last 20 changes of these layers'}>
-        <Loaded answer={history}>
-          {(list) => <History list={{ ...list, changes: list.changes.filter(({ edits }) => edits.some(isOwn)) }} />}
-        </Loaded>
+        <Loaded answer={history}>{(list) => <History list={list} />}</Loaded>
       </Card>
     </>
   );
@@ -469,8 +492,16 @@ function textOf(value: unknown): string {
   return typeof value === 'string' ? value : JSON.stringify(value);
 }
 
-function Edit(props: { target: Target; setting?: EffectiveSetting; fields: readonly SettingField[]; ifRevision: string }) {
-  const { target: shown, setting, fields, ifRevision } = props;
+interface EditProps {
+  readonly target: Target;
+  readonly setting?: EffectiveSetting;
+  readonly fields: readonly SettingField[];
+  readonly ifRevision: string;
+  /** Trial that the service has already. */
+  readonly trial: TrialSummary | undefined;
+}
+
+function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) {
   const [winner] = setting?.origins ?? [];
   const [path, setPath] = useState(setting?.path ?? '');
   const field = fields.find((one) => one.path === path);
@@ -478,21 +509,31 @@ function Edit(props: { target: Target; setting?: EffectiveSetting; fields: reado
   const [input, setInput] = useState(old ?? '');
   const [layer, setLayer] = useState(shown.layer);
   const [secret, setSecret] = useState(false);
+  const [pace, setPace] = useState('once');
+  const [staging, setStaging] = useState(defaultStaging);
   const target = { ...shown, layer };
   const text = storedOf(field, input);
   const isChanged = path !== '' && (old === null ? input !== '' : input !== old || layer !== winner?.layer);
   const fault = isChanged ? faultOf(field, input) : undefined;
   const check = useCheck(isChanged && fault === undefined ? { target, path, text } : undefined, verdictOn);
+  const change = { target, path, text, secret, ifRevision };
+  const isReady = isChanged && fault === undefined && check?.isValid !== false;
+  const isStaged = layer === 'service' && pace === 'stages';
+  const stages = isStaged && isReady ? optionsOf(staging) : undefined;
+  const planned = useCheck(stages && { ...change, ...stages }, planOf);
+  const endsTrial = !isStaged && layer !== 'instance' && trial?.settings.some((one) => areRelated(one.path, path));
   const replaced = check?.replaced.filter((one) => one.path !== setting?.path) ?? [];
   const order = Object.keys(layerNames);
   const choices = layers.slice(0, layers.indexOf(shown.layer) + 1).map((one) => [one, titleOf({ ...shown, layer: one })] as const);
   return (
     <Dialog
       title={setting ? `Edit ${setting.path}` : 'Add a setting'}
-      verb="Save"
-      done={`${path} was saved.`}
-      isBlocked={!isChanged || fault !== undefined || (!setting && check === undefined) || check?.isValid === false}
-      run={(reason) => call('settings.set', { target, path, text, secret, ifRevision, reason })}
+      verb={isStaged ? 'Start the trial' : 'Save'}
+      done={isStaged ? `The trial of ${path} has begun.` : `${path} was saved.`}
+      isBlocked={!isReady || (!setting && check === undefined) || (isStaged && !planned?.plan)}
+      run={(reason) =>
+        stages ? call('trials.start', { ...change, ...stages, reason }).then(() => ({})) : call('settings.set', { ...change, reason })
+      }
     >
       {!setting && (
         <Field
@@ -516,6 +557,8 @@ function Edit(props: { target: Target; setting?: EffectiveSetting; fields: reado
         </label>
       )}
       {isChanged && !fault && old !== input && !secret && !setting?.hidden && <Diff old={old} value={input} />}
+      {layer === 'service' && <Choice label="Rollout" value={pace} options={paces} onChange={setPace} />}
+      {isStaged && <StagingFields staging={staging} onChange={setStaging} />}
       {replaced.length > 0 && (
         <Notice tone="warning">
           This replaces {count(replaced.length, 'setting')} of the layer: {cut(replaced.map((one) => one.path).join(', '), 400)}
@@ -526,7 +569,16 @@ function Edit(props: { target: Target; setting?: EffectiveSetting; fields: reado
           The layer “{layerNames[winner.layer]}” still wins here, so this value applies only where that layer is not set.
         </Notice>
       )}
-      <div role="status">{fault ? <Notice tone="critical">{fault}</Notice> : check && <Check check={check} />}</div>
+      {endsTrial && <Notice tone="warning">A trial of this setting is running. Saving ends it.</Notice>}
+      <div role="status">
+        {fault ? (
+          <Notice tone="critical">{fault}</Notice>
+        ) : isStaged && isReady ? (
+          <Plan staging={staging} planned={planned} />
+        ) : (
+          check && <Check check={check} />
+        )}
+      </div>
     </Dialog>
   );
 }

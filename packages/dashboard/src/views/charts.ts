@@ -39,8 +39,9 @@ export function marksView({ changes, hasMore }: ChangeList): { readonly marks: r
   const marks = changes.flatMap(({ at, action, kind, subject, edits, by }) => {
     const name = labelOf(edits[0]?.name ?? subject);
     const place = name === labelOf(subject) ? '' : ` in ${labelOf(subject)}`;
-    const text = `${action}: ${kind} ${name}${edits.length > 1 ? ' and more' : ''}${place}${by === null ? '' : `, by ${labelOf(by)}`}`;
-    return at === null ? [] : [{ at: Date.parse(at), name, text }];
+    const isTrial = kind === 'setting' && action.startsWith('trial-');
+    const text = `${isTrial ? action.replace('-', ' ') : action}: ${kind} ${name}${edits.length > 1 ? ' and more' : ''}${place}${by === null ? '' : `, by ${labelOf(by)}`}`;
+    return at === null ? [] : [{ at: Date.parse(at), name: isTrial ? `trial of ${name}` : name, text }];
   });
   return { marks, hasMore };
 }
