@@ -42,6 +42,14 @@ test('the demo shows the effect of each step, ends with its parent, and starts a
   await eventually('the nightly run', async () => (await ops.jobs.get('nightly-report')).job?.runs.length === 1);
   expect(await page()).toContain('shipping €5');
 
+  await first.until('edit db.poolSize');
+  const bad = await ops.trials.start('cart', { 'db.poolSize': 80 }, { stages: [1, '100%'] });
+  expect((await bad.result).message).toMatch(/failed at stage 1 of 2: .*the database refuses more than 30 connections/);
+  await first.until(/cart-\d now uses db.poolSize = 10/);
+  expect(first.stderr.match(/now uses db.poolSize = 80/g)).toHaveLength(1);
+  const good = await ops.trials.start('cart', { 'db.poolSize': 20 }, { stages: [1, '100%'], soakMs: 0 });
+  expect((await good.result).outcome).toBe('completed');
+
   // The printed steps run as they are.
   const [doctor = '', ...steps] = first.stderr.match(/^ {2}[^#\n]+$/gm) ?? [];
   expect((await shell(doctor)).stdout).toContain('deadlock');

@@ -13,14 +13,37 @@ export interface Cart {
   readonly shipping: number;
 }
 
+/** Connections that the made-up database allows each instance. The schema does not know this, so only a trial finds it out in time. */
+const connectionsMax = 30;
+/** A pool grows by this many connections a second, so a size that is too large takes a few seconds to do harm. */
+const connectionsPerSecond = 10;
+
 export async function startCart(shop: ShopProcess): Promise<Answer> {
-  const { client, name, say, pause } = shop;
-  const settings = await openSettings(shop, {
+  const { client, name, say, pause, repeat } = shop;
+  let connections = 0;
+  const assertHealthy = ({ db }: { readonly db: { readonly poolSize: number } }): void => {
+    if (Math.min(connections, db.poolSize) > connectionsMax)
+      throw new Error(`the database refuses more than ${connectionsMax} connections: lower the setting db.poolSize`);
+  };
+  const sections = {
+    db: {
+      poolSize: {
+        type: 'integer',
+        description: 'Connections to the database. Try 80 in stages, and then 20',
+        minimum: 1,
+        maximum: 100,
+        default: 10,
+      },
+    },
     shipping: {
       fee: { type: 'integer', description: 'Price of shipping in euros', minimum: 0, maximum: 50, default: 5 },
       freeFrom: { type: 'integer', description: 'Value of a cart that ships for free', minimum: 0, maximum: 1_000, default: 100 },
     },
     limits: { maxItems: { type: 'integer', description: 'Most items in a cart', minimum: 1, maximum: 500, default: 50 } },
+  } as const;
+  const settings = await openSettings(shop, sections, { verify: assertHealthy });
+  repeat(1_000, async () => {
+    connections = Math.min(connections + connectionsPerSecond, settings.value.db.poolSize);
   });
   recountStock(shop);
   restock(shop);
@@ -35,6 +58,7 @@ export async function startCart(shop: ShopProcess): Promise<Answer> {
   });
 
   return async (): Promise<Cart> => {
+    assertHealthy(settings.value);
     const { shipping, limits } = settings.value;
     const items = Math.min(3, limits.maxItems);
     const price = items * 12;

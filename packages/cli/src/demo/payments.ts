@@ -13,7 +13,7 @@ export async function startPayments(shop: ShopProcess): Promise<Answer> {
     url: { type: 'string', description: 'Address of the card gateway', default: gatewayUrl },
     apiKey: { type: 'string', description: 'Key for the card gateway', default: '' },
   } as const;
-  const settings = await openSettings(shop, { gateway }, ['gateway.apiKey']);
+  const settings = await openSettings(shop, { gateway }, { secret: ['gateway.apiKey'] });
   for (const [job, pattern, workMs] of [
     ['send-receipts', '*/10 * * * * *', 600],
     ['nightly-report', '0 3 * * *', 4_000],

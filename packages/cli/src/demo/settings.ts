@@ -17,17 +17,38 @@ const common: Sections = {
   log: { level: { type: 'string', description: 'Least severe level in the log', enum: ['debug', 'info', 'warn'], default: 'info' } },
 };
 
+interface Extras<Own extends Sections> {
+  readonly secret?: readonly string[];
+  /** Throws if the process is unhealthy with the values of a trial. */
+  verify?(values: Values<Own>): void;
+}
+
 /** Loads the settings of the process's service, and says which changes the process takes or refuses. */
 export async function openSettings<Own extends Sections>(
   { client, service, name, say }: ShopProcess,
   own: Own,
-  secret: readonly string[] = [],
+  { secret = [], verify }: Extras<Own> = {},
 ): Promise<{ readonly value: Values<Own> & { readonly http: { readonly timeoutMs: number } } }> {
   const sections: Sections = { ...common, ...own };
   const jsonSchema = objectOf(mapValues(sections, objectOf));
   const defaults = mapValues(sections, (fields) => mapValues(fields, (field) => field.default));
   const schema = schemaOf(sections);
-  const settings = await config(client, service, { schema, defaults, instance: name, secret, report: { jsonSchema } });
+  const verifyAndTell = (values: unknown): void => {
+    try {
+      verify?.(values as Values<Own>);
+    } catch (error) {
+      say(`${name} is unhealthy, and ends the trial: ${(error as Error).message}.`);
+      throw error;
+    }
+  };
+  const settings = await config(client, service, {
+    schema,
+    defaults,
+    instance: name,
+    secret,
+    report: { jsonSchema },
+    verify: verifyAndTell,
+  });
 
   for (const [section, fields] of Object.entries(sections))
     for (const field of Object.keys(fields)) {

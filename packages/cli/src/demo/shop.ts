@@ -6,6 +6,12 @@ import { fleet, type Report } from './fleet.ts';
 import { runNightlyJob, seed } from './seed.ts';
 
 const restartSeconds = 15;
+/** Follows the steps that the command prints once the shop is open. */
+const hint = {
+  delayMs: 1_000,
+  sentence:
+    'Also try a bad setting safely: in the dashboard, under Settings and cart, edit db.poolSize and roll it out in stages. 80 fails on one instance and returns, and 20 reaches all.',
+};
 
 /** Parent of the shop's processes. Starts a process again after it has ended. */
 export class Shop {
@@ -38,6 +44,7 @@ export class Shop {
     // The page starts last, so that it finds the services.
     this.#webPort = await this.#start('web-1', 0);
     if (this.#state === 'starting') this.#state = 'open';
+    this.#client.runtime.timer(hint.delayMs, () => this.#state === 'open' && this.#say(hint.sentence), { background: true });
   }
 
   /** Resolves when all processes have ended. */
