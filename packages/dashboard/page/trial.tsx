@@ -112,7 +112,7 @@ export function Trial(props: {
   changes: readonly Change[] | undefined;
 }) {
   const { target, trial, revision, changes } = props;
-  const seen = useRef<Seen>();
+  const seen = useRef<Seen | undefined>(undefined);
   if (trial !== undefined) seen.current = { trial, revision };
   return (
     <>
