@@ -73,7 +73,7 @@ export class HotRanges {
   #runs: Run[] = [];
   #bytes = 0;
   #reads = 0;
-  /** Ranges of the latest scans that are worth loading if a read begins in them, oldest first. */
+  /** Keys at which a read must begin to count as a repetition of one of the latest scans, oldest first. */
   readonly #scanned: { readonly start: string; readonly end: string }[] = [];
   /** KeyValues are copied into blocks. A slab of the write path would stay alive for the sake of one of them. */
   #block = new ArrayBuffer(0);
@@ -121,7 +121,10 @@ export class HotRanges {
     const { bytesMax } = this.#init;
     const fits = bytes === undefined ? count <= this.#loadKeysMax : Math.max(bytes, count * keyBytes) <= bytesMax / 2;
     if (!fits || Math.max(start.length, end?.length ?? 0) > textLengthMax) return;
-    if (this.#scanned.push({ start: textOf(start), end: end === undefined ? noEnd : textOf(end) }) > scannedMax) this.#scanned.shift();
+    const text = textOf(start);
+    // A client that has read everything comes back to the same start. A limit suggests a window that slides.
+    const until = bytes !== undefined ? `${text}\0` : end === undefined ? noEnd : textOf(end);
+    if (this.#scanned.push({ start: text, end: until }) > scannedMax) this.#scanned.shift();
   }
 
   /** Applies a change. @param version - undefined for a deletion */

@@ -64,7 +64,12 @@ export class LmdbTable {
   }
 
   #getPlain(key: Uint8Array): Uint8Array | undefined {
-    const stored = readingLmdb(() => this.#store.getBinaryFast(key, this.#within));
+    let stored: Buffer | undefined;
+    try {
+      stored = this.#store.getBinaryFast(key, this.#within);
+    } catch (cause) {
+      throw asDamage(cause);
+    }
     if (stored === undefined) return undefined;
     return checkedValue(stored, stored.length) ?? this.#damaged(key);
   }
@@ -144,11 +149,26 @@ export function copied(bytes: Uint8Array, start: number, end: number): Uint8Arra
   if (isShared && slabUsed + length > slabBytes) [slab, slabUsed] = [Buffer.allocUnsafeSlow(slabBytes).buffer, 0];
   const copy = isShared ? new Uint8Array(slab, slabUsed, length) : new Uint8Array(Buffer.allocUnsafeSlow(length).buffer);
   if (isShared) slabUsed += length;
-  if (length > loopBytesMax) copy.set(new Uint8Array(bytes.buffer, bytes.byteOffset + start, length));
+  if (length > loopBytesMax) copy.set(viewOf(bytes, start, length));
   else for (let at = 0; at < length; at++) copy[at] = bytes[start + at]!;
   return copy;
 }
 
+/** Returns a part of a buffer of the engine. Keeps the views of short values, because creating one costs more than the copy. */
+function viewOf(bytes: Uint8Array, start: number, length: number): Uint8Array {
+  if (start !== checksumBytes || length > viewBytesMax) return new Uint8Array(bytes.buffer, bytes.byteOffset + start, length);
+  if (bytes !== viewed) {
+    viewed = bytes;
+    views = new Array(viewBytesMax + 1);
+  }
+  views[length] ??= new Uint8Array(bytes.buffer, bytes.byteOffset + start, length);
+  return views[length];
+}
+
+const viewBytesMax = 1_024;
+/** Buffer in which the engine returns values, and its views by their length. */
+let viewed: Uint8Array | undefined;
+let views: (Uint8Array | undefined)[] = [];
 const slabBytes = 32 << 10;
 let slab: ArrayBufferLike = new ArrayBuffer(0);
 let slabUsed = slabBytes + 1;
