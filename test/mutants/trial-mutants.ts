@@ -1,7 +1,7 @@
 import type { Finder, Mutant } from './mutant.ts';
 
 const folder = 'packages/recipes/src/config';
-const modelled = (seeds: number): Finder => ({ file: 'test/sim/trials.proof.ts', seeds });
+const modelled = (seeds: number, fault = ''): Finder => ({ file: 'test/sim/trials.proof.ts', seeds, environment: { FAULT: fault } });
 
 /** Bugs in the trials of settings. */
 export const trialMutants: readonly Mutant[] = [
@@ -21,7 +21,7 @@ export const trialMutants: readonly Mutant[] = [
     name: 'trial-outlasts-its-runner',
     origin: 'planted: a later round takes the key of the trial off its lease',
     edits: [{ file: `${folder}/operations/trial-runner.ts`, find: 'writeTrial(record), { lease })', replace: 'writeTrial(record))' }],
-    finders: [modelled(200)],
+    finders: [modelled(50, 'the runner crashes')],
   },
   {
     name: 'trial-flickers-at-its-end',
@@ -37,9 +37,9 @@ export const trialMutants: readonly Mutant[] = [
   },
   {
     name: 'trial-overwrites-a-change',
-    origin: 'planted: the last write relies on the runner to have seen each change of the path',
-    edits: [{ file: `${folder}/operations/trial-end.ts`, find: 'supersedingPath(record, stored);', replace: 'undefined;' }],
-    finders: [modelled(1_000)],
+    origin: 'planted: the last write has no condition on the layers that it has read',
+    edits: [{ file: `${folder}/storage/writing.ts`, find: 'targets, kept,', replace: 'targets, guarded: endsTrial && [], kept,' }],
+    finders: [modelled(100, 'a put by hand')],
   },
   {
     name: 'trial-is-written-after-its-end',
@@ -51,18 +51,18 @@ export const trialMutants: readonly Mutant[] = [
         replace: "since: now.revision, existing: existing.filter(({ key }) => !key.includes('.trial')) };",
       },
     ],
-    finders: [modelled(1_000)],
+    finders: [modelled(100, 'the key is deleted')],
   },
   {
     name: 'trial-denies-its-promotion',
     origin: 'found in review: the runner looks for the values in the layer, where a later change has replaced them',
-    edits: [{ file: `${folder}/operations/trial-runner.ts`, find: 'end?.revision ?? this.#promotionIn', replace: 'this.#promotionIn' }],
-    finders: [{ file: `${folder}/trials.test.ts`, test: 'promoted and changed again' }, modelled(1_000)],
+    edits: [{ file: `${folder}/storage/writing.ts`, find: 'trial = endsTrial?.id;', replace: 'trial = undefined;' }],
+    finders: [{ file: `${folder}/trials.test.ts`, test: 'promoted and changed again' }, modelled(100, 'a promotion')],
   },
   {
     name: 'trial-ends-twice-in-the-journal',
     origin: 'found by the model: a late copy of the entry for a lost trial arrives after its repetition',
     edits: [{ file: `${folder}/operations/trial-end.ts`, find: '[options.isGone ? entriesSince(trial) : key]', replace: '[key]' }],
-    finders: [modelled(1_000)],
+    finders: [modelled(100, 'the key is deleted')],
   },
 ];

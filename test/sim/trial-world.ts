@@ -58,6 +58,8 @@ export class TrialWorld implements AsyncDisposable {
   trial: StagedRun<TrialState> | undefined;
   /** Called before each request of the runner, and after each answer. */
   onStep: (moment: 'request' | 'answer', isLastWrite: boolean) => void = () => undefined;
+  /** Time for which the runner's next request is under way. */
+  nextDelayMs = 0;
   /** Number of the runner's next writes that get no answer. */
   #unansweredWrites = 0;
   readonly #harmAfterMs: number;
@@ -213,11 +215,23 @@ export class TrialWorld implements AsyncDisposable {
       const isWrite = [...success, ...failure].some((one) => one.requestRange === undefined);
       const isLastWrite = success.length > 1 && success.some((one) => one.requestDeleteRange !== undefined);
       this.onStep('request', isLastWrite);
-      if (!isWrite || this.#unansweredWrites === 0)
-        return unary(method, request, options, (end, response) => {
+      const send = (): ReturnType<Connection['unary']> =>
+        unary(method, bytes, options, (end, response) => {
           done(end, response);
           this.onStep('answer', isLastWrite);
         });
+      const slowMs = this.nextDelayMs;
+      this.nextDelayMs = 0;
+      if (slowMs > 0) {
+        let call: ReturnType<typeof send> | undefined;
+        const sent = (): ReturnType<typeof send> => {
+          call ??= send();
+          return call;
+        };
+        this.runner.runtime.timer(slowMs, sent);
+        return { cancel: () => sent().cancel() };
+      }
+      if (!isWrite || this.#unansweredWrites === 0) return send();
       this.#unansweredWrites--;
       const delayMs = this.random.pick([-1, 0, 0, this.random.below(1_000), this.random.below(15_000)]);
       const deliver = (): unknown =>

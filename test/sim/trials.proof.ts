@@ -1,5 +1,5 @@
 // Runs trials of a setting in virtual time, with faults at the steps of the runner, and judges them by the history of the store.
-// SEED=17 SEEDS=1 repeats one run.
+// SEED=17 SEEDS=1 repeats one run. FAULT chooses the first fault of each run by a part of its name.
 import type { TrialState } from '@conclave/recipes/operations';
 import type { WatchEvent } from '@conclave/sdk';
 import { proofSize } from '@conclave/testkit';
@@ -9,6 +9,7 @@ import { defaultValue, layer, path, sharedKey, stageSizes, TrialWorld, trialKey,
 
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const seeds = Number(process.env['SEEDS'] ?? proofSize(trialFaults.length, 3_000));
+const firstFaults = trialFaults.filter(({ name }) => name.includes(process.env['FAULT'] ?? ''));
 /** Number of the runner's requests and answers in a trial without faults. */
 const steps = 60;
 /** Keys that set the path, highest first. */
@@ -29,8 +30,9 @@ function planFaults(world: TrialWorld, seed: number, begun: TrialFault[]): void 
   const count = random.pick([1, 1, 2, 2, 3, 4]);
   let at: number | 'request' | 'answer' | undefined;
   let waiting = Array.from({ length: count }, (_, index) => {
-    if (at === undefined || random.chance(0.5)) at = random.chance(0.4) ? random.pick(['request', 'answer'] as const) : random.below(steps);
-    const fault = index === 0 ? (trialFaults[seed % trialFaults.length] as TrialFault) : random.pick(trialFaults);
+    if (at === undefined || random.chance(0.5))
+      at = random.chance(0.4) ? random.pick(['request', 'request', 'answer'] as const) : random.below(steps);
+    const fault = index === 0 ? (firstFaults[seed % firstFaults.length] as TrialFault) : random.pick(trialFaults);
     return { at, fault, delayMs: random.pick([0, 0, random.below(40), random.below(3_000)]) };
   });
   let step = 0;
@@ -43,7 +45,10 @@ function planFaults(world: TrialWorld, seed: number, begun: TrialFault[]): void 
       fault.begin?.(world);
       world.meanwhile(() => world.sleep(delayMs).then(() => fault.run?.(world)));
     }
-    if (due.length > 0 && isLastWrite && moment === 'request' && random.chance(0.5)) world.loseAnswers(1);
+    if (due.length === 0 || moment !== 'request') return;
+    // The fault then lies between the runner's decision and its effect.
+    if (random.chance(0.5)) world.nextDelayMs = random.below(1_000);
+    else if (isLastWrite && random.chance(0.7)) world.loseAnswers(1);
   };
 }
 
@@ -160,5 +165,5 @@ test('a trial keeps its promises with faults at every step', { timeout: 3_600_00
   }
   process.stdout.write(`outcomes of the trials: ${[...outcomes].map(([outcome, count]) => `${count} ${outcome}`).join(', ')}\n`);
   expect(findings.length, findings.join('\n')).toBe(0);
-  if (seeds >= 1_000) expect([...outcomes.keys()].sort().join()).toBe('aborted,completed,failed,interrupted,none,superseded,unknown');
+  if (seeds >= 3_000) expect([...outcomes.keys()].sort().join()).toBe('aborted,completed,failed,interrupted,none,superseded,unknown');
 });
