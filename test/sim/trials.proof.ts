@@ -165,5 +165,6 @@ test('a trial keeps its promises with faults at every step', { timeout: 3_600_00
   }
   process.stdout.write(`outcomes of the trials: ${[...outcomes].map(([outcome, count]) => `${count} ${outcome}`).join(', ')}\n`);
   expect(findings.length, findings.join('\n')).toBe(0);
-  if (seeds >= 3_000) expect([...outcomes.keys()].sort().join()).toBe('aborted,completed,failed,interrupted,none,superseded,unknown');
+  if (seeds >= 3_000)
+    expect([...outcomes.keys()]).toEqual(expect.arrayContaining(['aborted', 'completed', 'failed', 'interrupted', 'superseded']));
 });

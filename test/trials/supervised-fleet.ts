@@ -56,7 +56,7 @@ export class SupervisedFleet implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;
-    await Promise.all([...this.#children].map((child) => child.kill('SIGKILL') && once(child, 'close')));
+    await Promise.all([...this.#children].filter((child) => child.kill('SIGKILL')).map((child) => once(child, 'close')));
   }
 
   #spawn(args: readonly string[]): ChildProcess {

@@ -367,7 +367,8 @@ async function edit(input: Edit, value: string | undefined, cli: Context): Promi
 
 /** Makes the same change as a trial. */
 async function editInStages(input: Edit, { value, stages }: { value: string | undefined; stages: Stages }, cli: Context): Promise<void> {
-  const target = await targetOf(input, cli, true);
+  // Only a service that the store knows can have a trial.
+  const target = await targetOf(input, cli);
   const end = await runTrial({ ...target, setting: [input.path, value], stages }, input, cli);
   if (end === undefined) return;
   const { id, subject, revision } = end;

@@ -293,6 +293,7 @@ describe('a trial ends', () => {
       [1_000, 50],
     ]);
     expect((await f.changes()).map(({ action, by }) => `${action} ${by}`)).toEqual(['set bob', 'trial-aborted bob']);
+    expect((await f.changes())[0]?.reason).toBe(`the trial ${second.state.id} was promoted at stage 1 of 3`);
   });
 
   test('as completed if it was promoted and changed again while its runner was paused', async () => {
@@ -336,6 +337,15 @@ test('a secret value shows nowhere', async () => {
   expect(JSON.stringify([shown, second, texts, await f.changes()])).not.toMatch(/hunter2|opensesame/);
 });
 
+test('a secret stays out of the reason of a check, and its path stays secret after the failure', async () => {
+  await using f = await fleetOf(1);
+  const trial = await f.start({ secret: true, check: () => new Error('refused: opensesame') }, { login: 'opensesame' });
+  const end = await f.c.run(trial.result);
+  expect(end.outcome).toBe('failed');
+  await f.c.run(f.ops.config.set('cart', 'login', 'hunter2'));
+  expect(JSON.stringify([end, await f.changes()])).not.toMatch(/hunter2|opensesame/);
+});
+
 describe('a trial is refused before anything is written', () => {
   test.each<[string, Record<string, unknown>, Partial<TrialOptions>, string]>([
     ['cart', slow, { stages: [] }, 'there must be 1 to 20 stages'],
@@ -343,6 +353,8 @@ describe('a trial is refused before anything is written', () => {
     ['cart', slow, { stages: ['101%'] }, '"101%" is not a stage'],
     ['cart', slow, { stages: ['50%', 3, '25%'] }, 'the stage 25% cannot follow 50%'],
     ['cart', slow, { stages: ['100%', 3] }, 'the stage 3 cannot follow 100%'],
+    ['cart', slow, { stages: [25, '100%'] }, 'only 1 can take part: write a share with a percent sign'],
+    ['cart', slow, { stages: [1, 25, 100] }, 'the stage 25 is a number of processes'],
     ['cart', slow, { soakMs: -1 }, 'soakMs must be'],
     ['cart', {}, {}, '1 to 50 settings'],
     ['cart', { ...slow, http: {} }, {}, 'overlap'],

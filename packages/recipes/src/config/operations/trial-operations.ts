@@ -114,7 +114,10 @@ export class TrialOperations {
   async promote(target: SettingsTarget, options: TrialEndOptions = {}): Promise<Changed> {
     const checked = endTable.check(options);
     const trial = await this.#running(target, checked);
-    return { revision: `${await promoteTrial(trial, { ...checked, ...authorshipIn(checked, this.#operator.by) })}` };
+    const { by, reason = trial.record.reason } = authorshipIn(checked, this.#operator.by);
+    const { id, stage, stages } = trial.record;
+    const promotion = `the trial ${id} was promoted at stage ${stage} of ${stages.length}${reason ? `: ${reason}` : ''}`;
+    return { revision: `${await promoteTrial(trial, { ...checked, by, reason: promotion })}` };
   }
 
   /**

@@ -22,7 +22,7 @@ export interface TrialOptions extends StageOptions {
   readonly ifRevision?: RevisionLike | undefined;
   /** Begins although the reported schema refuses a value, or a path looks misspelt. Default: false. */
   readonly force?: boolean | undefined;
-  /** Hides the values, and marks the paths as secret for good if the trial completes. Default: false. */
+  /** Marks the paths as secret for good, whatever the outcome is. Default: false. */
   readonly secret?: boolean | undefined;
 }
 
@@ -93,6 +93,7 @@ export async function prepareTrial(
   const fleet = new TrialFleet(names, edits, kvs);
   const processes = fleet.processes();
   if (fleet.candidates().length === 0) throw invalidArgument(whyNobody(names, processes));
+  assertNoLostPercent(stages, fleet.candidates().length);
 
   const at = new Date(runtime.wall()).toISOString();
   const record: TrialRecord = {
@@ -159,6 +160,16 @@ async function assertPermitted(
   if (missing.length === 0) return;
   const message = `the user may not run a trial of ${names[1]}: grant ${missing.join(', and ')}`;
   throw new ConclaveError({ code: 'permission-denied', message, outcome: 'not-applied' });
+}
+
+/** Rejects a number of processes that looks like a share without its sign, because it would give the value to all at once. */
+function assertNoLostPercent(stages: readonly Stage[], candidates: number): void {
+  const suspects = stages.some(({ isShare }) => isShare) ? stages.slice(0, 1) : stages;
+  const large = suspects.find(({ isShare, amount }) => !isShare && amount > candidates);
+  if (large !== undefined)
+    throw invalidArgument(
+      `the stage ${large.text} is a number of processes, and only ${candidates} can take part: write a share with a percent sign, such as 25% or 100%`,
+    );
 }
 
 function whyNobody([environment, service]: readonly string[], processes: readonly TrialProcess[]): string {

@@ -23,7 +23,8 @@ import { LiveValue } from '../../core/live-value.ts';
 import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/stages.ts';
 import { later, pause } from '../../core/time.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
-import { authorKeyOf, byKey, locate, prefixBelow, prefixesAround, type Stored } from '../storage/layout.ts';
+import { authorKeyOf, byKey, locate, namesOf, prefixBelow, prefixesAround, type Stored } from '../storage/layout.ts';
+import { omittedReason, secretKeyOf } from '../storage/secrets.ts';
 import {
   parseTrial,
   settingKeyOf,
@@ -54,7 +55,7 @@ const retryMs = 500;
 /** Time for which the end of a trial is tried again while the store does not answer. */
 const endMs = 20_000;
 const callMs = 5_000;
-/** Shortest time between two descriptions of the processes. */
+/** Shortest time between two descriptions of the processes. Each process adds a millisecond, because the work grows with them. */
 const paceMs = 100;
 
 /** Takes a trial through its stages. The first verdict stops it, and `#settle` then finds out what the store holds. */
@@ -123,6 +124,7 @@ export class TrialRunner {
     try {
       await this.#following.open({ timeoutMs: options.deadlineMs });
       lease = await this.#client.lease.grant({ ttlSeconds: trialTtlSeconds, ...options });
+      await this.#markSecrets(options);
       this.#beginStage(0);
       const { succeeded, revision, responses } = await this.#client
         .txn()
@@ -136,6 +138,21 @@ export class TrialRunner {
     } catch (error) {
       await this.#release(lease);
       throw error;
+    }
+  }
+
+  /** Marks the paths before the trial, which may end without a write. */
+  async #markSecrets(options: RequestOptions): Promise<void> {
+    const marks = this.#record.secret.map((path) => put(secretKeyOf(this.#names, namesOf(path)), ''));
+    if (marks.length === 0) return;
+    try {
+      await this.#client
+        .txn()
+        .then(...marks)
+        .commit(options);
+    } catch (error) {
+      // The key of the trial declares them while it runs, and the final change marks them for its layer, with a warning.
+      if (!isConclaveError(error, 'permission-denied')) throw error;
     }
   }
 
@@ -167,7 +184,8 @@ export class TrialRunner {
       for (let isSoaked = false; !isSoaked; ) {
         const soaking = [...this.#participants.keys()];
         const failure = await this.#whileReplacing(lease, soak(this.#client, this.#state, { check: this.#options.check, signal }));
-        if (failure !== null) this.#end('failed', `the check has failed: ${failure}`);
+        const isSecret = this.#record.edits.some((edit) => edit.isSecret);
+        if (failure !== null) this.#end('failed', `the check has failed: ${isSecret ? omittedReason : failure}`);
         await this.#answers(lease, true);
         // If all have closed since, nobody has had the value for the whole time.
         isSoaked = soaking.some((id) => this.#participants.has(id));
@@ -328,7 +346,14 @@ export class TrialRunner {
 
   #fail(report: ReportedProcess, reason: string): void {
     const { id, instance, process } = report;
-    this.#end('failed', `${nameOf(report)} ${reason}`, { id, instance, process, state: 'failed', reason });
+    const { size } = this.#participants;
+    this.#end('failed', `${nameOf(report)} ${reason}${size > 1 ? ` (${size} processes took part, and others may be affected too)` : ''}`, {
+      id,
+      instance,
+      process,
+      state: 'failed',
+      reason,
+    });
   }
 
   #end(outcome: Verdict['outcome'], cause: string, failedProcess: TrialProcess | null = null): void {
@@ -343,7 +368,7 @@ export class TrialRunner {
   /** Updates the state and looks at the answers, once for many reports. */
   #showSoon(): void {
     if (this.#stop.signal.aborted) return;
-    this.#cancelShowing ??= later(this.#client.runtime, paceMs, () => {
+    this.#cancelShowing ??= later(this.#client.runtime, paceMs + Math.floor(this.#keys.size / 2), () => {
       this.#cancelShowing = undefined;
       this.#state.update(this.#fleet().describe(this.#record));
       this.#wake();
@@ -410,7 +435,10 @@ export class TrialRunner {
   #unsettled(error: unknown): Ending {
     const verdict = this.#verdict as Ending;
     if (!this.#mayBePromoted)
-      return { ...verdict, message: `${verdict.message}. It ends with its lease, without an entry in the journal: ${reasonOf(error)}` };
+      return {
+        ...verdict,
+        message: `${verdict.message}. Unless another operator has ended it, it ends with its lease, without an entry in the journal: ${reasonOf(error)}`,
+      };
     const message = `the trial ${this.#record.id} has passed, but the store has not confirmed its last write: look at the history of the settings`;
     return { outcome: 'unknown', message };
   }

@@ -2,6 +2,7 @@ import { type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 import { failureWithin } from '../../core/failure-reason.ts';
 import { later } from '../../core/time.ts';
 import { Layout, type Stored, withChanges } from '../storage/layout.ts';
+import { omittedReason } from '../storage/secrets.ts';
 import {
   changesOfTrial,
   supersedingPath,
@@ -176,7 +177,7 @@ export class Participant implements TrialLayer<unknown> {
 
   /** Returns the reasons for the report, without secrets. */
   #shown({ record }: Joined, issues: readonly SettingIssue[], settings: readonly Setting[]): string {
-    if (record.edits.some(({ isSecret }) => isSecret)) return 'the reason is omitted because it may reveal a secret';
+    if (record.edits.some(({ isSecret }) => isSecret)) return omittedReason;
     const shown = this.#init.redaction.issues(issues.slice(0, 2), settings);
     return shown.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)).join('; ');
   }

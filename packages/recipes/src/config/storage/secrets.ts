@@ -23,6 +23,9 @@ export interface Declaration {
 /** Prefix of the keys `<environment>/<service>/<path>`, one for each secret path of a service. */
 export const secretRoot: string = prefixBelow('secret', []);
 
+/** Stands in place of the reason why a secret value has failed, which may quote it. */
+export const omittedReason = 'the reason is omitted because it may reveal a secret';
+
 const keyWords = '(?:api|private|access|signing|encryption|master|licen[cs]e|auth|client|app|account|session|ssh|hmac|jwt)_?keys?';
 /** Matches a name of a secret text, after its words were joined by `_`. */
 const textName = new RegExp(
