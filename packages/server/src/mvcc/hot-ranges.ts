@@ -36,6 +36,8 @@ export interface HotRangesInit {
   readonly bytesMax: number;
   /** Rows that a step of background work handles. The sizes of runs and loads follow it. */
   readonly stepRows: number;
+  /** Returns about the number of keys in the store. */
+  keyCount(): number;
   /** Returns the rows of `head` in a range, with deleted ones. */
   heads(start: Uint8Array, end: Uint8Array | undefined): Iterable<LayerRow>;
 }
@@ -73,6 +75,8 @@ export class HotRanges {
   #runs: Run[] = [];
   #bytes = 0;
   #reads = 0;
+  /** Set if all keys of the store would fit, judging by the latest scan. No load can then push out another. */
+  #isStoreSmall = false;
   /** Keys at which a read must begin to count as a repetition of one of the latest scans, oldest first. */
   readonly #scanned: { readonly start: string; readonly end: string }[] = [];
   /** KeyValues are copied into blocks. A slab of the write path would stay alive for the sake of one of them. */
@@ -95,6 +99,7 @@ export class HotRanges {
     this.#runs = [];
     this.#bytes = 0;
     this.#scanned.length = 0;
+    this.#isStoreSmall = false;
   }
 
   /** Returns the live version of a key; null if it has none, and undefined if its range is not kept. */
@@ -107,11 +112,15 @@ export class HotRanges {
     return found?.text === text ? found : null;
   }
 
-  /** Returns the live keys of a range, after loading what is missing. Returns undefined if the range is not worth that. */
-  read(start: Uint8Array, end: Uint8Array | undefined): HotParts | undefined {
+  /**
+   * Returns the live keys of a range, after loading what is missing. Returns undefined if the range is not worth that.
+   *
+   * @param isWhole - true if the read would otherwise look up the value of each key
+   */
+  read(start: Uint8Array, end: Uint8Array | undefined, isWhole: boolean): HotParts | undefined {
     const from = textOf(start);
     const to = end === undefined ? noEnd : textOf(end);
-    const found = this.#partsOf(from, to) ?? (this.#load(from, to) ? this.#partsOf(from, to) : undefined);
+    const found = this.#partsOf(from, to) ?? (this.#load(from, to, isWhole && this.#isStoreSmall) ? this.#partsOf(from, to) : undefined);
     this.#trim();
     return found;
   }
@@ -119,6 +128,8 @@ export class HotRanges {
   /** Notes a range that had to be scanned. @param bytes - size of all its KeyValues; undefined if some were only counted */
   scanned(start: Uint8Array, end: Uint8Array | undefined, count: number, bytes: number | undefined): void {
     const { bytesMax } = this.#init;
+    if (bytes !== undefined && count > smallKeys)
+      this.#isStoreSmall = this.#init.keyCount() * Math.max(keyBytes + start.length, bytes / count) <= 0.9 * bytesMax;
     const fits = bytes === undefined ? count <= this.#loadKeysMax : Math.max(bytes, count * keyBytes) <= bytesMax / 2;
     if (!fits || Math.max(start.length, end?.length ?? 0) > textLengthMax) return;
     const text = textOf(start);
@@ -189,13 +200,14 @@ export class HotRanges {
   }
 
   /**
-   * Loads the gaps of a range, and returns true if none is left. A range that was just scanned may take several reads for that.
-   * Any other may at most double, so that a window that slides stays loaded, and a single large read costs next to nothing more.
+   * Loads the gaps of a range, and returns true if none is left. A range that was just scanned, or is welcome, may take several
+   * reads for that. Any other may at most double, so that a window that slides stays loaded, and a single large read costs next to nothing more.
    */
-  #load(start: string, end: string): boolean {
+  #load(start: string, end: string, isWelcome: boolean): boolean {
     const known = this.#scanned.findLastIndex((range) => range.start <= start && start < range.end);
     if (known >= 0) this.#scanned.splice(known, 1);
-    let allowed = known >= 0 ? this.#loadKeysMax : smallKeys + scanWork;
+    const isWanted = isWelcome || known >= 0;
+    let allowed = isWanted ? this.#loadKeysMax : smallKeys + scanWork;
     let work = 0;
     for (let from = start; from < end; ) {
       const at = this.#firstEndingAfter(from);
@@ -207,7 +219,7 @@ export class HotRanges {
       }
       const gap = this.#scanGap(from, { until: next?.start ?? noEnd, end, allowed: allowed - work });
       work += gap.work;
-      if (gap.isWhole || known >= 0) this.#insert(at, from, gap);
+      if (gap.isWhole || isWanted) this.#insert(at, from, gap);
       if (!gap.isWhole) return false;
       from = gap.end;
     }

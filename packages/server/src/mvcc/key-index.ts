@@ -53,8 +53,9 @@ export class KeyIndex {
     this.#store = store;
     this.stepRows = Math.ceil(store.bounds.deferredChanges / 512);
     this.#hot = new HotRanges({
-      bytesMax: store.bounds.cachedBytesMax ?? 16 << 20,
+      bytesMax: store.bounds.cachedBytesMax ?? 40 << 20,
       stepRows: this.stepRows,
+      keyCount: () => Math.max(store.countCommitted('head'), this.#deferred?.heads.size ?? 0),
       heads: (start, end) => this.heads({ start, end, reverse: false, keysOnly: false }),
     });
     this.#converter = new FormatConverter(store, this.stepRows, (key, row) => this.#storeHead(key, row));
@@ -63,6 +64,11 @@ export class KeyIndex {
 
   get format(): DataFormat {
     return this.#deferred === undefined ? 1 : 2;
+  }
+
+  /** True if no row of `head` is a KeyValue. */
+  get hasOnlyPointers(): boolean {
+    return this.format === 2 && this.convertsTo === undefined;
   }
 
   /** All tables, with the deferred rows. */
@@ -115,6 +121,18 @@ export class KeyIndex {
     const kv = kvOf(this.#store, live.sub < 0 ? (versionAt(this.tables, bytesOfText(live.text), revision) as Version) : live);
     this.#hot.keep(live, kv);
     return kv;
+  }
+
+  /**
+   * Looks up the KeyValues of many versions on another thread, because each costs several misses of the processor's cache. It may leave
+   * out any of them. Returns undefined if that is not worth it, or not possible now.
+   */
+  fetch(versions: readonly Position[]): Promise<readonly (Uint8Array | undefined)[]> | undefined {
+    if (versions.length < this.stepRows / 4 || versions.some(({ sub }) => sub < 0)) return undefined;
+    const row = logKey(0, 0);
+    const keys = new Uint8Array(versions.length * row.length);
+    for (const [at, { main, sub }] of versions.entries()) keys.set(logKey(main, sub, row), at * row.length);
+    return this.#store.getCommitted('log', keys, row.length);
   }
 
   head(key: Uint8Array): Head | undefined {

@@ -117,7 +117,7 @@ export class Mvcc {
    * or when a snapshot replaces history.
    */
   range(request: RangeRequest, slicer: Slicer, { pin, sink }: RangeOptions = {}): RangeResult | Promise<RangeResult> {
-    const read = this.#open(request, pin, sink);
+    const read = this.#open(request, pin, sink, true);
     return read.step(slicer) ? this.#resultOf(read) : this.#finish(read, slicer);
   }
 
@@ -315,11 +315,11 @@ export class Mvcc {
     return new HashRead(this.index, this.#revisions, this.#compaction, revision).run(slicer, kind);
   }
 
-  #open(request: RangeRequest, pin: Pin | undefined, sink?: KvSink): RangeRead {
+  #open(request: RangeRequest, pin: Pin | undefined, sink?: KvSink, mayFetch = false): RangeRead {
     this.counts.ranges++;
     if (pin !== undefined) this.#revisions.checkEpoch(pin.epoch);
     const revision = pin?.revision ?? this.#revisions.resolve(request.revision);
-    return new RangeRead(this.index, this.#revisions, request, { revision, total: this.#counts.of(request, revision), sink });
+    return new RangeRead(this.index, this.#revisions, request, { revision, total: this.#counts.of(request, revision), sink, mayFetch });
   }
 
   #resultOf(read: RangeRead): RangeResult {
@@ -333,6 +333,7 @@ export class Mvcc {
     try {
       do {
         read.keep();
+        if (read.fetching !== undefined) await read.fetching;
         await slicer.nextSlice();
       } while (!read.step(slicer));
       read.keep();

@@ -1,5 +1,6 @@
 import { KeyRange, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { successor } from '../storage/backend/bytes.ts';
+import { readHead } from './head-row.ts';
 import type { HotKey } from './hot-ranges.ts';
 import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
 import type { KeyIndex } from './key-index.ts';
@@ -8,7 +9,7 @@ import { KvSorter } from './kv-sorter.ts';
 import type { Revisions } from './revisions.ts';
 import type { Slicer } from './slicer.ts';
 import { type Pace, readWork, type Steps } from './steps.ts';
-import { kvOf, versionAt } from './versions.ts';
+import { kvOf, type Version, versionAt } from './versions.ts';
 
 /** The result of a range read. */
 export interface RangeResult {
@@ -37,10 +38,12 @@ interface ReadOptions {
   /** Number of keys in the range, if it is known. */
   readonly total?: number | undefined;
   readonly sink?: KvSink | undefined;
+  /** Set if the caller waits for {@link RangeRead.fetching} between two steps. */
+  readonly mayFetch?: boolean;
 }
 
 /** Bytes of KeyValues that are handled together when a large range is read or deleted. */
-export const batchBytes: number = 128 * 1024;
+export const batchBytes: number = 256 * 1024;
 // Bytes at which a part is complete even if it has fewer KeyValues than its reader expected.
 const partBytesMax = 16 * 1024 * 1024;
 
@@ -66,6 +69,8 @@ const hotKeysPerRow = 64;
  */
 export class RangeRead {
   readonly revision: number;
+  /** Resolves when the next step may begin. Never rejects. */
+  fetching: Promise<void> | undefined;
   readonly #index: KeyIndex;
   readonly #revisions: Revisions;
   readonly #epoch: number;
@@ -94,15 +99,21 @@ export class RangeRead {
   #sorter: KvSorter | undefined;
   /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
   #sorted: Iterator<Uint8Array, undefined> | undefined;
-  /** Keys of the response that are not collected yet, the next one last. Set if the range is in memory, and needs no scan. */
-  #selected: HotKey[] | undefined;
+  /** Versions of the response whose KeyValues are collected from the position `#next` on. */
+  #selected: readonly HotKey[] | Version[] = [];
+  #next = 0;
+  /** KeyValues of `#selected`, as far as another thread has found them. Undefined until that was tried. */
+  #fetched: readonly (Uint8Array | undefined)[] | undefined;
+  readonly #mayFetch: boolean;
+  /** Set once all keys of the range are found and counted. */
+  #isScanned = false;
   /** Number of keys that pass the filters, for a range in memory. */
   #matched: number | undefined;
   #hasBegun = false;
   /** Bytes of the KeyValues that the scan has read; undefined once it has only counted a key. */
   #scannedBytes: number | undefined = 0;
 
-  constructor(index: KeyIndex, revisions: Revisions, request: RangeRequest, { revision, total, sink }: ReadOptions) {
+  constructor(index: KeyIndex, revisions: Revisions, request: RangeRequest, { revision, total, sink, mayFetch = false }: ReadOptions) {
     this.#index = index;
     this.#revisions = revisions;
     this.#epoch = revisions.epoch;
@@ -115,6 +126,7 @@ export class RangeRead {
     this.#total = total;
     this.#wanted = wantedOf(request);
     this.#sink = sink;
+    this.#mayFetch = mayFetch;
   }
 
   /**
@@ -126,13 +138,13 @@ export class RangeRead {
     if (this.#range.isEmpty()) return true;
     const pause = new Pause(slicer, () => (room !== undefined && this.holds(room)) || this.#endsEarly);
     if (!this.#hasBegun) this.#begin(pause);
-    if (this.#selected !== undefined) return this.#collectSelected(this.#selected, pause);
     if (this.#sorted === undefined) {
-      const isAtEnd = this.#scan(pause);
+      const isAtEnd = this.#scanAndCollect(pause);
       if (this.#endsEarly) return true;
-      if (isAtEnd && this.#total === undefined)
-        this.#index.hot?.scanned(this.#range.start, this.#range.end, this.#count, this.#scannedBytes);
-      if (!isAtEnd || this.#sorter === undefined) return isAtEnd;
+      if (!isAtEnd) return false;
+      const wasScanned = this.#matched === undefined && this.#total === undefined;
+      if (wasScanned) this.#index.hot?.scanned(this.#range.start, this.#range.end, this.#count, this.#scannedBytes);
+      if (this.#sorter === undefined) return true;
       this.#sorted = this.#sorter.sorted();
     }
     for (let kv = this.#sorted.next().value; kv !== undefined; kv = this.#sorted.next().value) {
@@ -149,26 +161,55 @@ export class RangeRead {
     this.#hasBegun = true;
     if (hot !== undefined && this.revision === this.#revisions.written && this.#total === undefined && canSelect(request)) {
       const loaded = hot.loaded;
-      const range = hot.read(this.#start, this.#end);
+      const range = hot.read(this.#start, this.#end, this.#wanted === Number.POSITIVE_INFINITY);
       const selection = range && select(range, request);
       pause.spend(hot.loaded - loaded + (range === undefined || isInOrder(request) ? 0 : range.count / hotKeysPerRow));
       if (range !== undefined && selection !== undefined) {
         this.#count = range.count;
         this.#matched = selection.matched;
-        this.#selected = selection.keys.toReversed();
+        this.#selected = selection.keys;
+        this.#fetched = [];
+        this.#isScanned = true;
         return;
       }
     }
     if (!isInOrder(request)) this.#sorter = new KvSorter(request, this.#sink?.maxBytes ?? Number.POSITIVE_INFINITY);
   }
 
-  #collectSelected(selected: HotKey[], pause: Pause): boolean {
-    if (pause.isOver) return false;
-    for (let live = selected.pop(); live !== undefined; live = selected.pop()) {
-      const kv = this.#index.kvOf(live, this.revision);
-      this.#collect(kv);
-      if (pause.isDue(kv.length)) return this.#endsEarly;
+  /** Returns true at the end of the range, and false when it is time to pause. */
+  #scanAndCollect(pause: Pause): boolean {
+    for (;;) {
+      // Keys beyond the limit are counted before the values are read, while the store is likely to be at the same revision.
+      if ((this.#isScanned || this.#wanted > 0) && !this.#collectSelected(pause)) return false;
+      if (this.#isScanned) return true;
+      if (pause.isOver) return false;
+      this.#isScanned = this.#scan(pause);
     }
+  }
+
+  /** Returns false when it is time to pause, or to wait for {@link fetching}. */
+  #collectSelected(pause: Pause): boolean {
+    const index = this.#index;
+    const selected = this.#selected;
+    if (selected.length === 0) return true;
+    if (this.#fetched === undefined) {
+      this.#fetched = [];
+      this.fetching = index.fetch(selected)?.then((kvs) => {
+        this.#fetched = kvs;
+      });
+      if (this.fetching !== undefined) return false;
+    }
+    while (this.#next < selected.length) {
+      if (pause.isOver) return false;
+      const version = selected[this.#next]!;
+      const kv = this.#fetched[this.#next++] ?? ('text' in version ? index.kvOf(version, this.revision) : kvOf(index.tables, version));
+      if (this.#scannedBytes !== undefined) this.#scannedBytes += kv.length;
+      this.#collect(kv);
+      pause.isDue(kv.length);
+    }
+    this.#selected = [];
+    this.#next = 0;
+    this.#fetched = undefined;
     return true;
   }
 
@@ -187,7 +228,7 @@ export class RangeRead {
 
   /** True when the sink wants no more, or everything requested was found and the remaining keys need not be counted. */
   get #endsEarly(): boolean {
-    return this.#sink?.isDropped === true || (this.#total !== undefined && this.#wanted <= 0);
+    return this.#sink?.isDropped === true || (this.#total !== undefined && this.#wanted <= 0 && this.#next === this.#selected.length);
   }
 
   /** Passes what was read so far to the sink, or else copies it out of storage. Call this before returning to the event loop. */
@@ -241,15 +282,16 @@ export class RangeRead {
     return true;
   }
 
-  /** Returns true at the end of the range, and false when it is time to pause. */
+  /** Returns true at the end of the range, and false when it is time to pause, or to collect the selected versions. */
   #scan(pause: Pause): boolean {
     // Keys that are only counted, above all those beyond a limit, are read without their values. If they are many, they are not read at all.
     for (;;) {
       const keysOnly = this.#wanted <= 0;
+      if (keysOnly && this.#total !== undefined) return true;
       if (keysOnly) this.#scannedBytes = undefined;
       if (this.#scanRest(keysOnly, pause)) return true;
       if (keysOnly && !pause.isOver && this.#countRest(pause)) return true;
-      if (pause.isOver) return false;
+      if (pause.isOver || this.#wanted > 0) return false;
     }
   }
 
@@ -258,10 +300,13 @@ export class RangeRead {
     const reverse = isReversed(this.#request);
     const scan = { start: this.#start, end: this.#end, reverse, keysOnly };
     const isLatest = this.revision === this.#revisions.written;
-    let left = keysOnly && isLatest ? this.#keysBeforeCount : Number.POSITIVE_INFINITY;
-    for (const { key, value } of isLatest ? this.#index.scan(scan) : this.#index.scanAt(scan, this.revision)) {
-      if (value !== undefined) this.#take(value);
-      if (!pause.isDue(value?.length ?? 0) && (keysOnly ? --left > 0 : this.#wanted > 0)) continue;
+    const index = this.#index;
+    const isSelecting = this.#mayFetch && isLatest && !keysOnly && this.#sorter === undefined && index.hasOnlyPointers;
+    let left = isSelecting ? 2 * index.stepRows : keysOnly && isLatest ? this.#keysBeforeCount : Number.POSITIVE_INFINITY;
+    for (const { key, value } of isSelecting ? index.heads(scan) : isLatest ? index.scan(scan) : index.scanAt(scan, this.revision)) {
+      if (value !== undefined && isSelecting) this.#select(key, value);
+      else if (value !== undefined) this.#take(value);
+      if (!pause.isDue(value?.length ?? 0) && --left > 0 && (keysOnly || this.#wanted > 0)) continue;
       if (reverse) this.#end = new Uint8Array(key);
       else this.#start = successor(key);
       return false;
@@ -282,6 +327,13 @@ export class RangeRead {
       this.#start = new Uint8Array(part.next);
     } while (!pause.isDue(rowsPerCheck * bytesPerRow));
     return false;
+  }
+
+  /** Takes a key by its row of `head`, and leaves its value for later. */
+  #select(key: Uint8Array, row: Uint8Array): void {
+    this.#count++;
+    (this.#selected as Version[]).push(readHead(row));
+    if (--this.#wanted === 0) this.#lastWanted = new Uint8Array(key);
   }
 
   #take(kv: Uint8Array | undefined): void {

@@ -34,6 +34,12 @@ export interface Backend {
    * error code. Initially it rejects.
    */
   waitForRoom?(mayWait: boolean): void;
+  /**
+   * Reads values on another thread, and never rejects. It may leave out any of them. Returns undefined if that thread is busy.
+   *
+   * @param keys - keys of `keyBytes` each, one after the other
+   */
+  getMany?(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined;
   /** Returns a view of the state that is committed now. Later commits do not appear in it. */
   view(): BackendView;
   /** Returns the size of the file in bytes, and how many of them hold live data. Both are above zero. */

@@ -45,7 +45,7 @@ export interface StoreBounds {
    * twice as many again. Default: an eighth of `flushBytes`, which is 262,144, but at least 2,048.
    */
   readonly deferredChanges?: number;
-  /** Approximate memory for the keys of ranges that are read repeatedly, and again for their values. Bytes, default 16 MiB. */
+  /** Approximate memory for the keys of ranges that are read repeatedly, and again for their values. Bytes, default 40 MiB. */
   readonly cachedBytesMax?: number;
   /** @deprecated Has no effect. */
   readonly cachedRowsMin?: number;
@@ -157,6 +157,14 @@ export class BufferedStore implements Store {
     } catch (error) {
       return this.#readFailed(error);
     }
+  }
+
+  getCommitted(table: Table, keys: Uint8Array, keyBytes: number): ReturnType<Store['getCommitted']> {
+    return this.#backend.getMany?.(table, keys, keyBytes);
+  }
+
+  countCommitted(table: Table): number {
+    return this.#backend.count(table);
   }
 
   put(table: Table, key: Uint8Array, value: Uint8Array): void {

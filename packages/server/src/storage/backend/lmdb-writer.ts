@@ -2,7 +2,7 @@ import type { Database, RootDatabaseOptions } from 'lmdb';
 
 /**
  * The thread that writes to LMDB. It receives a commit as packed rows in one or more chunks, and answers
- * when the transaction is durable.
+ * when the transaction is durable. Between commits, it looks up values for the main thread.
  *
  * It is a separate thread because lmdb-js otherwise encodes every row on the thread that serves requests (measured:
  * 1.7–3 µs a row against 0.7 for packing), cannot spread one transaction over several turns of the event loop, and would
@@ -32,6 +32,8 @@ export type WriterRequest =
   | { readonly kind: 'waitForRoom'; readonly mayWait: boolean }
   /** Asks the writer to check whether there is enough space again. */
   | { readonly kind: 'checkRoom' }
+  /** Asks for the committed values of keys of equal length, which lie one after the other. */
+  | { readonly kind: 'read'; readonly table: number; readonly keys: Uint8Array; readonly keyBytes: number }
   | { readonly kind: 'close' };
 
 /** The error with which the system refused disk space. */
@@ -42,6 +44,8 @@ interface Shortage {
 
 export type WriterReply =
   | { readonly kind: 'committed' }
+  /** Answers a read with the values one after the other, and the end of each. A value that it has left out is empty. */
+  | { readonly kind: 'values'; readonly bytes: ArrayBuffer; readonly ends: Int32Array }
   | { readonly kind: 'failed'; readonly error: string; readonly code?: string }
   /**
    * Reports that there is less space than there should be, or, with undefined, that there is enough
@@ -87,6 +91,40 @@ export function writerProgram(): void {
   let chunks: Chunk[] = [];
   let isReplacement = false;
   let mayWait = false;
+
+  const reader = {
+    scratch: new Uint8Array(512 << 10),
+
+    /** Leaves out what is missing, damaged or beyond the scratch space. The main thread reads that itself, and reports any damage. */
+    read(table: number, keys: Uint8Array, keyBytes: number): void {
+      const { scratch } = reader;
+      const ends = new Int32Array(keys.length / keyBytes);
+      const key = new Uint8Array(keyBytes);
+      let used = 0;
+      let row = 0;
+      try {
+        for (; row < ends.length; row++) {
+          for (let at = 0; at < keyBytes; at++) key[at] = keys[row * keyBytes + at]!;
+          const stored = stores[table]!.getBinaryFast(key);
+          if (stored !== undefined && used + stored.length > scratch.length) break;
+          if (stored !== undefined && stored.length > 4) {
+            const value = new Uint8Array(stored.buffer, stored.byteOffset + 4, stored.length - 4);
+            if ((crc32(value) | 0) === (stored[0]! | (stored[1]! << 8) | (stored[2]! << 16) | (stored[3]! << 24))) {
+              scratch.set(value, used);
+              used += value.length;
+            }
+          }
+          ends[row] = used;
+        }
+      } catch {
+        // The main thread meets the same damaged page.
+      }
+      // An open snapshot would pin the pages that later commits free.
+      root.resetReadTxn();
+      const bytes = scratch.buffer.slice(0, used);
+      parentPort!.postMessage({ kind: 'values', bytes, ends: ends.fill(used, row) } satisfies WriterReply, [bytes]);
+    },
+  };
 
   const rows = {
     /** Returns true if the commit empties the table before it writes. */
@@ -416,6 +454,8 @@ export function writerProgram(): void {
     } else if (request.kind === 'waitForRoom') {
       mayWait = request.mayWait;
       if (writer.state === 'waiting') writer.writeIfRoom();
+    } else if (request.kind === 'read') {
+      reader.read(request.table, request.keys, request.keyBytes);
     } else if (request.kind === 'checkRoom') {
       writer.writeIfRoom();
     } else if (request.kind === 'clear') {

@@ -48,6 +48,8 @@ export class LmdbBackend implements Backend {
   /** Resolves when the writer has exited: on close, or earlier because of an error. */
   #writerExit: Promise<unknown> = Promise.resolve();
   #pending: PendingCommit | undefined;
+  /** Reads that the writer has yet to answer, oldest first. */
+  readonly #reads: ((values: readonly (Uint8Array | undefined)[]) => void)[] = [];
   /** Resolves when no commit is in progress. */
   #idle: Promise<void> = Promise.resolve();
   #failure: Error | undefined;
@@ -82,6 +84,16 @@ export class LmdbBackend implements Backend {
 
   countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
     return this.#table(table).count(start, end, limit);
+  }
+
+  /** Uses the writer, but not during a commit, in which it may wait for the disk. */
+  getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined {
+    const writer = this.#writer;
+    const isBusy = this.#pending !== undefined || this.#reads.length >= readsMax;
+    if (writer === undefined || isBusy || this.#failure !== undefined || this.#isClosed) return undefined;
+    writer.ref();
+    writer.postMessage({ kind: 'read', table: tables.indexOf(table), keys, keyBytes } satisfies WriterRequest);
+    return new Promise((resolve) => this.#reads.push(resolve));
   }
 
   count(table: Table): number {
@@ -233,9 +245,22 @@ export class LmdbBackend implements Backend {
   #lostWriter(error: Error): void {
     this.#settle(error);
     this.#failure ??= error;
+    for (const resolve of this.#reads.splice(0)) resolve([]);
+  }
+
+  #onValues(bytes: ArrayBuffer, ends: Int32Array): void {
+    const values: (Uint8Array | undefined)[] = [];
+    for (let row = 0, start = 0; row < ends.length; start = ends[row++]!)
+      values.push(ends[row] === start ? undefined : new Uint8Array(bytes, start, ends[row]! - start));
+    this.#reads.shift()?.(values);
+    if (this.#reads.length === 0 && this.#pending === undefined && !this.#isClosed) this.#writer?.unref();
   }
 
   #onReply(reply: WriterReply): void {
+    if (reply.kind === 'values') {
+      this.#onValues(reply.bytes, reply.ends);
+      return;
+    }
     if (reply.kind !== 'room') {
       this.#settle(reply.kind === 'failed' ? errorOf(reply) : undefined);
       return;
@@ -347,6 +372,8 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
 };
 
 const headerPages = 2;
+/** Number of reads that a commit may have to wait for. */
+const readsMax = 64;
 
 interface PendingCommit {
   readonly resolve: () => void;

@@ -63,6 +63,10 @@ export class ShrinkableBackend implements Backend {
     return this.#current.countRange(table, start, end, limit);
   }
 
+  getMany(table: Table, keys: Uint8Array, keyBytes: number): ReturnType<LmdbBackend['getMany']> {
+    return this.#current.getMany(table, keys, keyBytes);
+  }
+
   count(table: Table): number {
     return this.#current.count(table);
   }

@@ -23,6 +23,10 @@ export interface Store {
   scanWithDeleted(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<LayerRow>;
   /** Like `Backend.countRange`, over the merged layers. The count may be above or below `limit`. */
   countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined;
+  /** Like `Backend.getMany`, for rows that never change: it does not see the layers in memory. */
+  getCommitted(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined;
+  /** Returns the number of committed rows. */
+  countCommitted(table: Table): number;
   /** Keeps key and value without copying them, so the arrays must not change afterwards. */
   put(table: Table, key: Uint8Array, value: Uint8Array): void;
   delete(table: Table, key: Uint8Array): void;
