@@ -68,7 +68,7 @@ async function perform({ action, items }: QueueOrder): Promise<QueueOutcome> {
     return outcome();
   }
   const seen = new Set<number>();
-  let onDone = (_: QueueOutcome): void => undefined;
+  let onDone: (outcome: QueueOutcome) => void = () => undefined;
   const done = new Promise<QueueOutcome>((resolve) => {
     onDone = resolve;
   });

@@ -164,4 +164,16 @@ export const indexMutants: readonly Mutant[] = [
     edits: [server('member/server', '    if (!this.#hasFailed) await this.#member?.indexer.close();\n', '')],
     finders: [unit('upkeep/indexer', 'at shutdown')],
   },
+  {
+    name: 'hot-range-claims-keys-it-has-not-loaded',
+    origin: 'a load that ends early leaves a run that reaches to the end of its gap',
+    edits: [server('mvcc/hot-ranges', '{ keys, end: text, work, isWhole: false }', '{ keys, end: until, work, isWhole: false }')],
+    finders: [unit('mvcc/hot-ranges')],
+  },
+  {
+    name: 'hot-range-breaks-ties-by-chance',
+    origin: 'keys of one revision come in descending order when a descending sort is cut',
+    edits: [server('mvcc/hot-selection', 'rankOf(one) - rankOf(other));', 'rankOf(one) - rankOf(other) || -1);')],
+    finders: [unit('mvcc/hot-ranges', 'equals a scan')],
+  },
 ];

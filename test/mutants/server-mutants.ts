@@ -75,11 +75,7 @@ export const serverMutants: readonly Mutant[] = [
     name: 'long-entry-seen-half-done',
     origin: 'planted: a read between two steps of a deletion takes the live keys',
     edits: [
-      server(
-        'mvcc/range-read',
-        'const isLatest = this.revision === this.#revisions.written',
-        'const isLatest = this.revision >= this.#revisions.current',
-      ),
+      server('mvcc/range-read', 'return this.revision === this.#revisions.written', 'return this.revision >= this.#revisions.current'),
     ],
     finders: [unit('member/large-deletion', 'vanish in one revision'), unit('apply/apply.model')],
   },

@@ -19,10 +19,19 @@ const newestTwo = { sortTarget: RangeRequest_SortTarget.CREATE, sortOrder: Range
 class CountingBackend extends MemoryBackend {
   /** Scans that were begun, and rows that were read. */
   reads = 0;
+  fetches = 0;
 
   override get(table: Table, key: Uint8Array): Uint8Array | undefined {
     this.reads++;
     return super.get(table, key);
+  }
+
+  /** Leaves out every third value, as the writer's thread may. */
+  async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<(Uint8Array | undefined)[]> {
+    this.fetches++;
+    return Array.from({ length: keys.length / keyBytes }, (_, at) =>
+      at % 3 === 2 ? undefined : super.get(table, keys.subarray(at * keyBytes, (at + 1) * keyBytes)),
+    );
   }
 
   override *scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Generator<Row, undefined> {
@@ -58,7 +67,7 @@ function open(bounds: Partial<StoreBounds> = {}, format: DataFormat = 2) {
     work();
     return backend.reads - before;
   };
-  return { mvcc, write, commit, read, readsOf };
+  return { backend, mvcc, write, commit, read, readsOf };
 }
 
 describe('a range that is read from memory', () => {
@@ -152,12 +161,58 @@ describe('a range that is read from memory', () => {
   });
 });
 
+describe('a range whose values another thread looks up', () => {
+  const pausing = { isSpent: () => true, nextSlice: () => Promise.resolve() };
+  const patient = { ...pausing, isSpent: () => false };
+
+  it.each<Init<RangeRequest>>([
+    {},
+    { limit: 200 },
+    { limit: 1_500 },
+    { limit: 300, sortOrder: RangeRequest_SortOrder.DESCEND },
+    { keysOnly: true },
+  ])('equals a scan of the same revision, with %o', async (init) => {
+    for (const slicer of [patient, pausing]) {
+      const { backend, mvcc, write, commit, read } = open({ cachedBytesMax: 0 });
+      for (let from = 0; from < 3_000; from += 100) write(from, from + 100, `from ${from}`);
+      await commit();
+      write(50, 60, 'not committed');
+      write(70, 80);
+      const request = RangeRequest.create({ ...between(0, 2_950), ...init });
+      const { revision } = mvcc;
+      const result = mvcc.range(request, slicer);
+      write(0, 3_000, 'later');
+      expect(shown(await result)).toBe(shown(read({ ...request, revision })));
+      if (slicer === patient) expect(backend.fetches).toBe(1);
+    }
+  });
+
+  it('gives each page whole, also if its count is known from the page before', async () => {
+    const { backend, mvcc, write, commit } = open({ cachedBytesMax: 0 });
+    write(0, 5_000, 'value');
+    await commit();
+    const first = await mvcc.range(RangeRequest.create({ ...between(0, 5_000), limit: 200 }), patient);
+    const second = await mvcc.range(
+      RangeRequest.create({ key: Uint8Array.of(...keyAt(199), 0), rangeEnd: keyAt(5_000), limit: 200 }),
+      patient,
+    );
+    expect([first, second].map(({ kvs, count }) => [kvs.length, count])).toEqual([
+      [200, 5_000],
+      [200, 4_800],
+    ]);
+    expect(backend.fetches).toBe(2);
+  });
+});
+
 describe('the memory for hot ranges', () => {
-  it('takes nothing of large ranges that are read once', () => {
-    const { mvcc, write, read } = open();
+  it.each([
+    ['takes nothing of ranges that are read once in a large store', 1_000_000, 0],
+    ['takes all ranges that are read in a store that fits', 2_000_000, 4_500],
+  ])('%s', (_, cachedBytesMax, loaded) => {
+    const { mvcc, write, read } = open({ cachedBytesMax });
     write(0, 5_000, '');
     for (let from = 0; from < 5_000; from += 500) read(between(from, from + 500));
-    expect(mvcc.index.hot?.bytes).toBe(0);
+    expect(Math.round((mvcc.index.hot?.bytes ?? 0) / 260 / 500) * 500).toBe(loaded);
   });
 
   it('stays within its bound', () => {

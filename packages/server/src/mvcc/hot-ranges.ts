@@ -50,7 +50,7 @@ const runsMax = 4_096;
 /** Number of keys that a range may have to be loaded when it is first read. */
 const smallKeys = 8;
 /** Work of stepping over a deleted key, and of beginning a scan, in keys. */
-const deletedWork = 1 / 16;
+const deletedWork = 1 / 4;
 const scanWork = 1;
 /** Number of deleted keys that a load passes beyond its range, to reach the next live key. */
 const beyondMax = 32;

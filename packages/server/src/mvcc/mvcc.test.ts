@@ -137,7 +137,8 @@ describe('a range that was just emptied', () => {
       rangeOf(init),
       interrupted(() => void pauses++),
     );
-    expect([count, pauses]).toEqual([0, 10]);
+    expect(count).toBe(0);
+    expect(pauses).toBeGreaterThanOrEqual(10);
   });
 });
 

@@ -159,7 +159,7 @@ export class RangeRead {
     const request = this.#request;
     const { hot } = this.#index;
     this.#hasBegun = true;
-    if (hot !== undefined && this.revision === this.#revisions.written && this.#total === undefined && canSelect(request)) {
+    if (hot !== undefined && this.#isLatest && this.#total === undefined && canSelect(request)) {
       const loaded = hot.loaded;
       const range = hot.read(this.#start, this.#end, this.#wanted === Number.POSITIVE_INFINITY);
       const selection = range && select(range, request);
@@ -226,6 +226,11 @@ export class RangeRead {
     return this.result();
   }
 
+  /** True while the live keys are those of the revision. */
+  get #isLatest(): boolean {
+    return this.revision === this.#revisions.written;
+  }
+
   /** True when the sink wants no more, or everything requested was found and the remaining keys need not be counted. */
   get #endsEarly(): boolean {
     return this.#sink?.isDropped === true || (this.#total !== undefined && this.#wanted <= 0 && this.#next === this.#selected.length);
@@ -271,7 +276,7 @@ export class RangeRead {
   #readKey(): boolean {
     const { key } = this.#request;
     const index = this.#index;
-    const isLatest = this.revision === this.#revisions.written;
+    const isLatest = this.#isLatest;
     if (isLatest && this.#wanted > 0) {
       const kv = index.get(key);
       if (kv !== undefined) this.#take(kv);
@@ -299,7 +304,7 @@ export class RangeRead {
   #scanRest(keysOnly: boolean, pause: Pause): boolean {
     const reverse = isReversed(this.#request);
     const scan = { start: this.#start, end: this.#end, reverse, keysOnly };
-    const isLatest = this.revision === this.#revisions.written;
+    const isLatest = this.#isLatest;
     const index = this.#index;
     const isSelecting = this.#mayFetch && isLatest && !keysOnly && this.#sorter === undefined && index.hasOnlyPointers;
     let left = isSelecting ? 2 * index.stepRows : keysOnly && isLatest ? this.#keysBeforeCount : Number.POSITIVE_INFINITY;

@@ -56,6 +56,23 @@ async function fill(changes: Change[]): Promise<void> {
   await backend.close();
 }
 
+test('reads many values on the thread of the writer, and leaves out those that are missing, damaged or too much', async () => {
+  await fill([...rowsOf(2, 100), { table: 'head', key: key(3), value: Buffer.from('to be damaged') }]);
+  const file = readFileSync(fileOf());
+  writeFileSync(fileOf(), file.fill(0, file.indexOf('to be damaged'), file.indexOf('to be damaged') + 1));
+  const backend = openBackend();
+  const read = (...numbers: number[]) => backend.getMany('head', Uint8Array.from(Buffer.concat(numbers.map(key))), 8);
+  const committed = backend.commit({ rows: [{ table: 'head', key: key(4), value: new Uint8Array(300_000) }] });
+  expect(read(0)).toBeUndefined();
+  await committed;
+  const values = await read(1, 2, 3, 4, 4, 0);
+  expect(values?.map((value) => value?.length)).toEqual([100, undefined, undefined, 300_000, undefined, undefined]);
+  expect(values?.[0]).toEqual(new Uint8Array(100).fill(1));
+  const last = read(0);
+  await backend.close();
+  expect(await last).toHaveLength(1);
+});
+
 /** Expects `act` to throw a StateCorruptionError. */
 function expectCorrupt(act: () => unknown): void {
   let caught: unknown;
