@@ -138,7 +138,7 @@ export const indexMutants: readonly Mutant[] = [
         "const rows = this.#store.scanWithDeleted('head', start, end, { reverse, keysOnly });\nreturn keysOnly ? rows : this.#withDeferred(rows, scan, false);",
       ),
     ],
-    finders: [eachStep],
+    finders: [model],
   },
   {
     name: 'index-format-1-never-reached',

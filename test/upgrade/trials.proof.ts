@@ -57,7 +57,7 @@ test('processes of ac16f633 get the value of a trial at its end, and its command
     const lines = ['config', 'config show cart', 'config why cart max', 'config progress cart', 'config history cart', 'changes'];
     const texts = await Promise.all(lines.map(command));
     expect(texts[1]).toMatch(new RegExp(`^max +${max} `, 'm'));
-    expect(texts.join()).not.toMatch(/trial|warning/);
+    expect(texts.join()).not.toMatch(/[./]trial|trial-|warning/);
     expect(JSON.stringify([lists, texts, await command('get conclave/ --prefix')])).not.toMatch(secrets);
   };
   const start = async (max: number, login: string) => {

@@ -68,6 +68,12 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
   /**
    * Called every second while this process tries a new value, and once more at the end of each stage. It ends the trial if it takes
    * more than 10 s, throws, or returns `false`, an error, or a response whose `ok` is false. Needs `report`. Default: none.
+   *
+   * @example
+   * ```ts
+   * const schema = z.object({ poolSize: z.number().default(10) });
+   * await config(client, 'cart', { schema, report: true, verify: ({ poolSize }) => poolSize > 0 });
+   * ```
    */
   verify?(settings: SchemaOutput<Schema>, context: { readonly signal: AbortSignal }): unknown;
   /** Name of the environment. Only the layer `shared` applies to all environments. Default: `default`. */

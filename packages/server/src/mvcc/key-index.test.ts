@@ -157,6 +157,8 @@ describe('format 2, beside a member in format 1', () => {
       ...[oldest, (oldest + revision) >> 1, Math.max(oldest, revision - 1), revision].flatMap((at) => [
         one.read({ revision: at }),
         one.read({ revision: at, countOnly: true }),
+        // This order is never answered from memory, so the rest is counted by a scan.
+        one.read({ revision: at, limit: 1, sortTarget: RangeRequest_SortTarget.VERSION }),
         one.read({ revision: at, key: bytes('a\0'), rangeEnd: bytes('e'), limit: 2, sortOrder: RangeRequest_SortOrder.DESCEND }),
         one.read({ revision: at, key: bytes('c'), rangeEnd: noBytes }),
       ]),
