@@ -71,8 +71,8 @@ export interface ConfigOptions<Schema extends StandardSchemaV1 = StandardSchemaV
    *
    * @example
    * ```ts
-   * const schema = z.object({ poolSize: z.number().default(10) });
-   * await config(client, 'cart', { schema, report: true, verify: ({ poolSize }) => poolSize > 0 });
+   * const schema = z.object({ poolSize: z.number() });
+   * await config(client, 'cart', { schema, defaults: { poolSize: 10 }, report: true, verify: ({ poolSize }) => poolSize > 0 });
    * ```
    */
   verify?(settings: SchemaOutput<Schema>, context: { readonly signal: AbortSignal }): unknown;

@@ -158,7 +158,7 @@ interface StagedRunInit<State> {
  * ```ts
  * import { operations } from '@conclave/recipes/operations';
  *
- * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number().default(10) }), report: true });
+ * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 }, report: true });
  * for await (const { isReported } of settings.status()) if (isReported) break;
  *
  * const trial = await operations(client).trials.start('cart', { limit: 20 }, { stages: [1, '100%'], soakMs: 10 });

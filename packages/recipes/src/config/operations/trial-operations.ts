@@ -41,7 +41,7 @@ const endTable = new OperationTable<TrialEndOptions>('the end of a trial', {
  * ```ts
  * import { operations } from '@conclave/recipes/operations';
  *
- * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number().default(10) }), report: true });
+ * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 }, report: true });
  * for await (const { isReported } of settings.status()) if (isReported) break;
  *
  * const { trials } = operations(client, { by: 'ada' });
