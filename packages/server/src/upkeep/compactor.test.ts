@@ -1,4 +1,4 @@
-import { Maintenance } from '@conclave/protocol';
+import { Maintenance, RangeRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
 import { checkIndex, stagesOf } from '../../test/index-check.ts';
@@ -243,6 +243,15 @@ describe('a snapshot that replaces the state', () => {
       expect([stagesOf(jobs.backend), jobs.state.mvcc.isCompacted, jobs.state.mvcc.revision]).toEqual([[], true, 12]);
       checkIndex(jobs.backend);
     }
+  });
+
+  it('replaces the ranges that are kept in memory', async () => {
+    const runtime = new VirtualRuntime();
+    const jobs = new Jobs(runtime);
+    const count = (): number => jobs.state.mvcc.rangeSync(RangeRequest.create({ key: Uint8Array.of(1), rangeEnd: Uint8Array.of(2) })).count;
+    expect(count()).toBe(0);
+    await runtime.run(jobs.install(await sender()));
+    expect(count()).toBe(8);
   });
 
   it('ends the batch in progress, because its sender may have removed less', async () => {
