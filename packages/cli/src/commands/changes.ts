@@ -106,7 +106,7 @@ export function latestOf(list: ChangeList): Change | undefined {
 export async function undoChange(change: Change, cli: Context): Promise<void> {
   const shown = await cli.forPeople(change);
   const { revision, action, subject, by, at } = shown;
-  // Whoever wants a failed trial undone must not hit the change before it.
+  // Skipping the entry of a failed trial would undo the unrelated change before it.
   if (isTrialEnd(change))
     throw new Failure(
       'usage',
