@@ -12,7 +12,9 @@ const ttlSeconds = 5;
 /** Number of undisturbed runs between two faults. */
 const quietRuns = 8;
 
+// A run reports its begin and waits for the answer, so that a fault always comes in the middle of it, however busy the test is.
 const member = `
+import { once } from 'node:events';
 import { schedule } from '@conclave/recipes';
 import { connect, put } from '@conclave/sdk';
 const client = await connect(process.argv[2]);
@@ -20,7 +22,8 @@ await schedule(client, 'often', '* * * * * *', async (held, dueAt) => {
   const run = { token: String(held.token), due: dueAt.getTime() / 1000, pid: process.pid };
   const record = (event) => client.txn().if(held.guard).then(put([event, run.token, run.due].join('/'), JSON.stringify(run))).commit();
   await record('begun');
-  await new Promise((resolve) => setTimeout(resolve, 200));
+  process.send('begun');
+  await once(process, 'message');
   await record('ended');
 }, { missed: 'all', ttlSeconds: ${ttlSeconds} });
 `;
@@ -51,31 +54,33 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
     writeFileSync(program, member);
     await using server = await start();
     await using client = await connect(server.address);
-    const members = new Map<number | undefined, ChildProcess>();
-    const startMember = (): void => {
-      const child = spawn(process.execPath, [program, server.address], { stdio: 'inherit' });
-      members.set(child.pid, child);
-    };
-    const interrupted: number[] = [];
+    const members = new Set<ChildProcess>();
+    const interrupted: (number | undefined)[] = [];
     let quiet = 0;
-    const interrupt = (pid: number): void => {
-      const victim = members.get(pid);
-      if (victim === undefined || quiet++ < quietRuns) return;
+    const startMember = (): void => {
+      const child = spawn(process.execPath, [program, server.address], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] });
+      members.add(child.on('message', () => onBegun(child)));
+    };
+    const onBegun = (runner: ChildProcess): void => {
+      if (!members.has(runner)) return;
+      // The callback takes the error of a process that the end of the test has killed.
+      const proceed = (): void => void runner.send('proceed', () => {});
+      if (quiet++ < quietRuns) {
+        proceed();
+        return;
+      }
       quiet = 0;
-      interrupted.push(pid);
+      interrupted.push(runner.pid);
       if (interrupted.length % 2 === 0) {
-        victim.kill('SIGSTOP');
-        setTimeout(() => victim.kill('SIGCONT'), (ttlSeconds + 3) * 1_000);
+        runner.kill('SIGSTOP');
+        setTimeout(() => runner.kill('SIGCONT') && proceed(), (ttlSeconds + 3) * 1_000);
       } else {
-        victim.kill('SIGKILL');
-        members.delete(pid);
+        runner.kill('SIGKILL');
+        members.delete(runner);
         startMember();
       }
     };
     try {
-      client.watch(prefix('begun/')).subscribe((event) => {
-        if (event.type === 'put') interrupt((JSON.parse(event.value) as Run).pid);
-      });
       for (let count = 0; count < 5; count++) startMember();
       await eventually('all due times have run', async () => (await client.list(prefix('ended/'))).count >= times, times * 2_000 + 60_000);
       const begun = await runsIn(client, 'begun');
@@ -93,7 +98,8 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
       expect(repeated).toBeGreaterThan(0);
       expect(repeated).toBeLessThanOrEqual(interrupted.length);
     } finally {
-      for (const child of members.values()) child.kill('SIGKILL');
+      for (const child of members) child.kill('SIGKILL');
+      members.clear();
       rmSync(dir, { recursive: true, force: true });
     }
   },
