@@ -22,6 +22,8 @@ export interface WriterData {
   readonly root: RootDatabaseOptions;
   readonly table: { readonly keyEncoding: 'binary'; readonly encoding: 'binary' };
   readonly tables: readonly string[];
+  /** Shared count of the reads that were sent and not yet looked up. */
+  readonly backlog: Int32Array;
 }
 
 export type WriterRequest =
@@ -94,6 +96,18 @@ export function writerProgram(): void {
 
   const reader = {
     scratch: new Uint8Array(512 << 10),
+    /** Buffer in which the engine returns values, and its views by their length. Creating a view costs more than a short copy. */
+    viewed: undefined as Uint8Array | undefined,
+    views: [] as (Uint8Array | undefined)[],
+
+    /** Returns stored data without its checksum. */
+    valueOf(stored: Uint8Array): Uint8Array {
+      const length = stored.length - 4;
+      if (length > 1_024) return new Uint8Array(stored.buffer, stored.byteOffset + 4, length);
+      if (stored !== reader.viewed) [reader.viewed, reader.views] = [stored, new Array(1_025)];
+      reader.views[length] ??= new Uint8Array(stored.buffer, stored.byteOffset + 4, length);
+      return reader.views[length];
+    },
 
     /** Leaves out what is missing, damaged or beyond the scratch space. The main thread reads that itself, and reports any damage. */
     read(table: number, keys: Uint8Array, keyBytes: number): void {
@@ -108,7 +122,7 @@ export function writerProgram(): void {
           const stored = stores[table]!.getBinaryFast(key);
           if (stored !== undefined && used + stored.length > scratch.length) break;
           if (stored !== undefined && stored.length > 4) {
-            const value = new Uint8Array(stored.buffer, stored.byteOffset + 4, stored.length - 4);
+            const value = reader.valueOf(stored);
             if ((crc32(value) | 0) === (stored[0]! | (stored[1]! << 8) | (stored[2]! << 16) | (stored[3]! << 24))) {
               scratch.set(value, used);
               used += value.length;
@@ -121,6 +135,7 @@ export function writerProgram(): void {
       }
       // An open snapshot would pin the pages that later commits free.
       root.resetReadTxn();
+      Atomics.sub(data.backlog, 0, 1);
       const bytes = scratch.buffer.slice(0, used);
       parentPort!.postMessage({ kind: 'values', bytes, ends: ends.fill(used, row) } satisfies WriterReply, [bytes]);
     },

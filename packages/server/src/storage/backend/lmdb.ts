@@ -50,6 +50,8 @@ export class LmdbBackend implements Backend {
   #pending: PendingCommit | undefined;
   /** Reads that the writer has yet to answer, oldest first. */
   readonly #reads: ((values: readonly (Uint8Array | undefined)[]) => void)[] = [];
+  /** Number of those that it has yet to look up. It is shared, because answers wait while this thread is busy. */
+  readonly #backlog = new Int32Array(new SharedArrayBuffer(4));
   /** Resolves when no commit is in progress. */
   #idle: Promise<void> = Promise.resolve();
   #failure: Error | undefined;
@@ -89,9 +91,10 @@ export class LmdbBackend implements Backend {
   /** Uses the writer, but not during a commit, in which it may wait for the disk. */
   getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined {
     const writer = this.#writer;
-    const isBusy = this.#pending !== undefined || this.#reads.length >= readsMax;
+    const isBusy = this.#pending !== undefined || Atomics.load(this.#backlog, 0) >= backlogMax;
     if (writer === undefined || isBusy || this.#failure !== undefined || this.#isClosed) return undefined;
     writer.ref();
+    Atomics.add(this.#backlog, 0, 1);
     writer.postMessage({ kind: 'read', table: tables.indexOf(table), keys, keyBytes } satisfies WriterRequest);
     return new Promise((resolve) => this.#reads.push(resolve));
   }
@@ -229,7 +232,7 @@ export class LmdbBackend implements Backend {
     if (this.#writer !== undefined) return this.#writer;
     // A CommonJS bundle has `__filename` only.
     const requireFrom = import.meta.url ?? __filename;
-    const workerData: WriterData = { requireFrom, path: this.#path, root: this.#options, table: encodings, tables };
+    const workerData: WriterData = { requireFrom, path: this.#path, root: this.#options, table: encodings, tables, backlog: this.#backlog };
     // The writer does not inherit the flags of this process, such as loaders and inspectors.
     const writer = new Worker(`(${writerProgram.toString()})()`, { eval: true, workerData, execArgv: [], name: 'lmdb-writer' });
     writer.on('message', (reply: WriterReply) => this.#onReply(reply));
@@ -372,8 +375,8 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
 };
 
 const headerPages = 2;
-/** Number of reads that a commit may have to wait for. */
-const readsMax = 64;
+/** Number of reads that keep the writer busy. This thread does any more itself, and a commit waits for no more. */
+const backlogMax = 6;
 
 interface PendingCommit {
   readonly resolve: () => void;
