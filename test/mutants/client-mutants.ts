@@ -77,4 +77,16 @@ export const clientMutants: readonly Mutant[] = [
     edits: [{ file: 'packages/recipes/src/semaphore/semaphore.ts', find: 'lowest = Math.min(lowest, limit);', replace: '' }],
     finders: [simulatedWith('semaphore', 20)],
   },
+  {
+    name: 'shared-release-takes-the-answer-of-another',
+    origin: 'planted: all releases of one request get the result of the first',
+    edits: [
+      {
+        file: 'packages/recipes/src/waitlist/place.ts',
+        find: 'result?.responses[at]?.succeeded',
+        replace: 'result?.responses[0]?.succeeded',
+      },
+    ],
+    finders: [{ file: 'packages/recipes/src/lock/idle-leases.test.ts', test: 'releases of one turn share requests' }],
+  },
 ];

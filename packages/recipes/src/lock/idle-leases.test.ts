@@ -3,6 +3,7 @@ import { connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { cluster } from '@conclave/testing';
 import { eventually, TcpProxy } from '@conclave/testkit';
+import { firstValueFrom, Subject } from 'rxjs';
 import { expect, test } from 'vitest';
 import { notedCluster } from '../../test/noted-cluster.ts';
 
@@ -20,6 +21,33 @@ test('a warm client takes and releases a lock in two calls, and finds a taken on
   expect(await store.run(tryLock(client, 'taken'))).toBeUndefined();
   await store.run(tryLock(client, 'a', keyOf));
   expect(calls).toEqual(['Txn', 'Txn', 'Txn', 'Txn', 'Txn']);
+});
+
+test('releases of one turn share requests, and each finds out whether its own key was still there', async () => {
+  await using rig = await notedCluster();
+  const { store, client, other, calls } = rig;
+  const gate = new Subject<void>();
+  const all = Array.from({ length: 40 }, (_, at) => lock(client, `a/${at}`, () => firstValueFrom(gate)));
+  await store.advance(20);
+  expect((await store.run(other.delete(prefix('a/7/')))).deleted).toBe(1);
+  calls.length = 0;
+  gate.next();
+  const results = await store.run(Promise.allSettled(all));
+  expect(results.flatMap((one, at) => (one.status === 'rejected' ? [[at, one.reason.code]] : []))).toEqual([[7, 'lock-lost']]);
+  expect(calls).toEqual(['Txn', 'Txn', 'Txn', 'LeaseRevoke']);
+  expect((await store.run(other.list(prefix('a/')))).count).toBe(0);
+});
+
+test('releases that share a request revoke their leases if its response was lost', async () => {
+  await using server = await startServer({ listen: '127.0.0.1:0' });
+  await using proxy = await TcpProxy.to(server.endpoints[0] ?? '');
+  await using client = await connect({ endpoints: proxy.address, deadlineMs: 60_000 });
+  const all = await Promise.all(['a/1', 'a/2', 'a/3'].map((name) => lock(client, name, { ttlSeconds: 60 })));
+  proxy.loseResponse();
+  await Promise.all(all.map((held) => held.release()));
+  await eventually('the response is lost', () => proxy.cuts === 1);
+  expect(await client.lease.list()).toEqual([]);
+  expect((await client.list(prefix('a/'))).count).toBe(0);
 });
 
 test('at most 64 leases stay idle, and they expire without a call or a warning', async () => {

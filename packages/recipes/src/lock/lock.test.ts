@@ -147,6 +147,15 @@ onEveryTarget('locks', (target) => {
     expect(held.isHeld && longer.isHeld).toBe(true);
   });
 
+  it('releases many locks at once, and leaves a key alone that was created again', async () => {
+    const all = await Promise.all(Array.from({ length: 40 }, (_, at) => lock(client, `${mine}/${at}`)));
+    const replaced = all[7]?.key as string;
+    await client.delete(replaced);
+    await client.put(replaced, 'later');
+    await Promise.all(all.map((held) => held.release()));
+    expect((await client.list(prefix(`${mine}/`))).kvs.map(({ key }) => key)).toEqual([replaced]);
+  });
+
   it('rejects with lock-timeout after timeoutMs, and leaves no keys', async () => {
     await using held = await lock(client, mine);
     await expect(lock(client, mine, { timeoutMs: 50 })).rejects.toMatchObject({ code: 'lock-timeout', outcome: 'not-applied' });

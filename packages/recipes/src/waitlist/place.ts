@@ -12,6 +12,7 @@ import {
   type PutOperation,
   put,
   retry,
+  txn,
   type Value,
 } from '@conclave/sdk';
 import type { QueueKind } from './kind.ts';
@@ -23,6 +24,10 @@ export const unwatchedMs = 40;
 
 /** Time after which a release stops waiting for its deletion and revokes the lease. A revocation can be repeated on another member. */
 const deleteMsMax = 500;
+/** Number of places that one request deletes. */
+const deletionsMax = 32;
+/** Deletions that wait for the end of the turn of the event loop. */
+const deletions = new WeakMap<Namespace, { readonly place: Place; resolve(wasThere: boolean | undefined): void }[]>();
 
 /** Place in one or more queues: a key of its own in each, attached to a lease. */
 export interface Place {
@@ -196,9 +201,19 @@ async function remove(place: Place, isLost: boolean): Promise<boolean> {
   return wasThere ?? true;
 }
 
-/** Deletes the keys of a place, if all are still there. Resolves with undefined if no answer comes soon. */
-function deleteKeys(place: Place): Promise<boolean | undefined> {
+/**
+ * Deletes the keys of a place, if all are still there. Resolves with undefined if no answer comes soon. The first deletion in a turn of
+ * the event loop is sent at once, and the others share requests at its end.
+ */
+async function deleteKeys(place: Place): Promise<boolean | undefined> {
   const { client, keys, successor } = place;
+  const waiting = deletions.get(client);
+  if (waiting === undefined) {
+    deletions.set(client, []);
+    client.runtime.endOfTurn(() => deleteWaiting(client));
+  } else if (keys.length === 1 && successor === undefined) {
+    return await new Promise((resolve) => waiting.push({ place, resolve }));
+  }
   if (successor !== undefined) successor.isServed = true;
   // Sorted, so that watchers get the same events as when the lease ends.
   const operations: Operation[] = (keys.length === 1 ? keys : keys.toSorted()).map((own) => del(own));
@@ -206,20 +221,33 @@ function deleteKeys(place: Place): Promise<boolean | undefined> {
     .txn()
     .if(guardOf(place))
     .then(...operations, ...(successor?.reads ?? []));
+  const result = await answerTo(client, removal.commit());
+  successor?.wake(result?.succeeded ? { responses: result.responses.slice(keys.length), revision: result.revision } : undefined);
+  return result?.succeeded;
+}
+
+function deleteWaiting(client: Namespace): void {
+  const waiting = deletions.get(client) ?? [];
+  deletions.delete(client);
+  while (waiting.length > 0) {
+    const batch = waiting.splice(0, deletionsMax);
+    const removals = batch.map(({ place }) => txn().if(guardOf(place)).then(del(place.key)));
+    const request = client.txn().then(...removals);
+    void answerTo(client, request.commit()).then((result) => {
+      for (const [at, { resolve }] of batch.entries()) resolve(result?.responses[at]?.succeeded);
+    });
+  }
+}
+
+/** Resolves with undefined if a deletion fails, or is not answered soon. */
+function answerTo<Result>(client: Namespace, call: Promise<Result>): Promise<Result | undefined> {
   return new Promise((resolve) => {
-    const timer = client.runtime.timer(deleteMsMax, () => end(undefined), { background: true });
-    const end = (result: boolean | undefined): void => {
+    const timer = client.runtime.timer(deleteMsMax, () => resolve(undefined), { background: true });
+    const end = (result: Result | undefined): void => {
       timer.cancel();
-      successor?.wake(undefined);
       resolve(result);
     };
-    removal.commit().then(
-      ({ succeeded, responses, revision }) => {
-        if (succeeded) successor?.wake({ responses: responses.slice(keys.length), revision });
-        end(succeeded);
-      },
-      () => end(undefined),
-    );
+    call.then(end, () => end(undefined));
   });
 }
 
