@@ -68,6 +68,8 @@ test('reads many values on the thread of the writer, and leaves out those that a
   const values = await read(1, 2, 3, 4, 4, 0);
   expect(values?.map((value) => value?.length)).toEqual([100, undefined, undefined, 300_000, undefined, undefined]);
   expect(values?.[0]).toEqual(new Uint8Array(100).fill(1));
+  // Answered reads leave the backlog.
+  for (let round = 0; round < 20; round++) expect(await read(0, 1)).toEqual([new Uint8Array(100), new Uint8Array(100).fill(1)]);
   const last = read(0);
   await backend.close();
   expect(await last).toHaveLength(1);
