@@ -5,9 +5,9 @@
 //   --etcd PATH                default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that build.sh builds
 //   --subjects ours,etcd       of ours, before, etcd
 //   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000)
-//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, replace, memory, start
+//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, replace, memory, rest, start
 //   --scale 0.05               multiplies the numbers of keys and puts; the puts then no longer fill whole cycles
-//   --rounds 7 --ms 1000       number and length of the short turns: gets, ranges, replace. Warm-ups last 4 turns, `paced` 15
+//   --rounds 7 --ms 1000       number and length of the short turns: gets and replace. Ranges take 3, warm-ups 4, `paced` 15, `rest` 60
 //   --passes 1                 number of the long turns: puts, paced, compaction, compacting, start
 //   --node-flags=--cpu-prof    Node's flags for this checkout's server, separated by spaces
 //   --dir .cache/bench         folder for the data dirs, on the disk to measure
@@ -66,7 +66,7 @@ const plans: Readonly<Record<'large' | 'small' | 'three', Plan>> = {
     members: 1,
     keys: 1_000_000,
     cycles: 3,
-    rows: rowNames,
+    rows: rowNames.filter((row) => row !== 'rest'),
     goals: {
       ...putGoals(''),
       ...putGoals(', compacting'),
@@ -81,7 +81,13 @@ const plans: Readonly<Record<'large' | 'small' | 'three', Plan>> = {
       'first answer after SIGKILL, ms': { floor: 3_000, isAbsolute: true },
     },
   },
-  small: { members: 1, keys: 10_000, cycles: 1, rows: ['compacting', 'gets', 'memory'], goals: {} },
+  small: {
+    members: 1,
+    keys: 10_000,
+    cycles: 1,
+    rows: ['compacting', 'gets', 'memory', 'rest'],
+    goals: { 'anonymous memory at rest, MB': { aim: 80, isAbsolute: true } },
+  },
   three: {
     members: 3,
     keys: 100_000,
@@ -107,8 +113,9 @@ export async function benchKeys(options: Options): Promise<unknown> {
   const asked = chosen(options, 'rows', rowNames);
   const scenes = chosen(options, 'scenes', ['large', 'small', 'three'])
     .map((name) => ({ ...plans[name], rows: plans[name].rows.filter((row) => asked.includes(row)) }))
-    .filter(({ rows }) => rows.some((row) => row !== 'memory'));
-  if (scenes.length === 0) refuse('the scenes have none of these rows. The scene large has all; memory needs another row as its load');
+    .filter(({ rows }) => rows.some((row) => row !== 'memory' && row !== 'rest'));
+  if (scenes.length === 0)
+    refuse('the scenes have none of these rows. The scene large has all but rest; memory and rest need another row as their load');
   const subjects = subjectsOf(options);
   const load = buildGo('load');
   mkdirSync(dir, { recursive: true });

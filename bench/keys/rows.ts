@@ -1,7 +1,19 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Cost, Order, Store } from './store.ts';
 
-export const rowNames = ['puts', 'paced', 'compaction', 'compacting', 'gets', 'ranges', 'space', 'replace', 'memory', 'start'] as const;
+export const rowNames = [
+  'puts',
+  'paced',
+  'compaction',
+  'compacting',
+  'gets',
+  'ranges',
+  'space',
+  'replace',
+  'memory',
+  'rest',
+  'start',
+] as const;
 
 export type RowName = (typeof rowNames)[number];
 
@@ -23,6 +35,10 @@ export interface Scene {
 /** V8 needs about 4 s to optimise the code of a workload. */
 const warmUpTurns = 4;
 const pacedTurns = 15;
+/** etcd's rate of ranges halves while it collects garbage, which it does about every two seconds. */
+const rangeTurns = 3;
+/** V8 shrinks its heaps after about half a minute without work. */
+const restTurns = 60;
 /** Lets etcd commit its last batch, which it does every 100 ms. */
 const pauseMs = 150;
 
@@ -32,7 +48,7 @@ export async function measure(scene: Scene): Promise<void> {
   if (has('puts') || has('paced') || has('compaction')) await inLongTurns(scene, (store) => putsThenCompaction(scene, store));
   if (has('compacting')) await inLongTurns(scene, (store) => putsWhileCompacting(scene, store));
   if (has('gets')) await inShortTurns(scene, 'get', 'gets a second');
-  if (has('ranges')) await inShortTurns(scene, 'range', 'ranges of 500 a second');
+  if (has('ranges')) await inShortTurns(scene, 'range', 'ranges of 500 a second', rangeTurns);
   if (has('space')) for (const store of scene.stores) await space(scene, store);
   if (has('replace')) {
     for (const store of scene.stores) await store.perform({ action: 'fill-objects' });
@@ -42,6 +58,10 @@ export async function measure(scene: Scene): Promise<void> {
     await Promise.all(scene.stores.map((store) => store.settle()));
   }
   if (has('memory')) for (const store of scene.stores) scene.record(store, { 'peak anonymous memory, MB': store.peakMemoryBytes / 1e6 });
+  if (has('rest')) {
+    await sleep(restTurns * scene.ms);
+    for (const store of scene.stores) scene.record(store, { 'anonymous memory at rest, MB': store.memoryBytes / 1e6 });
+  }
   if (has('start')) await inLongTurns(scene, (store) => start(scene, store));
 }
 
@@ -56,10 +76,10 @@ async function inLongTurns({ stores, passes }: Scene, turn: (store: Store) => Pr
 }
 
 /** The order is fixed, so that no subject waits long enough to begin the work that it does when idle. */
-async function inShortTurns(scene: Scene, action: Order['action'], title: string): Promise<void> {
-  for (let round = -warmUpTurns; round < scene.rounds; round++) {
+async function inShortTurns(scene: Scene, action: Order['action'], title: string, turns = 1): Promise<void> {
+  for (let round = -Math.ceil(warmUpTurns / turns); round < scene.rounds; round++) {
     for (const store of scene.stores) {
-      const { calls, seconds } = await store.perform({ action, ms: scene.ms });
+      const { calls, seconds } = await store.perform({ action, ms: turns * scene.ms });
       if (round >= 0) scene.record(store, { [title]: calls / seconds });
       await sleep(pauseMs);
     }

@@ -65,7 +65,8 @@ export class Store implements AsyncDisposable {
   readonly subject: Subject;
   /** Versions that puts have replaced since the last compaction. */
   replacedVersions = 0;
-  /** Highest sum of the members' anonymous memory. */
+  /** Latest and highest sum of the members' anonymous memory. */
+  memoryBytes = 0;
   peakMemoryBytes = 0;
   readonly #dir: string;
   readonly #clientPorts: readonly number[];
@@ -209,7 +210,8 @@ export class Store implements AsyncDisposable {
   #sampleMemory(): void {
     const running = this.#members.filter(({ exitCode, signalCode }) => exitCode === null && signalCode === null);
     const kibs = running.map(({ pid }) => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1] ?? 0));
-    this.peakMemoryBytes = Math.max(this.peakMemoryBytes, 1024 * kibs.reduce((sum, one) => sum + one, 0));
+    this.memoryBytes = 1024 * kibs.reduce((sum, one) => sum + one, 0);
+    this.peakMemoryBytes = Math.max(this.peakMemoryBytes, this.memoryBytes);
   }
 }
 

@@ -2,7 +2,7 @@ import { median, spread } from '../figures.ts';
 
 /** Limits for our figure divided by etcd's, or with `isAbsolute` for our figure itself. */
 export interface Goal {
-  readonly floor: number;
+  readonly floor?: number;
   readonly aim?: number;
   readonly isMinimum?: boolean;
   readonly isAbsolute?: boolean;
@@ -68,7 +68,7 @@ export class Table {
     const value = median(goal.isAbsolute ? ours : ours.map((one, at) => one / (theirs?.[at] ?? Number.NaN)));
     if (Number.isNaN(value)) return 'NOT MEASURED';
     const reaches = (limit: number | undefined): boolean => limit !== undefined && (goal.isMinimum ? value >= limit : value <= limit);
-    return reaches(goal.aim) ? 'aim' : reaches(goal.floor) ? 'floor' : 'MISSED';
+    return reaches(goal.aim) ? 'aim' : goal.floor === undefined ? '' : reaches(goal.floor) ? 'floor' : 'MISSED';
   }
 }
 
