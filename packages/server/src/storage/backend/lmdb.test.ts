@@ -265,7 +265,8 @@ test('keeps nothing of a commit that fails while its rows are listed for the eng
   writeFileSync(join(path, 'node_modules', 'lmdb', 'index.js'), broken);
   const table = { keyEncoding: 'binary', encoding: 'binary' } as const;
   const root = { ...table, path, noSubdir: false, maxDbs: tables.length, overlappingSync: false };
-  const workerData: WriterData = { requireFrom: pathToFileURL(join(path, 'program.js')).href, path, root, table, tables };
+  const backlog = new Int32Array(1);
+  const workerData: WriterData = { requireFrom: pathToFileURL(join(path, 'program.js')).href, path, root, table, tables, backlog };
   const worker = new Worker(`(${writerProgram.toString()})()`, { eval: true, workerData });
   const exit = new Promise((resolve) => worker.once('exit', resolve));
   const refused = new Promise((resolve) => worker.once('error', resolve).on('message', ({ kind }) => kind === 'failed' && resolve(kind)));
