@@ -45,8 +45,10 @@ export interface DiskFile {
    * Writes all of `bytes` at `offset`, growing the file if needed, then calls fdatasync. `done` runs once, when the bytes
    * are durable or the attempt has failed; it may run before `flush` returns. `bytes` must not change until then. Only one
    * flush of a file may be in progress.
+   *
+   * @param isBusy - true if the calling thread is likely to have other work meanwhile
    */
-  flush(offset: number, bytes: Uint8Array, done: DiskCallback): void;
+  flush(offset: number, bytes: Uint8Array, done: DiskCallback, isBusy?: boolean): void;
   /**
    * Overwrites bytes 0 to `length` with zeroes and makes them durable. Works in steps that are small enough to block neither the
    * caller's thread nor the flushes of other files. For files that no request waits for.

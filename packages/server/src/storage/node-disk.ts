@@ -8,7 +8,8 @@ import { FlushWorker } from './flush-worker.ts';
 /**
  * The thread on which flushes run.
  *
- * - `inline`: the calling thread, as long as the disk is quick. This saves a cluster of one member two thread hops.
+ * - `inline`: the calling thread, as long as the disk is quick and the thread is not busy. This saves a cluster of one member two
+ *   thread hops.
  * - `worker`: a separate thread, for members that must hear their peers during a slow flush. It is never a thread of libuv's
  *   pool, where a few queued password hashes would delay a flush by a second.
  */
@@ -17,6 +18,12 @@ export type FlushMode = 'inline' | 'worker';
 export interface NodeDiskOptions {
   readonly flush: FlushMode;
   readonly runtime: Pick<Runtime, 'monotonic'>;
+}
+
+interface Write {
+  readonly offset: number;
+  readonly bytes: Uint8Array;
+  readonly isBusy: boolean | undefined;
 }
 
 /** The file system of this machine. */
@@ -76,12 +83,12 @@ export class NodeDisk implements Disk {
   async #openFile(path: string, flags: number): Promise<DiskFile> {
     const noFollow = fs.constants.O_NOFOLLOW ?? 0;
     const handle = await fs.promises.open(path, fs.constants.O_RDWR | noFollow | flags, 0o600);
-    return new NodeFile(dirname(path), handle, (offset, bytes, done) => this.#flush(handle.fd, offset, bytes, done));
+    return new NodeFile(dirname(path), handle, (offset, bytes, done, isBusy) => this.#flush(handle.fd, { offset, bytes, isBusy }, done));
   }
 
-  #flush(fd: number, offset: number, bytes: Uint8Array, done: DiskCallback): void {
+  #flush(fd: number, { offset, bytes, isBusy }: Write, done: DiskCallback): void {
     const startedAt = this.#runtime.monotonic();
-    if (this.#mode === 'worker' || startedAt < this.#slowUntil) {
+    if (this.#mode === 'worker' || isBusy === true || startedAt < this.#slowUntil) {
       this.#worker ??= new FlushWorker();
       this.#worker.flush(fd, offset, bytes, done);
       return;

@@ -37,6 +37,25 @@ describe.each(['inline', 'worker'] as const)('write-ahead log on a real disk, fl
     return openWal({ disk, dir: join(around, 'wal'), runtime: new VirtualRuntime(), fatal, identity, appliedIndex, segmentBytes });
   };
 
+  test('leaves the calling thread free after several large entries have come together, and keeps their order', async () => {
+    const { wal } = await open(0);
+    const durable: number[] = [];
+    let index = 0;
+    const append = (...sizes: number[]): boolean => {
+      const entries = sizes.map((size) => ({ ...entry(++index), data: new Uint8Array(size) }));
+      const last = index;
+      wal.append({ entries, hardState: undefined }, () => durable.push(last));
+      return durable.includes(last);
+    };
+    expect([append(10, 10), append(5_000)]).toEqual([flush === 'inline', flush === 'inline']);
+    expect([append(5_000, 5_000), append(10)]).toEqual([false, false]);
+    await wal.close();
+    expect(durable).toEqual([2, 3, 5, 6]);
+    const reopened = await open(0);
+    expect(reopened.recovered.entries.map(({ data }) => data.length)).toEqual([10, 10, 5_000, 5_000, 5_000, 10]);
+    await reopened.wal.close();
+  });
+
   test('recovers its entries after every restart while segments are created, recycled and removed', async () => {
     const inodes = new Map<number, Set<string>>();
     let index = 0;

@@ -78,6 +78,8 @@ export class Wal implements Log {
   #isUnsealed = true;
   #sealTimer: Timer | undefined;
   #lastFlushAt = 0;
+  /** Time until which several writers are taken to send large entries. One can then be applied while another is flushed. */
+  #busyUntil = 0;
   #failure: Error | undefined;
   #isClosed = false;
   #onIdle: (() => void) | undefined;
@@ -157,6 +159,7 @@ export class Wal implements Log {
       return;
     }
     this.#isUnsealed = true;
+    if (hasLargeEntries(flushed)) this.#busyUntil = this.#state.runtime.monotonic() + busyMs;
     this.#flush(() => {
       for (const { durable } of flushed) durable();
     });
@@ -234,7 +237,7 @@ export class Wal implements Log {
   #write(bytes: Uint8Array, durable: () => void): void {
     const active = this.#active;
     const startedAt = this.#state.runtime.monotonic();
-    active.file.flush(active.offset, bytes, (error) => {
+    const done = (error: Error | undefined): void => {
       if (this.#failure !== undefined) return;
       if (error !== undefined && this.#mayWaitAfter(error)) {
         this.#waitForRoom(error, () => this.#write(bytes, durable));
@@ -260,7 +263,8 @@ export class Wal implements Log {
         if (isOutermost) this.#isPumping = false;
       }
       if (isOutermost) this.#pump();
-    });
+    };
+    active.file.flush(active.offset, bytes, done, startedAt < this.#busyUntil);
   }
 
   /**
@@ -380,4 +384,14 @@ function encodedBytes(pending: readonly PendingBatch[]): number {
     total += recordBytes(8) + recordBytes(0);
   }
   return total;
+}
+
+/** Bytes from which applying an entry, such as the transaction of a queue's consumer, takes much longer than two thread hops. */
+const largeEntryBytes = 4_096;
+const busyMs = 250;
+
+function hasLargeEntries(flushed: readonly PendingBatch[]): boolean {
+  let count = 0;
+  for (const { batch } of flushed) for (const { data } of batch.entries) if (data.length >= largeEntryBytes) count++;
+  return count > 1;
 }
