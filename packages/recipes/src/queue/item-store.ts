@@ -103,6 +103,8 @@ export class SharedStore implements ItemStore {
   #reached = 0n;
   /** Id of the last item without a delay. */
   #lastId = '';
+  /** Id of the item whose wait for a consumer is being timed. */
+  #timedId: string | undefined;
 
   constructor(init: StoreInit) {
     this.#init = init;
@@ -183,7 +185,7 @@ export class SharedStore implements ItemStore {
       if (version >= this.#reached) this.#reached = version + 1n;
       if (delayMs > 0) return undefined;
       this.#lastId = entry.id;
-      this.#noConsumer.set(!hasConsumer);
+      this.#timeWaitOf(hasConsumer ? undefined : (this.#timedId ?? entry.id));
       return undefined;
     }
   }
@@ -263,21 +265,31 @@ export class SharedStore implements ItemStore {
     return this.#room;
   }
 
+  /** Times the wait of an item from now on, unless it is timed already. Without an id, stops timing. */
+  #timeWaitOf(id: string | undefined): void {
+    if (id !== this.#timedId) this.#noConsumer.set(false);
+    this.#timedId = id;
+    this.#noConsumer.set(id !== undefined);
+  }
+
   async #warnIfNoConsumer(): Promise<void> {
     const { client, name } = this.#init;
+    const [timedId = '', lastId] = [this.#timedId, this.#lastId];
     try {
-      const [item, consumers] = await this.#space
+      const [timed, last, consumers] = await this.#space
         .txn()
-        .then(count(valueKey(this.#lastId)), count(prefix(keys.consumers)))
+        .then(count(valueKey(timedId)), count(valueKey(lastId)), count(prefix(keys.consumers)))
         .commit();
-      if (item?.count === 0 || consumers?.count !== 0) return this.#noConsumer.set(false);
+      if (consumers?.count !== 0) return this.#timeWaitOf(undefined);
+      // A consumer has come and gone, or the item was removed.
+      if (timed?.count === 0) return this.#timeWaitOf(last?.count === 0 && lastId === this.#lastId ? undefined : this.#lastId);
       client.runtime.log.warn(
         { code: 'CONCLAVE_QUEUE_NO_CONSUMER', queue: name },
         `items have waited in the queue "${name}" for 30 s, and it has no consumer: start one, or check the name`,
       );
     } catch (error) {
       // After an outage, the next minute brings another check.
-      this.#noConsumer.set(isRetryable(error));
+      if (!isRetryable(error)) this.#timeWaitOf(undefined);
     }
   }
 }

@@ -318,6 +318,19 @@ describe('in virtual time', () => {
     ]);
   });
 
+  test('a consumer that comes and goes between two adds restarts the time until the warning', async () => {
+    await add(1);
+    const { consumer } = await join();
+    await drained();
+    await c.run(consumer.close());
+    await c.advance(20_000);
+    await add(2);
+    await c.advance(25_000);
+    expect(warnings.codes()).toEqual([]);
+    await c.advance(20_000);
+    expect(warnings.codes()).toEqual(['CONCLAVE_QUEUE_NO_CONSUMER']);
+  });
+
   test('records written by hand become dead letters, and stop nothing', async () => {
     await add('first');
     const junk = ['waiting/0/000000000000000.00/a', 'waiting/later/0/b', 'claims/nobody/0', 'consumers/nobody', 'tails/x'];
