@@ -319,12 +319,13 @@ describe('in virtual time', () => {
   });
 
   test('a consumer that comes and goes between two adds restarts the time until the warning', async () => {
-    await add(1);
+    const mails = await open();
+    await c.run(mails.add(1));
     const { consumer } = await join();
     await drained();
     await c.run(consumer.close());
     await c.advance(20_000);
-    await add(2);
+    await c.run(mails.add(2));
     await c.advance(25_000);
     expect(warnings.codes()).toEqual([]);
     await c.advance(20_000);
