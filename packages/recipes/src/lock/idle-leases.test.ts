@@ -38,6 +38,25 @@ test('releases of one turn share requests, and each finds out whether its own ke
   expect((await store.run(other.list(prefix('a/')))).count).toBe(0);
 });
 
+test('releases whose shared request is refused are sent alone, and still find a loss', async () => {
+  await using server = await startServer({ listen: '127.0.0.1:0', maxTxnOps: 4 });
+  await using client = await connect(server.endpoints[0] ?? '');
+  const gate = new Subject<void>();
+  const keys: string[] = [];
+  const body = async (held: Lock): Promise<void> => {
+    keys.push(await keyOf(held));
+    await firstValueFrom(gate);
+  };
+  const all = Promise.allSettled(Array.from({ length: 10 }, (_, at) => lock(client, `a/${at}`, body)));
+  await eventually('all are held', () => keys.length === 10);
+  await client.delete(keys[7] as string);
+  gate.next();
+  expect((await all).flatMap((one) => (one.status === 'rejected' ? [one.reason.code] : []))).toEqual(['lock-lost']);
+  expect((await client.list(prefix('a/'))).count).toBe(0);
+  // A release without an answer would have revoked its lease.
+  expect(await client.lease.list()).toHaveLength(9);
+});
+
 test('releases that share a request revoke their leases if its response was lost', async () => {
   await using server = await startServer({ listen: '127.0.0.1:0' });
   await using proxy = await TcpProxy.to(server.endpoints[0] ?? '');

@@ -4,6 +4,7 @@ import {
   type DeleteOperation,
   del,
   get,
+  isConclaveError,
   isRetryable,
   key,
   type Lease,
@@ -27,7 +28,10 @@ const deleteMsMax = 500;
 /** Number of places that one request deletes. */
 const deletionsMax = 32;
 /** Deletions that wait for the end of the turn of the event loop. */
-const deletions = new WeakMap<Namespace, { readonly place: Place; resolve(wasThere: boolean | undefined): void }[]>();
+const deletions = new WeakMap<
+  Namespace,
+  { readonly place: Place; resolve(wasThere: boolean | undefined | Promise<boolean | undefined>): void }[]
+>();
 
 /** Place in one or more queues: a key of its own in each, attached to a lease. */
 export interface Place {
@@ -205,15 +209,20 @@ async function remove(place: Place, isLost: boolean): Promise<boolean> {
  * Deletes the keys of a place, if all are still there. Resolves with undefined if no answer comes soon. The first deletion in a turn of
  * the event loop is sent at once, and the others share requests at its end.
  */
-async function deleteKeys(place: Place): Promise<boolean | undefined> {
+function deleteKeys(place: Place): Promise<boolean | undefined> {
   const { client, keys, successor } = place;
   const waiting = deletions.get(client);
   if (waiting === undefined) {
     deletions.set(client, []);
     client.runtime.endOfTurn(() => deleteWaiting(client));
   } else if (keys.length === 1 && successor === undefined) {
-    return await new Promise((resolve) => waiting.push({ place, resolve }));
+    return new Promise((resolve) => waiting.push({ place, resolve }));
   }
+  return deleteAlone(place);
+}
+
+async function deleteAlone(place: Place): Promise<boolean | undefined> {
+  const { client, keys, successor } = place;
   if (successor !== undefined) successor.isServed = true;
   // Sorted, so that watchers get the same events as when the lease ends.
   const operations: Operation[] = (keys.length === 1 ? keys : keys.toSorted()).map((own) => del(own));
@@ -233,8 +242,14 @@ function deleteWaiting(client: Namespace): void {
     const batch = waiting.splice(0, deletionsMax);
     const removals = batch.map(({ place }) => txn().if(guardOf(place)).then(del(place.key)));
     const request = client.txn().then(...removals);
-    void answerTo(client, request.commit()).then((result) => {
-      for (const [at, { resolve }] of batch.entries()) resolve(result?.responses[at]?.succeeded);
+    const call = request.commit().catch((error: unknown) => {
+      // The store may have refused the request because of one place, which must not affect the others.
+      if (isConclaveError(error) && error.outcome === 'not-applied' && !isRetryable(error)) return 'refused' as const;
+      throw error;
+    });
+    void answerTo(client, call).then((result) => {
+      for (const [at, { place, resolve }] of batch.entries())
+        resolve(result === 'refused' ? deleteAlone(place) : result?.responses[at]?.succeeded);
     });
   }
 }
