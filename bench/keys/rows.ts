@@ -35,7 +35,7 @@ export interface Scene {
 /** V8 needs about 4 s to optimise the code of a workload. */
 const warmUpTurns = 4;
 const pacedTurns = 15;
-/** etcd's rate of ranges halves while it collects garbage, which it does about every two seconds. */
+/** In turns of one second, etcd's rate of ranges alternates between a high value and about half of it. */
 const rangeTurns = 3;
 /** V8 shrinks its heaps after about half a minute without work. */
 const restTurns = 60;

@@ -100,7 +100,7 @@ export function writerProgram(): void {
     viewed: undefined as Uint8Array | undefined,
     views: [] as (Uint8Array | undefined)[],
 
-    /** Returns stored data without its checksum. */
+    /** Returns stored data without its checksum. Repeats `viewOf` of `lmdb-table.ts`, which this program cannot import. */
     valueOf(stored: Uint8Array): Uint8Array {
       const length = stored.length - 4;
       if (length > 1_024) return new Uint8Array(stored.buffer, stored.byteOffset + 4, length);

@@ -375,7 +375,7 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
 };
 
 const headerPages = 2;
-/** Number of reads that keep the writer busy. This thread does any more itself, and a commit waits for no more. */
+/** Number of reads that may wait for the writer, and so delay a commit. This thread does further reads itself. */
 const backlogMax = 6;
 
 interface PendingCommit {

@@ -78,7 +78,7 @@ export class Wal implements Log {
   #isUnsealed = true;
   #sealTimer: Timer | undefined;
   #lastFlushAt = 0;
-  /** Time until which several writers are taken to send large entries. One can then be applied while another is flushed. */
+  /** Time until which flushes leave this thread free, so that it can apply a large entry while the next is flushed. */
   #busyUntil = 0;
   #failure: Error | undefined;
   #isClosed = false;
@@ -388,8 +388,10 @@ function encodedBytes(pending: readonly PendingBatch[]): number {
 
 /** Bytes from which applying an entry, such as the transaction of a queue's consumer, takes much longer than two thread hops. */
 const largeEntryBytes = 4_096;
+/** Time after a flush of several large entries in which more are expected. */
 const busyMs = 250;
 
+/** Returns true for at least two large entries, which suggests several writers. A single writer gains nothing from another thread. */
 function hasLargeEntries(flushed: readonly PendingBatch[]): boolean {
   let count = 0;
   for (const { batch } of flushed) for (const { data } of batch.entries) if (data.length >= largeEntryBytes) count++;
