@@ -108,5 +108,6 @@ export type { View } from './view/view.ts';
 export type { ViewAdded, ViewChange, ViewChanged, ViewRemoved, ViewResync } from './view/view-change.ts';
 export type { IndexFunction, ViewOptions, ViewReadOptions } from './view/view-options.ts';
 export type { StaleReason, ViewState } from './view/view-state.ts';
+export { warnIfObservable } from './warn-if-observable.ts';
 export type { WatchCreated, WatchEvent, WatchProgress, WatchResync } from './watch/watch-event.ts';
 export type { WatchEmission, WatchOptions } from './watch/watch-options.ts';
