@@ -33,3 +33,17 @@ export class Overdue {
     this.#timer = this.#runtime.timer(delayMs, onTime, { background: true });
   }
 }
+
+/**
+ * Warns if a function of the user still runs 30 s from now, and then every minute. To be called when its signal aborts. Returns a
+ * function to call when it has ended.
+ *
+ * @param subject - such as `the body of the job "report"`
+ * @param effect - continues the sentence, such as `so no other run can start`
+ */
+export function warnIfStuck(runtime: Runtime, subject: string, effect: string): () => void {
+  const message = `${subject} has not ended 30 s after its signal aborted, ${effect}: let it obey the signal, or restart the process`;
+  const stuck = new Overdue(runtime, () => runtime.log.warn({ code: 'CONCLAVE_BODY_STUCK' }, message));
+  stuck.set(true);
+  return () => stuck.set(false);
+}
