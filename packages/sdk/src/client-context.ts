@@ -70,8 +70,9 @@ export interface ClientContext {
    * `name`. Missing in version 0.1.0.
    *
    * @param cancel - for work that only waits for another process. `drain` calls it rather than wait for ever
+   * @param hasTimeout - whether that wait ends by itself. `drain` then cancels it only at its own time limit
    */
-  readonly addWork?: (name: string, stop: () => void, cancel?: () => void) => () => void;
+  readonly addWork?: (name: string, stop: () => void, cancel?: () => void, hasTimeout?: boolean) => () => void;
   /**
    * Whether the client has just returned from an outage, and holds back its watches until its leases are renewed. Reads that can wait
    * should do so too. Missing before 0.3.0.
@@ -119,7 +120,7 @@ export function contextOf(
     prefix: namespace.bytes,
     metrics: engine.meter?.metrics,
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),
-    addWork: (name, stop, cancel) => work.enter(stop, name, cancel),
+    addWork: (name, stop, cancel, hasTimeout) => work.enter(stop, name, cancel, hasTimeout),
     async readable(options) {
       const { username } = engine;
       if (username === undefined) return undefined;

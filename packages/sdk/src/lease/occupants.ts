@@ -6,15 +6,17 @@ import { waitUntil } from '../connection/wait-until.ts';
 interface Occupant {
   readonly onDismiss: () => void;
   readonly name: string;
-  /** Set if the occupant only waits for others, and may do so for ever. Makes it give up. */
+  /** Set if the occupant only waits for others. Makes it give up. */
   readonly cancel: (() => void) | undefined;
+  /** Whether that wait ends by itself. */
+  readonly hasTimeout: boolean;
   /** Number of those that have entered before. */
   readonly number: number;
   /** Position in the list; -1 once it has left. */
   at: number;
 }
 
-/** Time for which a dismissal goes on while all occupants only wait. */
+/** Time for which waits without a timeout go on while all occupants only wait. */
 const patienceMs = 3_000;
 
 /** Parts of a program that a client asks to end, and then waits for: holders of locks when it closes, running work when it drains. */
@@ -35,9 +37,9 @@ export class Occupants {
   }
 
   /** Adds an occupant. Returns the function to call when it has ended. */
-  enter(onDismiss: () => void, name = '', cancel?: () => void): () => void {
+  enter(onDismiss: () => void, name = '', cancel?: () => void, hasTimeout = false): () => void {
     const present = this.#present;
-    const occupant: Occupant = { onDismiss, name, cancel, number: this.#entered++, at: present.length };
+    const occupant: Occupant = { onDismiss, name, cancel, hasTimeout, number: this.#entered++, at: present.length };
     present.push(occupant);
     // Deferred, because the caller has not received the returned function yet.
     if (this.#isDismissed) this.#engine.runtime.endOfTurn(onDismiss);
@@ -54,7 +56,7 @@ export class Occupants {
 
   /**
    * Asks each occupant once to end, also those that enter later, and waits until none is left. Occupants that only wait are cancelled
-   * when no other has been present for 3 s, or at the deadline.
+   * at the deadline. Without a timeout of their own, they are cancelled as soon as nobody has worked for 3 s.
    *
    * @param giveUp - called with the names of the remaining occupants at the deadline, or when the signal aborts
    */
@@ -70,7 +72,7 @@ export class Occupants {
         let timer: Timer | undefined;
         const losePatience = (): void => {
           timer = undefined;
-          this.#cancelWaits();
+          for (const { cancel, hasTimeout } of [...this.#present]) if (!hasTimeout) cancel?.();
         };
         const review = (): void => {
           if (this.isEmpty) resolve();
