@@ -14,7 +14,7 @@ export const trialMutants: readonly Mutant[] = [
   {
     name: 'trial-passes-without-evidence',
     origin: 'planted: a stage passes after its soak, without a further answer of its processes',
-    edits: [{ file: `${folder}/operations/trial-runner.ts`, find: '        await this.#answers(lease, true);\n', replace: '' }],
+    edits: [{ file: `${folder}/operations/trial-runner.ts`, find: '    await this.#answers(lease, true);\n', replace: '' }],
     finders: [modelled(200)],
   },
   {

@@ -96,6 +96,7 @@ export function Plan({ staging, planned }: { staging: Staging; planned: Planned 
         It is saved after {duration(soakMs * stages.length)} or more. If a process fails, all return to the old value. You can close this
         page meanwhile.
       </p>
+      <p>A trial cannot judge a value that is read only at the start, or harm that takes longer than its stages.</p>
     </Notice>
   );
 }

@@ -7,7 +7,7 @@ import { changeLine, changeTable, isTrialEnd, outcome } from '../output/change.t
 import { line, type View } from '../output/layout.ts';
 import { directoryTable, explanation, issuesText, progressTable, settingsTable, settingValue } from '../output/settings.ts';
 import { shellWord } from '../output/text.ts';
-import { trialNotice } from '../output/trials.ts';
+import { closedParticipants, trialNotice } from '../output/trials.ts';
 import { parseRevision } from '../values.ts';
 import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 import { checkDetails, Stages } from './stages.ts';
@@ -373,7 +373,9 @@ async function editInStages(input: Edit, { value, stages }: { value: string | un
   if (end === undefined) return;
   const { id, subject, revision } = end;
   if (cli.options.json !== true)
-    cli.terminal.print(`The trial ${id} has completed, and its change is written to ${subject} (revision ${revision}).`);
+    cli.terminal.print(
+      line(`The trial ${id} has completed, and its change is written to ${subject} (revision ${revision})`, closedParticipants(end), '.'),
+    );
   const fleet = input.wait === true ? await waitFor(target, revision, cli) : undefined;
   cli.show({ ...end, progress: fleet }, fleet && progressTable(await cli.forPeople(fleet)));
 }

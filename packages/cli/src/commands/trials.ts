@@ -5,7 +5,7 @@ import type { Context } from '../context.ts';
 import { assertPermitted, Failure } from '../failure.ts';
 import { line } from '../output/layout.ts';
 import { shellWord } from '../output/text.ts';
-import { participants, planLines, triedSettings } from '../output/trials.ts';
+import { closedParticipants, participants, planLines, triedSettings } from '../output/trials.ts';
 import { type StageInput, type Stages, stageOptions } from './stages.ts';
 
 type Setting = readonly [path: string, value: string | undefined];
@@ -53,7 +53,7 @@ export async function runTrial(
     cli.withConnection(`To end it, press Ctrl-C, or run: conclave config abort ${shellWord(subject)}`),
   );
   return await stages.follow<TrialState>(run, {
-    reach: participants,
+    reach: (state) => [participants(state), closedParticipants(state)],
     hints: ({ outcome }) =>
       outcome === 'unknown' ? [] : ['The trial has written nothing, and its processes return to the stored settings.'],
   });

@@ -1,4 +1,4 @@
-import type { ProcessInfo, TrialInfo, TrialPlan, TrialProcess } from '@conclave/recipes/operations';
+import type { ProcessInfo, TrialInfo, TrialPlan, TrialProcess, TrialState } from '@conclave/recipes/operations';
 import { line, table, type View } from './layout.ts';
 import { settingValue } from './settings.ts';
 import { age, count, processName, type Text, tinted } from './text.ts';
@@ -33,6 +33,14 @@ export function triedSettings({ settings }: TrialInfo): Text {
   ]);
 }
 
+/** Names the participants that have closed, if any, to follow a sentence without its full stop. */
+export function closedParticipants({ closedProcesses = [] }: TrialState): Text {
+  const closed = closedProcesses.map(({ process }) => process);
+  return closed.length === 0
+    ? ''
+    : [`. ${count(closed.length, 'process has', 'processes have')} closed with the value (`, named(closed), ')'];
+}
+
 export function participants({ processes }: TrialInfo): Text {
   const inside = processes.filter(({ state }) => state === 'trying' || state === 'joining').map(({ process }) => process);
   return [`tried by ${inside.length} of ${count(processes.length, 'process', 'processes')} (`, named(inside), ')'];
@@ -49,6 +57,7 @@ export function planLines({ stages, processes, unreported }: TrialPlan): View {
     group(having('unsupported'), 'Getting the value only at the end, because of an older release'),
     group(unreported, 'Getting the value only at the end, for want of a report'),
     'Other processes without the option report are unknown, and get the value only at the end.',
+    'A trial cannot judge a value that is read only at the start, or harm that takes longer than its stages.',
   ];
 }
 

@@ -18,6 +18,7 @@ import { Lifetime } from '../core/lifetime.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
 import { Overdue } from '../core/overdue.ts';
+import { type OwnInstance, ownInstances } from '../core/own-instances.ts';
 import { Presence, presenceKeysOf } from '../core/presence.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { assertCheckable, HealthChecker, type HealthSettings, lastingFailure } from './health-check.ts';
@@ -117,6 +118,9 @@ export class Registration implements AsyncDisposable {
     if (session !== undefined) this.#life.defer(this.#presence.follow(session));
     this.#endLending = session !== undefined && init.ownsSession ? lendToMarks(client, session) : undefined;
     this.#status = new LiveValue(this.#statusNow());
+    const own: OwnInstance = { status: () => this.#status.value, checkNow: (cancel) => this.checkNow(cancel) };
+    ownInstances(client).add(own);
+    this.#life.defer(() => void ownInstances(client).delete(own));
     this.#checkAddress();
     // Leaving can fail, so the client and the signal call `asyncDispose`, which turns the error into a warning.
     const onClientClose = (): void => {
@@ -210,7 +214,7 @@ export class Registration implements AsyncDisposable {
   }
 
   /**
-   * Runs the health check now, for `verify` of the adapters. Resolves with the reason if it fails `failureThreshold` times in a row,
+   * Runs the health check now, for a trial of settings. Resolves with the reason if it fails `failureThreshold` times in a row,
    * and otherwise with null. A failure does not count while the instance starts or drains. The state of the instance stays as it is.
    *
    * @hidden

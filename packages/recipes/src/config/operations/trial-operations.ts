@@ -6,12 +6,12 @@ import { etcdStore } from '../../core/key-store.ts';
 import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
 import { aBoolean, aRevision, notNull, rule } from '../../core/options.ts';
 import { type StagedRun, stageRules } from '../../core/stages.ts';
-import { byKey, subjectOf } from '../storage/layout.ts';
+import { byKey, type LayerAddress, subjectOf } from '../storage/layout.ts';
 import { trialIn, trialKeyOf } from '../storage/trial-record.ts';
 import { type SettingsTarget, toPlace } from './target.ts';
 import { promoteTrial, returnTrial, type Trial, verdictOf } from './trial-end.ts';
 import { assertServiceLayer, prepareTrial, type TrialOptions, type TrialPlan } from './trial-plan.ts';
-import { TrialRunner, type TrialState } from './trial-runner.ts';
+import { type RegisteredInstance, TrialRunner, type TrialState } from './trial-runner.ts';
 
 export interface TrialEndOptions extends ChangeOptions {
   /** Rejects unless the service has this trial, so that the call cannot hit a later one. Default: any trial. */
@@ -19,7 +19,7 @@ export interface TrialEndOptions extends ChangeOptions {
 }
 
 /** Lists the registered instances of a service. */
-type Instances = (service: string, options: RequestOptions) => Promise<readonly { readonly process: ProcessInfo | null }[]>;
+type Instances = (service: string, options: RequestOptions) => Promise<readonly RegisteredInstance[]>;
 
 const trialTable = new OperationTable<TrialOptions>('a trial', {
   ...stageRules,
@@ -74,11 +74,7 @@ export class TrialOperations {
       options: checked,
     });
     const request = { deadlineMs: checked.deadlineMs, signal: checked.signal };
-    const instances = await this.#instances(place.names[1] as string, request).catch((error: unknown) => {
-      // A service need not register.
-      if (isConclaveError(error, 'invalid-argument') || isConclaveError(error, 'permission-denied')) return [];
-      throw error;
-    });
+    const instances = await this.#instancesOf(place, request);
     const idOf = (process: ProcessInfo | null): string => `${process?.host} ${process?.pid}`;
     const reporting = new Set(processes.map(({ process }) => idOf(process)));
     const unreported = instances.flatMap(({ process }) => (process === null || reporting.has(idOf(process)) ? [] : [process]));
@@ -100,7 +96,9 @@ export class TrialOperations {
     const given = trialTable.check(options);
     const checked = { ...given, ...authorshipIn(given, by) };
     try {
-      return await TrialRunner.start(client, await prepareTrial(client, toPlace(target), { settings, options: checked }), checked);
+      const place = toPlace(target);
+      const prepared = await prepareTrial(client, place, { settings, options: checked });
+      return await TrialRunner.start(client, { ...prepared, instances: (request) => this.#instancesOf(place, request) }, checked);
     } catch (error) {
       throw withCaller(error);
     }
@@ -133,6 +131,14 @@ export class TrialOperations {
     const revision = await returnTrial(trial, verdict, { ...checked, by });
     if (revision === 0n) throw unknownNameError(`the trial ${trial.record.id} has just ended: look at the history of the settings`);
     return { revision: `${revision}` };
+  }
+
+  #instancesOf({ names }: LayerAddress, options: RequestOptions): ReturnType<Instances> {
+    return this.#instances(names[1] as string, options).catch((error: unknown) => {
+      // A service need not register.
+      if (isConclaveError(error, 'invalid-argument') || isConclaveError(error, 'permission-denied')) return [];
+      throw error;
+    });
   }
 
   async #running(target: SettingsTarget, options: TrialEndOptions): Promise<Trial> {

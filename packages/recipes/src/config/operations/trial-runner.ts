@@ -18,8 +18,10 @@ import {
 } from '@conclave/sdk';
 import { reasonOf } from '../../core/failure-reason.ts';
 import { Following } from '../../core/following.ts';
+import type { ProcessInfo } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { LiveValue } from '../../core/live-value.ts';
+import { whyDown } from '../../core/own-instances.ts';
 import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/stages.ts';
 import { later, pause } from '../../core/time.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
@@ -35,6 +37,7 @@ import {
   trialTtlSeconds,
   writeTrial,
 } from '../storage/trial-record.ts';
+import { type Running, TrialClosings } from './trial-closings.ts';
 import { nameOf, promoteTrial, readEnd, returnTrial, type Trial, verdictOf } from './trial-end.ts';
 import { layersIn, TrialFleet, type TrialInfo, type TrialProcess } from './trial-info.ts';
 import { type PreparedTrial, type TrialOptions, trialRuns } from './trial-plan.ts';
@@ -43,14 +46,33 @@ import { type PreparedTrial, type TrialOptions, trialRuns } from './trial-plan.t
 export interface TrialState extends StagedState, TrialInfo {
   /** Process that has made a stage fail; otherwise null. */
   readonly failedProcess: TrialProcess | null;
+  /** Participants that have closed while they had the value, in that order. Missing if there is none. */
+  readonly closedProcesses?: readonly Pick<TrialProcess, 'id' | 'instance' | 'process'>[];
+}
+
+export interface RegisteredInstance {
+  readonly id: string;
+  readonly process: ProcessInfo | null;
+  /** State without the override of an operator. */
+  readonly own: { readonly state: string };
+  readonly health: { readonly reason: string | null } | null;
+}
+
+interface RunnerInit extends PreparedTrial {
+  /** Lists the registered instances of the service. */
+  instances(options: RequestOptions): Promise<readonly RegisteredInstance[]>;
 }
 
 type Ending = Verdict & Partial<TrialState>;
 
 /** Time for the participants to answer a round. It exceeds the lease of a report, so that a death is reported as one. */
 const answerMs = 20_000;
-/** Number of participants that may close in a stage beyond its size. A value can make every process that gets it shut down. */
+/** Number of participants that may close beyond the size of a stage, until one has lasted for a whole soak. */
 const spareClosings = 2;
+/** Number of soaks that closings may add to a trial, for each of its stages. */
+const extensionsPerStage = 3;
+/** Number of closed participants that a message names. */
+const namedMax = 10;
 const retryMs = 500;
 /** Time for which the end of a trial is tried again while the store does not answer. */
 const endMs = 20_000;
@@ -61,7 +83,7 @@ const paceMs = 100;
 /** Takes a trial through its stages. The first verdict stops it, and `#settle` then finds out what the store holds. */
 export class TrialRunner {
   readonly #client: Namespace;
-  readonly #prepared: PreparedTrial;
+  readonly #prepared: RunnerInit;
   readonly #options: TrialOptions;
   readonly #key: string;
   readonly #following: Following;
@@ -73,8 +95,16 @@ export class TrialRunner {
   readonly #participants = new Map<string, ReportedProcess>();
   #record: TrialRecord;
   #writtenAt = 0n;
-  /** Number of participants that have closed in this stage. */
-  #closings = 0;
+  readonly #joinedAt = new Map<string, number>();
+  /** Participants of all stages that have closed. */
+  readonly #closed: ReportedProcess[] = [];
+  #closings = new TrialClosings(0);
+  /** Set once a participant has lasted for a whole soak of this stage. */
+  #isSoaked = false;
+  /** Ids of the instances that were up before this soak. */
+  #upInstances: ReadonlySet<string> = new Set();
+  /** Replacements that have joined during this soak. */
+  readonly #newcomers = new Set<string>();
   /** Size of the stage when it began. */
   #size = 0;
   #verdict: Ending | undefined;
@@ -83,7 +113,7 @@ export class TrialRunner {
   #wake = (): void => undefined;
   #cancelShowing: (() => void) | undefined;
 
-  private constructor(client: Namespace, prepared: PreparedTrial, options: TrialOptions) {
+  private constructor(client: Namespace, prepared: RunnerInit, options: TrialOptions) {
     const { place, stages, record, fleet } = prepared;
     this.#client = client;
     this.#prepared = prepared;
@@ -104,7 +134,7 @@ export class TrialRunner {
   }
 
   /** Resolves once the store has the first stage. */
-  static async start(client: Namespace, prepared: PreparedTrial, options: TrialOptions): Promise<StagedRun<TrialState>> {
+  static async start(client: Namespace, prepared: RunnerInit, options: TrialOptions): Promise<StagedRun<TrialState>> {
     const runner = new TrialRunner(client, prepared, options);
     const lease = await runner.#begin({ deadlineMs: options.deadlineMs, signal: options.signal });
     const subject = `the trial of ${prepared.place.names[1]}`;
@@ -123,6 +153,7 @@ export class TrialRunner {
     let lease: Lease | undefined;
     try {
       await this.#following.open({ timeoutMs: options.deadlineMs });
+      await this.#checkInstances(options);
       lease = await this.#client.lease.grant({ ttlSeconds: trialTtlSeconds, ...options });
       await this.#markSecrets(options);
       this.#beginStage(0);
@@ -177,47 +208,92 @@ export class TrialRunner {
   }
 
   async #passStages(lease: Lease): Promise<void> {
-    const { signal } = this.#stop;
-    for (const at of this.#prepared.stages.keys()) {
+    const { stages } = this.#prepared;
+    let extensionsLeft = this.#record.soakMs === 0 ? 0 : extensionsPerStage * stages.length;
+    const isInDoubt = (): boolean => this.#closings.isInDoubt(this.#client.runtime.monotonic());
+    for (const at of stages.keys()) {
       if (at > 0) this.#beginStage(at);
       await this.#answers(lease, at > 0);
-      for (let isSoaked = false; !isSoaked; ) {
+      while (!this.#isSoaked) {
         const soaking = [...this.#participants.keys()];
-        const failure = await this.#whileReplacing(lease, soak(this.#client, this.#state, { check: this.#options.check, signal }));
-        const isSecret = this.#record.edits.some((edit) => edit.isSecret);
-        if (failure !== null) this.#end('failed', `the check has failed: ${isSecret ? omittedReason : failure}`);
-        await this.#answers(lease, true);
+        await this.#soak(lease);
         // If all have closed since, nobody has had the value for the whole time.
-        isSoaked = soaking.some((id) => this.#participants.has(id));
+        this.#isSoaked = soaking.some((id) => this.#participants.has(id));
       }
+      for (; extensionsLeft > 0 && isInDoubt(); extensionsLeft--) await this.#soak(lease);
+      if (isInDoubt() && this.#closings.isHarmLikely) this.#failForClosings();
+      this.#stop.signal.throwIfAborted();
     }
+  }
+
+  async #soak(lease: Lease): Promise<void> {
+    const { signal } = this.#stop;
+    const failure = await this.#whileReplacing(lease, soak(this.#client, this.#state, { check: this.#options.check, signal }));
+    if (failure !== null) this.#end('failed', `the check has failed: ${this.#shown(failure)}`);
+    await this.#answers(lease, true);
+    await this.#repeat(() => this.#checkInstances({ deadlineMs: callMs, signal }));
+  }
+
+  /** Finds instances that have gone down unknown to their participant, which may run 0.3.0, or register with another client. */
+  async #checkInstances(options: RequestOptions): Promise<void> {
+    const instances = await this.#prepared.instances(options);
+    const { inside, outside } = this.#running();
+    for (const { id, process, own, health } of instances) {
+      if (process === null || own.state !== 'down') continue;
+      const isOwner = (one: ReportedProcess): boolean => one.process?.host === process.host && one.process.pid === process.pid;
+      const owner = outside.some(isOwner) ? undefined : inside.find(isOwner);
+      // A process that has joined since the last look may have been down before it got the value.
+      if (owner !== undefined && this.#upInstances.has(id) && !this.#newcomers.has(owner.id))
+        this.#fail(owner, `has gone down: ${this.#shown(whyDown(health?.reason))}`);
+    }
+    this.#upInstances = new Set(instances.flatMap(({ id, own }) => (own.state === 'up' ? id : [])));
+    this.#newcomers.clear();
+  }
+
+  #shown(reason: string): string {
+    return this.#record.edits.some(({ isSecret }) => isSecret) ? omittedReason : reason;
   }
 
   #beginStage(at: number): void {
     const fleet = this.#fleet();
-    this.#closings = 0;
+    this.#closings = new TrialClosings(this.#record.soakMs);
+    this.#isSoaked = false;
     this.#size = Math.max(1, this.#participants.size, fleet.sizeOf(this.#prepared.stages[at] as Stage));
     this.#record = { ...this.#record, stage: at + 1, stageAt: new Date(this.#client.runtime.wall()).toISOString() };
     this.#addParticipants(fleet.candidates('oldest'), this.#size);
     this.#state.update({ stage: at + 1, phase: 'applying' });
   }
 
-  /** Chooses processes in place of those that have closed: the newest, which a deploy leaves running. Returns whether there are any. */
-  #replace(): boolean {
-    const before = this.#participants.size;
-    if (before >= this.#size) return false;
+  /**
+   * Chooses processes in place of those that have closed: the newest, which a deploy leaves running. Leaves half of the fleet on the
+   * old value, for comparison. Returns whether it has chosen any.
+   *
+   * @param sizeMin - number of participants that are needed even if no other process is left
+   */
+  #replace(sizeMin = 1): boolean {
+    if (this.#participants.size >= this.#size) return false;
     const fleet = this.#fleet();
     const size = Math.min(this.#size, fleet.sizeOf(this.#prepared.stages[this.#record.stage - 1] as Stage));
-    this.#addParticipants(fleet.candidates('newest'), size);
-    return this.#participants.size > before;
+    const candidates = fleet.candidates('newest');
+    const added = this.#addParticipants(candidates, Math.min(size, Math.max(sizeMin, Math.floor(candidates.length / 2))));
+    for (const id of added) {
+      this.#closings.addReplacement(id, this.#client.runtime.monotonic());
+      this.#newcomers.add(id);
+    }
+    return added.length > 0;
   }
 
-  #addParticipants(candidates: readonly string[], size: number): void {
+  #addParticipants(candidates: readonly string[], size: number): readonly string[] {
+    const added: string[] = [];
     const start = prefixBelow('process', this.#names);
     for (const id of candidates) {
       const report = this.#participants.size < size ? reportOf(this.#keys.get(start + id)) : undefined;
-      if (report !== undefined) this.#participants.set(id, report);
+      if (report === undefined || this.#participants.has(id)) continue;
+      this.#participants.set(id, report);
+      this.#joinedAt.set(id, this.#client.runtime.monotonic());
+      added.push(id);
     }
+    return added;
   }
 
   /** Resolves once there are participants, and all have answered the latest round. @param isAsking - whether to begin a new round */
@@ -249,7 +325,9 @@ export class TrialRunner {
       isDone = true;
       this.#wake();
     });
-    while (!isDone && !this.#stop.signal.aborted) await (this.#replace() ? this.#write(lease) : this.#changed());
+    // A service with a single process has none to compare with.
+    const sizeMin = this.#prepared.fleet.candidates().length === 1 ? 1 : 0;
+    while (!isDone && !this.#stop.signal.aborted) await (this.#replace(sizeMin) ? this.#write(lease) : this.#changed());
     return await done;
   }
 
@@ -316,11 +394,13 @@ export class TrialRunner {
     if (change.type === 'resync') return;
     const { kv } = change;
     const { key: name } = kv ?? change.old;
+    const report = reportOf(kv);
+    if (report?.isClosing && reportOf(this.#keys.get(name))?.isClosing === false) this.#noteClosing(report);
     if (kv === undefined) this.#keys.delete(name);
     else this.#keys.set(name, kv);
     const start = prefixBelow('process', this.#names);
     const participant = name.startsWith(start) ? this.#participants.get(name.slice(start.length)) : undefined;
-    if (participant !== undefined) this.#onReport(participant, reportOf(kv));
+    if (participant !== undefined) this.#onReport(participant, report);
     else if (name === this.#key) {
       if (kv === undefined && parseTrial(change.old?.value ?? '')?.id === this.#record.id) this.#end('aborted', 'its key was deleted');
     } else if (locate(name) !== undefined) this.#checkLayers();
@@ -334,9 +414,40 @@ export class TrialRunner {
     else if (!report.isClosing) this.#participants.set(report.id, report);
     else {
       this.#participants.delete(report.id);
-      if (++this.#closings > this.#size + spareClosings)
-        this.#fail(report, `has closed, like ${this.#closings - 1} other processes with the value in this stage`);
+      const { count, isHarmProven } = this.#closings;
+      if (isHarmProven || (!this.#isSoaked && count > this.#size + spareClosings)) this.#failForClosings();
     }
+  }
+
+  /** Must be called while the process still counts as running. */
+  #noteClosing(report: ReportedProcess): void {
+    if (this.#stop.signal.aborted) return;
+    const joinedAt = this.#joinedAt.get(report.id);
+    if (joinedAt === undefined) this.#closings.addOutside(this.#running());
+    else {
+      this.#closings.addInside(report, this.#running(), { joinedAt, now: this.#client.runtime.monotonic() });
+      this.#closed.push(report);
+      this.#state.update({ closedProcesses: this.#closed.map(({ id, instance, process }) => ({ id, instance, process })) });
+    }
+  }
+
+  #running(): Running {
+    const all = reportsIn([...this.#keys.values()], [])[0]?.processes ?? [];
+    const outside = all.filter(({ id, hasTrials, isClosing }) => hasTrials && !isClosing && !this.#participants.has(id));
+    return { inside: [...this.#participants.values()], outside };
+  }
+
+  #failForClosings(): void {
+    const { count, outsideCount } = this.#closings;
+    const reason = `has closed, like ${count - 1} other processes with the value in this stage, and ${outsideCount || 'none'} without it`;
+    this.#fail(this.#closed.at(-1) as ReportedProcess, reason);
+  }
+
+  /** Names the participants that have closed, for the end of a message. */
+  get #closedText(): string {
+    const names = this.#closed.slice(0, namedMax).map(nameOf);
+    if (this.#closed.length > namedMax) names.push(`and ${this.#closed.length - namedMax} more`);
+    return names.length === 0 ? '' : `. Closed with the value: ${names.join('; ')}`;
   }
 
   #checkLayers(): void {
@@ -357,7 +468,7 @@ export class TrialRunner {
   }
 
   #end(outcome: Verdict['outcome'], cause: string, failedProcess: TrialProcess | null = null): void {
-    this.#verdict ??= { ...verdictOf(this.#record, outcome, cause), failedProcess };
+    this.#verdict ??= { ...verdictOf(this.#record, outcome, outcome === 'failed' ? cause + this.#closedText : cause), failedProcess };
     this.#stop.abort(new ConclaveError({ code: 'cancelled', message: this.#verdict.message, outcome: 'not-applied' }));
   }
 
@@ -428,7 +539,7 @@ export class TrialRunner {
   }
 
   #completed(revision: bigint): Ending {
-    const message = `the trial ${this.#record.id} has completed: its values are written to ${this.#state.value.subject}`;
+    const message = `the trial ${this.#record.id} has completed: its values are written to ${this.#state.value.subject}${this.#closedText}`;
     return { outcome: 'completed', message, revision: `${revision}` };
   }
 

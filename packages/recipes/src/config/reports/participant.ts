@@ -1,6 +1,7 @@
 import { type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 import { failureWithin } from '../../core/failure-reason.ts';
-import { later } from '../../core/time.ts';
+import { type OwnInstance, ownInstances, whyDown } from '../../core/own-instances.ts';
+import { later, pause } from '../../core/time.ts';
 import { Layout, type Stored, withChanges } from '../storage/layout.ts';
 import { omittedReason } from '../storage/secrets.ts';
 import {
@@ -23,6 +24,8 @@ export type Verify<T> = (settings: T, context: { readonly signal: AbortSignal })
 
 const verifyIntervalMs = 1_000;
 const verifyTimeLimitMs = 10_000;
+/** Time for which a health check may fail at the end of a soak. The runner waits longer for an answer. */
+const recoveryMs = 10_000;
 const cutOff = `was without the store for ${trialTtlSeconds} s`;
 
 export interface ParticipantInit {
@@ -157,7 +160,10 @@ export class Participant implements TrialLayer<unknown> {
   async #answerRounds(joined: Joined): Promise<void> {
     const { client, active, verify, onAnswer } = this.#init;
     const { signal } = joined.life;
+    const wereUp = new Set<OwnInstance>();
     for (;;) {
+      // An instance that was down before says nothing against the value, which may be its cure.
+      for (const instance of ownInstances(client)) if (instance.status().state === 'up') wereUp.add(instance);
       // The subscribers get the value first.
       await new Promise<void>((resolve) => client.runtime.endOfTurn(resolve));
       if (signal.aborted) return;
@@ -167,12 +173,35 @@ export class Participant implements TrialLayer<unknown> {
       const reason = verify && (await failureWithin(client, (own) => verify(value, { signal: own }), limits));
       if (signal.aborted) return;
       if (reason) return this.#fail(`fails verify: ${this.#shown(joined, [{ path: '', reason }], settings)}`);
+      const isLaterRound = this.answer?.id === id && this.answer.round !== round;
+      const sickness = await this.#sicknessOf([...wereUp], isLaterRound, signal);
+      if (signal.aborted) return;
+      if (sickness) return this.#fail(`has gone down: ${this.#shown(joined, [{ path: '', reason: sickness }], settings)}`);
       this.answer = { id, round, failure: null };
       onAnswer();
       if (joined.record.round !== round) continue;
       const listen = (wake: () => void): undefined => void Object.assign(joined, { wake });
       await waitUntil<void>(client, { deadlineMs: verifyIntervalMs, signal }, listen, () => undefined);
     }
+  }
+
+  /**
+   * Resolves with the reason why one of the instances is down, or with null.
+   *
+   * @param isChecking - whether to run the health checks, because a soak can be too short for the regular ones
+   */
+  async #sicknessOf(instances: readonly OwnInstance[], isChecking: boolean, signal: AbortSignal): Promise<string | null> {
+    const { client } = this.#init;
+    const due = client.runtime.monotonic() + recoveryMs;
+    while (!signal.aborted) {
+      const down = instances.map((one) => one.status()).find(({ state }) => state === 'down');
+      if (down !== undefined) return whyDown(down.health?.reason);
+      const failure = isChecking && (await Promise.all(instances.map((one) => one.checkNow(signal)))).find(Boolean);
+      if (!failure) break;
+      if (client.runtime.monotonic() >= due) return whyDown(failure);
+      await pause(client, verifyIntervalMs, signal);
+    }
+    return null;
   }
 
   /** Returns the reasons for the report, without secrets. */

@@ -1,0 +1,22 @@
+/** Lets a trial of settings see the instances that the same client has registered. */
+
+import type { Namespace } from '@conclave/sdk';
+
+export interface OwnInstance {
+  status(): { readonly state: string; readonly health: { readonly reason: string | null } | null };
+  /** Runs the health check. Resolves with the reason of its failure, or with null. */
+  checkNow(signal: AbortSignal): Promise<string | null>;
+}
+
+const byClient = new WeakMap<Namespace, Set<OwnInstance>>();
+
+export function ownInstances(client: Namespace): Set<OwnInstance> {
+  const instances = byClient.get(client) ?? new Set();
+  byClient.set(client, instances);
+  return instances;
+}
+
+/** @param reason - failure of the health check, if there is one */
+export function whyDown(reason: string | null | undefined): string {
+  return reason ? `the health check fails: ${reason}` : 'it has set its instance to down';
+}
