@@ -26,6 +26,7 @@ class Scene implements AsyncDisposable {
   readonly runs: Run[] = [];
   readonly jobs = new Map<Client, Schedule>();
   bodyMs = 200;
+  isSick: (client: Client) => boolean = () => false;
 
   constructor(fleet: CountedFleet) {
     this.fleet = fleet;
@@ -40,9 +41,10 @@ class Scene implements AsyncDisposable {
   }
 
   async join(client: Client, pattern = everyPeriod, options: ScheduleOptions = {}): Promise<Schedule> {
-    const job = await schedule(client, 'job', pattern, { ttlSeconds, ...options }, (_, dueAt) => {
+    const job = await schedule(client, 'job', pattern, { ttlSeconds, ...options }, async (_, dueAt) => {
       this.runs.push({ client, dueAt: dueAt.getTime(), lateMs: this.now - dueAt.getTime() });
-      return new Promise<void>((resolve) => client.runtime.timer(this.bodyMs, resolve));
+      await new Promise<void>((resolve) => client.runtime.timer(this.bodyMs, resolve));
+      if (this.isSick(client)) throw new Error('no database');
     });
     this.jobs.set(client, job);
     return job;
@@ -340,4 +342,76 @@ test('a run without an end is repeated after an import into a store with lower r
     await cluster.advance(1_000);
     expect(scene.runs).toHaveLength(2);
     expect(scene.last.dueAt).toBe(scene.runs[0]?.dueAt);
+  }));
+
+test('a tick of a job that fails everywhere costs few requests, and is punctual', () =>
+  play(30, async (scene) => {
+    scene.isSick = () => true;
+    await scene.start();
+    await scene.toTick();
+    for (let tick = 0; tick < 3; tick++) {
+      const { client } = await scene.fleet.cluster.advance(1_000).then(() => scene.last);
+      expect((await scene.countTick()).requests).toBeLessThanOrEqual(15);
+      expect(scene.last.client === client).toBe(false);
+      expect(scene.last.lateMs).toBeLessThan(punctualMs);
+    }
+  }));
+
+test.for([
+  { when: 'at once', bodyMs: 0, missed: 'skip' },
+  { when: 'after the next time', bodyMs: 12_000, missed: 'skip' },
+  { when: 'while times are made up for', bodyMs: 35_000, missed: 'all' },
+] as const)('a process whose run fails $when leaves the next runs to the others', ({ bodyMs, missed }) =>
+  play(3, async (scene) => {
+    scene.bodyMs = bodyMs;
+    scene.isSick = (client) => client === scene.runs[1]?.client;
+    await scene.fleet.each((client) => scene.join(client, everyPeriod, { missed }));
+    await scene.fleet.cluster.until(() => scene.runs.length === 6, { deadlineMs: 300_000 });
+    expect(scene.runs.slice(2).map(({ client }) => scene.isSick(client))).toEqual([false, false, false, false]);
+  }),
+);
+
+test('a lone process stays punctual although its runs fail', () =>
+  play(1, async (scene) => {
+    scene.isSick = () => true;
+    await scene.start('* * * * * *');
+    await scene.toTick(500);
+    expect(scene.runs.map(({ lateMs }) => lateMs < punctualMs)).toEqual(Array(10).fill(true));
+  }));
+
+test('a process that keeps restarting does not take the job from a healthy one', () =>
+  play(1, async (scene) => {
+    await scene.start();
+    await scene.toTick(1_000);
+    for (let restart = 0; restart < 3; restart++) {
+      const client = await scene.fleet.client();
+      await scene.join(client);
+      await scene.toTick(1_000);
+      scene.fleet.cluster.crash(client);
+    }
+    expect(new Set(scene.runs.map(({ client }) => client)).size).toBe(1);
+  }));
+
+test('jobs spread evenly over processes that start one by one, then stay, and leave a process that fails them', () =>
+  play(4, async (scene) => {
+    const counts = [0, 0, 0, 0];
+    let sick: number | undefined;
+    await scene.fleet.each(async (client, at) => {
+      const body = (): void => {
+        counts[at]!++;
+        if (at === sick) throw new Error('no database');
+      };
+      for (let job = 0; job < 12; job++) await schedule(client, `job-${job}`, everyPeriod, body);
+      await scene.toTick(1_000);
+    });
+    const countSettled = async (ticks: number): Promise<Counts> => {
+      await scene.fleet.cluster.advance(ticks * periodMs);
+      counts.fill(0);
+      return await scene.countTick();
+    };
+    expect((await countSettled(3)).requests).toBeLessThanOrEqual(12 * 8);
+    expect(counts).toEqual([3, 3, 3, 3]);
+    sick = 0;
+    await countSettled(8);
+    expect(counts).toEqual([0, 4, 4, 4]);
   }));

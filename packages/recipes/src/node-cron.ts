@@ -5,6 +5,7 @@ import { assertClient } from './core/arguments.ts';
 import { beforeDrained } from './core/closing.ts';
 import { processOf } from './core/identity.ts';
 import { OptionTable } from './core/options.ts';
+import { later } from './core/time.ts';
 import { forgetKeptLease, keepSecondsRule, keptFor } from './jobs/kept-lease.ts';
 import { nodeCronRoot } from './jobs/layout.ts';
 
@@ -34,11 +35,19 @@ export interface RunCoordinator {
   onComplete(key: string): void;
 }
 
+/** Delay of a claim after winning the last run. Otherwise the fastest clock would get all runs, even if they fail there. */
+const winnerDelayMs = 200;
+/** Longest random delay of a claim after losing the last run. */
+const jitterMs = 100;
+/** Number of tasks whose last result is remembered. */
+const tasksMax = 10_000;
+
 const coordinatorOptions = new OptionTable<RunCoordinatorOptions>('runCoordinator', { keepSeconds: keepSecondsRule });
 
 /**
  * Returns a coordinator that gives each run of a task with `distributed: true` to one process. A run is never repeated, even if
- * that process dies. A client that drains claims no more runs, and waits for those that it has claimed.
+ * that process dies. The processes take turns, which delays a run by up to 200 ms.
+ * A client that drains claims no more runs, and waits for those that it has claimed.
  *
  * @throws ConclaveError `invalid-argument`
  * @example
@@ -54,6 +63,7 @@ export function runCoordinator(client: Namespace, options: RunCoordinatorOptions
   assertClient(client);
   const { keepSeconds = 600 } = coordinatorOptions.check(options);
   const running = new Map<string, () => void>();
+  const hasWonLast = new Map<string, boolean>();
   let isDraining = false;
   const letDrain = beforeDrained(client, 'the coordinator of node-cron', () => {
     isDraining = true;
@@ -80,13 +90,25 @@ export function runCoordinator(client: Namespace, options: RunCoordinatorOptions
     });
   };
 
+  const claimInTurn = async (run: string, deadlineMs: number): Promise<boolean> => {
+    const { runtime } = client;
+    const task = run.replace(/:\d{4}-[\d-]+T[\d:.]+Z$/, '');
+    const hasWon = hasWonLast.get(task);
+    if (hasWon !== undefined)
+      await new Promise<void>((resolve) => later(runtime, hasWon ? winnerDelayMs : jitterMs * runtime.random(), resolve));
+    const isClaimed = await claim(run, deadlineMs);
+    if (hasWonLast.size > tasksMax) hasWonLast.clear();
+    hasWonLast.set(task, isClaimed);
+    return isClaimed;
+  };
+
   return {
     async shouldRun(run, ttlMs) {
       if (isDraining) return false;
       const end = beforeDrained(client, `the task ${run} of node-cron`);
       let isClaimed = false;
       try {
-        isClaimed = await claim(run, ttlMs);
+        isClaimed = await claimInTurn(run, ttlMs);
       } finally {
         if (isClaimed) running.set(run, end);
         else end();

@@ -90,10 +90,17 @@ export class FleetRunner implements Runner {
     this.#keys = keysOf(name);
     this.#stored = storedJob(this.#keys, [], []);
     this.#presence = new LeasedPresence(client, presenceKeysOf('job', name), Math.max(markTtlSecondsMin, settings.ttlSeconds ?? 0));
-    this.#store = new JobStore({ client, keys: this.#keys, timetable, definition, hasMark: () => !this.#presence.isRefused });
+    this.#store = new JobStore({
+      client,
+      keys: this.#keys,
+      timetable,
+      definition,
+      hasMark: () => !this.#presence.isRefused,
+      rank: () => this.#precedence.rank,
+    });
     this.#copy = new JobCopy(this.#keys, this.#store.watchesSlots);
     this.#planner = new Planner(job, () => void this.#refresh());
-    this.#precedence = new Precedence(job, this.#keys, this.#store);
+    this.#precedence = new Precedence({ job, keys: this.#keys, store: this.#store, onChange: () => this.#act(false) });
     const onBlocked = (text: string, err: unknown): void => this.#addIssue('CONCLAVE_JOB_BLOCKED', text, err);
     this.#worker = new Worker({
       job,

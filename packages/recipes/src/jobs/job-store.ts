@@ -33,6 +33,8 @@ export interface JobStoreInit {
   readonly definition: JobDefinition;
   /** Returns whether this process marks its presence in the store. */
   hasMark(): boolean;
+  /** Returns the `rank` of the job in this process. */
+  rank(): number;
 }
 
 export interface Reading extends StoredJob {
@@ -197,7 +199,8 @@ export class JobStore {
   /** Claims the first place. Resolves with the revision; with undefined if another process was faster. */
   async claimFirst(job: StoredJob, options: RequestOptions): Promise<bigint | undefined> {
     const { client, keys } = this.#init;
-    const { succeeded, revision } = await client.txn().if(unchanged(job, keys.first)).then(put(keys.first, 'claimed')).commit(options);
+    const claim = put(keys.first, `${this.#init.rank()}`);
+    const { succeeded, revision } = await client.txn().if(unchanged(job, keys.first)).then(claim).commit(options);
     return succeeded ? revision : undefined;
   }
 
@@ -289,7 +292,7 @@ export class JobStore {
     const { keys, timetable } = this.#init;
     if (run.request !== null) return new Map([[keys.manual + run.request.revision, JSON.stringify(storedRun(run))]]);
     const added = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
-    const record: RunRecord = { ...added, hasMark: this.#init.hasMark() };
+    const record: RunRecord = { ...added, hasMark: this.#init.hasMark(), rank: this.#init.rank() };
     if (this.limitedBy !== undefined) return new Map([[keys.record, writeRecord(record)]]);
     const kept = [run, ...job.scheduled.filter(({ dueAt }) => dueAt !== run.dueAt)].slice(0, runsMax);
     const free = slotsOf(keys).filter((slot) => !kept.some(({ dueAt }) => job.slots.get(dueAt) === slot));

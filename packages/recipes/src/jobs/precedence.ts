@@ -21,32 +21,73 @@ const longWaitFactor = 16;
 const longWaitMsMax = 30_000;
 /** Skew of the random waits towards the longest. Few processes then act early, in fleets of up to about 3,000 (e^8). */
 const steepness = 8;
+/** Bounds of the time after a failed run in which another process claims the first place. */
+const handoverMsMin = 100;
+const handoverMsMax = 500;
+/** Factor by which the process whose run has failed waits longer than the slowest of the others. */
+const failedWaitFactor = 1.25;
+/** Number of runs after its failure for which a process does not take the job from another one. */
+const backoffRuns = 100;
+/** Time before a scheduled time from which the place is not taken from another process, because the event might come too late. */
+const settledMs = 100;
+
+/** Jobs in which each client has the first place, or is claiming it. */
+const firstPlaces = new WeakMap<LocalJob['client']['runtime'], Set<Precedence>>();
+
+export interface PrecedenceInit {
+  readonly job: LocalJob;
+  readonly keys: JobKeys;
+  readonly store: JobStore;
+  /** Called when `mayTryAtOnce` may have become true without a change of the keys. */
+  onChange(): void;
+}
 
 /**
  * Decides which process tries the lock at once when a run is due, and how long the others wait for it. The *first* process is the one
- * that has made the last run, or has claimed the place since. A wrong answer costs requests or time, but never a run.
+ * that has made the last run, unless that has failed, or has claimed the place since. A wrong answer costs requests or time, but never
+ * a run. See DESIGN.md.
  */
 export class Precedence {
   readonly #job: LocalJob;
   readonly #keys: JobKeys;
   readonly #store: JobStore;
-  /** Token of the last run of this process, or revision of its claim, whichever is later. */
+  readonly #onChange: () => void;
+  readonly #places: Set<Precedence>;
+  /** Token of the last run of this process, or revision of its claim, whichever is later. 0 after a failed run. */
   #own = 0n;
+  #ownToken = 0n;
   /** Revision that named the first process when this one started. That process may have ended long ago. */
   #inherited: bigint | undefined;
   /** Revision that names the first process now. */
   #current = 0n;
+  /** Rank that the job has in the first process. */
+  #currentRank = 0;
+  #latest = { token: 0n, hasFailed: false };
   #isVacant = true;
+  #isClaiming = false;
+  /** Whether this process takes its place back from one that has as many jobs, such as one that has just started. */
+  #mayReclaim = false;
+  #backoffRunsLeft = 0;
   #lastReadMs = 0;
   /** Duration of the quicker of the last two reads. A single slow read may have waited for the end of an outage. */
   #usualReadMs = 0;
   #claim: { readonly before: number; readonly cancel: () => void } | undefined;
+  /** Set while the place is passed on after a failed run. `endsAt` is a monotonic time. */
+  #handover: { readonly endsAt: number; readonly cancel: () => void } | undefined;
 
-  constructor(job: LocalJob, keys: JobKeys, store: JobStore) {
+  constructor({ job, keys, store, onChange }: PrecedenceInit) {
+    const { runtime } = job.client;
     this.#job = job;
     this.#keys = keys;
     this.#store = store;
-    job.lifetime.signal.addEventListener('abort', () => this.#claim?.cancel());
+    this.#onChange = onChange;
+    this.#places = firstPlaces.get(runtime) ?? new Set();
+    firstPlaces.set(runtime, this.#places);
+    job.lifetime.signal.addEventListener('abort', () => {
+      this.#claim?.cancel();
+      this.#handover?.cancel();
+      this.#places.delete(this);
+    });
   }
 
   get wasReadSlow(): boolean {
@@ -57,18 +98,38 @@ export class Precedence {
     return this.#usualReadMs >= slowReadMs;
   }
 
+  /** Number of first places that this client had got before that of this job, and still has. */
+  get rank(): number {
+    return this.#places.has(this) ? [...this.#places].indexOf(this) : this.#places.size;
+  }
+
   /** Returns false if another process is expected to start the run, or the store is too busy for the attempts of all. */
   mayTryAtOnce(isTakeover: boolean): boolean {
-    return this.#isFirst || (!this.isStoreBusy && (isTakeover || this.#isVacant));
+    // Without claims, only a wait lets another process go first.
+    const isYielding = this.#handover !== undefined || (this.#hasFailedHere && this.#store.limitedBy !== undefined);
+    return this.#isFirst || (!this.isStoreBusy && (isTakeover || (this.#isVacant && !isYielding)));
   }
 
   get #isFirst(): boolean {
     return this.#own > 0n && this.#own >= this.#current;
   }
 
+  get #hasFailedHere(): boolean {
+    return this.#latest.hasFailed && this.#latest.token === this.#ownToken;
+  }
+
+  get #wantsPlace(): boolean {
+    if (this.#isFirst || this.#hasFailedHere || this.#store.limitedBy !== undefined) return false;
+    if (this.#isVacant) return true;
+    return this.#mayReclaim ? this.rank <= this.#currentRank : this.#backoffRunsLeft === 0 && this.rank < this.#currentRank;
+  }
+
   /** Notes that this process has begun a run. */
   noteRun(token: bigint): void {
     this.#own = laterOf(this.#own, token);
+    this.#ownToken = token;
+    this.#mayReclaim = true;
+    this.#backoffRunsLeft = 0;
   }
 
   noteRead(tookMs: number): void {
@@ -76,29 +137,24 @@ export class Precedence {
     this.#lastReadMs = tookMs;
   }
 
-  /** Finds the first process in the keys. If there is none, plans a claim shortly before the time `next`. */
+  /** Finds the first process in the keys. If there is none, or it has too many jobs, plans a claim before the time `next`. */
   update(stored: StoredJob, next: number | undefined): void {
-    const claim = stored.kvs.get(this.#keys.first);
-    const tokens = [stored.scheduled[0], stored.manual[0]].map((run) => BigInt(run?.token ?? 0));
-    const current = tokens.reduce(laterOf, claim?.modRevision ?? 0n);
-    const before = this.#current === current ? this.#claim?.before : undefined;
-    this.#current = current;
-    this.#inherited ??= current;
-    this.#isVacant = current === this.#inherited || current === 0n || (current === claim?.modRevision && claim.value === '');
-    if (this.#isVacant && before === next) return;
-    this.#claim?.cancel();
-    this.#claim = undefined;
-    if (this.#isVacant && next !== undefined && this.#store.limitedBy === undefined) this.#claimBefore(next, stored);
+    const before = this.#current;
+    this.#findFirst(stored, next);
+    if (next !== undefined && (this.#isFirst || this.#isClaiming)) this.#places.add(this);
+    else this.#places.delete(this);
+    if (this.#current !== before || this.#claim?.before !== next) this.#cancelClaim();
+    if (this.#claim === undefined && next !== undefined && this.#wantsPlace) this.#claimBefore(next, stored);
   }
 
-  /** Returns a random time to wait for the first process. It is at most half the gap to the next time, so that no time is skipped. */
+  /** Returns a random time to wait for the first process. It is well below the gap to the next time, so that no time is skipped. */
   waitMs(gapMs: number): number {
-    return Math.min(waitMsMax, gapMs / 2) * (quietPart + (1 - quietPart) * spread(this.#job.client.runtime.random()));
+    return Math.min(waitMsMax, gapMs / 2) * (quietPart + (1 - quietPart) * this.#jitter());
   }
 
   /** Returns a random time to wait on a busy store. The first process to end its wait has time to take the lock before most others. */
   longWaitMs(): number {
-    return Math.min(longWaitMsMax, longWaitFactor * this.#usualReadMs) * spread(this.#job.client.runtime.random());
+    return Math.min(longWaitMsMax, longWaitFactor * this.#usualReadMs) * this.#jitter();
   }
 
   /** Tells the others that the first place is vacant, if this process has it. */
@@ -108,17 +164,73 @@ export class Precedence {
     await this.#store.vacateFirst({ deadlineMs: leaveMs }).catch(() => undefined);
   }
 
-  #claimBefore(next: number, stored: StoredJob): void {
-    const { client, lifetime } = this.#job;
-    const { runtime } = client;
-    const claim = async (): Promise<void> => {
-      // Without a claim, all processes try the lock, and report the errors of the store.
-      const revision = await this.#store.claimFirst(stored, { signal: lifetime.signal, deadlineMs: claimMs }).catch(() => undefined);
-      this.#own = laterOf(this.#own, revision ?? 0n);
+  #jitter(): number {
+    return this.#hasFailedHere ? failedWaitFactor : spread(this.#job.client.runtime.random());
+  }
+
+  #findFirst({ kvs, record, scheduled, manual, isManualLast }: StoredJob, next: number | undefined): void {
+    const claim = kvs.get(this.#keys.first);
+    const [run] = isManualLast ? manual : scheduled;
+    const token = BigInt(run?.token ?? 0);
+    const hasFailed = run !== undefined && run.endedAt !== null && run.result !== 'succeeded';
+    const known = this.#latest;
+    this.#latest = { token, hasFailed };
+    this.#current = laterOf(token, claim?.modRevision ?? 0n);
+    if (token > this.#own) this.#mayReclaim = false;
+    if (token !== known.token && this.#backoffRunsLeft > 0) this.#backoffRunsLeft--;
+    if (hasFailed && (token !== known.token || !known.hasFailed) && this.#inherited !== undefined) this.#handOver(next);
+    this.#inherited ??= this.#current;
+    const isClaimed = this.#current === claim?.modRevision;
+    this.#isVacant = this.#current === this.#inherited || this.#current === 0n || (isClaimed ? claim.value === '' : hasFailed);
+    this.#currentRank = (isClaimed ? Number(claim.value) : record?.rank) || 0;
+  }
+
+  /** Gives the others time to claim the place after a failed run. If none does, the same process goes on without a delay. */
+  #handOver(next = Number.POSITIVE_INFINITY): void {
+    const { runtime } = this.#job.client;
+    if (this.#hasFailedHere) {
+      // Processes of version 0.3.0 do not take a failure for a vacancy.
+      void this.leave();
+      this.#own = 0n;
+      this.#mayReclaim = false;
+      this.#backoffRunsLeft = backoffRuns;
+    }
+    const delayMs = Math.min(handoverMsMax, Math.max(handoverMsMin, (next - runtime.wall()) / 2));
+    const end = (): void => {
+      this.#handover = undefined;
+      if (this.#hasFailedHere) this.#onChange();
     };
-    const leftMs = next - runtime.wall();
-    const delayMs = leftMs - Math.min(claimMs, leftMs) * (1 - claimPart * spread(runtime.random()));
-    this.#claim = { before: next, cancel: later(runtime, delayMs, () => void claim(), { background: true }) };
+    this.#cancelClaim();
+    this.#handover?.cancel();
+    this.#handover = { endsAt: runtime.monotonic() + delayMs, cancel: later(runtime, delayMs, end, { background: true }) };
+  }
+
+  #cancelClaim(): void {
+    this.#claim?.cancel();
+    this.#claim = undefined;
+  }
+
+  #claimBefore(next: number, stored: StoredJob): void {
+    const { runtime } = this.#job.client;
+    const leftMs = this.#handover !== undefined && this.#isVacant ? this.#handover.endsAt - runtime.monotonic() : next - runtime.wall();
+    if (!this.#isVacant && leftMs < settledMs) return;
+    const delayMs = leftMs - Math.min(claimMs, leftMs) * (1 - claimPart * this.#jitter());
+    this.#claim = { before: next, cancel: later(runtime, delayMs, () => void this.#claimNow(stored), { background: true }) };
+  }
+
+  async #claimNow(stored: StoredJob): Promise<void> {
+    // The client may have got other jobs since the claim was planned.
+    if (!this.#wantsPlace || this.#isClaiming) return;
+    const wasLeft = this.#isVacant && this.#current !== this.#inherited;
+    this.#isClaiming = true;
+    this.#places.add(this);
+    const options = { signal: this.#job.lifetime.signal, deadlineMs: claimMs };
+    // Without a claim, all processes try the lock, and report the errors of the store.
+    const revision = await this.#store.claimFirst(stored, options).catch(() => undefined);
+    this.#isClaiming = false;
+    if (revision !== undefined) this.#mayReclaim = wasLeft;
+    this.#own = laterOf(this.#own, revision ?? 0n);
+    this.#onChange();
   }
 }
 

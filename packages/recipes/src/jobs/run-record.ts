@@ -22,6 +22,8 @@ export interface RunRecord {
   readonly done: readonly Span[] | undefined;
   /** Whether the process of the last run marks its presence. A run without a mark proves that the schedule has other processes. */
   readonly hasMark?: boolean;
+  /** Number of jobs that the process of the last run had before this one. A process with fewer takes the job. Default: 0. */
+  readonly rank?: number;
 }
 
 /** Keeps the record small, because every run writes it twice. */
@@ -69,13 +71,20 @@ function joined(spans: readonly Span[], timetable: Timetable): Span[] {
 }
 
 /** Writes the spans as numbers, which are shorter than text and which version 0.1.0 reads as well. */
-export function writeRecord({ since, runs, done, hasMark }: RunRecord): string {
-  return JSON.stringify({ format: 1, since: isoOf(since), runs: runs.map(storedRun), done, hasMark: hasMark || undefined });
+export function writeRecord({ since, runs, done, hasMark, rank }: RunRecord): string {
+  return JSON.stringify({
+    format: 1,
+    since: isoOf(since),
+    runs: runs.map(storedRun),
+    done,
+    hasMark: hasMark || undefined,
+    rank: rank || undefined,
+  });
 }
 
 /** @throws TypeError if the record is invalid; ConclaveError `invalid-value` for a format of a later release */
 export function readRecord(json: unknown, key: string): RunRecord {
-  const { format, since, runs, done, hasMark } = Object(json) as Record<string, unknown>;
+  const { format, since, runs, done, hasMark, rank } = Object(json) as Record<string, unknown>;
   if (typeof format === 'number' && format > 1) throw laterFormat(key, format);
   if (!Array.isArray(runs) || !(done === undefined || (Array.isArray(done) && done.every(Array.isArray))))
     throw new TypeError('the record of a schedule needs a list of runs, and pairs of times in done');
@@ -86,6 +95,7 @@ export function readRecord(json: unknown, key: string): RunRecord {
     runs: runs.slice(0, runsMax).map((run) => ({ ...readRun(run), request: null })),
     done: done?.map(([from, to]) => [timeOf(from), timeOf(to)]),
     hasMark: hasMark === true,
+    rank: typeof rank === 'number' ? rank : 0,
   };
 }
 

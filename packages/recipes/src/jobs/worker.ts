@@ -38,7 +38,7 @@ export class Worker {
     this.#retryWait?.abort();
   }
 
-  /** Executes the next run with its retries. While missed times are made up for, it continues with those. */
+  /** Executes the next run with its retries. While missed times are made up for, it continues with those until one fails. */
   async work(held: Lock): Promise<void> {
     const { job, store, planner } = this.#init;
     const whileHeld = <T>(call: (options: RequestOptions) => Promise<T>): Promise<T> => retryWhileHeld(job.client, held, call);
@@ -81,7 +81,7 @@ export class Worker {
     const run = await job.attempt(held, begun);
     if (held.isHeld || run.result !== 'interrupted') {
       await this.#record(held, { job: stored, run, begunAt });
-      return isBehind || run.endedAt === null;
+      return (isBehind && run.result === 'succeeded') || run.endedAt === null;
     }
     if (job.lifetime.isClosing) await this.#handOver({ guard, job: stored, run, begunAt });
     else {
