@@ -11,6 +11,12 @@ export function heldBack(): ConclaveError<'deadline-exceeded'> {
   });
 }
 
+export function behindWatch(): ConclaveError<'deadline-exceeded'> {
+  const message =
+    'the write was not sent, because the store did not start a new watch of its keys in time: check that the store has a leader';
+  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
+}
+
 export function congested(): ConclaveError<'deadline-exceeded'> {
   const message = 'the event loop is too slow to recover from an outage in time: give this process more CPU, or fewer clients';
   return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });

@@ -17,6 +17,7 @@ import type { Middleware } from './middleware.ts';
 import { PasswordLogin } from './password-login.ts';
 import { askCluster, probe } from './probe.ts';
 import type { CallHost, Closable, Procedure, RequestOptions } from './procedure.ts';
+import { StartingWatches } from './starting-watches.ts';
 import { Ticks } from './ticks.ts';
 import { Timeline } from './timeline.ts';
 import { anonymous, type TokenSource } from './token.ts';
@@ -55,6 +56,7 @@ export class Engine implements CallHost {
   readonly caller: Caller | undefined;
   readonly parked: Set<Closable> = new Set();
   readonly timeline: Timeline = new Timeline(this);
+  readonly startingWatches: StartingWatches = new StartingWatches();
   readonly isOrdered: boolean;
   readonly middleware: readonly Middleware[] | undefined;
   readonly hedgeBudget: HedgeBudget = new HedgeBudget();

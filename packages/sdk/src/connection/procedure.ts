@@ -7,6 +7,7 @@ import type { Balancer } from './balancer.ts';
 import type { Endpoint } from './endpoint.ts';
 import type { HedgeBudget } from './hedge-budget.ts';
 import type { Middleware } from './middleware.ts';
+import type { StartingWatches } from './starting-watches.ts';
 import type { Header, Timeline } from './timeline.ts';
 import type { TokenSource } from './token.ts';
 
@@ -70,6 +71,7 @@ export interface CallHost {
   readonly parked: Set<Closable>;
   readonly isClosed: boolean;
   readonly timeline: Timeline;
+  readonly startingWatches: StartingWatches;
   /** Whether reads must not be older than what the client has seen. */
   readonly isOrdered: boolean;
   /** Undefined if there is none. */

@@ -4,7 +4,7 @@ import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { fromCallEnd, isAnswer, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
 import { withPermissionsOfCall } from '../errors/with-permissions.ts';
 import { onAbort } from './abort.ts';
-import { congested, heldBack, stale, unreachable } from './call-errors.ts';
+import { behindWatch, congested, heldBack, stale, unreachable } from './call-errors.ts';
 import { CallWait } from './call-wait.ts';
 import type { Endpoint } from './endpoint.ts';
 import { type Attempt, Hedges } from './hedges.ts';
@@ -13,6 +13,7 @@ import type { AwaitedCall } from './liveness.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
 import type { CallHost, Procedure, RequestOptions } from './procedure.ts';
 import { stepMs } from './recovery.ts';
+import type { StartingWatch } from './starting-watches.ts';
 import type { Expected, Header, Seen } from './timeline.ts';
 import { notIdentified, refusalsMax, type Token } from './token.ts';
 
@@ -36,6 +37,8 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   /** The highest revision the client had seen when the call was made. */
   readonly #seen: Seen;
   readonly #expected: Expected;
+  /** Earlier watches that must see this write. */
+  readonly #watches: StartingWatch[] | undefined;
 
   #isSettled = false;
   #isCancelled = false;
@@ -75,6 +78,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#signal = options?.signal ?? undefined;
     this.#seen = host.timeline.seen;
     this.#expected = expectedOf(procedure, request);
+    this.#watches = host.startingWatches.affectedBy(procedure.path, request);
     this.#resolve = resolve;
     this.#reject = reject;
     if (host.middleware === undefined) return;
@@ -102,7 +106,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     }
     this.#host.hedgeBudget.earn();
     if (this.#host.meter !== undefined) this.#startedAt = this.#host.meter.callStarted();
-    if (this.#chain === undefined) this.#attempt(undefined);
+    if (this.#chain === undefined) this.#attemptAfterWatches();
     else this.#pass(this.#chain);
   }
 
@@ -112,11 +116,31 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     chain.run({
       onPassed: () => {
         hasPassed = true;
-        this.#attempt(undefined);
+        this.#attemptAfterWatches();
       },
       onRefused: (error) => this.#fail(error),
     });
     if (!hasPassed && !this.#isSettled) this.#wait.park(() => this.#fail(heldBack()));
+  }
+
+  /** Comes after the middleware, which must run in the caller's async context. */
+  #attemptAfterWatches(): void {
+    if (this.#isSettled) return;
+    const waiting = this.#watches?.findLast((watch) => watch.waiting !== undefined)?.waiting;
+    if (waiting === undefined) this.#attempt(undefined);
+    else this.#waitForWatch(waiting);
+  }
+
+  #waitForWatch(waiting: Set<() => void>): void {
+    const { balancer } = this.#host;
+    // A closing client ends its watches before its calls.
+    const goOn = (): void => (this.#host.isClosed ? this.close() : this.#attemptAfterWatches());
+    waiting.add(goOn);
+    this.#wait.end();
+    this.#wait.park(() => {
+      waiting.delete(goOn);
+      this.#fail(balancer.pick() === undefined ? unreachable(balancer.status(), undefined) : behindWatch());
+    });
   }
 
   /** Cancels the call. A response that has already arrived still counts. */

@@ -10,7 +10,7 @@ import type { Comparison } from '../kv/comparison.ts';
 import type { KeyPrefix, Target, WireRange } from '../kv/key-range.ts';
 import { KeyValue } from '../kv/key-value.ts';
 import { pinnedList } from '../kv/pinned-list.ts';
-import { type Key, noBytes, toCounter } from '../kv/text.ts';
+import { type Key, toCounter } from '../kv/text.ts';
 import type { Operation } from '../kv/txn-result.ts';
 import type { Occupants } from '../lease/occupants.ts';
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
@@ -146,8 +146,7 @@ export class Consumer {
 
   async #consume(): Promise<void> {
     const { signal } = this.#life;
-    await this.#cursor.read(signal);
-    if (this.#cursor.revision === undefined) await this.#resync('started');
+    await this.#findStart();
     this.#watch();
     while (!signal.aborted && !this.#isRestored) {
       if (!this.#queue.isEmpty) {
@@ -167,14 +166,19 @@ export class Consumer {
     }
   }
 
+  async #findStart(): Promise<void> {
+    const { signal } = this.#life;
+    const { start, guards = [] } = this.#options;
+    const releaseWrites = start === 'now' ? this.#source.engine.startingWatches.add(this.#range) : undefined;
+    const now = await this.#cursor.read(signal).finally(releaseWrites);
+    if (this.#cursor.revision !== undefined) return;
+    // The cursor is written at once. Otherwise a restart would begin at a later revision, and lose the changes up to then.
+    if (start === 'now') await this.#cursor.move(now, guards, [], signal);
+    else await this.#resync('started');
+  }
+
   async #resync(reason: ResyncDelivery['reason']): Promise<void> {
     const { signal } = this.#life;
-    if (reason === 'started' && this.#options.start === 'now') {
-      // The cursor is written at once. Otherwise a restart would begin at a later revision, and lose the changes up to then.
-      const { revision } = await pinnedList(this.#source.engine, [{ ...this.#range, rangeEnd: noBytes }], signal);
-      await this.#cursor.move(BigInt(revision), this.#options.guards ?? [], [], signal);
-      return;
-    }
     const { revision, kvs } = await pinnedList(this.#source.engine, [this.#range], signal);
     const found: KeyValue[] = [];
     await new Slices(this.#source.engine.runtime, signal).each(kvs[0] ?? [], (kv) => found.push(new KeyValue(kv, this.#prefix)));

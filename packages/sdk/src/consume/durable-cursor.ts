@@ -39,15 +39,18 @@ export class DurableCursor {
     return this.#revision;
   }
 
-  async read(signal: AbortSignal): Promise<void> {
-    const kv = await this.#namespace.get(this.#key, { deadlineMs: Number.POSITIVE_INFINITY, signal });
+  /** Reads the cursor. Returns the revision of the store. */
+  async read(signal: AbortSignal): Promise<bigint> {
+    const { kvs, revision: now } = await this.#namespace.list(this.#key, { deadlineMs: Number.POSITIVE_INFINITY, signal });
+    const [kv] = kvs;
     this.#revision = undefined;
     this.#modRevision = 0n;
-    if (kv === undefined) return;
+    if (kv === undefined) return now;
     const revision = /^(\d+) /.exec(kv.value)?.[1];
     if (revision === undefined) throw invalidArgument(`the key ${kv.key} does not contain a cursor`);
     this.#revision = BigInt(revision);
     this.#modRevision = kv.modRevision;
+    return now;
   }
 
   /**

@@ -16,6 +16,8 @@ export interface PinnedListOptions {
    * Revision to read at. Default: the latest. The first page is then a linearizable read, and the other pages use its revision.
    */
   readonly revision?: number;
+  /** Called with the revision as soon as it is known, and again for each part. */
+  readonly onRevision?: (revision: number) => void;
 }
 
 export interface PinnedList {
@@ -47,14 +49,17 @@ async function listOnce(
   engine: Engine,
   ranges: readonly WireRange[],
   signal: AbortSignal,
-  { keysOnly, revision: at = 0 }: PinnedListOptions,
+  { keysOnly, revision: at = 0, onRevision }: PinnedListOptions,
 ): Promise<PinnedList> {
   let revision = at;
   const kvs: WireKeyValue[][] = [];
   for (const range of ranges) {
     const reading = new RangeReading(engine, range, { deadlineMs: Number.POSITIVE_INFINITY, signal, pageBytes, keysOnly, revision });
     const found: WireKeyValue[] = [];
-    for await (const part of reading.parts()) for (const kv of part) found.push(kv);
+    for await (const part of reading.parts()) {
+      onRevision?.(reading.revision);
+      for (const kv of part) found.push(kv);
+    }
     revision = reading.revision;
     kvs.push(found);
   }

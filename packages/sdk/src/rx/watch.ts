@@ -2,12 +2,14 @@ import type { Event } from '@conclave/protocol';
 import { onAbort } from '../connection/abort.ts';
 import type { RequestOptions } from '../connection/procedure.ts';
 import { TimeLimit } from '../connection/time-limit.ts';
+import { pause } from '../connection/wait-until.ts';
 import { type ConclaveError, cancelled, invalidArgument } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import type { QueueBounds, Source } from '../watch/event-queue.ts';
 import type { Emission } from '../watch/overflow.ts';
 import type { ResyncSink } from '../watch/relist.ts';
+import type { WatchAttempt } from '../watch/repeated-failures.ts';
 import { toWatchEvent, WatchEvent, type WatchResync } from '../watch/watch-event.ts';
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
 import type { WatchSink, WatchSpec } from '../watch/watcher.ts';
@@ -115,6 +117,9 @@ function openRun(plan: WatchPlan, sink: FeedSink<Emission>): Run {
 class Run implements WatchSink, ResyncSink, Source {
   readonly #plan: WatchPlan;
   readonly #sink: FeedSink<Emission>;
+  readonly #attempt: WatchAttempt;
+  /** Set while an error is held back. */
+  #failing: { readonly error: ConclaveError; readonly wait: AbortController } | undefined;
   #handle: WatchHandle | undefined;
   #stopListening: (() => void) | undefined;
   /** Whether a slow loop has paused this watch. */
@@ -123,6 +128,7 @@ class Run implements WatchSink, ResyncSink, Source {
   constructor(plan: WatchPlan, sink: FeedSink<Emission>) {
     this.#plan = plan;
     this.#sink = sink;
+    this.#attempt = plan.hub.failures.begin(plan.spec, plan.startRevision);
   }
 
   start(): void {
@@ -154,8 +160,19 @@ class Run implements WatchSink, ResyncSink, Source {
   }
 
   onFailure(error: ConclaveError): void {
-    this.#stopListening?.();
-    this.#sink.error(error);
+    const { engine, failures } = this.#plan.hub;
+    const delayMs = failures.fail(this.#attempt, error);
+    if (delayMs === 0) {
+      this.#fail(error);
+      return;
+    }
+    const wait = new AbortController();
+    this.#failing = { error, wait };
+    void pause(engine, delayMs, wait.signal).then(() => {
+      if (wait.signal.aborted) return;
+      if (engine.isClosed) this.onClosed();
+      else this.#fail(error);
+    });
   }
 
   onClosed(): void {
@@ -180,13 +197,20 @@ class Run implements WatchSink, ResyncSink, Source {
   }
 
   requestProgress(options: RequestOptions | undefined): Promise<number> {
+    if (this.#failing !== undefined) return Promise.reject(this.#failing.error);
     // Set by `start`, which is called before this object is used.
     return (this.#handle as WatchHandle).requestProgress(options);
   }
 
   cancel(): void {
     this.#stopListening?.();
+    this.#failing?.wait.abort();
     this.#handle?.cancel();
+  }
+
+  #fail(error: ConclaveError): void {
+    this.#stopListening?.();
+    this.#sink.error(error);
   }
 
   #abort(signal: AbortSignal): void {

@@ -8,7 +8,7 @@ import { type ConclaveError, isConclaveError } from '../errors/conclave-error.ts
 import type { WireRange } from '../kv/key-range.ts';
 import { type PinnedList, pinnedList } from '../kv/pinned-list.ts';
 import { askWhetherOrdered } from '../watch/progress-order.ts';
-import { WatchStream } from '../watch/watch-stream.ts';
+import { WatchStream, type WatchStreamOwner } from '../watch/watch-stream.ts';
 import { lookForChanges } from './progress-proof.ts';
 import { revisionOf, ViewPart } from './view-part.ts';
 import type { StaleReason } from './view-state.ts';
@@ -153,7 +153,7 @@ export class ViewFollower {
   }
 
   #follow({ revision, kvs }: PinnedList): void {
-    const stream = new WatchStream(this.#engine, () => {}, {
+    const owner: WatchStreamOwner = {
       onStanding: (watcher) => {
         if (this.#stream === stream) this.#onStanding(watcher.id);
       },
@@ -163,7 +163,8 @@ export class ViewFollower {
       onProgress: (progress) => {
         if (this.#stream === stream) this.#onProgress(progress);
       },
-    });
+    };
+    const stream = new WatchStream(this.#engine, () => {}, { owner, followsStore: false });
     this.#stream = stream;
     const onNews = (): void => {
       if (this.#stream === stream) this.#onNews();

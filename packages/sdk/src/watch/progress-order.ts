@@ -1,7 +1,14 @@
 import { Maintenance } from '@conclave/protocol';
 import type { Endpoint } from '../connection/endpoint.ts';
+import type { OnMemberResponse } from '../connection/member-call.ts';
 import { isConclaveError } from '../errors/conclave-error.ts';
-import type { WatchStream } from './watch-stream.ts';
+
+/** A stream of watches, as the way to its member. */
+interface MemberStream {
+  readonly endpoint: Endpoint | undefined;
+  readonly isProxied: boolean;
+  ask(path: string, request: Uint8Array, timeoutMs: number, done: OnMemberResponse): void;
+}
 
 const versionTimeoutMs = 2_000;
 /** Connection of each endpoint on which the member has shown a version with reliable notifications. */
@@ -11,7 +18,7 @@ const orderedConnections = new WeakMap<Endpoint, number>();
  * Asks the member whether its progress notifications are reliable; undefined if it did not answer. Before etcd 3.4.25 and 3.5.8,
  * a notification can overtake events that it claims were sent. etcd's grpc-proxy sends none.
  */
-export function askWhetherOrdered(stream: WatchStream, done: (isOrdered: boolean | undefined) => void): void {
+export function askWhetherOrdered(stream: MemberStream, done: (isOrdered: boolean | undefined) => void): void {
   const { path, input, output } = Maintenance.methods.status;
   const { endpoint } = stream;
   if (endpoint === undefined) return;

@@ -176,3 +176,29 @@ test('reports the revision of the slowest subscriber, and rejects without subscr
   }
   expect(await scripted.runtime.run(asked)).toBe(7n);
 });
+
+test.for([
+  ['3.5.30', 21],
+  ['3.4.23', 5],
+] as const)('after progress for the whole stream, a quiet watch on etcd %s resumes at revision %d', async ([given, startRevision]) => {
+  version = given;
+  const { seen, server } = await standing({});
+  await scripted.runtime.advance(31_000);
+  server.streamProgress(20);
+  await settle();
+  scripted.script.cut();
+  expect((await stream(2)).creates()).toMatchObject([{ startRevision }]);
+  expect(seen).toEqual([]);
+});
+
+test('does not move a watch by an answer that its creation has overtaken', async () => {
+  const { server } = await standing({});
+  await scripted.runtime.runUntil(() => server.progressRequests() === 1);
+  scripted.client.watch('old', { startRevision: 2 }).subscribe();
+  await settle();
+  server.created(1, 20);
+  server.streamProgress(20);
+  await settle();
+  scripted.script.cut();
+  expect((await stream(2)).creates()).toMatchObject([{ startRevision: 21 }, { startRevision: 2 }]);
+});

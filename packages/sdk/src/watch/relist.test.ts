@@ -119,7 +119,7 @@ describe('relist: keys at the start', () => {
     expect(server.creates()).toMatchObject([{ startRevision: 11 }]);
   });
 
-  test('reads the keys again if their revision is compacted between two pages', async () => {
+  test('keeps the revision of the first page if that is compacted before the second, so that no change is skipped', async () => {
     instead = (call, { key, revision: at }) => {
       if (at === 0 && revision === 10) {
         reply(call, [kv('k1', 3)], true);
@@ -130,7 +130,7 @@ describe('relist: keys at the start', () => {
       return at === 10 && key.length > 0;
     };
     follow();
-    expect((await stream()).creates()).toMatchObject([{ startRevision: 16 }]);
+    expect((await stream()).creates()).toMatchObject([{ startRevision: 11 }]);
   });
 
   test('reads the keys as they were before the start revision', async () => {

@@ -54,14 +54,25 @@ export class Relist {
     return this.#spec.ignore === 'put' ? { ...this.#spec, ignore: undefined } : this.#spec;
   }
 
-  /** Reads the existing keys before the watch starts. Returns the revision at which it starts. */
-  async begin(startRevision: number | undefined): Promise<number> {
+  /**
+   * Reads the existing keys before the watch starts. Returns the revision at which it starts.
+   *
+   * @param onPinned - called when "now" has a revision, which may be long before all keys are read
+   */
+  async begin(startRevision: number | undefined, onPinned: (() => void) | undefined): Promise<number> {
     if (startRevision === undefined) {
       const { key } = this.#spec;
       const range = this.#tellsDeletions ? this.#spec : { key, rangeEnd: noBytes };
-      const { revision, kvs } = await pinnedList(this.#engine, [range], this.#life.signal, { keysOnly: true });
-      await this.#know(kvs);
-      return revision + 1;
+      let first: number | undefined;
+      const onRevision = (pinned: number): void => {
+        first ??= pinned;
+        onPinned?.();
+      };
+      const { revision, kvs } = await pinnedList(this.#engine, [range], this.#life.signal, { keysOnly: true, onRevision });
+      first ??= revision;
+      // After a compaction, the list is newer than the start, whose keys then stay unknown.
+      if (revision === first) await this.#know(kvs);
+      return first + 1;
     }
     if (this.#tellsDeletions) await this.#lookBefore(startRevision);
     return startRevision;

@@ -7,6 +7,7 @@ import { type ConclaveError, cancelled, isConclaveError } from '../errors/concla
 import { headerOf, headerRevision } from '../kv/result.ts';
 import { ProgressQuestions } from './progress-questions.ts';
 import { Relist, type ResyncSink } from './relist.ts';
+import { RepeatedFailures } from './repeated-failures.ts';
 import { WatchStream, type WatchStreamOwner } from './watch-stream.ts';
 import { Watcher, type WatchSink, type WatchSpec } from './watcher.ts';
 
@@ -53,6 +54,7 @@ const endingPauseMs = 1_000;
 /** Manages all watches of a client. They share streams, but a watch that must be paused moves to a stream of its own. */
 export class WatchHub {
   readonly engine: Engine;
+  readonly failures: RepeatedFailures;
   readonly #subscriptions = new Set<Subscription>();
   /** Streams that accept further watches. */
   readonly #shared = new Set<WatchStream>();
@@ -62,6 +64,7 @@ export class WatchHub {
 
   constructor(engine: Engine) {
     this.engine = engine;
+    this.failures = new RepeatedFailures(engine.runtime);
     engine.attach(this);
     engine.timeline.subscribe((change) => {
       for (const subscription of [...this.#subscriptions]) subscription.onStoreChange(change);
@@ -101,7 +104,7 @@ export class WatchHub {
   }
 
   newStream(owner?: WatchStreamOwner): WatchStream {
-    return new WatchStream(this.engine, (stream) => this.#retire(stream), owner);
+    return new WatchStream(this.engine, (stream) => this.#retire(stream), { owner, followsStore: true });
   }
 
   /**
@@ -144,6 +147,8 @@ class Subscription implements WatchHandle, WatchSink {
   readonly #sink: HubSink;
   readonly #relist: Relist | undefined;
   #read: UnaryCall<Init<RangeRequest>, RangeResponse, undefined, number> | undefined;
+  /** Set while the watch finds out which revision "now" is. */
+  #releaseWrites: (() => void) | undefined;
   #watcher: Watcher | undefined;
   #stream: WatchStream | undefined;
   #questions: ProgressQuestions | undefined;
@@ -165,8 +170,9 @@ class Subscription implements WatchHandle, WatchSink {
       this.#fail(this.#hub.engine.closedError());
       return;
     }
+    if (startRevision === undefined) this.#releaseWrites = this.#hub.engine.startingWatches.add(this.#spec);
     if (this.#relist !== undefined) {
-      this.#relist.begin(startRevision).then(
+      this.#relist.begin(startRevision, this.#releaseWrites).then(
         (start) => this.#begin(start),
         (error) => this.#fail(error),
       );
@@ -275,6 +281,8 @@ class Subscription implements WatchHandle, WatchSink {
   }
 
   #begin(startRevision: number): void {
+    this.#releaseWrites?.();
+    this.#releaseWrites = undefined;
     if (this.#isEnded) return;
     this.#read = undefined;
     this.#hasBegun = true;
@@ -314,6 +322,7 @@ class Subscription implements WatchHandle, WatchSink {
     if (this.#isEnded) return false;
     this.#isEnded = true;
     this.#read?.cancel();
+    this.#releaseWrites?.();
     this.#relist?.close();
     this.#questions?.end(error);
     if (this.#watcher !== undefined && this.#stream !== undefined) this.#hub.leave(this.#stream, this.#watcher);

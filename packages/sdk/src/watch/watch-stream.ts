@@ -7,6 +7,8 @@ import type { OnMemberResponse } from '../connection/member-call.ts';
 import { PersistentStream } from '../connection/persistent-stream.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, fromReason, isRefusedStream } from '../errors/from-call-end.ts';
+import { askWhetherOrdered } from './progress-order.ts';
+import { QuietProgress } from './quiet-progress.ts';
 import type { Verdict, Watcher } from './watcher.ts';
 
 /** Id in responses that concern the whole stream. */
@@ -28,6 +30,12 @@ export interface WatchStreamOwner {
   onProgress(revision: number): void;
 }
 
+interface WatchStreamOptions {
+  readonly owner: WatchStreamOwner | undefined;
+  /** Moves quiet watches along with the store. A view does that itself. */
+  readonly followsStore: boolean;
+}
+
 /**
  * Stream shared by several watches. When it breaks, they all continue on the next stream, each from its own position.
  *
@@ -44,6 +52,8 @@ export class WatchStream {
   readonly #failure: LastingFailure;
   readonly #onEmpty: (stream: WatchStream) => void;
   readonly #owner: WatchStreamOwner | undefined;
+  readonly #followsStore: boolean;
+  #quiet: QuietProgress | undefined;
   /** Set while the stream is empty and kept for the next watch. */
   #spareTimer: Timer | undefined;
   #unanswered: Watcher[] = [];
@@ -60,10 +70,11 @@ export class WatchStream {
   #hasBroken = false;
   #unfollow: (() => void) | undefined;
 
-  constructor(engine: Engine, onEmpty: (stream: WatchStream) => void, owner?: WatchStreamOwner) {
+  constructor(engine: Engine, onEmpty: (stream: WatchStream) => void, { owner, followsStore }: WatchStreamOptions) {
     this.#engine = engine;
     this.#onEmpty = onEmpty;
     this.#owner = owner;
+    this.#followsStore = followsStore;
     this.#failure = new LastingFailure(engine.runtime, 'watches and views get no changes: their stream keeps failing');
     this.#stream = new PersistentStream(engine, Watch.methods.watch.path, {
       onOpen: () => this.#onOpen(),
@@ -132,6 +143,7 @@ export class WatchStream {
   /** Requests progress. The server may not answer, and never does while a watch is catching up. */
   requestProgress(): void {
     this.#expectedProgress = this.#engine.timeline.seen.revision;
+    this.#quiet?.onRequest();
     this.#stream.write(WatchRequest.encode({ progressRequest: {} }));
   }
 
@@ -147,6 +159,7 @@ export class WatchStream {
 
   #onOpen(): void {
     this.#isOpen = true;
+    if (this.#followsStore) this.#followStore();
     this.#unanswered = [];
     this.#unsent = [];
     this.#seenRevision = this.#engine.timeline.seen.revision;
@@ -157,6 +170,16 @@ export class WatchStream {
     this.#engine.runtime.log.info({ watches: this.size, endpoint: this.#stream.endpoint?.address }, 'watches resumed');
   }
 
+  #followStore(): void {
+    this.#quiet?.close();
+    this.#quiet = new QuietProgress(this.#engine, {
+      askWhetherOrdered: (done) => {
+        if (!this.#isPaused) askWhetherOrdered(this, done);
+      },
+      requestProgress: () => this.requestProgress(),
+    });
+  }
+
   #create(watcher: Watcher): void {
     if ((this.isProxied || this.#isInDoubt) && this.#unanswered.length > 0) {
       this.#unsent.push(watcher);
@@ -164,7 +187,9 @@ export class WatchStream {
     }
     this.#unanswered.push(watcher);
     if (!this.isProxied) this.#bind(watcher, watcher.id + idOffset);
-    this.#stream.write(WatchRequest.encode({ createRequest: watcher.createRequest(watcher.id + idOffset) }));
+    // The server's own notifications are rare, but they also come where progress requests fail.
+    const createRequest = watcher.createRequest(watcher.id + idOffset, this.#followsStore);
+    this.#stream.write(WatchRequest.encode({ createRequest }));
   }
 
   #cancel(serverId: number): void {
@@ -223,7 +248,7 @@ export class WatchStream {
       return;
     }
     const id = Number(response.watchId);
-    if (id === noWatch && !response.created && !response.canceled) this.#onProgress(response.header?.revision ?? 0);
+    if (id === noWatch && !response.created && !response.canceled) this.#onProgress(response);
     const watcher = response.created ? this.#onCreated(response) : this.#byServerId.get(id);
     if (watcher === undefined || !this.#watchers.has(watcher)) return;
     if (!response.canceled) {
@@ -237,7 +262,7 @@ export class WatchStream {
     const verdict = watcher.onResponse(response);
     if (watcher.told > told) meter?.metrics.watchEvents(watcher.told - told);
     if (watcher.lag > 0 && !response.fragment) this.#askWhetherMore();
-    if (response.created && verdict === 'go-on') this.#owner?.onStanding(watcher);
+    if (response.created && verdict === 'go-on') this.#onStanding(watcher, response);
     // The watcher may have removed itself or all watches from the stream while it delivered events.
     if (verdict === 'go-on' || !this.#watchers.has(watcher)) return;
     // Reopens the whole stream, because its backoff slows down retries if the server cancels watches repeatedly.
@@ -257,10 +282,20 @@ export class WatchStream {
     return verdict === 'token-refused' || this.#engine.authenticator?.isRenewable === true;
   }
 
-  #onProgress(revision: number): void {
+  #onStanding(watcher: Watcher, { header }: WatchResponse): void {
+    this.#quiet?.onCreated(watcher, header?.revision ?? Number.POSITIVE_INFINITY);
+    this.#owner?.onStanding(watcher);
+  }
+
+  #onProgress({ header }: WatchResponse): void {
+    const revision = header?.revision ?? 0;
+    const { timeline } = this.#engine;
     const { endpoint } = this.#stream;
+    // A watch must not get ahead of the timeline, or it would skip events after an unnoticed restore.
+    if (this.#quiet?.isTrusted === true && endpoint !== undefined) timeline.observe(header, endpoint, timeline.seen, 'any');
+    this.#quiet?.onAnswer(revision, this.#watchers.keys());
     const [first] = this.#watchers.keys();
-    if (revision < this.#expectedProgress && endpoint !== undefined) this.#engine.timeline.doubt(endpoint, () => first?.key);
+    if (revision < this.#expectedProgress && endpoint !== undefined) timeline.doubt(endpoint, () => first?.key);
     for (const watcher of this.#watchers.keys()) watcher.catchUp();
     this.#owner?.onProgress(revision);
   }
@@ -323,6 +358,7 @@ export class WatchStream {
   #end(): void {
     this.#isOpen = false;
     this.#spareTimer?.cancel();
+    this.#quiet?.close();
     this.#unfollow?.();
     this.#unfollow = undefined;
     this.#stream.close();

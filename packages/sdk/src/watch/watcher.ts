@@ -112,7 +112,7 @@ export class Watcher {
   }
 
   /** Returns a request that continues at the current position. Drops a partially received batch. */
-  createRequest(watchId: number): Init<WatchCreateRequest> {
+  createRequest(watchId: number, needsProgress: boolean): Init<WatchCreateRequest> {
     this.#held = undefined;
     this.#storeAt = 0;
     const { key, rangeEnd, prevKv, ignore, progressNotify, fragment } = this.#spec;
@@ -122,7 +122,7 @@ export class Watcher {
       startRevision: this.#startsEarly ? Math.max(1, this.#next - 1) : this.#next,
       watchId: BigInt(watchId),
       prevKv,
-      progressNotify,
+      progressNotify: progressNotify || needsProgress,
       fragment,
       filters: ignore === undefined ? [] : [ignore === 'put' ? FilterType.NOPUT : FilterType.NODELETE],
     };

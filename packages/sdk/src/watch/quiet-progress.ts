@@ -1,0 +1,74 @@
+import type { Timer } from '@conclave/wire';
+import type { Engine } from '../connection/engine.ts';
+import type { Watcher } from './watcher.ts';
+
+const periodMs = 30_000;
+
+/** The stream whose watches follow the store. */
+interface Followed {
+  /** Does not call back if the stream is paused, or breaks. */
+  askWhetherOrdered(done: (isOrdered: boolean | undefined) => void): void;
+  requestProgress(): void;
+}
+
+/**
+ * Moves the watches of an open stream along with the store while their keys are quiet, so that they do not resume in compacted
+ * history.
+ *
+ * An answer names no request, and etcd's `created` can overtake it. So it counts for a watch only if it was provably made after
+ * that watch: there were more answers than earlier requests, or its revision is above that of the creation.
+ */
+export class QuietProgress {
+  readonly #engine: Engine;
+  readonly #stream: Followed;
+  /** Revision of the store and number of requests when the server confirmed each watch. */
+  readonly #created = new WeakMap<Watcher, { readonly revision: number; readonly requests: number }>();
+  #requests = 0;
+  #answers = 0;
+  #isOrdered: boolean | undefined;
+  #timer: Timer | undefined;
+
+  constructor(engine: Engine, stream: Followed) {
+    this.#engine = engine;
+    this.#stream = stream;
+    this.#schedule();
+  }
+
+  /** Whether the member is known to send its answers after the events that they cover. */
+  get isTrusted(): boolean {
+    return this.#isOrdered === true;
+  }
+
+  onCreated(watcher: Watcher, revision: number): void {
+    this.#created.set(watcher, { revision, requests: this.#requests });
+  }
+
+  /** Counts a progress request, whoever has made it. */
+  onRequest(): void {
+    this.#requests++;
+  }
+
+  onAnswer(revision: number, watchers: Iterable<Watcher>): void {
+    this.#answers++;
+    if (!this.isTrusted) return;
+    for (const watcher of watchers) {
+      const created = this.#created.get(watcher);
+      if (created !== undefined && (this.#answers > created.requests || revision > created.revision)) watcher.pass(revision);
+    }
+  }
+
+  close(): void {
+    this.#timer?.cancel();
+  }
+
+  #schedule(): void {
+    this.#timer = this.#engine.ticks.next(periodMs, periodMs / 2, () => {
+      if (this.#isOrdered === false) return;
+      this.#schedule();
+      this.#stream.askWhetherOrdered((isOrdered) => {
+        this.#isOrdered = isOrdered;
+        if (isOrdered === true) this.#stream.requestProgress();
+      });
+    });
+  }
+}
