@@ -1,10 +1,10 @@
 /** Makes the tasks of node-cron run once in a fleet. */
 
 import { get, isConclaveError, isRetryable, key, type Namespace, put, retry } from '@conclave/sdk';
-import { assertClient } from './core/arguments.ts';
+import { assertClient, toName } from './core/arguments.ts';
 import { beforeDrained } from './core/closing.ts';
 import { processOf } from './core/identity.ts';
-import { OptionTable } from './core/options.ts';
+import { assertValue, OptionTable, shared } from './core/options.ts';
 import { later } from './core/time.ts';
 import { forgetKeptLease, keepSecondsRule, keptFor } from './jobs/kept-lease.ts';
 import { nodeCronRoot } from './jobs/layout.ts';
@@ -103,7 +103,9 @@ export function runCoordinator(client: Namespace, options: RunCoordinatorOptions
   };
 
   return {
-    async shouldRun(run, ttlMs) {
+    async shouldRun(given, ttlMs) {
+      const run = toName(given, 'a run');
+      assertValue('ttlMs', ttlMs ?? 0, shared.deadlineMs);
       if (isDraining) return false;
       const end = beforeDrained(client, `the task ${run} of node-cron`);
       let isClaimed = false;
@@ -116,8 +118,8 @@ export function runCoordinator(client: Namespace, options: RunCoordinatorOptions
       return isClaimed;
     },
     onComplete(run) {
-      running.get(run)?.();
-      running.delete(run);
+      running.get(String(run))?.();
+      running.delete(String(run));
     },
   };
 }

@@ -3,8 +3,11 @@ import { invalidArgument } from './errors.ts';
 import type { OptionTable } from './options.ts';
 
 export function assertClient(client: Namespace | undefined): asserts client {
-  if (typeof client !== 'object' || client === null)
-    throw invalidArgument(`the first argument must be the client returned by connect, not ${client === null ? 'null' : typeof client}`);
+  if (typeof client?.list === 'function') return;
+  const given: unknown = client;
+  const object = typeof Object(given).then === 'function' ? 'a promise: await it' : 'another object';
+  const kind = given === null ? 'null' : typeof given === 'object' ? object : typeof given;
+  throw invalidArgument(`the first argument must be the client returned by connect, not ${kind}`);
 }
 
 /** @param noun description of what has the name, such as `a lock` */

@@ -1,13 +1,16 @@
 import { setMaxListeners } from 'node:events';
 import { type Namespace, onAbort } from '@conclave/sdk';
+import { warnIfStuck } from './overdue.ts';
 import { later } from './time.ts';
 
 export interface AttemptInit {
   readonly runtime: Namespace['runtime'];
+  /** Names the body in a warning, such as `the body of the job "report"`. */
+  readonly subject: string;
   /** Signals that interrupt the attempt, each with its own reason. */
   readonly interrupts: readonly (AbortSignal | undefined)[];
   readonly timeLimitMs: number | undefined;
-  /** Called when the time limit passes before any interruption. Returns the reason with which `signal` aborts. */
+  /** Called when the time limit passes before any interruption. Warns, and returns the reason with which `signal` aborts. */
   onTimeLimit(): Error;
 }
 
@@ -25,7 +28,7 @@ export class Attempt {
     const { runtime, interrupts, timeLimitMs } = init;
     this.#init = init;
     for (const source of interrupts) {
-      const interrupt = (): void => this.#abort(source?.reason);
+      const interrupt = (): void => this.#interrupt(source?.reason);
       if (source?.aborted === true) interrupt();
       else if (source !== undefined) this.#cleanups.push(onAbort(source, interrupt));
     }
@@ -70,6 +73,12 @@ export class Attempt {
     if (this.#interruption !== undefined) return;
     this.#isTimedOut = true;
     this.#abort(this.#init.onTimeLimit());
+  }
+
+  #interrupt(err: unknown): void {
+    const { runtime, subject } = this.#init;
+    if (this.#interruption === undefined) this.#cleanups.push(warnIfStuck(runtime, subject, 'and holds up further work'));
+    this.#abort(err);
   }
 
   #abort(err: unknown): void {

@@ -24,8 +24,12 @@ export function beforeDrained(client: Namespace, name: string, stop: () => void 
 }
 
 /** Same as {@link beforeDrained}, for a call that waits for another process. The drain calls `cancel` rather than wait for ever. */
-export function waitBeforeDrained(client: Namespace, name: string, cancel: () => void): () => void {
-  return client.context?.addWork?.(name, nothing, cancel) ?? nothing;
+export function waitBeforeDrained(
+  client: Namespace,
+  name: string,
+  { cancel, hasTimeout }: { readonly cancel: () => void; readonly hasTimeout: boolean },
+): () => void {
+  return client.context?.addWork?.(name, nothing, cancel, hasTimeout) ?? nothing;
 }
 
 function nothing(): void {}

@@ -40,6 +40,11 @@ export function withOutcome(cause: unknown, outcome: Outcome): unknown {
   return new ConclaveError({ code: cause.code, message: cause.message, outcome, details: cause.details, grpcCode: cause.grpcCode, cause });
 }
 
+/** Returns the error of a call whose body has begun. The body may have had effects, so the call is never `not-applied`. */
+export function afterBodyBegan(error: unknown): unknown {
+  return isConclaveError(error) && error.outcome === 'not-applied' ? withOutcome(error, 'unknown') : error;
+}
+
 export function invalidArgument(message: string): ConclaveError {
   return new ConclaveError({ code: 'invalid-argument', message, outcome: 'not-applied' });
 }

@@ -14,6 +14,11 @@ export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'
 const { lease: _, ...leadRules } = tryRules;
 const leadOptions = new OptionTable<LeadOptions>('lead', { ...leadRules, value: anything });
 
+/** A body that returns within this time has probably only started its work. */
+const immediateMs = 250;
+/** Number of such terms in a row that causes a warning. */
+const immediateTermsMax = 5;
+
 /** Work that runs while this process leads. */
 export type LeadBody = (leadership: Leadership) => Promise<void>;
 
@@ -68,6 +73,7 @@ export async function lead(
     client.runtime.log.warn({ err: error, election: name }, 'a campaign failed; campaigning again');
     return true;
   };
+  const checkedBody = warningOfReturns(client, body);
   try {
     while (!isStopped()) {
       let leadership: Leadership;
@@ -78,13 +84,30 @@ export async function lead(
         throw error;
       }
       // Errors of the body are not inspected here, because they may come from other calls or other elections.
-      await term(leadership, body, signal, client);
+      await term(leadership, checkedBody, signal, client);
     }
   } finally {
     stopping.release();
     letClose();
     letDrain();
   }
+}
+
+/** Wraps a body, and warns once if it keeps returning immediately. */
+function warningOfReturns({ runtime }: Namespace, body: LeadBody): LeadBody {
+  let immediateTerms = 0;
+  return async (leadership) => {
+    const startedAt = runtime.monotonic();
+    const result = await body(leadership);
+    if (immediateTerms === immediateTermsMax) return result;
+    immediateTerms = leadership.isHeld && runtime.monotonic() - startedAt < immediateMs ? immediateTerms + 1 : 0;
+    if (immediateTerms === immediateTermsMax) {
+      const { name: election } = leadership;
+      const message = `the body of the election "${election}" keeps returning at once, which ends the leadership, so it is started again and again: to keep leading, let it wait until leadership.signal aborts`;
+      runtime.log.warn({ code: 'CONCLAVE_LEADER_RETURNED', election }, message);
+    }
+    return result;
+  };
 }
 
 /** Runs the body for one term, and resigns when it has ended. */
@@ -94,7 +117,7 @@ async function term(
   signal: AbortSignal | undefined,
   client?: Namespace,
 ): Promise<void> {
-  const stop = (): void => leadership.stop(recipeError('cancelled', `leading ${leadership.name} was cancelled`, signal?.reason));
+  const stop = (): void => leadership.stop(recipeError('cancelled', `leading ${leadership.name} was cancelled`, signal?.reason, 'unknown'));
   // The signal may have been aborted during the campaign.
   const stopListening = signal?.aborted === true ? stop() : signal && onAbort(signal, stop);
   try {

@@ -68,7 +68,8 @@ export class Leadership extends Held {
  *
  * As with a lock, a leader that was paused may not know yet that it has lost the leadership: use `signal`, `token` and `guard`.
  *
- * Keeps waiting while no server is available.
+ * Waits through a short outage. If one outlasts its lease (`ttlSeconds`), the call rejects with `leadership-lost`. A standby should
+ * therefore use `lead`, which campaigns again.
  *
  * @throws ConclaveError `campaign-timeout`, `cancelled`, `leadership-lost`, `lease-in-use`
  * @example

@@ -1,4 +1,4 @@
-import type { JobResult, Namespace } from '@conclave/sdk';
+import { type JobResult, type Namespace, warnIfObservable } from '@conclave/sdk';
 import { Attempt } from '../core/attempt.ts';
 import { recipeError } from '../core/errors.ts';
 import { inSpan } from '../core/spans.ts';
@@ -29,9 +29,11 @@ export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Res
   const onTimeLimit = (): Error => {
     const message = `the job "${name}" has passed its time limit, and keeps its lock until it ends: end the body when held.signal aborts, or raise timeLimitMs`;
     runtime.log.warn({ code: 'CONCLAVE_JOB_TIMED_OUT', schedule: name }, message);
-    return recipeError('job-timeout', `the job "${name}" has passed its time limit of ${timeLimitMs} ms`);
+    return recipeError('job-timeout', `the job "${name}" has passed its time limit of ${timeLimitMs} ms`, undefined, 'unknown');
   };
-  const attempt = new Attempt({ runtime, interrupts: [held.signal, stop], timeLimitMs, onTimeLimit });
+  const subject = `the body of the job "${name}"`;
+  held.unwatchBody();
+  const attempt = new Attempt({ runtime, subject, interrupts: [held.signal, stop], timeLimitMs, onTimeLimit });
   const { signal } = attempt;
   let outcome: Outcome<Awaited<Result>> = { result: 'failed' };
   const outcomeOf = ({ value, failure }: Omit<typeof outcome, 'result'>): typeof outcome => {
@@ -42,7 +44,7 @@ export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Res
   };
   await inSpan(client, 'job run', { 'conclave.name': name, ...call.attributes }, async () => {
     try {
-      outcome = outcomeOf({ value: await body(withSignal(held, signal)) });
+      outcome = outcomeOf({ value: warnIfObservable(runtime.log, subject, await body(withSignal(held, signal))) });
     } catch (err) {
       outcome = outcomeOf({ failure: { err } });
     }

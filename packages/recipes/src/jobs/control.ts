@@ -44,7 +44,9 @@ function dueAtOf(given: Date | string | undefined): string | null {
   const isTime = day === undefined ? types.isDate(given) : new Date(day).toJSON()?.startsWith(day);
   const dueAt = isTime ? new Date(given).toJSON() : null;
   if (dueAt === null)
-    throw invalidArgument(`dueAt must be a Date, or text with an offset such as 2030-01-31T03:00:00Z, not ${String(given)}`);
+    throw invalidArgument(
+      `dueAt must be a Date, or text with an offset such as 2030-01-31T03:00:00Z, not ${typeof given?.toString === 'function' ? String(given) : typeof given}`,
+    );
   return dueAt;
 }
 

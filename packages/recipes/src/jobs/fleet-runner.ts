@@ -84,7 +84,7 @@ export class FleetRunner implements Runner {
     const { timezone, missed, overlap, retries } = settings;
     const finite = (limit: number | undefined): number | null => (Number.isFinite(limit) ? (limit as number) : null);
     const limits = { maxAttempts: finite(settings.maxAttempts), timeLimitMs: finite(settings.timeLimitMs) };
-    const definition = { pattern: String(pattern), timezone, missed, overlap, retries, ...limits, since: isoOf(client.runtime.wall()) };
+    const definition = { pattern, timezone, missed, overlap, retries, ...limits, since: isoOf(client.runtime.wall()) };
     this.#job = job;
     this.state = job.lifetime.state(initialState, { isRunning: false });
     this.#keys = keysOf(name);

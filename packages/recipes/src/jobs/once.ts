@@ -1,7 +1,7 @@
 import { isConclaveError, type KeyValue, type Namespace, put } from '@conclave/sdk';
 import { assertClient, namePart, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeDrained, quietAtClose } from '../core/closing.ts';
-import { invalidArgument } from '../core/errors.ts';
+import { afterBodyBegan, invalidArgument } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import { offlineClient } from '../core/offline.ts';
 import { anything, OptionTable, shared } from '../core/options.ts';
@@ -127,12 +127,17 @@ async function runOnce(
       const lease = await retryWhileHeld(client, held, () => keptFor(client, keepSeconds));
       await writeUnder(client, held, put(done, value, { lease }));
     };
-    await record().catch((error: unknown) => {
+    const recordAgain = (error: unknown): Promise<void> => {
       if (!isConclaveError(error, 'lease-not-found')) throw error;
       // The shared lease was revoked by hand, or is missing after a restore.
       forgetKeptLease(client, keepSeconds);
       return record();
-    });
+    };
+    try {
+      await record().catch(recordAgain);
+    } catch (error) {
+      throw afterBodyBegan(error);
+    }
     return { ran: true, token, ...returned };
   });
 }

@@ -1,5 +1,5 @@
 import { invalidArgument } from '../core/errors.ts';
-import { anything, OptionTable, oneOf, rule, shared } from '../core/options.ts';
+import { OptionTable, oneOf, rule, shared } from '../core/options.ts';
 import { type RetryRule, retryRuleOf, retryRules } from '../core/retry-rule.ts';
 import type { Lock, LockOptions } from '../lock/lock.ts';
 
@@ -66,7 +66,7 @@ export interface Settings extends RetryRule, Pick<ScheduleOptions, 'ttlSeconds' 
 
 const scheduleOptions = new OptionTable<ScheduleOptions>('schedule', {
   // The timetable checks the time zone when it is loaded.
-  timezone: anything,
+  timezone: rule('a name such as "Europe/Berlin"', (value) => typeof value === 'string' || !value),
   missed: oneOf('skip', 'last', 'all'),
   overlap: oneOf('wait', 'skip'),
   ...retryRules,

@@ -13,7 +13,7 @@ import { LocalJob } from './local-job.ts';
 import { runsMax, type ScheduledRun, toScheduledRun } from './run.ts';
 import type { Command, Runner, ScheduleState } from './runner.ts';
 import { type ScheduleBody, type ScheduleOptions, settingsOf } from './schedule-options.ts';
-import { differenceFromCron, Timetable } from './timetable.ts';
+import { differenceFromCron, Timetable, toPattern } from './timetable.ts';
 
 export interface ScheduleCloseOptions {
   /** Aborts `held.signal` of the running body with `cancelled`. Another process then repeats the run. Default: false. */
@@ -28,7 +28,7 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
  * throws, the error is recorded, and the body runs again only with `retries`. Runs do not overlap.
  *
  * @param pattern - minute, hour, day of month, month, day of week; with six fields, the first one is seconds, and a seventh is the
- * year. Or one date, such as `2030-01-31T03:00:00`
+ * year. Or one time, as a `Date` or as text such as `2030-01-31T03:00:00`
  * @throws ConclaveError `invalid-argument` for an invalid pattern or time zone, `permission-denied`, and other errors that a retry
  * cannot cure. Starts also if the store is down or full
  * @example
@@ -43,21 +43,21 @@ const closeOptions = new OptionTable<ScheduleCloseOptions>('close', { abort: any
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string,
+  pattern: string | Date,
   options: ScheduleOptions | undefined,
   body: ScheduleBody,
 ): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string,
+  pattern: string | Date,
   body: ScheduleBody,
   options?: ScheduleOptions,
 ): Promise<Schedule>;
 export function schedule(
   client: Namespace | undefined,
   name: string,
-  pattern: string,
+  pattern: string | Date,
   ...rest: readonly (ScheduleOptions | ScheduleBody | undefined)[]
 ): Promise<Schedule> {
   const [body, options] = typeof rest[0] === 'function' ? rest : [rest[1], rest[0]];
@@ -66,12 +66,18 @@ export function schedule(
 
 async function open(
   given: Namespace | undefined,
-  { name: givenName, pattern, body, options }: { name: string; pattern: string; body: unknown; options: ScheduleOptions },
+  {
+    name: givenName,
+    pattern: givenPattern,
+    body,
+    options,
+  }: { name: string; pattern: string | Date; body: unknown; options: ScheduleOptions },
 ): Promise<Schedule> {
   if (typeof body !== 'function') throw invalidArgument('schedule needs a function to run, after the pattern');
   const settings = settingsOf(options);
   if (given !== undefined || settings.fixed === undefined) assertClient(given);
   const name = toName(givenName, 'a schedule');
+  const pattern = toPattern(givenPattern);
   const client = given ?? (await offlineClient());
   const timetable = await Timetable.load(pattern, settings.timezone, client.runtime);
   const difference = differenceFromCron(pattern);

@@ -1,9 +1,20 @@
+import { types } from 'node:util';
 import { describeError, type Namespace } from '@conclave/sdk';
 import type { Cron } from 'croner';
 import { invalidArgument } from '../core/errors.ts';
+import { assertValue, rule } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 
 const answersMax = 16;
+
+const aPattern = rule('a cron pattern such as "0 3 * * *", or a valid Date', (value) => typeof value === 'string');
+
+/** Returns the text of a pattern, as it is stored. @throws ConclaveError `invalid-argument` */
+export function toPattern(given: string | Date): string {
+  const pattern = types.isDate(given) ? (given.toJSON() ?? given) : given;
+  assertValue('the pattern of a schedule', pattern, aPattern);
+  return pattern;
+}
 
 /** Times of a cron pattern or a date, in milliseconds since 1970. */
 export class Timetable {

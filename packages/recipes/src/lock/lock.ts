@@ -61,9 +61,10 @@ export class Lock extends Held {
  * operations, send `held.token` to the resource that they change, or add `held.guard` to the transaction.
  *
  * With a body, the lock is held while the body runs, and released when it ends or throws. If the lock is lost in the meantime,
- * the call rejects with `lock-lost`, even if the body has succeeded.
+ * the call rejects with `lock-lost` and the outcome `unknown`, even if the body has succeeded.
  *
- * Keeps waiting while no server is available, until the lease of its place in the queue expires (`lock-lost`).
+ * Waits through a short outage. If one outlasts its lease (`ttlSeconds`), the call rejects with `lock-lost` and the outcome
+ * `not-applied`. A standby should therefore use `lead`.
  *
  * @throws ConclaveError `lock-timeout`, `cancelled`, `lock-lost`, `lease-in-use`, `lock-nested`
  * @example

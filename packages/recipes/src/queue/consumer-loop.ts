@@ -13,6 +13,7 @@ import {
   onAbort,
   prefix,
   put,
+  range,
   retry,
   type Target,
   txn,
@@ -22,6 +23,7 @@ import {
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
+import { Overdue } from '../core/overdue.ts';
 import { atWallTime, later, pause } from '../core/time.ts';
 import type { Consumer, NextState } from './consumer.ts';
 import { batchMax, deadKey, type Entry, entryIn, keys, laterKey, moving, numberIn, promotionsOf, rootOf, valueKey } from './layout.ts';
@@ -67,8 +69,10 @@ interface Declared {
 const restartMs = 1_000;
 /** Pause after a failed watch, which keeps a lasting cause from becoming a busy loop. */
 const rewatchMs = 50;
-/** Time for which a consumer takes no items, so that it becomes free for an item that must run alone. */
+/** Time for which a consumer takes no items, because the next one must run alone or elsewhere. */
 const holdBackMs = 1_000;
+/** Time without a write of a healthy consumer after which a failing one no longer leaves items to it. */
+const yieldMs = 60_000;
 
 /** Consumer of each client that is running an item alone. A crash ends all consumers of a client, so only one may do so at a time. */
 const runningAlone = new WeakMap<Namespace['runtime'], ConsumerLoop>();
@@ -100,6 +104,10 @@ class ConsumerLoop {
   readonly #lost = new AbortController();
   /** Keys of the claims, until they are settled. */
   readonly #claims = new Set<string>();
+  /** Set while an item runs alone, or waits to do so. */
+  readonly #isolation: Overdue;
+  /** Latest write of a healthy consumer, and the monotonic time at which an item was first left to it. */
+  #yielded = { revision: 0, since: 0 };
   #reader: SnapshotReader;
   #finished: readonly Settlement[] = [];
   /** Key of the consumer as it was last written. */
@@ -118,6 +126,7 @@ class ConsumerLoop {
     this.#id = lease.id.toString(16);
     this.#ownKey = keys.consumers + this.#id;
     this.#reader = new SnapshotReader(this.#ownKey, space.runtime);
+    this.#isolation = new Overdue(space.runtime, () => void this.#warnIfItemsWait());
     consumer.onChange = () => {
       if (consumer.running === 0) this.#endHoldBack();
       this.#wake();
@@ -144,12 +153,13 @@ class ConsumerLoop {
       this.#stopWatching?.();
       this.#endHoldBack();
       this.#endRunningAlone();
+      this.#isolation.set(false);
     }
   }
 
   #lose(cause?: unknown): void {
     const message = `the consumer of the queue "${this.#consumer.name}" has lost its lease or its key, and with it its items`;
-    this.#lost.abort(recipeError('claim-lost', message, cause));
+    this.#lost.abort(recipeError('claim-lost', message, cause, 'unknown'));
   }
 
   get #isHeldBack(): boolean {
@@ -162,13 +172,18 @@ class ConsumerLoop {
     return this.#isHeldBack ? 0 : settings.concurrency - running - this.#finished.length;
   }
 
-  /** Returns the entries that can start now. Stops taking items when one must run alone, until the others have ended. */
-  #startable(share: readonly Ready[]): readonly Ready[] {
+  /** Returns the entries that can start now. Stops taking items while the next must wait to run alone, or is left to another consumer. */
+  #startable(share: readonly Ready[], snapshot: QueueSnapshot | undefined): readonly Ready[] {
     const { runtime } = this.#space;
-    const at = share.findIndex(({ entry }) => this.#consumer.mustRunAlone(entry));
+    if (snapshot === undefined || this.#freeSlots() <= 0) return [];
+    const consumer = this.#consumer;
+    const isLeft = ({ entry }: Ready): boolean => consumer.endangers(entry) && this.#mayYield(snapshot);
+    const at = share.findIndex((one) => consumer.mustRunAlone(one.entry) || isLeft(one));
+    const isAlone = at === 0 && !isLeft(share[0] as Ready);
+    if (share.length > 0 || snapshot.head.isComplete) this.#isolation.set(isAlone);
     if (at < 0) return share;
     if (at > 0) return share.slice(0, at);
-    if (this.#consumer.running === 0 && !runningAlone.has(runtime)) {
+    if (isAlone && consumer.running === 0 && !runningAlone.has(runtime)) {
       runningAlone.set(runtime, this);
       return share.slice(0, 1);
     }
@@ -177,6 +192,24 @@ class ConsumerLoop {
       this.#wake();
     });
     return [];
+  }
+
+  /** Returns whether a healthy consumer can be expected to take an item. It may hang, or be busy for hours. */
+  #mayYield({ healthyOthers }: QueueSnapshot): boolean {
+    const now = this.#space.runtime.monotonic();
+    const revision = healthyOthers.reduce((latest, { kv }) => Math.max(latest, Number(kv.modRevision)), 0);
+    if (revision !== this.#yielded.revision) this.#yielded = { revision, since: now };
+    return revision > 0 && now - this.#yielded.since < yieldMs;
+  }
+
+  /** Reads the ready entries, which a consumer does not follow while it takes none. */
+  async #warnIfItemsWait(): Promise<void> {
+    const { running, settings, closing } = this.#consumer;
+    if (running >= settings.concurrency || closing.aborted) return;
+    const readyOrDue = range(keys.waiting, laterKey('', this.#space.runtime.wall()));
+    // The loop itself reports the errors of the store.
+    const ready = await this.#space.list(readyOrDue, { countOnly: true }).catch(() => undefined);
+    if (ready !== undefined && ready.count > 0) this.#consumer.warnOfIsolation();
   }
 
   #endHoldBack(): void {
@@ -233,7 +266,7 @@ class ConsumerLoop {
       .slice(0, Math.min(batchMax, this.#freeSlots()))
       .map((from) => ({ from, entry: entryIn(from) }))
       .filter(({ entry }) => entry.priority >= duePriority);
-    const newClaims = this.#startable(share).map(({ from, entry }): NewClaim => {
+    const newClaims = this.#startable(share, snapshot).map(({ from, entry }): NewClaim => {
       // Claims use the same few keys again, because each deleted key slows down the reads of its range.
       while (this.#claims.has(`${keys.claims}${this.#id}/${slot}`)) slot++;
       return { from, claimKey: `${keys.claims}${this.#id}/${slot++}`, entry: { ...entry, attempts: entry.attempts + 1 } };
@@ -293,6 +326,7 @@ class ConsumerLoop {
       concurrency: settings.concurrency,
       after: `${after}`,
       passed: this.#reader.line.passed,
+      failing: this.#consumer.isFailing || undefined,
       // The fields below are for operators. Other consumers read this record too, so an idle one leaves out what it can.
       pauses: true,
       abandoned: abandoned || undefined,

@@ -10,6 +10,7 @@ import {
   type Namespace,
   type RequestOptions,
   waitUntil,
+  warnIfObservable,
 } from '@conclave/sdk';
 import { Attempt } from '../core/attempt.ts';
 import { recipeError, withoutPasswords } from '../core/errors.ts';
@@ -24,6 +25,7 @@ import type { QueueBody, QueueConsumer, QueueConsumerState } from './types.ts';
 export interface ConsumerSettings extends RetryRule {
   readonly concurrency: number;
   readonly ttlSeconds: number;
+  readonly isolateAfterCrash: boolean;
 }
 
 interface ConsumerInit {
@@ -56,6 +58,8 @@ const errorCharactersMax = 1_000;
 const crashText = 'the consumer died, or lost its lease';
 /** Number of attempts after which an item that has crashed its consumer runs alone. */
 const sharedAttemptsMax = 3;
+/** Number of different items that must fail in a row before the fault is assumed to lie with the consumer. */
+const failedItemsMax = 3;
 const idleState: QueueConsumerState = { isSynced: false, issues: [], running: 0 };
 
 /** Runs the bodies of one call of `consume`, and reports its state. A store supplies the items. */
@@ -73,6 +77,8 @@ export class Consumer {
   readonly #overdue: Overdue;
   /** Bodies that have not ended, oldest first. */
   readonly #attempts = new Map<Promise<unknown>, { readonly startedMs: number; readonly lost: AbortSignal }>();
+  /** Ids of the first items that have failed since the last success. */
+  readonly #failedIds = new Set<string>();
   #lastError: unknown;
   /** Set while `start` waits. */
   #starting: { readonly hasTimeout: boolean; resolve(): void; reject(error: unknown): void } | undefined;
@@ -115,6 +121,10 @@ export class Consumer {
   /** Time by the wall clock at which the oldest running body began. */
   get busySinceMs(): number | undefined {
     return this.#attempts.values().next().value?.startedMs;
+  }
+
+  get isFailing(): boolean {
+    return this.#failedIds.size === failedItemsMax;
   }
 
   get handle(): QueueConsumer {
@@ -221,7 +231,20 @@ export class Consumer {
    * from its fourth attempt on, and in its last one. Earlier attempts run beside other items, because an item rarely causes a crash.
    */
   mustRunAlone({ error, attempts }: Entry): boolean {
-    return error === crashText && attempts >= Math.min(sharedAttemptsMax, this.settings.maxAttempts - 1);
+    const { isolateAfterCrash, maxAttempts } = this.settings;
+    return isolateAfterCrash && error === crashText && attempts >= Math.min(sharedAttemptsMax, maxAttempts - 1);
+  }
+
+  /** Returns whether this consumer fails every item, and the next attempt at this one is its last retry. */
+  endangers({ attempts }: Entry): boolean {
+    return this.isFailing && attempts > 0 && attempts >= this.settings.retries;
+  }
+
+  /** Reports that items wait because others run alone. */
+  warnOfIsolation(): void {
+    const text =
+      'runs the items of a crashed consumer one at a time, to find the one that causes crashes, and others wait: raise maxAttempts, or set isolateAfterCrash: false';
+    this.#warn('CONCLAVE_QUEUE_ISOLATING', text, undefined);
   }
 
   /** Warns if the store has recorded a dead letter. */
@@ -270,8 +293,12 @@ export class Consumer {
     }
     const failure = await this.#run(claim, value);
     if (isLost()) return undefined;
-    if (failure === undefined) return { kind: 'done', entry };
+    if (failure === undefined) {
+      this.#failedIds.clear();
+      return { kind: 'done', entry };
+    }
     if (failure.err === this.#interrupted.signal.reason && this.#interrupted.signal.aborted) return returned;
+    if (!this.isFailing) this.#failedIds.add(entry.id);
     const fields = { queue: this.name, id: entry.id, attempt: entry.attempts, err: failure.err };
     this.client.runtime.log.warn(fields, `an attempt at an item of the queue "${this.name}" has failed`);
     return this.#afterFailure(entry, failure.err, this.settings.retries + 1);
@@ -283,13 +310,20 @@ export class Consumer {
     const { timeLimitMs } = this.settings;
     const { id, priority, attempts } = entry;
     const onTimeLimit = (): Error => {
-      const err = recipeError('item-timeout', `the item has passed its time limit of ${timeLimitMs} ms`);
+      const err = recipeError('item-timeout', `the item has passed its time limit of ${timeLimitMs} ms`, undefined, 'unknown');
       const text =
         'has passed its time limit, and keeps the item until the body ends: end it when item.signal aborts, or raise timeLimitMs';
       this.#warn('CONCLAVE_QUEUE_TIMED_OUT', text, err, id);
       return err;
     };
-    const attempt = new Attempt({ runtime: client.runtime, interrupts: [lost, this.#interrupted.signal], timeLimitMs, onTimeLimit });
+    const subject = `the body of a consumer of the queue "${name}"`;
+    const attempt = new Attempt({
+      runtime: client.runtime,
+      subject,
+      interrupts: [lost, this.#interrupted.signal],
+      timeLimitMs,
+      onTimeLimit,
+    });
     const item = {
       id,
       value,
@@ -304,7 +338,7 @@ export class Consumer {
       },
     };
     const failure = await inSpan(client, 'queue item', { 'conclave.name': name }, async () => await this.#body(item)).then(
-      () => undefined,
+      (result) => void warnIfObservable(client.runtime.log, subject, result),
       (err: unknown) => ({ err }),
     );
     attempt.end();

@@ -28,6 +28,7 @@ const consumeOptions = new OptionTable<QueueConsumeOptions>('consume', {
   lazy: shared.lazy,
   concurrency: wholeNumber(1, 1_000),
   ...retryRules,
+  isolateAfterCrash: aBoolean,
   ttlSeconds: shared.ttlSeconds,
 });
 
@@ -129,8 +130,8 @@ class OpenQueue<T> implements WorkQueue<T> {
 }
 
 function settingsOf(options: QueueConsumeOptions): ConsumerSettings {
-  const { concurrency = 1, ttlSeconds = 10, retries, maxAttempts = maxAttemptsDefault } = options;
-  const settings = { ...retryRuleOf(options), concurrency, ttlSeconds };
+  const { concurrency = 1, ttlSeconds = 10, isolateAfterCrash = true, retries, maxAttempts = maxAttemptsDefault } = options;
+  const settings = { ...retryRuleOf(options), concurrency, ttlSeconds, isolateAfterCrash };
   // Without `retries`, a body that throws may use up all attempts.
   return retries === undefined ? { ...settings, maxAttempts, retries: maxAttempts - 1 } : settings;
 }

@@ -1,5 +1,5 @@
 import { type KeyValue, type ListOperation, type ListResult, list, type Namespace, prefix } from '@conclave/sdk';
-import { ConsumerList, type Listed } from './consumer-list.ts';
+import { ConsumerList, type Listed, type Registered } from './consumer-list.ts';
 import { type Head, Heads } from './heads.ts';
 import { batchMax, count, keys, laterRange, numberIn, sequenceIn } from './layout.ts';
 import { Line, type LinePlace } from './line.ts';
@@ -15,6 +15,8 @@ export interface QueueSnapshot extends Pick<LinePlace, 'predecessors' | 'beforeT
   /** Key of this consumer. */
   readonly own: KeyValue | undefined;
   readonly isPaused: boolean;
+  /** Other consumers that were listed, and do not fail every item. */
+  readonly healthyOthers: readonly Registered[];
   /** Ready entries after those that the consumers before this one will take. None while the queue is paused. */
   readonly head: Head;
   /** Delayed entries that are due. */
@@ -41,6 +43,7 @@ const emptySnapshot: Omit<QueueSnapshot, 'revision' | 'own'> = {
   beforeThem: undefined,
   isStuck: false,
   isPaused: false,
+  healthyOthers: [],
   head: { entries: [], isComplete: false },
   due: [],
   nextDueMs: Number.POSITIVE_INFINITY,
@@ -110,6 +113,7 @@ export class SnapshotReader {
       beforeThem,
       isStuck,
       isPaused,
+      healthyOthers: listed.consumers.filter(({ kv, fields }) => kv.key !== this.#ownKey && fields['failing'] !== true),
       head: { entries: entries.slice(this.#ahead), isComplete },
       due,
       nextDueMs: next === undefined ? untilMs : numberIn(next),

@@ -55,6 +55,11 @@ export interface QueueConsumeOptions extends StartOptions, Pick<CallOptions, 'de
    * and may be `Infinity`. Default: 5, or `retries` + 3 if `retries` is given.
    */
   readonly maxAttempts?: number | undefined;
+  /**
+   * Runs an item alone after a crash of its consumer, from its fourth attempt on and in its last one. With false, no concurrency is
+   * lost, but an item that crashes the process can make dead letters of those beside it. Default: true.
+   */
+  readonly isolateAfterCrash?: boolean | undefined;
   /** Longest wait before the second attempt, in milliseconds. It doubles each time, and up to half is left out at random. Default: 1,000. */
   readonly retryDelayMs?: number | undefined;
   /** Longest wait between two attempts, in milliseconds. Default: 60,000, or `retryDelayMs` if that is more. */

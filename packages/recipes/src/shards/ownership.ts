@@ -1,5 +1,5 @@
 import { setMaxListeners } from 'node:events';
-import { type Comparison, type ConclaveError, describeError, type Lease, type Namespace, waitUntil } from '@conclave/sdk';
+import { type Comparison, type ConclaveError, describeError, type Lease, type Namespace, waitUntil, warnIfObservable } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { Overdue } from '../core/overdue.ts';
 import { pause } from '../core/time.ts';
@@ -72,12 +72,12 @@ export class Ownership {
 
   /** Asks the body to end. */
   release(why: string): void {
-    if (!this.#life.signal.aborted) this.#stop(recipeError('shard-released', `${this.#subject} is released: ${why}`));
+    if (!this.#life.signal.aborted) this.#stop(recipeError('shard-released', `${this.#subject} is released: ${why}`, undefined, 'unknown'));
   }
 
   lose(why: string, cause?: unknown): void {
     this.#isOver = true;
-    if (!this.#life.signal.aborted) this.#stop(recipeError('shard-lost', `${this.#subject} is lost: ${why}`, cause));
+    if (!this.#life.signal.aborted) this.#stop(recipeError('shard-lost', `${this.#subject} is lost: ${why}`, cause, 'unknown'));
   }
 
   get #subject(): string {
@@ -123,9 +123,9 @@ export class Ownership {
     setMaxListeners(0, signal);
     this.#attempt = attempt;
     const isHeld = (): boolean => this.isHeld;
-    const { body } = this.#host;
+    const { body, client } = this.#host;
     try {
-      await body({
+      const result = await body({
         item: this.item,
         token: this.token,
         guard: this.guard,
@@ -137,6 +137,7 @@ export class Ownership {
           return isHeld();
         },
       });
+      warnIfObservable(client.runtime.log, `the body of the group ${this.#host.name}`, result);
       if (this.isHeld && !signal.aborted)
         this.#report('returned before its signal aborted, and is called again: let it wait for the signal');
     } catch (error) {

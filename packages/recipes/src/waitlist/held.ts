@@ -1,7 +1,18 @@
 import { getEventListeners, setMaxListeners } from 'node:events';
-import { type Comparison, ConclaveError, isConclaveError, onAbort, retry, type WorkSpan, withCaller } from '@conclave/sdk';
+import {
+  type Comparison,
+  ConclaveError,
+  isConclaveError,
+  type Outcome,
+  onAbort,
+  retry,
+  type WorkSpan,
+  warnIfObservable,
+  withCaller,
+} from '@conclave/sdk';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
-import { recipeError } from '../core/errors.ts';
+import { afterBodyBegan, recipeError } from '../core/errors.ts';
+import { warnIfStuck } from '../core/overdue.ts';
 import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { guardOf, leave, type Place, unwatchedMs } from './place.ts';
@@ -39,6 +50,9 @@ export class Held implements AsyncDisposable {
   /** Time at which the place was won; undefined once its end is reported. */
   #since: number | undefined;
   #hasBody = false;
+  /** Whether a body runs that causes a warning if it outlives the signal. */
+  #isBodyWatched = false;
+  #endStuckWarning: (() => void) | undefined;
   /** Timer that starts the watch, and then the timer that logs the reminder. */
   #timer: { cancel(): void } | undefined;
   readonly #watches = new Map<string, { unsubscribe(): void }>();
@@ -85,20 +99,36 @@ export class Held implements AsyncDisposable {
   /**
    * @internal Calls a body. The place is then released when the body has ended, even if the client closes before.
    */
-  runBody<Result>(body: () => Result): Result {
+  async runBody<Result>(body: () => Promise<Result>): Promise<Result> {
     this.#hasBody = true;
-    return this.#span === undefined ? body() : this.#span.run(body);
+    this.#isBodyWatched = true;
+    if (this.#end !== undefined) this.#warnIfStuck();
+    try {
+      const result = await (this.#span === undefined ? body() : this.#span.run(body));
+      return warnIfObservable(this.place.client.runtime.log, this.#bodyName, result);
+    } finally {
+      this.unwatchBody();
+    }
+  }
+
+  /** @internal Ends the warnings about a body that outlives the signal. A job gives its own. */
+  unwatchBody(): void {
+    this.#isBodyWatched = false;
+    this.#endStuckWarning?.();
   }
 
   /** @internal Runs a body, and releases the place when it has ended. Rejects if the place was lost before that. */
   async runAndRelease<Result>(body: () => Promise<Result>, endWait?: () => void): Promise<Result> {
     const { client, kind } = this.place;
-    const letDrain = beforeDrained(client, `the body of ${kind.noun} ${this.name}`);
+    const letDrain = beforeDrained(client, this.#bodyName);
     endWait?.();
     let result: Result;
     try {
       result = await this.runBody(body);
       this.#check();
+    } catch (error) {
+      // The loss may have ended a call of the body, whose outcome says nothing about the earlier ones.
+      throw !this.isHeld && isConclaveError(this.#end, kind.lost) ? afterBodyBegan(error) : error;
     } finally {
       await this[Symbol.asyncDispose]();
       letDrain();
@@ -228,7 +258,24 @@ export class Held implements AsyncDisposable {
     if (this.#end !== undefined) return;
     this.#end = end;
     for (const watch of this.#watches.values()) watch.unsubscribe();
+    if (end !== 'released' && this.#isBodyWatched) this.#warnIfStuck();
     this.#controller?.abort(this.#reason());
+  }
+
+  get #bodyName(): string {
+    return `the body of ${this.place.kind.noun} ${this.name}`;
+  }
+
+  /** Outcome of a loss. A body may have had effects by then. */
+  get #outcome(): Outcome {
+    return this.#hasBody ? 'unknown' : 'not-applied';
+  }
+
+  #warnIfStuck(): void {
+    const { client, kind } = this.place;
+    const ofLeader = isConclaveError(this.#end, kind.lost) ? 'so this process does not campaign again' : 'so no other process can lead';
+    const effect = kind === electionKind ? ofLeader : 'and may run beside that of the next holder';
+    this.#endStuckWarning = warnIfStuck(client.runtime, this.#bodyName, effect);
   }
 
   #reason(): ConclaveError {
@@ -262,7 +309,10 @@ export class Held implements AsyncDisposable {
     const { kind, client, key: own } = this.place;
     const cause = new ConclaveError({ code: 'client-closed', message: 'the client is closed', outcome: 'not-applied' });
     this.interrupt(
-      withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: the client closes`, cause), this.#takenAt),
+      withCaller(
+        recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: the client closes`, cause, this.#outcome),
+        this.#takenAt,
+      ),
     );
     if (this.#hasBody) return;
     this.leave().catch((error: unknown) => {
@@ -288,7 +338,7 @@ export class Held implements AsyncDisposable {
   #lossBecause(why: string, cause?: unknown): ConclaveError {
     const { kind, key: own } = this.place;
     // The consequences of a loss appear elsewhere in the program, so the error includes where the place was taken.
-    return withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: ${why}`, cause), this.#takenAt);
+    return withCaller(recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${own}: ${why}`, cause, this.#outcome), this.#takenAt);
   }
 
   #warnOfLoss(err: ConclaveError): void {

@@ -31,7 +31,7 @@ export function askerFields(client: Namespace): string {
   if (fields === undefined) {
     const process = processOf(client);
     // The version is left out, because every lock would pay for its bytes.
-    fields = process === undefined ? '' : `,${JSON.stringify(process, ['application', 'host', 'pid']).slice(1, -1)}`;
+    fields = process === undefined ? '' : `,${JSON.stringify(process, ['application', 'host', 'pid', 'user']).slice(1, -1)}`;
     processFields.set(client, fields);
   }
   if (fields === '') return '';

@@ -9,6 +9,7 @@ import { type Target, timeoutError } from './target.ts';
  */
 export class Scope {
   readonly #target: Target;
+  readonly #hasTimeout: boolean;
   readonly #undo: (() => void)[] = [];
   /** Created on first use, because an AbortController costs as much as a request. */
   #controller: AbortController | undefined;
@@ -18,6 +19,7 @@ export class Scope {
   constructor(target: Target, signal?: AbortSignal, timeoutMs?: number) {
     const { client, kind, name } = target;
     this.#target = target;
+    this.#hasTimeout = Number.isFinite(timeoutMs);
     if (signal !== undefined) {
       this.#follow(signal, (reason) => recipeError('cancelled', `waiting for ${kind.noun} ${name} was cancelled`, reason));
     }
@@ -54,10 +56,11 @@ export class Scope {
   /** Makes a drain wait until the returned function is called. Ends the scope if the drain gives up on it. */
   holdDrain(): () => void {
     const { client, kind, name } = this.#target;
-    return waitBeforeDrained(client, `a call that waits for ${kind.noun} ${name}`, () => {
+    const cancel = (): void => {
       const message = `the client has drained while waiting for ${kind.noun} ${name}, so the body did not run`;
       this.#end(new ConclaveError({ code: 'client-closed', message, outcome: 'not-applied' }));
-    });
+    };
+    return waitBeforeDrained(client, `a call that waits for ${kind.noun} ${name}`, { cancel, hasTimeout: this.#hasTimeout });
   }
 
   /** Also ends the scope when the lease ends. */
