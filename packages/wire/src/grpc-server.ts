@@ -135,7 +135,9 @@ class GrpcJsServer implements GrpcServer {
         resolve();
       });
       for (const call of [...this.#calls]) if (this.#routes.get(call.path)?.kind === 'stream') call.end(StatusCode.UNAVAILABLE, reason);
-      this.#server.tryShutdown(() => {
+      // Since Node 24, grpc-js calls back while calls are still running, so only the sockets tell when they have ended.
+      this.#server.tryShutdown(() => undefined);
+      void Promise.all([...this.#sockets].map((socket) => new Promise((closed) => socket.once('close', closed)))).then(() => {
         timer.cancel();
         resolve();
       });
