@@ -1,6 +1,7 @@
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { VirtualRuntime } from '@conclave/testing';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { LastGood } from './last-good.ts';
@@ -37,4 +38,12 @@ test('continues without a file that cannot be read or written, and logs warnings
   state.save('x');
   await state.saved();
   expect(warnings).toEqual([expect.stringContaining('cannot be read'), expect.stringContaining('cannot be saved')]);
+});
+
+test('holds virtual time until the file is written', async () => {
+  const path = join(dir, 'state.json');
+  const virtual = new VirtualRuntime();
+  new LastGood(path, virtual).save('state');
+  await virtual.advance(1);
+  expect(readFileSync(path, 'utf8')).toBe('state');
 });

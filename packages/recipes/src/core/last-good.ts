@@ -59,7 +59,7 @@ export class LastGood {
    */
   save(state: string | Iterable<string>): void {
     this.#next = typeof state === 'string' ? [state] : state;
-    this.#saving ??= this.#saveAll();
+    this.#saving ??= holdingTime(this.#runtime, this.#saveAll());
   }
 
   /** Resolves when everything has been saved, or has failed to. */
