@@ -36,6 +36,12 @@ describe.each(['inline', 'worker'] as const)('NodeDisk in flush mode %s', (flush
     expect((fs.statSync(join(dir, 'f')).mode & 0o777).toString(8)).toBe('600');
   });
 
+  test('closes a file that its user has left open', async () => {
+    const file = await disk.create(join(dir, 'f'));
+    await disk.close();
+    await expect(file.size()).rejects.toMatchObject({ code: 'EBADF' });
+  });
+
   test('completes flushes in the order of the calls', async () => {
     const files = await Promise.all(['a', 'b', 'c'].map((name) => disk.create(join(dir, name))));
     const done: number[] = [];

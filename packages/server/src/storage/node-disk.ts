@@ -29,6 +29,8 @@ interface Write {
 /** The file system of this machine. */
 export class NodeDisk implements Disk {
   readonly #runtime: NodeDiskOptions['runtime'];
+  /** Keeps open files from the garbage collector, which since Node 25 ends the process when it finds one. */
+  readonly #handles = new Set<fs.promises.FileHandle>();
   #mode: FlushMode;
   #worker: FlushWorker | undefined;
   /** Moving average of the time that a flush takes on the calling thread. */
@@ -75,14 +77,18 @@ export class NodeDisk implements Disk {
     await syncDirectory(path);
   }
 
-  /** Ends the worker, if there is one. All files must be closed before. */
+  /** Ends the worker, if there is one, and closes the files that a failed or interrupted operation has left open. */
   async close(): Promise<void> {
     await this.#worker?.close();
+    for (const handle of this.#handles) await handle.close();
+    this.#handles.clear();
   }
 
   async #openFile(path: string, flags: number): Promise<DiskFile> {
     const noFollow = fs.constants.O_NOFOLLOW ?? 0;
     const handle = await fs.promises.open(path, fs.constants.O_RDWR | noFollow | flags, 0o600);
+    for (const earlier of this.#handles) if (earlier.fd === -1) this.#handles.delete(earlier);
+    this.#handles.add(handle);
     return new NodeFile(dirname(path), handle, (offset, bytes, done, isBusy) => this.#flush(handle.fd, { offset, bytes, isBusy }, done));
   }
 
