@@ -1,11 +1,13 @@
-// Programs in special environments: with fake timers, bundled into one file, and without the dependencies of unused recipes.
-import { mkdtempSync, rmSync } from 'node:fs';
-import { join } from 'node:path';
+// Programs in special environments: with fake timers, bundled, with linked packages, and without the dependencies of unused recipes.
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { join, resolve } from 'node:path';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
+import { newSecret } from '@conclave/server/internal/secret';
+import { freePort, ScratchDir } from '@conclave/testkit';
 import { build } from 'esbuild';
 import { afterEach, expect, test, vi } from 'vitest';
-import { run } from '../package/program.ts';
+import { run, withModuleHook } from '../package/program.ts';
 
 afterEach(() => void vi.useRealTimers());
 
@@ -55,15 +57,44 @@ test('a server writes to its data dir from a CommonJS bundle', async () => {
 });
 
 /** Module hook that rejects imports of packages that only some recipes need. */
-const hook = `export async function resolve(name, context, next) {
+const hook = `export function resolve(name, context, next) {
   if (['yaml', 'cborg', 'croner', 'dotenv', '@cfworker', 'undici', '@openfeature', '@grpc'].includes(name.split('/')[0])) throw new Error(name + ' is loaded');
   return next(name, context);
 }`;
-const refusing = `import { register } from 'node:module'; register(${JSON.stringify(`data:text/javascript,${encodeURIComponent(hook)}`)});`;
 
 test('importing lock() does not load the dependencies of other recipes', async () => {
   const load = async (text: string): Promise<string> =>
-    run(process.execPath, ['--import', `data:text/javascript,${encodeURIComponent(refusing)}`, '--input-type=module', '--eval', text]);
+    run(process.execPath, [...withModuleHook(hook), '--input-type=module', '--eval', text]);
   expect(await load(`import { lock } from '@conclave/recipes'; console.log(typeof lock);`)).toBe('function\n');
   await expect(load(`import 'yaml';`)).rejects.toThrow('yaml is loaded');
+});
+
+test('members flush and hash on their threads under --input-type=module', async () => {
+  using dir = new ScratchDir('one-liner');
+  const text = `
+    import { connect } from '@conclave/sdk';
+    import { startCluster } from '@conclave/server';
+    const cluster = await startCluster({ dataDir: ${JSON.stringify(dir.path)} });
+    const client = await connect({ endpoints: 'memory', transport: cluster.members[0].transport, deadlineMs: 60_000 });
+    await client.users.add('ann', { password: 'secret' });
+    await Promise.all(Array.from({ length: 32 }, (_, at) => client.put('key' + at, 'x'.repeat(8_000))));
+    await client.close();
+    await cluster.close();
+    console.log('written');`;
+  expect(await run(process.execPath, ['--input-type=module', '--eval', text])).toBe('written\n');
+});
+
+test('the command writes into a pipe while its dependencies are links', async () => {
+  using dir = new ScratchDir('linked');
+  const modules = join(dir.path, 'node_modules');
+  mkdirSync(modules);
+  for (const name of readdirSync('node_modules'))
+    if (name !== '@conclave') symlinkSync(resolve('node_modules', name), join(modules, name), 'junction');
+  cpSync('packages', join(modules, '@conclave'), { recursive: true, filter: (path) => !/(src|cjs|\.ts|\.map)$/.test(path) });
+  const conclave = (...words: string[]): Promise<string> =>
+    run(process.execPath, [join(modules, '@conclave/cli/bin/conclave.js'), ...words]);
+  const secretFile = join(dir.path, 'secret');
+  writeFileSync(secretFile, newSecret(Date.now()), { mode: 0o600 });
+  const url = `127.0.0.1:${await freePort()}`;
+  await expect(conclave('locks', '--secret-file', secretFile, '--url', url, '--timeout', '200ms')).rejects.toThrow('exited with code 4');
 });

@@ -3,16 +3,14 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer } from '@conclave/server';
 import { expect, test } from 'vitest';
-import { run } from './program.ts';
+import { run, withModuleHook } from './program.ts';
 
 /** Module hook that prints the URL of every module that Node loads. */
 const hook = `import { writeSync } from 'node:fs';
-export async function load(url, context, next) {
+export function load(url, context, next) {
   writeSync(1, 'loaded ' + url + '\\n');
   return next(url, context);
 }`;
-const asUrl = (text: string): string => `data:text/javascript,${encodeURIComponent(text)}`;
-const naming = `import { register } from 'node:module'; register(${JSON.stringify(asUrl(hook))});`;
 
 test('a service that reads its settings at startup loads fewer than 30 files of the packages', async () => {
   await using server = await startServer({ listen: '127.0.0.1:0' });
@@ -24,7 +22,7 @@ test('a service that reads its settings at startup loads fewer than 30 files of 
     const settings = await config(client, 'cart', { schema, defaults: { limit: 10 } });
     console.log(settings.value.limit);
     await client.close();`;
-  const output = await run(process.execPath, ['--import', asUrl(naming), '--input-type=module', '--eval', service]);
+  const output = await run(process.execPath, [...withModuleHook(hook), '--input-type=module', '--eval', service]);
   expect(output).toMatch(/^10$/m);
   const loaded = output.match(/^loaded file:.*\/packages\/\w+\/dist\/.*$/gm) ?? [];
   expect(loaded).toContainEqual(expect.stringMatching(/\/recipes\/dist\/index\.js$/));

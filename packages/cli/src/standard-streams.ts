@@ -1,4 +1,4 @@
-import { fstatSync, type Stats, write, writeSync } from 'node:fs';
+import { type BigIntStats, fstatSync, write, writeSync } from 'node:fs';
 import { Writable } from 'node:stream';
 import { setTimeout } from 'node:timers';
 import { isatty } from 'node:tty';
@@ -12,16 +12,24 @@ const retryMs = 5;
  */
 export function replaceStandardStreams(): void {
   if (process.platform === 'win32') return;
-  const out = fstatSync(1);
-  const err = fstatSync(2);
+  const out = statsOf(1);
+  const err = statsOf(2);
   const stdout = streamOf(1, out);
-  const isShared = isPipe(err) && err.ino !== 0 && err.ino === out.ino && err.dev === out.dev;
+  const isShared = isPipe(err) && err.ino !== 0n && err.ino === out.ino && err.dev === out.dev;
   const stderr = isShared ? inOrderWith(stdout) : streamOf(2, err);
   if (!isatty(1)) Object.defineProperty(process, 'stdout', { value: stdout });
   if (!isatty(2)) Object.defineProperty(process, 'stderr', { value: stderr });
 }
 
-function streamOf(fd: number, stats: Stats): Writable {
+/**
+ * Returns the status of a descriptor that may be a pipe. Without `bigint`, the result would stay in a buffer that Node's `realpathSync`
+ * reads. That would then stop resolving links, and load a linked package under two paths.
+ */
+export function statsOf(fd: number): BigIntStats {
+  return fstatSync(fd, { bigint: true });
+}
+
+function streamOf(fd: number, stats: BigIntStats): Writable {
   return new Writable({
     writev(chunks, done) {
       const bytes = Buffer.concat(chunks.map(({ chunk }) => chunk));
@@ -41,7 +49,7 @@ function inOrderWith(stream: Writable): Writable {
   });
 }
 
-function isPipe(stats: Stats): boolean {
+function isPipe(stats: BigIntStats): boolean {
   return stats.isFIFO() || stats.isSocket();
 }
 

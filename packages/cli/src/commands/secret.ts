@@ -1,7 +1,8 @@
-import { fchmodSync, fstatSync } from 'node:fs';
+import { fchmodSync } from 'node:fs';
 import type { Command } from '../command.ts';
 import { Failure } from '../failure.ts';
 import type { Terminal } from '../output/terminal.ts';
+import { statsOf } from '../standard-streams.ts';
 
 export const secret: Command = {
   name: 'secret',
@@ -28,10 +29,11 @@ export const secret: Command = {
 function makeOutputPrivate(terminal: Terminal): void {
   const fd = terminal.host.stdoutDescriptor;
   if (fd === undefined || process.platform === 'win32') return;
-  const file = fstatSync(fd);
-  if (!file.isFile() || (file.mode & (file.size === 0 ? 0o077 : 0o007)) === 0) return;
+  const file = statsOf(fd);
+  const mode = Number(file.mode);
+  if (!file.isFile() || (mode & (file.size === 0n ? 0o077 : 0o007)) === 0) return;
   try {
-    fchmodSync(fd, file.mode & 0o700);
+    fchmodSync(fd, mode & 0o700);
   } catch {
     const cure = 'Write to a file that you own, or take their access away with "chmod go= FILE" as its owner.';
     throw new Failure('failed', 'others can read the output file, and it cannot be made private, so no secret was written', cure);

@@ -30,8 +30,8 @@ export const maxWaitingPerAddress = 1_000;
 const maxWaiting = 10_000;
 
 const workerSource = `
-const { parentPort, workerData } = require('node:worker_threads');
-const { hashSync } = require('node:module').createRequire(workerData)('bcryptjs');
+const { parentPort, workerData } = process.getBuiltinModule('node:worker_threads');
+const { hashSync } = process.getBuiltinModule('node:module').createRequire(workerData)('bcryptjs');
 parentPort.on('message', ({ password, salt }) => parentPort.postMessage(hashSync(password, salt)));
 `;
 

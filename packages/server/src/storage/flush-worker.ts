@@ -10,11 +10,11 @@ const failed = 2;
 /** Size of the shared memory for the bytes of a flush. A longer flush is written in pieces, and synced after the last. */
 const sharedBytes = 2 * 1024 * 1024;
 
-// CommonJS in a string, so that the worker needs no file, neither in the sources nor in a bundle. File descriptors belong to the
-// process, so this thread can flush files that another thread has opened.
+// A string, so that the worker needs no file, neither in the sources nor in a bundle. Node's flags decide whether it runs as an ES
+// module. File descriptors belong to the process, so this thread can flush files that another thread has opened.
 const source = `
-const { parentPort, workerData: { state, request, shared } } = require('node:worker_threads');
-const fs = require('node:fs');
+const { parentPort, workerData: { state, request, shared } } = process.getBuiltinModule('node:worker_threads');
+const fs = process.getBuiltinModule('node:fs');
 function flush(fd, offset, length, isLast) {
   try {
     let written = 0;
@@ -65,7 +65,8 @@ export class FlushWorker {
   #failure: Error | undefined;
 
   constructor() {
-    this.#worker = new Worker(source, { eval: true, workerData: { state: this.#state, request: this.#request, shared: this.#shared } });
+    const workerData = { state: this.#state, request: this.#request, shared: this.#shared };
+    this.#worker = new Worker(source, { eval: true, workerData, execArgv: [], name: 'flush' });
     this.#worker.on('message', ({ message, code, syscall }: Failure) =>
       this.#complete(Object.assign(new Error(message), { code, syscall })),
     );
