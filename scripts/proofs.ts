@@ -74,7 +74,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     {
       name: 'upgrade',
       args: [...onSources, 'test/upgrade/main.ts'],
-      whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', 'e1cadc5+825d2c1', '07f0b86', 'bc72502', '825d2c1'],
+      whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', 'e1cadc5+825d2c1', '07f0b86', 'bc72502', '825d2c1', 'ac16f633', '00a60365'],
     },
     { name: 'fleets of two releases', args: proofs, paths: ['test/upgrade/'] },
     { name: 'interop', args: proofs, paths: ['test/interop/'] },
@@ -129,7 +129,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     {
       name: 'package',
       args: [...onSources, 'test/package/main.ts'],
-      whole: [...onSources, 'test/package/main.ts', '--nodes', '20,22,24'],
+      whole: [...onSources, 'test/package/main.ts', '--nodes', '20,22,24,26'],
     },
   ],
   alone: [

@@ -4,8 +4,7 @@ function all(wrong: string, tests: readonly (readonly [file: string, test: strin
   return tests.map(([file, test]) => ({ file, test, wrong }));
 }
 
-/** Tests of ac16f633 that must fail today, because they assert a wrong result. A changed default does not belong here. */
-export const differences: readonly Difference[] = [
+const correctedIn030: readonly Difference[] = [
   {
     file: 'packages/recipes/src/followers-warnings.test.ts',
     test: 'is named in a warning after 30 s without the store, and does not hide a missing permission',
@@ -93,7 +92,13 @@ export const differences: readonly Difference[] = [
   ]),
 ];
 
-/** Titles of tests of ac16f633 that are not run, because they can fail on any release. Today's suite has them without the race. */
+/** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
+export const differencesByRelease: Readonly<Record<string, readonly Difference[]>> = {
+  ac16f633: correctedIn030,
+  '00a60365': [],
+};
+
+/** Titles of earlier tests that are not run, because they can fail on any release. Today's suite has them without the race. */
 export const racing: readonly string[] = [
   // Expects a write to be stored before a command that was started at the same moment has read.
   'shows who is missing at a barrier, and refuses to remove one in use',

@@ -3,8 +3,13 @@ import { promisify } from 'node:util';
 
 const timeoutMs = 300_000;
 
-/** Runs the built command `conclave`, and returns its output. Rejects if it fails. It uses no hook, because scenarios run concurrently. */
-export async function command(...words: readonly string[]): Promise<string> {
-  const env = { PATH: process.env['PATH'] };
-  return (await promisify(execFile)(process.execPath, ['packages/cli/bin/conclave.js', ...words], { env, timeout: timeoutMs })).stdout;
+type Command = (...words: readonly string[]) => Promise<string>;
+
+/** Returns a function that runs a script, and returns its output or rejects. It uses no hook, because scenarios run concurrently. */
+export function commandOf(script: string): Command {
+  const options = { env: { PATH: process.env['PATH'] }, timeout: timeoutMs };
+  return async (...words) => (await promisify(execFile)(process.execPath, [script, ...words], options)).stdout;
 }
+
+/** Runs the built command `conclave`. */
+export const command: Command = commandOf('packages/cli/bin/conclave.js');

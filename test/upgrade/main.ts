@@ -25,6 +25,7 @@ import { buildRelease, entryVersionIn, type Release } from './release.ts';
 const oldest = '25cf86d';
 /** The releases of the entry version before this one. */
 const neighbours = 'e1cadc5+825d2c1';
+const latest = '00a60365';
 const isSample = process.argv.length === 2;
 const current: Release = { name: 'this checkout', script: serverScript(), entryVersion: entryVersionIn() };
 const patienceMs = 60_000;
@@ -298,5 +299,5 @@ async function prove(commits: string): Promise<void> {
 }
 
 // Two at a time: most of the time is spent waiting.
-const waiting = isSample ? [oldest, neighbours] : process.argv.slice(2);
+const waiting = isSample ? [oldest, neighbours, latest] : process.argv.slice(2);
 while (waiting.length > 0) await Promise.all(waiting.splice(0, 2).map(prove));

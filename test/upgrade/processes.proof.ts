@@ -1,4 +1,4 @@
-// Real processes of the last release and of today share a schedule, a lock, a service and shards, through an update and its rollback.
+// Real processes of an earlier release and of today share a schedule, a lock, a service and shards, through an update and its rollback.
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { rmSync, writeFileSync } from 'node:fs';
@@ -6,10 +6,9 @@ import { dirname, join } from 'node:path';
 import { type Finding, operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer } from '@conclave/testkit';
-import { expect, onTestFinished, test } from 'vitest';
+import { test } from 'vitest';
 import { buildRecipes } from './release.ts';
 
-const commit = 'ac16f633';
 const patienceMs = 120_000;
 const moreExports = "export { shards } from '@conclave/recipes/kit'; export { operations } from '@conclave/recipes/operations';";
 
@@ -48,9 +47,9 @@ process.send('ready');
 
 type Release = 'old' | 'new';
 
-test(`processes of ${commit} and of today run no time twice, hold a lock one at a time, find each other, and give no finding`, async ({
-  skip,
-}) => {
+const title = 'processes of %s and of today run no time twice, hold a lock one at a time, find each other, and give no finding';
+
+test.concurrent.for(['ac16f633', '00a60365'])(title, async (commit, { skip, expect, onTestFinished }) => {
   const dir = dirname((await buildRecipes(commit, moreExports)) ?? skip(`the checkout lacks ${commit}`));
   const program = join(dir, 'member.mjs');
   writeFileSync(program, member);
@@ -118,4 +117,4 @@ test(`processes of ${commit} and of today run no time twice, hold a lock one at 
   expect(all.map(({ second }) => second)).toEqual(all.map((_, at) => (all[0]?.second ?? 0) + at));
   expect(new Set(all.map(({ by }) => by))).toEqual(new Set(['old', 'new']));
   expect((await client.get('counter'))?.value).toBe('24');
-}, 600_000);
+});

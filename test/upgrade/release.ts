@@ -31,7 +31,22 @@ export async function buildRelease(commit: string): Promise<Release | undefined>
   return { name: commit, script, entryVersion };
 }
 
-/** Releases whose applications must share a store with today's. */
+/** Builds the command `conclave` of a commit that has `serve`, and returns its path. Returns undefined if the checkout lacks the commit. */
+export async function buildCommand(commit: string): Promise<string | undefined> {
+  const dir = unpack(commit, 'command');
+  if (dir === undefined) return undefined;
+  const buildProgram = async (name: string, path: string): Promise<string> => {
+    const folder = join(dir, 'tree', 'packages', name);
+    const outfile = join(folder, 'dist', `${path}.js`);
+    const banner = { js: "const require = process.getBuiltinModule('node:module').createRequire(import.meta.url);" };
+    await bundle({ entryPoints: [join(folder, 'src', `${path}.ts`)], outfile, banner });
+    return outfile;
+  };
+  await buildProgram('server', 'serve/backup-process/main');
+  return await buildProgram('cli', 'main');
+}
+
+/** Releases from before the operations, whose records name no process. */
 export const recipeReleases: readonly string[] = ['e1cadc5', '5237666'];
 
 /** The SDK's `connect` and the recipes of a commit, with today's types. */

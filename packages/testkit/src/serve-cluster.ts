@@ -126,6 +126,8 @@ export class ServeMachine implements AsyncDisposable {
   readonly dataDir: string;
   readonly secretFile: string;
   readonly peersFile: string;
+  /** Command of another release, for the next start. */
+  script: string | undefined;
   readonly #options: MachineOptions;
   #process: RunningProcess | undefined;
   #isRunning = false;
@@ -196,7 +198,13 @@ export class ServeMachine implements AsyncDisposable {
       version: etcdApiVersion,
       environment: this.#options.environment,
       choosePort: () => Promise.resolve(this.#options.port),
-      command: (_dataDir: string, _port: number, flags: readonly string[]) => [process.execPath, conclaveScript, 'serve', ...own, ...flags],
+      command: (_dataDir: string, _port: number, flags: readonly string[]) => [
+        process.execPath,
+        this.script ?? conclaveScript,
+        'serve',
+        ...own,
+        ...flags,
+      ],
       ready: () => Promise.resolve(),
     };
     const flags = [...args, ...this.#options.args];
