@@ -2,8 +2,9 @@
 import { execFile } from 'node:child_process';
 import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
+import { buffer } from 'node:stream/consumers';
 import { parseEnv, promisify } from 'node:util';
-import { lock } from '@conclave/recipes';
+import { lock, register } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { etcdBinary, ScratchDir } from '@conclave/testkit';
@@ -82,6 +83,52 @@ onEveryTarget('conclave access', (target) => {
     test('warns about a user of the same name, which keeps its wider role', async () => {
       await inProcess(['users', 'add', 'legacy', '--role', 'root'], { url: rootUrl(), stdin: 'secret' }).ended;
       expect((await run('access add legacy --read-only')).stderr).toContain('users remove legacy');
+    });
+
+    test('gives a generated password the cheapest hash where the server takes one, and never the empty password', async () => {
+      const url = (await run('access add cheap')).stdout.trim();
+      await lockThrough(url, 'cheap/1');
+      const credentials = { username: 'cheap', password: '' };
+      await expect(connect({ endpoints: target.server.address, credentials })).rejects.toMatchObject({ code: 'authentication-failed' });
+      await using root = await connect(rootUrl());
+      const member = root.maintenance.at(target.server.address);
+      const isOld = (await member.status()).version.startsWith('3.4.');
+      // Hashes that etcd makes itself begin with $2a$.
+      expect(/cheap..\$2b\$04\$/s.test((await buffer(member.snapshot())).toString('latin1'))).toBe(!isOld);
+    });
+
+    test('suggests no removal of a user that may serve another namespace', async () => {
+      const production = await run('access add till --read-only --namespace production');
+      expect(production.stderr).not.toContain('another');
+      const staging = await run('access add till --read-only --namespace staging');
+      expect(staging.stderr).toContain('belongs to another service or namespace');
+      expect(staging.stderr).not.toMatch(/remove|warning/);
+      expect((await run('access add till --read-only')).stderr).not.toContain('remove');
+      expect((await run('access add legacy --read-only --namespace staging')).stderr).toMatch(/perhaps for another namespace\n$/);
+    });
+
+    test('names the processes that still use a login before it removes that', async () => {
+      const start = (url: string, host: string) => connect(url.trim(), { identity: { application: 'post', host, pid: 7 } });
+      const oldUrl = (await run('access add post')).stdout;
+      await using holder = await start(oldUrl, 'old-holder');
+      await using instance = await start(oldUrl, 'old-instance');
+      await using updated = await start((await run('access rotate post')).stdout, 'updated');
+      await using _own = await lock(updated, 'post/1');
+      const planOf = async (line: string): Promise<string> => {
+        const { stdout, stderr } = await run(`${line} --dry-run`);
+        return stdout + stderr;
+      };
+      expect(await planOf('access rotate post --finish')).toMatch(/No process was seen to log in as post\..*Not seen are/s);
+
+      await using _held = await lock(holder, 'post/2');
+      await using _registered = await register(instance, 'post', { address: 'old-instance:80', drainMs: 0 });
+      const earlier = JSON.stringify({ kind: 'lock', application: 'post', host: 'earlier-release', pid: 8 });
+      const lease = await updated.lease.grant({ ttlSeconds: 60 });
+      await updated.put(`post/3/${lease.id.toString(16)}`, earlier, { lease });
+      const plan = await planOf('access rotate post --finish');
+      expect(plan).toMatch(/still log in as post,.*old-instance +7.*old-holder +7.*is unknown.*earlier-release +8/s);
+      expect(plan).not.toContain('updated');
+      expect(await planOf('access remove post')).toContain('updated');
     });
 
     test('asks before it replaces a file, and adds no user without a yes', async () => {

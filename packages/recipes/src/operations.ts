@@ -214,7 +214,6 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   const services = new ServiceOperations(operator);
   const parts = {
     cluster: new ClusterOperations(client, isClient(whole) ? whole : undefined, asksServe),
-    access: new AccessOperations(client, isClient(whole) ? whole : undefined),
     locks: new LockOperations(operator),
     semaphores: new SemaphoreOperations(operator),
     leaders: new LeaderOperations(operator),
@@ -245,7 +244,8 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   };
   const doctor = new DoctorOperations(client, parts);
   const apps = new AppOperations(client, doctor, parts.changes);
-  return { ...parts, doctor, apps, names: new NameOperations(client, apps) };
+  const access = new AccessOperations(client, isClient(whole) ? whole : undefined, (request) => doctor.survey(request));
+  return { ...parts, access, doctor, apps, names: new NameOperations(client, apps) };
 }
 
 function isClient(given: Namespace): given is Client {

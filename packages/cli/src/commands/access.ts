@@ -12,6 +12,8 @@ import { isEnabled } from './users.ts';
 const nameArgument = { '<name>': { help: 'Name of the service or person', parse: parseAccountName } };
 const filesOption = { '--files <folder>': 'Also write the login and the authority to files, for etcdctl and other languages' };
 
+const processesShownMax = 20;
+
 interface AddInput {
   readonly name: string;
   readonly env?: string[];
@@ -63,12 +65,7 @@ const add: Command<AddInput> = {
       );
       cli.show({ ...data, url: null, files: [] }, false);
     } else await handOver(result, login ?? (await ServiceLogin.prepare(cli, name, files)), cli);
-    if (result.credentials !== null && result.credentials.username !== name)
-      cli.terminal.warn(
-        cli.withConnection(
-          `the user "${name}" exists already, and keeps its own roles. If the new URL replaces it, run: conclave users remove ${shellWord(name)}`,
-        ),
-      );
+    if (result.credentials !== null && result.credentials.username !== name) await explainNamesake(result.access, cli);
     if ((await isEnabled(cli)) === false)
       cli.terminal.warn(cli.withConnection('authentication is off, so any client may still do anything: run "conclave auth enable"'));
   },
@@ -104,7 +101,7 @@ const rotate: Command<{ name: string; finish?: boolean; files?: string }> = {
         'conflict',
         `the password of "${name}" is being rotated already, to the user "${newest}"`,
         `Once its URL is deployed, run: conclave access rotate ${shellWord(name)} --finish`,
-        `If that URL is lost, start again after: conclave users remove ${shellWord(newest)}`,
+        `If that URL was lost before any process got it, start again after: conclave users remove ${shellWord(newest)}`,
       );
     const login = await ServiceLogin.prepare(cli, name, files);
     if (cli.isDryRun(`This adds another user with the role of "${name}".`, { access: before })) return;
@@ -125,7 +122,7 @@ const remove: Command<{ name: string }> = {
     const { access } = await cli.operations();
     const before = await access.get(name, cli.request);
     const plan = [`This removes the access of "${name}". Its clients are refused from then on.`, detailsOf(before)];
-    if (!(await cli.confirm('Remove it?', plan, { access: before }))) return;
+    if (!(await confirmRemoval(cli, plan, { access: before, users: before.users }))) return;
     await access.remove(name, cli.request);
     cli.show({ name }, `Removed the access of "${name}".`);
   },
@@ -185,9 +182,51 @@ async function finishRotation(before: Access, cli: Context): Promise<void> {
   if (users.length < 2) return cli.show({ access: before }, `The password of "${name}" is not being rotated, so nothing was changed.`);
   const old = users.slice(0, -1).join(', ');
   const plan = `This removes the user ${old}, and keeps ${users.at(-1)}. Clients with the old URL are refused from then on.`;
-  if (!(await cli.confirm('Remove it?', plan, { access: before }))) return;
+  if (!(await confirmRemoval(cli, plan, { access: before, users: users.slice(0, -1) }))) return;
   const after = await (await cli.operations()).access.finishRotation(name, cli.request);
   cli.show({ access: after }, `Removed the user ${old}.`);
+}
+
+/** Explains why a new user has a number. Users belong to the whole store, so the namesake may be the login of another namespace. */
+async function explainNamesake({ name, role }: Access, cli: Context): Promise<void> {
+  const { roles } = await (await cli.connect()).users.get(name, cli.request);
+  if (roles.some((one) => one.startsWith('access:')))
+    return cli.terminal.say(`The user "${name}" belongs to another service or namespace, and stays as it is.`);
+  const removal = `. Once no process logs in as "${name}" any more, run: conclave users remove ${shellWord(name)}`;
+  const advice = role === `access:${name}` ? cli.withConnection(removal) : ', perhaps for another namespace';
+  cli.terminal.warn(`the user "${name}" exists already, and keeps its own roles${advice}`);
+}
+
+/** Asks before users are removed, and shows the processes that still log in as them. */
+async function confirmRemoval(cli: Context, plan: View, { access, users }: { access: Access; users: readonly string[] }): Promise<boolean> {
+  const seen = await (await cli.operations()).access.processes(cli.request);
+  const processes = seen.processes.filter(({ user }) => user !== undefined && users.includes(user));
+  const unknown = seen.processes.filter(({ user }) => user === undefined);
+  const tableOf = (some: typeof processes): View => [
+    table(
+      ['APPLICATION', 'HOST', 'PID'],
+      some.slice(0, processesShownMax).map(({ application, host, pid }) => [application, host, `${pid}`]),
+      '',
+    ),
+    some.length > processesShownMax && `--json lists all ${some.length}.`,
+  ];
+  const login = users.join(' or ') || access.name;
+  const view = [
+    plan,
+    processes.length === 0
+      ? `No process was seen to log in as ${login}.`
+      : [`These processes still log in as ${login}, and would lose their locks and registrations:`, tableOf(processes)],
+    unknown.length > 0 && [
+      'The user of these processes is unknown, because they run 0.3.0 or older, or have no password:',
+      tableOf(unknown),
+    ],
+    'Not seen are processes that only read, wait for a schedule or have "identity: false", and other clients of etcd.',
+    seen.unread.length > 0 && `These areas could not be read: ${seen.unread.join(', ')}.`,
+  ];
+  const isAgreed = await cli.confirm('Remove it?', view, { access, processes, unknownProcesses: unknown });
+  if (isAgreed && processes.length > 0)
+    cli.terminal.warn(`the login ${login} is still in use, for example on ${processes[0]?.host}: deploy a working URL`);
+  return isAgreed;
 }
 
 function planOf({ access: { name, users }, granted, revoked }: AccessResult): View {

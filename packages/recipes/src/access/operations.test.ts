@@ -5,7 +5,8 @@ import { campaign, config, discover, flags, lead, lock, observe, once, register,
 import { barrier, counter, ids, latch, queue, rateLimit, readLock, semaphore, shards, writeLock } from '@conclave/recipes/kit';
 import { runCoordinator } from '@conclave/recipes/node-cron';
 import { type AccessOptions, operations } from '@conclave/recipes/operations';
-import { type Client, type Namespace, prefix } from '@conclave/sdk';
+import { type Client, connect, type Middleware, type Namespace, prefix } from '@conclave/sdk';
+import { startServer } from '@conclave/server';
 import { captureWarnings, eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { firstValueFrom } from 'rxjs';
@@ -312,4 +313,19 @@ test('the guide has the permissions that the recipes declare', async () => {
   const written = readFileSync(path, 'utf8').replace(/(?<=^\| recipe \|.*\n.*\n)(\|.*\n)*/m, () => rows.join(''));
   expect(written).toContain(rows.join(''));
   await expect(written).toMatchFileSnapshot(path);
+});
+
+test('sends the grants of a role together, so that clients with JWTs log in once and not for each grant', async () => {
+  await using server = await startServer();
+  const turns: number[] = [];
+  let turn = 0;
+  const count: Middleware = ({ method }, next) => {
+    if (method.endsWith('RoleGrantPermission')) turns.push(turn);
+    queueMicrotask(() => turn++);
+    next();
+  };
+  await using client = await connect({ endpoints: 'memory', transport: server.transport, middleware: [count] });
+  const { granted } = await operations(client).access.add('cart', { shared: ['orders'] });
+  expect(turns).toHaveLength(granted.length);
+  expect(new Set(turns).size).toBe(1);
 });

@@ -1,11 +1,15 @@
 import { randomBytes } from 'node:crypto';
 import { type Client, ConclaveError, isConclaveError, type Namespace, type Permission, prefix, type RequestOptions } from '@conclave/sdk';
+import { Fleet } from '../apps/fleet.ts';
 import { hasLoneSurrogate, nearest } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
+import type { ProcessInfo } from '../core/identity.ts';
 import type { KeyNeed } from '../core/key-needs.ts';
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { OperationTable, readTable } from '../core/operator.ts';
 import { aBoolean, type CallOptions, oneOf, requestOf, rule } from '../core/options.ts';
+import { holdingTime } from '../core/time.ts';
+import type { Survey } from '../doctor/survey.ts';
 import { type AccessKind, describeRole, needsOf } from './role.ts';
 import { scopeOf } from './scope.ts';
 
@@ -44,16 +48,26 @@ export interface AccessResult {
   readonly revoked: readonly string[];
 }
 
+interface NewPassword {
+  readonly password: string;
+  /** Missing unless the members are known to accept a hash, as etcd does since 3.5. */
+  readonly hash?: string;
+}
+
 /** Marks the roles that are managed here, so that those made by hand stay untouched. */
 const roleStart = 'access:';
 const nameCharactersMax = 200;
 /** Each name adds about 30 permissions, and each permission takes a request. */
 const namesMax = 100;
 const passwordBytes = 32;
+const bcryptCostMin = 4;
 /** Tells Conclave's server that a password is random, and needs no slow hash. */
 const passwordPrefix = 'cvpw1_';
-/** Number of users or roles that are read at a time. */
-const readsAtOnce = 32;
+/**
+ * Number of requests that are sent together. Each change outdates all JWTs, and makes etcd hash the passwords of pending logins again.
+ * Changes in a row would keep every client from logging in for longer than its leases last.
+ */
+const batchSize = 512;
 
 const aListOfNames = rule(
   `a list of up to ${namesMax} names`,
@@ -86,11 +100,13 @@ const addTable = new OperationTable<AccessOptions>('access.add', {
 export class AccessOperations {
   readonly #namespace: Namespace;
   readonly #whole: Client | undefined;
+  readonly #survey: (options: CallOptions) => Promise<Survey>;
 
   /** @internal */
-  constructor(namespace: Namespace, client: Client | undefined) {
+  constructor(namespace: Namespace, client: Client | undefined, survey: (options: CallOptions) => Promise<Survey>) {
     this.#namespace = namespace;
     this.#whole = client;
+    this.#survey = survey;
   }
 
   /** Returns the services and people that `add` has given access to this namespace. */
@@ -138,14 +154,15 @@ export class AccessOperations {
     const access = { name, ...describeRole(name, needs), role, users: before?.access.users ?? [] };
     if (checked.preview === true) return { access, credentials: null, ...changes };
 
+    const password = access.users.length > 0 ? undefined : await this.#newPassword(request);
     if (before === undefined) await roles.add(role, request);
     // Grants first, so that a running service never lacks a permission that it has both before and after.
-    for (const permission of toGrant) await roles.grantPermission(role, permission, request);
-    for (const { target } of toRevoke) await roles.revokePermission(role, target, request);
-    if (access.users.length > 0) return { access, credentials: null, ...changes };
+    await inBatches(toGrant, (permission) => roles.grantPermission(role, permission, request));
+    await inBatches(toRevoke, ({ target }) => roles.revokePermission(role, target, request));
+    if (password === undefined) return { access, credentials: null, ...changes };
     // Without a role, no earlier call has come as far as adding a user.
     const taken = before === undefined ? userNames : await this.#removeUnfinishedUser(access, userNames, request);
-    return { ...(await this.#addUser(access, taken, request)), ...changes };
+    return { ...(await this.#addUser(access, { taken, password }, request)), ...changes };
   }
 
   /**
@@ -161,7 +178,21 @@ export class AccessOperations {
       throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
     }
     const taken = await this.#removeUnfinishedUser(access, await this.#client.users.list(request), request);
-    return { ...(await this.#addUser(access, taken, request)), granted: [], revoked: [] };
+    const password = await this.#newPassword(request);
+    return { ...(await this.#addUser(access, { taken, password }, request)), granted: [], revoked: [] };
+  }
+
+  /**
+   * Returns the running processes that have a record in this namespace, and the areas that could not be read. For the command `conclave`.
+   *
+   * @hidden
+   */
+  async processes(options: CallOptions = {}): Promise<{ readonly processes: readonly ProcessInfo[]; readonly unread: readonly string[] }> {
+    const survey = await this.#survey(readTable.check(options));
+    return {
+      processes: [...new Fleet(survey).apps.values()].flatMap((app) => [...app.processes.values()].map(({ identity }) => identity)),
+      unread: [...survey.areas].flatMap(([area, { gap }]) => (gap === undefined || area === 'cluster' ? [] : area)),
+    };
   }
 
   /** Deletes all users but the newest, whose clients are refused from then on. Returns what is left. */
@@ -241,19 +272,31 @@ export class AccessOperations {
     return userNames;
   }
 
+  /** Makes a random password. Nobody can guess it, so it gets the cheapest hash, with which a whole fleet can log in within a TTL. */
+  async #newPassword(request: RequestOptions): Promise<NewPassword> {
+    const { maintenance, state, runtime } = this.#client;
+    const password = passwordPrefix + randomBytes(passwordBytes).toString('base64url');
+    const asked = state.endpoints.filter(({ failure }) => failure === undefined);
+    const answers = await Promise.allSettled(asked.map(({ address }) => maintenance.at(address).status(request)));
+    const takesHash = answers.every((one) => one.status === 'fulfilled' && !/^3\.[0-4]\./.test(one.value.version));
+    if (answers.length === 0 || !takesHash) return { password };
+    const { hashSync } = await holdingTime(runtime, import('bcryptjs'));
+    return { password, hash: hashSync(password, bcryptCostMin) };
+  }
+
   /** Adds the user with the next free number. A user of that name that was made by hand, or for another namespace, is skipped. */
   async #addUser(
     access: Access,
-    userNames: readonly string[],
+    { taken, password: { password, hash } }: { readonly taken: readonly string[]; readonly password: NewPassword },
     request: RequestOptions,
   ): Promise<Pick<AccessResult, 'access' | 'credentials'>> {
     const { name, role, users } = access;
     let number = numberOf(users.at(-1) ?? '', name) + 1;
-    while (userNames.includes(userOf(name, number))) number++;
+    while (taken.includes(userOf(name, number))) number++;
     const username = userOf(name, number);
-    const password = passwordPrefix + randomBytes(passwordBytes).toString('base64url');
     // Sends the password itself, because etcd takes a user that is added with only a hash to have the empty password.
     await this.#client.users.add(username, { password }, request);
+    if (hash !== undefined) await this.#client.users.changePasswordHash(username, hash, request);
     await this.#client.users.grantRole(username, role, request);
     return { access: { ...access, users: [...users, username] }, credentials: { username, password } };
   }
@@ -327,8 +370,13 @@ function undefinedIf(code: 'role-not-found' | 'user-not-found'): (error: unknown
   };
 }
 
-async function inBatches<Result>(names: readonly string[], read: (name: string) => Promise<Result>): Promise<Result[]> {
+async function inBatches<Item, Result>(items: readonly Item[], send: (item: Item) => Promise<Result>): Promise<Result[]> {
   const results: Result[] = [];
-  for (let at = 0; at < names.length; at += readsAtOnce) results.push(...(await Promise.all(names.slice(at, at + readsAtOnce).map(read))));
+  for (let at = 0; at < items.length; at += batchSize) {
+    const sent = items.slice(at, at + batchSize).map(send);
+    // No request may still be under way when the caller repeats a failed call.
+    await Promise.allSettled(sent);
+    results.push(...(await Promise.all(sent)));
+  }
   return results;
 }

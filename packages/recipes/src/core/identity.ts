@@ -9,6 +9,8 @@ export interface ProcessInfo {
   readonly pid: number;
   /** Version of the application. Missing if it is not known, and in the keys of locks and semaphores. */
   readonly applicationVersion?: string;
+  /** User as which its client has logged in. Missing without a password, and in the records of releases up to 0.3.0. */
+  readonly user?: string;
 }
 
 const nameCharactersMax = 255;
@@ -22,7 +24,7 @@ export function processOf(client: Namespace): ProcessInfo | undefined {
   const { env, argv, pid } = process;
   const application = identity?.application ?? (env['OTEL_SERVICE_NAME'] || env['npm_package_name'] || basename(argv[1] ?? 'node'));
   const info = { application: application.slice(0, nameCharactersMax), host: identity?.host ?? host, pid: identity?.pid ?? pid };
-  return withVersion(info, versionOf(identity));
+  return withDetails(info, versionOf(identity), client.context?.username);
 }
 
 function versionOf(identity: Identity | undefined): string | undefined {
@@ -32,17 +34,18 @@ function versionOf(identity: Identity | undefined): string | undefined {
   return identity?.version ?? ofTelemetry ?? (identity?.application === undefined ? env['npm_package_version'] : undefined);
 }
 
-function withVersion(info: ProcessInfo, version: unknown): ProcessInfo {
-  if (typeof version !== 'string' || version === '') return info;
-  return { application: info.application, host: info.host, pid: info.pid, applicationVersion: version.slice(0, nameCharactersMax) };
+function withDetails(info: { -readonly [Field in keyof ProcessInfo]: ProcessInfo[Field] }, version: unknown, user: unknown): ProcessInfo {
+  if (typeof version === 'string' && version !== '') info.applicationVersion = version.slice(0, nameCharactersMax);
+  if (typeof user === 'string' && user !== '') info.user = user.slice(0, nameCharactersMax);
+  return info;
 }
 
 /** Returns the process that a record of the store names in its fields `application`, `host` and `pid`, or null. */
 export function processIn(record: unknown): ProcessInfo | null {
-  const { application, host: name, pid, applicationVersion } = Object(record) as Partial<ProcessInfo>;
+  const { application, host: name, pid, applicationVersion, user } = Object(record) as Partial<ProcessInfo>;
   if (typeof application !== 'string' || typeof name !== 'string' || !Number.isSafeInteger(pid)) return null;
   const info = { application: application.slice(0, nameCharactersMax), host: name.slice(0, nameCharactersMax), pid: pid as number };
-  return withVersion(info, applicationVersion);
+  return withDetails(info, applicationVersion, user);
 }
 
 /** Returns a time of a record in the form of `toISOString`, or null if it is none. */

@@ -93,6 +93,15 @@ export class UserClient {
   }
 
   /**
+   * Replaces a user's password by its bcrypt hash. Check the version first: etcd 3.4 sets the empty password instead.
+   *
+   * @hidden
+   */
+  changePasswordHash(name: string, hash: string, options?: RequestOptions): Promise<void> {
+    return request(this.#engine, changePasswordProcedure, { name, hashedPassword: Buffer.from(hash).toString('base64') }, options);
+  }
+
+  /**
    * Grants a role to a user. Does not fail if the user already has it.
    *
    * @throws ConclaveError `user-not-found`, `role-not-found`, …
