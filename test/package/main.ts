@@ -1,6 +1,6 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
 // and the guide to embedding there; and from the release tarballs with pnpm, as the guide says.
-// Also follows the README in a fresh clone. `-- --nodes 20,22,24` repeats it with each of these Node versions, and adds
+// Also follows the README in a fresh clone. `-- --nodes 20,22,24,26` repeats it with each of these Node versions, and adds
 // yarn, an older pnpm, and npm 10, 11 and 12.
 import { deepEqual, match } from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
@@ -10,6 +10,7 @@ import { parseArgs } from 'node:util';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { run } from './program.ts';
+import { checkPrometheus } from './prometheus.ts';
 import { checkRelease, checkReleaseAtUrl } from './releases.ts';
 
 const { values } = parseArgs({ options: { nodes: { type: 'string' } } });
@@ -104,6 +105,8 @@ async function checkFile(): Promise<void> {
   await check('from the file: conclave-server --version', () => checkCommand(dir));
   await check('from the file: conclave dev, its page and a lock', () => checkByNpx(dir));
   for (const kind of ['nodenext', 'bundler', 'commonjs'] as const) await check(`strict TypeScript, ${kind}`, () => checkTypes(dir, kind));
+  const tsc = join(checkout, 'node_modules', '@typescript', 'native', 'bin', 'tsc');
+  await check('metrics with either client of Prometheus', () => checkPrometheus(dir, (name) => npm(dir, 'install', name), tsc));
   // Replaces the installation of Vitest in the project.
   symlinkSync(join(checkout, 'node_modules', 'vitest'), join(dir, 'node_modules', 'vitest'), 'junction');
   for (const node of await nodes()) {

@@ -55,7 +55,9 @@ export async function checkReleaseAtUrl(home: string): Promise<void> {
     const base = `http://127.0.0.1:${(files.address() as AddressInfo).port}`;
     await run(process.execPath, ['--import', 'tsx', 'scripts/release.ts', base, folder]);
     const shell = await projectFor(join(home, 'from-url'), 'pnpm@10');
-    await shell(`pnpm add ${['sdk', 'recipes', 'server'].map((name) => `${base}/conclave-${name}-${conclaveVersion}.tgz`).join(' ')} rxjs`);
+    await shell(
+      `pnpm add ${['sdk', 'recipes', 'server'].map((name) => `${base}/conclave-${name}-${conclaveVersion}.tgz`).join(' ')} rxjs@7`,
+    );
     await checkUnit(shell, 'node');
   } finally {
     files.close();

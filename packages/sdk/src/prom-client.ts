@@ -1,9 +1,12 @@
-import { Counter, Gauge, register as globalRegistry, Histogram, type Registry } from 'prom-client';
+import type { Counter, Gauge, Histogram, Registry } from 'prom-client';
+import { libraries } from '#prometheus';
 import type { ClientGauges, Metrics } from './metrics/metrics.ts';
 
 export interface PromMetricsOptions {
-  /** Registry for the metrics. Clients with the same registry share them. Default: the global registry of prom-client. */
-  readonly register?: Registry | undefined;
+  /** Registry for the metrics. Clients with the same registry share them. Default: the global registry of each installed package. */
+  readonly register?:
+    | { registerMetric(metric: never): void; getSingleMetric(name: string): unknown; metrics(): Promise<string> }
+    | undefined;
   /** Value of the label `client`, which distinguishes the clients of a registry. Default: `default`. */
   readonly client?: string | undefined;
   /**
@@ -14,7 +17,8 @@ export interface PromMetricsOptions {
 }
 
 /**
- * Exposes the measurements of a client as prom-client metrics. Gauges are computed when the registry is scraped; no timers run.
+ * Exposes the measurements of a client through `@prometheus-io/client`, or through `prom-client`, which is its earlier name.
+ * Gauges are computed when the registry is scraped; no timers run.
  * For clients with the same name, calls in flight are summed, and lag and slack show the worst value.
  *
  * | name, after `conclave_client_` | type      | labels              | meaning                                                |
@@ -54,8 +58,12 @@ export interface PromMetricsOptions {
  * ```
  */
 export function promMetrics(options: PromMetricsOptions = {}): Metrics {
-  const { register = globalRegistry, client = 'default', lockLabel = (name) => name.split('/', 1)[0] as string } = options;
-  const instruments = instrumentsOf(register);
+  const { register, client = 'default', lockLabel = (name) => name.split('/', 1)[0] as string } = options;
+  const library = libraries.find((one) => register instanceof one.Registry) ?? libraries[0];
+  if (library === undefined) throw new Error('promMetrics needs a client of Prometheus: install @prometheus-io/client or prom-client');
+  const instruments = instrumentsOf(library, (register as Registry | undefined) ?? library.register);
+  // Either package may be the one that the application serves, and the other only a dependency of a dependency.
+  if (register === undefined) for (const other of libraries.slice(1)) share(library.register, other.register);
   const own = { client };
   return {
     callEnded: (method, code, seconds) => instruments.rpcDuration.observe({ client, method, code }, seconds),
@@ -95,30 +103,40 @@ function fewLabels(): (label: string) => string {
   return (label) => (known.has(label) || (known.size < labelsMax && known.add(label)) ? label : 'other');
 }
 
+/** Adds our metrics of one registry to another, unless that has its own. */
+function share(from: Registry, to: Registry): void {
+  for (const { name } of from.getMetricsAsArray()) {
+    const metric = name.startsWith(prefix) ? from.getSingleMetric(name) : undefined;
+    if (metric !== undefined && to.getSingleMetric(name) === undefined) to.registerMetric(metric);
+  }
+}
+
+type Library = (typeof libraries)[number];
 type Instruments = ReturnType<typeof instrument>;
 
-const registered = new WeakMap<Registry, Instruments>();
+/** Instruments by their histogram of calls. */
+const registered = new WeakMap<object, Instruments>();
 
 /** Returns the instruments of the registry. Creates them on first use, and again after the registry was cleared. */
-function instrumentsOf(register: Registry): Instruments {
-  const known = registered.get(register);
-  if (known !== undefined && register.getSingleMetric(`${prefix}rpc_duration_seconds`) === known.rpcDuration) return known;
-  const made = instrument(register);
-  registered.set(register, made);
+function instrumentsOf(library: Library, register: Registry): Instruments {
+  const known = registered.get(register.getSingleMetric(`${prefix}rpc_duration_seconds`) ?? {});
+  if (known !== undefined) return known;
+  const made = instrument(library, register);
+  registered.set(made.rpcDuration, made);
   return made;
 }
 
-function instrument(register: Registry) {
+function instrument(library: Library, register: Registry) {
   const clients = new ObservedClients();
   const registers = [register];
   const counter = <Label extends string>(name: string, help: string, ...labels: readonly Label[]): Counter<Label | 'client'> =>
-    new Counter({ name: prefix + name, help, labelNames: ['client', ...labels], registers });
+    new library.Counter({ name: prefix + name, help, labelNames: ['client', ...labels], registers });
   const histogram = <Label extends string>(name: string, help: string, ...labels: readonly Label[]): Histogram<Label | 'client'> =>
-    new Histogram({ name: prefix + name, help, labelNames: ['client', ...labels], buckets, registers });
+    new library.Histogram({ name: prefix + name, help, labelNames: ['client', ...labels], buckets, registers });
   const duration = <Label extends string>(name: string, help: string, ...labels: readonly Label[]): Histogram<Label | 'client'> =>
-    new Histogram({ name: prefix + name, help, labelNames: ['client', ...labels], buckets: longBuckets, registers });
+    new library.Histogram({ name: prefix + name, help, labelNames: ['client', ...labels], buckets: longBuckets, registers });
   const level = <Label extends string>(name: string, help: string, label: Label): Gauge<Label | 'client'> =>
-    new Gauge({ name: prefix + name, help, labelNames: ['client', label], registers });
+    new library.Gauge({ name: prefix + name, help, labelNames: ['client', label], registers });
   const gauge = (name: string, help: string, read: (gauges: readonly ClientGauges[]) => number | undefined): void => {
     const collect = (): void => {
       made.reset();
@@ -127,7 +145,7 @@ function instrument(register: Registry) {
         if (value !== undefined) made.set({ client }, value);
       }
     };
-    const made: Gauge<'client'> = new Gauge({ name: prefix + name, help, labelNames: ['client'], registers, collect });
+    const made: Gauge<'client'> = new library.Gauge({ name: prefix + name, help, labelNames: ['client'], registers, collect });
   };
   gauge('rpc_in_flight', 'Calls in flight.', (gauges) => gauges.reduce((sum, { callsInFlight }) => sum + callsInFlight, 0));
   gauge('watch_lag_revisions', 'Revisions by which the slowest watch is behind.', (gauges) =>
