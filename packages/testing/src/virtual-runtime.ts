@@ -91,6 +91,8 @@ export class VirtualRuntime implements Runtime {
 
   /** Sets a timer. A delay below 0 counts as 0: the timer fires in the next step, never within this call. */
   timer(delayMs: number, callback: () => void): Timer {
+    // Never fires, as in real time.
+    if (delayMs === Number.POSITIVE_INFINITY) return { cancel: () => {} };
     if (!Number.isFinite(delayMs)) throw new RangeError(`a timer needs a finite delay, not ${delayMs}`);
     const timer = { due: this.#now + Math.max(0, delayMs), seq: this.#seq++, callback, isCancelled: false };
     this.#timers.push(timer);

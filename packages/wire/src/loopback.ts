@@ -104,6 +104,8 @@ class Net {
 class Server implements LoopbackServer {
   readonly address: string;
   readonly net: Net;
+  /** Number of times that all messages in transit were lost. */
+  cuts = 0;
   readonly #routes: Routes;
   readonly #connections = new Set<LoopbackConnection>();
   readonly #calls = new Set<LoopbackCall>();
@@ -142,6 +144,11 @@ class Server implements LoopbackServer {
     dispatch(this.#routes, stream);
   }
 
+  /** Returns whether a unary call whose client has given up can still be served. */
+  servesLate(path: string): boolean {
+    return this.#closing === undefined && this.#routes.get(path)?.kind === 'unary';
+  }
+
   ended(call: LoopbackCall): void {
     this.#calls.delete(call);
     if (this.#calls.size === 0) this.#closing?.drained();
@@ -158,6 +165,8 @@ class Server implements LoopbackServer {
       const timer = this.net.runtime.timer(graceMs, () => this.#closing?.drained());
       const drained = (): void => {
         timer.cancel();
+        // Stands for the GOAWAY of HTTP/2, which tells the client which calls were not seen.
+        if (this.#held === undefined) for (const connection of this.#connections) connection.refuseUnseen(reason);
         this.cut();
         this.net.post(resolve);
       };
@@ -169,6 +178,7 @@ class Server implements LoopbackServer {
   }
 
   cut(): void {
+    this.cuts++;
     for (const connection of [...this.#connections]) connection.breakOff();
   }
 
@@ -249,6 +259,10 @@ class LoopbackConnection implements Connection {
     this.#setState('closed');
   }
 
+  refuseUnseen(reason: string): void {
+    for (const call of [...this.#calls]) if (!call.isDelivered) call.refuse(StatusCode.UNAVAILABLE, reason);
+  }
+
   breakOff(): void {
     this.#fail('connection reset');
   }
@@ -314,6 +328,8 @@ class LoopbackCall implements ClientStream {
   readonly #forget: (call: LoopbackCall) => void;
   readonly #deadline: Timer | undefined;
   #peer: Server | undefined;
+  /** Time at which the call was sent, and the server's number of cuts then. Undefined before that, and after a refusal. */
+  #sent: { readonly at: number; readonly cuts: number } | undefined;
   #delivered = false;
   #opened = false;
   /** Set when neither side may do anything more and the end is about to be reported. */
@@ -336,6 +352,10 @@ class LoopbackCall implements ClientStream {
       if (left <= 0) expire();
       else this.#deadline = net.runtime.timer(left, expire);
     }
+  }
+
+  get isDelivered(): boolean {
+    return this.#delivered;
   }
 
   write(bytes: Uint8Array): boolean {
@@ -362,6 +382,7 @@ class LoopbackCall implements ClientStream {
   begin(peer: Server): void {
     if (this.#aborted || this.#peer !== undefined) return;
     this.#peer = peer;
+    this.#sent = { at: this.#net.runtime.monotonic(), cuts: peer.cuts };
     peer.carry(() => this.#arrive(peer));
   }
 
@@ -384,6 +405,7 @@ class LoopbackCall implements ClientStream {
   /** Ends a call that no handler has seen. */
   refuse(code: number, message: string): void {
     this.#delivered = false;
+    this.#sent = undefined;
     this.#abort(code, message);
   }
 
@@ -401,11 +423,28 @@ class LoopbackCall implements ClientStream {
   #abort(code: number, message: string): void {
     if (this.#aborted || this.#ended) return;
     this.#aborted = true;
+    const request = this.up.last;
     this.up.stop();
     this.down.stop();
-    const end = new LoopbackEnd(code, message, noTrailers, !this.#delivered);
+    const end = new LoopbackEnd(code, message, noTrailers, this.#sent === undefined);
     this.#net.post(() => this.#close(end));
-    if (this.#delivered) this.#peer?.carry(() => this.server.cancelled());
+    const peer = this.#peer;
+    if (peer === undefined || this.#sent === undefined) return;
+    peer.carry(() => {
+      if (request !== undefined) this.#arriveLate(peer, request);
+      if (this.#delivered) this.server.cancelled();
+    });
+  }
+
+  /** Delivers a request whose client has given up. As over TCP, sent bytes cannot be called back, and a timeout counts from arrival. */
+  #arriveLate(peer: Server, request: Uint8Array): void {
+    if (this.#sent?.cuts !== peer.cuts || !peer.servesLate(this.path)) return;
+    this.server.deadline += this.#net.runtime.monotonic() - this.#sent.at;
+    if (!this.#delivered) peer.open(this, this.server);
+    this.#delivered = true;
+    this.up.onMessage(request);
+    this.server.halfClosed();
+    peer.ended(this);
   }
 
   #close(end: CallEnd): void {
@@ -419,7 +458,7 @@ class LoopbackCall implements ClientStream {
 }
 
 class ServerSide implements ServerStream {
-  readonly deadline: number;
+  deadline: number;
   readonly #call: LoopbackCall;
   readonly #metadata: Metadata;
   readonly #cancelListeners: (() => void)[] = [];
@@ -543,6 +582,11 @@ class Pipe {
 
   get bufferedBytes(): number {
     return this.#bufferedBytes;
+  }
+
+  /** The final message, if it has been written and is still in transit. */
+  get last(): Uint8Array | undefined {
+    return this.#onFinish === undefined ? undefined : this.#queue.at(-1);
   }
 
   open(carry: (step: () => void) => void): void {

@@ -402,3 +402,37 @@ test('a lock’s guard holds exactly as long as the lock', async () => {
     expect(await client.txn().if(key('report').exists()).then().commit()).toMatchObject({ succeeded: true });
   });
 });
+
+describe('as over TCP', () => {
+  test.for(['pause', 'isolate'] as const)('a put that times out after %s has an unknown outcome, and is applied later', async (fault) => {
+    await using c = await cluster({ size: 1 });
+    await c.run(async () => {
+      const client = await c.client();
+      await client.put('a', '1');
+      c[fault](1);
+      await expect(client.put('a', '2')).rejects.toMatchObject({ outcome: 'unknown' });
+      if (fault === 'pause') c.resume(1);
+      else c.heal();
+      await c.advance(3_000);
+      expect(await client.get('a')).toMatchObject({ value: '2', version: 2n });
+    });
+  });
+
+  test('a put is lost with the paused member that it was sent to, and one without a connection is not applied', async () => {
+    await using c = await cluster({ size: 1 });
+    await c.run(async () => {
+      const client = await c.client();
+      c.pause(1);
+      await expect(client.put('a', '1')).rejects.toMatchObject({ outcome: 'unknown' });
+      c.crash(1);
+      await expect(client.put('a', '2')).rejects.toMatchObject({ outcome: 'not-applied' });
+      await c.restart();
+      expect(await client.get('a', { deadlineMs: 30_000 })).toBeUndefined();
+    });
+  });
+
+  test('a lock can have an infinite timeout', async () => {
+    await using c = await cluster({ size: 1 });
+    expect(await c.run(lock(await c.client(), 'a', { timeoutMs: Number.POSITIVE_INFINITY }, async () => 'held'))).toBe('held');
+  });
+});

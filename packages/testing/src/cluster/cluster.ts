@@ -25,7 +25,7 @@ const sizeMax = 7;
  * ```
  */
 export async function cluster(options: ClusterOptions = {}): Promise<TestCluster> {
-  const { size = 1, seed = 1, delayMs = [1, 1] } = options;
+  const { size = 1, seed = 1, delayMs = [1, 1] } = options ?? {};
   if (!Number.isInteger(size) || size < 1 || size > sizeMax)
     throw new TypeError(`size must be an integer from 1 to ${sizeMax}, not ${size}`);
   if (!Number.isInteger(seed)) throw new TypeError(`seed must be an integer, not ${seed}`);

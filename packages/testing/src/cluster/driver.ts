@@ -93,6 +93,7 @@ export class Driver {
   /** Resolves after `ms` milliseconds, and after the timers that are due at that moment. */
   async advance(ms: number): Promise<void> {
     if (!(ms >= 0)) throw new RangeError(`time can only advance by 0 ms or more, not ${ms}`);
+    if (ms === Number.POSITIVE_INFINITY) throw new RangeError('time cannot advance for ever: a timer needs a finite delay');
     await this.drive(() => new Promise<void>((resolve) => void this.#time.timer(ms, resolve)), { deadlineMs: ms + deadlineMsDefault });
   }
 
