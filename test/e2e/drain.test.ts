@@ -147,6 +147,24 @@ describe('a call that waits for a lock', () => {
       expect(events).toEqual(['begins', 'ends', 'begins', 'ends', 'begins', 'ends', 'drained']);
     }));
 
+  test('may use its own timeout, while a standby beside it is ended', () =>
+    c.run(async () => {
+      const held = await lock(other, 'a');
+      for (const timeoutMs of [undefined, Number.POSITIVE_INFINITY])
+        lock(client, 'a', { timeoutMs }, body).catch(({ code }) => events.push(code));
+      const request = lock(client, 'a', { timeoutMs: 20_000 }, body);
+      await Promise.all([client.drain({ timeoutMs: 25_000 }), request, wait(15_000).then(() => held.release())]);
+      expect(events).toEqual(['client-closed', 'client-closed', 'runs']);
+    }));
+
+  test('is ended at the timeout of the drain if its own is longer, and does not fail the drain', () =>
+    c.run(async () => {
+      await lock(other, 'a');
+      const request = lock(client, 'a', { timeoutMs: 60_000 }, body);
+      await client.drain({ timeoutMs: 10_000 });
+      await expect(request).rejects.toMatchObject({ code: 'client-closed' });
+    }));
+
   test.for([{}, { timeoutMs: 500 }])('is ended by a drain with %o if another process keeps the lock', (options) =>
     c.run(async () => {
       const held = await lock(other, 'a');

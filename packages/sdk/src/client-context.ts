@@ -3,6 +3,7 @@ import { UserClient } from './admin/user-client.ts';
 import type { Engine } from './connection/engine.ts';
 import type { Middleware } from './connection/middleware.ts';
 import type { RequestOptions } from './connection/procedure.ts';
+import { pendingTimers } from './counted-timers.ts';
 import { invalidArgument } from './errors/conclave-error.ts';
 import { type KeyPrefix, type KeyRange, prefix } from './kv/key-range.ts';
 import { concatBytes, isBytes } from './kv/text.ts';
@@ -78,6 +79,8 @@ export interface ClientContext {
    * should do so too. Missing before 0.3.0.
    */
   readonly isRecovering?: boolean;
+  /** Number of timers with which all clients keep this process alive. Missing up to 0.3.0. */
+  readonly pendingTimers?: number;
   /** Returns the keys of this namespace that the roles of the user may read, or undefined if the client has no user name. */
   readable(options?: RequestOptions): Promise<readonly KeyRange[] | undefined>;
 }
@@ -116,6 +119,9 @@ export function contextOf(
     },
     get isRecovering() {
       return engine.balancer.recovery.isHoldingBack;
+    },
+    get pendingTimers() {
+      return pendingTimers();
     },
     prefix: namespace.bytes,
     metrics: engine.meter?.metrics,

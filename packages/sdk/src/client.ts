@@ -120,7 +120,7 @@ class NamespaceView implements Namespace {
 
   scan(target: Target, options?: ScanOptions): Scan {
     scanOptions.warn(options);
-    return new Scan(this.#core.engine, this.#prefix, target, options);
+    return new Scan(this.#core.engine, this.#prefix, target, options ?? {});
   }
 
   delete(target: Target, options?: DeleteOptions & RequestOptions): Promise<DeleteResult> {
@@ -138,14 +138,14 @@ class NamespaceView implements Namespace {
 
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
     stmOptions.warn(options);
-    return runStm(this.#core.engine, this.#prefix, body, options);
+    return runStm(this.#core.engine, this.#prefix, body, options ?? {});
   }
 
   watch(target: Target): Watch;
   watch<const Options extends WatchOptions>(target: Target, options: Options): Watch<WatchEmission<Options>>;
   watch(target: Target, options: WatchOptions = {}): Watch<unknown> {
     watchOptions.warn(options);
-    return watchFeed(this.#core.watches, this.#prefix, target, options);
+    return watchFeed(this.#core.watches, this.#prefix, target, options ?? {});
   }
 
   view<IndexName extends string = never>(
@@ -153,7 +153,7 @@ class NamespaceView implements Namespace {
     options: ViewOptions<IndexName> = {},
   ): Promise<View<IndexName>> {
     viewOptions.warn(options);
-    return this.#core.views.open(this.#prefix, targets, options);
+    return this.#core.views.open(this.#prefix, targets, options ?? {});
   }
 
   async consume(target: Target, options: ConsumeOptions, body: ConsumeBody): Promise<void> {
@@ -167,7 +167,7 @@ class NamespaceView implements Namespace {
 
   session(options: SessionOptions = {}): Promise<Session> {
     sessionOptions.warn(options);
-    return openSession(this.#core, this, this.#prefix, options);
+    return openSession(this.#core, this, this.#prefix, options ?? {});
   }
 
   space<Schema extends StandardSchemaV1>(prefix: Key, schema: Schema): Space<SchemaInput<Schema>, SchemaOutput<Schema>>;
@@ -270,7 +270,7 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
   async drain(options: DrainOptions = {}): Promise<void> {
     const objection = drainOptions.objection(options);
     if (objection !== undefined) throw invalidArgument(objection);
-    const { timeoutMs, signal } = options;
+    const { timeoutMs, signal } = options ?? {};
     if (timeoutMs !== undefined && !(typeof timeoutMs === 'number' && timeoutMs > 0))
       throw invalidArgument(`timeoutMs must be a number above 0, not ${String(timeoutMs)}`);
     await this.#core.work.dismiss({ deadlineMs: timeoutMs, signal }, (names, aborted) => {

@@ -91,3 +91,29 @@ test('sends the password only to the server', async () => {
   expect(client.state.state).toBe('failed');
   for (const value of [error, client, client.state, client.namespace('x'), ...lines]) expect(printed(value)).not.toMatch(/hush/);
 });
+
+test.for<[string | ConnectOptions, string, boolean]>([
+  ['etcd://a/shop\n', 'shop\n/', true],
+  ['etcd://a/shop/\r\n', 'shop/\r\n/', true],
+  ['etcd://a/shop ?tls=false', 'shop /', true],
+  ['etcd://a/\n', '\n/', true],
+  ['etcd://a/shop\u200B', 'shop\u200B/', true],
+  [{ endpoints: 'a:1', namespace: 'shop/\n' }, 'shop/\n', true],
+  ['etcd://a/shop%0A', 'shop\n/', false],
+  ['etcd://a/my shop', 'my shop/', false],
+  ['etcd://a/shop?tls=false\r\n', 'shop/', false],
+  ['\uFEFFetcd://a/shop\r\n', 'shop/', false],
+  [' etcd://a:1, b:1\n', '', false],
+])('the address %j has the namespace %j, with a warning: %s', async ([where, namespace, isWarned]) => {
+  const runtime = new VirtualRuntime();
+  const warnings: object[] = [];
+  const log: Logger = { debug() {}, info() {}, warn: (fields) => void warnings.push(fields), error() {} };
+  const options = { runtime, transport: new ScriptedTransport(runtime).transport, log, lazy: true };
+  await using client = await (typeof where === 'string' ? connect(where, options) : connect({ ...where, ...options }));
+  expect(Buffer.from(client.context.prefix ?? []).toString()).toBe(namespace);
+  expect(warnings).toEqual(isWarned ? [{ code: 'CONCLAVE_ODD_NAMESPACE' }] : []);
+});
+
+test.for(['"etcd://user:hush@a/shop"', "'a:1'\n"])('names the quotes around the address %j', async (where) => {
+  await expect(connect(where)).rejects.toThrow('remove the quotes');
+});

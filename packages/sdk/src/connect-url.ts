@@ -9,6 +9,27 @@ type Parameters = Readonly<Partial<Record<(typeof parameterNames)[number], strin
 const defaultPort = 2379;
 const form = 'etcd://user:password@host:2379,host:2379/namespace?tls=true';
 
+/** Characters that files and shells add to a value unnoticed. `\s` includes the byte-order mark. */
+const strayInPath = /[\p{Cc}\p{Cf}]|^\/\s|[\s"']\/?$/u;
+const strayInOption = /[\r\n\uFEFF]/;
+
+/** Removes white space around an address. It stays at the end of a URL's namespace, which may hold data under that name. */
+export function trimAddress(text: string): string {
+  return /^etcd:\/\/[^/?]*\/[^?]*$/i.test(text) ? text : text.trim();
+}
+
+/** Returns a warning if the namespace has a character that was most likely not meant. */
+export function objectionToNamespace(where: string | ConnectOptions, { namespace }: ConnectOptions): string | undefined {
+  if (typeof namespace !== 'string') return undefined;
+  const path = typeof where === 'string' ? /^etcd:\/\/[^/?]*(\/[^?]+)/i.exec(trimAddress(where))?.[1] : undefined;
+  if (!(path === undefined ? strayInOption.test(namespace) : strayInPath.test(path))) return undefined;
+  const shown = JSON.stringify(namespace).replace(/(?! )[\s\p{Cf}]/gu, (one) => `\\u{${one.codePointAt(0)?.toString(16)}}`);
+  return (
+    `the namespace ${shown} has a stray line end, space or similar character, so this client shares no keys and no locks with clients ` +
+    `that lack it. Remove it, after moving any keys stored there. To keep it, ${path === undefined ? 'pass the namespace as bytes' : 'percent-encode it in the URL'}`
+  );
+}
+
 /** Returns whether `text` is a connection URL rather than a list of endpoints. */
 export function isConnectUrl(text: string): boolean {
   return /^etcd:\/\//i.test(text);
@@ -32,7 +53,7 @@ export function optionsOfUrl(url: string): ConnectOptions {
     endpoints: authority
       .slice(at + 1)
       .split(',')
-      .map((host) => endpointOf(host, isSecure(parameters))),
+      .map((host) => endpointOf(host.trim(), isSecure(parameters))),
     ...(at >= 0 && { credentials: credentialsOf(authority.slice(0, at)) }),
     ...(path.length > 1 && { namespace: namespaceOf(path) }),
     ...tlsParameters(parameters),

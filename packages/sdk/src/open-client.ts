@@ -5,7 +5,7 @@ import { connectOptions, warnOfConnect } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
 import { assertIdentity } from './client-context.ts';
 import type { ConnectOptions } from './connect-options.ts';
-import { isConnectUrl, optionsOfUrl } from './connect-url.ts';
+import { isConnectUrl, objectionToNamespace, optionsOfUrl, trimAddress } from './connect-url.ts';
 import { describeEndpoints } from './connection/balancer.ts';
 import { EndpointSync } from './connection/endpoint-sync.ts';
 import { Engine } from './connection/engine.ts';
@@ -15,6 +15,7 @@ import { type Endpoints, parseEndpoints } from './connection/parse-endpoints.ts'
 import { SrvDiscovery } from './connection/srv-discovery.ts';
 import { notIdentified } from './connection/token.ts';
 import { waitUntil } from './connection/wait-until.ts';
+import { withCountedTimers } from './counted-timers.ts';
 import { ConclaveError, cancelled, invalidArgument } from './errors/conclave-error.ts';
 import { KeyPrefix } from './kv/key-range.ts';
 import { assertText, toBytes } from './kv/text.ts';
@@ -35,22 +36,28 @@ const clusterReplyMs = 100;
 
 /** Implements `connect`. Lives in its own file so that importing the package does not load the client. */
 export async function openClient(where: string | ConnectOptions, more: ConnectOptions | undefined): Promise<Client> {
-  const options = optionsOf(where, more);
+  const options = optionsOf(where, more ?? {});
   const source = sourceOf(options);
   warnOfConnect(options);
-  const { credentials } = options;
+  const credentials = options.credentials ?? undefined;
+  if (credentials !== undefined && typeof credentials !== 'object')
+    throw invalidArgument(`credentials must be { username, password } or { token }, not a ${typeof credentials}`);
   if (credentials !== undefined && 'username' in credentials && credentials.username === '')
     throw invalidArgument('credentials.username is empty');
   // A numeric password would be encoded as an empty string.
   if (credentials !== undefined && 'password' in credentials && credentials.password !== undefined)
     assertText(credentials.password, 'credentials.password');
   if (credentials !== undefined && 'token' in credentials && credentials.token === '') throw invalidArgument('credentials.token is empty');
-  const { sync } = options;
+  const sync = options.sync ?? undefined;
   if (sync !== undefined && !(sync.intervalMs >= syncFloorMs)) throw invalidArgument(`sync.intervalMs must be at least ${syncFloorMs}`);
   const keepalive = clampKeepalive(options.keepaliveMs, options.keepaliveTimeoutMs);
   assertObservers(options);
+  if (options.runtime && typeof options.runtime.timer !== 'function')
+    throw invalidArgument('runtime must be a Runtime, such as that of a test cluster');
   assertIdentity(options.identity);
-  const runtime = loggingRuntime(options.runtime ?? systemRuntime(), options.log);
+  const runtime = loggingRuntime(options.runtime ?? withCountedTimers(systemRuntime()), options.log);
+  const objection = objectionToNamespace(where, options);
+  if (objection !== undefined) runtime.log.warn({ code: 'CONCLAVE_ODD_NAMESPACE' }, objection);
   const deadlineMs = options.deadlineMs ?? deadlineMsDefault;
   if (typeof deadlineMs !== 'number' || !(deadlineMs > 0))
     throw invalidArgument(
@@ -99,13 +106,14 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
 }
 
 /** Merges the two arguments of `connect`. */
-function optionsOf(where: string | ConnectOptions, more: ConnectOptions = {}): ConnectOptions {
+function optionsOf(where: string | ConnectOptions, more: ConnectOptions): ConnectOptions {
   if (typeof where === 'object' && where !== null) return where;
   if (typeof where !== 'string') {
     const given = where === undefined ? 'undefined (is an environment variable unset?)' : `a ${typeof where}`;
     throw invalidArgument(`connect needs an endpoint, not ${given}: write connect('127.0.0.1:2379')`);
   }
-  const said: ConnectOptions = isConnectUrl(where) ? optionsOfUrl(where) : { endpoints: where };
+  const address = trimAddress(where);
+  const said: ConnectOptions = isConnectUrl(address) ? optionsOfUrl(address) : { endpoints: address };
   const twice = Object.keys({ ...said, discovery: undefined }).find((name) => more[name as keyof ConnectOptions] !== undefined);
   if (twice !== undefined)
     throw invalidArgument(`"${twice}" is set both in the first argument of connect and in the options: remove one of them`);
@@ -115,10 +123,12 @@ function optionsOf(where: string | ConnectOptions, more: ConnectOptions = {}): C
 /** Returns the endpoints, or the DNS discovery that finds them. */
 function sourceOf(options: ConnectOptions): Endpoints | SrvDiscovery {
   const { endpoints, discovery, tls, transport } = options;
+  if (transport !== undefined && transport !== null && typeof transport !== 'function')
+    throw invalidArgument('transport must be a function, such as the transport of a server');
   if (endpoints !== undefined && discovery !== undefined)
     throw invalidArgument('endpoints and discovery cannot be combined: remove one of them');
   if (endpoints !== undefined) return parseEndpoints(endpoints, transport !== undefined);
-  if (discovery === undefined) {
+  if (discovery === undefined || discovery === null) {
     const isUnset = 'endpoints' in options;
     const why = isUnset ? 'endpoints is undefined (is an environment variable unset?)' : connectOptions.objection(options);
     throw invalidArgument(`connect needs endpoints${why === undefined ? '' : ` (${why})`}: write connect('127.0.0.1:2379')`);

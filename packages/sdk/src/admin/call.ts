@@ -2,6 +2,7 @@ import type { Init, MethodDescriptor } from '@conclave/protocol';
 import { KnownOptions } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
 import { type Procedure, procedure, type RequestOptions } from '../connection/procedure.ts';
+import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { assertText } from '../kv/text.ts';
 
@@ -39,7 +40,7 @@ const options = new KnownOptions<RequestOptions & { readonly serializable?: unkn
 );
 
 /** Fields that must be strings. The encoder would write a number as empty, for example a numeric password. */
-const textFields: ReadonlySet<string> = new Set(['name', 'password', 'role', 'user']);
+const textFields: ReadonlySet<string> = new Set(['name', 'password', 'role', 'user', 'version']);
 
 export function request<I extends object, O, R>(
   engine: Engine,
@@ -50,6 +51,8 @@ export function request<I extends object, O, R>(
   options.warn(given);
   return settledLater((resolve, reject) => {
     for (const [name, value] of Object.entries(message)) if (textFields.has(name)) assertText(value, name);
+    if ('peerUrls' in message && !(Array.isArray(message.peerUrls) && message.peerUrls.every((url) => typeof url === 'string')))
+      throw invalidArgument("peerUrls must be a list of URLs, such as ['https://m4:2380']");
     engine.start(remote, message, undefined, given, resolve, reject);
   });
 }

@@ -88,6 +88,7 @@ export class MaintenanceClient {
    * ```
    */
   async disarm(alarm?: Alarm, options?: RequestOptions): Promise<readonly Alarm[]> {
+    if (alarm === null) throw invalidArgument('disarm needs an alarm, or no argument for all alarms, not null');
     const ended: Alarm[] = [];
     // The protocol has no request to clear all alarms at once.
     for (const { memberId, type } of alarm === undefined ? await this.alarms(options) : [alarm]) {

@@ -95,13 +95,13 @@ export class MemberMaintenance {
     const { runtime, sockets } = engine;
     if (engine.isClosed) throw engine.closedError();
     if (sockets === undefined) return { certificates: [], metrics: undefined };
-    const deadline = engine.deadlineOf(options.deadlineMs);
+    const deadline = engine.deadlineOf(options?.deadlineMs);
     const { inspect } = await import('@conclave/wire/certificates');
     const failure = (reason: string, cause?: unknown): ConclaveError =>
       new ConclaveError({ code: 'unavailable', message: `${address} cannot be inspected: ${reason}`, outcome: 'not-applied', cause });
     return await waitUntil<MemberInspection>(
       engine,
-      { deadlineMs: Math.max(0, deadline - runtime.monotonic()), signal: options.signal },
+      { deadlineMs: Math.max(0, deadline - runtime.monotonic()), signal: options?.signal },
       (resolve, reject) => {
         const end = new AbortController();
         inspect(address, { runtime, tls: sockets.tls, signal: end.signal }).then(resolve, (error: Error) =>
@@ -179,7 +179,7 @@ export class MemberMaintenance {
    * ```
    */
   snapshot(options: SnapshotOptions = {}): AsyncIterable<Uint8Array> {
-    return { [Symbol.asyncIterator]: () => snapshotOf(this.#engine(), options) };
+    return { [Symbol.asyncIterator]: () => snapshotOf(this.#engine(), options ?? {}) };
   }
 
   #engine(): Engine {

@@ -19,7 +19,8 @@ export function toWireRange(target: Target): WireRange {
   return wholeStore.range(target);
 }
 
-export function toWirePermission({ type, target }: Permission): Init<WirePermission> {
+export function toWirePermission(permission: Permission): Init<WirePermission> {
+  const { type, target } = permission ?? {};
   // The encoder would write an unknown type as `read`.
   if (wireTypes[type] === undefined) throw invalidArgument(`a permission is of type read, write or readwrite, not ${type}`);
   return { permType: wireTypes[type], ...toWireRange(target) };

@@ -15,6 +15,8 @@ const listenersOf = new WeakMap<AbortSignal, Set<() => void>>();
  * ```
  */
 export function onAbort(signal: AbortSignal, listener: () => void): () => void {
+  // In options, null counts as left out.
+  if (signal === null) return () => {};
   const listeners = listenersOf.get(signal) ?? listen(signal);
   listeners.add(listener);
   return () => {

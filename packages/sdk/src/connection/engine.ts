@@ -53,7 +53,6 @@ export class Engine implements CallHost {
   readonly state: ObservableState<ClientStatus>;
   readonly balancer: Balancer;
   readonly authenticator: Authenticator | undefined;
-  readonly caller: Caller | undefined;
   readonly parked: Set<Closable> = new Set();
   readonly timeline: Timeline = new Timeline(this);
   readonly startingWatches: StartingWatches = new StartingWatches();
@@ -79,7 +78,6 @@ export class Engine implements CallHost {
     this.isSecure = options.isSecure;
     this.middleware = options.middleware?.length === 0 ? undefined : options.middleware;
     this.meter = options.meter;
-    this.caller = options.caller;
     this.#options = options;
     this.#deadlineMs = options.deadlineMs;
     this.isOrdered = options.ordered;
@@ -101,6 +99,11 @@ export class Engine implements CallHost {
   /** Name of the user that logged in last, and at first that of the credentials. */
   get username(): string | undefined {
     return this.#username;
+  }
+
+  get caller(): Caller | undefined {
+    const { caller } = this.#options;
+    return caller && { ...caller, username: this.#username ?? caller.username };
   }
 
   get isClosed(): boolean {

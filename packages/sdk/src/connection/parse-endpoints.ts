@@ -21,6 +21,7 @@ export function parseEndpoints(endpoints: string | readonly string[], hasOwnName
     const given = Array.isArray(parts) ? parts.find((part) => typeof part !== 'string') : parts;
     throw invalidArgument(`endpoints must be a string or a list of strings, not ${given === null ? 'null' : typeof given}`);
   }
+  for (const part of parts) assertUnquoted(part);
   // First, as other messages quote a part, and that may be half a password with a comma in it.
   if (parts.some((part) => part.includes('@') && !part.trim().startsWith('unix:'))) {
     throw invalidArgument(
@@ -36,6 +37,14 @@ export function parseEndpoints(endpoints: string | readonly string[], hasOwnName
   }
   const addresses = [...new Set(parsed.map(({ address }) => address))];
   return { addresses, isSecure: (secure ?? plain)?.isSecure };
+}
+
+/** Refuses an address that still has the quotes of the file that it came from. Does not show it, as it may contain a password. */
+function assertUnquoted(address: string): void {
+  if (!/^\s*["'`‘“]/.test(address)) return;
+  throw invalidArgument(
+    "the address of the store begins with a quotation mark: remove the quotes, which Docker's --env-file keeps in the value",
+  );
 }
 
 const defaultPort = 2379;

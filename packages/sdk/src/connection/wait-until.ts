@@ -63,11 +63,12 @@ export function waitUntil<T>(
       end(signal);
       return;
     }
+    // Comes before the timer, because it throws for a signal of a wrong type.
+    if (signal !== undefined) undo.push(onAbort(signal, () => end(signal)));
     if (deadlineMs <= timerMaxMs) {
       const timer = runtime.timer(Math.max(0, deadlineMs), () => end(undefined));
       undo.push(() => timer.cancel());
     }
-    if (signal !== undefined) undo.push(onAbort(signal, () => end(signal)));
     const stop = start(
       (value) => settle(() => resolve(value)),
       (error) => settle(() => reject(error)),

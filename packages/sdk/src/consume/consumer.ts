@@ -6,13 +6,15 @@ import type { Engine } from '../connection/engine.ts';
 import { Slices } from '../connection/slices.ts';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
-import type { Comparison } from '../kv/comparison.ts';
+import { assertGuards, type Comparison } from '../kv/comparison.ts';
 import type { KeyPrefix, Target, WireRange } from '../kv/key-range.ts';
 import { KeyValue } from '../kv/key-value.ts';
 import { pinnedList } from '../kv/pinned-list.ts';
 import { type Key, toCounter } from '../kv/text.ts';
 import type { Operation } from '../kv/txn-result.ts';
 import type { Occupants } from '../lease/occupants.ts';
+import { warnIfObservable } from '../warn-if-observable.ts';
+import { warnIfStuck } from '../warn-if-stuck.ts';
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
 import { type Delivery, DeliveryQueue, type ResyncDelivery } from './delivery.ts';
 import { DurableCursor } from './durable-cursor.ts';
@@ -89,7 +91,7 @@ export class Consumer {
     options: ConsumeOptions,
     body: ConsumeBody,
   ) {
-    if (typeof options !== 'object' || typeof body !== 'function')
+    if (typeof options !== 'object' || options === null || typeof body !== 'function')
       throw invalidArgument('consume needs options with a cursor, and a function that handles deliveries');
     const { cursor, eventsMax = 1, start = 'existing' } = options;
     this.#source = source;
@@ -98,6 +100,7 @@ export class Consumer {
     this.#options = options;
     this.#eventsMax = toCounter(eventsMax, 'eventsMax');
     this.#body = body;
+    assertGuards(options.guards ?? []);
     if (this.#eventsMax === 0) throw invalidArgument('eventsMax must be 1 or more');
     if (start !== 'existing' && start !== 'now') throw invalidArgument(`start must be existing or now, not ${start}`);
     if (KeyRange.fromWire(this.#range.key, this.#range.rangeEnd).contains(prefix.key(cursor)))
@@ -168,12 +171,12 @@ export class Consumer {
 
   async #findStart(): Promise<void> {
     const { signal } = this.#life;
-    const { start, guards = [] } = this.#options;
+    const { start, guards } = this.#options;
     const releaseWrites = start === 'now' ? this.#source.engine.startingWatches.add(this.#range) : undefined;
     const now = await this.#cursor.read(signal).finally(releaseWrites);
     if (this.#cursor.revision !== undefined) return;
     // The cursor is written at once. Otherwise a restart would begin at a later revision, and lose the changes up to then.
-    if (start === 'now') await this.#cursor.move(now, guards, [], signal);
+    if (start === 'now') await this.#cursor.move(now, guards ?? [], [], signal);
     else await this.#resync('started');
   }
 
@@ -188,9 +191,23 @@ export class Consumer {
   async #deliver(delivery: Delivery): Promise<void> {
     const { signal } = this.#life;
     const isEmpty = delivery.type === 'events' && delivery.events.length === 0;
-    const operations = isEmpty ? undefined : await this.#body(delivery, signal);
+    const operations = isEmpty ? [] : await this.#callBody(delivery);
     if (signal.aborted || this.#isRestored) return;
-    await this.#cursor.move(delivery.revision, this.#options.guards ?? [], operations ?? [], signal);
+    await this.#cursor.move(delivery.revision, this.#options.guards ?? [], operations, signal);
+  }
+
+  async #callBody(delivery: Delivery): Promise<readonly Operation[]> {
+    const { runtime } = this.#source.engine;
+    const { signal } = this.#life;
+    const subject = `the handler of consume with the cursor ${this.#cursor.name}`;
+    const onEnd = warnIfStuck(runtime, signal, subject);
+    try {
+      const operations = warnIfObservable(runtime.log, subject, await this.#body(delivery, signal)) ?? [];
+      if (Symbol.iterator in Object(operations)) return operations;
+      throw invalidArgument(`${subject} must return a list of operations, or nothing`);
+    } finally {
+      onEnd();
+    }
   }
 
   #watch(): void {

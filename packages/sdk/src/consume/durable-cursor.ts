@@ -5,7 +5,7 @@ import { ConclaveError, invalidArgument, type Outcome } from '../errors/conclave
 import { isRetryable } from '../errors/is-retryable.ts';
 import { type Comparison, key } from '../kv/comparison.ts';
 import { get, put } from '../kv/operation.ts';
-import { type Key, toText } from '../kv/text.ts';
+import { type Key, toBytes, toText } from '../kv/text.ts';
 import type { Operation } from '../kv/txn-result.ts';
 
 /**
@@ -20,7 +20,7 @@ export class DurableCursor {
   readonly #namespace: BaseNamespace;
   readonly #key: Key;
   /** Name of the key for messages. */
-  readonly #name: string;
+  readonly name: string;
   readonly #id: string;
   /** Revision of the last write to the key; 0 if the key does not exist. */
   #modRevision = 0n;
@@ -30,7 +30,7 @@ export class DurableCursor {
     this.#engine = engine;
     this.#namespace = namespace;
     this.#key = cursor;
-    this.#name = typeof cursor === 'string' ? cursor : toText(cursor);
+    this.name = toText(toBytes(cursor));
     this.#id = id;
   }
 
@@ -94,7 +94,7 @@ export class DurableCursor {
   #warn(err: ConclaveError): void {
     // `retry` warns of an outage that lasts.
     const code = err.code === 'no-space' ? 'CONCLAVE_CALL_REFUSED' : undefined;
-    this.#engine.runtime.log.warn({ code, err, cursor: this.#name }, 'a consumer cannot move its cursor; retrying');
+    this.#engine.runtime.log.warn({ code, err, cursor: this.name }, 'a consumer cannot move its cursor; retrying');
   }
 }
 

@@ -174,3 +174,7 @@ function toCompare(prefix: KeyPrefix, { target, result, operand, isAbsolute }: C
     rangeEnd,
   };
 }
+
+export function assertGuards(guards: readonly Comparison[]): void {
+  if (!(Symbol.iterator in Object(guards))) throw invalidArgument(`guards must be a list, such as [held.guard], not ${typeOf(guards)}`);
+}

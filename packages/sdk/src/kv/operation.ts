@@ -175,7 +175,7 @@ const listOptions = new KnownOptions<ListOptions & RequestOptions>('list', {
 const deleteOptions = new KnownOptions<DeleteOptions & RequestOptions>('delete', { ...request, prevKv: true });
 
 export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options: PutOptions | undefined): Init<PutRequest> {
-  if (options === undefined) return { key: prefix.key(key), value: toValueBytes(value, key) };
+  if (options === undefined || options === null) return { key: prefix.key(key), value: toValueBytes(value, key) };
   putOptions.warn(options);
   return {
     key: prefix.key(key),
@@ -189,16 +189,16 @@ export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options:
 }
 
 export function toGetRequest(prefix: KeyPrefix, key: Key, options: GetOptions | undefined): Init<RangeRequest> {
-  if (options === undefined) return { key: prefix.key(key) };
+  if (options === undefined || options === null) return { key: prefix.key(key) };
   getOptions.warn(options);
   return { key: prefix.key(key), revision: optionalCounter(options.revision, 'revision'), serializable: options.serializable };
 }
 
 export function toListRequest(prefix: KeyPrefix, target: Target, options: ListOptions | undefined): Init<RangeRequest> {
   const { key, rangeEnd } = prefix.range(target);
-  if (options === undefined) return { key, rangeEnd };
+  if (options === undefined || options === null) return { key, rangeEnd };
   listOptions.warn(options);
-  const { sort } = options;
+  const sort = options.sort ?? undefined;
   return {
     key,
     rangeEnd,

@@ -4,7 +4,8 @@ import type { RequestOptions } from '../connection/procedure.ts';
 import { TimeLimit } from '../connection/time-limit.ts';
 import { pause } from '../connection/wait-until.ts';
 import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
-import type { Comparison } from './comparison.ts';
+import { warnIfObservable } from '../warn-if-observable.ts';
+import { assertGuards, type Comparison } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { type Found, StmAttempt } from './stm-attempt.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
@@ -39,6 +40,7 @@ export async function runStm<T>(
 ): Promise<T> {
   if (typeof body !== 'function') throw invalidArgument('stm needs a function as its body');
   const { isolation = 'serializableSnapshot', guards = [], attemptsMax = attemptsMaxDefault } = options;
+  assertGuards(guards);
   if (!isolations.includes(isolation)) throw invalidArgument(`isolation must be one of ${isolations.join(', ')}, not ${isolation}`);
   if (toCounter(attemptsMax, 'attemptsMax') === 0) throw invalidArgument('attemptsMax must be 1 or more');
   const limit = new TimeLimit(engine, options);
@@ -48,7 +50,7 @@ export async function runStm<T>(
     limit.check();
     const attempt = new StmAttempt(engine, prefix, { isolation, guards }, limit, found);
     try {
-      const result = await body(attempt);
+      const result = warnIfObservable(engine.runtime.log, 'the body of stm', await body(attempt));
       found = await attempt.commit();
       if (found === undefined) return result;
     } catch (error) {

@@ -161,7 +161,7 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
    * ```
    */
   once(id: Key, options?: OnceOptions): Txn<Success, Failure> {
-    return new Txn(this.#source, this.#prefix, this.#parts, toOnce(id, options));
+    return new Txn(this.#source, this.#prefix, this.#parts, toOnce(id, options ?? {}));
   }
 
   /**
@@ -207,7 +207,7 @@ interface Once {
 
 const markerTtlSecondsDefault = 300;
 
-function toOnce(id: Key, { ttlSeconds = markerTtlSecondsDefault }: OnceOptions = {}): Once {
+function toOnce(id: Key, { ttlSeconds = markerTtlSecondsDefault }: OnceOptions): Once {
   const bytes = toBytes(id, 'an id');
   if (bytes.length === 0) throw invalidArgument('an id must not be empty');
   assertTtl(ttlSeconds);

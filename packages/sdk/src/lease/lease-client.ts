@@ -73,9 +73,9 @@ export class LeaseRegistry implements LeaseHolder {
 
   async grant(options: GrantOptions): Promise<Lease> {
     grantOptions.warn(options);
-    const { ttlSeconds, signal, deadlineMs } = options;
+    const { ttlSeconds, signal, deadlineMs } = options ?? {};
     assertTtl(ttlSeconds);
-    if (signal === undefined) return await this.#grant(ttlSeconds, { deadlineMs });
+    if (signal === undefined || signal === null) return await this.#grant(ttlSeconds, { deadlineMs });
     if (signal.aborted) throw cancelled('the grant', signal);
     // Does not cancel the request: a cancelled grant could still reach the server, and do so after the revocation. Instead, the
     // lease is revoked once it is granted.

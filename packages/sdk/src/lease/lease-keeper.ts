@@ -68,6 +68,7 @@ export class LeaseKeeper {
     if (dueMs <= 0) return false;
     const kept: Kept = { lease, timer: undefined };
     this.#resumed.push(kept);
+    lease.expectTurn(dueMs);
     kept.timer = this.#engine.runtime.timer(Math.ceil(dueMs), () => this.#onTurn(this.#admit(kept)));
     return true;
   }
@@ -128,6 +129,7 @@ export class LeaseKeeper {
     const { runtime, ticks } = this.#engine;
     const intervalMs = this.#intervalMs(kept.lease);
     const onTurn = (): void => this.#onTurn(kept);
+    kept.lease.expectTurn(intervalMs);
     // A lease that lasts joins the common ticks. Its own timer keeps the process alive.
     kept.timer = kept.lease.wasRenewed ? ticks.next(intervalMs, leastIntervalPart * intervalMs, onTurn) : runtime.timer(intervalMs, onTurn);
   }

@@ -16,6 +16,9 @@ export type LeaseState = 'held' | 'lost' | 'revoked' | 'handed-over';
 
 const endCodes = { lost: 'lease-lost', revoked: 'lease-revoked', 'handed-over': 'lease-handed-over' } as const;
 
+/** Part of the TTL from which a standstill of the process is named as the cause of a loss. */
+const standstillPart = 0.25;
+
 /** Owner of leases, which revokes them and is notified when they end. */
 export interface LeaseHolder {
   /** Called when the lease is no longer held. */
@@ -68,6 +71,11 @@ export class Lease implements HeldLease, AsyncDisposable {
   #provenAt: Instant;
   #state: LeaseState = 'held';
   #timer: Timer | undefined;
+  /** Times at which the timer of the next renewal was set, and is due, on the monotonic clock. */
+  #turnSetAt = 0;
+  #turnDueAt = Number.POSITIVE_INFINITY;
+  /** Latest time in which this process did not run. It began between the two times above. */
+  #standstill: { readonly leastMs: number; readonly mostMs: number; readonly endedAt: number } | undefined;
   /** @internal Set while nothing uses or renews the lease. */
   isIdle = false;
   /** @internal */
@@ -209,9 +217,16 @@ export class Lease implements HeldLease, AsyncDisposable {
     return elapsedMs(this.#provenAt, now(this.#runtime));
   }
 
+  /** @internal Notes that a timer for the next renewal was set. Its lateness shows whether the process has stood still. */
+  expectTurn(delayMs: number): void {
+    this.#turnSetAt = this.#noteStandstill();
+    this.#turnDueAt = this.#turnSetAt + delayMs;
+  }
+
   /** @internal Stops the timer, which keeps the process alive. */
   rest(): void {
     this.isIdle = true;
+    this.#turnDueAt = Number.POSITIVE_INFINITY;
     this.#timer?.cancel();
     this.#timer = undefined;
   }
@@ -235,7 +250,29 @@ export class Lease implements HeldLease, AsyncDisposable {
     if (this.#state !== 'held' || this.#remainingMs() > 0) return;
     const { refusal } = this;
     this.isOverdue = refusal === undefined;
-    this.end('lost', refusal === undefined ? 'no renewal succeeded in time' : 'the server refused to renew it', refusal);
+    this.end('lost', refusal === undefined ? this.#whyOverdue() : 'the server refused to renew it', refusal);
+  }
+
+  /** Returns the time on the monotonic clock. */
+  #noteStandstill(): number {
+    const endedAt = this.#runtime.monotonic();
+    const leastMs = endedAt - this.#turnDueAt;
+    if (leastMs > this.#ttlSeconds * 1_000 * standstillPart) this.#standstill = { leastMs, mostMs: endedAt - this.#turnSetAt, endedAt };
+    return endedAt;
+  }
+
+  #whyOverdue(): string {
+    const why = 'no renewal succeeded in time';
+    const seconds = (ms: number): string => (ms / 1_000).toFixed(1);
+    const suspendedMs = this.ageMs() - (this.#noteStandstill() - this.#provenAt.monotonic);
+    if (suspendedMs > this.#ttlSeconds * 1_000 * standstillPart)
+      return `${why}, because this process stood still for ${seconds(suspendedMs)} s while its machine was suspended`;
+    if (this.#standstill === undefined || this.#standstill.endedAt <= this.#provenAt.monotonic) return why;
+    const { leastMs, mostMs } = this.#standstill;
+    return (
+      `${why}, because this process stood still for ${seconds(leastMs)} to ${seconds(mostMs)} s, with a blocked event loop or paused. ` +
+      `Split up synchronous work, or raise ttlSeconds from ${this.#ttlSeconds}`
+    );
   }
 
   #remainingMs(): number {

@@ -3,6 +3,8 @@ import { waitUntil } from '../connection/wait-until.ts';
 import { isConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { Lease } from '../lease/lease.ts';
+import { warnIfObservable } from '../warn-if-observable.ts';
+import { warnIfStuck } from '../warn-if-stuck.ts';
 import { Hold, type HoldHost } from './hold.ts';
 import type { SessionLease } from './session-lease.ts';
 import type { HoldState } from './session-state.ts';
@@ -58,7 +60,7 @@ export class HeldFunction extends Hold {
     this.#stopListening = onAbort(lease.signal, () => controller.abort(lease.signal.reason));
     const { signal } = controller;
     // Not awaited after its signal is aborted: a function that ignores the signal must not delay the next lease.
-    const established = Promise.resolve(this.#establish({ lease, signal }));
+    const established = this.#call({ lease, signal });
     try {
       this.#takeAway = await waitUntil<(() => Promise<void>) | undefined>(
         this.host.engine,
@@ -81,7 +83,7 @@ export class HeldFunction extends Hold {
 
   protected async remove(): Promise<boolean> {
     try {
-      await this.#takeAway?.();
+      warnIfObservable(this.host.engine.runtime.log, `the cleanup of ${this.#subject}`, await this.#takeAway?.());
       return true;
     } catch (error) {
       if (isOwnTimeout(error)) return false;
@@ -96,6 +98,21 @@ export class HeldFunction extends Hold {
 
   protected unlisten(): void {
     if (this.isReleased) this.onRelease();
+  }
+
+  get #subject(): string {
+    return `the function ${this.#establish.name === '' ? '' : `${this.#establish.name} `}passed to hold`;
+  }
+
+  async #call(establishing: Establishing): ReturnType<Establish> {
+    const { runtime } = this.host.engine;
+    const onEnd = warnIfStuck(runtime, establishing.signal, this.#subject);
+    try {
+      const takeAway = warnIfObservable(runtime.log, this.#subject, await this.#establish(establishing));
+      return typeof takeAway === 'function' ? takeAway : undefined;
+    } finally {
+      onEnd();
+    }
   }
 
   async #holds(guards: readonly Comparison[]): Promise<boolean> {

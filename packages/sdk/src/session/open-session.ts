@@ -54,7 +54,8 @@ export async function openSession(
   prefix: KeyPrefix,
   options: SessionOptions,
 ): Promise<Session> {
-  const { from, lazy, ttlSeconds = from === undefined ? ttlSecondsDefault : from.ttlSeconds } = options;
+  const from = options.from ?? undefined;
+  const { lazy, ttlSeconds = from === undefined ? ttlSecondsDefault : from.ttlSeconds } = options;
   assertTtl(ttlSeconds);
   if (from !== undefined && (options.ttlSeconds !== undefined || lazy === true))
     throw invalidArgument('the options ttlSeconds and lazy cannot be used with from');

@@ -146,7 +146,8 @@ export class Session implements AsyncDisposable {
    */
   hold(key: Key, value: Value, options?: HoldOptions): HeldKey;
   hold(establish: Establish): HeldFunction;
-  hold(what: Key | Establish, given?: Value, { ifTaken = 'wait' }: HoldOptions = {}): Hold {
+  hold(what: Key | Establish, given?: Value, options?: HoldOptions): Hold {
+    const ifTaken = options?.ifTaken ?? 'wait';
     const keeper = this.#keeper;
     if (keeper.state.isFinal) throw keeper.gone();
     if (typeof what === 'function') return keeper.begin(new HeldFunction(keeper, what));

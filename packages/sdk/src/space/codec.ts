@@ -107,7 +107,7 @@ export function message<In, Out>(type: MessageType<In, Out>): Codec<In, Out> {
 }
 
 export function isSchema(codec: object): codec is StandardSchemaV1 {
-  if (codec === undefined || codec === null) throw invalidArgument('a space needs a schema or a codec, such as json() or text()');
+  if (Object(codec) !== codec) throw invalidArgument('a space needs a schema or a codec, such as json() or text()');
   return '~standard' in codec;
 }
 

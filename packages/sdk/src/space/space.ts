@@ -10,7 +10,7 @@ import type { Scan, ScanOptions } from '../kv/scan.ts';
 import { isBytes, type Key, notBytes, toText, type Value } from '../kv/text.ts';
 import type { Watch } from '../rx/watch.ts';
 import type { View } from '../view/view.ts';
-import type { IndexFunction, ViewOptions } from '../view/view-options.ts';
+import { assertIndexes, type IndexFunction, type ViewOptions } from '../view/view-options.ts';
 import { WatchEvent } from '../watch/watch-event.ts';
 import type { WatchEmission, WatchOptions } from '../watch/watch-options.ts';
 import { type Codec, issuesOf, jsonCodecs } from './codec.ts';
@@ -143,7 +143,8 @@ export class Space<In, Out = In> {
     options: EntryViewOptions<Out, IndexName> = {},
   ): Promise<EntryView<Out, IndexName>> {
     const read = entryReader((kv) => this.#entry(kv));
-    const { indexes, ...rest } = options;
+    const { indexes, ...rest } = options ?? {};
+    assertIndexes(indexes ?? {});
     const ofKeys = Object.entries<EntryIndexFunction<Out>>(indexes ?? {}).map(([name, valuesOf]) => {
       const valuesOfKey: IndexFunction = (kv) => {
         const entry = read(kv);

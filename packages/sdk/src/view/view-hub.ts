@@ -4,7 +4,7 @@ import { waitUntil } from '../connection/wait-until.ts';
 import { ConclaveError, cancelled, invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyPrefix, Target, WireRange } from '../kv/key-range.ts';
 import { View, type ViewInit } from './view.ts';
-import type { ViewOptions } from './view-options.ts';
+import { assertIndexes, type ViewOptions } from './view-options.ts';
 
 const staleAfterMsDefault = 10_000;
 const staleAfterMsMin = 1_000;
@@ -27,7 +27,9 @@ export class ViewHub {
     targets: Target | readonly Target[],
     options: ViewOptions<IndexName>,
   ): Promise<View<IndexName>> {
-    const { signal, deadlineMs, indexes = {}, staleAfterMs = staleAfterMsDefault } = options;
+    const { signal, deadlineMs, staleAfterMs = staleAfterMsDefault } = options;
+    const indexes = options.indexes ?? {};
+    assertIndexes(indexes);
     if (!(staleAfterMs >= staleAfterMsMin)) throw invalidArgument(`staleAfterMs must be ${staleAfterMsMin} or more, not ${staleAfterMs}`);
     const ranges = toRanges(prefix, targets);
     const deadline = this.#engine.deadlineOf(deadlineMs);

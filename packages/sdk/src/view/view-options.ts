@@ -1,4 +1,5 @@
 import type { RequestOptions } from '../connection/procedure.ts';
+import { invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import type { Integer } from '../kv/text.ts';
 
@@ -34,4 +35,9 @@ export interface ViewReadOptions extends RequestOptions {
    * everything written before this call, like a linearizable read.
    */
   readonly maxStaleMs?: number | undefined;
+}
+
+export function assertIndexes(indexes: object): void {
+  if (Object.values(indexes).some((valuesOf) => typeof valuesOf !== 'function'))
+    throw invalidArgument('indexes must have a function for each name, such as { team: ({ value }) => value.team }');
 }

@@ -155,8 +155,8 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
    */
   async reach(options: ViewReadOptions): Promise<bigint> {
     this.#assertUsable();
-    const { atLeast, maxStaleMs, signal } = options;
-    const deadline = this.#init.engine.deadlineOf(options.deadlineMs);
+    const { atLeast, maxStaleMs, signal, deadlineMs } = options ?? {};
+    const deadline = this.#init.engine.deadlineOf(deadlineMs);
     if (atLeast !== undefined) await this.#wait(toCounter(atLeast, 'atLeast'), deadline, signal);
     if (maxStaleMs !== undefined) await this.#freshen(maxStaleMs, deadline, signal);
     // Large numbers of changes are delivered in slices. Waits for them, so that subscribers know everything that can be read now.
