@@ -25,6 +25,7 @@ import { captureWarnings, eventually } from '@conclave/testkit';
 import { Controller, Get, type INestApplication, Injectable, type ModuleMetadata, Scope } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import Fastify, { type FastifyServerOptions } from 'fastify';
+import { of } from 'rxjs';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { z } from 'zod';
 
@@ -177,6 +178,24 @@ describe('NestJS', () => {
     }
     await (await create([class Orders extends Job {}, class Invoices extends Job {}, Own])).init();
     expect(logged).toEqual([expect.stringContaining('Orders.work and Invoices.work both declare the job "sync"')]);
+  });
+
+  test('warns of each decorated method that returns an Observable', async () => {
+    class Calls {
+      @WhileLeading('mailer')
+      @Scheduled('report', '* * * * * *')
+      poll(): unknown {
+        return of(1);
+      }
+      @Locked('accounts')
+      async pay(): Promise<unknown> {
+        return of(1);
+      }
+    }
+    await (await (await create([Calls])).init()).get(Calls).pay();
+    const named = (): string[] => ['mailer', 'report', 'accounts'].filter((name) => logged.some((line) => line.includes(name)));
+    await eventually('three warnings', () => named().length === 3);
+    expect(logged).toEqual(logged.map(() => expect.stringContaining('firstValueFrom')));
   });
 
   test('closes its client after a hook has failed', async () => {
@@ -382,6 +401,12 @@ describe('Fastify', () => {
     await (await conclave.queue('mails')).add('ada');
     expect((await conclave.rateLimit('mail', { limit: 1, perMs: 1_000 })).tryTake()).toBe(true);
     expect((await create({ url: undefined, connect: undefined, client })).conclave.client).toBe(client);
+  });
+
+  test.for([null, false])('uses the store, and has no dashboard, if these options are %s', async (off) => {
+    const app = await create({ fixed: off, dashboard: off });
+    await lock(client, 'gate');
+    await expect(app.conclave.lock('gate', async () => 'held', { timeoutMs: 0 })).rejects.toMatchObject({ code: 'lock-timeout' });
   });
 
   test('stops leading when its port is taken, and leads again when it listens on another', async () => {

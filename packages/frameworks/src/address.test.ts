@@ -1,6 +1,6 @@
 import type { NetworkInterfaceInfo } from 'node:os';
 import { expect, test } from 'vitest';
-import { addressOf } from './address.ts';
+import { addressOf, betterHost } from './address.ts';
 
 function info(cidr: string): NetworkInterfaceInfo {
   const [address = ''] = cidr.split('/');
@@ -34,4 +34,16 @@ test('uses the given host, and loopback on a machine without a network', () => {
 
 test('asks for the address of a server on a Unix socket', () => {
   expect(() => addressOf('/run/cart.sock', { host: undefined, endpoints: [] })).toThrow('set the option address');
+});
+
+test.each([
+  ['names the source of the route to a store that has a name', '0.0.0.0', 'localhost:2379', false, '127.0.0.1'],
+  ['accepts an address that was chosen by the network of the store', '0.0.0.0', '127.0.0.1:2379', false, undefined],
+  ['accepts the address that the server listens on', '192.0.2.5', 'localhost:2379', false, undefined],
+  ['ignores a store on this machine', '::', 'localhost:2379', true, undefined],
+  ['ignores a Unix socket', '::', 'unix:/run/store', false, undefined],
+])('the check of the route %s', async (_, bound, endpoint, internal, expected) => {
+  // Loopback stands for the network of the store.
+  const networks = { eth0: interfaces.eth0, eth1: interfaces.eth1, eth2: [{ ...info('127.0.0.1/8'), internal }] };
+  expect(await betterHost(on(bound), { host: undefined, endpoints: [endpoint], interfaces: networks })).toBe(expected);
 });

@@ -19,7 +19,7 @@ import {
   schedule,
 } from '@conclave/recipes';
 import type { RateLimit, RateLimitOptions, WorkQueue, WorkQueueOptions } from '@conclave/recipes/kit';
-import { type Client, type ClientState, type JsonValue, waitUntil } from '@conclave/sdk';
+import { type Client, type ClientState, type JsonValue, waitUntil, warnIfObservable } from '@conclave/sdk';
 import { invalidArgument } from './errors.ts';
 import { FailedStart } from './failed-start.ts';
 import type { LifeCycle } from './life-cycle.ts';
@@ -87,6 +87,8 @@ export class Conclave<Settings = unknown> {
   #repeatable: (() => unknown)[] | undefined = [];
   /** Aborts when the start fails. */
   #working = controllerForMany();
+  /** Unfinished calls of `lock` that were made after a failure of the start. */
+  #locksAtStart = 0;
   #registration: Registration | undefined;
   /** @internal Undefined with `fixed`. */
   readonly failedStart: FailedStart | undefined;
@@ -97,9 +99,10 @@ export class Conclave<Settings = unknown> {
     this.signal = parts.life?.signal ?? new AbortController().signal;
     this.failedStart =
       parts.client &&
-      new FailedStart(parts.client.runtime, {
+      new FailedStart(parts.client, {
         pause: () => this.#working.abort(),
         resume: () => this.#resume(),
+        isLocking: () => this.#locksAtStart > 0,
         giveUp: () => void this.close(),
       });
     setMaxListeners(0, this.signal);
@@ -142,20 +145,23 @@ export class Conclave<Settings = unknown> {
   /** Runs `body` under a lock, as `lock` of the recipes does. */
   lock<Result>(name: LockName, body: LockBody<Result>, options: LockOptions = {}): Promise<Result> {
     const { client } = this.#parts;
-    return lock(client, name, body, client === undefined ? { ...options, fixed: true } : options);
+    const call = lock(client, name, body, client === undefined ? { ...options, fixed: true } : options);
+    if (!this.#working.signal.aborted) return call;
+    this.#locksAtStart++;
+    return call.finally(() => this.#locksAtStart--);
   }
 
   /** Returns a queue, as `queue` of the kit does. With `fixed` it is in memory. */
   async queue<T = JsonValue>(name: string, options: WorkQueueOptions = {}): Promise<WorkQueue<T>> {
     const { client } = this.#parts;
-    const kit = await import('@conclave/recipes/kit');
+    const kit = await inRealTime(client, import('@conclave/recipes/kit'));
     return await kit.queue<T>(client, name, client === undefined ? { ...options, fixed: true } : options);
   }
 
   /** Opens a rate limit, as `rateLimit` of the kit does. With `fixed` it always has room. */
   async rateLimit(name: string, options: RateLimitOptions): Promise<RateLimit> {
     const { client } = this.#parts;
-    const kit = await import('@conclave/recipes/kit');
+    const kit = await inRealTime(client, import('@conclave/recipes/kit'));
     return await kit.rateLimit(client, name, client === undefined ? { ...options, fixed: options?.fixed || true } : options);
   }
 
@@ -184,7 +190,8 @@ export class Conclave<Settings = unknown> {
   }
 
   /** Returns whether this instance should get traffic, for a readiness probe. Makes no request. */
-  health({ requireStore = true }: HealthCheckOptions = {}): ConclaveHealth {
+  health(options?: HealthCheckOptions): ConclaveHealth {
+    const { requireStore = true } = options ?? {};
     const { client, settings, flags, services } = this.#parts;
     const store = client?.state.state ?? 'ready';
     if (this.signal.aborted) return { status: 'down', store, message: 'the service is shutting down' };
@@ -208,14 +215,15 @@ export class Conclave<Settings = unknown> {
   /** @internal Returns the handler of the dashboard with its path, if there is one. */
   get route(): { readonly path: string; readonly listener: Dashboard['listener'] } | undefined {
     const { dashboard, options } = this.#parts;
-    return dashboard && options.dashboard && { path: options.dashboard.path, listener: dashboard.listener };
+    return dashboard && options.dashboard ? { path: options.dashboard.path, listener: dashboard.listener } : undefined;
   }
 
   /** @internal Called when the application is ready. @param close - ends the application after a signal */
   async start(close: () => Promise<unknown>): Promise<void> {
     this.failedStart?.ready();
-    if (this.#working.signal.aborted) this.#working = controllerForMany();
-    const starts = this.#waiting ?? [];
+    const hasFailed = this.#working.signal.aborted;
+    if (hasFailed) this.#working = controllerForMany();
+    const starts = (hasFailed ? this.#repeatable : this.#waiting) ?? [];
     this.#waiting = undefined;
     try {
       await Promise.all(starts.map(async (start) => await start()));
@@ -277,7 +285,7 @@ export class Conclave<Settings = unknown> {
       else one.addEventListener('abort', () => stop.abort(), { signal: stop.signal });
     const { signal } = stop;
     const term = async (leadership: Leadership): Promise<void> => {
-      await body(leadership);
+      warnIfObservable(client.runtime.log, `the leader's work for "${name}"`, await body(leadership));
       if (!leadership.signal.aborted) await once(leadership.signal, 'abort');
     };
     while (!signal.aborted && client.state.state !== 'closed') {
@@ -304,6 +312,12 @@ function furtherServersOf(application: object | null): readonly NodeServer[] {
   return key === undefined
     ? furtherServersOf(Object.getPrototypeOf(application) as object | null)
     : (Reflect.get(application, key) as NodeServer[]);
+}
+
+/** Keeps the virtual time of a test cluster still until `work` has settled. */
+export function inRealTime<T>(client: Client | undefined, work: Promise<T>): Promise<T> {
+  client?.runtime.holdTime?.(work);
+  return work;
 }
 
 function controllerForMany(): AbortController {

@@ -89,7 +89,7 @@ function followStart(root: FastifyInstance, start: FailedStart): void {
   // `ready` may have been called before this plugin was loaded, so a wrapper would come too late.
   const key = Object.getOwnPropertySymbols(root).find(({ description }) => description === 'fastify.state');
   const state = Object(key && Reflect.get(root, key)) as { readyResolver?: { promise: Promise<unknown> }; readyPromise?: Promise<unknown> };
-  start.probe = () => void (state.readyResolver?.promise ?? state.readyPromise)?.catch(() => start.fail());
+  start.probe = () => void (state.readyResolver?.promise ?? state.readyPromise)?.catch(() => start.failForGood());
 
   const { server } = root;
   const listen = server.listen.bind(server) as (...args: unknown[]) => unknown;

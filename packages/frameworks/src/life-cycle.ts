@@ -1,9 +1,9 @@
 import { type RegisterOptions, type Registration, register } from '@conclave/recipes';
 import type { Client } from '@conclave/sdk';
-import { addressOf } from './address.ts';
+import { addressOf, betterHost } from './address.ts';
 import { invalidArgument } from './errors.ts';
 import { healthFor } from './health-path.ts';
-import { type NodeServer, Requests } from './requests.ts';
+import { type Limits, type NodeServer, Requests } from './requests.ts';
 import { stopOnSignals } from './signals.ts';
 
 /** Options for the end of a service. */
@@ -32,6 +32,8 @@ export interface ServerRegistration extends Omit<RegisterOptions, 'address' | 'd
 
 /** Time after `shutdownTimeoutMs` for the program's own cleanup, and for the release of locks. */
 const cleanUpMs = 4_000;
+/** Time before the end of `shutdownTimeoutMs` at which event streams are cut, so that their handlers can end. At most a tenth of it. */
+const streamMarginMs = 1_000;
 const dayMs = 86_400_000;
 
 /** Life cycles that are not closed. Several can share a client, such as a public server and one for operators. */
@@ -109,8 +111,18 @@ export class LifeCycle {
       const own = address ?? addressOf(server.address(), { host, endpoints });
       const health = healthFor(server, options.health, own);
       this.#registration = register(this.#client, this.#name, { ...options, drainMs: this.#drainMs, address: own, health });
+      if (address === undefined && host === undefined) void this.#checkRoute(server, own, endpoints);
     }
     return await this.#registration;
+  }
+
+  async #checkRoute(server: NodeServer, own: string, endpoints: readonly string[]): Promise<void> {
+    const better = await betterHost(server.address(), { host: undefined, endpoints });
+    if (better === undefined) return;
+    const message =
+      `the service ${this.#name} registers the address ${own}, but reaches the store from ${better}: ` +
+      'set the option host (register.host in NestJS and Fastify) to the address that callers can reach';
+    this.#client.runtime.log.warn({ code: 'CONCLAVE_ADDRESS_GUESSED' }, message);
   }
 
   /** Judges the settings of a trial by the health check. A server that does not listen yet, or shuts down, says nothing against them. */
@@ -151,14 +163,19 @@ export class LifeCycle {
     const endsAt = runtime.monotonic() + this.#timeoutMs;
     let timer: { cancel(): void } | undefined;
     const timeUp = new Promise<void>((resolve) => (timer = runtime.timer(this.#timeoutMs, resolve)));
-    this.#served = this.#stopServing(timeUp);
+    // Jobs stop at once. Requests may still take locks, so the wait comes after them.
+    const letDrain = client.context?.addWork?.(`the requests of ${this.#name}`, () => undefined);
+    const streamsEndAt = endsAt - Math.min(streamMarginMs, this.#timeoutMs / 10);
+    let unanswered = this.#servers.length;
+    const onAnswered = (): void => {
+      if (--unanswered === 0) letDrain?.();
+    };
+    this.#served = this.#stopServing({ timeUp, streamsEndAt, onAnswered });
     // Waits until the other servers of the client have begun to drain, and until `#drain` is set for the listeners of `signal`.
     await Promise.resolve();
     this.#stopping.abort();
     const peers = this.#peers;
     const isLast = peers.every((peer) => peer.#served !== undefined);
-    // Jobs stop at once. Requests may still take locks, so the wait comes after them.
-    const letDrain = client.context?.addWork?.(`the requests of ${this.#name}`, () => undefined);
     if (isLast) void client.drain();
     const unfinished = [await this.#served];
     letDrain?.();
@@ -176,16 +193,16 @@ export class LifeCycle {
     if (isLast) await client.close();
   }
 
-  async #stopServing(timeUp: Promise<void>): Promise<string | undefined> {
+  async #stopServing(limits: Limits): Promise<string | undefined> {
     if (this.#servers.length === 0) return undefined;
     for (const requests of this.#servers) requests.endConnections();
     // The caller of `register` has got its error.
     const left = this.#registration?.then((registration) => registration[Symbol.asyncDispose]()).catch(() => undefined);
     // A load balancer needs this time too, also if the service is not registered or the store is down.
     const noticed = new Promise<void>((resolve) => this.#client.runtime.timer(this.#drainMs, resolve));
-    await Promise.race([Promise.all([left, noticed]), timeUp]);
+    await Promise.race([Promise.all([left, noticed]), limits.timeUp]);
     const cut: (string | undefined)[] = [];
-    for (const requests of this.#servers) cut.push(await requests.finish(timeUp));
+    for (const requests of this.#servers) cut.push(await requests.finish(limits));
     return cut.find((text) => text !== undefined);
   }
 }

@@ -13,17 +13,19 @@ import {
   flags,
 } from '@conclave/recipes';
 import { type Client, connect, type Logger } from '@conclave/sdk';
-import { Conclave } from './conclave.ts';
+import { Conclave, inRealTime } from './conclave.ts';
 import { invalidArgument } from './errors.ts';
 import { LifeCycle } from './life-cycle.ts';
 import { assertOptions, type ConclaveOptions, servicesOf } from './options.ts';
 
 /** Connects, and loads all that the options name. @param log - logger of the framework, if it has one */
-export async function openConclave(options: ConclaveOptions, log: Logger | undefined): Promise<Conclave> {
+export async function openConclave(passed: ConclaveOptions, log: Logger | undefined): Promise<Conclave> {
+  // With `fixed: isTest && values`, production must use the store.
+  const options: ConclaveOptions = { ...passed, fixed: passed?.fixed || undefined };
   await assertOptions(options);
   const { name, url, cacheDir, fixed } = options;
   const hasCache = cacheDir !== undefined && fixed === undefined;
-  if (hasCache) await mkdir(cacheDir, { recursive: true, mode: 0o700 });
+  if (hasCache) await inRealTime(options.client, mkdir(cacheDir, { recursive: true, mode: 0o700 }));
   const cacheOf = (kind: string, of: string): { readonly cache?: string } =>
     hasCache ? { cache: join(cacheDir, `${kind}-${encodeURIComponent(of)}.json`) } : {};
   const connecting = { log, lazy: hasCache, identity: { application: name }, ...options.connect };
@@ -72,5 +74,5 @@ function verifyByHealth(life: LifeCycle | undefined, { register }: ConclaveOptio
 
 async function openDashboard(client: Client, { path, ...options }: NonNullable<ConclaveOptions['dashboard']>): Promise<Dashboard<never>> {
   if (typeof path !== 'string' || !path.startsWith('/')) throw invalidArgument("dashboard.path must be a path, such as '/admin/conclave'");
-  return (await import('@conclave/dashboard')).dashboard(client, options);
+  return (await inRealTime(client, import('@conclave/dashboard'))).dashboard(client, options);
 }

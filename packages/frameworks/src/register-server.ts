@@ -1,6 +1,6 @@
 import { Server } from 'node:net';
 import type { Registration } from '@conclave/recipes';
-import { type Client, waitUntil } from '@conclave/sdk';
+import { type Client, waitUntil, warnIfObservable } from '@conclave/sdk';
 import { invalidArgument } from './errors.ts';
 import { LifeCycle, type ServerRegistration, type ShutdownOptions } from './life-cycle.ts';
 import type { NodeServer } from './requests.ts';
@@ -52,14 +52,14 @@ export async function registerServer(
     );
   if (!(server instanceof Server))
     throw invalidArgument('the third argument must be the server, not the application: pass the result of app.listen() or of serve()');
-  const { drainMs, shutdownTimeoutMs, handleSignals, onClose, ...registering } = options;
+  const { drainMs, shutdownTimeoutMs, handleSignals, onClose, ...registering } = options ?? {};
   if (onClose !== undefined && typeof onClose !== 'function') throw invalidArgument('onClose must be a function');
   const life = new LifeCycle(client, service, { drainMs, shutdownTimeoutMs, handleSignals });
   let closed: Promise<void> | undefined;
   const close = (): Promise<void> => {
     closed ??= life
       .drain()
-      .then(async () => void (await onClose?.()))
+      .then(async () => void warnIfObservable(client.runtime.log, `onClose of the service ${service}`, await onClose?.()))
       .finally(() => life.close());
     return closed;
   };

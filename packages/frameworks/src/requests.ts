@@ -2,6 +2,7 @@ import { Server as HttpServer, type IncomingMessage, type ServerResponse } from 
 import type { Http2Session, IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { Server, type Socket } from 'node:net';
 import type { Client } from '@conclave/sdk';
+import { hasSentData, isEventStream, lookForData } from './event-stream.ts';
 
 /** Server of `node:http`, `node:https` or `node:http2`, as returned by `app.listen()` of Express or `serve()` of Hono. */
 export type NodeServer = Server & { closeAllConnections?(): void };
@@ -9,7 +10,7 @@ export type NodeServer = Server & { closeAllConnections?(): void };
 /** Number of unfinished requests that a message names. */
 const namedMax = 5;
 const checkMs = 20;
-/** Time for requests that may never end: an upgrade without an answer, or events that no EventSource has asked for. */
+/** Time for requests that may never end: an upgrade without an answer, or an event stream without data. */
 const patienceMs = 3_000;
 /** Time in which WebSockets and tunnels can say goodbye once the server is closed. */
 const lingerMs = 1_000;
@@ -25,6 +26,15 @@ interface Exchange {
   readonly stream?: ServerHttp2Stream;
   /** Set for an upgrade or a tunnel, which is waited for only until it has an answer. */
   readonly isAnswered?: (() => boolean) | undefined;
+}
+
+/** Limits of a shutdown. */
+export interface Limits {
+  readonly timeUp: Promise<void>;
+  /** Time at which event streams are ended, on the monotonic clock. */
+  readonly streamsEndAt: number;
+  /** Called when at most event streams are left. */
+  readonly onAnswered: () => void;
 }
 
 /** Requests in progress on a server. */
@@ -55,18 +65,30 @@ export class Requests {
   }
 
   /** Stops listening, waits for the requests, and closes the connections. Describes the requests that `timeUp` has cut short. */
-  async finish(timeUp: Promise<void>): Promise<string | undefined> {
+  async finish({ timeUp, streamsEndAt, onAnswered }: Limits): Promise<string | undefined> {
     const server = this.#server;
     // The method `close` of an HTTP server would also cut responses that have ended, but are not yet sent.
     if (server.listening) Server.prototype.close.call(server);
     for (const session of this.#sessions) session.close();
     const since = this.#runtime.monotonic();
-    const awaited = (): Exchange[] => [...this.#open.values()].filter((one) => isAwaited(one, this.#runtime.monotonic() - since));
+    const ofKind = (...kinds: Kind[]): Exchange[] =>
+      [...this.#open.values()].filter((one) => kinds.includes(kindOf(one, this.#runtime.monotonic() - since)));
     const time = { isUp: false };
     void timeUp.then(() => (time.isUp = true));
-    while (!time.isUp && awaited().length > 0) await new Promise<void>((resolve) => this.#runtime.timer(checkMs, resolve));
-    // Queries may contain secrets.
-    const left = awaited().map(({ method, url }) => `${method} ${url?.split('?')[0]}`);
+    const waitFor = async (...kinds: Kind[]): Promise<void> => {
+      while (!time.isUp && ofKind('request', ...(this.#runtime.monotonic() < streamsEndAt ? kinds : [])).length > 0)
+        await new Promise<void>((resolve) => this.#runtime.timer(checkMs, resolve));
+    };
+    await waitFor('undecided');
+    onAnswered();
+    // Their callers can reconnect to another instance while the other streams run.
+    for (const { response, stream } of ofKind('endless').filter(({ isAnswered }) => isAnswered === undefined)) {
+      response?.destroy();
+      stream?.close(cancelCode);
+    }
+    await waitFor('events');
+    const left = ofKind('request');
+    this.#warnOfCut(ofKind('events'));
     // A server of HTTP/2 lacks this method, although it can have connections of HTTP/1.
     HttpServer.prototype.closeAllConnections.call(server);
     for (const { stream, isAnswered } of this.#open.values()) if (isAnswered === undefined) stream?.close(cancelCode);
@@ -76,8 +98,7 @@ export class Requests {
       this.cutSoon();
       return close(done);
     };
-    if (left.length === 0) return undefined;
-    return `it has not answered ${left.slice(0, namedMax).join(', ')}${left.length > namedMax ? ` and ${left.length - namedMax} more` : ''}`;
+    return left.length === 0 ? undefined : `it has not answered ${namesOf(left)}`;
   }
 
   /** Ends the connections that are left. Those of a plain TCP server belong to its program. */
@@ -87,6 +108,12 @@ export class Requests {
       for (const connection of [...this.#sessions, ...this.#sockets]) connection.destroy();
     };
     this.#runtime.timer(lingerMs, cut, { background: true });
+  }
+
+  #warnOfCut(streams: readonly Exchange[]): void {
+    if (streams.length === 0) return;
+    const message = `the shutdown cuts the event streams of ${namesOf(streams)}: end them when the signal aborts, or raise shutdownTimeoutMs`;
+    this.#runtime.log.warn({ code: 'CONCLAVE_STREAM_CUT' }, message);
   }
 
   #see(event: string, first: unknown, second: unknown): void {
@@ -117,6 +144,7 @@ export class Requests {
   #addStream(stream: ServerHttp2Stream, { ':method': method, ':path': url, accept }: IncomingHttpHeaders): void {
     if (stream.session !== undefined) this.#addSession(stream.session);
     this.#open.set(stream, { method, url, accept, stream, isAnswered: method === 'CONNECT' ? () => stream.headersSent : undefined });
+    if (method === 'GET') lookForData(stream);
     stream.once('close', () => this.#open.delete(stream));
   }
 
@@ -130,18 +158,28 @@ export class Requests {
     if (this.#isEndingConnections) endConnectionAfter(response);
     this.#addSocket(socket);
     this.#open.set(socket, { method, url, accept: headers.accept, response });
+    if (method === 'GET') lookForData(response);
     response.once('close', () => this.#open.get(socket)?.response === response && this.#open.delete(socket));
   }
 }
 
-function isAwaited({ method, url = '', accept, response, stream, isAnswered }: Exchange, waitedMs: number): boolean {
-  if (isAnswered !== undefined) return waitedMs < patienceMs && !isAnswered();
-  if (method !== 'GET') return true;
+/** A shutdown waits for a `request` until its deadline, for `events` until shortly before, and for `undecided` during `patienceMs`. */
+type Kind = 'request' | 'events' | 'undecided' | 'endless';
+
+function kindOf({ method, url = '', accept, response, stream, isAnswered }: Exchange, waitedMs: number): Kind {
+  const silent = waitedMs < patienceMs ? 'undecided' : 'endless';
+  if (isAnswered !== undefined) return isAnswered() ? 'endless' : silent;
   // An EventSource and the long poll of socket.io wait for news without end, and reconnect by themselves.
-  if (accept === 'text/event-stream' || (/[?&]EIO=\d/.test(url) && /[?&]sid=/.test(url))) return false;
-  // `getHeader` misses the headers that were passed to `writeHead`.
-  const head = stream === undefined ? Reflect.get(response ?? {}, '_header') : JSON.stringify(stream.sentHeaders);
-  return waitedMs < patienceMs || !/content-type\W+text\/event-stream/i.test(String(head));
+  if (method === 'GET' && (accept === 'text/event-stream' || (/[?&]EIO=\d/.test(url) && /[?&]sid=/.test(url)))) return 'endless';
+  const output = response ?? stream;
+  if (output === undefined || !isEventStream(output)) return 'request';
+  return method !== 'GET' || hasSentData(output) ? 'events' : silent;
+}
+
+/** Leaves out the queries, which may contain secrets. */
+function namesOf(exchanges: readonly Exchange[]): string {
+  const names = exchanges.slice(0, namedMax).map(({ method, url }) => `${method} ${url?.split('?')[0]}`);
+  return `${names.join(', ')}${exchanges.length > namedMax ? ` and ${exchanges.length - namedMax} more` : ''}`;
 }
 
 function endConnectionAfter(response: ServerResponse): void {

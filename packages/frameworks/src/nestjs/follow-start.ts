@@ -13,7 +13,7 @@ export function followStart(modules: ModulesContainer, start: FailedStart): void
   start.probe = () => {
     for (const { providers, controllers } of modules.values())
       for (const wrapper of [...providers.values(), ...controllers.values()])
-        void wrapper.settlementSignal?.asPromise().then((error) => error && wrapper.isDependencyTreeStatic() && start.fail());
+        void wrapper.settlementSignal?.asPromise().then((error) => error && wrapper.isDependencyTreeStatic() && start.failForGood());
   };
   if (isWrapped) return;
   isWrapped = true;

@@ -58,7 +58,10 @@ export class ConclaveModule {
     return { ...root, providers, exports: (root.exports ?? []).filter((token) => !absent.includes(token)) };
   }
 
-  static forRootAsync({ imports = [], inject = [], useFactory, discover = [] }: ConclaveAsyncOptions): DynamicModule {
+  static forRootAsync(given: ConclaveAsyncOptions): DynamicModule {
+    const { imports = [], inject = [], useFactory, discover = [] } = given ?? {};
+    for (const [name, list] of Object.entries({ imports, discover }))
+      if (!Array.isArray(list)) throw invalidArgument(`the option ${name} of forRootAsync must be a list`);
     if (typeof useFactory !== 'function') throw invalidArgument('forRootAsync needs useFactory, a function that returns the options');
     const open = (options: ConclaveOptions | undefined, fixed: FixedValues | false): Promise<Conclave> => {
       const services = { ...servicesOf(discover), ...servicesOf(options?.discover) };
@@ -131,6 +134,7 @@ class Hooks {
   readonly #modules: ModulesContainer;
   /** Set when Nest begins its shutdown. Resolves when that has closed the client. */
   #closedByNest: Promise<void> | undefined;
+  #isAttached = false;
   #onClosed = (): void => undefined;
 
   constructor(
@@ -149,6 +153,13 @@ class Hooks {
   }
 
   async onApplicationBootstrap(): Promise<void> {
+    // Nest repeats all hooks when the program tries a failed start again.
+    if (!this.#isAttached) await this.#attach();
+    this.#isAttached = true;
+    await this.#conclave.start(() => this.#closeAfterSignal());
+  }
+
+  async #attach(): Promise<void> {
     const conclave = this.#conclave;
     const http = this.#http;
     // From NestJS 12 on, an application with a server has one hook that runs before all others.
@@ -162,7 +173,6 @@ class Hooks {
     http.listen$.subscribe(
       () => void conclave.listening(http.httpAdapter.getHttpServer() as NodeServer, http.httpAdapter.getInstance<object>()),
     );
-    await conclave.start(() => this.#closeAfterSignal());
   }
 
   async onModuleDestroy(): Promise<void> {
