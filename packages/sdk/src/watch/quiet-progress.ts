@@ -31,7 +31,6 @@ export class QuietProgress {
   constructor(engine: Engine, stream: Followed) {
     this.#engine = engine;
     this.#stream = stream;
-    this.#schedule();
   }
 
   /** Whether the member is known to send its answers after the events that they cover. */
@@ -41,6 +40,7 @@ export class QuietProgress {
 
   onCreated(watcher: Watcher, revision: number): void {
     this.#created.set(watcher, { revision, requests: this.#requests });
+    if (this.#timer === undefined) this.#schedule();
   }
 
   /** Counts a progress request, whoever has made it. */

@@ -283,7 +283,8 @@ export class WatchStream {
   }
 
   #onStanding(watcher: Watcher, { header }: WatchResponse): void {
-    this.#quiet?.onCreated(watcher, header?.revision ?? Number.POSITIVE_INFINITY);
+    // A subscriber may just have ended the stream.
+    if (this.#isOpen) this.#quiet?.onCreated(watcher, header?.revision ?? Number.POSITIVE_INFINITY);
     this.#owner?.onStanding(watcher);
   }
 
