@@ -318,8 +318,7 @@ export class Discovery implements AsyncDisposable {
   }
 
   #recordOutcome(backend: Backend, error: unknown, signal?: AbortSignal): void {
-    const isGivenUp = signal?.aborted === true && signal.reason?.name !== 'TimeoutError';
-    const ejectedMs = this.#balancer.recordOutcome(backend, isGivenUp ? 'unknown' : outcomeOf(error));
+    const ejectedMs = this.#balancer.recordOutcome(backend, outcomeOf(error, signal));
     if (ejectedMs === undefined) return;
     const { service } = this;
     const instance = withoutLogin(backend.instance.id);

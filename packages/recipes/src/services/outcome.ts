@@ -11,12 +11,16 @@ const grpcUnavailable = 14;
 /** Connection errors, after which nothing was sent. */
 const connectCodes: readonly unknown[] = ['ECONNREFUSED', 'EHOSTUNREACH', 'ENETUNREACH', 'EHOSTDOWN', 'ENOTFOUND', 'EAI_AGAIN'];
 
-/** Fields that errors of Node, undici and grpc-js may have. */
+/** Fields that errors of Node, grpc-js and the usual HTTP clients may have. */
 interface Failure {
   readonly name?: unknown;
   readonly code?: unknown;
   readonly status?: unknown;
   readonly statusCode?: unknown;
+  /** Set by got, ky and axios. */
+  readonly response?: { readonly status?: unknown; readonly statusCode?: unknown };
+  /** Set by axios. */
+  readonly config?: { readonly signal?: AbortSignal };
   readonly syscall?: unknown;
   readonly port?: unknown;
   readonly details?: unknown;
@@ -24,11 +28,15 @@ interface Failure {
   readonly errors?: unknown;
 }
 
-export function outcomeOf(error: unknown): CallOutcome {
+/** @param signal - signal of the call. Some clients report its timeout like any other abort. */
+export function outcomeOf(error: unknown, signal?: AbortSignal): CallOutcome {
+  if (signal?.aborted === true && !isTimeout(signal.reason)) return 'unknown';
   if (error === undefined) return 'succeeded';
   if (!isFailure(error)) return 'failed';
-  const { name, code, status = error.statusCode } = error;
-  if (name === 'AbortError' || code === grpcCancelled) return 'unknown';
+  const { name, code, cause, config, response } = error;
+  const status = error.status ?? error.statusCode ?? response?.status ?? response?.statusCode;
+  if (name === 'AbortError' || code === 'ERR_CANCELED' || code === grpcCancelled)
+    return [signal?.reason, cause, config?.signal?.reason].some(isTimeout) ? 'failed' : 'unknown';
   const isCallerError = callerErrorCodes.includes(code) || (typeof status === 'number' && status >= 400 && status < 500 && status !== 429);
   return isCallerError ? 'succeeded' : 'failed';
 }
@@ -45,6 +53,10 @@ export function wasNeverSent(error: unknown, address: string): boolean {
   if (connectCodes.includes(code) || code === 'UND_ERR_CONNECT_TIMEOUT') return true;
   // `fetch` reports the original error as the cause.
   return syscall === 'connect' || (cause !== undefined && cause !== error && wasNeverSent(cause, address));
+}
+
+function isTimeout(reason: unknown): boolean {
+  return isFailure(reason) && reason.name === 'TimeoutError';
 }
 
 function isFailure(error: unknown): error is Failure {

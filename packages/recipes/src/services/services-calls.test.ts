@@ -366,3 +366,32 @@ test('calls to a killed instance stop failing once it is ejected', async () => {
     rmSync(dir, { recursive: true, force: true });
   }
 });
+
+describe('the errors of usual HTTP clients', () => {
+  const timeout = new DOMException('too slow', 'TimeoutError');
+  const cancelled = new DOMException('not needed', 'AbortError');
+
+  test.each<[string, boolean, object, Error?]>([
+    ["an abort without a cause, after the call's timeout", true, { name: 'AbortError' }, timeout],
+    ['an abort without a cause, after the caller has cancelled', false, { name: 'AbortError' }, cancelled],
+    ["node:http's abort by a timeout", true, { name: 'AbortError', cause: timeout }],
+    ["node:http's abort by the caller", false, { name: 'AbortError', cause: cancelled }],
+    ["axios' abort by a timeout", true, { code: 'ERR_CANCELED', config: { signal: AbortSignal.abort(timeout) } }],
+    ["axios' abort by the caller", false, { code: 'ERR_CANCELED', config: { signal: AbortSignal.abort() } }],
+    ["got's 404", false, { response: { statusCode: 404 } }],
+    ["got's 503", true, { response: { statusCode: 503 } }],
+    ["ky's 404", false, { response: { status: 404 } }],
+    ["ky's 429", true, { response: { status: 429 } }],
+  ])('%s counts against the instance: %s', async (_, isEjected, error, reason) => {
+    await using cart = await discover(undefined, 'cart', { fixed: addresses(2) });
+    for (let call = 0; call < 3; call++) {
+      const controller = new AbortController();
+      const send = (): Promise<never> => {
+        if (reason) controller.abort(reason);
+        return Promise.reject(error);
+      };
+      await expect(cart.call(send, { key: 'same', signal: controller.signal })).rejects.toBe(error);
+    }
+    expect(cart.explain().some(({ whyNoCalls }) => whyNoCalls !== null)).toBe(isEjected);
+  });
+});
