@@ -405,3 +405,27 @@ onEveryTarget('settings', (target) => {
     expect(settings.value.http.timeoutMs).toBe(200);
   });
 });
+
+test('select emits only for a real change, although a driver has modified the settings that it got', async () => {
+  const db = z.object({ password: z.string(), hosts: z.array(z.string()), url: z.string().transform((text) => new URL(text)) });
+  const fixed = { banner: '', db: { password: 'a', hosts: ['x', 'y'], url: 'pg://db/cart?ssl=1' } };
+  await using settings = await config(undefined, 'cart', { schema: z.object({ banner: z.string(), db }), fixed });
+  const drive = (given: z.infer<typeof db>): void => {
+    Object.defineProperty(given, 'password', { enumerable: false });
+    given.hosts.pop();
+    given.url.search = '';
+  };
+  const seen: string[] = [];
+  drive(settings.value.db);
+  for (const name of ['first', 'second'])
+    settings
+      .select((all) => all.db)
+      .subscribe((given) => {
+        seen.push(`${name} ${given.password}`);
+        drive(given);
+      });
+  await settings.set('banner', 'sale', { layer: 'service' });
+  await settings.set('db.password', 'b', { layer: 'service' });
+  await settings.set('banner', 'closed', { layer: 'service' });
+  expect(seen).toEqual(['first a', 'second a', 'first b', 'second b']);
+});

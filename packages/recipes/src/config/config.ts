@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from 'node:util';
 import { type Feed, Gate, type Namespace, withCaller } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
 import { type Authorship, authorshipRules } from '../core/journal.ts';
@@ -13,6 +14,7 @@ import { type Plan, replacing, toJson, writeSettings } from './storage/writing.t
 import type { ActiveSettings, ConfigState } from './validation/active-settings.ts';
 import { type Accepted, refusal, type SchemaValidator } from './validation/schema-validator.ts';
 import { type ConfigOrigin, type SettingPath, type StoredLayer, winningSetting } from './values/setting.ts';
+import { snapshotOf } from './values/snapshot.ts';
 
 /** Layer of a change, with the author and the reason that `why`, `history` and the journal show. */
 export interface ConfigWriteOptions extends Authorship {
@@ -99,7 +101,8 @@ export class Config<T> implements AsyncDisposable {
   }
 
   /**
-   * Emits the current value of a part of the settings, then each new value. Skips equal values.
+   * Emits the current value of a part of the settings, then each new value. Skips equal values, also if a library has modified the
+   * previous one.
    *
    * @example
    * ```ts
@@ -109,7 +112,13 @@ export class Config<T> implements AsyncDisposable {
    */
   select<Part>(pick: (value: T) => Part): Feed<Part> {
     const { accepted, feeds } = this.#init;
-    return accepted.feed(feeds, ({ value }) => pick(value));
+    const read = ({ value }: Accepted<T>): Part => {
+      const part = pick(value);
+      // The function may have made a new object, which the subscriber can modify.
+      snapshotOf(part);
+      return part;
+    };
+    return accepted.feed(feeds, read, (one, other) => isDeepStrictEqual(snapshotOf(one), snapshotOf(other)));
   }
 
   /**

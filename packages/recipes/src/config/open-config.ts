@@ -170,7 +170,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
     secret: (options.secret ?? []).map(namesOf),
   });
   const onRejected = (count: number): void => context?.metrics?.settingsRejected?.(service, count);
-  const active = new ActiveSettings({ service, layout, validator, log: runtime.log, onRejected });
+  const active = new ActiveSettings({ service, layout, validator, runtime, onRejected });
   const jsonSchema = typeof report === 'object' ? report.jsonSchema : undefined;
   const reporter =
     fixed === undefined && report !== false

@@ -1,9 +1,20 @@
 /** Turns what a function of the user throws or returns into a reason that other processes and people may read. */
 
 import { isNativeError } from 'node:util/types';
-import { describeError, type Namespace, waitUntil } from '@conclave/sdk';
+import { describeError, type Logger, type Namespace, waitUntil, warnIfObservable } from '@conclave/sdk';
+import { warnIfStuck } from './overdue.ts';
+import { later } from './time.ts';
 
 const lineCharactersMax = 200;
+/** Time for which an aborted check is watched. It holds nothing up, so one warning is enough. */
+const watchedMs = 45_000;
+
+interface CheckCall {
+  /** Names the function in warnings, such as `the health check of cart`. */
+  readonly subject: string;
+  readonly timeLimitMs: number;
+  readonly signal: AbortSignal;
+}
 
 /** Shortens a text to one line without control characters. */
 export function toLine(text: string): string {
@@ -27,9 +38,9 @@ export function reasonOf(thrown: unknown): string {
 }
 
 /** Runs a check. Resolves with the reason of its failure, or with null. */
-export async function failureOf(check: () => unknown): Promise<string | null> {
+export async function failureOf(log: Logger, subject: string, check: () => unknown): Promise<string | null> {
   try {
-    const result = await check();
+    const result = warnIfObservable(log, subject, await check());
     if (result === false) return 'it returned false';
     if (isNativeError(result)) return reasonOf(result);
     const { ok, status, statusCode } = Object(result) as Partial<Response> & { readonly statusCode?: unknown };
@@ -45,14 +56,24 @@ export async function failureOf(check: () => unknown): Promise<string | null> {
 export function failureWithin(
   client: Namespace,
   check: (signal: AbortSignal) => unknown,
-  { timeLimitMs, signal }: { readonly timeLimitMs: number; readonly signal: AbortSignal },
+  { subject, timeLimitMs, signal }: CheckCall,
 ): Promise<string | null> {
+  const { runtime } = client;
+  let ended: Promise<void> | undefined;
   const running = new AbortController();
   return waitUntil<string | null>(
     client,
     { deadlineMs: timeLimitMs, signal },
-    (resolve) => void failureOf(() => check(running.signal)).then(resolve),
+    (resolve) => {
+      ended = failureOf(runtime.log, subject, () => check(running.signal)).then(resolve);
+      return undefined;
+    },
     (aborted) => {
+      if (ended !== undefined) {
+        const stopWatching = warnIfStuck(runtime, subject, 'so it may still hold its connections');
+        later(runtime, watchedMs, stopWatching, { background: true });
+        void ended.then(stopWatching);
+      }
       running.abort(aborted?.reason ?? new DOMException(`the check did not end within ${timeLimitMs} ms`, 'TimeoutError'));
       return aborted === undefined ? `it did not end within ${timeLimitMs / 1_000} s` : null;
     },

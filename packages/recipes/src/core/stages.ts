@@ -134,8 +134,8 @@ export async function soak<State extends StagedState>(
     await pause(client, isOver ? leftMs : checkIntervalMs, signal);
     if (signal.aborted) return null;
     if (isOver) state.set({ ...state.value, phase: 'checking' });
-    const failure =
-      check && (await failureWithin(client, (own) => check({ stage, signal: own }), { timeLimitMs: checkTimeLimitMs, signal }));
+    const limits = { subject: 'the check of a stage', timeLimitMs: checkTimeLimitMs, signal };
+    const failure = check && (await failureWithin(client, (own) => check({ stage, signal: own }), limits));
     if (failure) return failure;
   }
   return null;

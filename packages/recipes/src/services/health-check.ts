@@ -133,7 +133,8 @@ export class HealthChecker {
       this.#recordResult(late);
       running.controller.abort(new DOMException(`the health check did not end within ${timeLimitMs} ms`, 'TimeoutError'));
     });
-    void failureOf(() => callCheck(check, { address: this.#address, signal })).then((failure) => {
+    const address = this.#address;
+    void failureOf(this.#runtime.log, subjectOf(address), () => callCheck(check, { address, signal })).then((failure) => {
       if (this.#running !== running) return;
       this.#running = undefined;
       this.#intervalsToWait = hungIntervals;
@@ -180,12 +181,16 @@ export async function lastingFailure(
   const leftMs = (): number => Math.floor(due - runtime.monotonic());
   const pauseMs = Math.ceil(Math.min(intervalMs, attemptPauseMs, attemptsMs / failureThreshold));
   for (let attempt = 1; !signal.aborted; attempt++) {
-    const limits = { timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
+    const limits = { subject: subjectOf(address), timeLimitMs: Math.max(1, Math.min(timeLimitMs, leftMs())), signal };
     const failure = await failureWithin(client, (own) => callCheck(check, { address, signal: own }), limits);
     if (failure === null || attempt >= failureThreshold || leftMs() <= pauseMs) return failure;
     await pause(client, pauseMs, signal);
   }
   return null;
+}
+
+function subjectOf(address: string): string {
+  return `the health check of the instance at ${withoutLogin(address)}`;
 }
 
 function callCheck(check: HealthCheck, context: HealthContext): unknown {

@@ -158,7 +158,7 @@ export class Participant implements TrialLayer<unknown> {
   }
 
   async #answerRounds(joined: Joined): Promise<void> {
-    const { client, active, verify, onAnswer } = this.#init;
+    const { client, names, active, verify, onAnswer } = this.#init;
     const { signal } = joined.life;
     const wereUp = new Set<OwnInstance>();
     for (;;) {
@@ -169,7 +169,7 @@ export class Participant implements TrialLayer<unknown> {
       if (signal.aborted) return;
       const { id, round } = joined.record;
       const { value, settings = [] } = active.accepted?.value ?? {};
-      const limits = { timeLimitMs: verifyTimeLimitMs, signal };
+      const limits = { subject: `the function verify of ${names[1]}`, timeLimitMs: verifyTimeLimitMs, signal };
       const reason = verify && (await failureWithin(client, (own) => verify(value, { signal: own }), limits));
       if (signal.aborted) return;
       if (reason) return this.#fail(`fails verify: ${this.#shown(joined, [{ path: '', reason }], settings)}`);

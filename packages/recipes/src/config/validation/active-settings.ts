@@ -1,9 +1,11 @@
 import { isDeepStrictEqual } from 'node:util';
-import { Gate, type Logger } from '@conclave/sdk';
+import { Gate, type Namespace } from '@conclave/sdk';
 import { LiveValue } from '../../core/live-value.ts';
+import { Overdue } from '../../core/overdue.ts';
 import { authorKeyOf, authorOf, type Changes, type Layout, type Stored, type StoredKey, withChanges } from '../storage/layout.ts';
 import type { TrialRecord } from '../storage/trial-record.ts';
 import { areRelated, type Setting, valueAt } from '../values/setting.ts';
+import { snapshotOf } from '../values/snapshot.ts';
 import {
   type Accepted,
   type ConfigIssue,
@@ -39,7 +41,7 @@ export interface ActiveSettingsInit<T> {
   readonly service: string;
   readonly layout: Layout;
   readonly validator: SchemaValidator<T>;
-  readonly log: Logger;
+  readonly runtime: Namespace['runtime'];
   /** Called with the number of stored settings that are refused: at the start, and when it changes. */
   onRejected(count: number): void;
 }
@@ -115,7 +117,7 @@ export class ActiveSettings<T> {
    * @param onDecided - called before the next change of the store is decided
    */
   updateSecretFiles(mounted: readonly Setting[], unreadable: readonly RefusedSetting[], onDecided: () => void): Promise<void> {
-    const { layout, validator, log, service } = this.#init;
+    const { layout, validator, runtime, service } = this.#init;
     return this.#deciding.pass(async () => {
       let result = await validator.validate(layout.settingsOf(this.#inUse), mounted);
       // A refused change in the store may have waited for the new content.
@@ -124,7 +126,7 @@ export class ActiveSettings<T> {
       if (result.issues === undefined) validator.mounted = mounted;
       this.#unusedFiles = [...unreadable, ...(result.issues ?? [])];
       if (this.#unusedFiles.length > 0)
-        log.warn(
+        runtime.log.warn(
           { code: 'CONCLAVE_SECRET_FILE_IGNORED', service },
           `${service} keeps the previous content of its secret files until they are corrected: ${sentenceOf(this.#unusedFiles)}`,
         );
@@ -210,8 +212,16 @@ export class ActiveSettings<T> {
     this.state.update({ isSynced });
   }
 
-  validate(stored: Stored): Promise<Accepted<T> | Refused> {
-    return this.#init.validator.validate(this.#init.layout.settingsOf(stored));
+  async validate(stored: Stored): Promise<Accepted<T> | Refused> {
+    const { runtime, service, validator, layout } = this.#init;
+    const message = `the schema of ${service} has not ended for 30 s, so later changes of the settings wait: give its asynchronous checks a time limit, and restart the process`;
+    const stuck = new Overdue(runtime, () => runtime.log.warn({ code: 'CONCLAVE_BODY_STUCK', service }, message));
+    stuck.set(true);
+    try {
+      return await validator.validate(layout.settingsOf(stored));
+    } finally {
+      stuck.set(false);
+    }
   }
 
   end(): void {
@@ -224,6 +234,8 @@ export class ActiveSettings<T> {
   /** @param tried - same settings with the values of a trial, which the process may have left since */
   #use(stored: Stored, untried: Accepted<T>, tried?: Accepted<T>): void {
     const accepted = (this.trialLayer?.trial && tried) ?? untried;
+    // `select` compares the content from before the application got it.
+    snapshotOf([untried.value, accepted.value]);
     this.#inUse = stored;
     this.#untried = untried;
     if (this.accepted === undefined) this.accepted = new LiveValue(accepted);
@@ -242,10 +254,11 @@ export class ActiveSettings<T> {
     this.#countRejected(new Set(invalid.map(({ setting }) => setting?.key)).size);
     const before = this.state.value.issues;
     if (isDeepStrictEqual(reported, before)) return;
-    const { log, service } = this.#init;
+    const { runtime, service } = this.#init;
     const warn = (code: string, issues: readonly ConfigIssue[], advice: string): void => {
       const added = issues.filter((issue) => !before.some((known) => isDeepStrictEqual(known, issue)));
-      if (added.length > 0) log.warn({ code, service, issues: added }, `${advice}: ${added.map(({ message }) => message).join('; ')}`);
+      if (added.length > 0)
+        runtime.log.warn({ code, service, issues: added }, `${advice}: ${added.map(({ message }) => message).join('; ')}`);
     };
     // Without any valid settings, the start rejects with the issues.
     if (this.accepted !== undefined)
