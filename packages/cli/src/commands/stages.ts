@@ -4,7 +4,7 @@ import type { Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, type FailureKind } from '../failure.ts';
 import { line } from '../output/layout.ts';
-import { duration, type Text } from '../output/text.ts';
+import { brief, duration, type Text } from '../output/text.ts';
 import type { Check } from '../program/check.ts';
 import { parseDuration } from '../values.ts';
 
@@ -25,7 +25,7 @@ export function stageOptions(help: string): Parameters {
 
 /** @param subject - the variables that name what is changed */
 export function checkDetails(subject: string): string {
-  return `--check runs every 10s during a soak and once after it, for up to 5m. It gets the number of the stage in CONCLAVE_STAGE, its size in CONCLAVE_STAGE_SIZE, and ${subject}. Its last line of output is the reason of a failure.`;
+  return `--check runs every 10s during a soak and once after it, for up to 5m. It gets the number of the stage in CONCLAVE_STAGE, its size in CONCLAVE_STAGE_SIZE, and ${subject}. Its last line of output is the reason of a failure. A pipe passes if its last program does, so error output is shown.`;
 }
 
 const failureKinds: Readonly<Record<Exclude<StagedOutcome, 'running' | 'completed'>, FailureKind>> = {
@@ -86,11 +86,12 @@ export class Stages {
    *
    * @param reach - says who has the change in a stage that soaks
    * @param hints - follow the message of a run that has not completed
+   * @param isSecret - hides the output of the check, which may quote the value
    * @throws Failure after any other outcome. With `--json`, the last state is printed first.
    */
   async follow<State extends StagedState>(
     run: StagedRun<State>,
-    { reach, hints }: { reach(state: State): Text; hints?(state: State): readonly string[] },
+    { reach, hints, isSecret = false }: { isSecret?: boolean; reach(state: State): Text; hints?(state: State): readonly string[] },
   ): Promise<State> {
     const { terminal, options } = this.#cli;
     const say = ({ stage, stages }: State, ...text: readonly Text[]): void =>
@@ -105,11 +106,30 @@ export class Stages {
       if (isNew && phase === 'soaking') say(state, reach(state), `. Soaking for ${duration(soakMs)}.`);
       last = state;
     });
+    await this.#showCheckOutput(isSecret);
     const end = await run.result;
     await this.#check?.ended();
     if (end.outcome === 'completed' || end.outcome === 'running') return end;
     if (options.json === true) terminal.printJson(end);
     throw new Failure(failureKinds[end.outcome], end.message ?? end.outcome, ...(hints?.(end) ?? []));
+  }
+
+  /** Shows each line once. Lines that differ only in their numbers, such as times, count as the same. */
+  async #showCheckOutput(isSecret: boolean): Promise<void> {
+    if (this.#check === undefined) return;
+    const { terminal } = this.#cli;
+    const hide = await this.#cli.hider();
+    const shown = new Set<string>();
+    const patternOf = (text: string): string => text.replaceAll(/[\d\s]+/g, ' ');
+    this.#check.onOutput = (lines, hasPassed) => {
+      const added = lines.filter((text) => !hasPassed || !shown.has(patternOf(text)));
+      if (added.length === 0) return;
+      for (const text of added) shown.add(patternOf(text));
+      if (hasPassed)
+        terminal.warn('the check has passed with error output. A pipe passes if its last program does, unless pipefail is set');
+      else terminal.say('Further output of the check:');
+      terminal.say(isSecret ? '  (omitted, because it may reveal a secret)' : added.map((text) => `  ${brief(hide(text), 300)}`));
+    };
   }
 }
 

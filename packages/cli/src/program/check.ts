@@ -13,10 +13,13 @@ const graceMs = 1_000;
 /** Time to wait for the end of the output, which a daemon that the check has started may keep open. */
 const drainMs = 500;
 const keptCharacters = 8_192;
+const shownLinesMax = 5;
 const hasShell = process.platform !== 'win32';
 
-/** Line for a shell that decides whether a stage passes. It gets no input, and its output is only used as the reason of a failure. */
+/** Line for a shell that decides whether a stage passes. It gets no input. */
 export class Check {
+  /** Gets the last lines that may tell of a fault, other than the reason of a failure. */
+  onOutput: ((lines: readonly string[], hasPassed: boolean) => void) | undefined;
   readonly #line: string;
   readonly #env: NodeJS.ProcessEnv;
   #running: Promise<unknown> | undefined;
@@ -46,14 +49,14 @@ export class Check {
     const family = new Family(mark, process.pid);
     // An outer `conclave lock` must still find its mark.
     const env = { ...this.#env, ...variables, [markVariable]: `${this.#env[markVariable] ?? ''} ${mark}`.trim() };
-    // One pipe keeps the order of both streams. In its own session, the check does not fail of a Ctrl-C that is meant for the command.
-    const line = hasShell ? `exec 2>&1; ${this.#line}` : this.#line;
-    const child = spawn(line, { shell: true, env, stdio: ['ignore', 'pipe', 'pipe'], detached: hasShell });
+    // In its own session, the check does not fail of a Ctrl-C that is meant for the command.
+    const child = spawn(this.#line, { shell: true, env, stdio: ['ignore', 'pipe', 'pipe'], detached: hasShell });
     family.root = child.pid;
-    let output = '';
-    for (const stream of [child.stdout, child.stderr])
-      stream.setEncoding('utf8').on('data', (text: string) => {
-        output = (output + text).slice(-keptCharacters);
+    const output = { stdout: '', stderr: '', both: '' };
+    for (const name of ['stdout', 'stderr'] as const)
+      child[name].setEncoding('utf8').on('data', (text: string) => {
+        output[name] = (output[name] + text).slice(-keptCharacters);
+        output.both = (output.both + text).slice(-keptCharacters);
       });
     const closed = new Promise((resolve) => child.once('close', resolve));
     try {
@@ -65,13 +68,18 @@ export class Check {
       child.stdout.destroy();
       child.stderr.destroy();
     }
-    if (child.exitCode === 0) return;
-    const last = stripVTControlCharacters(output)
-      .trim()
-      .split(/[\r\n]/)
-      .at(-1);
+    if (child.exitCode === 0) return this.onOutput?.(lastLines(output.stderr), true);
+    const last = lastLines(output.both).at(-1);
+    // Two pipes do not keep the order of lines that are written at the same moment, so the last line of each is shown.
+    const others = [...lastLines(output.stderr), ...lastLines(output.stdout).slice(-1)].filter((line) => line !== last);
+    this.onOutput?.(others, false);
     throw new Error(last || (child.signalCode === null ? `it exited with ${child.exitCode}` : `it died of ${child.signalCode}`));
   }
+}
+
+function lastLines(output: string): string[] {
+  const lines = stripVTControlCharacters(output).split(/[\r\n]/);
+  return lines.flatMap((line) => line.trim() || []).slice(-shownLinesMax);
 }
 
 function assertRunnable(line: string, env: NodeJS.ProcessEnv): void {

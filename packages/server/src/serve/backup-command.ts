@@ -11,12 +11,12 @@ interface CommandOptions {
 
 /** Characters at the end of the output that an error quotes. */
 const quotedLength = 500;
-/** Milliseconds to wait for the output of a failed command. A process that it left behind may keep the pipes open. */
+/** Milliseconds to wait for the output of a command that has exited. A process that it left behind may keep the pipes open. */
 const outputWaitMs = 1_000;
 
 /**
  * Runs `--backup-command` in the shell. Rejects unless it exits with 0. The time limit and the signal also end its children.
- * The output may hold credentials, so only the error's cause has it: the message is shown without a login.
+ * The output may hold credentials, so only the log and the error's cause have it: the message is shown without a login.
  */
 export function runBackupCommand(command: string, { runtime, file, timeLimitMs, signal }: CommandOptions): Promise<void> {
   signal.throwIfAborted();
@@ -28,19 +28,30 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
     stdio: ['ignore', 'pipe', 'pipe'],
     env: { ...inherited, CONCLAVE_BACKUP_FILE: file },
   });
+  const word = /^[\w@%+=:,./-]+$/.test(file) ? file : `'${file.replaceAll("'", `'\\''`)}'`;
   let output = '';
   for (const pipe of [child.stdout, child.stderr]) {
     pipe?.setEncoding('utf8').on('data', (text: string) => {
       output = (output + text).slice(-quotedLength);
     });
   }
+  let errorOutput = '';
+  child.stderr?.on('data', (text: string) => {
+    errorOutput = (errorOutput + text).slice(-quotedLength);
+  });
   return new Promise((resolve, reject) => {
     const end = (problem?: string): void => {
       timer.cancel();
       signal.removeEventListener('abort', abort);
+      child.removeAllListeners('close');
       child.stdout?.destroy();
       child.stderr?.destroy();
-      const cure = `See its output in the log, or try it by hand with CONCLAVE_BACKUP_FILE=${file}`;
+      if (problem === undefined && errorOutput.trim() !== '')
+        runtime.log.warn(
+          { code: 'CONCLAVE_BACKUP_COMMAND_OUTPUT', file },
+          `--backup-command exited with 0, but check its copy, because a pipe succeeds if its last program does. Its error output ends with: ${errorOutput.trim()}`,
+        );
+      const cure = `See its output in the log, or try it by hand with CONCLAVE_BACKUP_FILE=${word}`;
       const cause = new Error(output.trim() === '' ? 'it printed nothing' : `its output ends with: ${output.trim()}`);
       if (problem === undefined) resolve();
       else reject(new Error(`--backup-command ${problem}. ${cure}`, { cause }));
@@ -59,11 +70,12 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
     signal.addEventListener('abort', abort);
     child.on('error', (error) => end(`could not start (${error.message})`));
     child.on('exit', (code, signalName) => {
-      if (code === 0) return end();
-      const fail = (): void => end(code === null ? `was ended by ${signalName}` : `exited with ${code}`);
+      const problem = code === null ? `was ended by ${signalName}` : `exited with ${code}`;
+      const finish = (): void => end(code === 0 ? undefined : problem);
+      signal.removeEventListener('abort', abort);
       timer.cancel();
-      timer = runtime.timer(outputWaitMs, fail);
-      child.on('close', fail);
+      timer = runtime.timer(outputWaitMs, finish);
+      child.on('close', finish);
     });
   });
 }

@@ -288,6 +288,16 @@ describe.runIf(process.platform !== 'win32')('the command', () => {
     expect(readFileSync(file, 'utf8')).toBe('[]\n');
   });
 
+  test.each([
+    ['{ echo no key >&2; false; } | cat', [expect.stringContaining('no key')]],
+    ['echo copied | cat', []],
+  ])('warns only of the error output of "%s", which exits with 0', async (command, messages) => {
+    const runtime = new VirtualRuntime();
+    using warn = vi.spyOn(runtime.log, 'warn');
+    await runBackupCommand(command, { runtime, file: 'a.db', timeLimitMs: 1, signal: new AbortController().signal });
+    expect(warn.mock.calls.map(([, message]) => message)).toEqual(messages);
+  });
+
   test('is ended by its time limit, and by a stop', async () => {
     const runtime = new VirtualRuntime();
     const stopping = new AbortController();
