@@ -107,6 +107,29 @@ describe('conclave with --stages', () => {
     expect(await run('config set cart limit many --stages 1')).toMatchObject(failed(2, '--force'));
   });
 
+  test('warns of a value that has failed its trial, in any layer, until it passes one', async () => {
+    await carts();
+    await run('config set cart limit 20 --stages 1 --soak 0s --check', 'echo too slow; false');
+    const warning = /failed a trial.*too slow/s;
+    expect((await run('config set shared limit 20 --dry-run')).stderr).toMatch(warning);
+    expect(await run('config set cart limit 20.0')).toMatchObject({ code: 0, stderr: expect.stringMatching(warning) });
+    expect((await run('config set cart limit 21')).stderr).not.toContain('trial');
+    expect((await run('config set cart limit 20 --stages 1 --dry-run')).stdout).toContain('limit: 21 → 20');
+    await run('config set cart limit 20 --stages 1 --soak 0s');
+    expect((await run('config set cart limit 20 --dry-run')).stderr).not.toContain('trial');
+  });
+
+  test('shows the error output of a check that passes, once, unless the value is secret', async () => {
+    await carts();
+    const stages = '--stages 1,100% --soak 0s --check';
+    const check = '{ echo no metrics >&2; false; } | cat';
+    const { code, stderr } = await run(`config set cart limit 20 ${stages}`, check);
+    expect(code).toBe(0);
+    expect(stderr.match(/no metrics/g)).toHaveLength(1);
+    expect((await run(`config set cart limit 21 ${stages}`, 'echo fine | cat')).stderr).not.toMatch(/fine|error output/);
+    expect((await run(`config set cart login a --secret ${stages}`, check)).stderr).not.toContain('no metrics');
+  });
+
   test('shows a trial to others, who can abort or promote it', async () => {
     await carts();
     expect(await run('config abort cart')).toMatchObject(failed(3, 'service/prod/cart has no trial'));

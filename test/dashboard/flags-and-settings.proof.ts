@@ -186,7 +186,11 @@ test('tries a setting in stages, and shows how each trial ends', async () => {
   await confirm('Start the trial');
   await see(page.getByRole('status'), /limit was not saved.*stock-\d.*fails verify: <b>unlucky<\/b>/);
   await see(page.getByRole('table', { name: 'Changes' }), 'tried 13');
+  await button('Edit limit').click();
+  await dialog.getByRole('spinbutton').fill('13');
+  await see(dialog, /This value has failed a trial.*<b>unlucky<\/b>/);
   expect(await page.locator('b').count()).toBe(0);
+  await page.keyboard.press('Escape');
 
   await edit(20);
   await confirm('Start the trial');

@@ -168,6 +168,7 @@ test('why is this setting 500? has the fleet taken my change? undo it', async ()
   await see(dialog, 'This would be refused');
   await dialog.getByRole('textbox', { name: 'Value' }).fill('{"retries":1}');
   await see(dialog, 'This replaces 1 setting of the layer: http.timeoutMs');
+  await see(dialog, /This deletes http.timeoutMs.*500 → \(none\)/);
   await page.keyboard.press('Escape');
 
   const { revision } = await ops.config.set('cart', 'http.retries', 'many', { force: true });

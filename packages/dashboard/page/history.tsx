@@ -128,28 +128,34 @@ function Summary({ change }: { change: Change }) {
   return (
     <details onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>{edits.length === 1 && view?.showsSummary ? first.summary : 'Show the difference'}</summary>
-      {isOpen && <Edits edits={edits} />}
+      {isOpen && <Edits edits={edits} showsSummary={edits.length > 1 && view?.showsSummary} />}
     </details>
   );
 }
 
-function Edits({ edits }: { edits: readonly ChangeEdit[] }) {
+function Edits({ edits, showsSummary }: { edits: readonly ChangeEdit[]; showsSummary: boolean | undefined }) {
+  const rest = edits.slice(editsMax).map(({ name }) => name);
   return (
     <div class="edits">
       {edits.slice(0, editsMax).map((edit) => (
         <div key={edit.key}>
-          {edits.length > 1 && <code>{edit.name}</code>}{' '}
+          {edits.length > 1 && <code>{edit.name}</code>} {showsSummary && edit.hidden === null && <Detail>{edit.summary}</Detail>}
           {edit.hidden === null ? <Diff old={edit.old} value={edit.value} /> : <Muted>{hiddenText(edit)}</Muted>}
         </div>
       ))}
-      {edits.length > editsMax && <Muted>and {count(edits.length - editsMax, 'more key')}</Muted>}
+      {rest.length > 0 && (
+        <Muted>
+          and {count(rest.length, 'more key')}: {cut(rest.join(', '), 2_000)}
+        </Muted>
+      )}
     </div>
   );
 }
 
 function Undo({ change }: { change: Change }) {
   const { revision, action, edits, by } = change;
-  const removesValues = showsValues(change, useViewOf(change)) && edits.every(({ old, hidden }) => old === null && hidden === null);
+  const view = useViewOf(change);
+  const removesValues = showsValues(change, view) && edits.every(({ old, hidden }) => old === null && hidden === null);
   return (
     <Dialog
       title={`Undo this change of ${namesOf(change)}?`}
@@ -161,7 +167,10 @@ function Undo({ change }: { change: Change }) {
         This restores the state from before the {action} by {by ?? 'another client'}, as a new change.
         {removesValues && <strong> It was not set then, so this removes it.</strong>}
       </p>
-      <Edits edits={edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old }))} />
+      <Edits
+        edits={edits.map((edit) => ({ ...edit, old: edit.value, value: edit.old, summary: edit.undoSummary ?? '' }))}
+        showsSummary={view?.showsSummary}
+      />
     </Dialog>
   );
 }

@@ -124,13 +124,15 @@ export const calls = {
   'services.weight': write((ops, { service, id, weight, ifRevision }: Instance & { weight: number | null }, by) =>
     ops.services.weight(service, id, weight, { ifRevision, ...by }),
   ),
-  'settings.check': read(async (ops, { target, path, text }: Setting & { text?: string | undefined }, { signal }) => {
-    const check = await ops.config.check(target, path, text, { isText: text !== undefined, signal });
-    // A write also removes the settings within its path.
-    const isReplaced = (one: EffectiveSetting): boolean =>
-      `${one.path}.`.startsWith(`${path}.`) && one.origins.some(({ layer }) => layer === target.layer);
-    return { ...check, replaced: (await ops.config.get(target, { signal })).settings.filter(isReplaced) };
-  }),
+  'settings.check': read(
+    async (ops, { target, path, text, secret }: Setting & { text?: string | undefined; secret?: boolean }, { signal }) => {
+      const check = await ops.config.check(target, path, text, { isText: text !== undefined, secret, signal });
+      // A write also removes the settings within its path.
+      const isReplaced = (one: EffectiveSetting): boolean =>
+        `${one.path}.`.startsWith(`${path}.`) && one.origins.some(({ layer }) => layer === target.layer);
+      return { ...check, replaced: (await ops.config.get(target, { signal })).settings.filter(isReplaced) };
+    },
+  ),
   'settings.reveal': write((ops, { target, path }: Setting) => ops.config.why(target, path, { reveal: true })),
   'settings.set': write((ops, { target, path, text, secret, ifRevision }: NewSetting, by) =>
     ops.config.set(target, path, text, { isText: true, secret, ifRevision, ...by }),

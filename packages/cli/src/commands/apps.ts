@@ -53,7 +53,7 @@ export const apps: Command<{ name?: string }> = {
       watch: () => ops.apps.watchOne(name),
       select: ({ app, ...rest }) => ({ app: app && { ...app, findings: app.findings.map((one) => withConnection(one, cli)) }, ...rest }),
       view: (details) => [
-        details.app === null ? `The store shows nothing of "${name}".` : appView(details.app, details),
+        details.app === null ? `The store shows nothing of "${name}".` : appView(details.app, details, cli),
         hiddenView(details),
       ],
     });
@@ -108,7 +108,7 @@ function versionsOf({ versions }: AppSummary): Text {
   return versions.length === 0 ? null : shown.join(', ') + (versions.length > shown.length ? ', …' : '');
 }
 
-function appView(app: AppInfo, details: AppDetails): View {
+function appView(app: AppInfo, details: AppDetails, cli: Context): View {
   const { name, counts, findings, processes, services, holdings, jobs, queues, settings, absent = [] } = app;
   const absenceOf = (kind: AppAbsence['kind'], entry: string) => absent.find((one) => one.kind === kind && one.name === entry);
   const section = (header: readonly string[], rows: readonly (readonly Text[])[]): View => rows.length > 0 && [table(header, rows), ''];
@@ -161,7 +161,12 @@ function appView(app: AppInfo, details: AppDetails): View {
     details.changes.length === 0 ? 'No recent change concerns it.' : changeTable({ ...details, hasMore: false }),
     details.unknownLeaders > 0 &&
       paragraph(
-        tinted('dim', `No application is known for the leader of ${count(details.unknownLeaders, 'election')}: see "conclave leaders".`),
+        tinted(
+          'dim',
+          cli.withConnection(
+            `No application is known for the leader of ${count(details.unknownLeaders, 'election')}: see "conclave leaders".`,
+          ),
+        ),
       ),
   ];
 }

@@ -5,13 +5,22 @@ import { exitCodes, Failure, missingValue, nearest } from '../failure.ts';
 import { decodeText } from '../files.ts';
 import { changeLine, changeTable, isTrialEnd, outcome } from '../output/change.ts';
 import { line, type View } from '../output/layout.ts';
-import { directoryTable, explanation, issuesText, progressTable, settingsTable, settingValue } from '../output/settings.ts';
+import {
+  deletedWithin,
+  directoryTable,
+  explanation,
+  issuesText,
+  previewLines,
+  progressTable,
+  settingsTable,
+  settingValue,
+} from '../output/settings.ts';
 import { shellWord } from '../output/text.ts';
 import { closedParticipants, trialNotice } from '../output/trials.ts';
 import { parseRevision } from '../values.ts';
 import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 import { checkDetails, Stages } from './stages.ts';
-import { readTrial, runTrial, type TrialInput, trialOptions } from './trials.ts';
+import { previewOf, readTrial, runTrial, type TrialInput, trialOptions, warnOfFailedTrial } from './trials.ts';
 
 interface Layer {
   readonly service: string;
@@ -155,6 +164,10 @@ const promote: Command<Layer> = {
     const trial = await readTrial(subject, cli);
     const { id } = trial;
     const plan = [trialNotice(await cli.forPeople(trial)), `This writes its values to ${subject}, for all processes.`];
+    for (const { path, value, isRemoved } of trial.settings.filter(({ hidden }) => hidden === null)) {
+      const preview = await previewOf({ subject, setting: [path, isRemoved ? undefined : JSON.stringify(value)], secret: false }, cli);
+      plan.push(preview && previewLines(path, preview));
+    }
     if (!(await cli.confirm('Promote it?', plan, { trial }))) return;
     const changed = await (await cli.operations()).trials.promote({ subject }, { id, ...cli.change });
     cli.show({ ...changed, id, subject }, `Promoted the trial ${id} of ${subject} (revision ${changed.revision}).`);
@@ -245,7 +258,7 @@ const undo: Command<Layer & { revision?: string }> = {
       throw new Failure(
         'usage',
         `revision ${revision} has changed ${change.subject}, not ${subject}`,
-        `"conclave changes undo ${revision}" undoes it.`,
+        `"conclave changes ${revision}" shows it, and "conclave changes undo ${revision}" undoes it.`,
       );
     await undoChange(change, cli);
   },
@@ -334,19 +347,8 @@ async function edit(input: Edit, value: string | undefined, cli: Context): Promi
   const target = await targetOf(input, cli, true);
   const { path, force, ifRevision, secret } = input;
   const { subject } = target;
-  if (cli.options.dryRun === true) {
-    const check = await config.check(target, path, value, { isText: value !== undefined, ifRevision, ...cli.request });
-    if (!check.isValid && force !== true) throw new Failure('usage', `the change would be refused: ${issuesText(check.issues)}`);
-    const verdict = !check.isValid
-      ? `The check fails: ${issuesText(check.issues)}.`
-      : check.isChecked
-        ? 'The schema accepts it.'
-        : `It cannot be checked: ${check.whyUnchecked}.`;
-    return void cli.isDryRun(
-      [value === undefined ? `This removes ${path} from ${subject}.` : `This sets ${path} in ${subject}.`, verdict],
-      check,
-    );
-  }
+  if (cli.options.dryRun === true) return await showDryRun(input, { target, value }, cli);
+  const preview = await previewOf({ subject, setting: [path, value], secret }, cli);
   const options = { force, ifRevision, ...cli.change };
   const changed = await (value === undefined
     ? config.unset(target, path, options)
@@ -355,7 +357,9 @@ async function edit(input: Edit, value: string | undefined, cli: Context): Promi
     value === undefined
       ? outcome(changed, `Removed ${path} from ${subject}`, `${subject} does not set ${path}`)
       : outcome(changed, `Set ${path} in ${subject}`, `${path} has this value already`);
-  if (cli.options.json !== true) cli.terminal.print(done);
+  const deleted = preview && deletedWithin(path, preview);
+  if (cli.options.json !== true) cli.terminal.print([done, Boolean(deleted) && `It has deleted ${deleted}.`]);
+  if (preview !== undefined) warnOfFailedTrial(preview, cli);
   await tellEffect(changed, { target, path, isSet: value !== undefined }, cli);
   const fleet = input.wait === true ? await waitFor(target, changed.revision, cli) : undefined;
   cli.show({ ...changed, subject, progress: fleet }, fleet && progressTable(await cli.forPeople(fleet)));
@@ -363,6 +367,31 @@ async function edit(input: Edit, value: string | undefined, cli: Context): Promi
     cli.terminal.say(cli.withConnection(`To see who has taken it: conclave config progress ${shellWord(subject)} ${changed.revision}`));
   if (fleet?.isComplete === false && changed.revision !== '0')
     cli.terminal.say(cli.withConnection(`The change stays. To take it back: conclave changes undo ${changed.revision}`));
+}
+
+async function showDryRun(input: Edit, { target, value }: { target: Target; value: string | undefined }, cli: Context): Promise<void> {
+  const { config } = await cli.operations();
+  const { path, force, ifRevision, secret } = input;
+  const check = await config.check(target, path, value, { isText: value !== undefined, ifRevision, secret, ...cli.request });
+  if (!check.isValid && force !== true) throw new Failure('usage', `the change would be refused: ${issuesText(check.issues)}`);
+  const verdict = !check.isValid
+    ? `The check fails: ${issuesText(check.issues)}.`
+    : check.isChecked
+      ? 'The schema accepts it.'
+      : `It cannot be checked: ${check.whyUnchecked}.`;
+  const shown = await cli.forPeople(check);
+  // A new path that resembles another has no explanation.
+  const now = await cli.forPeople(await config.why(target, path, cli.request).catch(() => undefined));
+  const other = secret === true ? undefined : now?.origins.find(({ key }) => !check.edits?.some((one) => one.key === key));
+  warnOfFailedTrial(shown, cli);
+  const plan = [
+    value === undefined ? `This removes ${path} from ${target.subject}.` : `This sets ${path} in ${target.subject}.`,
+    previewLines(path, shown),
+    other && line(`The layer ${other.layer} has `, settingValue(other), other === now?.origins[0] ? ', which applies now.' : '.'),
+    now?.trial && `It ends the trial ${now.trial.id}.`,
+    verdict,
+  ];
+  cli.isDryRun(plan, check);
 }
 
 /** Makes the same change as a trial. */

@@ -1,13 +1,13 @@
-import type { FlagContext } from '@conclave/recipes';
+import type { FlagContext, FlagDefinition } from '@conclave/recipes';
 import type { FlagInfo, FlagList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, Failure, notFound } from '../failure.ts';
+import { assertPermitted, Failure, failureOf, notFound } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { changeTable, outcome } from '../output/change.ts';
 import { differenceLines, evaluations, flagDetails, overview } from '../output/flags.ts';
-import { details } from '../output/layout.ts';
-import { count, jsonText } from '../output/text.ts';
+import { details, type View } from '../output/layout.ts';
+import { count, jsonText, shellWord } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
 import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 import { type Attribute, contextOf, type Definition, definitionOf, definitionOptions, parseAttribute, parsePercent } from './flag-input.ts';
@@ -104,7 +104,10 @@ const create: Command<Named & Definition & { description?: string }> = {
     const { flags, revision } = await ops.flags.list({ project, ...cli.request });
     if (flags.some(({ name }) => name === flag))
       throw new Failure('conflict', `${project} has the flag "${flag}" already`, '"conclave flags set" replaces it.');
-    if (cli.isDryRun(`This creates ${flag} in ${project}: ${await definitionText(flag, definition, cli)}`, { definition })) return;
+    if (cli.options.dryRun === true) {
+      const plan = `This creates ${flag} in ${project}: ${await definitionText(flag, definition, cli)}`;
+      return void cli.isDryRun([plan, await differenceOf(input, definition, cli)], { definition });
+    }
     const changed = await ops.flags.set(project, flag, definition, { ifRevision: revision, ...cli.change });
     cli.show(changed, `Created ${flag} in ${flags.length === 0 ? 'the new project ' : ''}${project} (revision ${changed.revision}).`);
   },
@@ -126,6 +129,7 @@ const set: Command<Named & Definition> = {
         ['  Before', await definitionText(flag, old.definition, cli)],
         ['  After', await definitionText(flag, definition, cli)],
       ]),
+      await differenceOf(input, old.description ? { description: old.description, ...definition } : definition, cli),
     ];
     if (!(await cli.confirm('Replace it?', plan, { flag: old, definition }))) return;
     const changed = await (await cli.operations()).flags.set(project, flag, definition, { ifRevision: old.revision, ...cli.change });
@@ -164,7 +168,7 @@ const rollout: Command<Named & StageInput & { percent?: number }> = {
     if (percent === undefined) throw new Failure('usage', 'the percentage is missing: pass one such as 25, or --stages 1%,10%,100%');
     const old = await readFlag(input, cli);
     const step = `${flag} in ${project}${old.percent === null ? '' : ` from ${old.percent}%`} to ${percent}%`;
-    if (cli.isDryRun(`This changes ${step}.`, { flag: old, percent })) return;
+    if (cli.isDryRun([`This changes ${step}.`, await audienceLine(old, cli)], { flag: old, percent })) return;
     const changed = await (await cli.operations()).flags.setPercent(project, flag, percent, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Changed ${step} (revision ${changed.revision}).`);
     warnIfOff(old, cli);
@@ -181,7 +185,12 @@ const describe: Command<Named & { text: string }> = {
   async run(input, cli) {
     const { project, flag, text } = input;
     const old = await readFlag(input, cli);
-    if (cli.isDryRun(`This changes the description of ${flag} in ${project}.`, { flag: old, description: text })) return;
+    const hide = await cli.hider();
+    const texts = details([
+      ['  Before', hide(old.description ?? null)],
+      ['  After', hide(text) || null],
+    ]);
+    if (cli.isDryRun([`This changes the description of ${flag} in ${project}.`, texts], { flag: old, description: text })) return;
     const changed = await (await cli.operations()).flags.setDescription(project, flag, text, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, outcome(changed, `Changed the description of ${flag} in ${project}`, `${flag} has this description already`));
   },
@@ -196,8 +205,9 @@ const kill: Command<Named> = {
   options: { ...reasonOption, ...dryRunOption },
   async run(input, cli) {
     const { project, flag } = input;
-    const isKilled = (await readFlag(input, cli)).state === 'killed';
-    if (cli.isDryRun(isKilled ? `${flag} is killed already.` : `This kills ${flag} in ${project}.`)) return;
+    const old = await readFlag(input, cli);
+    const isKilled = old.state === 'killed';
+    if (cli.isDryRun(isKilled ? `${flag} is killed already.` : [`This kills ${flag} in ${project}.`, await audienceLine(old, cli)])) return;
     const changed = isKilled ? { revision: '0' } : await (await cli.operations()).flags.kill(project, flag, cli.change);
     cli.show(changed, outcome(changed, `Killed ${flag} in ${project}`, `${flag} is killed already`));
   },
@@ -211,8 +221,9 @@ const revive: Command<Named> = {
   options: { ...reasonOption, ...dryRunOption },
   async run(input, cli) {
     const { project, flag } = input;
-    const isKilled = (await readFlag(input, cli)).state === 'killed';
-    if (cli.isDryRun(isKilled ? `This revives ${flag} in ${project}.` : `${flag} is not killed.`)) return;
+    const old = await readFlag(input, cli);
+    const isKilled = old.state === 'killed';
+    if (cli.isDryRun(isKilled ? [`This revives ${flag} in ${project}.`, await audienceLine(old, cli)] : `${flag} is not killed.`)) return;
     const changed = isKilled ? await (await cli.operations()).flags.revive(project, flag, cli.change) : { revision: '0' };
     cli.show(changed, outcome(changed, `Revived ${flag} in ${project}`, `${flag} is not killed`));
   },
@@ -227,8 +238,8 @@ const remove: Command<Named> = {
   async run(input, cli) {
     const { project, flag } = input;
     const old = await readFlag(input, cli);
-    if (!(await cli.confirm('Delete it?', `This deletes ${flag} from ${project}. Its callers get their default values.`, { flag: old })))
-      return;
+    const plan = [`This deletes ${flag} from ${project}. Its callers get their default values.`, await audienceLine(old, cli)];
+    if (!(await cli.confirm('Delete it?', plan, { flag: old }))) return;
     const changed = await (await cli.operations()).flags.remove(project, flag, { ifRevision: old.revision, ...cli.change });
     cli.show(changed, `Removed ${flag} from ${project} (revision ${changed.revision}).`);
   },
@@ -347,7 +358,7 @@ export const flags: Command<{ project?: string }> = {
 };
 
 async function rollOutInStages({ project, flag }: Named, stages: Stages, cli: Context): Promise<void> {
-  await readFlag({ project, flag }, cli);
+  const old = await readFlag({ project, flag }, cli);
   const ops = await cli.operations();
   const options = stages.options({ CONCLAVE_PROJECT: project, CONCLAVE_FLAG: flag });
   const plan = await ops.flags.planRollout(project, flag, options);
@@ -355,6 +366,7 @@ async function rollOutInStages({ project, flag }: Named, stages: Stages, cli: Co
   const course = [
     `This takes ${flag} in ${project} from ${plan.percent}% through ${listed(false)}.`,
     listed(true) !== '' && `It skips ${listed(true)}, which the flag is past already.`,
+    await audienceLine(old, cli),
     stages.course,
   ];
   if (cli.isDryRun(course, plan)) return;
@@ -409,6 +421,25 @@ async function definitionText(name: string, definition: unknown, cli: Context): 
   return JSON.stringify((await cli.forPeople({ name, definition })).definition);
 }
 
-function warnIfOff({ name, state }: FlagInfo, cli: Context): void {
-  if (state === 'killed') cli.terminal.warn(`${name} is killed, so nobody gets it until "conclave flags revive"`);
+async function audienceLine(flag: FlagInfo, cli: Context): Promise<View> {
+  return `Now: ${(await cli.forPeople(flag)).audience}`;
+}
+
+/** Puts the effect of a definition into words, as the history will. */
+async function differenceOf({ project, flag }: Named, definition: FlagDefinition, cli: Context): Promise<View> {
+  const { flags } = await cli.operations();
+  try {
+    const { differences } = await flags.import(project, { flags: { [flag]: definition } }, { preview: true, ...cli.request });
+    return differenceLines(differences, await cli.hider());
+  } catch (error) {
+    const { kind, message } = failureOf(error);
+    if (kind !== 'usage') throw error;
+    return `It would be refused: ${await cli.forPeople(message)}`;
+  }
+}
+
+function warnIfOff({ project, name, state }: FlagInfo, cli: Context): void {
+  const dashes = project.startsWith('-') || name.startsWith('-') ? '-- ' : '';
+  const command = cli.withConnection(`conclave flags revive ${dashes}${shellWord(project)} ${shellWord(name)}`);
+  if (state === 'killed') cli.terminal.warn(`${name} is killed, so nobody gets it until "${command}"`);
 }

@@ -5,7 +5,7 @@ import { assertPermitted, Failure } from '../failure.ts';
 import { table, type View } from '../output/layout.ts';
 import { count, shellWord, size, tinted } from '../output/text.ts';
 import { parseLimit, parseRevision } from '../values.ts';
-import { bytesOf, bytesOfName, completeKey, escapedOption, keyOf, missingKey, textOf, valueCell } from './key-input.ts';
+import { bytesOf, bytesOfName, completeKey, escapedOption, keyOf, missingKey, textOf, valueCell, valuePreview } from './key-input.ts';
 import { type Pair, planWrites, writePairs } from './key-writes.ts';
 
 interface TreeInput {
@@ -152,7 +152,12 @@ export const undelete: Command<{ key: string; prefix?: boolean; revision?: strin
     if (revision === undefined && !last.isDeleted)
       throw new Failure('conflict', `"${name}" exists, so nothing was written`, '--revision restores an earlier value.');
     const from = revision ?? `${BigInt(last.revision) - 1n}`;
-    const plan = `This ${last.isDeleted ? 'brings back' : 'replaces'} "${name}" with its value at revision ${from}.`;
+    // The restore explains a revision that the store does not have.
+    const earlier = await (await cli.connect()).get(key, { revision: BigInt(from), ...cli.request }).catch(() => undefined);
+    const plan = [
+      `This ${last.isDeleted ? 'brings back' : 'replaces'} "${name}" with its value at revision ${from}.`,
+      earlier && (await valuePreview(key, earlier.valueBytes, cli)),
+    ];
     if (last.isDeleted ? cli.isDryRun(plan, { from }) : !(await cli.confirm('Replace it?', plan, { from }))) return;
     const changed = await keys.restore(key, from, { ifRevision: last.isDeleted ? 0 : last.revision, ...cli.request });
     cli.show(changed, `Restored "${name}" (revision ${changed.revision}).`);

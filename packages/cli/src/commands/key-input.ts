@@ -3,7 +3,8 @@ import { isUtf8 } from 'node:buffer';
 import type { KeyName } from '@conclave/recipes/operations';
 import type { Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure, notFound } from '../failure.ts';
+import { Failure, failureOf, notFound } from '../failure.ts';
+import { details, type View } from '../output/layout.ts';
 import { brief, size, type Text, tinted } from '../output/text.ts';
 
 export const escapedOption: Parameters = {
@@ -61,6 +62,28 @@ export function valueCell({ value, encoding, hidden, sizeBytes }: StoredValue, c
   if (hidden !== null) return tinted('dim', '(secret)');
   if (encoding === 'base64') return tinted('dim', `(binary, ${size(sizeBytes)})`);
   return value === '' ? tinted('dim', '(empty)') : value && brief(value, charactersMax);
+}
+
+/** Shows the present value of a key, and the one that a write would give it. Hides both if one is secret. */
+export async function valuePreview(key: Buffer, value: Uint8Array | undefined, cli: Context): Promise<View> {
+  let old: Uint8Array | undefined;
+  try {
+    old = (await (await cli.connect()).get(key, cli.request))?.valueBytes;
+  } catch (error) {
+    if (failureOf(error).kind !== 'denied') throw error;
+    return 'The user may not read its present value.';
+  }
+  const entries = [old, value].flatMap((bytes) => (bytes === undefined ? [] : { key: key.toString(), value: textOf(bytes) }));
+  const { keys } = await (await cli.operations()).config.findSecrets(entries, cli.request);
+  const hidden = keys.length > 0 ? 'secret' : null;
+  const cell = (bytes: Uint8Array | undefined): Text =>
+    bytes === undefined
+      ? tinted('dim', '(none)')
+      : valueCell({ value: textOf(bytes), encoding: isUtf8(bytes) ? 'text' : 'base64', hidden, sizeBytes: bytes.length }, 2_000);
+  return details([
+    ['  Before', cell(old)],
+    ['  After', cell(value)],
+  ]);
 }
 
 /** Returns the keys and folders that continue a text, up to the next slash. */

@@ -7,7 +7,18 @@ import { Failure, failureOf } from '../failure.ts';
 import { line, table } from '../output/layout.ts';
 import { count, printable, size, tinted } from '../output/text.ts';
 import { parseDuration, parseLimit, parseRevision } from '../values.ts';
-import { bytesOf, completeKey, escapedOption, keyOf, missingKey, nameOf, type StoredValue, textOf, valueCell } from './key-input.ts';
+import {
+  bytesOf,
+  completeKey,
+  escapedOption,
+  keyOf,
+  missingKey,
+  nameOf,
+  type StoredValue,
+  textOf,
+  valueCell,
+  valuePreview,
+} from './key-input.ts';
 
 interface Input {
   readonly key: string;
@@ -88,7 +99,10 @@ export const get: Command<Input & { raw?: boolean; revision?: string; limit: num
         table(['KEY', 'VALUE', 'SIZE', 'REVISION', 'LEASE'], rows, 'No key has this prefix.'),
       );
       if (secrets.isGuess) cli.terminal.warn(guessNote);
-      if (more) cli.terminal.warn(`this shows ${kvs.length} of ${count(total, 'key')}: raise --limit, or use "conclave export" for all`);
+      if (more)
+        cli.terminal.warn(
+          cli.withConnection(`this shows ${kvs.length} of ${count(total, 'key')}: raise --limit, or use "conclave export" for all`),
+        );
     } else if (kvs[0] === undefined) throw await missingKey(key, cli);
     else if (cli.options.json === true) cli.terminal.printJson(entries[0]);
     else if (entries[0]?.hidden)
@@ -127,7 +141,12 @@ export const put: Command<Input & { value?: string; file?: string; ttl?: number;
     const value = typeof given === 'string' ? bytesOf(given, input) : given;
     if (ttl === 0) throw new Failure('usage', '--ttl must be at least 1s');
     const [client, sdk] = await Promise.all([cli.connect(), import('@conclave/sdk')]);
-    if (cli.isDryRun(`This writes ${size(value.length)} to "${textOf(key)}".`, { ...nameOf(key), sizeBytes: value.length })) return;
+    if (cli.options.dryRun === true) {
+      // A value from the hidden prompt must not appear on the screen.
+      const isTyped = input.value === undefined && typeof given === 'string';
+      const plan = [`This writes ${size(value.length)} to "${textOf(key)}".`, !isTyped && (await valuePreview(key, value, cli))];
+      return void cli.isDryRun(plan, { ...nameOf(key), sizeBytes: value.length });
+    }
     const lease = ttl === undefined ? undefined : await client.lease.grant({ ttlSeconds: Math.ceil(ttl / 1_000), ...cli.request });
     // A user who may only write cannot look for a lease.
     const old = await client

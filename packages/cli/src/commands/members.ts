@@ -36,7 +36,9 @@ const add: Command<{ name: string; peerUrls: string[]; voter?: boolean }> = {
       throw new Failure(
         'conflict',
         `the member ${taken.id} has ${clash} already`,
-        `To replace it, first run: conclave members remove ${taken.id}`,
+        taken.error === null
+          ? 'That member is running. Give the new one a name and a peer URL of its own.'
+          : `If it has lost its data, or will never start, first run: conclave members remove ${taken.id}`,
       );
     }
     const plan = [

@@ -25,7 +25,7 @@ const set: Command<{ name: string; limit: number }> = {
     const { semaphores, problems } = await ops.semaphores.list({ name, ...cli.request });
     if (semaphores.length === 0 && problems.length === 0)
       cli.terminal.warn(`no process uses the semaphore "${name}" at the moment: check the name`);
-    if (cli.isDryRun(`This sets the limit of "${name}" to ${limit}.`, { name, limit })) return;
+    if (cli.isDryRun([`This sets the limit of "${name}" to ${limit}.`, presentLimits(semaphores[0])], { name, limit })) return;
     const changed = await ops.semaphores.setLimit(name, limit, cli.change);
     cli.show(changed, outcome(changed, `Set the limit of "${name}" to ${limit}`, `"${name}" has this limit already`));
   },
@@ -38,7 +38,10 @@ const reset: Command<{ name: string }> = {
   ...named,
   options: { ...reasonOption, ...dryRunOption },
   async run({ name }, cli) {
-    if (cli.isDryRun(`This resets the limit of "${name}".`, { name })) return;
+    if (cli.options.dryRun === true) {
+      const { semaphores } = await (await cli.operations()).semaphores.list({ name, ...cli.request });
+      return void cli.isDryRun([`This resets the limit of "${name}".`, presentLimits(semaphores[0])], { name });
+    }
     const changed = await (await cli.operations()).semaphores.resetLimit(name, cli.change);
     cli.show(changed, outcome(changed, `Reset the limit of "${name}"`, `No limit is set for "${name}"`));
   },
@@ -129,4 +132,10 @@ function callers(name: string, one: SemaphoreInfo | undefined): View {
     '',
     table(['PLACE', 'PROCESS', 'ASKED', 'ITS LIMIT', 'TOKEN'], rows, 'Nobody holds a permit or waits for one.'),
   ];
+}
+
+function presentLimits(semaphore: SemaphoreInfo | undefined): View {
+  if (semaphore === undefined) return undefined;
+  const { setLimit, askedLimits } = semaphore;
+  return [setLimit !== null && `It is set to ${setLimit} now.`, askedLimits.length > 0 && `Its callers ask for ${askedLimits.join(', ')}.`];
 }

@@ -1,7 +1,7 @@
 import type { InstanceInfo, ServiceDetails, ServiceInfo, ServiceList, ServiceOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, dryRunOption, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, Failure, notFound } from '../failure.ts';
+import { assertPermitted, exitCodes, Failure, notFound } from '../failure.ts';
 import { absenceState, absenceText, withAbsent } from '../output/absence.ts';
 import { outcome } from '../output/change.ts';
 import { details, line, table, type View } from '../output/layout.ts';
@@ -80,7 +80,10 @@ const weight: Command<Input & { weight: number | null }> = {
 export const services: Command<Partial<Input>> = {
   name: 'services',
   summary: 'Show instances and why they get no traffic; drain them and bring them back',
-  details: ['The reasons are those that hold for all callers. A caller may have its own, such as its zone or failed calls.'],
+  details: [
+    'The reasons are those that hold for all callers. A caller may have its own, such as its zone or failed calls.',
+    'The name of a service that has stopped or died gives the exit code 3.',
+  ],
   examples: [
     ['Does every service have a healthy instance?', 'conclave services'],
     ['Why does this instance get no traffic?', 'conclave services cart'],
@@ -112,6 +115,8 @@ export const services: Command<Partial<Input>> = {
       watch: () => ops.services.watchOne(name, layout),
       view: (service) => (id === undefined ? instanceTable(service) : instanceDetails(service, id)),
     });
+    const isGone = first.instances.length === 0 && Boolean(first.absent?.length);
+    if (isGone && cli.options.watch !== true) cli.exitCode = exitCodes['not-found'].code;
   },
 };
 
@@ -145,10 +150,11 @@ async function mayChange(input: Input, { plan, isEndOfCalls }: { plan: string; i
   assertKnown(service, input.id);
   const instance = service.instances.find(({ id }) => id === input.id) ?? null;
   const data = { instance, available: service.available };
-  if (!isEndOfCalls || service.available > 1 || instance?.whyNoCalls !== null) return !cli.isDryRun(plan, data);
+  const view = [plan, instance !== null && line(`It is ${instance.state} now, with the weight `, weightOf(instance), '.')];
+  if (!isEndOfCalls || service.available > 1 || instance?.whyNoCalls !== null) return !cli.isDryRun(view, data);
   return await cli.confirm(
     'Go ahead?',
-    [plan, tinted('bad', `No other instance gets calls, so all calls to ${input.name} will fail.`)],
+    [view, tinted('bad', `No other instance gets calls, so all calls to ${input.name} will fail.`)],
     data,
   );
 }

@@ -1,7 +1,7 @@
 import type { ShardGroupInfo, ShardGroupList, ShardMemberInfo } from '@conclave/recipes/operations';
 import { type Command, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { Failure, notFound } from '../failure.ts';
+import { exitCodes, Failure, notFound } from '../failure.ts';
 import { absenceState, absenceText, withAbsent } from '../output/absence.ts';
 import { line, table, type View } from '../output/layout.ts';
 import { brief, count, processName, type Text, tinted } from '../output/text.ts';
@@ -11,6 +11,7 @@ export const shards: Command<{ name?: string; items?: boolean }> = {
   summary: 'Show the groups that share items, and who owns what',
   details: [
     'An item is moving while its owner ends its work on it. If that work hangs, restart the process. Members with different values under LIST disagree about the items, as during a deploy.',
+    'The name of a group that has stopped or died gives the exit code 3.',
   ],
   examples: [
     ['Does every item have an owner?', 'conclave shards'],
@@ -23,7 +24,7 @@ export const shards: Command<{ name?: string; items?: boolean }> = {
   async run({ name, items }, cli) {
     if (items === true && name === undefined) throw new Failure('usage', '--items needs the name of a group');
     const ops = await cli.operations();
-    await cli.list({
+    const last = await cli.list({
       read: () => (name === undefined ? ops.shards.list(cli.request) : readGroup(name, cli)),
       watch: () => ops.shards.watch({ name }),
       view: (list) => {
@@ -35,6 +36,7 @@ export const shards: Command<{ name?: string; items?: boolean }> = {
         return [summary, '', items === true ? itemTable(group) : memberTable(group)];
       },
     });
+    if (name !== undefined && cli.options.watch !== true && last?.groups.length === 0) cli.exitCode = exitCodes['not-found'].code;
   },
 };
 

@@ -1,6 +1,7 @@
 import type { ClusterStatus, MachineInfo, MemberInfo } from '@conclave/recipes/operations';
 import { nameOf, patienceOf, reachMachines } from '../cluster/status.ts';
 import { type Command, watchOption } from '../command.ts';
+import type { Context } from '../context.ts';
 import { exitCodes } from '../failure.ts';
 import { details, line, paragraph, table, type View } from '../output/layout.ts';
 import { age, count, size, type Text, tinted } from '../output/text.ts';
@@ -30,13 +31,13 @@ export const status: Command = {
     const last = await cli.list({
       read: () => cluster.status({ ...patienceOf(cli), ...cli.request }),
       watch: () => cluster.watch(patienceOf(cli)),
-      view,
+      view: (now) => view(now, cli),
     });
     if (last !== undefined && cli.options.watch !== true) cli.exitCode = verdicts[last.health].code;
   },
 };
 
-function view(cluster: ClusterStatus): View {
+function view(cluster: ClusterStatus, cli: Context): View {
   const { health, members, clusterId, revision, compactRevision, quotaBytes, machines = [] } = cluster;
   const hasReleases = members.some(({ release }) => typeof release === 'string');
   const header = ['MEMBER', 'ROLE', 'ADDRESS', ...(hasReleases ? ['RELEASE'] : []), 'VERSION', 'STORAGE', 'LAG', 'SIZE', 'LATENCY'];
@@ -71,7 +72,10 @@ function view(cluster: ClusterStatus): View {
     ],
     // The message of a machine that is held up has the cure already.
     health !== 'healthy' &&
-      (heldUpIn(machines) === undefined || cluster.alarms.length > 0) && ['', line(tinted('dim', '"conclave doctor" says what to do.'))],
+      (heldUpIn(machines) === undefined || cluster.alarms.length > 0) && [
+        '',
+        line(tinted('dim', cli.withConnection('"conclave doctor" says what to do.'))),
+      ],
   ];
 }
 

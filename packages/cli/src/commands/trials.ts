@@ -1,9 +1,11 @@
 /** Trials of settings, for the verbs of `config`. */
-import type { TrialInfo, TrialState } from '@conclave/recipes/operations';
+
+import type { ChangeEdit, SettingsCheck, TrialInfo, TrialState } from '@conclave/recipes/operations';
 import type { Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, Failure } from '../failure.ts';
-import { line } from '../output/layout.ts';
+import { assertPermitted, Failure, failureOf } from '../failure.ts';
+import { line, type View } from '../output/layout.ts';
+import { previewLines } from '../output/settings.ts';
 import { shellWord } from '../output/text.ts';
 import { closedParticipants, participants, planLines, triedSettings } from '../output/trials.ts';
 import { type StageInput, type Stages, stageOptions } from './stages.ts';
@@ -44,8 +46,17 @@ export async function runTrial(
   };
 
   const plan = await trials.plan({ subject }, settings, options);
-  const course = [planLines(plan), stages.course];
-  if (cli.isDryRun([`This tries a change of ${paths.join(', ')} in ${subject}.`, course], plan)) return undefined;
+  const changes: View[] = [];
+  const edits: ChangeEdit[] = [];
+  for (const one of all) {
+    const preview = await previewOf({ subject, setting: one, secret }, cli);
+    if (preview === undefined) continue;
+    warnOfFailedTrial(preview, cli);
+    changes.push(previewLines(one[0], preview));
+    edits.push(...(preview.edits ?? []));
+  }
+  const course = [changes, planLines(plan), stages.course];
+  if (cli.isDryRun([`This tries a change of ${paths.join(', ')} in ${subject}.`, course], { ...plan, edits })) return undefined;
   cli.terminal.say(course);
   const run = await trials.start({ subject }, settings, options);
   cli.terminal.say(
@@ -54,9 +65,37 @@ export async function runTrial(
   );
   return await stages.follow<TrialState>(run, {
     reach: (state) => [participants(state), closedParticipants(state)],
+    isSecret: run.state.settings.some(({ hidden }) => hidden !== null),
     hints: ({ outcome }) =>
       outcome === 'unknown' ? [] : ['The trial has written nothing, and its processes return to the stored settings.'],
   });
+}
+
+/** Describes a change that is about to be made. Returns undefined for a refusal, which the change reports itself, or `--force` overrides. */
+export async function previewOf(
+  {
+    subject,
+    setting: [path, value],
+    secret,
+  }: { readonly subject: string; readonly setting: Setting; readonly secret: boolean | undefined },
+  cli: Context,
+): Promise<SettingsCheck | undefined> {
+  const { config } = await cli.operations();
+  try {
+    return await cli.forPeople(await config.check({ subject }, path, value, { isText: value !== undefined, secret, ...cli.request }));
+  } catch (error) {
+    const { kind, message } = failureOf(error, cli.address);
+    // A journal that is slow to read must not hold up an urgent change.
+    if (kind === 'unavailable') cli.terminal.warn(`the old values and earlier trials could not be read: ${message}`);
+    return undefined;
+  }
+}
+
+export function warnOfFailedTrial({ failedTrial }: SettingsCheck, cli: Context): void {
+  if (failedTrial === undefined) return;
+  const { subject, edits, at, reason } = failedTrial;
+  const tried = edits.some(({ hidden }) => hidden !== null) ? 'a secret value, possibly this one,' : 'this value';
+  cli.terminal.warn(`${tried} has failed a trial of ${edits.map(({ name }) => name).join(', ')} in ${subject} at ${at}: ${reason}`);
 }
 
 /** Returns the trial of a service. Rejects if there is none. */

@@ -42,7 +42,7 @@ const add: Command<{ name: string; role?: string[]; withoutPassword?: boolean; n
     try {
       for (const role of granted) await client.users.grantRole(name, role, cli.request);
     } catch (error) {
-      cli.terminal.warn(`the user "${name}" was added, but may lack roles: "conclave users grant" adds them`);
+      cli.terminal.warn(`the user "${name}" was added, but may lack roles: "${cli.withConnection('conclave users grant')}" adds them`);
       throw error;
     }
     cli.show({ name, roles: granted }, `Added ${summary}.`);

@@ -2,6 +2,9 @@ import type { Change, Changed, ChangeList } from '@conclave/recipes/operations';
 import { details, line, table, type View } from './layout.ts';
 import { age, brief, moment, processName, type Text, tinted } from './text.ts';
 
+/** Number of edits that the line of a change describes. */
+const editsMax = 5;
+
 /** Returns the answer to a change. The operations give the revision 0 if there was nothing to write. */
 export function outcome({ revision }: Changed, done: string, unchanged: string): View {
   return revision === '0' ? `${unchanged}, so nothing was changed.` : `${done} (revision ${revision}).`;
@@ -69,7 +72,8 @@ export function undoLines({ edits }: Change): View {
   return edits.map(({ name, undoSummary }) => undoSummary !== undefined && line(`  ${name}: ${undoSummary}`));
 }
 
-function summaryOf({ edits: [first, ...more] }: Change): Text {
-  if (first?.summary === undefined) return null;
-  return `${first.name}: ${first.summary}${more.length === 0 ? '' : `, and ${more.length} more`}`;
+function summaryOf({ edits }: Change): Text {
+  if (edits[0]?.summary === undefined) return null;
+  const named = edits.slice(0, editsMax).map(({ name, summary }) => (summary === undefined ? name : `${name}: ${summary}`));
+  return named.join('; ') + (edits.length > editsMax ? `, and ${edits.length - editsMax} more` : '');
 }

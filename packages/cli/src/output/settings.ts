@@ -3,11 +3,15 @@ import type {
   EffectiveSettings,
   SettingExplanation,
   SettingIssue,
+  SettingsCheck,
   SettingsProgress,
   ShownValue,
 } from '@conclave/recipes/operations';
 import { details, line, table, type View } from './layout.ts';
 import { age, brief, count, processName, type Text, tinted } from './text.ts';
+
+/** Length of the old and new value together, above which a preview shows only their difference. */
+const previewCharactersMax = 400;
 
 export function settingValue({ value, hidden }: ShownValue, charactersMax = 80): Text {
   return hidden === null ? brief(JSON.stringify(value), charactersMax) : tinted('dim', `(${hidden.replace('-', ' ')})`);
@@ -15,6 +19,20 @@ export function settingValue({ value, hidden }: ShownValue, charactersMax = 80):
 
 export function issuesText(issues: readonly SettingIssue[]): string {
   return issues.map(({ path, reason }) => (path === '' ? reason : `${path}: ${reason}`)).join('; ');
+}
+
+/** Lists the old and new values of a change, and the settings within its path that it deletes. */
+export function previewLines(path: string, check: SettingsCheck): View {
+  const lines = check.edits?.map(({ name, old, value, hidden, summary }) => {
+    const whole = `${old ?? '(none)'} → ${value ?? '(none)'}`;
+    return line(`  ${name}: ${hidden === null && whole.length <= previewCharactersMax ? whole : summary}`);
+  });
+  const deleted = deletedWithin(path, check);
+  return [lines?.length ? lines : `  ${path}: no change`, deleted !== '' && line(tinted('warn', `It deletes ${deleted}.`))];
+}
+
+export function deletedWithin(path: string, { deleted = [] }: SettingsCheck): string {
+  return deleted.filter((one) => one !== path).join(', ');
 }
 
 export function directoryTable({ services, environments, sharedSettings }: ConfiguredServices): View {

@@ -230,7 +230,7 @@ function State({ flag }: { flag: FlagInfo }) {
   );
 }
 
-function SwitchOff({ flag: { project, name } }: { flag: FlagInfo }) {
+function SwitchOff({ flag: { project, name, audience } }: { flag: FlagInfo }) {
   return (
     <Dialog
       title={`Switch off ${name}?`}
@@ -240,6 +240,7 @@ function SwitchOff({ flag: { project, name } }: { flag: FlagInfo }) {
       run={(reason) => call('flags.kill', { project, name, reason })}
     >
       <p>This kills the flag: every caller gets the default in its code at once. The rules are kept until you switch it on again.</p>
+      <p class="muted">Now: {audience}</p>
     </Dialog>
   );
 }
@@ -376,7 +377,7 @@ function EditJson({ flag }: { flag: FlagInfo }) {
   );
 }
 
-function Remove({ flag: { project, name, revision } }: { flag: FlagInfo }) {
+function Remove({ flag: { project, name, revision, audience } }: { flag: FlagInfo }) {
   return (
     <Dialog
       title={`Delete ${name}?`}
@@ -386,6 +387,7 @@ function Remove({ flag: { project, name, revision } }: { flag: FlagInfo }) {
       run={(reason) => call('flags.remove', { project, name, ifRevision: revision, reason })}
     >
       <p>This removes the flag with its rules, and every caller gets the default in its code. To keep the rules, switch it off instead.</p>
+      <p class="muted">Now: {audience}</p>
     </Dialog>
   );
 }

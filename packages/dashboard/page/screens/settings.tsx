@@ -14,7 +14,7 @@ import { Action, Choice, Dialog, Field, tellError, useCanWrite, useCheck } from 
 import { Diff } from '../diff.tsx';
 import { count, cut, number, sentence } from '../format.ts';
 import { History } from '../history.tsx';
-import { Author, Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process } from '../parts.tsx';
+import { Author, Badge, Card, Code, Detail, Empty, Heading, Loaded, Meter, Muted, Notice, Process, Time } from '../parts.tsx';
 import { linkTo, linkWith, type Parameters, usePlace } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { faultOf, inputOf, SettingInput, storedOf } from '../setting-input.tsx';
@@ -28,6 +28,7 @@ const example = `import { config } from '@conclave/recipes';
 const schema = z.object({ limit: z.number().default(10) });
 const settings = await config(client, 'cart', { schema, report: true });`;
 
+const editsMax = 20;
 const layers: readonly StoredLayer[] = ['shared', 'environment', 'service', 'instance'];
 const layerNames: Readonly<Record<SettingOrigin['layer'], string>> = {
   schema: 'default of the schema',
@@ -515,7 +516,7 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   const text = storedOf(field, input);
   const isChanged = path !== '' && (old === null ? input !== '' : input !== old || layer !== winner?.layer);
   const fault = isChanged ? faultOf(field, input) : undefined;
-  const check = useCheck(isChanged && fault === undefined ? { target, path, text } : undefined, verdictOn);
+  const check = useCheck(isChanged && fault === undefined ? { target, path, text, secret } : undefined, verdictOn);
   const change = { target, path, text, secret, ifRevision };
   const isReady = isChanged && fault === undefined && check?.isValid !== false;
   const isStaged = layer === 'service' && pace === 'stages';
@@ -530,7 +531,7 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
       title={setting ? `Edit ${setting.path}` : 'Add a setting'}
       verb={isStaged ? 'Start the trial' : 'Save'}
       done={isStaged ? `The trial of ${path} has begun.` : `${path} was saved.`}
-      isBlocked={!isReady || (!setting && check === undefined) || (isStaged && !planned?.plan)}
+      isBlocked={!isReady || check === undefined || (isStaged && !planned?.plan)}
       run={(reason) =>
         stages ? call('trials.start', { ...change, ...stages, reason }).then(() => ({})) : call('settings.set', { ...change, reason })
       }
@@ -556,7 +557,9 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
           Secret: hide the value here and keep it out of the journal
         </label>
       )}
-      {isChanged && !fault && old !== input && !secret && !setting?.hidden && <Diff old={old} value={input} />}
+      {isChanged && !fault && old !== input && !secret && !setting?.hidden && (
+        <Diff old={setting ? old : (check?.edits?.find(({ name }) => name === path)?.old ?? null)} value={input} />
+      )}
       {layer === 'service' && <Choice label="Rollout" value={pace} options={paces} onChange={setPace} />}
       {isStaged && <StagingFields staging={staging} onChange={setStaging} />}
       {replaced.length > 0 && (
@@ -564,6 +567,7 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
           This replaces {count(replaced.length, 'setting')} of the layer: {cut(replaced.map((one) => one.path).join(', '), 400)}
         </Notice>
       )}
+      {check && <Effects path={path} check={check} />}
       {winner && order.indexOf(winner.layer) > order.indexOf(layer) && (
         <Notice tone="warning">
           The layer “{layerNames[winner.layer]}” still wins here, so this value applies only where that layer is not set.
@@ -583,13 +587,42 @@ function Edit({ target: shown, setting, fields, ifRevision, trial }: EditProps) 
   );
 }
 
-type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'issues'> & {
+type Verdict = Pick<SettingsCheck, 'isValid' | 'isChecked' | 'whyUnchecked' | 'issues' | 'edits' | 'deleted' | 'failedTrial'> & {
   readonly replaced: readonly EffectiveSetting[];
 };
 
-function verdictOn(change: { target: Target; path: string; text?: string }): Promise<Verdict> {
+function verdictOn(change: { target: Target; path: string; text?: string; secret?: boolean }): Promise<Verdict> {
   const failed = ({ message }: Error): Verdict => ({ isValid: true, isChecked: false, whyUnchecked: message, issues: [], replaced: [] });
   return call('settings.check', change).catch(failed);
+}
+
+/** Shows the stored values that a change replaces beyond the one in the dialog, and a trial that its value has failed. */
+function Effects({ path, check: { edits = [], deleted = [], failedTrial } }: { path: string; check: Verdict }) {
+  const lost = deleted.filter((one) => one !== path);
+  return (
+    <>
+      {(lost.length > 0 || edits.length > 1) && (
+        <Notice tone="warning">
+          {lost.length > 0 && <strong>This deletes {cut(lost.join(', '), 2_000)}.</strong>}
+          {edits.slice(0, editsMax).map(({ name, summary = '' }) => (
+            <p key={name}>
+              {name}: <code>{cut(summary, 400)}</code>
+            </p>
+          ))}
+          {edits.length > editsMax && <Muted>and {count(edits.length - editsMax, 'more setting')}</Muted>}
+        </Notice>
+      )}
+      {failedTrial && (
+        <Notice tone="warning">
+          <strong>
+            {failedTrial.edits.some(({ hidden }) => hidden !== null) ? 'A secret value, possibly this one,' : 'This value'} has failed a
+            trial.
+          </strong>{' '}
+          {sentence(failedTrial.reason ?? '')} <Time at={failedTrial.at} />
+        </Notice>
+      )}
+    </>
+  );
 }
 
 function Check({ check: { isValid, isChecked, whyUnchecked, issues } }: { check: Verdict }) {
@@ -627,6 +660,7 @@ function Unset(props: { target: Target; path: string; ifRevision: string; origin
         This removes it from “{titleOf(target)}”. {next ? `The next layer is “${layerNames[next.layer]}”.` : 'No lower layer sets it.'}
       </p>
       <Diff old={shown(origin)} value={shown(next)} />
+      {check && <Effects path={path} check={check} />}
       <div role="status">{check && <Check check={check} />}</div>
     </Dialog>
   );

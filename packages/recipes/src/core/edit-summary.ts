@@ -1,9 +1,57 @@
 /** Longer values are cut in a summary. */
 const valueCharactersMax = 40;
+/** Number of equal characters that a summary keeps before the first difference. */
+const contextCharacters = 10;
+/** Number of differences, and of entries of a list, that a summary names. */
+const namedMax = 10;
+const depthMax = 20;
 
-/** Describes the change of a value, such as `10 → 20`. */
+/** Describes the change of a value, such as `10 → 20`. Shows only the parts that differ if a value is long. */
 export function valueChange(old: string | null, value: string | null): string {
-  return `${shortened(old ?? '(none)')} → ${shortened(value ?? '(none)')}`;
+  if (Math.max(old?.length ?? 0, value?.length ?? 0) <= valueCharactersMax) return textChange(old, value);
+  const before = objectIn(old);
+  const after = objectIn(value);
+  return (before && after && firstOf(differences(before, after, []))) || textChange(old, value);
+}
+
+function textChange(old: string | null, value: string | null): string {
+  let same = 0;
+  while (old !== null && same < old.length && old[same] === value?.[same]) same++;
+  const isCut = same > 2 * contextCharacters && Math.max(old?.length ?? 0, value?.length ?? 0) > valueCharactersMax;
+  const rest = (text: string): string => (isCut ? `…${text.slice(same - contextCharacters).replace(/^[\udc00-\udfff]/, '')}` : text);
+  return `${shortened(rest(old ?? '(none)'))} → ${shortened(rest(value ?? '(none)'))}`;
+}
+
+function differences(old: unknown, value: unknown, path: readonly string[]): string[] {
+  const before = JSON.stringify(old) ?? null;
+  const after = JSON.stringify(value) ?? null;
+  if (before === after) return [];
+  const at = (text: string): string[] => [`${path.map(shortened).join('.')} ${text}`.trimStart()];
+  if (!hasParts(old) || !hasParts(value) || Array.isArray(old) !== Array.isArray(value) || path.length === depthMax)
+    return at(textChange(before, after));
+  if (Array.isArray(old) && Array.isArray(value) && (old.length !== value.length || !old.some(hasParts)))
+    return at(listChange(old, value) || textChange(before, after));
+  const oldParts = new Map(Object.entries(old));
+  const newParts = new Map(Object.entries(value));
+  return Object.keys({ ...old, ...value }).flatMap((name) => differences(oldParts.get(name), newParts.get(name), [...path, name]));
+}
+
+/** Names the entries that only one of two lists has. */
+function listChange(old: readonly unknown[], value: readonly unknown[]): string {
+  const only = (verb: string, list: readonly unknown[], other: readonly unknown[]): string[] => {
+    const known = new Set(other.map((entry) => JSON.stringify(entry)));
+    const texts = list.map((entry) => JSON.stringify(entry)).filter((text) => !known.has(text));
+    return texts.length === 0 ? [] : [`${verb} ${firstOf(texts.map(shortened))}`];
+  };
+  return [...only('adds', value, old), ...only('removes', old, value)].join(' and ');
+}
+
+function hasParts(value: unknown): value is object {
+  return typeof value === 'object' && value !== null;
+}
+
+function firstOf(texts: readonly string[]): string {
+  return texts.slice(0, namedMax).join(', ') + (texts.length > namedMax ? `, and ${texts.length - namedMax} more` : '');
 }
 
 /** Describes the fields in which two records differ, such as `weight 1 → 5`. @param special - words for some fields, by their name */

@@ -67,6 +67,8 @@ export interface Change {
   readonly process: ProcessInfo | null;
   /** Revision of the change that this one has undone. */
   readonly undoes: string | null;
+  /** Id of the trial that has ended with this entry. Missing for other changes. */
+  readonly trial?: string;
   readonly edits: readonly ChangeEdit[];
   /** False if its kind cannot be undone, or a later change in the same list stands in the way. */
   readonly canUndo?: boolean;

@@ -51,6 +51,7 @@ export interface JournalEntry {
   readonly process: ProcessInfo | null;
   readonly action: string;
   readonly undoes: string | null;
+  readonly trial?: string;
   readonly edits: readonly Edit[];
 }
 
@@ -149,6 +150,7 @@ export function readEntry(kv: KeyValue, problems: Problem[]): JournalEntry | und
       process: processIn(stored),
       action,
       undoes: text(stored['undoes']),
+      ...(typeof stored['trial'] === 'string' && { trial: stored['trial'] }),
       edits,
     };
   });

@@ -40,6 +40,11 @@ export function audienceOf(flag: FlagDefinition, rules: readonly FlagRule[], sta
   return `${clauses.charAt(0).toUpperCase()}${clauses.slice(1)}.`;
 }
 
+/** Returns whether a sentence may leave out values or rules. */
+export function isAbridged(audience: string): boolean {
+  return /\d listed |a long text|a custom |further rules/.test(audience);
+}
+
 export const invalidAudience: string = `Everyone gets ${callersDefault}, because the flag is invalid.`;
 
 /** Adds the words to each condition. */

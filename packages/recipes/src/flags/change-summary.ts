@@ -1,22 +1,57 @@
-import { fieldChanges, objectIn, valueChange } from '../core/edit-summary.ts';
+import { fieldChanges, objectIn, shortened, valueChange } from '../core/edit-summary.ts';
 import type { Edit } from '../core/journal.ts';
+import { audienceOf, isAbridged } from './audience.ts';
 import { fromStored } from './description.ts';
+import type { FlagDefinition } from './flag-definition.ts';
+import { rulesOf } from './flag-rules.ts';
 
-/** Describes the change of a flag, an evaluator or a kill switch in a few words, such as `on 10% → on 50%`. */
+/** Describes the change of a flag, an evaluator or a kill switch, such as `on 10% → on 50%`. */
 export function summarizeFlagEdit({ old, value }: Pick<Edit, 'old' | 'value'>): string {
   const before = fromStored(objectIn(old));
   const after = fromStored(objectIn(value));
   // A kill switch is the only part of a flag that is no object.
   if (before === undefined && after === undefined) return value === null ? 'revived' : 'killed';
-  if (before === undefined || after === undefined) return value === null ? 'removed' : ['created', ...audienceOf(after)].join(', ');
-  const from = audienceOf(before).join(' ');
-  const to = audienceOf(after).join(' ');
-  const targeting = from === to ? 'rule changed' : valueChange(from || null, to || null);
-  return fieldChanges(before, after, new Map([['targeting', targeting]]));
+  if (after === undefined && value !== null) return valueChange(old, value);
+  if (after === undefined) return `removed (was: ${sentenceOf(before) ?? shortened(old ?? '')})`;
+  if (before === undefined) {
+    const created = ['created', ...reachOf(after)].join(', ');
+    return isOfAll(targetingOf(after)) ? created : `${created} (${sentenceOf(after) ?? shortened(value ?? '')})`;
+  }
+  return fieldChanges(before, after, new Map([['targeting', ruleChange(before, after)]]));
+}
+
+function ruleChange(before: object, after: object): string {
+  const from = reachOf(before).join(' ');
+  const to = reachOf(after).join(' ');
+  const oldRule = JSON.stringify(targetingOf(before));
+  const newRule = JSON.stringify(targetingOf(after));
+  const old = sentenceOf(before);
+  const now = sentenceOf(after);
+  const reach = from === to ? 'rule changed' : `${from || '(none)'} → ${to || '(none)'}`;
+  const withoutWeights = (rule: string): string => rule.replaceAll(/(?<=\["(?:on|off)",)\d+/g, '');
+  if (from !== to && isOfAll(targetingOf(after)) && withoutWeights(oldRule) === withoutWeights(newRule)) return reach;
+  if (old === undefined || now === undefined || old === now) return `${reach} (${valueChange(oldRule, newRule)})`;
+  const sentences = `${reach} (${old} → ${now})`;
+  return isAbridged(old) || isAbridged(now) ? `${sentences}, ${valueChange(oldRule, newRule)}` : sentences;
+}
+
+function targetingOf(flag: Partial<FlagDefinition>): unknown {
+  return flag.targeting ?? {};
+}
+
+/** Says who gets a flag. Returns undefined for an evaluator. */
+function sentenceOf(stored: object | undefined): string | undefined {
+  if (stored === undefined || !('variants' in stored)) return undefined;
+  try {
+    return audienceOf(stored as FlagDefinition, rulesOf(stored as FlagDefinition)).slice(0, -1);
+  } catch {
+    // Other clients may write invalid flags, which are then shown as JSON.
+    return undefined;
+  }
 }
 
 /** Describes who gets a flag. A percentage within a larger rule applies only to those whom the rule leaves to it. */
-function audienceOf(flag: object | undefined): string[] {
+function reachOf(flag: object | undefined): string[] {
   const { targeting, state } = Object(flag) as { readonly targeting?: unknown; readonly state?: unknown };
   const shares = sharesIn(targeting);
   const hasRule = Object.keys(targeting ?? {}).length > 0;

@@ -1,6 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { ConclaveError, isConclaveError, type JsonValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest, type RevisionLike, toRevision } from '../core/arguments.ts';
+import { valueChange } from '../core/edit-summary.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../core/history.ts';
 import { type Authorship, authorshipRules } from '../core/journal.ts';
@@ -434,8 +435,9 @@ function toJson(client: Namespace, what: string, value: unknown): string {
 }
 
 function withSummary(difference: FlagDifference): FlagDifference {
-  const { kind, old, value } = difference;
-  if (kind !== 'flag' || (old ?? value) === null) return difference;
+  const { kind, action, old, value } = difference;
+  if ((kind !== 'flag' && action !== 'change') || (old ?? value) === null) return difference;
   const textOf = (json: JsonValue): string | null => (json === null ? null : JSON.stringify(json));
-  return { ...difference, summary: summarizeFlagEdit({ old: textOf(old), value: textOf(value) }) };
+  const edit = { old: textOf(old), value: textOf(value) };
+  return { ...difference, summary: kind === 'flag' ? summarizeFlagEdit(edit) : valueChange(edit.old, edit.value) };
 }

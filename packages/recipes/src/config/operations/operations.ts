@@ -13,6 +13,7 @@ import { byKey, Layout, locate, namesOf, prefixBelow, prefixesAround, subjectOf 
 import { secretsAmong } from '../storage/secrets.ts';
 import type { StoredLayer } from '../values/setting.ts';
 import { checkChange, type SettingsCheck } from './change-check.ts';
+import { previewChange } from './change-preview.ts';
 import { planOf, settingChanges, writeChecked } from './editing.ts';
 import { type EffectiveSettings, Overview, overviewPrefixes, type SettingExplanation } from './overview.ts';
 import { assertAffected, futureRevision, progressOf, progressPrefixes, type SettingsProgress } from './progress.ts';
@@ -34,6 +35,8 @@ export interface RevealOptions {
 }
 
 export interface SettingCheckOptions extends CallOptions {
+  /** Hides the values in the result, like those of a secret path. Default: false. */
+  readonly secret?: boolean | undefined;
   /** Takes the value as the text that a person has typed, such as `500` or `yes`, whose meaning the schema decides. Default: false. */
   readonly isText?: boolean | undefined;
   /** Rejects with `conflict` if the setting was changed in this layer after this revision. Default: no check. */
@@ -84,7 +87,7 @@ const tables = {
   watchOne: new OptionTable<RevealOptions>('config.watchOne', revealRules, 'reject'),
   why: new OperationTable<RevealOptions & CallOptions>('config.why', revealRules),
   watchWhy: new OptionTable<RevealOptions>('config.watchWhy', revealRules, 'reject'),
-  check: new OperationTable<SettingCheckOptions>('config.check', { isText: aBoolean, ifRevision: aRevision }),
+  check: new OperationTable<SettingCheckOptions>('config.check', { isText: aBoolean, ifRevision: aRevision, secret: aBoolean }),
   set: new OperationTable<SettingSetOptions>('config.set', { ...unsetRules, isText: aBoolean, secret: aBoolean }),
   unset: new OperationTable<SettingUnsetOptions>('config.unset', unsetRules),
   history: new OperationTable<HistoryOptions & CallOptions>('config.history', historyRules),
@@ -196,7 +199,7 @@ export class ConfigOperations {
     return watchListing(this.#operator.client, this.#explanation(target, path, checked));
   }
 
-  /** Checks a change against the reported schemas, and writes nothing. The value `undefined` stands for `unset`. */
+  /** Checks a change against the reported schemas, describes it, and writes nothing. The value `undefined` stands for `unset`. */
   async check(target: SettingsTarget, path: string, value: unknown, options: SettingCheckOptions = {}): Promise<SettingsCheck> {
     const checked = tables.check.check(options);
     const { client } = this.#operator;
@@ -204,10 +207,11 @@ export class ConfigOperations {
     const place = toPlace(target);
     const plan = planOf(place, { path, value, isText, ifRevision });
     assertKeptAsJson(client, value, `the value for ${path}`);
-    const build = (kvs: readonly KeyValue[], problems: Problem[]) => {
+    const build = async (kvs: readonly KeyValue[], problems: Problem[]) => {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
       const writes = plan({ revision: 0n, stored }, kvs);
-      return checkChange({ runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, isRestoring: false }, problems);
+      const proposal = { runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, isRestoring: false };
+      return { ...(await checkChange(proposal, problems)), ...(await previewChange(client, proposal, checked)) };
     };
     return await readListing(client, this.#query(target, checked, [...prefixesAround(place), ...reportPrefixes(place)], build), checked);
   }
