@@ -38,7 +38,9 @@ import { operationsIn } from './flags/rule.ts';
  */
 export function serveFlags(server: Server, projects: readonly Flags[]): void {
   const [first] = Array.isArray(projects) ? (projects as readonly Flags[]) : [];
-  if (first === undefined) throw invalidArgument('serveFlags needs a list of flags returned by flags(), such as [shop]');
+  if (typeof server?.addService !== 'function') throw invalidArgument('serveFlags needs a Server of grpc-js as its first argument');
+  if (first === undefined || projects.some((one) => typeof one?.select !== 'function'))
+    throw invalidArgument('serveFlags needs a list of flags returned by flags(), such as [shop]');
   const service = new FlagSyncService(projects, first.client);
   server.addService(definition, {
     SyncFlags: (call: ServerWritableStream<Request, string>) => service.sync(call),

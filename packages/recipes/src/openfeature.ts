@@ -7,6 +7,7 @@ import {
   type ResolutionDetails,
   type TrackingEventDetails,
 } from '@openfeature/server-sdk';
+import { invalidArgument } from './core/errors.ts';
 import { anything, OptionTable } from './core/options.ts';
 import type { Flags } from './flags/flags.ts';
 
@@ -32,6 +33,7 @@ const providerTable = new OptionTable<ProviderOptions>('toProvider', { track: an
  * ```
  */
 export function toProvider(flags: Flags, options: ProviderOptions = {}): Provider {
+  if (typeof flags?.select !== 'function') throw invalidArgument('toProvider needs the flags returned by flags(): an await may be missing');
   return new FlagProvider(flags, providerTable.check(options));
 }
 

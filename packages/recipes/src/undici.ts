@@ -66,6 +66,7 @@ export function toServices(
   services: Readonly<Record<string, Discovery>>,
   settings: ToServicesOptions = {},
 ): Dispatcher.DispatcherComposeInterceptor {
+  if (services === undefined || services === null) throw invalidArgument('toServices needs the services by their hosts, such as { cart }');
   const { pick } = toServicesTable.check(settings);
   const byHost = new Map<string, Route>();
   for (const [host, discovery] of Object.entries(services)) {

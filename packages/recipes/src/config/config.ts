@@ -1,11 +1,11 @@
-import { isDeepStrictEqual } from 'node:util';
 import { type Feed, Gate, type Namespace, withCaller } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
 import { type Authorship, authorshipRules } from '../core/journal.ts';
 import { assertKeptAsJson, withDigits } from '../core/json-text.ts';
 import type { KeyStore, Writes } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';
-import { anything, aRevision, OptionTable } from '../core/options.ts';
+import { aFunction, anything, aRevision, assertValue, OptionTable } from '../core/options.ts';
+import { selectFrom } from '../core/snapshot.ts';
 import type { StoreFollower } from './sources/store-follower.ts';
 import { authorshipOf } from './storage/authorship.ts';
 import { type ConfigChange, changesBetween, type HistorySource, lastChanges } from './storage/history.ts';
@@ -14,7 +14,6 @@ import { type Plan, replacing, toJson, writeSettings } from './storage/writing.t
 import type { ActiveSettings, ConfigState } from './validation/active-settings.ts';
 import { type Accepted, refusal, type SchemaValidator } from './validation/schema-validator.ts';
 import { type ConfigOrigin, type SettingPath, type StoredLayer, winningSetting } from './values/setting.ts';
-import { snapshotOf } from './values/snapshot.ts';
 
 /** Layer of a change, with the author and the reason that `why`, `history` and the journal show. */
 export interface ConfigWriteOptions extends Authorship {
@@ -112,13 +111,8 @@ export class Config<T> implements AsyncDisposable {
    */
   select<Part>(pick: (value: T) => Part): Feed<Part> {
     const { accepted, feeds } = this.#init;
-    const read = ({ value }: Accepted<T>): Part => {
-      const part = pick(value);
-      // The function may have made a new object, which the subscriber can modify.
-      snapshotOf(part);
-      return part;
-    };
-    return accepted.feed(feeds, read, (one, other) => isDeepStrictEqual(snapshotOf(one), snapshotOf(other)));
+    assertValue('the argument of select', pick, aFunction);
+    return selectFrom(accepted, feeds, ({ value }) => pick(value));
   }
 
   /**

@@ -1,5 +1,5 @@
 import { type Namespace, type SchemaInput, type SchemaOutput, type StandardSchemaV1, withCaller } from '@conclave/sdk';
-import { assertName, type StartOptions } from '../core/arguments.ts';
+import { assertClient, assertName, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { etcdStore, type KeyStore, memoryStore } from '../core/key-store.ts';
@@ -158,6 +158,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   const { schema, fixed, environment = 'default', instance, report = false, timeoutMs, signal, lazy } = options;
   if (client === undefined && fixed === undefined)
     throw invalidArgument('config needs the client returned by connect, or the option fixed');
+  if (client !== undefined && client !== null) assertClient(client);
   const names = [environment, service, ...(instance === undefined ? [] : [instance])];
   for (const [at, name] of names.entries()) assertName(name, storedLayers[at + 1] as string);
   const layout = new Layout(names);

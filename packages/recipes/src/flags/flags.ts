@@ -3,7 +3,8 @@ import { assertName, type RevisionLike } from '../core/arguments.ts';
 import type { Authorship } from '../core/journal.ts';
 import type { StoredKey } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';
-import { aRevision, OptionTable } from '../core/options.ts';
+import { aFunction, aRevision, assertValue, OptionTable, rule } from '../core/options.ts';
+import { selectFrom } from '../core/snapshot.ts';
 import { type FlagChange, readChanges } from './flag-change.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
 import {
@@ -154,7 +155,8 @@ export class Flags extends FlagReader implements AsyncDisposable {
    * ```
    */
   select<Part>(pick: (flags: FlagReader) => Part): Feed<Part> {
-    return this.#init.current.feed(this.#init.client, (set) => pick(this.#snapshotOf(set)));
+    assertValue('the argument of select', pick, aFunction);
+    return selectFrom(this.#init.current, this.#init.client, (set) => pick(this.#snapshotOf(set)));
   }
 
   /**
@@ -308,6 +310,7 @@ export class Flags extends FlagReader implements AsyncDisposable {
    * ```
    */
   preview(name: string, flag: FlagDefinition | undefined, contexts: readonly FlagContext[]): readonly FlagPreview[] {
+    assertValue('the contexts of preview', contexts, rule("a list such as [{ targetingKey: 'ada' }]", Array.isArray));
     const { client, compiler, layout, current } = this.#init;
     const key = layout.keyOf('flag', name);
     const before = current.value;

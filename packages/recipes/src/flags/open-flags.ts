@@ -1,5 +1,5 @@
 import { type JsonValue, type Namespace, prefix, withCaller } from '@conclave/sdk';
-import type { StartOptions } from '../core/arguments.ts';
+import { assertClient, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { Following } from '../core/following.ts';
@@ -54,6 +54,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
   const { cache, fixed, timeoutMs, signal, lazy } = flagsTable.check(options);
   if ((client === undefined || client === null) && fixed === undefined)
     throw invalidArgument('flags needs the client returned by connect, or the option fixed');
+  if (client !== undefined && client !== null) assertClient(client);
   const layout = new FlagLayout(project);
   const namespace = client ?? (await offlineClient());
   const { log } = namespace.runtime;

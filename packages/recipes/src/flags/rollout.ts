@@ -158,9 +158,11 @@ export function splitIdOf(attribute: string): JsonValue {
 
 /** @throws ConclaveError `invalid-argument` */
 export function weightOf(percent: number): number {
-  const weight = Math.round((total / 100) * percent);
+  const weight = typeof percent === 'number' ? Math.round((total / 100) * percent) : Number.NaN;
   if (typeof percent !== 'number' || !(percent >= 0 && percent <= 100) || Math.abs(weight - (total / 100) * percent) > 1e-6)
-    throw invalidArgument(`percent must be a number from 0 to 100 with at most two decimals, not ${JSON.stringify(percent)}`);
+    throw invalidArgument(
+      `percent must be a number from 0 to 100 with at most two decimals, not ${typeof percent === 'bigint' ? `${percent}n` : JSON.stringify(percent)}`,
+    );
   return weight;
 }
 

@@ -4,7 +4,7 @@ import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { offlineClient } from '../core/offline.ts';
-import { anything, OptionTable, requestOf, shared, startRules } from '../core/options.ts';
+import { anything, OptionTable, requestOf, rule, shared, startRules } from '../core/options.ts';
 import { assertCheckable, type HealthCheck, type HealthOptions, toHealthSettings } from './health-check.ts';
 import { givenInstance, type InstanceValues, valueRules } from './instance.ts';
 import { assertText, ownLayout, type ServiceLayout, toServiceName } from './layout.ts';
@@ -51,7 +51,9 @@ const registerTable = new OptionTable<RegisterOptions>('register', {
   session: shared.session,
   ttlSeconds: shared.ttlSeconds,
   drainMs: shared.timeoutMs,
-  layout: anything,
+  layout: rule('a ServiceLayout, such as goEndpoints', (value) =>
+    ['prefix', 'write'].every((name) => typeof Object(value)[name] === 'function'),
+  ),
   fixed: anything,
   ...startRules,
   deadlineMs: shared.deadlineMs,

@@ -2,10 +2,10 @@ import { isDeepStrictEqual } from 'node:util';
 import { Gate, type Namespace } from '@conclave/sdk';
 import { LiveValue } from '../../core/live-value.ts';
 import { Overdue } from '../../core/overdue.ts';
+import { snapshotOf } from '../../core/snapshot.ts';
 import { authorKeyOf, authorOf, type Changes, type Layout, type Stored, type StoredKey, withChanges } from '../storage/layout.ts';
 import type { TrialRecord } from '../storage/trial-record.ts';
 import { areRelated, type Setting, valueAt } from '../values/setting.ts';
-import { snapshotOf } from '../values/snapshot.ts';
 import {
   type Accepted,
   type ConfigIssue,

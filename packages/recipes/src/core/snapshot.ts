@@ -1,7 +1,20 @@
+import { isDeepStrictEqual } from 'node:util';
 import { isDate, isMap, isSet } from 'node:util/types';
-import { depthMax, isPlain } from './setting.ts';
+import type { Feed, Namespace } from '@conclave/sdk';
+import type { LiveValue } from './live-value.ts';
 
+const depthMax = 100;
 const snapshots = new WeakMap<object, unknown>();
+
+/** Emits a part of a value when it changes. Compares snapshots, so a subscriber may modify what it gets. */
+export function selectFrom<T, Part>(live: LiveValue<T>, client: Pick<Namespace, 'feed'>, pick: (value: T) => Part): Feed<Part> {
+  const read = (value: T): Part => {
+    const part = pick(value);
+    snapshotOf(part);
+    return part;
+  };
+  return live.feed(client, read, (one, other) => isDeepStrictEqual(snapshotOf(one), snapshotOf(other)));
+}
 
 /**
  * Returns the content that a value had when it was first passed, for comparisons. Some drivers modify the settings that they get.
@@ -26,7 +39,8 @@ function copyOf(value: object, copy: (part: unknown) => unknown): unknown {
   if (isSet(value)) return new Set([...value].map(copy));
   if (isDate(value)) return new Date(value);
   if (value instanceof URL) return new URL(value);
-  if (!isPlain(value)) return value;
+  const prototype = Object.getPrototypeOf(value);
+  if (prototype !== null && Object.getPrototypeOf(prototype) !== null) return value;
   // A getter may throw, or have effects.
   const hasGetter = Object.values(Object.getOwnPropertyDescriptors(value)).some(({ get }) => get !== undefined);
   return hasGetter ? value : Object.fromEntries(Reflect.ownKeys(value).map((name) => [name, copy(Reflect.get(value, name))]));
