@@ -298,9 +298,10 @@ async function runLine(line: string, scene: Scene): Promise<string> {
     if (program !== 'conclave' || typeof request === 'number') throw new Error(`${command} is no command`);
     const cli = Object.assign(new VirtualContext({ ...request.common, yes: true }, terminal, new AbortController().signal), { scene });
     await scene.c.run(async () => request.command.run?.(request.input as never, cli), { deadlineMs: Number.POSITIVE_INFINITY });
-    expect(cli.exitCode).toBe(0);
+    await terminal.flush();
+    const isGone = /^conclave (services|shards) /.test(command) && output.includes('have died');
+    expect(cli.exitCode).toBe(isGone ? 3 : 0);
   }
-  await terminal.flush();
   return output;
 }
 

@@ -92,3 +92,9 @@ test('a service or group that has stopped is shown with the exit code 3, and its
     await expect.poll(() => run(line), { timeout: 20_000 }).toMatchObject({ code: 3, stdout: expect.stringContaining('was stopped') });
   for (const line of ['services', 'shards']) expect((await run(line)).code).toBe(0);
 });
+
+test('a name that a running member has does not bring the advice to remove that member', async () => {
+  const { stderr } = await run('members add default http://127.0.0.1:2390 --dry-run');
+  expect(stderr).toContain('That member is running');
+  expect(stderr).not.toContain('members remove');
+});

@@ -382,7 +382,9 @@ async function showDryRun(input: Edit, { target, value }: { target: Target; valu
   const shown = await cli.forPeople(check);
   // A new path that resembles another has no explanation.
   const now = await cli.forPeople(await config.why(target, path, cli.request).catch(() => undefined));
-  const other = secret === true ? undefined : now?.origins.find(({ key }) => !check.edits?.some((one) => one.key === key));
+  // An origin has only a part of an object.
+  const isWhole = now?.hidden === null && (typeof now.value !== 'object' || Array.isArray(now.value));
+  const other = secret === true || !isWhole ? undefined : now?.origins.find(({ key }) => !check.edits?.some((one) => one.key === key));
   warnOfFailedTrial(shown, cli);
   const plan = [
     value === undefined ? `This removes ${path} from ${target.subject}.` : `This sets ${path} in ${target.subject}.`,
