@@ -40,7 +40,8 @@ export class QuietProgress {
 
   onCreated(watcher: Watcher, revision: number): void {
     this.#created.set(watcher, { revision, requests: this.#requests });
-    if (this.#timer === undefined) this.#schedule();
+    // The owner of a watch that ends with its cluster handles `compacted` anyway. That spares a fleet's recipes the requests.
+    if (this.#timer === undefined && !watcher.endsWithCluster) this.#schedule();
   }
 
   /** Counts a progress request, whoever has made it. */

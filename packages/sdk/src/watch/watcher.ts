@@ -83,6 +83,10 @@ export class Watcher {
     return this.#spec.key;
   }
 
+  get endsWithCluster(): boolean {
+    return this.#spec.endsWithCluster === true;
+  }
+
   /** Number of delivered events, each counted once. */
   get told(): number {
     return this.#told;
