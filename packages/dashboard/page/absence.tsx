@@ -1,4 +1,4 @@
-/** Parts for a service, job or group of shards that has died or stopped. */
+/** Parts for a service, job, group of shards or election that has died or stopped. */
 
 import type { Absence } from '@conclave/recipes/operations';
 import { call } from './connection.ts';
@@ -13,10 +13,11 @@ const kinds = {
   },
   job: {
     action: 'jobs.forget',
-    died: 'All processes of this job have died, so it will not run.',
+    died: 'All known processes of this job have died.',
     loss: 'Its runs, pause and requests are deleted. ',
   },
   shards: { action: 'shards.forget', died: 'All members have died, so no item has an owner.', loss: '' },
+  election: { action: 'leaders.forget', died: 'All candidates are gone without a clean stop, so nobody leads.', loss: '' },
 } as const;
 
 interface Absent {
@@ -24,15 +25,17 @@ interface Absent {
   readonly absence: Absence;
 }
 
-export function AbsenceBadge({ absence: { state } }: Pick<Absent, 'absence'>) {
+export function AbsenceBadge({ absence: { state, isUncertain } }: Pick<Absent, 'absence'>) {
+  if (isUncertain) return <Badge tone="warning">may have died</Badge>;
   return <Badge tone={state === 'died' ? 'critical' : 'plain'}>{state}</Badge>;
 }
 
-export function AbsenceNotice({ kind, absence: { state, process, at } }: Absent) {
+export function AbsenceNotice({ kind, absence: { state, process, at, isUncertain } }: Absent) {
+  const died = isUncertain ? 'Its known processes have died, but one with an older release or role may still run it.' : kinds[kind].died;
   return (
-    <Notice tone={state === 'died' ? 'critical' : 'info'}>
-      {state === 'died' ? `${kinds[kind].died} The last to start was` : 'Stopped on purpose. The last to stop was'}{' '}
-      <Process process={process} />, <Time at={at} />.
+    <Notice tone={isUncertain ? 'warning' : state === 'died' ? 'critical' : 'info'}>
+      {state === 'died' ? `${died} The last to start was` : 'Stopped on purpose. The last to stop was'} <Process process={process} />,{' '}
+      <Time at={at} />.
     </Notice>
   );
 }

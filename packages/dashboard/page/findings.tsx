@@ -31,7 +31,12 @@ export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<
   return (
     <>
       <Findings findings={findings.filter(only)} />
-      <Findings title="Long waits" note="These may be healthy. Look here if work seems stuck." findings={notices.filter(only)} />
+      <Findings title="Lost processes" note="The others carry on." findings={notices.filter(only).filter(isLoss)} />
+      <Findings
+        title="Long waits"
+        note="These may be healthy. Look here if work seems stuck."
+        findings={notices.filter((one) => only(one) && !isLoss(one))}
+      />
       {earlier && (
         <Findings
           title="Last known findings"
@@ -46,6 +51,11 @@ export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<
       )}
     </>
   );
+}
+
+/** Tells the notice of a partial loss from that of a long wait. */
+export function isLoss({ code }: Notice): boolean {
+  return code === 'processes-lost';
 }
 
 export function Findings({
@@ -73,7 +83,7 @@ export function Findings({
                 <p key={at}>{sentence(withLocalTimes(line))}</p>
               ))}
             </div>
-            <p>{sentence(finding.cure)}</p>
+            <p>{sentence(finding.cure.replace(/conclave (?:forget|jobs remove)\b.*/s, (line) => forThisStore(line, user)))}</p>
             {finding.command && <Code text={forThisStore(finding.command, user)} label="command" />}
           </li>
         ))}

@@ -104,6 +104,7 @@ export const calls = {
     return await ops.jobs.remove(name, by);
   }),
   'services.forget': write((ops, { name }: Named, by) => ops.services.forget(name, by)),
+  'leaders.forget': write((ops, { name }: Named, by) => ops.leaders.forget(name, by)),
   'shards.forget': write((ops, { name }: Named, by) => ops.shards.forget(name, by)),
   'barriers.countDown': write((ops, { name, participant }: Named & { participant: string }, by) =>
     ops.barriers.countDown(name, participant, by),

@@ -80,6 +80,7 @@ export type { ConfigLayer, StoredLayer } from './config/values/setting.ts';
 export type { Absence, Absences } from './core/absence.ts';
 export type { RevisionLike } from './core/arguments.ts';
 export type { ChangeFilter, ChangeOperations } from './core/change-operations.ts';
+export type { Death, Loss } from './core/deaths.ts';
 export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from './core/history.ts';
 export type { ProcessInfo } from './core/identity.ts';
 export type { Authorship, Edit } from './core/journal.ts';

@@ -126,7 +126,9 @@ function appView(app: AppInfo, details: AppDetails, cli: Context): View {
       one.process && `${one.process.host}, pid ${one.process.pid}`,
       age(one.askedAt),
     ]),
-    ...absent.filter(({ kind }) => kind === 'shards').map((one) => [one.kind, one.name, absenceState(one), null, null]),
+    ...absent
+      .filter(({ kind }) => kind === 'shards' || kind === 'election')
+      .map((one) => [one.kind, one.name, absenceState(one), null, null]),
   ];
   const jobRows = jobs.map((job) => {
     const absence = absenceOf('job', job.name);

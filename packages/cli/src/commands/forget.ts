@@ -44,13 +44,21 @@ const kinds: readonly Kind[] = [
     list: (ops, options) => ops.shards.list(options).then((list) => withNames(list, list.groups)),
     forget: (ops, name, options) => ops.shards.forget(name, options),
   },
+  {
+    name: 'election',
+    noun: 'election',
+    loss: '',
+    example: 'old-mailer',
+    list: (ops, options) => ops.leaders.list(options).then((list) => withNames(list, list.elections)),
+    forget: (ops, name, options) => ops.leaders.forget(name, options),
+  },
 ];
 
 function verbOf(kind: Kind): Command<{ name: string }> {
   const { noun, loss } = kind;
   return {
     name: kind.name,
-    summary: `Forget a ${noun} that has died or stopped${loss}`,
+    summary: `Forget ${noun === 'election' ? 'an' : 'a'} ${noun} that has died or stopped${loss}`,
     examples: [[`Forget a retired ${noun}`, `conclave forget ${kind.name} ${kind.example} --reason retired`]],
     arguments: { '<name>': `Name of the ${noun}` },
     options: { ...reasonOption, ...confirmOptions },
@@ -85,7 +93,7 @@ function verbOf(kind: Kind): Command<{ name: string }> {
 
 export const forget: Command = {
   name: 'forget',
-  summary: 'Forget a service, job or group of shards that is gone for good',
+  summary: 'Forget a service, job, group of shards or election that is gone for good',
   details: [
     'The store remembers them after their last process has ended, so that "conclave doctor" notices a death. A process that starts later is remembered again.',
   ],

@@ -2,8 +2,9 @@ import type { Contender, ElectionInfo, ElectionList } from '@conclave/recipes/op
 import { type Command, confirmOptions, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure, notFound } from '../failure.ts';
+import { absenceText } from '../output/absence.ts';
 import { line, table, type View } from '../output/layout.ts';
-import { brief, moment, type Text, tinted } from '../output/text.ts';
+import { brief, moment, processName, type Text, tinted } from '../output/text.ts';
 import { parseRevision } from '../values.ts';
 
 /** Number of changes of a leader that `--watch` keeps on the screen. */
@@ -41,7 +42,7 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
   name: 'leaders',
   summary: 'Show who leads each election, and the candidates',
   details: [
-    'A leader is known by its value. The store records no times, so past changes of a leader cannot be listed: --watch and the screen Leaders of "conclave ui" list those that they see while they run. Each new leader has a higher token. An election without values may be a lock of Go.',
+    'A candidate of Go, or with a release or role up to 0.3.0, is known only by its value. The store records no times, so past changes of a leader cannot be listed: --watch and the screen Leaders of "conclave ui" list those that they see while they run. Each new leader has a higher token. An election without values may be a lock of Go.',
   ],
   examples: [
     ['Who leads?', 'conclave leaders'],
@@ -55,11 +56,14 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
     if (name !== undefined && prefix !== undefined) throw new Failure('usage', 'pass a name or --prefix, not both');
     const ops = await cli.operations();
     const timeline = timelineOf((await cli.connect()).runtime);
+    // A process is named a moment after its candidacy, which a piped watch would print as a second change of the leader.
+    const showsProcess = cli.options.watch !== true || cli.terminal.canRedraw();
     await cli.list({
       read: () => (name === undefined ? ops.leaders.list({ prefix, ...cli.request }) : readElection(name, cli)),
       watch: () => ops.leaders.watch({ name, prefix }),
-      view: ({ elections }) => [
-        name === undefined ? overview(elections) : queue(name, elections[0]),
+      view: ({ elections, absent = [] }) => [
+        name === undefined ? overview(elections, showsProcess) : queue(name, elections[0]),
+        absent.map((absence) => line(absenceText(absence))),
         cli.terminal.canRedraw() && timeline(elections),
       ],
     });
@@ -75,6 +79,12 @@ async function readElection(name: string, cli: Context): Promise<ElectionList> {
   const ops = await cli.operations();
   const list = await ops.leaders.list({ name, ...cli.request });
   if (list.elections.length > 0) return list;
+  if (list.absent !== undefined)
+    throw new Failure(
+      'not-found',
+      `the election "${name}" has lost all its candidates`,
+      '"conclave doctor" shows the last one, and the cure.',
+    );
   if (list.problems[0] !== undefined) throw new Failure('denied', list.problems[0].message);
   if ((await ops.locks.list({ name, ...cli.request })).locks.length > 0)
     throw new Failure('not-found', `"${name}" is a lock`, '"conclave locks" lists those.');
@@ -85,27 +95,36 @@ async function completeName(typed: readonly string[], cli: Context): Promise<str
   return typed.length > 0 ? [] : (await (await cli.operations()).leaders.list(cli.request)).elections.map(({ name }) => name);
 }
 
-function labelOf({ value }: Contender): Text {
+function labelOf(one: Contender): Text {
+  if (one.process === null) return valueText(one);
+  return one.value === '' ? processName(one.process) : [valueText(one), ' of ', processName(one.process)];
+}
+
+function valueText({ value }: Contender): Text {
   return value === '' ? tinted('dim', '(no value)') : brief(value);
 }
 
-function overview(elections: readonly ElectionInfo[]): View {
+function overview(elections: readonly ElectionInfo[], showsProcess: boolean): View {
   const rows = elections.map(({ name, leader, candidates, blockedBy }) => [
     name,
-    leader === null ? tinted('bad', `blocked by the key ${blockedBy}`) : labelOf(leader),
+    leader === null ? tinted('bad', `blocked by the key ${blockedBy}`) : valueText(leader),
     candidates.length,
     leader?.token ?? null,
+    ...(showsProcess ? [leader && processName(leader.process)] : []),
   ]);
-  return table(['ELECTION', 'LEADER', 'WAITING', 'TOKEN'], rows, 'No election has a candidate.');
+  return table(['ELECTION', 'LEADER', 'WAITING', 'TOKEN', ...(showsProcess ? ['PROCESS'] : [])], rows, 'No election has a candidate.');
 }
 
 function queue(name: string, election: ElectionInfo | undefined): View {
   if (election === undefined) return `The election "${name}" has no candidate.`;
-  const row = (place: Text, one: Contender): Text[] => [place, one.value || labelOf(one), one.token, one.lease];
+  const row = (place: Text, one: Contender): Text[] => [place, one.value || valueText(one), one.token, one.lease, processName(one.process)];
   const waiting = election.candidates.map((candidate, at) => row(`candidate ${at + 1}`, candidate));
   return [
     election.blockedBy !== null && tinted('bad', `Nobody leads while the key "${election.blockedBy}" exists.`),
-    table(['PLACE', 'VALUE', 'TOKEN', 'LEASE'], election.leader ? [row(tinted('good', 'leader'), election.leader), ...waiting] : waiting),
+    table(
+      ['PLACE', 'VALUE', 'TOKEN', 'LEASE', 'PROCESS'],
+      election.leader ? [row(tinted('good', 'leader'), election.leader), ...waiting] : waiting,
+    ),
   ];
 }
 

@@ -1,13 +1,20 @@
 import type { Absence } from '@conclave/recipes/operations';
 import { age, processName, type Text, tinted } from './text.ts';
 
-export function absenceState({ state }: Absence): Text {
+export function absenceState({ state, isUncertain }: Absence): Text {
+  if (isUncertain) return tinted('warn', 'may have died');
   return tinted(state === 'died' ? 'bad' : 'dim', state);
 }
 
 /** Returns a sentence about the end of a service, job or group. */
-export function absenceText({ name, state, at, process }: Absence): Text {
+export function absenceText({ name, state, at, process, isUncertain }: Absence): Text {
   const who: Text = [process === null ? 'an unknown process' : processName(process), at === null ? '' : [', ', age(at)], '.'];
+  if (isUncertain)
+    return [
+      tinted('warn', `The known processes of "${name}" have died, but one with an older release or role may still run it.`),
+      ' The last to start was ',
+      who,
+    ];
   return state === 'died'
     ? [tinted('bad', `All processes of "${name}" have died.`), ' The last to start was ', who]
     : [`"${name}" was stopped. The last to stop was `, who];

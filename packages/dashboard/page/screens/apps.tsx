@@ -314,7 +314,7 @@ function Holdings({ app: { holdings, unknownLeaders } }: { app: App }) {
       {unknownLeaders > 0 && (
         <p class="muted">
           No application is known for the leader of <a href={linkTo('leaders')}>{count(unknownLeaders, 'election')}</a>. To list a
-          leadership here, campaign with the host name as its value.
+          leadership here, update its process and its role, or campaign with the host name as its value.
         </p>
       )}
     </>

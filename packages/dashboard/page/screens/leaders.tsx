@@ -1,10 +1,12 @@
 import type { Contender } from '@conclave/recipes/operations';
 import type { Term } from '../../src/observations.ts';
 import type { ElectionRow } from '../../src/views/waitlists.ts';
+import { AbsenceBadge, Forget } from '../absence.tsx';
 import { call, now, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
-import { clockTime, count, cut, duration } from '../format.ts';
-import { Badge, Card, Empty, Heading, Loaded, Muted, Time } from '../parts.tsx';
+import { FindingsAbout } from '../findings.tsx';
+import { clockTime, count, cut, duration, processName } from '../format.ts';
+import { Badge, Card, Empty, Heading, Loaded, Muted, Process, Time } from '../parts.tsx';
 import { linkTo, useParameter } from '../place.ts';
 import type { Screen } from '../screen.ts';
 import { Pager, Search, Table, useWindow } from '../table.tsx';
@@ -50,14 +52,16 @@ function All() {
                     {
                       title: 'Election',
                       kind: 'name',
-                      cell: ({ name, kind, blockedBy }) => (
+                      cell: ({ name, kind, blockedBy, leader, absence }) => (
                         <>
                           <a href={linkTo('leaders', { name })}>{name}</a> {blockedBy && <Badge tone="critical">blocked</Badge>}{' '}
-                          {kind === 'unknown' && <Badge>lock or election</Badge>}
+                          {kind === 'unknown' && !leader?.process && <Badge>lock or election</Badge>}
+                          {absence && <AbsenceBadge absence={absence} />}
                         </>
                       ),
                     },
                     { title: 'Leader', cell: ({ leader }) => (leader ? nameOf(leader) : <Badge tone="warning">nobody</Badge>) },
+                    { title: 'Process', cell: ({ leader }) => leader && <Process process={leader.process} /> },
                     { title: 'Leader for', cell: ({ terms }) => terms.at(-1)?.to === null && <Length term={terms.at(-1) as Term} /> },
                     {
                       title: 'Leader changes',
@@ -73,7 +77,7 @@ function All() {
                           candidates.slice(0, 3).map(nameOf).join(', ') + (waiting > 3 ? ` and ${waiting - 3} more` : '')
                         ),
                     },
-                    { title: 'Actions', kind: 'actions', cell: (election) => <Depose election={election} /> },
+                    { title: 'Actions', kind: 'actions', cell: (election) => <Actions election={election} /> },
                   ]}
                 />
                 <Pager list={list} />
@@ -93,12 +97,12 @@ function One({ name }: { name: string }) {
   return (
     <>
       <Heading title={name} path={[['Leaders', linkTo('leaders')]]}>
-        {election && <Depose election={election} />}
+        {election && <Actions election={election} />}
       </Heading>
       <Loaded answer={answer}>
         {({ rows }) => (
           <>
-            {election?.blockedBy && <Blocked by={election.blockedBy} />}
+            {election?.blockedBy ? <Blocked by={election.blockedBy} /> : <FindingsAbout area="leaders" name={name} />}
             <Card title="Leader and candidates">
               <Table<Contender>
                 label="Leader and candidates"
@@ -112,6 +116,7 @@ function One({ name }: { name: string }) {
                     cell: (one) => (one === election?.leader ? <Badge tone="good">leader</Badge> : <Badge>standby</Badge>),
                   },
                   { title: 'Value', cell: ({ value }) => value || <Muted>none</Muted> },
+                  { title: 'Process', cell: ({ process }) => <Process process={process} /> },
                   { title: 'Fencing token', kind: 'number', cell: ({ token }) => token },
                   { title: 'Lease', cell: ({ lease }) => <code>{lease}</code> },
                 ]}
@@ -176,7 +181,8 @@ function Terms({ elections }: { elections: readonly ElectionRow[] }) {
   );
 }
 
-function Depose({ election: { name, leader, candidates } }: { election: ElectionRow }) {
+function Actions({ election: { name, leader, candidates, absence } }: { election: ElectionRow }) {
+  if (absence) return <Forget kind="election" absence={absence} />;
   if (leader === null) return null;
   const dialog = () => (
     <Dialog
@@ -188,15 +194,19 @@ function Depose({ election: { name, leader, candidates } }: { election: Election
       run={(reason) => call('leaders.depose', { name, token: leader.token, reason })}
     >
       <p>
-        This ends the leadership of {nameOf(leader)}.{' '}
-        {candidates[0] ? `${nameOf(candidates[0])} leads next.` : 'There is no other candidate.'} The work of the old leader may go on for a
-        moment. This cannot be undone.
+        This ends the leadership of {fullNameOf(leader)}.{' '}
+        {candidates[0] ? `${fullNameOf(candidates[0])} leads next.` : 'There is no other candidate.'} The work of the old leader may go on
+        for a moment. This cannot be undone.
       </p>
     </Dialog>
   );
   return <Action label="Depose" about={`the leader of ${name}`} kind="danger" dialog={dialog} />;
 }
 
-function nameOf({ value, lease }: Contender): string {
-  return cut(value, 80) || `lease ${lease}`;
+function fullNameOf(one: Contender): string {
+  return one.process === null ? nameOf(one) : `${nameOf(one)} (${processName(one.process)})`;
+}
+
+function nameOf({ value, process, lease }: Contender): string {
+  return cut(value, 80) || process?.host || `lease ${lease}`;
 }

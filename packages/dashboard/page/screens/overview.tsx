@@ -1,7 +1,7 @@
 import type { Diagnosis } from '@conclave/recipes/operations';
 import { useEffect, useState } from 'preact/hooks';
 import { hasLoaded, useFeed, useIsOld } from '../connection.ts';
-import { AllFindings } from '../findings.tsx';
+import { AllFindings, isLoss } from '../findings.tsx';
 import { count } from '../format.ts';
 import { History } from '../history.tsx';
 import { Card, Heading, Loaded } from '../parts.tsx';
@@ -57,8 +57,10 @@ function Verdict({ diagnosis, isDown, isOld }: { diagnosis: Diagnosis; isDown: b
     critical > 0 && count(critical, 'critical finding'),
     findings.length > critical && count(findings.length - critical, 'warning'),
   ];
-  const tone = isDown || critical > 0 ? 'critical' : findings.length > 0 ? 'warning' : isWell ? 'good' : 'plain';
-  const well = notices.length > 0 ? `No findings, but ${count(notices.length, 'long wait')}` : 'All is well';
+  const hasLoss = notices.some(isLoss);
+  const tone = isDown || critical > 0 ? 'critical' : findings.length > 0 ? 'warning' : isWell && !hasLoss ? 'good' : 'plain';
+  const well =
+    notices.length > 0 ? `No findings, but ${hasLoss ? 'some processes have died' : count(notices.length, 'long wait')}` : 'All is well';
   const otherwise = isWell ? well : isOld ? 'Health unknown' : isPending ? 'Checking…' : 'No findings so far';
   return (
     <div aria-busy={isPending} class={`verdict ${tone}`}>

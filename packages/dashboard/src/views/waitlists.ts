@@ -1,6 +1,7 @@
 /** Views of locks, semaphores and elections, which send only the beginning of each queue. */
 
 import type {
+  Absence,
   DeadlockStep,
   ElectionInfo,
   ElectionList,
@@ -18,7 +19,11 @@ export type LockRow = LockInfo & { readonly holding: number; readonly waiting: n
 /** Semaphore with its first holders and waiters. */
 export type SemaphoreRow = SemaphoreInfo & { readonly held: number; readonly waiting: number };
 
-export type ElectionRow = ElectionInfo & { readonly waiting: number; readonly terms: readonly Term[] };
+export type ElectionRow = ElectionInfo & {
+  readonly waiting: number;
+  readonly terms: readonly Term[];
+  readonly absence: Absence | undefined;
+};
 
 export interface LockView extends Rows<LockRow> {
   /** Locks with the most waiters, the deadlocked ones first. */
@@ -69,18 +74,22 @@ export function semaphoreView({ semaphores }: SemaphoreList, window: Window): Ro
 }
 
 export function leaderView(
-  { elections, terms }: ElectionList & { readonly terms: ReadonlyMap<string, readonly Term[]> },
+  { elections, absent = [], terms }: ElectionList & { readonly terms: ReadonlyMap<string, readonly Term[]> },
   window: Window,
 ): Rows<ElectionRow> {
   // An election without candidates has no keys, but its timeline shows that it has ended.
   const names = new Set(elections.map(({ name }) => name));
-  const ended = [...terms].flatMap(([name, seen]): ElectionInfo[] =>
-    names.has(name) || seen.at(-1)?.value === '' ? [] : [{ name, kind: 'election', leader: null, candidates: [], blockedBy: null }],
+  const absences = new Map(absent.map((absence) => [absence.name, absence]));
+  const observed = [...terms].flatMap(([name, seen]) => (seen.at(-1)?.value === '' ? [] : name));
+  const ended = [...new Set([...absences.keys(), ...observed])].flatMap((name): ElectionInfo[] =>
+    names.has(name) ? [] : [{ name, kind: 'election', leader: null, candidates: [], blockedBy: null }],
   );
-  return mapRows(rowsOf([...elections, ...ended], window, { wordsOf: ({ name, leader }) => [name, leader?.value] }), (one) => ({
+  const wordsOf = ({ name, leader }: ElectionInfo) => [name, leader?.value, processText(leader?.process)];
+  return mapRows(rowsOf([...elections, ...ended], window, { wordsOf }), (one) => ({
     ...one,
     candidates: one.candidates.slice(0, contendersMax),
     waiting: one.candidates.length,
+    absence: absences.get(one.name),
     terms: terms.get(one.name) ?? [],
   }));
 }

@@ -80,9 +80,9 @@ export interface AppSettings {
   readonly refusing: number;
 }
 
-/** Service, job or group of shards whose last process belonged to the application. */
+/** Service, job, group of shards or election whose last process belonged to the application. */
 export interface AppAbsence extends Absence {
-  readonly kind: 'service' | 'job' | 'shards';
+  readonly kind: 'service' | 'job' | 'shards' | 'election';
 }
 
 /** Everything that the store knows about an application. */
@@ -98,7 +98,7 @@ export interface AppInfo extends AppSummary {
   readonly jobs: readonly JobInfo[];
   readonly queues: readonly AppQueue[];
   readonly settings: readonly AppSettings[];
-  /** Services, jobs and groups that have died or stopped, in this order. Missing if there are none. */
+  /** Services, jobs, groups and elections that have died or stopped, in this order. Missing if there are none. */
   readonly absent?: readonly AppAbsence[];
 }
 
@@ -126,6 +126,6 @@ export interface AppDetails extends Omit<AppList, 'apps'> {
   readonly app: AppInfo | null;
   /** Up to 10 recorded changes that concern it, newest first, from the latest 200 of the store. */
   readonly changes: readonly Change[];
-  /** Number of elections in the store whose leader belongs to no application, because its value names no known process. */
+  /** Number of elections in the store whose leader belongs to no application, because neither its keys nor its value name a process. */
   readonly unknownLeaders: number;
 }

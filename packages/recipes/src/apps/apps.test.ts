@@ -54,7 +54,7 @@ test('gathers what the processes of an application run and hold, and nothing of 
     void lock(second, 'stock').catch(() => undefined);
     await semaphore(second, 'exports', { limit: 1 });
     await campaign(first, 'boss', { value: 'web-1, ready' });
-    await campaign(first, 'nameless');
+    await campaign(await c.client({ identity: false }), 'nameless');
     await schedule(second, 'sync', '* * * * * *', () => undefined);
     await (await queue(other, 'mails')).consume({ concurrency: 3 }, () => undefined);
     await ops.config.set('cart', 'limit', 5);
@@ -119,8 +119,9 @@ test('tells processes that are named after the same script apart by their servic
 test('gives a leadership to no application if its value fits several', async () => {
   await using s = await store();
   for (const name of ['cart', 'web']) await s.c.run(serve(await s.start(name, 'shared-host'), name, `${name}-1`));
-  await s.c.run(campaign(s.client, 'by-host', { value: 'shared-host' }));
-  await s.c.run(campaign(s.client, 'by-id', { value: 'web-1' }));
+  const unnamed = await s.c.client({ identity: false });
+  await s.c.run(campaign(unnamed, 'by-host', { value: 'shared-host' }));
+  await s.c.run(campaign(unnamed, 'by-id', { value: 'web-1' }));
   expect((await s.c.run(s.ops.apps.get('cart'))).app?.holdings).toEqual([]);
   expect(await s.c.run(s.ops.apps.get('web'))).toMatchObject({ app: { holdings: [{ name: 'by-id' }] }, unknownLeaders: 1 });
 });

@@ -41,7 +41,8 @@ export class Fleet {
       if (!running.has(name)) this.#addEmptyService(name, absent.get(name));
     const absentJobs = new Map(lists.jobs?.absent?.map((one) => [one.name, one]));
     for (const job of lists.jobs?.jobs ?? []) this.#addJob(job, absentJobs.get(job.name), lists.jobs?.lastProcesses.get(job.name));
-    for (const absence of lists.shards?.absent ?? []) this.#addAbsentGroup(absence);
+    for (const absence of lists.shards?.absent ?? []) this.#addAbsent('shards', absence);
+    for (const absence of lists.leaders?.absent ?? []) this.#addAbsent('election', absence);
     for (const queue of lists.queues?.queues ?? []) this.#addQueue(queue);
     if (lists.locks !== undefined) this.#addLocks(lists.locks);
     this.#addKit(lists);
@@ -86,13 +87,13 @@ export class Fleet {
     this.#noteUse(app, 'services', name);
   }
 
-  #addAbsentGroup(absence: Absence): void {
+  #addAbsent(kind: 'shards' | 'election', absence: Absence): void {
     const { name, state, process } = absence;
     if (process === null) return;
     const app = this.#named(this.#names.ofPast([process]) ?? process.application);
-    app.absent.push({ kind: 'shards', ...absence });
+    app.absent.push({ kind, ...absence });
     app.isExpected ||= state === 'died';
-    this.#noteUse(app, 'shards', name);
+    this.#noteUse(app, kind === 'shards' ? kind : 'leaders', name);
   }
 
   #addInstances({ name, instances }: ServiceInfo): void {
@@ -180,12 +181,13 @@ export class Fleet {
       for (const app of [...this.usersOf('services', use.service), this.apps.get(use.service)]) if (app !== undefined) entryOf(app, use);
   }
 
-  /** The key of a candidate has only the value that the program gave it, so that value must name the process. */
+  /** A candidate of Go, or with an older release or role, is known only if its value names a process. */
   #addElections(elections: readonly ElectionInfo[]): void {
     const matches = elections.length === 0 ? undefined : this.#matches();
     for (const { name, leader, candidates } of elections)
       for (const one of leader === null ? candidates : [leader, ...candidates]) {
-        const match = matches?.get(one.value) ?? matches?.get(one.value.split(/[\s,]/, 1)[0] ?? '');
+        const named = one.process && { app: this.#running(one.process), process: one.process };
+        const match = named ?? matches?.get(one.value) ?? matches?.get(one.value.split(/[\s,]/, 1)[0] ?? '');
         if (!match && one === leader) this.unknownLeaders++;
         if (!match) continue;
         const { app, process } = match;

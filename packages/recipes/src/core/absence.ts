@@ -2,6 +2,7 @@
 
 import { ConclaveError, del, type KeyValue, key as keyOf, type Namespace, prefix, put, type RequestOptions } from '@conclave/sdk';
 import { nameOfPart, namePart } from './arguments.ts';
+import { type Ledger, type Loss, lossIn } from './deaths.ts';
 import type { ChangeSource } from './history.ts';
 import { type ProcessInfo, processIn, timeIn } from './identity.ts';
 import type { Snapshot, Targets, Writes } from './key-store.ts';
@@ -10,7 +11,7 @@ import type { Changed, ChangeOptions, Operator } from './operator.ts';
 import { type AbsenceKind, type PresenceKeys, presenceKeysOf, presenceRoot, warnOfRecord } from './presence.ts';
 import { recordedChange } from './recorded-change.ts';
 
-/** Service, schedule or group that had a process, and has none now. */
+/** Service, schedule, group or election that had a process, and has none now. */
 export interface Absence {
   readonly name: string;
   /** `stopped` if its last process was closed or drained. `died` if that process crashed, hangs or is cut off. */
@@ -19,12 +20,16 @@ export interface Absence {
   readonly at: string | null;
   /** Process that stopped last, or else started last. Null for a client with `identity: false`. */
   readonly process: ProcessInfo | null;
+  /** Set for a job that has `died`, if a process that the store cannot see has had it too, and may still run it. */
+  readonly isUncertain?: true;
 }
 
-/** Fields of the answers about services, schedules and groups that tell what should be there. Each is missing if it would be empty. */
+/** Fields of the answers about services, schedules, groups and elections that tell what should be there. Each is missing if it would be empty. */
 export interface Absences {
   /** Entries without a process, sorted by name. */
   readonly absent?: readonly Absence[];
+  /** Entries with processes that have died and were not replaced, or whose replacements have died too. */
+  readonly losses?: readonly Loss[];
   /** Names whose death would go unnoticed, because their processes have an older release or an older role. */
   readonly unrecorded?: readonly string[];
   /** Set if the user may not read all records, so that `absent` may be incomplete. */
@@ -36,8 +41,12 @@ export interface Listed {
   readonly name: string;
   /** @param recordedAt - revision of the last start or stop */
   hasProcess(recordedAt: bigint): boolean;
+  /** Whether it may have processes that leave no trace. Default: false. */
+  readonly mayHaveProcess?: boolean;
   /** Whether a key of its own recipe serves as a mark. Default: false. */
   readonly isMarked?: boolean;
+  /** Last parts of those keys. Default: none. */
+  readonly markIds?: readonly string[];
   /** False if it has only keys that were written by hand, and so has no process to lose. Default: true. */
   readonly isMortal?: boolean;
   /** Revisions of the overrides that drain its instances. Default: none. */
@@ -77,15 +86,38 @@ export function absencesIn(kvs: readonly KeyValue[], listed: readonly Listed[], 
     const standing = new Set<unknown>(entry?.drains);
     const isDrained = drains.length > 0 && drains.every((one) => standing.has(one));
     if (entry?.hasProcess(revision)) unrecorded.push(name);
-    else absent.push({ name, state: isStopped || isDrained ? 'stopped' : 'died', at, process });
+    else if (isStopped || isDrained) absent.push({ name, state: 'stopped', at, process });
+    else absent.push({ name, state: 'died', at, process, ...(entry?.mayHaveProcess === true && { isUncertain: true }) });
   }
+  const losses = [...ledgersIn(kvs, listed)].flatMap(
+    ([name, ledger]) => (records.get(name)?.isStopped === false && lossIn(name, ledger)) || [],
+  );
   const isDenial = ({ code, key }: Problem): boolean => code === 'permission-denied' && key.startsWith(presenceRoot);
   const recordsDenied = problems.find(isDenial);
   for (const denial of problems.filter(isDenial)) problems.splice(problems.indexOf(denial), 1);
   return {
     ...(absent.length > 0 && { absent: absent.sort((one, other) => (one.name < other.name ? -1 : 1)) }),
+    ...(losses.length > 0 && { losses }),
     ...(recordsDenied === undefined ? unrecorded.length > 0 && { unrecorded: unrecorded.sort() } : { recordsDenied }),
   };
+}
+
+function ledgersIn(kvs: readonly KeyValue[], listed: readonly Listed[]): ReadonlyMap<string, Ledger> {
+  const places = kvs.flatMap((kv) => {
+    const place = placeOf(kv.key);
+    return place === undefined ? [] : { kv, name: place.name, path: place.path };
+  });
+  const existing = new Set(places.map(({ name, path }) => `${path} ${name}`));
+  for (const { name, markIds = [] } of listed) for (const id of markIds) existing.add(`live/${id} ${name}`);
+  const ledgers = new Map<string, Ledger>();
+  for (const { kv, name, path } of places) {
+    const ledger = ledgers.get(name) ?? { live: [], dead: [] };
+    ledgers.set(name, ledger);
+    const id = /^ledger\/starts\/(.+)/.exec(path)?.[1];
+    if (id !== undefined) ledger[existing.has(`live/${id} ${name}`) ? 'live' : 'dead'].push(kv);
+    if (path === 'ledger/deaths') ledger.summary = kv;
+  }
+  return ledgers;
 }
 
 /** Returns the process that has last started or stopped each name among the keys of a list. `absencesIn` reports invalid records. */
@@ -134,13 +166,13 @@ export async function noteDrains(
 /** Deletes the record of an entry that was removed, unless a process still has the entry. */
 export async function dropRecord(
   client: Namespace,
-  { subject, record, marks }: PresenceKeys,
+  { subject, record, marks, ledger }: PresenceKeys,
   { deadlineMs, signal }: RequestOptions,
 ): Promise<void> {
   const deletion = client
     .txn()
     .if(keyOf(prefix(marks)).version.equals(0))
-    .then(del(record));
+    .then(del(record), del(prefix(ledger)));
   const message = `${subject} was removed, but its record was not: lists leave it out, and conclave del deletes ${record}`;
   await deletion.commit({ deadlineMs, signal }).catch((err: unknown) => warnOfRecord(client, err, message));
 }
@@ -157,7 +189,8 @@ export interface Forgetting {
 /** Deletes the record of an entry that has no process, with an entry in the journal. Writes nothing if there is no record. */
 export async function forget(operator: Operator, forgetting: Forgetting, options: ChangeOptions): Promise<Changed> {
   const { kind, name, processes, leftovers } = forgetting;
-  const { subject, record, marks } = presenceKeysOf(kind, name);
+  const presence = presenceKeysOf(kind, name);
+  const { subject, record, marks } = presence;
   const targets: Targets = [record, prefix(marks), prefix(processes), ...(leftovers === undefined ? [] : [prefix(leftovers)])];
   const plan = ({ keys }: Snapshot): Writes => {
     const all = [...keys.keys()];
@@ -166,12 +199,20 @@ export async function forget(operator: Operator, forgetting: Forgetting, options
     const message = `${subject} has a process, so nothing was forgotten: stop it first, or wait until its lease has expired`;
     throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
   };
-  return await recordedChange(operator, { subject, scope, action: 'forget', targets, plan, isEdit: (key) => key === record }, options);
+  const changed = await recordedChange(
+    operator,
+    { subject, scope, action: 'forget', targets, plan, isEdit: (key) => key === record },
+    options,
+  );
+  // The ledger can have more keys than a recorded change may delete. A group's marks are the keys of its members.
+  if (changed.revision !== '0')
+    await dropRecord(operator.client, kind === 'shards' ? { ...presence, marks: processes } : presence, options);
+  return changed;
 }
 
 const scope = 'absences';
 
-/** Forgotten services and groups, for `ops.changes`. The subject has the form `service/cart`. */
+/** Forgotten services, groups and elections, for `ops.changes`. The subject has the form `service/cart`. */
 export const absenceChanges: ChangeSource = {
   kind: 'absence',
   scopes: [`${scope}/`],

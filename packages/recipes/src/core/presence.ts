@@ -1,4 +1,4 @@
-/** Records that a service, a schedule or a group should have a process. `absence.ts` reads the records. See DESIGN.md. */
+/** Records that a service, a schedule, a group or an election should have a process. `absence.ts` reads the records. See DESIGN.md. */
 
 import {
   del,
@@ -15,16 +15,17 @@ import {
   waitUntil,
 } from '@conclave/sdk';
 import { namePart } from './arguments.ts';
+import { DeathSweep, type LedgerKeys } from './deaths.ts';
 import { processOf } from './identity.ts';
 import { sleep } from './time.ts';
 
 /** Recipe whose processes the store remembers. */
-export type AbsenceKind = 'service' | 'job' | 'shards';
+export type AbsenceKind = 'service' | 'job' | 'shards' | 'election';
 
 /** Prefix of all records. Ends with the version of the format. */
 export const presenceRoot = 'conclave/presence/1/';
 
-const nouns: Readonly<Record<AbsenceKind, string>> = { service: 'service', job: 'job', shards: 'group' };
+const nouns: Readonly<Record<AbsenceKind, string>> = { service: 'service', job: 'job', shards: 'group', election: 'election' };
 const retryMsMin = 500;
 const retryMsMax = 30_000;
 /** Time limit for the write of a stop. A pending request keeps the process alive. */
@@ -37,18 +38,28 @@ export function presenceRootOf(kind: AbsenceKind): string {
 }
 
 /** Keys of one name. */
-export interface PresenceKeys {
+export interface PresenceKeys extends LedgerKeys {
+  readonly kind: AbsenceKind;
   /** For messages, such as `the service "cart"`. */
   readonly subject: string;
   /** Last start or clean stop. It has no lease. */
   readonly record: string;
-  /** Prefix of the marks: an empty key for each running process, on its lease. */
-  readonly marks: string;
+  /** Prefix of `starts` and `deaths`. */
+  readonly ledger: string;
 }
 
 export function presenceKeysOf(kind: AbsenceKind, name: string): PresenceKeys {
   const folder = `${presenceRootOf(kind)}${namePart(name)}/`;
-  return { subject: `the ${nouns[kind]} ${JSON.stringify(name)}`, record: `${folder}record`, marks: `${folder}live/` };
+  const ledger = `${folder}ledger/`;
+  return {
+    kind,
+    subject: `the ${nouns[kind]} ${JSON.stringify(name)}`,
+    record: `${folder}record`,
+    marks: `${folder}live/`,
+    ledger,
+    starts: `${ledger}starts/`,
+    deaths: `${ledger}deaths`,
+  };
 }
 
 /** Returns the pause before another attempt at a record, in milliseconds. */
@@ -77,7 +88,7 @@ export function warnOfStart(client: Namespace, err: unknown, subject: string): v
 }
 
 /** Result of a write: its revision, or its error. */
-type Written = { readonly revision?: bigint; readonly error?: unknown };
+type Written = { readonly revision?: bigint; readonly responses?: readonly unknown[]; readonly error?: unknown };
 
 export type Marking =
   /** Puts a mark of its own on the lease. The tag tells the users of one lease apart. */
@@ -99,6 +110,7 @@ export class Presence {
   /** Id of that lease, once the store has the start. A lease that is regained keeps its id and its mark. */
   #confirmedId: bigint | undefined;
   #isRunning = false;
+  #hasSwept = false;
   /** Set while the last stop has not reached the store, so that the mark may still be there. */
   #isStopPending = false;
   /** Marks that this process may have in the store. A lost lease can live on there. */
@@ -183,22 +195,33 @@ export class Presence {
     // A key that ends with the id of its lease would be listed as a lock.
     const mark = 'key' in marking ? marking.key : `${marks}${lease.id.toString(16)}-${marking.tag}`;
     const former = this.#marks.filter((one) => one !== mark);
-    this.#marks = [...former.slice(-2), mark];
-    const moves = 'key' in marking ? [] : [put(mark, '', { lease }), ...former.map((one) => del(one))];
+    // The first is the last one that was confirmed. Its start would stay behind as a death.
+    this.#marks = [...former.slice(0, 1), ...former.slice(1).slice(-2), mark];
+    const moves = 'key' in marking ? [] : [put(mark, '', { lease }), ...former.flatMap((one) => [del(one), del(this.#startOf(one))])];
     // A late copy must not turn a stop into a start. With a mark of its own, it fails once the lease is gone.
-    const conditions = 'key' in marking ? [key(mark).exists(), key(record).modRevision.lessThan(this.#markedAt)] : [];
+    const conditions = 'key' in marking ? [key(mark).exists(), key(this.#startOf(mark)).modRevision.lessThan(this.#markedAt)] : [];
+    const isLatest = 'key' in marking ? [key(record).modRevision.lessThan(this.#markedAt)] : [];
     for (let failures = 0; this.#announced === lease && lease.state === 'held'; failures++) {
+      const sweep = this.#hasSwept ? undefined : new DeathSweep(client, this.#keys, lease.ttlSeconds);
+      const value = this.#recordOf('running');
+      const recording = txn()
+        .if(...isLatest)
+        .then(put(record, value));
       const written = client
         .txn()
         .if(...conditions)
-        .then(...moves, put(record, this.#recordOf('running')))
+        .then(...moves, recording, put(this.#startOf(mark), value), ...(sweep?.reads ?? []))
         .commit()
         .then(
-          ({ revision }): Written => ({ revision }),
+          ({ revision, responses }): Written => ({ revision, responses }),
           (error: unknown): Written => ({ error }),
         );
       this.#starting = written;
-      const { error } = await written;
+      const { error, responses = [] } = await written;
+      if (responses.length > 0 && this.#isRunning) {
+        this.#hasSwept = true;
+        void sweep?.run(responses, () => this.#isRunning);
+      }
       if (this.#starting === written) this.#starting = undefined;
       if (error === undefined && this.#marks.at(-1) === mark) this.#marks = [mark];
       if (error === undefined && this.#announced === lease) this.#confirmedId = lease.id;
@@ -215,14 +238,17 @@ export class Presence {
    * Returns the revision, or undefined after a failure.
    */
   async #writeStop(ignoresOthers: boolean): Promise<bigint | undefined> {
-    const { subject, record, marks } = this.#keys;
+    const { kind, subject, record, marks, ledger } = this.#keys;
     const own = this.#marks.toSorted();
     const starts = ignoresOthers ? [] : [marks, ...own.map((mark) => `${mark}\0`)];
     const others = starts.map((start, at) => range(start, own[at] ?? (prefix(marks).end as Uint8Array)));
+    // Programs make up names of elections as they go, and such records would pile up.
+    const ending = kind === 'election' ? del(record) : put(record, this.#recordOf('stopped'));
     const asLast = txn()
       .if(key(record).exists(), ...others.map((gap) => key(gap).version.equals(0)))
-      .then(put(record, this.#recordOf('stopped')));
-    const stop = this.#client.txn().then(asLast, ...('key' in this.#marking ? [] : own.map((mark) => del(mark))));
+      .then(ending, del(prefix(ledger)));
+    const deleted = [...own.map((mark) => this.#startOf(mark)), ...('key' in this.#marking ? [] : own)];
+    const stop = this.#client.txn().then(asLast, ...deleted.map((one) => del(one)));
     const message = `the stop of ${subject} was not recorded, so the doctor may report a death: if it is gone for good, run conclave forget`;
     try {
       const { revision } = await stop.commit({ deadlineMs: stopMs });
@@ -233,6 +259,10 @@ export class Presence {
       this.#isStopPending = isRetryable(err);
       return undefined;
     }
+  }
+
+  #startOf(mark: string): string {
+    return this.#keys.starts + mark.slice(this.#keys.marks.length);
   }
 
   #recordOf(state: 'running' | 'stopped'): string {

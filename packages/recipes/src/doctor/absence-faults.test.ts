@@ -1,6 +1,6 @@
 // Tests of the records of services, schedules and shards, and of their findings, in virtual time.
 import { once } from 'node:events';
-import { goEndpoints, register, schedule } from '@conclave/recipes';
+import { campaign, goEndpoints, lead, leader, register, schedule } from '@conclave/recipes';
 import { shards } from '@conclave/recipes/kit';
 import { type Absences, type Changed, type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
 import { type Client, type Comparison, type Operation, prefix } from '@conclave/sdk';
@@ -97,7 +97,7 @@ async function storeWithRoles() {
 describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list, forget }) => {
   const finding = `critical ${code} cart`;
 
-  test('reports the death of the last process until it is forgotten, and stays one key', async () => {
+  test('reports the death of the last process until it is forgotten, and keeps one record', async () => {
     await using s = await store();
     const { c, ops } = s;
     const processes = [await s.process(), await s.process(), await s.process()];
@@ -112,7 +112,7 @@ describe.each(recipes)('the record of a $kind', ({ kind, area, code, start, list
     expect(checks.find((check) => check.area === area)?.summary).toMatch(/^1 (service|job|group) died$/);
     expect(findings).toMatchObject([{ code, severity: 'critical', area, cure: expect.stringContaining(`conclave forget ${kind} cart`) }]);
     expect((await c.run(list(ops))).absent).toMatchObject([{ name: 'cart', state: 'died', process: { pid: 3 } }]);
-    expect(await s.keys()).toEqual([`${recordsRoot}${kind}/cart/record`]);
+    expect((await s.keys()).filter((key) => !key.includes('/ledger/'))).toEqual([`${recordsRoot}${kind}/cart/record`]);
 
     const { revision } = await c.run(forget(ops));
     expect(await s.check()).toEqual([]);
@@ -457,4 +457,185 @@ test('items that nobody assigns are a finding while the group has members', asyn
   await c.run(shards(await s.process(), 'tenants', 5, untilAborted));
   const { findings } = await c.run(s.ops.doctor.check());
   expect(findings).toMatchObject([{ code: 'shards-without-owner', title: '3 of 5 items of the group tenants have no owner' }]);
+});
+
+const election = {
+  kind: 'election',
+  start: async (client: Client) => void lead(client, 'cart', { value: 'web-1' }, async (held) => void (await untilAborted(held))),
+};
+const remarksOf = ({ findings, notices = [] }: Diagnosis): string[] => [...findings, ...notices].map(({ code }) => code);
+
+describe.each([...recipes, election])('the processes of a $kind', ({ start }) => {
+  async function fleetOf(size: number) {
+    const s = await store();
+    const fleet: Client[] = [];
+    let count = 0;
+    const join = async (): Promise<void> => {
+      fleet.push(await s.process());
+      await s.c.run<unknown>(start(fleet.at(-1)!, count++));
+      await s.c.advance(100);
+    };
+    while (fleet.length < size) await join();
+    return { ...s, fleet, join, diagnose: () => s.c.run(s.ops.doctor.check()) };
+  }
+
+  test('give a notice while some have died and were not replaced', async () => {
+    await using s = await fleetOf(4);
+    for (const process of s.fleet.slice(0, 3)) s.c.crash(process);
+    await s.c.advance(expiryMs);
+    expect(await s.diagnose()).toMatchObject({ findings: [], notices: [{ title: expect.stringContaining('cart has lost 3 of 4') }] });
+    await s.join();
+    expect((await s.diagnose()).notices).toMatchObject([{ title: expect.stringContaining('2 of 4') }]);
+    await s.join();
+    await s.join();
+    expect(remarksOf(await s.diagnose())).toEqual([]);
+  });
+
+  test('give a warning during a crash loop, which adds no keys', async () => {
+    await using s = await fleetOf(1);
+    for (let restart = 0; restart < 8; restart++) {
+      await s.c.advance(12_000);
+      s.c.crash(s.fleet.shift()!);
+      await s.join();
+      if (restart === 3) expect(await s.check()).toEqual(['warning crash-loop cart']);
+    }
+    expect((await s.keys()).length).toBeLessThanOrEqual(6);
+    const fed = s.c.record<Diagnosis>(s.ops.doctor.watch());
+    await s.c.advance(150_000);
+    expect(remarksOf(fed.values.at(-1)!)).toEqual([]);
+  });
+
+  test('give nothing once a deploy that kills them is over', async () => {
+    await using s = await fleetOf(4);
+    for (let replaced = 0; replaced < 4; replaced++) {
+      await s.c.advance(5_000);
+      s.c.crash(s.fleet.shift()!);
+      await s.join();
+    }
+    await s.c.advance(15_000);
+    expect(remarksOf(await s.diagnose())).toEqual([]);
+  });
+
+  test('give nothing if they close, however often and however many', async () => {
+    await using s = await fleetOf(3);
+    const fed = s.c.record<Diagnosis>(s.ops.doctor.watch());
+    for (let step = 0; s.fleet.length > 0; step++) {
+      void s.fleet.shift()!.close();
+      if (step < 5) await s.join();
+      await s.c.advance(5_000);
+    }
+    expect(fed.values.flatMap(remarksOf)).toEqual([]);
+    expect((await s.keys()).filter((key) => !key.endsWith('/record'))).toEqual([]);
+  });
+
+  test('give nothing after they have lost their leases and come back', async () => {
+    await using s = await fleetOf(3);
+    for (const process of s.fleet) s.c.isolate(process);
+    await s.c.advance(expiryMs);
+    await s.join();
+    s.c.heal();
+    await s.c.advance(30_000);
+    expect(remarksOf(await s.diagnose())).toEqual([]);
+  });
+});
+
+describe('an election', () => {
+  const finding = 'critical election-without-leader cart';
+
+  test('of lead whose candidates have died is a finding of their application, until it is forgotten', async () => {
+    await using s = await store();
+    const process = await s.process();
+    await election.start(process);
+    await s.c.advance(100);
+    await expect(s.c.run(s.ops.leaders.forget('cart'))).rejects.toMatchObject({ code: 'conflict' });
+    s.c.crash(process);
+    await s.c.advance(expiryMs);
+    expect(await s.check()).toEqual([finding]);
+    expect((await s.c.run(s.ops.apps.list())).apps).toMatchObject([{ name: 'shop', health: 'critical' }]);
+    await s.c.run(s.ops.leaders.forget('cart'));
+    expect(await s.keys()).toEqual([]);
+  });
+
+  test.for([
+    { body: 'hangs', hasSession: false, findings: [finding] },
+    { body: 'hangs', hasSession: true, findings: [finding] },
+    { body: 'ends', hasSession: true, findings: [] },
+  ])('whose deposed leader $body has the findings $findings (session: $hasSession)', async ({ body, hasSession, findings }) => {
+    await using s = await store();
+    const session = hasSession ? await s.c.run(s.client.session()) : undefined;
+    void lead(
+      s.client,
+      'cart',
+      { session },
+      async (held) => void (await (body === 'ends' ? untilAborted(held) : new Promise(() => undefined))),
+    );
+    await s.c.advance(100);
+    await s.c.run(async () => await s.ops.leaders.depose('cart', { token: (await leader(s.client, 'cart'))!.token }));
+    expect(await s.check()).toEqual(findings);
+  });
+
+  test('leaves no key after a drain of lead, the death of a campaign, or its end under a session', async () => {
+    await using s = await store();
+    const drained = await s.process();
+    const killed = await s.process();
+    await s.c.run(async () => await (await campaign(s.client, 'cart', { session: await s.client.session() })).resign());
+    await s.c.run(campaign(killed, 'cart'));
+    await election.start(drained);
+    await s.c.advance(100);
+    await s.c.run(drained.drain());
+    s.c.crash(killed);
+    await s.c.advance(expiryMs);
+    expect(await s.keys()).toEqual([]);
+  });
+
+  test('names the process of each candidate, also in a feed, and keeps its keys and values', async () => {
+    await using s = await store();
+    const fed = s.c.record(s.ops.leaders.watch({ name: 'cart' }));
+    await s.c.run(campaign(await s.process(), 'cart', { value: 'web-1' }));
+    await election.start(await s.process());
+    await s.c.advance(1_000);
+    const elections = [{ leader: { value: 'web-1', process: { application: 'shop', pid: 1 } }, candidates: [{ process: { pid: 2 } }] }];
+    expect(await s.c.run(s.ops.leaders.list())).toMatchObject({ elections });
+    expect(fed.values.at(-1)).toMatchObject({ elections });
+    expect((await s.c.run(s.client.list(prefix('cart/')))).kvs.map(({ value }) => value)).toEqual(['web-1', 'web-1']);
+  });
+
+  test('works silently under an older role, and the doctor says that it would miss a death', async () => {
+    await using s = await storeWithRoles();
+    const summaryOf = async () => (await s.c.run(s.ops.doctor.check())).checks.find(({ area }) => area === 'leaders')?.summary;
+    const old = await s.login('old');
+    await s.c.run(campaign(old, 'cart'));
+    await election.start(old);
+    await s.c.advance(1_000);
+    expect(await summaryOf()).toContain('would not notice the death of cart');
+    expect(await s.c.run(operations(old).leaders.list({ name: 'cart' }))).toMatchObject({ problems: [], elections: [{ name: 'cart' }] });
+    await election.start(await s.login('cart'));
+    await s.c.advance(1_000);
+    expect(await summaryOf()).toBe('1 election');
+    await s.c.run(old.close());
+    expect(s.warnings).toEqual([]);
+  });
+});
+
+test.for([
+  { older: 'makes a requested run', findings: [] },
+  { older: 'is dead too', findings: ['critical job-without-process cart', 'warning job-overdue cart'] },
+])('a job whose canary has died is only a warning, until the process without records $older', async ({ older, findings }) => {
+  await using s = await storeWithRoles();
+  const { c, ops } = s;
+  const [, job] = recipes as [Recipe, Recipe];
+  const old = await s.login('old');
+  // Version 0.2.0 creates this record.
+  await c.run(old.put('conclave/schedule/runs/cart', JSON.stringify({ format: 1, since: new Date(c.runtime.wall()), runs: [], done: [] })));
+  await c.run(job.start(old));
+  const canary = await s.login('cart');
+  await c.run(job.start(canary));
+  await c.advance(1_000);
+  c.crash(canary);
+  await c.advance(expiryMs);
+  expect(codesOf(await c.run(ops.doctor.check()))).toEqual(['warning job-without-process cart']);
+  if (older === 'is dead too') c.crash(old);
+  await c.run(ops.jobs.run('cart'));
+  await c.advance(31_000);
+  expect(codesOf(await c.run(ops.doctor.check()))).toEqual(findings);
 });

@@ -1,4 +1,4 @@
-/** Findings about services, schedules and shards that should have a process, and have none. */
+/** Findings about services, schedules, shards and elections that should have a process, and have none. */
 
 import type { Absence, Absences } from '../core/absence.ts';
 import type { JobList } from '../jobs/operations.ts';
@@ -8,7 +8,13 @@ import type { ShardGroupInfo, ShardGroupList } from '../shards/operations.ts';
 import { commandLine, counted, type Examination, type Fault, forgetLine, grouped, processOf } from './finding.ts';
 
 /** Codes of the faults that a lost lease or a hand-over causes for a moment. They count only if they last. */
-export const absenceCodes: ReadonlySet<string> = new Set(['service-died', 'job-without-process', 'shards-without-owner']);
+export const absenceCodes: ReadonlySet<string> = new Set([
+  'service-died',
+  'job-without-process',
+  'shards-without-owner',
+  'election-without-leader',
+  'processes-lost',
+]);
 
 /** Adds the services that have died. Keeps those that have died or stopped from `examine`, which would report them as down. */
 export function withAbsentServices(list: ServiceList, examine: (services: readonly ServiceInfo[]) => Examination): Examination {
@@ -38,14 +44,18 @@ export function withAbsentServices(list: ServiceList, examine: (services: readon
 export function withAbsentJobs(list: JobList, examination: Examination): Examination {
   const jobs = new Map(list.jobs.map((job) => [job.name, job]));
   const faults = diedIn(list).map((absence): Fault => {
-    const { pause = null, nextAt = null } = jobs.get(absence.name) ?? {};
+    const { pause = null, nextAt = null, isOverdue = false } = jobs.get(absence.name) ?? {};
+    const isUncertain = absence.isUncertain === true && !isOverdue;
+    const unseen = isUncertain
+      ? 'a process with an older release or role has had this job too, and shows itself only by its next run'
+      : 'a process with an older release or role would show itself only by its next run';
     const next = pause === null ? `without a process, it misses the run at ${nextAt}` : 'it is paused';
     return {
       code: 'job-without-process',
-      severity: pause === null ? 'critical' : 'warning',
+      severity: pause === null && !isUncertain ? 'critical' : 'warning',
       subject: absence.name,
-      title: `The job ${absence.name} has no process, so it will not run`,
-      evidence: [...evidenceOf(absence, 'process'), ...(nextAt === null ? [] : [next])],
+      title: isUncertain ? `The job ${absence.name} may have no process` : `All known processes of the job ${absence.name} have died`,
+      evidence: [...evidenceOf(absence, 'process'), ...(nextAt === null ? [] : [next]), unseen],
       cure: cureOf('Start a process that has this schedule', 'job', absence),
       command: commandLine('jobs', [absence.name]),
     };
@@ -66,6 +76,21 @@ export function withAbsentShards(list: Pick<ShardGroupList, 'groups'> & Absences
     }),
   );
   return extended(examination, list, [...died, ...list.groups.flatMap(unownedFault)], 'group');
+}
+
+export function withAbsentLeaders(list: Absences, examination: Examination): Examination {
+  const faults = diedIn(list).map(
+    (absence): Fault => ({
+      code: 'election-without-leader',
+      severity: 'critical',
+      subject: absence.name,
+      title: `The election ${absence.name} has lost all its candidates, so nobody leads`,
+      evidence: ['its last candidate has died, or the function of that candidate has thrown or hangs', lastStartOf(absence)],
+      cure: cureOf('Start a process that calls lead', 'election', absence),
+      command: commandLine('leaders', []),
+    }),
+  );
+  return extended(examination, list, faults, 'election');
 }
 
 function unownedFault({ name, unowned, listed, members }: ShardGroupInfo): Fault[] {
@@ -91,11 +116,12 @@ function diedIn({ absent = [] }: Absences): Absence[] {
   return absent.filter(({ state }) => state === 'died');
 }
 
-function evidenceOf({ at, process }: Absence, noun: string): string[] {
-  return [
-    `the lease of its last ${noun} has ended without a clean stop`,
-    `the last to start was ${processOf(process)}${at === null ? '' : `, at ${at}`}`,
-  ];
+function evidenceOf(absence: Absence, noun: string): string[] {
+  return [`the lease of its last ${noun} has ended without a clean stop`, lastStartOf(absence)];
+}
+
+function lastStartOf({ at, process }: Absence): string {
+  return `the last to start was ${processOf(process)}${at === null ? '' : `, at ${at}`}`;
 }
 
 function cureOf(start: string, kind: string, { name }: Absence): string {

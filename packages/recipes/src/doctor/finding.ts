@@ -34,7 +34,7 @@ export interface Finding {
   readonly count: number;
 }
 
-/** Long wait that the store cannot tell from healthy work, such as that of a standby. It does not fail a check. */
+/** State that may be healthy, such as the long wait of a standby, or the loss of some instances. It does not fail a check. */
 export interface Notice extends Omit<Finding, 'severity'> {}
 
 /** Result for one area. It is `skipped` if it has no finding, but could not be examined in full. */
@@ -66,6 +66,8 @@ export interface Examination {
   readonly faults: readonly Fault[];
   /** Waits that become notices. Default: none. */
   readonly longWaits?: readonly LongWait[];
+  /** Partial losses, which become notices too. Default: none. */
+  readonly losses?: readonly LongWait[];
   readonly summary: string;
   /** Reason why the area, or a part of it, could not be examined. */
   readonly gap?: string | undefined;
@@ -125,8 +127,8 @@ export function findingsOf(area: Area, faults: readonly Fault[]): Finding[] {
 }
 
 /** Bounds the notices of an area like its findings. */
-export function noticesOf(area: Area, { longWaits = [] }: Examination): Notice[] {
-  const faults = longWaits.map((wait): Fault => ({ ...wait, severity: 'warning' }));
+export function noticesOf(area: Area, { longWaits = [], losses = [] }: Examination): Notice[] {
+  const faults = [...losses, ...longWaits].map((wait): Fault => ({ ...wait, severity: 'warning' }));
   return findingsOf(area, faults).map((finding) => {
     const { severity: _, ...notice } = finding;
     return notice;
@@ -143,7 +145,10 @@ function shortened(text: string): string {
 }
 
 /** Adds the keys that a list has left out, and the prefixes that the user may not read. */
-export function withProblems({ faults, longWaits = [], summary, gap, readable }: Examination, problems: readonly Problem[]): Examination {
+export function withProblems(
+  { faults, longWaits = [], losses = [], summary, gap, readable }: Examination,
+  problems: readonly Problem[],
+): Examination {
   const invalid = problems
     .filter(({ code }) => code !== 'permission-denied')
     .map(
@@ -158,7 +163,14 @@ export function withProblems({ faults, longWaits = [], summary, gap, readable }:
       }),
     );
   const denial = problems.find(({ code }) => code === 'permission-denied');
-  return { faults: [...faults, ...invalid], longWaits, summary, gap: denial?.message ?? gap, readable: denial?.readable ?? readable };
+  return {
+    faults: [...faults, ...invalid],
+    longWaits,
+    losses,
+    summary,
+    gap: denial?.message ?? gap,
+    readable: denial?.readable ?? readable,
+  };
 }
 
 /** Returns a line for a shell, or null if an argument cannot be typed. */

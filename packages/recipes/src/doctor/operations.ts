@@ -3,14 +3,14 @@ import { barrierQuery } from '../barrier/operations.ts';
 import { type ClusterOperations, memberRequestOf } from '../cluster/operations.ts';
 import type { ClusterStatus } from '../cluster/status.ts';
 import { refusalQuery } from '../config/operations/refusing-services.ts';
-import { lastProcessesIn } from '../core/absence.ts';
+import { type Absences, lastProcessesIn } from '../core/absence.ts';
 import { recipeError } from '../core/errors.ts';
 import { type Listing, type ListingSource, type ListQuery, liveListing, readListing, watchListing } from '../core/listing.ts';
 import { Selection } from '../core/name-filter.ts';
 import { aPositiveNumber, type CallOptions, OptionTable } from '../core/options.ts';
 import { sharedFeed } from '../core/shared-feed.ts';
 import { controllerUnder, pause } from '../core/time.ts';
-import { electionsIn } from '../election/operations.ts';
+import { recordedElectionsIn } from '../election/operations.ts';
 import type { FlagOperations } from '../flags/operations.ts';
 import { jobQuery } from '../jobs/job-list.ts';
 import { locksIn } from '../lock/operations.ts';
@@ -18,12 +18,13 @@ import type { WorkQueueOperations } from '../queue/operations.ts';
 import { semaphoreQuery } from '../semaphore/operations.ts';
 import type { ServiceOperations } from '../services/operations.ts';
 import { shardQuery } from '../shards/operations.ts';
-import { followQueues, type Queue, readQueues } from '../waitlist/queues.ts';
-import { withAbsentJobs, withAbsentServices, withAbsentShards } from './absence-faults.ts';
+import { type ElectionRecords, followQueues, type Queue, readQueues } from '../waitlist/queues.ts';
+import { withAbsentJobs, withAbsentLeaders, withAbsentServices, withAbsentShards } from './absence-faults.ts';
 import { examineBarriers } from './barrier-faults.ts';
 import { examineCluster } from './cluster-faults.ts';
 import { countsQuery, examineCounters } from './counter-faults.ts';
 import { type Area, checkOf, type Diagnosis, type Examination, findingsOf, noticesOf, withProblems } from './finding.ts';
+import { withLosses } from './loss-faults.ts';
 import { examineQueues } from './queue-faults.ts';
 import { rechecked } from './recheck.ts';
 import { examineFlags, examineJobs, examineLeaders, examineLocks, examineServices, examineSettings, slowLocks } from './recipe-faults.ts';
@@ -76,11 +77,13 @@ export class DoctorOperations {
 
   /** @internal */
   constructor(client: Namespace, { cluster, services, flags, queues: workQueues }: Examined) {
-    const queuesIn = (queues: readonly Queue[]) => {
+    const queuesIn = (queues: readonly Queue[], records: ElectionRecords) => {
       const now = client.runtime.wall();
       const list = locksIn(queues, now);
-      return { ...list, ...electionsIn(queues), slow: slowLocks(list.locks, now) };
+      return { ...list, ...recordedElectionsIn(queues, records), slow: slowLocks(list.locks, now) };
     };
+    const completed = (area: 'leaders' | 'jobs' | 'services', list: Listing & Absences, examination: Examination): Examination =>
+      withProblems(withLosses(examination, list, { area, now: client.runtime.wall() }), list.problems);
     const everything = new Selection({}, 'an entry');
     const source = <T extends Listing>(one: Source<T>): Source<T> => one;
     this.#client = client;
@@ -92,23 +95,26 @@ export class DoctorOperations {
     };
     this.#sources = [
       this.#cluster,
-      source({
+      rechecked(client, {
         areas: ['locks', 'leaders'],
-        read: (options) => readQueues(client, options, queuesIn),
-        watch: () => followQueues(client, {}, queuesIn),
-        examine: (all) => [withProblems(examineLocks(all), all.problems), withProblems(examineLeaders(all), all.problems)],
+        read: (options) => readQueues(client, { ...options, withRecords: true }, queuesIn),
+        watch: () => followQueues(client, { withRecords: true }, queuesIn),
+        examine: (all) => [
+          withProblems(examineLocks(all), all.problems),
+          completed('leaders', all, withAbsentLeaders(all, examineLeaders(all))),
+        ],
       }),
       rechecked(client, {
         areas: ['jobs'],
         read: (options) => readListing(client, recordedJobsQuery(everything, client), options),
         watch: () => watchListing(client, recordedJobsQuery(everything, client)),
-        examine: (all) => [withProblems(withAbsentJobs(all, examineJobs(all)), all.problems)],
+        examine: (all) => [completed('jobs', all, withAbsentJobs(all, examineJobs(all)))],
       }),
       rechecked(client, {
         areas: ['services'],
         read: (options) => services.list(options),
         watch: () => services.watch(),
-        examine: (all) => [withProblems(withAbsentServices(all, examineServices), all.problems)],
+        examine: (all) => [completed('services', all, withAbsentServices(all, examineServices))],
       }),
       source({
         areas: ['settings'],
@@ -133,7 +139,7 @@ export class DoctorOperations {
         client,
         querySource(client, 'shards', {
           ...shardQuery(everything),
-          examine: (all, now, kvs) => withAbsentShards(all, examineShards(all, now, kvs)),
+          examine: (all, now, kvs) => withLosses(withAbsentShards(all, examineShards(all, now, kvs)), all, { area: 'shards', now }),
         }),
       ),
       querySource(client, 'barriers', { ...barrierQuery(everything), examine: examineBarriers }),
@@ -144,7 +150,7 @@ export class DoctorOperations {
 
   /**
    * Returns the findings. An area that cannot be read is `skipped`, so a store is healthy only if every check has `passed`.
-   * If a service, a job or items of a group have no process, it takes 3 s longer, to see whether that lasts.
+   * If a service, a job, a group or an election has lost processes, it takes 3 s longer, to see whether that lasts.
    *
    * @throws ConclaveError `invalid-argument`, `cancelled`, `client-closed`, `user-empty` if a login is required
    */

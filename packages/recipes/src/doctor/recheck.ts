@@ -4,52 +4,55 @@ import type { Namespace } from '@conclave/sdk';
 import type { Listing } from '../core/listing.ts';
 import { pause } from '../core/time.ts';
 import { absenceCodes } from './absence-faults.ts';
-import type { Examination, Fault } from './finding.ts';
+import type { Examination, LongWait } from './finding.ts';
 import type { Source } from './source.ts';
 
 /** Time for which a fault must last. A process that has lost its lease is back within 2 s. */
 const lastingMs = 3_000;
 /** Interval at which `check` reads the list again. */
 const rereadMs = 1_000;
+/** Interval at which a feed looks whether time alone has ended a crash loop or a loss. */
+const reexamineMs = 10_000;
 
-type Rechecked = Listing & { readonly examination: Examination; readonly list: object };
+type Rechecked = Listing & { readonly examinations: readonly Examination[]; readonly list: object };
 
-/** Returns a source of one area that reports an absence only after 3 s. Its other faults are reported at once. */
+/** Returns a source that reports an absence in its last area only after 3 s. Its other faults are reported at once. */
 export function rechecked<T extends Listing>(client: Namespace, source: Source<T>): Source<Rechecked> {
   const { runtime } = client;
-  const examine = (listing: T): Examination => source.examine(listing)[0] as Examination;
-  const answerOf = (listing: T, examination: Examination): Rechecked => {
+  const answerOf = (listing: T, suspects: Suspects): Rechecked => {
+    const all = source.examine(listing);
+    const examinations = all.with(-1, suspects.judge(all.at(-1) as Examination, runtime.monotonic()));
     const { revision, isSynced, problems } = listing;
-    return { revision, isSynced, problems, examination, list: source.listOf?.(listing) ?? listing };
+    return { revision, isSynced, problems, examinations, list: source.listOf?.(listing) ?? listing };
   };
   return {
     areas: source.areas,
-    examine: ({ examination }) => [examination],
+    examine: ({ examinations }) => examinations,
     listOf: ({ list }) => list,
     async read(options) {
       const suspects = new Suspects();
       for (; ; await pause(client, rereadMs, options.signal ?? new AbortController().signal)) {
-        const listing = await source.read(options);
-        const examination = suspects.judge(examine(listing), runtime.monotonic());
-        if (examination.isPending !== true) return answerOf(listing, examination);
+        const answer = answerOf(await source.read(options), suspects);
+        if (answer.examinations.at(-1)?.isPending !== true) return answer;
       }
     },
     watch: (options) =>
       client.feed<Rechecked>((sink) => {
         const suspects = new Suspects();
         let timer: ReturnType<typeof runtime.timer> | undefined;
-        const emit = (listing: T, examination: Examination): void => {
+        const emit = (listing: T): void => {
           timer?.cancel();
           if (!listing.isSynced) suspects.restart();
           const now = runtime.monotonic();
-          const judged = suspects.judge(examination, now);
-          const { dueAt } = suspects;
+          const answer = answerOf(listing, suspects);
+          const isQuiet = answer.examinations.every(({ faults, losses = [] }) => faults.length + losses.length === 0);
+          const dueAt = suspects.dueAt ?? (isQuiet ? undefined : now + reexamineMs);
           if (listing.isSynced && dueAt !== undefined)
-            timer = runtime.timer(Math.ceil(dueAt - now), () => emit(listing, examination), { background: true });
-          sink.next(answerOf(listing, judged));
+            timer = runtime.timer(Math.ceil(dueAt - now), () => emit(listing), { background: true });
+          sink.next(answer);
         };
         const subscription = source.watch(options).subscribe({
-          next: (listing) => emit(listing, examine(listing)),
+          next: emit,
           error: (error: unknown) => sink.error(error),
           complete: () => sink.complete(),
         });
@@ -86,22 +89,23 @@ class Suspects {
   judge(examination: Examination, now: number): Examination {
     const before = this.#all;
     const all = new Map<string, Suspect>();
-    const hasLasted = ({ code, subject, title }: Fault): boolean => {
+    const hasLasted = ({ code, subject, title }: LongWait): boolean => {
       if (!absenceCodes.has(code)) return true;
       const id = `${code} ${subject}`;
       const known = before?.get(id);
       // The title has the number of items without an owner. While that changes, the group is making progress.
-      const isSame = known !== undefined && (known.isConfirmed || known.title === title);
+      const isSame = known !== undefined && (known.isConfirmed || known.title === title || code === 'processes-lost');
       const { since, isInitial } = isSame ? known : { since: now, isInitial: before === undefined };
       const isConfirmed = now - since >= lastingMs;
       all.set(id, { title, since, isInitial, isConfirmed });
       return isConfirmed;
     };
     const faults = examination.faults.filter(hasLasted);
+    const losses = examination.losses?.filter(hasLasted) ?? [];
     this.#all = all;
     const isPending = [...all.values()].some(({ isInitial, isConfirmed }) => isInitial && !isConfirmed);
     return isPending
-      ? { ...examination, faults, isPending, gap: examination.gap ?? 'a missing process is being checked again' }
-      : { ...examination, faults };
+      ? { ...examination, faults, losses, isPending, gap: examination.gap ?? 'a missing process is being checked again' }
+      : { ...examination, faults, losses };
   }
 }

@@ -2,7 +2,7 @@ import type { BarrierInfo } from '../barrier/operations.ts';
 import type { SettingsUse } from '../config/operations/refusing-services.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import type { Listing } from '../core/listing.ts';
-import type { ElectionInfo } from '../election/operations.ts';
+import type { ElectionList } from '../election/operations.ts';
 import type { JobList } from '../jobs/operations.ts';
 import type { LockList } from '../lock/operations.ts';
 import type { WorkQueueInfo } from '../queue/operations.ts';
@@ -19,7 +19,7 @@ export interface RecordedJobs extends Omit<JobList, keyof Listing> {
 /** Lists that name processes, by area. A list is missing if it could not be read. */
 export interface Lists {
   readonly locks?: Pick<LockList, 'locks' | 'deadlocks'>;
-  readonly leaders?: { readonly elections: readonly ElectionInfo[] };
+  readonly leaders?: Omit<ElectionList, keyof Listing>;
   readonly services?: Omit<ServiceList, keyof Listing>;
   readonly settings?: { readonly uses: readonly SettingsUse[] };
   readonly jobs?: RecordedJobs;

@@ -1,13 +1,15 @@
 import { once } from 'node:events';
-import { isConclaveError, isRetryable, type Namespace, onAbort, retry } from '@conclave/sdk';
+import { isConclaveError, isRetryable, type Lease, type Namespace, onAbort, retry } from '@conclave/sdk';
 import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { anything, OptionTable } from '../core/options.ts';
+import { Presence, presenceKeysOf, waitBriefly } from '../core/presence.ts';
 import { controllerUnder } from '../core/time.ts';
 import { tryRules } from '../waitlist/contend-options.ts';
 import { electionKind } from '../waitlist/kind.ts';
-import { type CampaignOptions, campaign, type Leadership } from './leadership.ts';
+import { leadTag } from './candidate-keys.ts';
+import { type CampaignOptions, campaign, elect, type Leadership } from './leadership.ts';
 
 export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'> {}
 
@@ -58,14 +60,19 @@ export async function lead(
     return;
   }
   assertClient(client);
-  toName(name, electionKind.subject);
+  const presence = new Presence(client, presenceKeysOf('election', toName(name, electionKind.subject)), { tag: leadTag });
+  let recordedStop: Promise<void> | undefined;
+  // An error records no stop, because the work is then left undone.
+  const recordStop = (): Promise<void> => (recordedStop ??= waitBriefly(client, presence.stop()));
+  const onEntered = (lease: Lease): undefined => void presence.use(lease);
+  presence.start();
   const stopping = controllerUnder(outer);
   const { signal } = stopping;
   const letDrain = beforeDrained(client, `the leader's work for ${name}`, stopping.abort);
   let isClosing = false;
   const letClose = beforeClose(client, () => {
     isClosing = true;
-    letClose();
+    void recordStop().then(letClose);
   });
   const isStopped = (): boolean => isClosing || signal.aborted;
   const mayRetry = (error: unknown): boolean => {
@@ -78,7 +85,7 @@ export async function lead(
     while (!isStopped()) {
       let leadership: Leadership;
       try {
-        leadership = await retry(client, { signal }, () => campaign(client, name, { ...options, signal }), mayRetry);
+        leadership = await retry(client, { signal }, () => elect({ client, name, onEntered }, { ...options, signal }), mayRetry);
       } catch (error) {
         if (isStopped() && isRetryable(error, 'cancelled', 'client-closed', electionKind.lost)) return;
         throw error;
@@ -88,6 +95,7 @@ export async function lead(
     }
   } finally {
     stopping.release();
+    if (isStopped() || options.session?.state?.state === 'closed') await recordStop();
     letClose();
     letDrain();
   }

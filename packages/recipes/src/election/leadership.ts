@@ -3,11 +3,13 @@ import { optionsAndBody } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { anything, OptionTable } from '../core/options.ts';
-import { contend } from '../waitlist/contend.ts';
+import { contend, type GivenTarget } from '../waitlist/contend.ts';
 import { type ContendOptions, contendRules, type FixedTurnOptions } from '../waitlist/contend-options.ts';
 import { Held } from '../waitlist/held.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import { replaceValue } from '../waitlist/place.ts';
+import type { Target } from '../waitlist/target.ts';
+import { nameCandidate } from './candidate-keys.ts';
 
 export interface CampaignOptions extends ContendOptions, FixedTurnOptions {
   /** Value that observers of the election see. Default: empty. */
@@ -81,12 +83,13 @@ export class Leadership extends Held {
  * ```
  */
 export function campaign(client: Namespace | undefined, name: string, options?: CampaignOptions): Promise<Leadership> {
-  return quietAtClose(elect(client, name, options));
+  const onEntered: Target['onEntered'] = (lease, token) => nameCandidate(client as Namespace, String(name), { lease, token });
+  return quietAtClose(elect({ client, name, onEntered }, options));
 }
 
-async function elect(client: Namespace | undefined, name: string, options: CampaignOptions | undefined): Promise<Leadership> {
+export async function elect(target: Omit<GivenTarget, 'kind'>, options: CampaignOptions | undefined): Promise<Leadership> {
   const { options: given, body } = optionsAndBody(campaignOptions, [options]);
   if (body !== undefined) throw invalidArgument('campaign returns the leadership and does not run a function: use lead for that');
-  const { place, revision } = await contend({ client, kind: electionKind, name }, given.value ?? '', given);
+  const { place, revision } = await contend({ ...target, kind: electionKind }, given.value ?? '', given);
   return new Leadership(place, revision);
 }

@@ -1,10 +1,13 @@
 import type { Feed } from '@conclave/sdk';
+import { type Absences, absencesIn, forget } from '../core/absence.ts';
+import { toName } from '../core/arguments.ts';
 import type { Listing } from '../core/listing.ts';
 import type { NameFilter } from '../core/name-filter.ts';
-import { type Changed, OperationTable, type Operator } from '../core/operator.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operator.ts';
 import { type CallOptions, OptionTable } from '../core/options.ts';
 import {
   type Contender,
+  type ElectionRecords,
   followQueues,
   type Queue,
   type QueueFilter,
@@ -14,6 +17,7 @@ import {
   removeRules,
   waitlistFilterRules,
 } from '../waitlist/queues.ts';
+import { markOf, processOfCandidate } from './candidate-keys.ts';
 
 /** Election with at least one candidate. */
 export interface ElectionInfo {
@@ -28,7 +32,8 @@ export interface ElectionInfo {
   readonly blockedBy: string | null;
 }
 
-export interface ElectionList extends Listing {
+export interface ElectionList extends Listing, Absences {
+  /** Elections of `lead` that have lost all candidates without a clean stop are in `absent`. */
   readonly elections: readonly ElectionInfo[];
 }
 
@@ -65,12 +70,12 @@ export class LeaderOperations {
    * @throws ConclaveError `invalid-argument`, `unavailable`, `deadline-exceeded`, `cancelled`, …
    */
   async list(options: NameFilter & QueueFilter & CallOptions = {}): Promise<ElectionList> {
-    return await readQueues(this.#operator.client, listTable.check(options), electionsIn);
+    return await readQueues(this.#operator.client, { ...listTable.check(options), withRecords: true }, recordedElectionsIn);
   }
 
   /** Emits the result of `list`, and again after each change. Without `name` or `prefix`, it receives every write of the store. */
   watch(options: NameFilter & QueueFilter = {}): Feed<ElectionList> {
-    return followQueues(this.#operator.client, watchTable.check(options), electionsIn);
+    return followQueues(this.#operator.client, { ...watchTable.check(options), withRecords: true }, recordedElectionsIn);
   }
 
   /**
@@ -81,6 +86,42 @@ export class LeaderOperations {
   async depose(name: string, options: RemoveOptions): Promise<Changed> {
     return await removeHolder(this.#operator, name, 'depose', deposeTable.check(options));
   }
+
+  /**
+   * Forgets an election of `lead` that is gone for good. Cannot be undone. Writes nothing for a name that is not in `absent`.
+   *
+   * @throws ConclaveError `conflict` while it has a candidate, `permission-denied`, …
+   * @example
+   * ```ts
+   * import { operations } from '@conclave/recipes/operations';
+   *
+   * await operations(client, { by: 'ada' }).leaders.forget('old-mailer', { reason: 'retired' });
+   * ```
+   */
+  async forget(election: string, options: ChangeOptions = {}): Promise<Changed> {
+    const checked = changeTable.check(options);
+    const name = toName(election, 'an election');
+    return await forget(this.#operator, { kind: 'election', name, processes: `${name}/` }, checked);
+  }
+}
+
+/** Returns the elections with the processes of their candidates, and those that should have a candidate. */
+export function recordedElectionsIn(queues: readonly Queue[], { kvs, problems }: ElectionRecords): Omit<ElectionList, keyof Listing> {
+  const named = new Set<string>();
+  const elections = electionsIn(queues).elections.map((election): ElectionInfo => {
+    const { name, leader, candidates } = election;
+    const withProcess = (one: Contender): Contender => {
+      const process = processOfCandidate(kvs, name, one);
+      if (process !== undefined) named.add(name);
+      return { ...one, process: process ?? null };
+    };
+    return { ...election, leader: leader && withProcess(leader), candidates: candidates.map(withProcess) };
+  });
+  const listed = elections.map(({ name, kind }) => ({ name, hasProcess: () => true, isMortal: kind === 'election' && !named.has(name) }));
+  // The lease of a session keeps the mark of a process that no longer campaigns.
+  const places = new Set(queues.flatMap(({ name, contenders }) => contenders.map(({ lease }) => markOf(name, lease))));
+  const current = [...kvs.values()].filter(({ key, lease }) => lease === 0n || places.has(key));
+  return { elections, ...absencesIn(current, listed, [...problems]) };
 }
 
 export function electionsIn(queues: readonly Queue[]): Pick<ElectionList, 'elections'> {

@@ -1,8 +1,9 @@
+import { isDeepStrictEqual } from 'node:util';
 import type { KeyValue, Namespace } from '@conclave/sdk';
-import { type Absences, absencesIn, type Listed, withoutRecords } from '../core/absence.ts';
+import { type Absences, absencesIn, type Listed, lastProcessesIn, withoutRecords } from '../core/absence.ts';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
-import { isReadable, type ListQuery, type Problem } from '../core/listing.ts';
+import { isReadable, type ListQuery, type Problem, parseRecord } from '../core/listing.ts';
 import type { Selection } from '../core/name-filter.ts';
 import { presenceRootOf } from '../core/presence.ts';
 import { askerIn } from '../waitlist/holder.ts';
@@ -88,7 +89,8 @@ export function jobQuery(selection: Selection, client: Namespace): ListQuery<{ r
       }
       known = parsed;
       for (const job of parsed.values()) for (const problem of job.problems) problems.push(problem);
-      const listed = [...parsed].map(([name, { stored }]) => listedOf(name, stored));
+      const marked = lastProcessesIn(all);
+      const listed = [...parsed].map(([name, { stored }]) => listedOf(name, stored, marked.get(name)));
       const { absent = [], ...unknown } = absencesIn(all, listed, problems);
       // The record of a job stays if a process with an older release or role has removed the job.
       const kept = absent.filter(({ name }) => parsed.has(name));
@@ -98,10 +100,28 @@ export function jobQuery(selection: Selection, client: Namespace): ListQuery<{ r
   };
 }
 
-/** A process without a mark shows itself only by its runs. */
-function listedOf(name: string, { kvs, record, holder }: StoredJob): Listed {
-  const ranAt = record?.hasMark === false && record.runs.length > 0 ? (kvs.get(keysOf(name).record)?.modRevision ?? 0n) : 0n;
-  return { name, hasProcess: (recordedAt) => ranAt > recordedAt || (holder !== undefined && record?.hasMark !== true) };
+/**
+ * A process without a mark shows itself only by its writes. Those before the last recorded start do not tell whether it is still there.
+ *
+ * @param marked - process of that start
+ */
+function listedOf(
+  name: string,
+  { kvs, record, holder, manual: [manual], isManualLast }: StoredJob,
+  marked: ProcessInfo | undefined,
+): Listed {
+  const keys = keysOf(name);
+  const manualKv = isManualLast ? kvs.get(keys.manual + manual?.request?.revision) : undefined;
+  // Version 0.3.0 has marks, but its manual runs do not say so.
+  const isManualUnmarked =
+    manualKv !== undefined && !(parseRecord(manualKv, [], Object)?.hasMark ?? isDeepStrictEqual(manual?.process ?? undefined, marked));
+  const lastRun = isManualUnmarked ? manualKv : record?.runs[0] && kvs.get(keys.record);
+  const ranAt = record?.hasMark === false ? (lastRun?.modRevision ?? 0n) : 0n;
+  return {
+    name,
+    hasProcess: (recordedAt) => ranAt > recordedAt || (holder !== undefined && record?.hasMark !== true),
+    mayHaveProcess: record?.hasMark === false || isManualUnmarked,
+  };
 }
 
 async function parse({ runtime }: Namespace, name: string, kvs: readonly KeyValue[]): Promise<Parsed> {

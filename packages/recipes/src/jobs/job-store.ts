@@ -123,7 +123,7 @@ export class JobStore {
       writes.push(
         txn()
           .if(unchanged(job, keys.record))
-          .then(put(keys.record, writeRecord(emptyRecord(since))), ...forget),
+          .then(put(keys.record, writeRecord({ ...emptyRecord(since), hasMark: this.#init.hasMark() })), ...forget),
       );
     }
     if (writes.length > 0)
@@ -290,9 +290,10 @@ export class JobStore {
   /** Returns the values that record a run. The first one always contains the run. */
   #values(job: StoredJob, run: JobRun): Map<string, string> {
     const { keys, timetable } = this.#init;
-    if (run.request !== null) return new Map([[keys.manual + run.request.revision, JSON.stringify(storedRun(run))]]);
+    const hasMark = this.#init.hasMark();
+    if (run.request !== null) return new Map([[keys.manual + run.request.revision, JSON.stringify({ ...storedRun(run), hasMark })]]);
     const added = addRun(job.record ?? emptyRecord(Date.parse(run.dueAt) - 1), run, timetable);
-    const record: RunRecord = { ...added, hasMark: this.#init.hasMark(), rank: this.#init.rank() };
+    const record: RunRecord = { ...added, hasMark, rank: this.#init.rank() };
     if (this.limitedBy !== undefined) return new Map([[keys.record, writeRecord(record)]]);
     const kept = [run, ...job.scheduled.filter(({ dueAt }) => dueAt !== run.dueAt)].slice(0, runsMax);
     const free = slotsOf(keys).filter((slot) => !kept.some(({ dueAt }) => job.slots.get(dueAt) === slot));

@@ -20,7 +20,7 @@ export interface RunRecord {
    * if version 0.1.0 has written the record.
    */
   readonly done: readonly Span[] | undefined;
-  /** Whether the process of the last run marks its presence. A run without a mark proves that the schedule has other processes. */
+  /** Whether the process that has written the record marks its presence. A record without a mark proves that the schedule has other processes. */
   readonly hasMark?: boolean;
   /** Number of jobs that the process of the last run had before this one. A process with fewer takes the job. Default: 0. */
   readonly rank?: number;

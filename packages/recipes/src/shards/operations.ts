@@ -127,12 +127,18 @@ export function shardQuery(selection: Selection): ListQuery<Omit<ShardGroupList,
       };
       const { entries, hasMore } = entriesBelow(shardsRoot, kvs, describe);
       const groups = entries.filter(({ members, owned }) => members.length + owned > 0);
-      const listed = groups.map(({ name, members }) => ({ name, hasProcess: () => members.length > 0, isMarked: marked.has(name) }));
-      const { absent = [], ...unknown } = absencesIn(kvs, listed, problems);
+      const listed = groups.map(({ name, members }) => ({
+        name,
+        hasProcess: () => members.length > 0,
+        isMarked: marked.has(name),
+        markIds: members.map(({ id }) => id),
+      }));
+      const { absent = [], losses = [], ...unknown } = absencesIn(kvs, listed, problems);
       // A group beyond the end of the list may have members.
       const alive = new Set(hasMore ? kvs.map(({ key }) => nameBelow(shardsRoot, key)) : []);
       const gone = absent.filter(({ name }) => !alive.has(name));
-      return { groups, hasMore, ...(gone.length > 0 && { absent: gone }), ...unknown };
+      const lost = losses.filter(({ name }) => marked.has(name) || !alive.has(name));
+      return { groups, hasMore, ...(gone.length > 0 && { absent: gone }), ...(lost.length > 0 && { losses: lost }), ...unknown };
     },
   };
 }

@@ -123,6 +123,7 @@ export class Acquisition implements TurnRequest {
         if (isReused) lease.assertHeld();
         place.token = entry.token;
         noteEntered(place);
+        place.onLeft = this.#target.onEntered?.(lease, entry.token);
         if (isReused) scope.endWith(lease);
         const revision = await waitForTurn(place, entry, this);
         if (revision !== undefined) return { place, revision };
@@ -138,6 +139,7 @@ export class Acquisition implements TurnRequest {
       const isOwn = ownsLease || !isConclaveError(error, 'lease-in-use');
       if (isOwn) await abandon(place, this.#sent);
       if (!ownsLease) disclaim(place);
+      if (!ownsLease) place.onLeft?.();
       if (isOwn) disown(place);
       throw await explained;
     }

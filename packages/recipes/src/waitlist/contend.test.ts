@@ -1,6 +1,6 @@
 import { campaign, lock, once } from '@conclave/recipes';
 import { readLock, semaphore, writeLock } from '@conclave/recipes/kit';
-import { type Client, prefix } from '@conclave/sdk';
+import { type Client, type KeyValue, prefix } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { expect, test } from 'vitest';
 
@@ -35,7 +35,9 @@ test.each([
   const held = await store.run<Awaited<ReturnType<typeof hold>>>(hold(await store.client()));
   await expect(store.run<unknown>(call(client))).rejects.toMatchObject({ code, details: { holder: { key: held.key } } });
   const { kvs } = await store.run(client.list(prefix('')));
-  expect(kvs.map(({ key }) => key)).toEqual([held.key]);
+  // The key that names the process of a leader is on the same lease.
+  const isOfHolder = ({ key, lease }: KeyValue): boolean => key.includes('/candidates/') && held.key.endsWith(lease.toString(16));
+  expect(kvs.filter((kv) => !isOfHolder(kv)).map(({ key }) => key)).toEqual([held.key]);
   await store.run(held[Symbol.asyncDispose]());
   await store.run<unknown>(call(client));
 });

@@ -375,6 +375,7 @@ export class Held implements AsyncDisposable {
     // A second call could concern a later place with the same keys.
     if (this.place.ownsLease || this.#areKeysForgotten) return;
     this.#areKeysForgotten = true;
+    this.place.onLeft?.();
     disclaim(this.place);
     disown(this.place);
   }

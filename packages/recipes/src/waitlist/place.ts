@@ -56,6 +56,8 @@ export interface Place {
   /** Queue in which the place has waited last. */
   blockedIn: string | undefined;
   successor: Successor | undefined;
+  /** Result of the target's `onEntered`. */
+  onLeft: (() => void) | undefined;
 }
 
 /** Results of the reads of a waiting place, from one transaction. */
@@ -95,6 +97,7 @@ export function placeOf({ client, kind, name, queues = [name] }: Target, lease: 
     isLeaseKnown: false,
     blockedIn: undefined,
     successor: undefined,
+    onLeft: undefined,
   };
 }
 

@@ -18,10 +18,11 @@ import { invalidArgument } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import { authorshipRules } from '../core/journal.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
-import { type Listing, liveListing, type Parts, readableParts, watchParts } from '../core/listing.ts';
+import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listing.ts';
 import { filterRules, type NameFilter, prefixRule, Selection } from '../core/name-filter.ts';
 import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
 import { anything, type CallOptions, type Rules } from '../core/options.ts';
+import { presenceRootOf } from '../core/presence.ts';
 import { recordedChange } from '../core/recorded-change.ts';
 import { askerIn, isReader } from './holder.ts';
 import { readerPart } from './kind.ts';
@@ -33,7 +34,7 @@ export interface Contender {
   readonly token: string;
   /** Id of the lease in hex. */
   readonly lease: string;
-  /** Null for an election, and for a key written by Go, by version 0.1.0, or by a client with `identity: false`. */
+  /** Null for Go, version 0.1.0 and `identity: false`. In an election, also for the releases and roles up to 0.3.0. */
   readonly process: ProcessInfo | null;
   /** Time at which the process asked for the lock, by its own clock. It may have got the lock later. */
   readonly askedAt: string | null;
@@ -65,6 +66,16 @@ export interface RemoveOptions extends ChangeOptions {
 }
 
 type Filter = NameFilter & QueueFilter;
+/** `withRecords` adds the records of the selected elections. */
+type Query = Filter & { readonly withRecords?: boolean };
+
+/** Keys that elections keep beside their queues, and the missing permissions for them. */
+export interface ElectionRecords {
+  readonly kvs: ReadonlyMap<string, KeyValue>;
+  readonly problems: readonly Problem[];
+}
+
+const recordsRoot = presenceRootOf('election');
 
 export const waitlistFilterRules: Rules<Filter> = { ...filterRules, prefixes: prefixRule };
 /** A missing token gets a message of its own. */
@@ -88,22 +99,22 @@ export function holdersIn({ contenders, blockedBy }: Queue): readonly Contender[
 }
 
 /** Converts the queues to an answer. */
-type Answer<T> = (queues: readonly Queue[]) => T;
+type Answer<T> = (queues: readonly Queue[], records: ElectionRecords) => T;
 
 /** Returns the queues of all locks and elections, also those of Go and `etcdctl`, sorted by name. */
-export async function readQueues<T>(client: Namespace, options: Filter & RequestOptions, answer: Answer<T>): Promise<T & Listing> {
+export async function readQueues<T>(client: Namespace, options: Query & RequestOptions, answer: Answer<T>): Promise<T & Listing> {
   const queues = new Queues(client, options, { deadlineMs: options.deadlineMs, signal: options.signal });
   try {
     const { revision, problems } = await queues.load();
-    return { ...answer(await queues.current()), revision: `${revision}`, isSynced: true, problems };
+    return { ...answer(await queues.current(), queues.records), revision: `${revision}`, isSynced: true, problems };
   } catch (error) {
     throw withCaller(error);
   }
 }
 
 /** Emits the result of {@link readQueues}, and again after each change. */
-export function followQueues<T>(client: Namespace, filter: Filter, answer: Answer<T>): Feed<T & Listing> {
-  prefixesOf(filter);
+export function followQueues<T>(client: Namespace, filter: Query, answer: Answer<T>): Feed<T & Listing> {
+  selectionOf(filter);
   return liveListing(client, refreshMs, async (source) => {
     const queues = new Queues(client, filter, { signal: source.signal });
     const parts = await queues.load();
@@ -113,7 +124,7 @@ export function followQueues<T>(client: Namespace, filter: Filter, answer: Answe
       if (queues.take(event.key, event.type === 'put' ? event.kv : undefined)) source.changed();
     });
     client.runtime.timer(leaseLagMs, () => void queues.assertNoneMissed(parts.revision).catch(source.fail), { background: true });
-    return async () => ({ revision: `${revision}`, ...answer(await queues.current()), problems: parts.problems });
+    return async () => ({ revision: `${revision}`, ...answer(await queues.current(), queues.records), problems: parts.problems });
   });
 }
 
@@ -150,12 +161,10 @@ export async function removeHolder(
   return await recordedChange(operator, { subject: name, targets: [oldest.key], plan, scope: 'locks', action }, options);
 }
 
-/** Returns the prefixes of the selected keys. The names of locks and elections are not escaped. */
-function prefixesOf({ name, prefix, prefixes }: Filter): readonly string[] {
+function selectionOf({ name, prefix, prefixes }: Filter): Selection {
   if (prefixes !== undefined && (name ?? prefix) !== undefined)
     throw invalidArgument(`${name === undefined ? 'prefix' : 'name'} cannot be combined with prefixes`);
-  const selection = new Selection({ name, prefix: prefix ?? prefixes }, 'a lock or an election');
-  return selection.name === undefined ? selection.prefixes : [`${selection.name}/`];
+  return new Selection({ name, prefix: prefix ?? prefixes }, 'a lock or an election');
 }
 
 /** Returns the name of the queue if the key is a place in one. Such a key ends with the id of its own lease. */
@@ -170,6 +179,8 @@ function nameOf({ key, lease, value }: KeyValue): string | undefined {
 
 /** Places in the queues below some prefixes. Keeps no other keys, because locks may lie between any amount of data. */
 class Queues {
+  readonly records = { kvs: new Map<string, KeyValue>(), problems: [] as readonly Problem[] };
+  readonly #recordPrefixes: readonly string[];
   readonly #client: Namespace;
   readonly #name: string | undefined;
   readonly #prefixes: readonly string[];
@@ -180,9 +191,12 @@ class Queues {
   /** Leases whose keys were looked up. */
   #leases: ReadonlySet<bigint> | undefined;
 
-  constructor(client: Namespace, filter: Filter, options: RequestOptions) {
+  constructor(client: Namespace, filter: Query, options: RequestOptions) {
     this.#client = client;
-    this.#prefixes = prefixesOf(filter);
+    const selection = selectionOf(filter);
+    // The names of locks and elections are not escaped in their queues.
+    this.#prefixes = selection.name === undefined ? selection.prefixes : [`${selection.name}/`];
+    this.#recordPrefixes = filter.withRecords === true ? selection.below(recordsRoot) : [];
     this.#name = filter.name === undefined ? undefined : String(filter.name);
     this.#options = options;
   }
@@ -194,11 +208,25 @@ class Queues {
     const keys = (isEverything ? await this.#keysOfLeases() : undefined) ?? (await this.#keysIn(targets, revision));
     const found = await this.#inBatches<KeyValue | undefined>(keys.map((key) => get(key, { revision })));
     for (const kv of found) if (kv !== undefined) this.take(kv.key, kv);
-    return parts;
+    return targets.length === 0 ? parts : await this.#loadRecords(parts);
   }
 
-  /** Notes the new content of a key. Returns whether it is or was a place. */
+  /** Returns the parts together with those of the records. */
+  async #loadRecords(parts: Parts): Promise<Parts> {
+    const { targets, problems } = await readableParts(this.#client, this.#recordPrefixes, this.#options);
+    this.records.problems = problems;
+    for (const target of targets)
+      for await (const kv of this.#client.scan(target, { ...this.#options, revision: parts.revision })) this.take(kv.key, kv);
+    return this.#prefixes.some((start) => recordsRoot.startsWith(start)) ? parts : { ...parts, targets: [...parts.targets, ...targets] };
+  }
+
+  /** Notes the new content of a key. Returns whether it is or was a place or a record. */
   take(key: string, kv: KeyValue | undefined): boolean {
+    if (this.#recordPrefixes.some((start) => key.startsWith(start))) {
+      if (kv === undefined) this.records.kvs.delete(key);
+      else this.records.kvs.set(key, kv);
+      return true;
+    }
     const name = kv && nameOf(kv);
     if (kv === undefined || name === undefined || name !== (this.#name ?? name)) return this.#places.delete(key);
     const { createRevision: token, lease, value } = kv;

@@ -1,4 +1,4 @@
-import { type Comparison, ConclaveError, type Namespace } from '@conclave/sdk';
+import { type Comparison, ConclaveError, type Lease, type Namespace } from '@conclave/sdk';
 import { assertClient, toName } from '../core/arguments.ts';
 import type { QueueKind } from './kind.ts';
 import type { TurnRule } from './turn.ts';
@@ -16,15 +16,17 @@ export interface Target {
   readonly onlyIf?: Comparison | undefined;
   /** Whether a body runs once the place has its turn. */
   readonly hasBody?: boolean | undefined;
+  /** Called when the store has taken the place. Returns a function to call if the place leaves a lease that goes on. */
+  readonly onEntered?: ((lease: Lease, token: bigint) => (() => void) | undefined) | undefined;
 }
 
 /**
  * Validates what a caller contends for, and converts the name to text. Rejects names such as `undefined`, which JavaScript code
  * can pass by mistake: all such callers would wait for the same lock. Accepts numbers, because they have only one text form.
  */
-export function checkTarget({ client, kind, name, queues, rule, onlyIf }: Target): Target {
+export function checkTarget({ client, kind, name, queues, rule, onlyIf, onEntered }: Target): Target {
   assertClient(client);
-  return { client, kind, name: toName(name, kind.subject), queues, rule, onlyIf };
+  return { client, kind, name: toName(name, kind.subject), queues, rule, onlyIf, onEntered };
 }
 
 export function timeoutError({ kind, name }: Target, timeoutMs: number): ConclaveError {

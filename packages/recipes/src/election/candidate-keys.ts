@@ -1,0 +1,50 @@
+/** Names the processes of candidates in keys beside the election, because the value of a candidate belongs to the program. */
+
+import { type KeyValue, key, type Lease, type Namespace, put, retry } from '@conclave/sdk';
+import { namePart } from '../core/arguments.ts';
+import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
+import { parseRecord } from '../core/listing.ts';
+import { presenceKeysOf, presenceRootOf } from '../core/presence.ts';
+import type { Contender } from '../waitlist/queues.ts';
+
+/** Tag of the marks of `lead`. A lease has at most one place in an election. */
+export const leadTag = 'lead';
+
+/** Returns the mark that `lead` has on a lease, whose id is in hex. */
+export function markOf(name: string, lease: string): string {
+  return `${presenceKeysOf('election', name).marks}${lease}-${leadTag}`;
+}
+
+function candidateKey(name: string, token: bigint | string): string {
+  // A key that ends with digits alone could be listed as a lock.
+  return `${presenceRootOf('election')}${namePart(name)}/candidates/token-${token}`;
+}
+
+/** Writes the process of a call of `campaign` in the background, on its lease. Returns a function that deletes it. */
+export function nameCandidate(
+  client: Namespace,
+  name: string,
+  { lease, token }: { readonly lease: Lease; readonly token: bigint },
+): () => void {
+  const own = candidateKey(name, token);
+  // Lists then show an unknown process. Older roles lack the permission.
+  const ignore = (err: unknown): void => client.runtime.log.debug({ err, key: own }, 'the process of a candidate was not recorded');
+  const naming = client
+    .txn()
+    .if(key(`${name}/${lease.id.toString(16)}`).createRevision.equals(token))
+    .then(put(own, JSON.stringify({ ...processOf(client) }), { lease }));
+  retry(client, { signal: lease.signal }, () => naming.commit()).catch(ignore);
+  return () => {
+    if (lease.state === 'held') client.delete(own).catch(ignore);
+  };
+}
+
+/** Returns the process of a candidate; null with `identity: false`, and undefined if the candidate has written no key for it. */
+export function processOfCandidate(
+  records: ReadonlyMap<string, KeyValue>,
+  name: string,
+  { lease, token }: Contender,
+): ProcessInfo | null | undefined {
+  const kv = records.get(candidateKey(name, token)) ?? records.get(`${presenceKeysOf('election', name).starts}${lease}-${leadTag}`);
+  return kv && parseRecord(kv, [], processIn);
+}
