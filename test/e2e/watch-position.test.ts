@@ -12,7 +12,7 @@ let readMs: number;
 
 const slowReads: Middleware = async (call, next) => {
   if (readMs > 0 && call.method === 'Range') await new Promise<void>((resolve) => client.runtime.timer(readMs, resolve));
-  await next();
+  next();
 };
 const note = ({ type }: { readonly type: string }): void => void seen.push(type);
 const observer = { next: note, error: (error: unknown) => seen.push(isConclaveError(error) ? error.code : 'error') };
@@ -84,7 +84,7 @@ describe('a watch that starts now, while reads are slower than writes', () => {
   test('gives a consumer the next write', () =>
     c.run(async () => {
       await client.put('a/0', '');
-      void client.consume(prefix('a/'), { cursor: 'cursor', start: 'now' }, (delivery) => void note(delivery));
+      void client.consume(prefix('a/'), { cursor: 'cursor', start: 'now' }, ({ type }) => void seen.push(type));
       await client.put('a/1', '');
       await c.advance(3_000);
       await client.drain();
