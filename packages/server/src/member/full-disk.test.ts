@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { type Init, KV, type MethodDescriptor } from '@conclave/protocol';
+import { type Init, KV, Maintenance, type MethodDescriptor } from '@conclave/protocol';
 import { captureWarnings, eventually, ScratchDir } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { type ConclaveCluster, startCluster } from './cluster.ts';
@@ -41,6 +41,11 @@ class Cluster implements AsyncDisposable {
 
   empty(): void {
     for (const name of names) rmSync(join(this.#diskOf(name), 'ballast'), { force: true });
+  }
+
+  async stop(name: string): Promise<void> {
+    this.ended.push(name);
+    await this.#cluster!.members[names.indexOf(name)]!.close();
   }
 
   get running(): string[] {
@@ -86,6 +91,24 @@ describe.skipIf(!mayMount)('a cluster', () => {
     await eventually('writes are taken again', async () => (await cluster.write(written)) === undefined);
     expect(cluster.ended).toEqual([]);
     expect(warnings.codes()).toEqual(['CONCLAVE_DISK_FULL']);
+  });
+
+  test('takes writes again while the member that has raised the alarm stays down', async () => {
+    await using cluster = new Cluster();
+    await cluster.start();
+    cluster.fill(names);
+    for (let written = 0; (await cluster.write(written)) === undefined; ) written++;
+    const owner = await eventually('a member has raised the alarm', async () => {
+      for (const name of cluster.running) {
+        const answer = await cluster.ask(name, Maintenance.methods.alarm, {});
+        if (typeof answer !== 'string' && answer.alarms.some(({ memberId }) => memberId === answer.header?.memberId)) return name;
+      }
+      return undefined;
+    });
+    await cluster.stop(owner);
+    cluster.empty();
+    await eventually('writes are taken again', async () => (await cluster.write(1)) === undefined);
+    expect(cluster.running).toHaveLength(2);
   });
 
   test('with full disks at a majority keeps enough members to serve reads', async () => {

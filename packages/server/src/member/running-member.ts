@@ -187,7 +187,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
       giveUp: () => storage.giveUpRoom(),
       isAtQuota,
       ...(options.trimsHistory && { quotaShare: () => usedBytes() / quotaBytes }),
-      isRemoved: (id) => members.isRemoved(id),
+      isGone: (id) => members.isRemoved(id) || (id !== memberId && !isConnected(id)),
       applier,
       replica,
     }),

@@ -31,7 +31,7 @@ function keep({ hasOlderMembers = false, alarmed = self, removed = new Set<bigin
     memberId: self,
     room,
     isAtQuota: () => isAtQuota,
-    isRemoved: (id) => removed.has(id),
+    isGone: (id) => removed.has(id),
     isStuck: () => isStuck,
     giveUp: () => void done.push('gives up'),
     applier: {
@@ -149,7 +149,7 @@ test('ends a member that cannot apply entries on a full disk, unless the majorit
   expect(await didIn(200)).toEqual(['gives up']);
 });
 
-test.each([true, false])('the leader clears the alarm of a removed member only if it is about a full disk (%s)', async (aboutDisk) => {
+test.each([true, false])('the leader clears the alarm of a member that is gone only if it is about a full disk (%s)', async (aboutDisk) => {
   [isRaised, isAboutDisk] = [true, aboutDisk];
   const removed = new Set<bigint>();
   const keeper = keep({ alarmed: other, removed });

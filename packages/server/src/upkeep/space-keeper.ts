@@ -17,7 +17,8 @@ export interface SpaceKeeperOptions {
   readonly isAtQuota: () => boolean;
   /** Returns the used share of the quota. Given if the server compacts by itself: it then also clears the alarm about its quota. */
   readonly quotaShare?: () => number;
-  readonly isRemoved: (memberId: bigint) => boolean;
+  /** Returns whether a member was removed, or is not connected. */
+  readonly isGone: (memberId: bigint) => boolean;
   readonly applier: Pick<Applier, 'alarms' | 'allows' | 'hasPutSinceAlarm'>;
   readonly replica: Pick<Replica<Applied>, 'isLeader' | 'leader' | 'propose' | 'handOver'>;
 }
@@ -133,16 +134,16 @@ export class SpaceKeeper {
       );
     } else {
       await this.#actWithSpace(isRaised);
-      if (replica.isLeader) await this.#clearForRemoved();
+      if (replica.isLeader) await this.#clearForGone();
     }
   }
 
-  /** Clears the alarms about the disks of removed members, which can no longer do that themselves. */
-  async #clearForRemoved(): Promise<void> {
-    const { applier, isRemoved } = this.#options;
+  /** Clears the alarms about the disks of members that cannot do that themselves. The others are a majority without them. */
+  async #clearForGone(): Promise<void> {
+    const { applier, isGone } = this.#options;
     for (const { memberId } of applier.alarms.list(AlarmType.NOSPACE)) {
-      if (!isRemoved(memberId) || !applier.alarms.isAboutDisk(memberId)) continue;
-      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'a member with a full disk was removed: cleared its alarm NOSPACE');
+      if (!isGone(memberId) || !applier.alarms.isAboutDisk(memberId)) continue;
+      await this.#propose('alarm', { action: DEACTIVATE, memberId }, 'a member with a full disk is gone: cleared its alarm NOSPACE');
     }
   }
 
