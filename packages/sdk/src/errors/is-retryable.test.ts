@@ -9,6 +9,8 @@ test.each<[string, Outcome, boolean]>([
   ['internal', 'not-applied', false],
   ['permission-denied', 'not-applied', false],
   ['no-space', 'not-applied', false],
+  ['lock-lost', 'unknown', false],
+  ['job-timeout', 'unknown', false],
   ['cancelled', 'unknown', false],
   ['client-closed', 'unknown', false],
 ])('an error with the code %s and the outcome %s is retryable: %s', (code, outcome, expected) => {
@@ -18,4 +20,12 @@ test.each<[string, Outcome, boolean]>([
 test('accepts further codes, and no other errors', () => {
   const error = new ConclaveError({ code: 'no-space', message: 'full', outcome: 'not-applied' });
   expect([isRetryable(error, 'no-space'), isRetryable(new Error('unavailable')), isRetryable(undefined)]).toEqual([true, false, false]);
+});
+
+test.each([
+  ['guard-failed', false],
+  ['unavailable', true],
+])('judges %s as before when a recipe has changed its outcome', (code, expected) => {
+  const cause = new ConclaveError({ code, message: code, outcome: 'not-applied' });
+  expect(isRetryable(new ConclaveError({ code, message: code, outcome: 'unknown', cause }))).toBe(expected);
 });

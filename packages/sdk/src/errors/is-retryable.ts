@@ -12,6 +12,17 @@ const retryable: ReadonlySet<string> = new Set<ErrorCode>([
 /** Caused by the caller itself. */
 const ownDoing: ReadonlySet<string> = new Set<ErrorCode>(['cancelled', 'client-closed']);
 
+/** Errors of the recipes whose outcome is `unknown` because the caller's function has begun, and not because a response was lost. */
+const interruptions: ReadonlySet<string> = new Set([
+  'lock-lost',
+  'leadership-lost',
+  'claim-lost',
+  'shard-lost',
+  'shard-released',
+  'job-timeout',
+  'item-timeout',
+]);
+
 /**
  * Returns whether the same call may succeed later: the server was unreachable, overloaded or without a leader, or its response
  * was lost. False for errors that are not a {@link ConclaveError}.
@@ -35,5 +46,8 @@ export function isRetryable(error: unknown, ...codes: readonly string[]): error 
   if (codes.includes(error.code)) return true;
   // etcd does not state the outcome of a write that a full store has refused.
   if (ownDoing.has(error.code) || error.code === 'no-space') return false;
+  if (interruptions.has(error.code)) return false;
+  // A recipe has changed only the outcome of this error.
+  if (isConclaveError(error.cause, error.code) && !isRetryable(error.cause)) return false;
   return error.outcome === 'unknown' || error.grpcCode === StatusCode.UNAVAILABLE || retryable.has(error.code);
 }
