@@ -101,6 +101,8 @@ export class TrialRunner {
   #closings = new TrialClosings(0);
   /** Set once a participant has lasted for a whole soak of this stage. */
   #isSoaked = false;
+  /** False for a service that had no registered instance at the start. */
+  #hasInstances = false;
   /** Ids of the instances that were up before this soak. */
   #upInstances: ReadonlySet<string> = new Set();
   /** Replacements that have joined during this soak. */
@@ -231,12 +233,13 @@ export class TrialRunner {
     const failure = await this.#whileReplacing(lease, soak(this.#client, this.#state, { check: this.#options.check, signal }));
     if (failure !== null) this.#end('failed', `the check has failed: ${this.#shown(failure)}`);
     await this.#answers(lease, true);
-    await this.#repeat(() => this.#checkInstances({ deadlineMs: callMs, signal }));
+    if (this.#hasInstances) await this.#repeat(() => this.#checkInstances({ deadlineMs: callMs, signal }));
   }
 
   /** Finds instances that have gone down unknown to their participant, which may run 0.3.0, or register with another client. */
   async #checkInstances(options: RequestOptions): Promise<void> {
     const instances = await this.#prepared.instances(options);
+    this.#hasInstances ||= instances.length > 0;
     const { inside, outside } = this.#running();
     for (const { id, process, own, health } of instances) {
       if (process === null || own.state !== 'down') continue;

@@ -174,7 +174,8 @@ export class Participant implements TrialLayer<unknown> {
       if (signal.aborted) return;
       if (reason) return this.#fail(`fails verify: ${this.#shown(joined, [{ path: '', reason }], settings)}`);
       const isLaterRound = this.answer?.id === id && this.answer.round !== round;
-      const sickness = await this.#sicknessOf([...wereUp], isLaterRound, signal);
+      // `verify` replaces the extra health checks, but not the regular ones.
+      const sickness = await this.#sicknessOf([...wereUp], isLaterRound && verify === undefined, signal);
       if (signal.aborted) return;
       if (sickness) return this.#fail(`has gone down: ${this.#shown(joined, [{ path: '', reason: sickness }], settings)}`);
       this.answer = { id, round, failure: null };
