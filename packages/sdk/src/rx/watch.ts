@@ -9,7 +9,7 @@ import type { KeyPrefix } from '../kv/key-range.ts';
 import type { QueueBounds, Source } from '../watch/event-queue.ts';
 import type { Emission } from '../watch/overflow.ts';
 import type { ResyncSink } from '../watch/relist.ts';
-import type { WatchAttempt } from '../watch/repeated-failures.ts';
+import type { Repeat } from '../watch/repeated-failures.ts';
 import { toWatchEvent, WatchEvent, type WatchResync } from '../watch/watch-event.ts';
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';
 import type { WatchSink, WatchSpec } from '../watch/watcher.ts';
@@ -117,7 +117,7 @@ function openRun(plan: WatchPlan, sink: FeedSink<Emission>): Run {
 class Run implements WatchSink, ResyncSink, Source {
   readonly #plan: WatchPlan;
   readonly #sink: FeedSink<Emission>;
-  readonly #attempt: WatchAttempt;
+  readonly #repeat: Repeat | undefined;
   /** Set while an error is held back. */
   #failing: { readonly error: ConclaveError; readonly wait: AbortController } | undefined;
   #handle: WatchHandle | undefined;
@@ -128,7 +128,7 @@ class Run implements WatchSink, ResyncSink, Source {
   constructor(plan: WatchPlan, sink: FeedSink<Emission>) {
     this.#plan = plan;
     this.#sink = sink;
-    this.#attempt = plan.hub.failures.begin(plan.spec, plan.startRevision);
+    this.#repeat = plan.hub.failures.repeatOf(plan);
   }
 
   start(): void {
@@ -161,7 +161,7 @@ class Run implements WatchSink, ResyncSink, Source {
 
   onFailure(error: ConclaveError): void {
     const { engine, failures } = this.#plan.hub;
-    const delayMs = failures.fail(this.#attempt, error);
+    const delayMs = failures.fail(this.#plan, this.#repeat, error);
     if (delayMs === 0) {
       this.#fail(error);
       return;

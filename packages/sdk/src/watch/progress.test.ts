@@ -191,14 +191,15 @@ test.for([
   expect(seen).toEqual([]);
 });
 
-test('does not move a watch by an answer that its creation has overtaken', async () => {
+test('does not move a watch by an answer from before its creation', async () => {
   const { server } = await standing({});
   await scripted.runtime.runUntil(() => server.progressRequests() === 1);
   scripted.client.watch('old', { startRevision: 2 }).subscribe();
+  scripted.client.watch('unconfirmed', { startRevision: 3 }).subscribe();
   await settle();
   server.created(1, 20);
   server.streamProgress(20);
   await settle();
   scripted.script.cut();
-  expect((await stream(2)).creates()).toMatchObject([{ startRevision: 21 }, { startRevision: 2 }]);
+  expect((await stream(2)).creates()).toMatchObject([{ startRevision: 21 }, { startRevision: 2 }, { startRevision: 3 }]);
 });

@@ -21,7 +21,7 @@ interface Followed {
 export class QuietProgress {
   readonly #engine: Engine;
   readonly #stream: Followed;
-  /** Revision of the store and number of requests when the server confirmed each watch. */
+  /** Revision of the store and number of requests when the server confirmed a watch, if a request was unanswered then. */
   readonly #created = new WeakMap<Watcher, { readonly revision: number; readonly requests: number }>();
   #requests = 0;
   #answers = 0;
@@ -39,7 +39,7 @@ export class QuietProgress {
   }
 
   onCreated(watcher: Watcher, revision: number): void {
-    this.#created.set(watcher, { revision, requests: this.#requests });
+    if (this.#requests > this.#answers) this.#created.set(watcher, { revision, requests: this.#requests });
     // The owner of a watch that ends with its cluster handles `compacted` anyway. That spares a fleet's recipes the requests.
     if (this.#timer === undefined && !watcher.endsWithCluster) this.#schedule();
   }
@@ -49,12 +49,12 @@ export class QuietProgress {
     this.#requests++;
   }
 
-  onAnswer(revision: number, watchers: Iterable<Watcher>): void {
+  onAnswer(revision: number, confirmed: Iterable<Watcher>): void {
     this.#answers++;
     if (!this.isTrusted) return;
-    for (const watcher of watchers) {
+    for (const watcher of confirmed) {
       const created = this.#created.get(watcher);
-      if (created !== undefined && (this.#answers > created.requests || revision > created.revision)) watcher.pass(revision);
+      if (created === undefined || this.#answers > created.requests || revision > created.revision) watcher.pass(revision);
     }
   }
 

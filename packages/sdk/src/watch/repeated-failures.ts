@@ -12,14 +12,16 @@ const delayMaxMs = 5_000;
 const relatedMs = 15_000;
 const rangesMax = 1_000;
 
-/** Subscription to a watch. */
-export interface WatchAttempt {
+interface Watched {
   /** The same object for all subscriptions to one watch. */
   readonly spec: WatchSpec;
   readonly startRevision: number | undefined;
+}
+
+/** Subscription that follows a failed one. */
+export interface Repeat {
   readonly startedAt: number;
-  /** Failure that this attempt repeats. */
-  readonly previous: Failure | undefined;
+  readonly previous: Failure;
 }
 
 interface Failure {
@@ -40,17 +42,17 @@ export class RepeatedFailures {
     this.#runtime = runtime;
   }
 
-  begin(spec: WatchSpec, startRevision: number | undefined): WatchAttempt {
-    const startedAt = this.#runtime.monotonic();
-    return { spec, startRevision, startedAt, previous: this.#ofWatch.get(spec) ?? this.#failureOfTwin(spec, startRevision) };
+  /** Called at each subscription. */
+  repeatOf({ spec, startRevision }: Watched): Repeat | undefined {
+    const previous = this.#ofWatch.get(spec) ?? this.#failureOfTwin(spec, startRevision);
+    return previous && { startedAt: this.#runtime.monotonic(), previous };
   }
 
   /** Returns the time for which the error is to be held back, in milliseconds. */
-  fail(attempt: WatchAttempt, err: ConclaveError): number {
+  fail({ spec, startRevision }: Watched, repeat: Repeat | undefined, err: ConclaveError): number {
     if (err.code === 'client-closed') return 0;
-    const { spec, startRevision, startedAt } = attempt;
     const now = this.#runtime.monotonic();
-    const previous = now - startedAt < relatedMs ? attempt.previous : undefined;
+    const previous = repeat !== undefined && now - repeat.startedAt < relatedMs ? repeat.previous : undefined;
     const count = (previous?.count ?? 0) + 1;
     const backoff = previous?.backoff ?? new Backoff(this.#runtime, delayInitialMs, delayMaxMs);
     const delayMs = count > toleratedFailures ? backoff.next() : 0;

@@ -288,13 +288,19 @@ export class WatchStream {
     this.#owner?.onStanding(watcher);
   }
 
+  /** Yields the watches whose creation the server has answered. */
+  *#confirmed(): Iterable<Watcher> {
+    const pending = new Set([...this.#unanswered, ...this.#unsent]);
+    for (const watcher of this.#watchers.keys()) if (!pending.has(watcher)) yield watcher;
+  }
+
   #onProgress({ header }: WatchResponse): void {
     const revision = header?.revision ?? 0;
     const { timeline } = this.#engine;
     const { endpoint } = this.#stream;
     // A watch must not get ahead of the timeline, or it would skip events after an unnoticed restore.
     if (this.#quiet?.isTrusted === true && endpoint !== undefined) timeline.observe(header, endpoint, timeline.seen, 'any');
-    this.#quiet?.onAnswer(revision, this.#watchers.keys());
+    this.#quiet?.onAnswer(revision, this.#confirmed());
     const [first] = this.#watchers.keys();
     if (revision < this.#expectedProgress && endpoint !== undefined) timeline.doubt(endpoint, () => first?.key);
     for (const watcher of this.#watchers.keys()) watcher.catchUp();
