@@ -68,6 +68,8 @@ onEveryTarget('conclave', (target) => {
   test('deposes a leader', async () => {
     const led = await campaign(await processOn(target), 'mailer', { value: 'web-3' });
     expect(await output('leaders')).toMatch(/mailer +web-3 +0/);
+    await expect.poll(() => output('leaders mailer'), patiently).toContain('cart on web-3, pid 41');
+    await refused('leaders depose mailer', 7, 'cart on web-3, pid 41');
     await refused('locks mailer', 3, 'is an election');
     await output('leaders depose mailer --yes');
     await expect.poll(() => led.signal.aborted, patiently).toBe(true);

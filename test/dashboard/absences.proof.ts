@@ -1,5 +1,5 @@
-// Shows a service, a job and a group that have died, and forgets them. Shows a lock whose holder may hang.
-import { lock, schedule } from '@conclave/recipes';
+// Shows a service, a job, a group and an election that have died, and forgets them. Shows a lock whose holder may hang.
+import { lead, lock, schedule } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
@@ -8,7 +8,7 @@ import { expect, test } from 'vitest';
 import { launchBrowser, openTab, serveDashboard, show, violationsOf } from './browser.ts';
 
 const name = '<b>cart';
-const screens = { services: 'service', jobs: 'job', shards: 'shards' };
+const screens = { services: 'service', jobs: 'job', shards: 'shards', leaders: 'election' };
 
 test('shows what has died, forgets it by keyboard, and offers that only to those who may write', async () => {
   await using browser = await launchBrowser();
@@ -49,7 +49,7 @@ test('shows what has died, forgets it by keyboard, and offers that only to those
     await page.getByText(`${name} was forgotten.`).waitFor();
   }
   const { changes } = await operations(client).changes.list({ recordedOnly: true });
-  expect(changes.map(({ subject }) => subject)).toEqual([`shards/${name}`, name, `service/${name}`]);
+  expect(changes.map(({ subject }) => subject)).toEqual([`election/${name}`, `shards/${name}`, name, `service/${name}`]);
   expect(tab.faults).toEqual([]);
 });
 
@@ -73,5 +73,26 @@ test('leads from the overview to a lock for which a process has waited long', as
   await page.getByRole('heading', { name, exact: true }).waitFor();
   await page.getByText('If the holder hangs').waitFor();
   expect(await violationsOf(page)).toEqual([]);
+  expect(tab.faults).toEqual([]);
+});
+
+test('leads from the overview to an election that has lost a candidate, and names the process of its leader', async () => {
+  await using browser = await launchBrowser();
+  await using server = await startServer();
+  await using client = await connect({
+    endpoints: 'memory',
+    transport: server.transport,
+    identity: { application: 'shop', host: 'vm', pid: 7 },
+  });
+  void lead(client, name, { value: 'vm' }, ({ signal }) => new Promise((resolve) => signal.addEventListener('abort', () => resolve())));
+  await using served = await serveDashboard(client, { readOnly: false });
+  await using tab = await openTab(browser, served.link);
+  const { page } = tab;
+  await page.getByRole('heading', { name: 'All is well' }).waitFor();
+  await client.put(`conclave/presence/1/election/${name}/ledger/starts/1-lead`, JSON.stringify({ at: new Date() }));
+  await page.getByRole('heading', { name: 'No findings, but some processes have died' }).waitFor();
+  await page.getByRole('link', { name: `The election ${name} has lost 1 of 2 candidates` }).click();
+  await page.getByRole('button', { name: /^Depose/ }).click();
+  await page.getByText('This ends the leadership of vm (shop on vm, pid 7).').waitFor();
   expect(tab.faults).toEqual([]);
 });

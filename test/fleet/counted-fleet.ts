@@ -20,6 +20,8 @@ export interface Counts {
 const nothing: Counts = { requests: 0, bytes: 0, events: 0, eventBytes: 0, renewals: 0 };
 /** Time within which the last consequences of an action have happened. */
 const settleMs = 3_000;
+/** Time within which a process that has joined older ones has looked for a dead predecessor. */
+const sweepMs = 20_000;
 
 /** Processes and their store in virtual time, with counts of what they send and receive. */
 export class CountedFleet implements AsyncDisposable {
@@ -56,7 +58,9 @@ export class CountedFleet implements AsyncDisposable {
   /** Starts `size` processes, one after the other. */
   async each<T>(start: (client: Client, at: number) => Promise<T>): Promise<T[]> {
     const started: T[] = [];
+    const before = this.cluster.runtime.monotonic();
     for (let at = 0; at < this.size; at++) started.push(await start(await this.client(), at));
+    if (this.cluster.runtime.monotonic() - before > settleMs) await this.cluster.advance(sweepMs);
     return started;
   }
 

@@ -237,7 +237,7 @@ const cases: readonly Case[] = [
   {
     name: 'an instance that is replaced, with as many callers as instances',
     whole: 500,
-    requests: 10,
+    requests: 12,
     eventsEach: 3,
     async run(fleet) {
       const start = (client: Client, at: number) => register(client, 'cart', { address: `10.0.0.1:${1_000 + at}`, drainMs: 500 });

@@ -266,7 +266,7 @@ function Pattern({ job: { definition } }: { job: JobInfo }) {
 }
 
 function Next({ job: { pause, nextAt, definition, absence } }: { job: JobRow }) {
-  if (absence !== null) return <Muted>no process</Muted>;
+  if (absence !== null && !absence.isUncertain) return <Muted>no process</Muted>;
   if (pause !== null) return <Muted>paused</Muted>;
   return nextAt === null && definition !== null ? <Muted>never</Muted> : <Time at={nextAt} />;
 }

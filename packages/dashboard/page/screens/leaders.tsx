@@ -1,7 +1,7 @@
 import type { Contender } from '@conclave/recipes/operations';
 import type { Term } from '../../src/observations.ts';
 import type { ElectionRow } from '../../src/views/waitlists.ts';
-import { AbsenceBadge, Forget } from '../absence.tsx';
+import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { call, now, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
 import { FindingsAbout } from '../findings.tsx';
@@ -102,7 +102,9 @@ function One({ name }: { name: string }) {
       <Loaded answer={answer}>
         {({ rows }) => (
           <>
-            {election?.blockedBy ? <Blocked by={election.blockedBy} /> : <FindingsAbout area="leaders" name={name} />}
+            {election?.blockedBy && <Blocked by={election.blockedBy} />}
+            {election?.absence && <AbsenceNotice kind="election" absence={election.absence} />}
+            {election?.leader && <FindingsAbout area="leaders" name={name} />}
             <Card title="Leader and candidates">
               <Table<Contender>
                 label="Leader and candidates"

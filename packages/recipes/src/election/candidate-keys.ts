@@ -1,6 +1,6 @@
 /** Names the processes of candidates in keys beside the election, because the value of a candidate belongs to the program. */
 
-import { type KeyValue, key, type Lease, type Namespace, put, retry } from '@conclave/sdk';
+import { type KeyValue, type Lease, type Namespace, retry } from '@conclave/sdk';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
 import { parseRecord } from '../core/listing.ts';
@@ -29,14 +29,11 @@ export function nameCandidate(
   const own = candidateKey(name, token);
   // Lists then show an unknown process. Older roles lack the permission.
   const ignore = (err: unknown): void => client.runtime.log.debug({ err, key: own }, 'the process of a candidate was not recorded');
-  const naming = client
-    .txn()
-    .if(key(`${name}/${lease.id.toString(16)}`).createRevision.equals(token))
-    .then(put(own, JSON.stringify({ ...processOf(client) }), { lease }));
-  retry(client, { signal: lease.signal }, () => naming.commit()).catch(ignore);
-  return () => {
-    if (lease.state === 'held') client.delete(own).catch(ignore);
-  };
+  const value = JSON.stringify({ ...processOf(client) });
+  // A late copy does no harm, because no other candidate gets this token.
+  const written = retry(client, { signal: lease.signal }, () => client.put(own, value, { lease }));
+  written.catch(ignore);
+  return () => void written.then(() => (lease.state === 'held' ? client.delete(own) : undefined)).catch(ignore);
 }
 
 /** Returns the process of a candidate; null with `identity: false`, and undefined if the candidate has written no key for it. */
