@@ -155,7 +155,8 @@ export interface Ledger {
 /** Returns undefined if all dead processes were replaced, and none of the replacements has died soon. */
 export function lossIn(name: string, { live, dead, summary: stored }: Ledger): Loss | undefined {
   const { since = 0, lost = 0, deaths = [], relapses = [] } = summaryIn(stored) ?? {};
-  const unreplaced = lost && lost - live.filter((kv) => timeOf(startIn(kv)) >= since).length;
+  // In a crash loop the leases of successive processes overlap, so `lost` counts more than ever ran together.
+  const unreplaced = lost === 0 || relapses.length > 0 ? 0 : lost - live.filter((kv) => timeOf(startIn(kv)) >= since).length;
   const missing = Math.max(dead.length, unreplaced);
   if (missing === 0 && relapses.length === 0) return undefined;
   const unnoticed = dead.toSorted(byRevision).slice(-listedMax).map(startIn);

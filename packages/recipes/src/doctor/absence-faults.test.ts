@@ -505,6 +505,17 @@ describe.each([...recipes, election])('the processes of a $kind', ({ start }) =>
     expect(remarksOf(fed.values.at(-1)!)).toEqual([]);
   });
 
+  test('give nothing once a crash loop that was faster than their leases is over', async () => {
+    await using s = await fleetOf(1);
+    for (let restart = 0; restart < 8; restart++) {
+      await s.c.advance(2_000);
+      s.c.crash(s.fleet.shift()!);
+      await s.join();
+    }
+    await s.c.advance(150_000);
+    expect(remarksOf(await s.diagnose())).toEqual([]);
+  });
+
   test('give nothing once a deploy that kills them is over', async () => {
     await using s = await fleetOf(4);
     for (let replaced = 0; replaced < 4; replaced++) {
