@@ -11,7 +11,7 @@ const packageRule = (name, ...allowed) =>
   only(
     `${name}-imports-downwards`,
     `^packages/${name}/src`,
-    [name, ...allowed].map((p) => `^packages/${p}/src`),
+    [name, ...allowed].map((p) => `^packages/${p}/(src|optional)`),
   );
 
 // Inside the server: every folder may import itself and what lies below it.

@@ -113,15 +113,15 @@ onEveryTarget('conclave access', (target) => {
       await using holder = await start(oldUrl, 'old-holder');
       await using instance = await start(oldUrl, 'old-instance');
       await using updated = await start((await run('access rotate post')).stdout, 'updated');
-      await using _own = await lock(updated, 'post/1');
+      await using own = await lock(updated, 'post/1');
       const planOf = async (line: string): Promise<string> => {
         const { stdout, stderr } = await run(`${line} --dry-run`);
         return stdout + stderr;
       };
       expect(await planOf('access rotate post --finish')).toMatch(/No process was seen to log in as post\..*Not seen are/s);
 
-      await using _held = await lock(holder, 'post/2');
-      await using _registered = await register(instance, 'post', { address: 'old-instance:80', drainMs: 0 });
+      await using held = await lock(holder, 'post/2');
+      await register(instance, 'post', { address: 'old-instance:80', drainMs: 0 });
       const earlier = JSON.stringify({ kind: 'lock', application: 'post', host: 'earlier-release', pid: 8 });
       const lease = await updated.lease.grant({ ttlSeconds: 60 });
       await updated.put(`post/3/${lease.id.toString(16)}`, earlier, { lease });
@@ -129,6 +129,8 @@ onEveryTarget('conclave access', (target) => {
       expect(plan).toMatch(/still log in as post,.*old-instance +7.*old-holder +7.*is unknown.*earlier-release +8/s);
       expect(plan).not.toContain('updated');
       expect(await planOf('access remove post')).toContain('updated');
+      await Promise.all([held.release(), own.release()]);
+      expect((await run('access rotate post --finish --yes')).stderr).toMatch(/need a working URL.*old-instance +7/s);
     });
 
     test('asks before it replaces a file, and adds no user without a yes', async () => {

@@ -35,6 +35,7 @@ test.each<[string, readonly string[], RegExp]>([
   ['config set cart login hunter2 --secret --dry-run', [], /login: \(none\) → \(secret\)/],
   ['config set cart db {"password":"hunter2"} --dry-run', ['config set cart db {"host":"a","password":"hunter2"}'], /deletes db.host\./],
   ['config history cart', [...db, 'config set cart db {"pool":2}'], /db.host: main → \(none\).*"pool":2/],
+  ['config history cart', [...db, 'config unset cart db.password'], /db.password: \(secret\) → \(none\)/],
   ['config history cart', [`config set cart a ${long}1`, `config set cart a ${long}2`], /x1 → …x+2/],
   ['config undo cart', [`config set cart a {"b":"${long}","c":1}`, `config set cart a {"b":"${long}"}`], /c \(none\) → 1/],
   ['flags history shop', [flag, 'flags set shop dark --when country=at,br --yes'], /country is "at".* → .*one of "at", "br"/],

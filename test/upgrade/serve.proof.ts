@@ -23,7 +23,7 @@ async function workAs(url: string): Promise<bigint> {
   await (await campaign(client, 'cart/leader', { ttlSeconds: 60 })).resign();
   await shards(client, 'cart/tenants', 1, { ttlSeconds: 60 }, ({ signal }) => new Promise((end) => signal.addEventListener('abort', end)));
   await new Promise((ran, failed) => void schedule(client, 'cart/report', '* * * * * *', { ttlSeconds: 60 }, ran).catch(failed));
-  const token = await lock(client, 'cart/7', { ttlSeconds: 60 }, (held) => held.token);
+  const token = await lock(client, 'cart/7', { ttlSeconds: 60 }, async (held) => held.token);
   await client.drain();
   expect(warnings.all).toEqual([]);
   return token;

@@ -215,6 +215,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   const services = new ServiceOperations(operator);
   const parts = {
     cluster: new ClusterOperations(client, isClient(whole) ? whole : undefined, asksServe),
+    access: new AccessOperations(client, isClient(whole) ? whole : undefined),
     locks: new LockOperations(operator),
     semaphores: new SemaphoreOperations(operator),
     leaders: new LeaderOperations(operator),
@@ -245,8 +246,7 @@ export function operations(client: Namespace, options: OperationsOptions = {}): 
   };
   const doctor = new DoctorOperations(client, parts);
   const apps = new AppOperations(client, doctor, parts.changes);
-  const access = new AccessOperations(client, isClient(whole) ? whole : undefined, (request) => doctor.survey(request));
-  return { ...parts, access, doctor, apps, names: new NameOperations(client, apps) };
+  return { ...parts, doctor, apps, names: new NameOperations(client, apps) };
 }
 
 function isClient(given: Namespace): given is Client {

@@ -26,7 +26,7 @@ export function objectionToNamespace(where: string | ConnectOptions, { namespace
   const shown = JSON.stringify(namespace).replace(/(?! )[\s\p{Cf}]/gu, (one) => `\\u{${one.codePointAt(0)?.toString(16)}}`);
   return (
     `the namespace ${shown} has a stray line end, space or similar character, so this client shares no keys and no locks with clients ` +
-    `that lack it. Remove it, after moving any keys stored there. To keep it, ${path === undefined ? 'pass the namespace as bytes' : 'percent-encode it in the URL'}`
+    `that lack it. Remove it, after moving any keys stored there. To keep it, ${path === undefined ? 'pass the namespace as bytes, or percent-encoded in a URL' : 'percent-encode it in the URL'}`
   );
 }
 

@@ -199,7 +199,7 @@ async function explainNamesake({ name, role }: Access, cli: Context): Promise<vo
 
 /** Asks before users are removed, and shows the processes that still log in as them. */
 async function confirmRemoval(cli: Context, plan: View, { access, users }: { access: Access; users: readonly string[] }): Promise<boolean> {
-  const seen = await (await cli.operations()).access.processes(cli.request);
+  const seen = await (await cli.operations()).apps.processes(cli.request);
   const processes = seen.processes.filter(({ user }) => user !== undefined && users.includes(user));
   const unknown = seen.processes.filter(({ user }) => user === undefined);
   const tableOf = (some: typeof processes): View => [
@@ -224,8 +224,10 @@ async function confirmRemoval(cli: Context, plan: View, { access, users }: { acc
     seen.unread.length > 0 && `These areas could not be read: ${seen.unread.join(', ')}.`,
   ];
   const isAgreed = await cli.confirm('Remove it?', view, { access, processes, unknownProcesses: unknown });
-  if (isAgreed && processes.length > 0)
-    cli.terminal.warn(`the login ${login} is still in use, for example on ${processes[0]?.host}: deploy a working URL`);
+  if (isAgreed && cli.options.yes === true && processes.length > 0) {
+    cli.terminal.warn(`these processes still log in as ${login}, and need a working URL`);
+    cli.terminal.say(tableOf(processes));
+  }
   return isAgreed;
 }
 

@@ -389,7 +389,12 @@ async function showDryRun(input: Edit, { target, value }: { target: Target; valu
   const plan = [
     value === undefined ? `This removes ${path} from ${target.subject}.` : `This sets ${path} in ${target.subject}.`,
     previewLines(path, shown),
-    other && line(`The layer ${other.layer} has `, settingValue(other), other === now?.origins[0] ? ', which applies now.' : '.'),
+    other &&
+      line(
+        other.layer === 'schema' ? "The schema's default is " : `The layer ${other.layer} has `,
+        settingValue(other),
+        other === now?.origins[0] ? ', which applies now.' : '.',
+      ),
     now?.trial && `It ends the trial ${now.trial.id}.`,
     verdict,
   ];

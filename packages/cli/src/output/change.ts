@@ -57,12 +57,12 @@ export function changeDetails(change: Change): View {
       ['Reason', change.reason],
       ['Process', processName(change.process)],
     ]),
-    change.edits.map(({ name, old, value, hidden }) => [
+    change.edits.map(({ name, old, value, hidden, isDeleted }) => [
       '',
       tinted('strong', name),
       hidden === null
         ? details([!isTrialEnd(change) && ['  Before', shown(old)], [isTrialEnd(change) ? '  Tried' : '  After', shown(value)]])
-        : `  The values are hidden (${hidden}).`,
+        : `  ${isDeleted ? 'It was deleted. ' : ''}The values are hidden (${hidden}).`,
     ]),
   ];
 }

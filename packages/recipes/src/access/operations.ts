@@ -1,15 +1,12 @@
 import { randomBytes } from 'node:crypto';
 import { type Client, ConclaveError, isConclaveError, type Namespace, type Permission, prefix, type RequestOptions } from '@conclave/sdk';
-import { Fleet } from '../apps/fleet.ts';
 import { hasLoneSurrogate, nearest } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
-import type { ProcessInfo } from '../core/identity.ts';
 import type { KeyNeed } from '../core/key-needs.ts';
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { OperationTable, readTable } from '../core/operator.ts';
 import { aBoolean, type CallOptions, oneOf, requestOf, rule } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
-import type { Survey } from '../doctor/survey.ts';
 import { type AccessKind, describeRole, needsOf } from './role.ts';
 import { scopeOf } from './scope.ts';
 
@@ -100,13 +97,11 @@ const addTable = new OperationTable<AccessOptions>('access.add', {
 export class AccessOperations {
   readonly #namespace: Namespace;
   readonly #whole: Client | undefined;
-  readonly #survey: (options: CallOptions) => Promise<Survey>;
 
   /** @internal */
-  constructor(namespace: Namespace, client: Client | undefined, survey: (options: CallOptions) => Promise<Survey>) {
+  constructor(namespace: Namespace, client: Client | undefined) {
     this.#namespace = namespace;
     this.#whole = client;
-    this.#survey = survey;
   }
 
   /** Returns the services and people that `add` has given access to this namespace. */
@@ -180,19 +175,6 @@ export class AccessOperations {
     const taken = await this.#removeUnfinishedUser(access, await this.#client.users.list(request), request);
     const password = await this.#newPassword(request);
     return { ...(await this.#addUser(access, { taken, password }, request)), granted: [], revoked: [] };
-  }
-
-  /**
-   * Returns the running processes that have a record in this namespace, and the areas that could not be read. For the command `conclave`.
-   *
-   * @hidden
-   */
-  async processes(options: CallOptions = {}): Promise<{ readonly processes: readonly ProcessInfo[]; readonly unread: readonly string[] }> {
-    const survey = await this.#survey(readTable.check(options));
-    return {
-      processes: [...new Fleet(survey).apps.values()].flatMap((app) => [...app.processes.values()].map(({ identity }) => identity)),
-      unread: [...survey.areas].flatMap(([area, { gap }]) => (gap === undefined || area === 'cluster' ? [] : area)),
-    };
   }
 
   /** Deletes all users but the newest, whose clients are refused from then on. Returns what is left. */

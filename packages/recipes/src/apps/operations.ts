@@ -2,6 +2,7 @@ import { ConclaveError, type Feed, isConclaveError, type Namespace, onAbort } fr
 import { toName } from '../core/arguments.ts';
 import type { ChangeOperations } from '../core/change-operations.ts';
 import type { Change, ChangeKind, ChangeList } from '../core/history.ts';
+import type { ProcessInfo } from '../core/identity.ts';
 import { type ListingSource, liveListing } from '../core/listing.ts';
 import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
 import { OperationTable, readTable } from '../core/operator.ts';
@@ -121,6 +122,19 @@ export class AppOperations {
       const survey = await this.#doctor.followSurvey(feed);
       return async () => detailsOf(validName, survey(), journal);
     });
+  }
+
+  /**
+   * Returns the running processes that have a record in this namespace, and the areas that could not be read. For the command `conclave`.
+   *
+   * @hidden
+   */
+  async processes(options: CallOptions = {}): Promise<{ readonly processes: readonly ProcessInfo[]; readonly unread: readonly string[] }> {
+    const survey = await this.#doctor.survey(readTable.check(options));
+    return {
+      processes: [...new Fleet(survey).apps.values()].flatMap((app) => [...app.processes.values()].map(({ identity }) => identity)),
+      unread: [...survey.areas].flatMap(([area, { gap }]) => (gap === undefined || unrelated.has(area) ? [] : area)),
+    };
   }
 
   /** Starts again after an error, because the rest of the answer goes on without the changes. */

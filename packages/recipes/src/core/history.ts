@@ -310,6 +310,7 @@ function summarized(edit: ChangeEdit, source: ChangeSource, isReversible: boolea
   if (edit.summary !== undefined && hidden === null) return edit;
   const summary = source.summarize?.(edit);
   if (summary === undefined) return edit;
+  if (edit.isDeleted) return { ...edit, summary: '(secret) → (none)', ...(isReversible && { undoSummary: '(none) → (secret)' }) };
   if (hidden !== null) return { ...edit, summary: `(${hidden})`, ...(isReversible && { undoSummary: `(${hidden})` }) };
   const undoSummary = isReversible ? source.summarize?.({ key, old: value, value: old }) : undefined;
   return { ...edit, summary, ...(undoSummary !== undefined && { undoSummary }) };

@@ -40,6 +40,8 @@ export interface Edit {
   readonly value: string | null;
   /** Reason why the values are not shown. */
   readonly hidden: 'secret' | 'too-large' | null;
+  /** Set if a secret was deleted. Missing in the entries of releases up to 0.3.0. */
+  readonly isDeleted?: true;
 }
 
 export interface JournalEntry {
@@ -94,7 +96,8 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
   const made = [...writes].flatMap(([key, value]): object[] => {
     const old = now.keys.get(key)?.value;
     if (old === value || isEdit?.(key) === false) return [];
-    return [old, value].some((text) => text !== undefined && isSecret?.(key, text)) ? [{ key, hidden: 'secret' }] : [{ key, old, value }];
+    if (![old, value].some((text) => text !== undefined && isSecret?.(key, text))) return [{ key, old, value }];
+    return [{ key, hidden: 'secret', ...(value === undefined && { isDeleted: true }) }];
   });
   const edits = attempted ?? made;
   if (edits.length === 0) return new Map();
@@ -138,7 +141,7 @@ export function readEntry(kv: KeyValue, problems: Problem[]): JournalEntry | und
     const edits = stored['edits'].map((edit: Partial<Edit> | null): Edit => {
       if (typeof edit?.key !== 'string') throw new TypeError('an edit in the journal needs a key');
       const hidden = edit.hidden === 'secret' || edit.hidden === 'too-large' ? edit.hidden : null;
-      return { key: edit.key, old: text(edit.old), value: text(edit.value), hidden };
+      return { key: edit.key, old: text(edit.old), value: text(edit.value), hidden, ...(edit.isDeleted === true && { isDeleted: true }) };
     });
     const scope = kv.key.slice(journalRoot.length, kv.key.lastIndexOf('/'));
     return {
