@@ -221,6 +221,7 @@ export class TrialRunner {
         await this.#soak(lease);
         // If all have closed since, nobody has had the value for the whole time.
         this.#isSoaked = soaking.some((id) => this.#participants.has(id));
+        if (!this.#isSoaked) extensionsLeft--;
       }
       for (; extensionsLeft > 0 && isInDoubt(); extensionsLeft--) await this.#soak(lease);
       if (isInDoubt() && this.#closings.isHarmLikely) this.#failForClosings();
