@@ -29,7 +29,7 @@ const healthTones: Readonly<Record<AppHealth, Tone>> = {
 
 export const apps: Command<{ name?: string }> = {
   name: 'apps',
-  summary: 'Show the applications, and what each runs, holds and suffers from',
+  summary: 'List the applications with their processes, locks and problems',
   details: [
     'A process belongs to the application of its identity: by default OTEL_SERVICE_NAME, else the name of its npm package. A process that has only the name of its script belongs to the service that it registers, or whose settings it loads.',
     'The health is that of the worst finding of "conclave doctor" that concerns the application. It is unknown if there is none, but a part of the store is hidden. The exit code does not depend on it.',

@@ -12,7 +12,7 @@ const levelTones = { critical: 'bad', warning: 'warn', notice: 'dim' } as const;
 
 export const doctor: Command = {
   name: 'doctor',
-  summary: 'Find what is wrong with the cluster and the recipes, and how to cure it',
+  summary: 'Find what is wrong with the cluster and the recipes, and how to fix it',
   details: [
     'It looks for members that are down or behind, a missing leader, alarms, a quota that is near, history that is never compacted, certificates near their end, machines of conclave serve that wait or have stopped, backups that fail or are late, only two voters under serve, possible deadlocks, blocked locks and elections, barriers and latches that lack a participant, shards that cannot move or whose lists differ, full counters, overdrawn rate limits, overdue and failing jobs, trouble in queues, services without a healthy instance, elections without a leader, crash loops, refused settings and invalid flags. It changes nothing. A wait of five minutes for a lock, a semaphore or a barrier may be healthy, so it is a notice, which does not change the exit code. So is the loss of only some processes.',
     `It exits with 0 if every check has passed, ${exitCodes.warning.code} for warnings, ${exitCodes.critical.code} for a critical finding, and ${exitCodes.incomplete.code} if it found nothing but had to skip a check. If no member answers, it prints the cure and exits with ${exitCodes.unavailable.code}. If a service, a job, shards or an election have lost processes, it looks again for 3 s.`,

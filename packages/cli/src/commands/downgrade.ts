@@ -9,7 +9,7 @@ const nextStep =
 
 export const downgrade: Command<{ version?: string; cancel?: boolean }> = {
   name: 'downgrade',
-  summary: 'Prepare the cluster for the release before, or cancel that',
+  summary: 'Prepare the cluster for a downgrade, or cancel one',
   details: [
     'Take a backup first. For conclave-server, 3.6 stands for its releases without TLS and users, and 3.7.0-format1 for those of data format 1. etcd 3.4 has no downgrade.',
   ],

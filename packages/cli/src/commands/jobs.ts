@@ -66,7 +66,7 @@ const resume: Command<{ name: string }> = {
 
 const remove: Command<{ name: string }> = {
   name: 'remove',
-  summary: 'Delete a job that no process has any more',
+  summary: 'Delete a job that no process schedules any more',
   details: ['This cannot be undone. A process that still has the job goes on without the pause, and stores the job again.'],
   examples: [['Clear away a job that is overdue for good', 'conclave jobs remove old-report']],
   ...named,

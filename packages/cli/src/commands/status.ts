@@ -15,7 +15,7 @@ const verdicts = {
 
 export const status: Command = {
   name: 'status',
-  summary: 'Show whether the cluster is well, and the state of each member',
+  summary: 'Show the health of the cluster and of each member',
   details: [
     'It asks every member, and answers without a leader too. A member has 1.5s to answer, unless --timeout is given.',
     'For conclave serve it also shows the latest backup, and what each machine is doing. With --secret-file it does so even if no member answers.',
