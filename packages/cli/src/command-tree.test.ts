@@ -1,4 +1,5 @@
 import { EventEmitter } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { PassThrough } from 'node:stream';
 import { expect, test } from 'vitest';
@@ -75,12 +76,13 @@ function tableOf(title: string, rows: readonly (readonly [string, string])[], co
   ].join('\n');
 }
 
-// `npx vitest run packages/cli/src/command-tree.test.ts -u` writes the page.
+// `npx vitest run packages/cli/src/command-tree.test.ts -u` writes the page from "Exit codes" on.
 test('docs/reference/command.md has all commands, options and exit codes', async () => {
   const codes = Object.values(exitCodes).toSorted((one, other) => one.code - other.code);
+  const file = resolve('docs', 'reference', 'command.md');
+  const [introduction] = readFileSync(file, 'utf8').split('\n\n## Exit codes');
   const page = [
-    '# The command `conclave`',
-    'This page is generated from the command, whose `--help` also has examples. The [guide](../guides/command.md) explains how to connect.',
+    introduction,
     '## Exit codes',
     tableOf(
       'code',
@@ -94,5 +96,5 @@ test('docs/reference/command.md has all commands, options and exit codes', async
       ...commands.flatMap((command) => withVerbs(command, ['conclave', command.name])).map(([command, path]) => markdownOf(command, path)),
     ]),
   ];
-  await expect(`${page.join('\n\n')}\n`).toMatchFileSnapshot(resolve('docs', 'reference', 'command.md'));
+  await expect(`${page.join('\n\n')}\n`).toMatchFileSnapshot(file);
 });
