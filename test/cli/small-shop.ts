@@ -34,13 +34,13 @@ export async function cartSettings(client: Client) {
   return settings;
 }
 
-/** Starts everything that the guides of the main recipes name. */
-export async function openShop(target: StartedTarget): Promise<void> {
+/** Starts everything that the guides of the main recipes name. The names of the lock, election and job begin with `prefix`. */
+export async function openShop(target: StartedTarget, prefix = ''): Promise<void> {
   const client = await processOn(target);
   await Promise.all([
-    lock(client, 'accounts/42'),
-    campaign(client, 'mailer', { value: 'web-3' }),
-    schedule(client, 'nightly', '0 3 1 1 *', () => {}),
+    lock(client, `${prefix}accounts/42`),
+    campaign(client, `${prefix}mailer`, { value: 'web-3' }),
+    schedule(client, `${prefix}nightly`, '0 3 1 1 *', () => {}),
     ...['cart-1', 'cart-2'].map((id, at) => register(client, 'cart', { id, address: `127.0.0.1:${8001 + at}` })),
     cartSettings(client),
     operations(client).flags.set('shop', 'new-checkout', rollout({ percent: 10 })),
