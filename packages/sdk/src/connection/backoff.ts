@@ -1,6 +1,6 @@
 import type { Runtime } from '@conclave/wire';
 import type { IBackoff } from 'cockatiel';
-// The package's main entry loads 25 more files.
+// The main entry would add almost half to the CPU time of a process that loads the SDK. deep-imports.test.ts guards the paths.
 import { ExponentialBackoff } from 'cockatiel/dist/backoff/ExponentialBackoff.js';
 import { noJitterGenerator } from 'cockatiel/dist/backoff/ExponentialBackoffGenerators.js';
 
