@@ -6,6 +6,7 @@ import type { Mutant } from './mutant.ts';
 import { queueMutants } from './queue-mutants.ts';
 import { raftMutants } from './raft-mutants.ts';
 import { rateLimitMutants } from './rate-limit-mutants.ts';
+import { sdkMutants } from './sdk-mutants.ts';
 import { serveMutants } from './serve-mutants.ts';
 import { serverMutants } from './server-mutants.ts';
 import { shardsMutants } from './shards-mutants.ts';
@@ -23,4 +24,5 @@ export const mutants: readonly Mutant[] = [
   ...queueMutants,
   ...serveMutants,
   ...trialMutants,
+  ...sdkMutants,
 ];

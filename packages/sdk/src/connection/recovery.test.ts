@@ -56,3 +56,11 @@ test('the wait also ends in a process that always lags', async () => {
   for (let turn = 0; turn < 60; turn++) await lag();
   expect(recovery.isUnderWay).toBe(false);
 });
+
+test('a second outage cancels the wait of the first, so that leases are renewed first again', async () => {
+  const { time, recovery } = await renewed();
+  recovery.onOutage();
+  await time.advance(10_000);
+  recovery.onConnected();
+  expect(recovery.isHoldingBack).toBe(true);
+});

@@ -519,3 +519,15 @@ describe('a lease among three members', () => {
     expect(lease.state).toBe('held');
   });
 });
+
+test('a restore ends the leases that the store lacks at once, and keeps the others', async () => {
+  const { client, runtime, script, server, lease } = await holding(3_600);
+  const restored = await runtime.run(client.lease.grant({ ttlSeconds: 3_600 }));
+  await runtime.run(client.put('k', 'before'));
+  server.expiresAt.delete(lease.id);
+  script.onCall = (call) => call.reply(PutResponse.encode({ header: { revision: 2 } }));
+  await runtime.run(client.put('k', 'after'));
+  await runtime.advance(100);
+  expect(lease.state).toBe('lost');
+  expect(restored.state).toBe('held');
+});

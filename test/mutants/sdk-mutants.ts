@@ -1,0 +1,115 @@
+import type { Mutant } from './mutant.ts';
+
+/** Bugs in the SDK's leases, sessions, watches, views, retries and recovery. */
+export const sdkMutants: readonly Mutant[] = [
+  {
+    name: 'sdk-lease-timed-from-the-response',
+    origin: 'planted: the TTL counts from the response to a renewal, so the holder outlives its lease at the server',
+    edits: [
+      {
+        file: 'packages/sdk/src/lease/lease-keeper.ts',
+        find: 'lease.prove(sentAt, ttlSeconds);',
+        replace: 'lease.prove({ monotonic: this.#engine.runtime.monotonic(), boot: this.#engine.runtime.boot() }, ttlSeconds);',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/lease/lease.test.ts', test: 'reports the loss in time when responses are slow' }],
+  },
+  {
+    name: 'sdk-lease-unchecked-after-restore',
+    origin: 'planted: a lease that a restored store lacks counts as held until its next renewal',
+    edits: [
+      {
+        file: 'packages/sdk/src/lease/lease-keeper.ts',
+        find: 'for (const kept of this.#all()) if (!this.#refused.has(kept)) this.#renew(kept);',
+        replace: '',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/lease/lease.test.ts', test: 'a restore ends the leases that the store lacks' }],
+  },
+  {
+    name: 'sdk-session-claimed-twice',
+    origin: 'planted: a second successor takes a session that another has claimed',
+    edits: [
+      { file: 'packages/sdk/src/session/session-mark.ts', find: 'if (!from.includes(kv.value)) throw claimed(this.#lease);', replace: '' },
+    ],
+    finders: [{ file: 'packages/sdk/src/session/session-mark.test.ts', test: 'neither claimed again nor taken back' }],
+  },
+  {
+    name: 'sdk-session-overwrites-new-owner',
+    origin: 'planted: a session replaces its key although another client has taken it since the read',
+    edits: [
+      {
+        file: 'packages/sdk/src/session/held-key.ts',
+        find: '.if(...guards, keyOf(this.keyBytes).modRevision.equals(kv.modRevision))\n      .then(asHeld)',
+        replace: '.if(...guards)\n      .then(asHeld)',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/session/session.test.ts', test: 'replacing a key of an earlier lease' }],
+  },
+  {
+    name: 'sdk-watch-resumes-from-the-header',
+    origin: 'planted: a watch that is catching up takes the revision of the store for its position, and skips events',
+    edits: [
+      {
+        file: 'packages/sdk/src/watch/watcher.ts',
+        find: 'this.#next = modRevisionOf(last) + 1;',
+        replace: 'this.#next = Math.max(modRevisionOf(last), this.#storeAt) + 1;',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/watch/watch.test.ts', test: 'not after the revision in a header' }],
+  },
+  {
+    name: 'sdk-watch-keeps-old-fragments',
+    origin: 'planted: the fragments from a broken stream are kept, so their events are delivered twice',
+    edits: [
+      { file: 'packages/sdk/src/watch/watcher.ts', find: 'this.#held = undefined;\n    this.#storeAt = 0;', replace: 'this.#storeAt = 0;' },
+    ],
+    finders: [{ file: 'packages/sdk/src/watch/watch.test.ts', test: 'requests a partially received batch again' }],
+  },
+  {
+    name: 'sdk-view-shows-half-a-transaction',
+    origin: 'planted: a view of several ranges advances with the fastest of them',
+    edits: [
+      { file: 'packages/sdk/src/view/view-follower.ts', find: 'Math.min(...this.#parts.map(', replace: 'Math.max(...this.#parts.map(' },
+    ],
+    finders: [{ file: 'packages/sdk/src/view/view.test.ts', test: 'only when the others have reached the same revision' }],
+  },
+  {
+    name: 'sdk-view-overlooks-a-deletion',
+    origin: 'planted: a view counts as up to date if no key was modified, although one was deleted',
+    edits: [{ file: 'packages/sdk/src/view/progress-proof.ts', find: ' || found.count !== count', replace: '' }],
+    finders: [{ file: 'packages/sdk/src/view/view.test.ts', test: 'wait for the deletion if a key is missing' }],
+  },
+  {
+    name: 'sdk-retry-renews-the-deadline',
+    origin: 'planted: each attempt gets the whole deadline instead of the time that is left',
+    edits: [{ file: 'packages/sdk/src/connection/retry.ts', find: '? undefined : leftMs', replace: '? undefined : deadlineMs' }],
+    finders: [{ file: 'packages/sdk/src/connection/retry.test.ts', test: 'tells each attempt the time left' }],
+  },
+  {
+    name: 'sdk-retry-forgets-unknown-outcome',
+    origin: 'planted: a call that is cancelled during the backoff reports a write of unknown outcome as not applied',
+    edits: [
+      { file: 'packages/sdk/src/connection/retry.ts', find: 'isConclaveError(error) ? error.outcome : undefined', replace: 'undefined' },
+    ],
+    finders: [{ file: 'packages/sdk/src/connection/retry.test.ts', test: 'with the outcome of the last attempt' }],
+  },
+  {
+    name: 'sdk-recovery-without-jitter',
+    origin: 'planted: all clients of a fleet resume their work at the same moment after an outage',
+    edits: [{ file: 'packages/sdk/src/connection/recovery.ts', find: 'this.#runtime.random() * (Math.min(', replace: '(Math.min(' }],
+    finders: [{ file: 'packages/sdk/src/connection/recovery.test.ts', test: 'goes on after the random wait' }],
+  },
+  {
+    name: 'sdk-recovery-ends-in-second-outage',
+    origin: 'planted: the timer of the previous recovery ends the next one, so leases are no longer renewed first',
+    edits: [
+      {
+        file: 'packages/sdk/src/connection/recovery.ts',
+        find: "this.#timer?.cancel();\n    this.#stage = 'outage';",
+        replace: "this.#stage = 'outage';",
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/connection/recovery.test.ts', test: 'a second outage cancels the wait' }],
+  },
+];
