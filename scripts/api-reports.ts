@@ -66,11 +66,37 @@ function reportOf(entryPoint: EntryPoint): string {
   return readFileSync(join(scratch, 'temp', basename(entryPoint.report)), 'utf8');
 }
 
+/** Finds the classes that no entry point of the package exports. Base classes of exported ones are public through their members. */
+function internalClassesOf(text: string, packageText: string): readonly string[] {
+  const names = text.match(/(?<=^(abstract )?class )\w+/gm) ?? [];
+  return names.filter((name) => !new RegExp(`^export (abstract )?class (.* extends )?${name}\\b`, 'm').test(packageText));
+}
+
+/** Finds the types that only protected members and constructors name, and that the package does not export. */
+function internalTypesOf(text: string, packageText: string): readonly string[] {
+  const names = text.match(/(?<=^(interface|type) )\w+/gm) ?? [];
+  return names.filter((name) => {
+    const uses = packageText.match(new RegExp(`^(?!(interface|type) ${name}\\b).*\\b${name}\\b`, 'gm')) ?? [];
+    return uses.length > 0 && uses.every((line) => /^ +(protected |constructor\()/.test(line));
+  });
+}
+
 mkdirSync(scratch, { recursive: true });
+const reports = entryPoints.map((entryPoint) => ({ ...entryPoint, text: reportOf(entryPoint) }));
+
+const leaks = reports.flatMap(({ packageDir, report, text }) => {
+  const packageText = reports.flatMap((other) => (other.packageDir === packageDir ? [other.text] : [])).join('\n');
+  return [...internalClassesOf(text, packageText), ...internalTypesOf(text, packageText)].map((name) => `${report}: ${name}`);
+});
+if (leaks.length > 0) {
+  console.error(
+    `The public types name these internals:\n${leaks.join('\n')}\nTag the members that name them with @internal, or export them.`,
+  );
+  process.exitCode = 1;
+}
+
 const stale: string[] = [];
-for (const entryPoint of entryPoints) {
-  const { report } = entryPoint;
-  const text = reportOf(entryPoint);
+for (const { report, text } of reports) {
   if (existsSync(report) && readFileSync(report, 'utf8').replaceAll('\r\n', '\n') === text) continue;
   stale.push(report);
   if (isCheck) continue;

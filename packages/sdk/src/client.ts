@@ -90,6 +90,7 @@ class NamespaceView implements Namespace {
   readonly #kv: KvClient;
   #context: ClientContext | undefined;
 
+  /** @internal */
   constructor(core: Core, prefix: KeyPrefix) {
     this.#core = core;
     this.#prefix = prefix;

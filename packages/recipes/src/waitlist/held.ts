@@ -38,6 +38,7 @@ export class Held implements AsyncDisposable {
   readonly name: string;
   /** Key that holds the place: `<name>/<lease id in hex>`. With several names, the key of the first. */
   declare readonly key: string;
+  /** @internal */
   protected readonly place: Place;
   /** Created on first use, like the error of a release, because each costs as much as a request. */
   #controller: AbortController | undefined;

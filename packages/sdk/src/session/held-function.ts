@@ -50,6 +50,7 @@ export class HeldFunction extends Hold {
     this.#establish = establish;
   }
 
+  /** @internal */
   protected async establish({ lease, guards }: SessionLease): Promise<HoldState> {
     lease.assertHeld();
     const controller = new AbortController();
@@ -81,6 +82,7 @@ export class HeldFunction extends Hold {
     return { state: 'held' };
   }
 
+  /** @internal */
   protected async remove(): Promise<boolean> {
     try {
       warnIfObservable(this.host.engine.runtime.log, `the cleanup of ${this.#subject}`, await this.#takeAway?.());

@@ -119,6 +119,7 @@ export class HeldKey extends Hold {
     this.wake('asked');
   }
 
+  /** @internal */
   protected async establish(sessionLease: SessionLease): Promise<HoldState> {
     for (;;) {
       const nth = this.#nth;
@@ -141,6 +142,7 @@ export class HeldKey extends Hold {
     }
   }
 
+  /** @internal */
   protected async remove({ lease, guards }: SessionLease): Promise<boolean> {
     const own: Comparison[] = [keyOf(this.keyBytes).lease.equals(lease.id)];
     // Excludes a key that was deleted and created again.

@@ -53,6 +53,7 @@ type Wake = 'asked' | 'disturbed';
  * ```
  */
 export abstract class Hold implements AsyncDisposable {
+  /** @internal */
   protected readonly host: HoldHost;
   /** For logs and error messages. */
   readonly #name: string;
@@ -213,20 +214,21 @@ export abstract class Hold implements AsyncDisposable {
     return this.#isReleased;
   }
 
+  /** @internal */
   protected isCurrent(sessionLease: SessionLease): boolean {
     return this.#sessionLease === sessionLease && !this.#isReleased;
   }
 
-  /** Tries once to establish the hold. Returns the new state; `pending` requests another attempt. */
+  /** @internal Tries once to establish the hold. Returns the new state; `pending` requests another attempt. */
   protected abstract establish(sessionLease: SessionLease): Promise<HoldState>;
   /** Called on release, before pending work has finished. */
   protected abstract onRelease(): void;
   /** Called when the lease or the hold has ended. */
   protected abstract unlisten(): void;
-  /** Removes what may be in place. False requests another attempt. */
+  /** @internal Removes what may be in place. False requests another attempt. */
   protected abstract remove(sessionLease: SessionLease): Promise<boolean>;
 
-  /** Starts another check of the hold. */
+  /** @internal Starts another check of the hold. */
   protected wake(why: Wake): void {
     const wake = this.#wake;
     this.#wake = undefined;

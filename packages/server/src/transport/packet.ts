@@ -119,10 +119,10 @@ export interface Peers {
 }
 
 /** Counts of the traffic with one member. */
-export class PeerTraffic {
-  sentBytes = 0;
-  receivedBytes = 0;
+export interface PeerTraffic {
+  sentBytes: number;
+  receivedBytes: number;
   /** Reports of `unreachable`. */
-  failures = 0;
-  disconnections = 0;
+  failures: number;
+  disconnections: number;
 }

@@ -8,7 +8,7 @@ import { PeerFormatError } from './binary.ts';
 import { beatMs, FramedSocket } from './framed-socket.ts';
 import { descriptionBytesMax, handshakeBytesMax, readDescription, readWelcome, writeHello } from './handshake.ts';
 import type { ClusterDescription, PeerIdentity, PeerNetwork } from './network.ts';
-import { type PeerAddress, type PeerEvent, type PeerFrame, type PeerPacket, type Peers, PeerTraffic } from './packet.ts';
+import type { PeerAddress, PeerEvent, PeerFrame, PeerPacket, Peers, PeerTraffic } from './packet.ts';
 import { PeerChannel } from './peer-channel.ts';
 import { decodePacket, frameBytes, packetBytes } from './peer-codec.ts';
 import { PeerServer } from './peer-server.ts';
@@ -177,7 +177,7 @@ class OpenPeers implements TcpPeers {
   }
 
   #openChannels(member: MemberId): { readonly control: PeerChannel; readonly bulk: PeerChannel } {
-    const traffic = new PeerTraffic();
+    const traffic: PeerTraffic = { sentBytes: 0, receivedBytes: 0, failures: 0, disconnections: 0 };
     const open = (purpose: 'control' | 'bulk', queueBytesMax: number): PeerChannel =>
       new PeerChannel({
         runtime: this.#runtime,
