@@ -48,18 +48,18 @@ export async function openShop(target: StartedTarget, prefix = ''): Promise<void
   await expect.poll(async () => (await operations(client).jobs.list()).jobs[0]?.definition, { timeout: 60_000 }).toBeTruthy();
 }
 
-/** Starts everything that the guides of the kit name. */
-export async function openKit(target: StartedTarget): Promise<void> {
+/** Starts everything that the guides of the kit name. The names begin with `prefix`. */
+export async function openKit(target: StartedTarget, prefix = ''): Promise<void> {
   const client = await processOn(target);
-  const mails = await queue<string>(client, 'mails');
+  const mails = await queue<string>(client, `${prefix}mails`);
   await Promise.all([
-    barrier(client, 'import-7', { parties: 2, participant: 'eu' }),
-    latch(client, 'import-7/done', { count: 2 }).then((done) => done.join('eu')),
-    counter(client, 'tickets/sold').then((sold) => sold.add(7)),
-    ids(client, 'orders').then((orders) => orders.next()),
-    rateLimit(client, 'mail', { limit: 4, perMs: 86_400_000 }).then((limit) => limit.take(4).then(() => limit.close())),
-    semaphore(client, 'exports', { limit: 1 }),
-    shards(client, 'tenants', ['acme'], ({ signal }) => signal.aborted || once(signal, 'abort')),
+    barrier(client, `${prefix}import-7`, { parties: 2, participant: 'eu' }),
+    latch(client, `${prefix}import-7/done`, { count: 2 }).then((done) => done.join('eu')),
+    counter(client, `${prefix}tickets/sold`).then((sold) => sold.add(7)),
+    ids(client, `${prefix}orders`).then((orders) => orders.next()),
+    rateLimit(client, `${prefix}mail`, { limit: 4, perMs: 86_400_000 }).then((limit) => limit.take(4).then(() => limit.close())),
+    semaphore(client, `${prefix}exports`, { limit: 1 }),
+    shards(client, `${prefix}tenants`, ['acme'], ({ signal }) => signal.aborted || once(signal, 'abort')),
     mails.add('to ada'),
     mails.consume({ maxAttempts: 1 }, () => Promise.reject(new Error('no paper'))),
   ]);
