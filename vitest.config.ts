@@ -5,13 +5,16 @@ import { BaseSequencer, type TestSpecification } from 'vitest/node';
 const conditions = ['@conclave/source'];
 
 /** Small files that run for long, because their cases come from other files. */
-const long = /^test\/(conformance|docs|sim|watch)\//;
+const long = /^test\/(etcd|docs|sim)\//;
 
-/** Starts the long files first. Without the times of an earlier run, Vitest takes the size of a file for its duration. */
+/** Starts the long files first, and then goes from package to package, so that results appear throughout the run. */
 class LongFirst extends BaseSequencer {
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
-    const rank = ({ moduleId }: TestSpecification): number => (long.test(moduleId.slice(this.ctx.config.root.length + 1)) ? 0 : 1);
-    return (await super.sort(files)).sort((one, other) => rank(one) - rank(other));
+    const groupOf = ({ moduleId }: TestSpecification): string => {
+      const path = moduleId.slice(this.ctx.config.root.length + 1);
+      return long.test(path) ? '' : path.split('/', 2).join('/');
+    };
+    return (await super.sort(files)).sort((one, other) => groupOf(one).localeCompare(groupOf(other)));
   }
 }
 
@@ -28,7 +31,7 @@ export default defineConfig({
   ssr: { resolve: { conditions, externalConditions: conditions } },
   test: {
     include: ['packages/*/src/**/*.test.ts', 'test/**/*.test.ts', 'scripts/**/*.test.ts'],
-    reporters: ['default', './scripts/vitest-summary.ts'],
+    reporters: ['./scripts/vitest-progress.ts', './scripts/vitest-summary.ts'],
     setupFiles: ['./scripts/vitest-setup.ts', './scripts/vitest-leftovers.ts'],
     // Tests start hundreds of processes, which stay on loopback. Loading extra authorities would cost each up to 0.2 s.
     env: { NODE_EXTRA_CA_CERTS: '' },

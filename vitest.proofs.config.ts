@@ -14,12 +14,14 @@ const oneByOne = {
   execArgv: [withoutWarnings],
 };
 
-/** Runs the slow tests, `*.proof.ts`. With `--mode side-by-side` they share processes and cores, like those of `npm test`. */
+/** Runs the proofs, `*.proof.ts`. With `--mode side-by-side` they share processes and cores, like those of `npm test`. */
 export default defineConfig(({ mode }) => ({
   ...base,
   test: {
     ...base.test,
     include: ['packages/*/src/**/*.proof.ts', 'test/**/*.proof.ts'],
+    // Proofs print their figures.
+    reporters: ['default', './scripts/vitest-summary.ts'],
     ...(mode === 'side-by-side' ? { maxConcurrency: 3 } : oneByOne),
   },
 }));

@@ -3,7 +3,7 @@
 //
 //   --target NAME   only servers whose name and version contain NAME
 //   --only TEXT     only cases whose name contains TEXT
-//   --rest          skips the in-process server, which `npm test` covers
+//   --rest          skips the in-process server, which `npm run test:slow` covers
 //   --all           fails if no etcd is installed
 //   --slow          lists cases that take more than 500 ms
 import { parseArgs } from 'node:util';

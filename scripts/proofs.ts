@@ -133,7 +133,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     },
   ],
   alone: [
-    // Runs the tests that `npm test` skips without etcd. Their names contain its version.
+    // Runs the tests that are left out without etcd. Their names contain its version.
     {
       name: 'tests that need etcd',
       args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/conformance/**'],

@@ -69,8 +69,14 @@ const tasks = {
   build: ensureBuilt,
   test: () => {
     ensureBuilt();
-    vitest(args);
-    if (args.length === 0) console.log('The slow tests (*.proof.ts), and tests that need a real etcd, run with npm run ci:proofs.');
+    // A path or a title selects among all tests, also the slow ones.
+    if (args.some((arg) => !arg.startsWith('-'))) return vitest(args);
+    vitest(['--exclude', '**/*.slow.test.ts', ...args]);
+    console.log('More: "npm run test:slow" runs the slow tests, and "npm run ci:proofs" those that need etcd or other programs.');
+  },
+  'test:slow': () => {
+    ensureBuilt();
+    vitest(['.slow.test.ts', ...args]);
   },
   examples: () => {
     ensureBuilt();

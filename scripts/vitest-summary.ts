@@ -1,26 +1,22 @@
 import type { SerializedError } from 'vitest';
 import type { Reporter, TestModule } from 'vitest/node';
 
-/** Prints the names of skipped tests, which hold the reason, then the failed tests with their errors, then the counts. */
+/** Prints the failures with their errors, and then the counts, so that the end of a long log has them. */
 export default class Summary implements Reporter {
   onTestRunEnd(modules: readonly TestModule[], unhandled: readonly SerializedError[]): void {
-    const counts = { passed: 0, failed: 0, skipped: 0 };
-    const skipped: string[] = [];
+    let passed = 0;
     const failed: string[] = [];
     for (const module of modules) {
-      for (const test of module.children.allTests()) {
-        const { state, errors = [] } = test.result();
-        if (state === 'pending') continue;
-        counts[state] += 1;
-        const name = `${module.relativeModuleId}: ${test.fullName}`;
-        if (state === 'skipped') skipped.push(name);
-        if (state === 'failed') failed.push([name, ...errors.flatMap(formatError)].join('\n'));
-      }
+      const add = (name: string, errors: readonly SerializedError[] = []): void =>
+        void failed.push([`${module.relativeModuleId}: ${name}`, ...errors.flatMap(formatError)].join('\n'));
+      passed += [...module.children.allTests('passed')].length;
+      for (const test of module.children.allTests('failed')) add(test.fullName, test.result().errors);
+      const others = [module, ...module.children.allSuites()].flatMap((suite) => suite.errors());
+      if (others.length > 0) add('an import or a hook', others);
     }
-    if (skipped.length > 0) console.log(`\nNot run:\n${skipped.map((name) => `  ${name}`).join('\n')}`);
     for (const error of unhandled) failed.push(`outside of any test: ${formatError(error).join('\n')}`);
     if (failed.length > 0) console.log(`\nFailed:\n${failed.join('\n')}`);
-    console.log(`\n${counts.passed} passed, ${counts.failed} failed, ${counts.skipped} skipped`);
+    console.log(`\n${passed} passed, ${failed.length} failed`);
   }
 }
 

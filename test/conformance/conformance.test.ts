@@ -6,7 +6,7 @@ import { etcdTarget } from './targets/etcd.ts';
 import { inProcessTarget } from './targets/in-process.ts';
 
 /**
- * `npm test` runs the suite on our server in this process, and on etcd if it is installed. `npm run conformance` runs it on all
+ * `npm run test:slow` runs the suite on our server in this process, and on etcd if it is installed. `npm run conformance` runs it on all
  * targets.
  */
 const targets: readonly (Target | undefined)[] = [inProcessTarget, etcdTarget('3.7'), etcdTarget('3.5')];
