@@ -1,3 +1,4 @@
+import { createHash } from 'node:crypto';
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { BinaryWriter, PeerFormatError } from './binary.ts';
@@ -21,7 +22,11 @@ function read(bytes: Buffer, pieces: readonly number[]): Buffer[] {
   return bodies;
 }
 
-const body = fc.oneof(fc.uint8Array({ maxLength: 30 }), fc.uint8Array({ minLength: 16 * 1024, maxLength: 20 * 1024, size: 'max' }));
+// Drawing each byte of a long body from fast-check would take seconds.
+const longBody = fc
+  .tuple(fc.integer({ min: 16 * 1024, max: 20 * 1024 }), fc.string())
+  .map(([outputLength, seed]) => createHash('shake128', { outputLength }).update(seed).digest());
+const body = fc.oneof(fc.uint8Array({ maxLength: 30 }), longBody);
 
 describe('peer frames', () => {
   test('are assembled from pieces of any length', () => {
