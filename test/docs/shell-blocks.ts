@@ -5,9 +5,9 @@ import { blocksOf } from './markdown.ts';
 
 /** Tests that run all blocks of a guide and of its reference page, and fail if they leave one out. */
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
-  'test/cli/access.test.ts': ['access'],
+  'test/cli/access.slow.test.ts': ['access'],
   'test/cli/cluster-guides.proof.ts': ['backups', 'clusters', 'tls', 'upkeep', 'users'],
-  'test/cli/stages.test.ts': ['trials'],
+  'test/cli/stages.slow.test.ts': ['trials'],
   'test/docs/tutorial.proof.ts': ['tutorial'],
   'test/frameworks/guides.proof.ts': ['nestjs'],
   'test/operations/manual-setup.proof.ts': ['manual-setup'],

@@ -50,7 +50,7 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'planted: a late request creates the key of an earlier lock again, under a lease that a later lock renews',
     edits: [{ file: 'packages/recipes/src/waitlist/place.ts', find: 'kind.isBrief && !mayArriveLate &&', replace: 'kind.isBrief &&' }],
     finders: [
-      { file: 'packages/recipes/src/lock/idle-leases.test.ts', test: 'a lease is revoked if the response to the request was lost' },
+      { file: 'packages/recipes/src/lock/idle-leases.slow.test.ts', test: 'a lease is revoked if the response to the request was lost' },
     ],
   },
   {
@@ -87,6 +87,6 @@ export const clientMutants: readonly Mutant[] = [
         replace: 'result?.responses[0]?.succeeded',
       },
     ],
-    finders: [{ file: 'packages/recipes/src/lock/idle-leases.test.ts', test: 'releases of one turn share requests' }],
+    finders: [{ file: 'packages/recipes/src/lock/idle-leases.slow.test.ts', test: 'releases of one turn share requests' }],
   },
 ];

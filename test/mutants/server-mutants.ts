@@ -7,7 +7,11 @@ export const unit = (file: string, test?: string): Finder => ({
   ...(test !== undefined && { test }),
 });
 
-const conformance = (test: string): Finder => ({ file: 'test/conformance/conformance.test.ts', test, environment: { ETCD_BIN_DIR: '' } });
+const conformance = (test: string): Finder => ({
+  file: 'test/conformance/conformance.slow.test.ts',
+  test,
+  environment: { ETCD_BIN_DIR: '' },
+});
 
 /** Bugs in the server, outside the raft core. */
 export const serverMutants: readonly Mutant[] = [
@@ -27,7 +31,7 @@ export const serverMutants: readonly Mutant[] = [
     name: 'cached-rows-outlive-their-change',
     origin: 'a read returns cached rows that have changed since',
     edits: [server('mvcc/key-index', '    this.#hot.changed(key, version === 0 ? undefined : change);\n', '')],
-    finders: [unit('mvcc/key-index'), simulated(40)],
+    finders: [unit('mvcc/key-index.slow'), simulated(40)],
   },
   {
     name: 'lease-revoke-of-an-older-term',
@@ -57,19 +61,19 @@ export const serverMutants: readonly Mutant[] = [
         'async renew(id: bigint): Promise<number> {',
       ),
     ],
-    finders: [unit('replica/lease-keeper')],
+    finders: [unit('replica/lease-keeper.slow')],
   },
   {
     name: 'expired-lease-renewed',
     origin: 'etcd PR 20615: a lease is renewed while it is being revoked',
     edits: [server('replica/lease-keeper', '    if (countdown.deadline <= now) return this.#afterRevoke(countdown);\n', '')],
-    finders: [unit('replica/lease-keeper')],
+    finders: [unit('replica/lease-keeper.slow')],
   },
   {
     name: 'renewal-passes-its-revoke',
     origin: 'planted: behind a long entry, a lease is renewed although its revoke is committed',
     edits: [server('replica/lease-backlog', ' && !this.#revoked.has(id)', ' && id !== 0n')],
-    finders: [unit('member/large-deletion', 'a renewal waits')],
+    finders: [unit('member/large-deletion.slow', 'a renewal waits')],
   },
   {
     name: 'long-entry-seen-half-done',
@@ -77,19 +81,19 @@ export const serverMutants: readonly Mutant[] = [
     edits: [
       server('mvcc/range-read', 'return this.revision === this.#revisions.written', 'return this.revision >= this.#revisions.current'),
     ],
-    finders: [unit('member/large-deletion', 'vanish in one revision'), unit('apply/apply.model')],
+    finders: [unit('member/large-deletion.slow', 'vanish in one revision'), unit('apply/apply.model.slow')],
   },
   {
     name: 'watcher-misses-the-start-of-a-long-entry',
     origin: 'planted: a watcher that begins between two steps of a deletion gets only the rest',
     edits: [server('mvcc/watch/watch-hub', '    if (this.#parts.isOpen) this.#late.add(watcher);\n', '')],
-    finders: [unit('member/large-deletion', 'reach watchers')],
+    finders: [unit('member/large-deletion.slow', 'reach watchers')],
   },
   {
     name: 'snapshot-in-a-long-entry',
     origin: 'planted: a snapshot replaces the state between two steps of an entry',
     edits: [server('replica/append-queue', '      .then(() => this.#applying.entryEnded())\n', '')],
-    finders: [unit('member/large-deletion', 'before a snapshot')],
+    finders: [unit('member/large-deletion.slow', 'before a snapshot')],
   },
   {
     name: 'long-run-of-deleted-rows-without-a-pause',
@@ -103,13 +107,13 @@ export const serverMutants: readonly Mutant[] = [
     name: 'checkpoint-kept-through-renewal',
     origin: 'etcd lessor: a renewal leaves the remaining TTL of a checkpoint, and the next leader ends the lease early',
     edits: [server('replica/lease-keeper', 'this.#checkpoints.clear(countdown);', 'undefined as Promise<void> | undefined;')],
-    finders: [simulatedWith('late-holders', 40), unit('member/lease-checkpoints')],
+    finders: [simulatedWith('late-holders', 40), unit('member/lease-checkpoints.slow')],
   },
   {
     name: 'checkpoint-cleared-after-the-answer',
     origin: 'a renewal is answered while the clearing of its checkpoint can still be lost',
     edits: [server('replica/lease-keeper', 'return clearing.then(() => this.#restart(id));', 'clearing.catch(() => undefined);')],
-    finders: [unit('replica/lease-keeper')],
+    finders: [unit('replica/lease-keeper.slow')],
   },
   {
     name: 'checkpoint-under-way-overlooked',
@@ -118,13 +122,13 @@ export const serverMutants: readonly Mutant[] = [
       server('replica/lease-checkpoints', '      this.#written.add(lease);\n      const', '      const'),
       server('replica/lease-checkpoints', 'this.#retries.reset();', 'for (const lease of added) this.#written.add(lease);'),
     ],
-    finders: [unit('member/lease-checkpoints'), unit('replica/lease-keeper')],
+    finders: [unit('member/lease-checkpoints.slow'), unit('replica/lease-keeper.slow')],
   },
   {
     name: 'checkpoint-of-an-earlier-leader-overlooked',
     origin: 'a new leader clears only its own checkpoints',
     edits: [server('replica/lease-keeper', 'if (hasCheckpoint) checkpoints.inherit(countdown);', '')],
-    finders: [unit('member/lease-checkpoints')],
+    finders: [unit('member/lease-checkpoints.slow')],
   },
   {
     name: 'checkpoint-of-an-older-term',
@@ -142,7 +146,7 @@ export const serverMutants: readonly Mutant[] = [
     name: 'checkpoint-kept-through-downgrade',
     origin: 'a checkpoint outlasts the cluster version in which renewals clear it',
     edits: [server('apply/apply', 'this.#leases.dropCheckpoints();', '')],
-    finders: [unit('member/lease-checkpoints')],
+    finders: [unit('member/lease-checkpoints.slow')],
   },
   {
     name: 'format-raised-after-the-rows',
@@ -214,7 +218,7 @@ export const serverMutants: readonly Mutant[] = [
         'return watcher.next <= revision + 1;',
       ),
     ],
-    finders: [unit('mvcc/watch/watch-hub')],
+    finders: [unit('mvcc/watch/watch-hub.slow')],
   },
   {
     name: 'future-watch-gets-old-events',
@@ -227,7 +231,7 @@ export const serverMutants: readonly Mutant[] = [
       ),
       server('mvcc/watch/delivery', 'if (watcher.next <= first) {', 'if (watcher.next <= first || watcher.next > last) {'),
     ],
-    finders: [unit('mvcc/watch/watch-hub')],
+    finders: [unit('mvcc/watch/watch-hub.slow')],
   },
   {
     name: 'compaction-drops-the-deletion-at-its-revision',
@@ -262,13 +266,13 @@ export const serverMutants: readonly Mutant[] = [
     name: 'torn-and-rotten-are-one',
     origin: 'CTRL (FAST 2018): damaged records before intact ones are truncated like a torn write',
     edits: [server('storage/wal/recovery', '  await refuseLaterBatches(segments, newest, end, replay.index + 1);\n', '')],
-    finders: [unit('storage/wal/crash')],
+    finders: [unit('storage/wal/crash.slow')],
   },
   {
     name: 'last-batch-cut-with-the-tear',
     origin: 'etcd #14098 class: a repair removes more than the torn write',
     edits: [server('storage/wal/recovery', 'start: lastBatch.start, tail: lastBatch.records };', 'start: lastBatch.start, tail: [] };')],
-    finders: [unit('storage/wal/crash'), simulated(40)],
+    finders: [unit('storage/wal/crash.slow'), simulated(40)],
   },
   {
     name: 'failed-write-goes-unnoticed',
@@ -324,7 +328,7 @@ export const serverMutants: readonly Mutant[] = [
     name: 'auth-stale-after-snapshot',
     origin: 'etcd #14571: a member keeps its old permissions after it has installed a snapshot',
     edits: [server('apply/apply', 'this.auth.reload();', '')],
-    finders: [unit('member/users', 'from a snapshot')],
+    finders: [unit('member/users.slow', 'from a snapshot')],
   },
   {
     name: 'removed-member-comes-back',

@@ -66,7 +66,7 @@ test.for(recipeReleases)('an uncontended lock makes two calls where %s made thre
     return calls;
   };
   const calls = await callsOf({ ...today, connect });
-  // A slow release costs its lease, so recipes/src/lock/idle-leases.test.ts counts exactly, in virtual time.
+  // A slow release costs its lease, so recipes/src/lock/idle-leases.slow.test.ts counts exactly, in virtual time.
   expect(calls.length).toBeLessThan(30);
   expect(await callsOf(earlier)).toHaveLength(30);
 });

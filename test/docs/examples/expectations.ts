@@ -134,7 +134,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     prints: ['# fail 0', '# pass 7'],
   },
 
-  'docs/guides/tutorial.md': { testedBy: 'test/docs/tutorial.test.ts', skips: ['first example', 'compiler'] },
+  'docs/guides/tutorial.md': { testedBy: 'test/docs/tutorial.slow.test.ts', skips: ['first example', 'compiler'] },
 
   'docs/guides/views.md': {
     after: 'await client.close();',
