@@ -7,12 +7,12 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'jetcd #1444, etcd #14890: a retry applies a write twice',
     edits: [
       {
-        file: 'packages/sdk/src/connection/unary-call.ts',
+        file: 'packages/sdk/src/call/unary-call.ts',
         find: "return end.notProcessed || ((this.#procedure.isRepeatable || outcomeOf(end) === 'not-applied') && isTransient(end));",
         replace: 'return end.notProcessed || isTransient(end);',
       },
     ],
-    finders: [{ file: 'packages/sdk/src/connection/unary-call.test.ts' }],
+    finders: [{ file: 'packages/sdk/src/call/unary-call.test.ts' }],
   },
   {
     name: 'lock-granted-after-its-lease-was-gone',

@@ -83,16 +83,14 @@ export const sdkMutants: readonly Mutant[] = [
   {
     name: 'sdk-retry-renews-the-deadline',
     origin: 'planted: each attempt gets the whole deadline instead of the time that is left',
-    edits: [{ file: 'packages/sdk/src/connection/retry.ts', find: '? undefined : leftMs', replace: '? undefined : deadlineMs' }],
-    finders: [{ file: 'packages/sdk/src/connection/retry.test.ts', test: 'tells each attempt the time left' }],
+    edits: [{ file: 'packages/sdk/src/call/retry.ts', find: '? undefined : leftMs', replace: '? undefined : deadlineMs' }],
+    finders: [{ file: 'packages/sdk/src/call/retry.test.ts', test: 'tells each attempt the time left' }],
   },
   {
     name: 'sdk-retry-forgets-unknown-outcome',
     origin: 'planted: a call that is cancelled during the backoff reports a write of unknown outcome as not applied',
-    edits: [
-      { file: 'packages/sdk/src/connection/retry.ts', find: 'isConclaveError(error) ? error.outcome : undefined', replace: 'undefined' },
-    ],
-    finders: [{ file: 'packages/sdk/src/connection/retry.test.ts', test: 'with the outcome of the last attempt' }],
+    edits: [{ file: 'packages/sdk/src/call/retry.ts', find: 'isConclaveError(error) ? error.outcome : undefined', replace: 'undefined' }],
+    finders: [{ file: 'packages/sdk/src/call/retry.test.ts', test: 'with the outcome of the last attempt' }],
   },
   {
     name: 'sdk-recovery-without-jitter',

@@ -46,7 +46,7 @@ export const trialMutants: readonly Mutant[] = [
     origin: 'planted: the last write does not notice that the key of the trial is gone',
     edits: [
       {
-        file: 'packages/recipes/src/core/compare-and-swap.ts',
+        file: 'packages/recipes/src/core/journal/compare-and-swap.ts',
         find: 'since: now.revision, existing };',
         replace: "since: now.revision, existing: existing.filter(({ key }) => !key.includes('.trial')) };",
       },

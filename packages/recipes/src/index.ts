@@ -9,9 +9,9 @@ export type { ConfigLayer, ConfigOrigin, SettingPath, StoredLayer } from './conf
 export type { StartOptions } from './core/arguments.ts';
 export type { RecipeErrorCode } from './core/errors.ts';
 export type { ProcessInfo } from './core/identity.ts';
-export type { Authorship } from './core/journal.ts';
-export type { Problem } from './core/listing.ts';
-export type { Changed, ChangeOptions } from './core/operator.ts';
+export type { Authorship } from './core/journal/journal.ts';
+export type { Problem } from './core/operations/listing.ts';
+export type { Changed, ChangeOptions } from './core/operations/operator.ts';
 export { type LeadBody, type LeadOptions, lead } from './election/lead.ts';
 export { type CampaignOptions, campaign, type Leadership } from './election/leadership.ts';
 export { type Leader, leader, observe } from './election/observe.ts';

@@ -1,5 +1,5 @@
 import type { Runtime } from '@conclave/wire';
-import type { RequestOptions } from './connection/procedure.ts';
+import type { RequestOptions } from './call/procedure.ts';
 import type { Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';
 import type { GetOptions } from './kv/operation.ts';

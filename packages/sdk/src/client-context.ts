@@ -1,8 +1,8 @@
 import { RoleClient } from './admin/role-client.ts';
 import { UserClient } from './admin/user-client.ts';
+import type { Middleware } from './call/middleware.ts';
+import type { RequestOptions } from './call/procedure.ts';
 import type { Engine } from './connection/engine.ts';
-import type { Middleware } from './connection/middleware.ts';
-import type { RequestOptions } from './connection/procedure.ts';
 import { pendingTimers } from './counted-timers.ts';
 import { invalidArgument } from './errors/conclave-error.ts';
 import { type KeyPrefix, type KeyRange, prefix } from './kv/key-range.ts';

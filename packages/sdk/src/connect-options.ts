@@ -1,11 +1,11 @@
 import type { GrpcImplementation, Logger, Runtime, Transport } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
+import type { Middleware } from './call/middleware.ts';
 import type { Identity } from './client-context.ts';
-import type { Credentials } from './connection/authenticator.ts';
-import type { SyncOptions } from './connection/endpoint-sync.ts';
-import type { Middleware } from './connection/middleware.ts';
-import type { DiscoveryOptions } from './connection/srv-discovery.ts';
+import type { SyncOptions } from './discovery/endpoint-sync.ts';
+import type { DiscoveryOptions } from './discovery/srv-discovery.ts';
 import type { Key } from './kv/text.ts';
+import type { Credentials } from './login/authenticator.ts';
 import type { Metrics } from './metrics/metrics.ts';
 
 export interface ConnectOptions {

@@ -12,23 +12,19 @@ export type { Permission, PermissionType } from './admin/permission.ts';
 export type { Role, RoleClient } from './admin/role-client.ts';
 export type { SnapshotOptions, SnapshotProgress } from './admin/snapshot.ts';
 export type { Credential, User, UserClient } from './admin/user-client.ts';
+export type { CallAttempt, CallReport, InterceptedCall, Middleware } from './call/middleware.ts';
+export type { RequestOptions } from './call/procedure.ts';
+export { retry } from './call/retry.ts';
 export type { Client, DrainOptions } from './client.ts';
 export type { ClientContext, Identity, StartSpan, WorkSpan } from './client-context.ts';
 export { connect, preload } from './connect.ts';
 export type { ConnectOptions } from './connect-options.ts';
-export { onAbort } from './connection/abort.ts';
-export type { Credentials, PasswordCredentials, TokenCredentials } from './connection/authenticator.ts';
 export type { EndpointStatus } from './connection/balancer.ts';
 export type { ClientState, ClientStatus } from './connection/client-status.ts';
-export type { SyncOptions } from './connection/endpoint-sync.ts';
-export { Gate } from './connection/gate.ts';
-export type { CallAttempt, CallReport, InterceptedCall, Middleware } from './connection/middleware.ts';
-export type { RequestOptions } from './connection/procedure.ts';
-export { retry } from './connection/retry.ts';
-export type { DiscoveryOptions, SrvRecord } from './connection/srv-discovery.ts';
-export { waitUntil } from './connection/wait-until.ts';
 export type { ConsumeBody, ConsumeOptions } from './consume/consumer.ts';
 export type { Delivery, EventsDelivery, ResyncDelivery } from './consume/delivery.ts';
+export type { SyncOptions } from './discovery/endpoint-sync.ts';
+export type { DiscoveryOptions, SrvRecord } from './discovery/srv-discovery.ts';
 export {
   type ClientErrorCode,
   ConclaveError,
@@ -76,6 +72,7 @@ export { type NestedTxn, type OnceOptions, type Txn, txn } from './kv/txn.ts';
 export type { Operation, OperationResult, OperationResults, TxnOperation, TxnOutcome, TxnResult } from './kv/txn-result.ts';
 export type { Lease, LeaseState } from './lease/lease.ts';
 export type { GrantOptions, LeaseClient, LeaseInfo } from './lease/lease-client.ts';
+export type { Credentials, PasswordCredentials, TokenCredentials } from './login/authenticator.ts';
 export type { ClientGauges, JobResult, Metrics } from './metrics/metrics.ts';
 export type { Namespace } from './namespace.ts';
 export type { Feed, FeedSink, FeedSource } from './rx/feed.ts';
@@ -104,6 +101,9 @@ export type {
   Space,
 } from './space/space.ts';
 export type { SchemaInput, SchemaOutput, StandardResult, StandardSchemaV1, ValueIssue } from './space/standard-schema.ts';
+export { onAbort } from './timing/abort.ts';
+export { Gate } from './timing/gate.ts';
+export { waitUntil } from './timing/wait-until.ts';
 export type { View } from './view/view.ts';
 export type { ViewAdded, ViewChange, ViewChanged, ViewRemoved, ViewResync } from './view/view-change.ts';
 export type { IndexFunction, ViewOptions, ViewReadOptions } from './view/view-options.ts';

@@ -1,6 +1,6 @@
 import type { Runtime } from '@conclave/wire';
+import type { RequestOptions } from './call/procedure.ts';
 import type { ClientContext } from './client-context.ts';
-import type { RequestOptions } from './connection/procedure.ts';
 import type { ConsumeBody, ConsumeOptions } from './consume/consumer.ts';
 import type { Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';

@@ -1,25 +1,25 @@
 import { type GrpcImplementation, loggingRuntime, systemRuntime, type Timer, type Transport } from '@conclave/wire';
 import type { TlsProblem } from '@conclave/wire/certificates';
 import type { GrpcTransportOptions, TlsOptions } from '@conclave/wire/grpc-client';
+import { assertObservers } from './call/observers.ts';
 import { connectOptions, warnOfConnect } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
 import { assertIdentity } from './client-context.ts';
 import type { ConnectOptions } from './connect-options.ts';
 import { isConnectUrl, objectionToNamespace, optionsOfUrl, trimAddress } from './connect-url.ts';
 import { describeEndpoints } from './connection/balancer.ts';
-import { EndpointSync } from './connection/endpoint-sync.ts';
 import { Engine } from './connection/engine.ts';
 import { clampKeepalive } from './connection/liveness.ts';
-import { assertObservers } from './connection/observers.ts';
-import { type Endpoints, parseEndpoints } from './connection/parse-endpoints.ts';
-import { SrvDiscovery } from './connection/srv-discovery.ts';
-import { notIdentified } from './connection/token.ts';
-import { waitUntil } from './connection/wait-until.ts';
 import { withCountedTimers } from './counted-timers.ts';
+import { EndpointSync } from './discovery/endpoint-sync.ts';
+import { type Endpoints, parseEndpoints } from './discovery/parse-endpoints.ts';
+import { SrvDiscovery } from './discovery/srv-discovery.ts';
 import { ConclaveError, cancelled, invalidArgument } from './errors/conclave-error.ts';
 import { KeyPrefix } from './kv/key-range.ts';
 import { assertText, toBytes } from './kv/text.ts';
+import { notIdentified } from './login/token.ts';
 import { Meter } from './metrics/meter.ts';
+import { waitUntil } from './timing/wait-until.ts';
 
 const deadlineMsDefault = 5_000;
 /** Limit of a start without `deadlineMs` whose login is slow at a member that works. */

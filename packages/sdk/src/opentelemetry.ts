@@ -1,6 +1,6 @@
 import { type Attributes, context, propagation, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api';
+import type { CallReport, InterceptedCall, Middleware } from './call/middleware.ts';
 import { spanStarters, type WorkSpan } from './client-context.ts';
-import type { CallReport, InterceptedCall, Middleware } from './connection/middleware.ts';
 
 export interface SpanOptions {
   /** Creates the spans. Default: the tracer for `@conclave/sdk` of the global tracer provider. */

@@ -1,6 +1,6 @@
 import type { Runtime, Timer } from '@conclave/wire';
-import { onAbort } from './connection/abort.ts';
-import { toleratedMs } from './connection/lasting-failure.ts';
+import { toleratedMs } from './call/lasting-failure.ts';
+import { onAbort } from './timing/abort.ts';
 
 /**
  * Warns if a user's function outlives its aborted signal by 30 s. Returns a function to call when it has ended.

@@ -3,8 +3,8 @@ import { type Client, ConclaveError, isConclaveError, type Namespace, type Permi
 import { hasLoneSurrogate, nearest } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import type { KeyNeed } from '../core/key-needs.ts';
-import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
-import { OperationTable, readTable } from '../core/operator.ts';
+import { filterRules, type NameFilter, Selection } from '../core/operations/name-filter.ts';
+import { OperationTable, readTable } from '../core/operations/operator.ts';
 import { aBoolean, type CallOptions, oneOf, requestOf, rule } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 import { type AccessKind, describeRole, needsOf } from './role.ts';

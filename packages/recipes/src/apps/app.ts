@@ -1,7 +1,7 @@
-import type { Absence } from '../core/absence.ts';
-import type { Change } from '../core/history.ts';
 import type { ProcessInfo } from '../core/identity.ts';
-import type { Listing } from '../core/listing.ts';
+import type { Change } from '../core/journal/history.ts';
+import type { Listing } from '../core/operations/listing.ts';
+import type { Absence } from '../core/presence/absence.ts';
 import type { Area, Finding } from '../doctor/finding.ts';
 import type { JobInfo } from '../jobs/job-list.ts';
 import type { WorkQueueInfo } from '../queue/operations.ts';

@@ -1,6 +1,6 @@
 import type { SettingsUse } from '../config/operations/refusing-services.ts';
-import type { Absence } from '../core/absence.ts';
 import type { ProcessInfo } from '../core/identity.ts';
+import type { Absence } from '../core/presence/absence.ts';
 import type { Area } from '../doctor/finding.ts';
 import type { Lists, Survey } from '../doctor/survey.ts';
 import type { ElectionInfo } from '../election/operations.ts';

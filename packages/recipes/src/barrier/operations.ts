@@ -1,15 +1,15 @@
 import { ConclaveError, del, type Feed, type KeyValue, key, prefix } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
-import type { ChangeSource } from '../core/history.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
-import { authorshipRules } from '../core/journal.ts';
+import type { ChangeSource } from '../core/journal/history.ts';
+import { authorshipRules } from '../core/journal/journal.ts';
+import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
-import { type Listing, type ListQuery, type Problem, parseRecord } from '../core/listing.ts';
-import { NamedList, type NameFilter, type Selection } from '../core/name-filter.ts';
-import { changesBelow, entriesBelow } from '../core/named-keys.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operator.ts';
+import { type Listing, type ListQuery, type Problem, parseRecord } from '../core/operations/listing.ts';
+import { NamedList, type NameFilter, type Selection } from '../core/operations/name-filter.ts';
+import { changesBelow, entriesBelow } from '../core/operations/named-keys.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operations/operator.ts';
 import { type CallOptions, notNull, oneOf } from '../core/options.ts';
-import { recordedChange } from '../core/recorded-change.ts';
 import { barrierKeys, barrierRoot, entrantsIn, isWaiting, latchKeys, latchRoot, memberIn, passedIn, recordIn } from './layout.ts';
 import { toParticipant } from './waiting.ts';
 

@@ -1,5 +1,5 @@
 import { isConclaveError, type Namespace, type RequestOptions } from '@conclave/sdk';
-import type { Listing, Problem } from '../core/listing.ts';
+import type { Listing, Problem } from '../core/operations/listing.ts';
 
 /** Lease with the keys that end with it. */
 export interface LeaseSummary {

@@ -1,6 +1,6 @@
 import { type Feed, Gate, type Namespace, withCaller } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
-import { type Authorship, authorshipRules } from '../core/journal.ts';
+import { type Authorship, authorshipRules } from '../core/journal/journal.ts';
 import { assertKeptAsJson, withDigits } from '../core/json-text.ts';
 import type { KeyStore, Writes } from '../core/key-store.ts';
 import type { LiveValue } from '../core/live-value.ts';

@@ -2,8 +2,8 @@ import { type Namespace, type SchemaInput, type SchemaOutput, type StandardSchem
 import { assertClient, assertName, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
+import { LastGood } from '../core/files/last-good.ts';
 import { etcdStore, type KeyStore, memoryStore } from '../core/key-store.ts';
-import { LastGood } from '../core/last-good.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import type { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';

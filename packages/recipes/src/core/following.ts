@@ -10,7 +10,7 @@ import {
   type ViewResync,
 } from '@conclave/sdk';
 import { recipeError } from './errors.ts';
-import { waitForStore } from './last-good.ts';
+import { waitForStore } from './files/last-good.ts';
 import { requestOf } from './options.ts';
 import { Overdue } from './overdue.ts';
 import { pause, sleep } from './time.ts';

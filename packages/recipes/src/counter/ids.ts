@@ -1,8 +1,8 @@
 import { ConclaveError, isRetryable, type Namespace, retry, waitUntil, withCaller } from '@conclave/sdk';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
-import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { recipeError } from '../core/errors.ts';
+import { compareAndSwap } from '../core/journal/compare-and-swap.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
 import { aBoolean, callRules, callTimeoutMs, OptionTable, requestOf, wholeNumber } from '../core/options.ts';
 import { afterConflict } from '../core/time.ts';

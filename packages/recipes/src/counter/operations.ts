@@ -1,14 +1,14 @@
 import { ConclaveError, type Feed, type KeyValue } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
-import { valueChange } from '../core/edit-summary.ts';
-import type { ChangeSource } from '../core/history.ts';
+import { valueChange } from '../core/journal/edit-summary.ts';
+import type { ChangeSource } from '../core/journal/history.ts';
+import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
-import { type Listing, type ListQuery, type Problem, parseRecord } from '../core/listing.ts';
-import { NamedList, type NameFilter, type Selection } from '../core/name-filter.ts';
-import { changesBelow, entriesBelow } from '../core/named-keys.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operator.ts';
+import { type Listing, type ListQuery, type Problem, parseRecord } from '../core/operations/listing.ts';
+import { NamedList, type NameFilter, type Selection } from '../core/operations/name-filter.ts';
+import { changesBelow, entriesBelow } from '../core/operations/named-keys.ts';
+import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operations/operator.ts';
 import { assertValue, type CallOptions, wholeNumber } from '../core/options.ts';
-import { recordedChange } from '../core/recorded-change.ts';
 import { counterKey, counterRoot, idsKey, idsRoot, parseValue, valueMax } from './layout.ts';
 
 export interface CounterInfo {

@@ -1,6 +1,6 @@
 /** Findings about services, schedules, shards and elections that should have a process, and have none. */
 
-import type { Absence, Absences } from '../core/absence.ts';
+import type { Absence, Absences } from '../core/presence/absence.ts';
 import type { JobList } from '../jobs/operations.ts';
 import type { ServiceList } from '../services/operations.ts';
 import type { ServiceInfo } from '../services/service-list.ts';

@@ -1,7 +1,7 @@
 import type { KeyValue } from '@conclave/sdk';
 import { barrierKeys, barrierRoot, describeParticipant, isWaiting, memberIn, passedIn } from '../barrier/layout.ts';
 import type { BarrierInfo, BarrierList } from '../barrier/operations.ts';
-import { entriesBelow } from '../core/named-keys.ts';
+import { entriesBelow } from '../core/operations/named-keys.ts';
 import { commandLine, counted, type Examination, type Fault, grouped, isLongAgo, type LongWait, longWait, summaryOf } from './finding.ts';
 
 /** @param kvs - keys of the list, which have the times of the arrivals */

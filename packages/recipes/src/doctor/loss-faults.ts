@@ -1,7 +1,7 @@
 /** Findings about services, schedules, groups and elections that have lost some of their processes, or lose them again and again. */
 
-import type { Absences } from '../core/absence.ts';
-import { type Loss, summaryMs } from '../core/deaths.ts';
+import type { Absences } from '../core/presence/absence.ts';
+import { type Loss, summaryMs } from '../core/presence/deaths.ts';
 import { commandLine, counted, type Examination, type Fault, grouped, type LongWait, processOf } from './finding.ts';
 
 /** Words for an entry and for its processes, by area. */

@@ -1,5 +1,5 @@
 import type { Refusals, RefusingService } from '../config/operations/refusing-services.ts';
-import type { Absence } from '../core/absence.ts';
+import type { Absence } from '../core/presence/absence.ts';
 import type { ElectionInfo } from '../election/operations.ts';
 import type { FlagList } from '../flags/operations.ts';
 import type { JobInfo } from '../jobs/job-list.ts';

@@ -1,5 +1,5 @@
 import type { KeyValue } from '@conclave/sdk';
-import { entriesBelow } from '../core/named-keys.ts';
+import { entriesBelow } from '../core/operations/named-keys.ts';
 import { Layout, shardsRoot } from '../shards/layout.ts';
 import type { ShardGroupInfo, ShardGroupList } from '../shards/operations.ts';
 import { commandLine, counted, type Examination, type Fault, grouped, isLongAgo, longWait, processOf, summaryOf } from './finding.ts';

@@ -1,7 +1,7 @@
 import type { BarrierInfo } from '../barrier/operations.ts';
 import type { SettingsUse } from '../config/operations/refusing-services.ts';
 import type { ProcessInfo } from '../core/identity.ts';
-import type { Listing } from '../core/listing.ts';
+import type { Listing } from '../core/operations/listing.ts';
 import type { ElectionList } from '../election/operations.ts';
 import type { JobList } from '../jobs/operations.ts';
 import type { LockList } from '../lock/operations.ts';

@@ -3,8 +3,8 @@
 import { type KeyValue, type Lease, type Namespace, retry } from '@conclave/sdk';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, processOf } from '../core/identity.ts';
-import { parseRecord } from '../core/listing.ts';
-import { presenceKeysOf, presenceRootOf } from '../core/presence.ts';
+import { parseRecord } from '../core/operations/listing.ts';
+import { presenceKeysOf, presenceRootOf } from '../core/presence/presence.ts';
 import type { Contender } from '../waitlist/queues.ts';
 
 /** Tag of the marks of `lead`. A lease has at most one place in an election. */

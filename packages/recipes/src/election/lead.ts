@@ -4,7 +4,7 @@ import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { anything, OptionTable } from '../core/options.ts';
-import { Presence, presenceKeysOf, waitBriefly } from '../core/presence.ts';
+import { Presence, presenceKeysOf, waitBriefly } from '../core/presence/presence.ts';
 import { controllerUnder } from '../core/time.ts';
 import { tryRules } from '../waitlist/contend-options.ts';
 import { electionKind } from '../waitlist/kind.ts';

@@ -1,10 +1,10 @@
 import type { Feed } from '@conclave/sdk';
-import { type Absences, absencesIn, forget } from '../core/absence.ts';
 import { toName } from '../core/arguments.ts';
-import type { Listing } from '../core/listing.ts';
-import type { NameFilter } from '../core/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operator.ts';
+import type { Listing } from '../core/operations/listing.ts';
+import type { NameFilter } from '../core/operations/name-filter.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator } from '../core/operations/operator.ts';
 import { type CallOptions, OptionTable } from '../core/options.ts';
+import { type Absences, absencesIn, forget } from '../core/presence/absence.ts';
 import {
   type Contender,
   type ElectionRecords,

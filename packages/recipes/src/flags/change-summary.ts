@@ -1,5 +1,5 @@
-import { fieldChanges, objectIn, shortened, valueChange } from '../core/edit-summary.ts';
-import type { Edit } from '../core/journal.ts';
+import { fieldChanges, objectIn, shortened, valueChange } from '../core/journal/edit-summary.ts';
+import type { Edit } from '../core/journal/journal.ts';
 import { audienceOf, isAbridged } from './audience.ts';
 import { fromStored } from './description.ts';
 import type { FlagDefinition } from './flag-definition.ts';

@@ -1,6 +1,6 @@
 import { type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
-import { compareAndSwap } from '../core/compare-and-swap.ts';
-import type { Authorship } from '../core/journal.ts';
+import { compareAndSwap } from '../core/journal/compare-and-swap.ts';
+import type { Authorship } from '../core/journal/journal.ts';
 import { isTooDeep, parseJson } from '../core/json-text.ts';
 import type { KeyStore, Snapshot, StoredKey, Writes } from '../core/key-store.ts';
 import { fromStored } from './description.ts';

@@ -1,10 +1,10 @@
 import { isDeepStrictEqual } from 'node:util';
 import { ConclaveError, isConclaveError, type JsonValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest, type RevisionLike, toRevision } from '../core/arguments.ts';
-import { valueChange } from '../core/edit-summary.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
-import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../core/history.ts';
-import { type Authorship, authorshipRules } from '../core/journal.ts';
+import { valueChange } from '../core/journal/edit-summary.ts';
+import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../core/journal/history.ts';
+import { type Authorship, authorshipRules } from '../core/journal/journal.ts';
 import { assertKeptAsJson, isTooDeep, parseJson } from '../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../core/options.ts';

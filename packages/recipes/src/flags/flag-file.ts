@@ -1,10 +1,10 @@
 import { isUint8Array } from 'node:util/types';
 import { isConclaveError, type JsonValue } from '@conclave/sdk';
-import { contentOf, type DataFile, onlyDocument, parseJsonFile, parseYamlFile } from '../core/data-file.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { repeatedNames } from '../core/json-fault.ts';
+import { contentOf, type DataFile, onlyDocument, parseJsonFile, parseYamlFile } from '../core/files/data-file.ts';
+import { repeatedNames } from '../core/files/json-fault.ts';
+import { decodeText, faultAt } from '../core/files/text-file.ts';
 import { isObject, withoutMark } from '../core/json-text.ts';
-import { decodeText, faultAt } from '../core/text-file.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 
 /** Content of a file of [flagd](https://flagd.dev/reference/flag-definitions/). */

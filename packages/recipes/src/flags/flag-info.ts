@@ -1,6 +1,6 @@
 import type { JsonValue } from '@conclave/sdk';
 import type { StoredKey } from '../core/key-store.ts';
-import type { Problem } from '../core/listing.ts';
+import type { Problem } from '../core/operations/listing.ts';
 import { audienceOf, invalidAudience, withTexts } from './audience.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';
 import { contentOf } from './flag-editor.ts';

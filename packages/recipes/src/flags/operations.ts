@@ -10,14 +10,14 @@ import {
   type HistoryQuery,
   historyRules,
   readHistory,
-} from '../core/history.ts';
-import { authorshipIn } from '../core/journal.ts';
+} from '../core/journal/history.ts';
+import { authorshipIn } from '../core/journal/journal.ts';
 import { etcdStore } from '../core/key-store.ts';
-import { isReadable, type Listing, type ListQuery, type Problem, readListing, watchListing } from '../core/listing.ts';
-import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../core/operator.ts';
+import { isReadable, type Listing, type ListQuery, type Problem, readListing, watchListing } from '../core/operations/listing.ts';
+import { filterRules, type NameFilter, Selection } from '../core/operations/name-filter.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../core/operations/operator.ts';
+import { type StagedRun, type StageOptions, stageRules } from '../core/operations/stages.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, rule } from '../core/options.ts';
-import { type StagedRun, type StageOptions, stageRules } from '../core/stages.ts';
 import { holdingTime } from '../core/time.ts';
 import { FlagCompiler } from './flag-compiler.ts';
 import type { FlagContext, FlagDefinition } from './flag-definition.ts';

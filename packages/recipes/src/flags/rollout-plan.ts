@@ -1,7 +1,7 @@
 import { ConclaveError, del, isConclaveError, key, prefix, type RequestOptions } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import type { Snapshot, StoredKey } from '../core/key-store.ts';
-import { type Stage, type StageOptions, toStages } from '../core/stages.ts';
+import { type Stage, type StageOptions, toStages } from '../core/operations/stages.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { FlagEditor, type FlagEditorInit } from './flag-editor.ts';
 import { flagsIn } from './flag-info.ts';

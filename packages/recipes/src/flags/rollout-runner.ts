@@ -1,10 +1,18 @@
 import { isConclaveError, isRetryable, onAbort, type RequestOptions, type View, type ViewChange, type ViewResync } from '@conclave/sdk';
 import { reasonOf } from '../core/failure-reason.ts';
 import { Following } from '../core/following.ts';
-import type { Authorship } from '../core/journal.ts';
+import type { Authorship } from '../core/journal/journal.ts';
 import type { StoredKey } from '../core/key-store.ts';
 import { LiveValue } from '../core/live-value.ts';
-import { defaultSoakMs, firstState, StagedRun, type StagedState, type StageOptions, soak, type Verdict } from '../core/stages.ts';
+import {
+  defaultSoakMs,
+  firstState,
+  StagedRun,
+  type StagedState,
+  type StageOptions,
+  soak,
+  type Verdict,
+} from '../core/operations/stages.ts';
 import { later, pause } from '../core/time.ts';
 import { changesIn } from './flag-change.ts';
 import { type FlagEditOptions, FlagEditor } from './flag-editor.ts';

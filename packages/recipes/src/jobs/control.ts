@@ -1,13 +1,13 @@
 import { types } from 'node:util';
 import { ConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
-import { compareAndSwap } from '../core/compare-and-swap.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { type ChangeSource, undoWrites } from '../core/history.ts';
-import { authorshipIn, authorshipRules } from '../core/journal.ts';
+import { compareAndSwap } from '../core/journal/compare-and-swap.ts';
+import { type ChangeSource, undoWrites } from '../core/journal/history.ts';
+import { authorshipIn, authorshipRules } from '../core/journal/journal.ts';
+import { recordedUndo } from '../core/journal/recorded-change.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';
-import { type ChangeOptions, changeTable, OperationTable } from '../core/operator.ts';
+import { type ChangeOptions, changeTable, OperationTable } from '../core/operations/operator.ts';
 import { anything, type CallOptions, requestOf } from '../core/options.ts';
-import { recordedUndo } from '../core/recorded-change.ts';
 import { controlRoot, type JobKeys, keysOf, nameIn } from './layout.ts';
 import { isoOf } from './run.ts';
 import type { Command } from './runner.ts';

@@ -1,8 +1,8 @@
 import { describeError, isConclaveError, isRetryable, retry, type WatchEvent } from '@conclave/sdk';
-import { LeasedPresence } from '../core/leased-presence.ts';
 import type { LiveValue } from '../core/live-value.ts';
-import type { ChangeOptions } from '../core/operator.ts';
-import { presenceKeysOf } from '../core/presence.ts';
+import type { ChangeOptions } from '../core/operations/operator.ts';
+import { LeasedPresence } from '../core/presence/leased-presence.ts';
+import { presenceKeysOf } from '../core/presence/presence.ts';
 import { atWallTime, later } from '../core/time.ts';
 import { tryLockIf } from '../lock/lock.ts';
 import { warnOfStray } from '../waitlist/holder.ts';

@@ -1,11 +1,11 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { KeyValue, Namespace } from '@conclave/sdk';
-import { type Absences, absencesIn, type Listed, lastProcessesIn, withoutRecords } from '../core/absence.ts';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
-import { isReadable, type ListQuery, type Problem, parseRecord } from '../core/listing.ts';
-import type { Selection } from '../core/name-filter.ts';
-import { presenceRootOf } from '../core/presence.ts';
+import { isReadable, type ListQuery, type Problem, parseRecord } from '../core/operations/listing.ts';
+import type { Selection } from '../core/operations/name-filter.ts';
+import { type Absences, absencesIn, type Listed, lastProcessesIn, withoutRecords } from '../core/presence/absence.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 import { askerIn } from '../waitlist/holder.ts';
 import { keysOf, nameIn, onceDoneRoot, onceQueueRoot, scheduleRoot } from './layout.ts';
 import { tokenOfMark } from './once.ts';

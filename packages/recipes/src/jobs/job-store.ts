@@ -18,7 +18,7 @@ import {
   type WatchEvent,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import type { Problem } from '../core/listing.ts';
+import type { Problem } from '../core/operations/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { briefRun, type JobRun, runsMax, storedRun } from './run.ts';
 import { addRun, emptyRecord, type RunRecord, writeRecord } from './run-record.ts';

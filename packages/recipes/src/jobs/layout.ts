@@ -1,6 +1,6 @@
 import { nameOfPart, namePart } from '../core/arguments.ts';
 import { folderNeeds, keyNeeds, prefixNeed, type RecipeNeeds } from '../core/key-needs.ts';
-import { presenceRootOf } from '../core/presence.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 
 export const scheduleRoot = 'conclave/schedule/';
 /** Prefix of the keys that people change. */

@@ -1,6 +1,6 @@
-import type { Authorship } from '../core/journal.ts';
+import type { Authorship } from '../core/journal/journal.ts';
 import type { LiveValue } from '../core/live-value.ts';
-import type { ChangeOptions } from '../core/operator.ts';
+import type { ChangeOptions } from '../core/operations/operator.ts';
 import type { JobOrder, JobRun } from './run.ts';
 
 /** Reason why a schedule does not work as it should. */

@@ -1,7 +1,7 @@
 import { isConclaveError, type KeyValue } from '@conclave/sdk';
 import { timeIn } from '../core/identity.ts';
 import { parseJson } from '../core/json-text.ts';
-import { type Problem, parseRecord } from '../core/listing.ts';
+import { type Problem, parseRecord } from '../core/operations/listing.ts';
 import type { JobKeys } from './layout.ts';
 import { type JobOrder, type JobRequest, type JobRun, orderIn, readRun, requiredTime, runsMax } from './run.ts';
 import { lastOf, type RunRecord, readRecord } from './run-record.ts';

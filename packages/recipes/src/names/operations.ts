@@ -1,9 +1,9 @@
 import { isConclaveError, type KeyRange, type Namespace, prefix, type RequestOptions, withCaller } from '@conclave/sdk';
 import type { AppOperations } from '../apps/operations.ts';
-import { type Listing, type Problem, readableParts } from '../core/listing.ts';
-import { OperationTable } from '../core/operator.ts';
+import { type Listing, type Problem, readableParts } from '../core/operations/listing.ts';
+import { OperationTable } from '../core/operations/operator.ts';
 import { type CallOptions, rule, wholeNumber } from '../core/options.ts';
-import { presenceRoot } from '../core/presence.ts';
+import { presenceRoot } from '../core/presence/presence.ts';
 import { controllerUnder, later } from '../core/time.ts';
 import { electionsIn } from '../election/operations.ts';
 import { locksIn } from '../lock/operations.ts';

@@ -7,7 +7,7 @@ import { reportsIn } from '../config/reports/report.ts';
 import { isAuthorKey, type LayerAddress, locate, placeOf, prefixBelow, storedLayers, textOf } from '../config/storage/layout.ts';
 import { rewritten } from '../config/validation/json-schema.ts';
 import { nameOfPart } from '../core/arguments.ts';
-import { presenceRootOf } from '../core/presence.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 import { counterRoot, idsRoot } from '../counter/layout.ts';
 import { placeOf as flagPlaceOf, flagsRoot } from '../flags/layout.ts';
 import { onceDoneRoot, onceQueueRoot, recordRoot, scheduleRoot } from '../jobs/layout.ts';

@@ -3,12 +3,12 @@
 import { ConclaveError, get, type KeyValue, list, type Namespace, prefix, type RequestOptions, withCaller } from '@conclave/sdk';
 import { nameOfPart, namePart, type RevisionLike, toRevision } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
-import type { ChangeSource } from '../core/history.ts';
 import { describeProcess, processIn, timeIn } from '../core/identity.ts';
-import { authorshipIn } from '../core/journal.ts';
+import type { ChangeSource } from '../core/journal/history.ts';
+import { authorshipIn } from '../core/journal/journal.ts';
+import { recordedChange, recordedUndo } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
-import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
-import { recordedChange, recordedUndo } from '../core/recorded-change.ts';
+import type { Changed, ChangeOptions, Operator } from '../core/operations/operator.ts';
 import { keyAt, type QueueItemInfo } from './item-page.ts';
 import {
   count,

@@ -14,7 +14,7 @@ import {
 } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { timeIn } from '../core/identity.ts';
-import type { Listing } from '../core/listing.ts';
+import type { Listing } from '../core/operations/listing.ts';
 import { consumersIn, isHung, type QueueConsumerInfo } from './consumer-info.ts';
 import { type Landmarks, readAhead } from './landmarks.ts';
 import {

@@ -18,13 +18,13 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { nameOfPart, toName } from '../core/arguments.ts';
-import { compareAndSwap, warnOfRefusal } from '../core/compare-and-swap.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { authorshipIn, authorshipRules } from '../core/journal.ts';
+import { compareAndSwap, warnOfRefusal } from '../core/journal/compare-and-swap.ts';
+import { authorshipIn, authorshipRules } from '../core/journal/journal.ts';
 import { etcdStore } from '../core/key-store.ts';
-import { type Listing, liveListing, readableParts, watchParts } from '../core/listing.ts';
-import { filterRules, type NameFilter, Selection } from '../core/name-filter.ts';
-import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../core/operator.ts';
+import { type Listing, liveListing, readableParts, watchParts } from '../core/operations/listing.ts';
+import { filterRules, type NameFilter, Selection } from '../core/operations/name-filter.ts';
+import { type Changed, type ChangeOptions, changeTable, OperationTable, type Operator, readTable } from '../core/operations/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, oneOf, type Rules, rule, wholeNumber } from '../core/options.ts';
 import { consumersIn, type QueueConsumerInfo } from './consumer-info.ts';
 import {

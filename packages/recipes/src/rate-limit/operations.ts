@@ -1,13 +1,13 @@
 import type { Feed, Namespace } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
-import type { ChangeSource } from '../core/history.ts';
+import type { ChangeSource } from '../core/journal/history.ts';
+import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
-import { type Listing, type ListQuery, parseRecord } from '../core/listing.ts';
-import { NamedList, type NameFilter, type Selection } from '../core/name-filter.ts';
-import { changesBelow, entriesBelow } from '../core/named-keys.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operator.ts';
+import { type Listing, type ListQuery, parseRecord } from '../core/operations/listing.ts';
+import { NamedList, type NameFilter, type Selection } from '../core/operations/name-filter.ts';
+import { changesBelow, entriesBelow } from '../core/operations/named-keys.ts';
+import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operations/operator.ts';
 import type { CallOptions } from '../core/options.ts';
-import { recordedChange } from '../core/recorded-change.ts';
 import { bucketKey, drained, rateLimitRoot, readBucket } from './bucket.ts';
 
 /** Rate limit that a process has reported to. Its `limit` and `perMs` are those of the latest report. */

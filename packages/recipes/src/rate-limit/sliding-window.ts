@@ -1,5 +1,5 @@
 import type { Namespace, RequestOptions } from '@conclave/sdk';
-import { compareAndSwap } from '../core/compare-and-swap.ts';
+import { compareAndSwap } from '../core/journal/compare-and-swap.ts';
 import { etcdStore, type Snapshot, type StoredKey, type Writes } from '../core/key-store.ts';
 import { afterConflict } from '../core/time.ts';
 import { type Bucket, bucketKey, type Rate, readBucket } from './bucket.ts';

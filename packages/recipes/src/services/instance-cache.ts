@@ -1,5 +1,5 @@
 import type { Namespace } from '@conclave/sdk';
-import { LastGood } from '../core/last-good.ts';
+import { LastGood } from '../core/files/last-good.ts';
 import type { Instance } from './instance.ts';
 import { type InstanceRecord, instanceRecordIn } from './records.ts';
 

@@ -4,7 +4,7 @@ import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import { prefixNeed, type RecipeNeeds } from '../core/key-needs.ts';
 import { type Rule, rule } from '../core/options.ts';
-import { presenceRootOf } from '../core/presence.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 import type { InstanceState, InstanceValues } from './instance.ts';
 import type { InstanceDetails } from './records.ts';
 

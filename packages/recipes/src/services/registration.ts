@@ -13,13 +13,13 @@ import {
 import { beforeClose } from '../core/closing.ts';
 import { processOf } from '../core/identity.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
-import { lendToMarks } from '../core/leased-presence.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { LiveValue } from '../core/live-value.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
 import { Overdue } from '../core/overdue.ts';
-import { type OwnInstance, ownInstances } from '../core/own-instances.ts';
-import { Presence, presenceKeysOf } from '../core/presence.ts';
+import { lendToMarks } from '../core/presence/leased-presence.ts';
+import { type OwnInstance, ownInstances } from '../core/presence/own-instances.ts';
+import { Presence, presenceKeysOf } from '../core/presence/presence.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { assertCheckable, HealthChecker, type HealthSettings, lastingFailure } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';

@@ -1,7 +1,7 @@
 import { type HeldKey, key, type Lease, onAbort, prefix, put, type Session } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { Following } from '../core/following.ts';
-import { Presence, presenceKeysOf, waitBriefly } from '../core/presence.ts';
+import { Presence, presenceKeysOf, waitBriefly } from '../core/presence/presence.ts';
 import { Coordinator, type CoordinatorInit } from './coordinator.ts';
 import { Holdings, type HoldingsHost } from './holdings.ts';
 import type { ItemList } from './item-list.ts';

@@ -2,7 +2,7 @@ import type { KeyValue } from '@conclave/sdk';
 import { namePart } from '../core/arguments.ts';
 import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { folderNeeds, type RecipeNeeds } from '../core/key-needs.ts';
-import { presenceRootOf } from '../core/presence.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 
 export const shardsRoot = 'conclave/shards/1/';
 /** Value of a grant whose owner is asked to give the item up. Other grants are empty. */

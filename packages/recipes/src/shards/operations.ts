@@ -1,12 +1,12 @@
 import type { Feed, KeyValue } from '@conclave/sdk';
-import { type Absences, absencesIn, forget } from '../core/absence.ts';
 import { toName } from '../core/arguments.ts';
-import type { Listing, ListQuery, Problem } from '../core/listing.ts';
-import { NamedList, type NameFilter, type Selection } from '../core/name-filter.ts';
-import { entriesBelow, nameBelow } from '../core/named-keys.ts';
-import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operator.ts';
+import type { Listing, ListQuery, Problem } from '../core/operations/listing.ts';
+import { NamedList, type NameFilter, type Selection } from '../core/operations/name-filter.ts';
+import { entriesBelow, nameBelow } from '../core/operations/named-keys.ts';
+import { type Changed, type ChangeOptions, changeTable, type Operator } from '../core/operations/operator.ts';
 import type { CallOptions } from '../core/options.ts';
-import { presenceRootOf } from '../core/presence.ts';
+import { type Absences, absencesIn, forget } from '../core/presence/absence.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 import { type Grant, isDisputed, Layout, type ShardMember, shardsRoot } from './layout.ts';
 
 /** Member of a group with its share. */

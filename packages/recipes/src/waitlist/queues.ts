@@ -16,14 +16,14 @@ import {
 import { type RevisionLike, toName, toRevision } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
-import { authorshipRules } from '../core/journal.ts';
+import { authorshipRules } from '../core/journal/journal.ts';
+import { recordedChange } from '../core/journal/recorded-change.ts';
 import type { Snapshot, Writes } from '../core/key-store.ts';
-import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/listing.ts';
-import { filterRules, type NameFilter, prefixRule, Selection } from '../core/name-filter.ts';
-import type { Changed, ChangeOptions, Operator } from '../core/operator.ts';
+import { type Listing, liveListing, type Parts, type Problem, readableParts, watchParts } from '../core/operations/listing.ts';
+import { filterRules, type NameFilter, prefixRule, Selection } from '../core/operations/name-filter.ts';
+import type { Changed, ChangeOptions, Operator } from '../core/operations/operator.ts';
 import { anything, type CallOptions, type Rules } from '../core/options.ts';
-import { presenceRootOf } from '../core/presence.ts';
-import { recordedChange } from '../core/recorded-change.ts';
+import { presenceRootOf } from '../core/presence/presence.ts';
 import { askerIn, isReader } from './holder.ts';
 import { readerPart } from './kind.ts';
 

@@ -1,7 +1,7 @@
 import type { Init, MethodDescriptor } from '@conclave/protocol';
 import { KnownOptions } from '@conclave/wire';
+import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import { type Procedure, procedure, type RequestOptions } from '../connection/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { assertText } from '../kv/text.ts';

@@ -1,6 +1,6 @@
 import { Cluster } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import type { Integer } from '../kv/text.ts';
 import { change, read, request } from './call.ts';

@@ -4,9 +4,9 @@ import {
   Maintenance,
   AlarmType as WireAlarmType,
 } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import { parseEndpoints } from '../connection/parse-endpoints.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
+import { parseEndpoints } from '../discovery/parse-endpoints.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import type { Integer } from '../kv/text.ts';

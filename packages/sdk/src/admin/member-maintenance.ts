@@ -1,11 +1,11 @@
 import { Maintenance } from '@conclave/protocol';
 import type { MemberInspection } from '@conclave/wire/certificates';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { waitUntil } from '../connection/wait-until.ts';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { type Integer, toCounter } from '../kv/text.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 import { change, nothing, read, request } from './call.ts';
 import { type SnapshotOptions, snapshotOf } from './snapshot.ts';
 

@@ -1,6 +1,6 @@
 import { Auth } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
 import type { Target } from '../kv/key-range.ts';
 import { change, nothing, read, request } from './call.ts';
 import { type Permission, toPermission, toWirePermission, toWireRange } from './permission.ts';

@@ -1,16 +1,16 @@
 import { createHash } from 'node:crypto';
 import { Maintenance, SnapshotResponse } from '@conclave/protocol';
 import type { CallEnd, ClientStream, Timer } from '@conclave/wire';
-import { onAbort } from '../connection/abort.ts';
-import { heldBack } from '../connection/call-errors.ts';
+import { heldBack } from '../call/call-errors.ts';
+import { MiddlewareChain } from '../call/middleware-chain.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
-import { MiddlewareChain } from '../connection/middleware-chain.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { anonymous, refusalsMax, type Token } from '../connection/token.ts';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { fromCallEnd, refusesToken } from '../errors/from-call-end.ts';
 import { concatBytes, noBytes } from '../kv/text.ts';
+import { anonymous, refusalsMax, type Token } from '../login/token.ts';
+import { onAbort } from '../timing/abort.ts';
 import { EventQueue } from '../watch/event-queue.ts';
 
 export interface SnapshotProgress {

@@ -1,6 +1,6 @@
 import { Auth } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { change, nothing, read, request } from './call.ts';
 

@@ -1,5 +1,5 @@
 import { type ConnectionState, distrustOf, type Runtime, type Timer, type Transport } from '@conclave/wire';
-import { type AskCluster, ClusterFilter } from './cluster-filter.ts';
+import { type AskCluster, ClusterFilter } from '../discovery/cluster-filter.ts';
 import { Endpoint, type EndpointListener } from './endpoint.ts';
 import type { EndpointJournal } from './endpoint-journal.ts';
 import type { KeepaliveSettings } from './liveness.ts';

@@ -1,6 +1,6 @@
 import type { Runtime, Timer } from '@conclave/wire';
 import { ConsecutiveBreaker } from 'cockatiel/dist/breaker/ConsecutiveBreaker.js';
-import { Backoff } from './backoff.ts';
+import { Backoff } from '../timing/backoff.ts';
 
 /** Consecutive failures that open the breaker. A single failure may be chance, and a leader change causes a few. */
 const failuresMax = 3;

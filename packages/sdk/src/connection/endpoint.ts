@@ -9,7 +9,7 @@ import {
   type Transport,
 } from '@conclave/wire';
 import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
-import { Backoff } from './backoff.ts';
+import { Backoff } from '../timing/backoff.ts';
 import { Breaker } from './breaker.ts';
 import { type AwaitedCall, type KeepaliveSettings, Liveness, type Peer } from './liveness.ts';
 

@@ -1,27 +1,27 @@
 import type { Runtime, Timer, Transport } from '@conclave/wire';
 import type { TlsOptions } from '@conclave/wire/grpc-client';
+import { HedgeBudget } from '../call/hedge-budget.ts';
+import { toleratedMs } from '../call/lasting-failure.ts';
+import { callMember, type OnMemberResponse } from '../call/member-call.ts';
+import type { Middleware } from '../call/middleware.ts';
+import type { CallHost, Closable, Procedure, RequestOptions } from '../call/procedure.ts';
+import { StartingWatches } from '../call/starting-watches.ts';
+import { UnaryCall } from '../call/unary-call.ts';
 import type { Caller } from '../errors/access-command.ts';
 import { ConclaveError, invalidArgument, type Outcome } from '../errors/conclave-error.ts';
+import { Authenticator, type Credentials, callersTokens, type Login, type PasswordCredentials } from '../login/authenticator.ts';
+import { PasswordLogin } from '../login/password-login.ts';
+import { anonymous, type TokenSource } from '../login/token.ts';
 import type { Meter } from '../metrics/meter.ts';
 import { ObservableState } from '../rx/observable-state.ts';
-import { Authenticator, type Credentials, callersTokens, type Login, type PasswordCredentials } from './authenticator.ts';
+import { Ticks } from '../timing/ticks.ts';
 import { Balancer, type Choice, describeEndpoints } from './balancer.ts';
 import { type ClientStatus, statusOf } from './client-status.ts';
 import type { Endpoint } from './endpoint.ts';
 import { EndpointJournal } from './endpoint-journal.ts';
-import { HedgeBudget } from './hedge-budget.ts';
-import { toleratedMs } from './lasting-failure.ts';
 import type { KeepaliveSettings } from './liveness.ts';
-import { callMember, type OnMemberResponse } from './member-call.ts';
-import type { Middleware } from './middleware.ts';
-import { PasswordLogin } from './password-login.ts';
 import { askCluster, probe } from './probe.ts';
-import type { CallHost, Closable, Procedure, RequestOptions } from './procedure.ts';
-import { StartingWatches } from './starting-watches.ts';
-import { Ticks } from './ticks.ts';
 import { Timeline } from './timeline.ts';
-import { anonymous, type TokenSource } from './token.ts';
-import { UnaryCall } from './unary-call.ts';
 
 export interface EngineOptions {
   readonly choice: Choice;

@@ -1,8 +1,8 @@
 import { Cluster, type Init, KV, type RangeRequest } from '@conclave/protocol';
 import type { Metadata, Runtime } from '@conclave/wire';
 import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
+import { anonymous } from '../login/token.ts';
 import type { Endpoint } from './endpoint.ts';
-import { anonymous } from './token.ts';
 
 const timeoutMs = 1_000;
 const { path, input } = KV.methods.range;

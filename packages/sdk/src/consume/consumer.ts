@@ -1,9 +1,7 @@
 import { KeyRange } from '@conclave/protocol';
 import type { BaseNamespace } from '../base-namespace.ts';
-import { onAbort } from '../connection/abort.ts';
 import { drawId } from '../connection/draw-id.ts';
 import type { Engine } from '../connection/engine.ts';
-import { Slices } from '../connection/slices.ts';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { assertGuards, type Comparison } from '../kv/comparison.ts';
@@ -13,6 +11,8 @@ import { pinnedList } from '../kv/pinned-list.ts';
 import { type Key, toCounter } from '../kv/text.ts';
 import type { Operation } from '../kv/txn-result.ts';
 import type { Occupants } from '../lease/occupants.ts';
+import { onAbort } from '../timing/abort.ts';
+import { Slices } from '../timing/slices.ts';
 import { warnIfObservable } from '../warn-if-observable.ts';
 import { warnIfStuck } from '../warn-if-stuck.ts';
 import type { WatchHandle, WatchHub } from '../watch/watch-hub.ts';

@@ -1,6 +1,6 @@
 import type { BaseNamespace } from '../base-namespace.ts';
+import { retry } from '../call/retry.ts';
 import type { Engine } from '../connection/engine.ts';
-import { retry } from '../connection/retry.ts';
 import { ConclaveError, invalidArgument, type Outcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import { type Comparison, key } from '../kv/comparison.ts';

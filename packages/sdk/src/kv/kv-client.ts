@@ -1,6 +1,6 @@
 import { KV } from '@conclave/protocol';
+import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import { procedure, type RequestOptions } from '../connection/procedure.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { noteNamedLease } from '../lease/named-leases.ts';
 import type { KeyPrefix, Target } from './key-range.ts';

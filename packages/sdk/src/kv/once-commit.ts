@@ -1,12 +1,12 @@
 import type { TxnResponse } from '@conclave/protocol';
-import { Backoff } from '../connection/backoff.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
-import { pause } from '../connection/wait-until.ts';
 import { ConclaveError, isConclaveError, type Outcome } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { MarkerLease, MarkerLeases } from '../lease/marker-leases.ts';
+import { Backoff } from '../timing/backoff.ts';
+import { pause } from '../timing/wait-until.ts';
 import { type FirstRun, type OnceMarker, rootPath, unmarked } from './once-marker.ts';
 import { OnceReplay } from './once-replay.ts';
 import { sendTxn } from './send-txn.ts';

@@ -10,8 +10,8 @@ import {
   type TxnRequest,
   TxnResponse,
 } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import type { WireRange } from './key-range.ts';
 import { branchOf, type FirstRun, nestedPath, rootPath } from './once-marker.ts';

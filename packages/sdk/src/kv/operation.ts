@@ -7,7 +7,7 @@ import {
   RangeRequest_SortTarget as SortTarget,
 } from '@conclave/protocol';
 import { KnownOptions } from '@conclave/wire';
-import type { RequestOptions } from '../connection/procedure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyPrefix, Target } from './key-range.ts';
 import { type Integer, type Key, noBytes, toCounter, toId, toValueBytes, typeOf, type Value } from './text.ts';

@@ -7,10 +7,10 @@ import {
   unpackKeys,
   type KeyValue as WireKeyValue,
 } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { Slices } from '../connection/slices.ts';
 import { isConclaveError } from '../errors/conclave-error.ts';
+import { Slices } from '../timing/slices.ts';
 import type { WireRange } from './key-range.ts';
 import { openRangeStream } from './range-stream.ts';
 import { readPackedRange } from './read-range.ts';

@@ -1,12 +1,12 @@
 import { type Init, KV, type PackedRange, PackedRangeChunk, type RangeRequest, StatusCode } from '@conclave/protocol';
 import type { ClientStream, Metadata } from '@conclave/wire';
+import { MiddlewareChain } from '../call/middleware-chain.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
-import { MiddlewareChain } from '../connection/middleware-chain.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { anonymous } from '../connection/token.ts';
-import { waitUntil } from '../connection/wait-until.ts';
 import { fromCallEnd } from '../errors/from-call-end.ts';
+import { anonymous } from '../login/token.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 
 const { path, input } = KV.methods.rangeStream;
 

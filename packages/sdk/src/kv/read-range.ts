@@ -1,6 +1,6 @@
 import { type Init, KV, PackedRange, type RangeRequest, type RangeResponse } from '@conclave/protocol';
+import type { Procedure, RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { Procedure, RequestOptions } from '../connection/procedure.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { headerOf } from './result.ts';
 

@@ -1,5 +1,5 @@
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyPrefix, Target } from './key-range.ts';
 import { KeyValue } from './key-value.ts';

@@ -7,8 +7,8 @@ import {
   type TxnRequest,
   type KeyValue as WireKeyValue,
 } from '@conclave/protocol';
+import type { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { TimeLimit } from '../connection/time-limit.ts';
 import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';

@@ -1,9 +1,9 @@
-import { Backoff } from '../connection/backoff.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
-import { pause } from '../connection/wait-until.ts';
 import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
+import { Backoff } from '../timing/backoff.ts';
+import { pause } from '../timing/wait-until.ts';
 import { warnIfObservable } from '../warn-if-observable.ts';
 import { assertGuards, type Comparison } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';

@@ -1,6 +1,6 @@
 import { type Init, KV, type RequestOp, type TxnRequest, type TxnResponse } from '@conclave/protocol';
+import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import { procedure, type RequestOptions } from '../connection/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { noteNamedLeases } from '../lease/named-leases.ts';

@@ -1,6 +1,6 @@
 import { setMaxListeners } from 'node:events';
 import type { Runtime, Timer } from '@conclave/wire';
-import type { RequestOptions } from '../connection/procedure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { HeldLease } from '../kv/operation.ts';

@@ -1,7 +1,7 @@
 import type { Timer } from '@conclave/wire';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { waitUntil } from '../connection/wait-until.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 
 interface Occupant {
   readonly onDismiss: () => void;

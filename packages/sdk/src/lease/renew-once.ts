@@ -1,6 +1,6 @@
 import type { Timer } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
-import { waitUntil } from '../connection/wait-until.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 import type { Instant } from './instant.ts';
 import { RenewalStream } from './renewal-stream.ts';
 

@@ -1,7 +1,7 @@
 import { LeaseKeepAliveRequest, LeaseKeepAliveResponse, Lease as LeaseService } from '@conclave/protocol';
 import type { CallEnd } from '@conclave/wire';
+import { PersistentStream } from '../call/persistent-stream.ts';
 import type { Engine } from '../connection/engine.ts';
-import { PersistentStream } from '../connection/persistent-stream.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, isRefusedStream } from '../errors/from-call-end.ts';
 import { type Instant, now } from './instant.ts';

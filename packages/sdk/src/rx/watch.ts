@@ -1,11 +1,11 @@
 import type { Event } from '@conclave/protocol';
-import { onAbort } from '../connection/abort.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
-import { pause } from '../connection/wait-until.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import { type ConclaveError, cancelled, invalidArgument } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
+import { onAbort } from '../timing/abort.ts';
+import { pause } from '../timing/wait-until.ts';
 import type { QueueBounds, Source } from '../watch/event-queue.ts';
 import type { Emission } from '../watch/overflow.ts';
 import type { ResyncSink } from '../watch/relist.ts';

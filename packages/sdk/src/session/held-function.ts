@@ -1,8 +1,8 @@
-import { onAbort } from '../connection/abort.ts';
-import { waitUntil } from '../connection/wait-until.ts';
 import { isConclaveError } from '../errors/conclave-error.ts';
 import type { Comparison } from '../kv/comparison.ts';
 import type { Lease } from '../lease/lease.ts';
+import { onAbort } from '../timing/abort.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 import { warnIfObservable } from '../warn-if-observable.ts';
 import { warnIfStuck } from '../warn-if-stuck.ts';
 import { Hold, type HoldHost } from './hold.ts';

@@ -1,13 +1,13 @@
-import { onAbort } from '../connection/abort.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { retry } from '../connection/retry.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { retry } from '../call/retry.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import { type Comparison, key as keyOf } from '../kv/comparison.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import { del, get, put } from '../kv/operation.ts';
 import { toText, toValueBytes, type Value } from '../kv/text.ts';
+import { onAbort } from '../timing/abort.ts';
 import type { WatchEvent } from '../watch/watch-event.ts';
 import { Hold, type HoldHost } from './hold.ts';
 import type { SessionLease } from './session-lease.ts';

@@ -1,16 +1,16 @@
 import type { BaseNamespace } from '../base-namespace.ts';
-import { Backoff } from '../connection/backoff.ts';
+import { LastingFailure } from '../call/lasting-failure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { retry } from '../call/retry.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { Gate } from '../connection/gate.ts';
-import { LastingFailure } from '../connection/lasting-failure.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { retry } from '../connection/retry.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
-import { pause, waitUntil } from '../connection/wait-until.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { Feed } from '../rx/feed.ts';
 import { ObservableState } from '../rx/observable-state.ts';
+import { Backoff } from '../timing/backoff.ts';
+import type { Gate } from '../timing/gate.ts';
+import { pause, waitUntil } from '../timing/wait-until.ts';
 import type { SessionLease } from './session-lease.ts';
 import type { HoldState } from './session-state.ts';
 

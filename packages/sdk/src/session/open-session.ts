@@ -1,8 +1,8 @@
 import type { BaseNamespace } from '../base-namespace.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import { drawId } from '../connection/draw-id.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';

@@ -1,5 +1,5 @@
 import type { BaseNamespace } from '../base-namespace.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { type Comparison, key } from '../kv/comparison.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';

@@ -1,6 +1,6 @@
+import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import { drawId } from '../connection/draw-id.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { type Comparison, key } from '../kv/comparison.ts';
 import { del } from '../kv/operation.ts';

@@ -1,4 +1,4 @@
-import type { RequestOptions } from '../connection/procedure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import { MappedFeed } from '../rx/feed.ts';
 import type { Watch } from '../rx/watch.ts';
 import type { WatchEmission, WatchOptions } from '../watch/watch-options.ts';

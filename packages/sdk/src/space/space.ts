@@ -1,5 +1,5 @@
 import { isPromise, type Runtime } from '@conclave/wire';
-import type { RequestOptions } from '../connection/procedure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { allKeys, type Target } from '../kv/key-range.ts';

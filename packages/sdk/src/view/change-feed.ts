@@ -1,8 +1,8 @@
 import type { Runtime } from '@conclave/wire';
-import { Slices } from '../connection/slices.ts';
 import { withJsonForm } from '../json-form.ts';
 import { idOf } from '../kv/text.ts';
 import type { FeedSink, FeedSource } from '../rx/feed.ts';
+import { Slices } from '../timing/slices.ts';
 import { merged, type ViewChange, type ViewResync } from './view-change.ts';
 
 /**

@@ -1,7 +1,7 @@
 import { type Init, KV, type TxnRequest, type TxnResponse } from '@conclave/protocol';
+import { procedure } from '../call/procedure.ts';
+import type { UnaryCall } from '../call/unary-call.ts';
 import type { Engine } from '../connection/engine.ts';
-import { procedure } from '../connection/procedure.ts';
-import type { UnaryCall } from '../connection/unary-call.ts';
 import { headerOf } from '../kv/result.ts';
 import type { ViewPart } from './view-part.ts';
 

@@ -1,6 +1,6 @@
 import type { Runtime } from '@conclave/wire';
-import { waitUntil } from '../connection/wait-until.ts';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 
 interface Waiter {
   readonly revision: number;

@@ -1,12 +1,12 @@
 import type { Event } from '@conclave/protocol';
 import type { Timer } from '@conclave/wire';
-import { Backoff } from '../connection/backoff.ts';
+import type { Closable } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { Closable } from '../connection/procedure.ts';
-import { Slices } from '../connection/slices.ts';
 import { type ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import type { WireRange } from '../kv/key-range.ts';
 import { type PinnedList, pinnedList } from '../kv/pinned-list.ts';
+import { Backoff } from '../timing/backoff.ts';
+import { Slices } from '../timing/slices.ts';
 import { askWhetherOrdered } from '../watch/progress-order.ts';
 import { WatchStream, type WatchStreamOwner } from '../watch/watch-stream.ts';
 import { lookForChanges } from './progress-proof.ts';

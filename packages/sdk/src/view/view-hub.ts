@@ -1,8 +1,8 @@
 import { KeyRange } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
-import { waitUntil } from '../connection/wait-until.ts';
 import { ConclaveError, cancelled, invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyPrefix, Target, WireRange } from '../kv/key-range.ts';
+import { waitUntil } from '../timing/wait-until.ts';
 import { View, type ViewInit } from './view.ts';
 import { assertIndexes, type ViewOptions } from './view-options.ts';
 

@@ -1,4 +1,4 @@
-import type { RequestOptions } from '../connection/procedure.ts';
+import type { RequestOptions } from '../call/procedure.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import type { KeyValue } from '../kv/key-value.ts';
 import type { Integer } from '../kv/text.ts';

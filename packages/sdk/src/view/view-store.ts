@@ -1,9 +1,9 @@
 import { type Event, Event_EventType as EventType, type KeyValue as WireKeyValue } from '@conclave/protocol';
-import type { Slices } from '../connection/slices.ts';
 import { IdMap } from '../kv/id-map.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
 import { KeyValue } from '../kv/key-value.ts';
 import { idOf } from '../kv/text.ts';
+import type { Slices } from '../timing/slices.ts';
 import type { ViewChange } from './view-change.ts';
 import type { IndexFunction } from './view-options.ts';
 

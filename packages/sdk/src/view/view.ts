@@ -1,6 +1,5 @@
 import { type Event, KeyRange } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
-import type { Slices } from '../connection/slices.ts';
 import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import type { KeyPrefix, WireRange } from '../kv/key-range.ts';
@@ -9,6 +8,7 @@ import type { PinnedList } from '../kv/pinned-list.ts';
 import { type Key, noBytes, toCounter } from '../kv/text.ts';
 import type { Feed, FeedSink, FeedSource } from '../rx/feed.ts';
 import { ObservableState } from '../rx/observable-state.ts';
+import type { Slices } from '../timing/slices.ts';
 import { readRevision } from '../watch/watch-hub.ts';
 import { ChangeFollower } from './change-feed.ts';
 import { RevisionWaiters } from './revision-waiters.ts';

@@ -1,6 +1,6 @@
 import { Maintenance } from '@conclave/protocol';
+import type { OnMemberResponse } from '../call/member-call.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
-import type { OnMemberResponse } from '../connection/member-call.ts';
 import { isConclaveError } from '../errors/conclave-error.ts';
 
 /** A stream of watches, as the way to its member. */

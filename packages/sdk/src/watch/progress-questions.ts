@@ -1,9 +1,9 @@
 import type { Timer } from '@conclave/wire';
-import { Backoff } from '../connection/backoff.ts';
+import type { RequestOptions } from '../call/procedure.ts';
+import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { RequestOptions } from '../connection/procedure.ts';
-import { TimeLimit } from '../connection/time-limit.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
+import { Backoff } from '../timing/backoff.ts';
 import { askWhetherOrdered } from './progress-order.ts';
 import type { WatchStream, WatchStreamOwner } from './watch-stream.ts';
 

@@ -1,10 +1,10 @@
 import { type Event, Event_EventType as EventType, type KeyValue as WireKeyValue } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
-import { Slices } from '../connection/slices.ts';
 import { type ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { IdMap } from '../kv/id-map.ts';
 import { pinnedList } from '../kv/pinned-list.ts';
 import { bytesOf, idOf, noBytes } from '../kv/text.ts';
+import { Slices } from '../timing/slices.ts';
 import type { WatchResync } from './watch-event.ts';
 import type { WatchSpec } from './watcher.ts';
 

@@ -1,7 +1,7 @@
 import type { Runtime } from '@conclave/wire';
-import { Backoff } from '../connection/backoff.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import { idOf, toText } from '../kv/text.ts';
+import { Backoff } from '../timing/backoff.ts';
 import type { WatchSpec } from './watcher.ts';
 
 /** Failures in a row that are reported at once, and without a warning. */

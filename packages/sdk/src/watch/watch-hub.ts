@@ -1,8 +1,8 @@
 import { type Event, type Init, KV, type RangeRequest, type RangeResponse } from '@conclave/protocol';
+import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
+import type { UnaryCall } from '../call/unary-call.ts';
 import type { Engine } from '../connection/engine.ts';
-import { type Procedure, procedure, type RequestOptions } from '../connection/procedure.ts';
 import type { StoreChange } from '../connection/timeline.ts';
-import type { UnaryCall } from '../connection/unary-call.ts';
 import { type ConclaveError, cancelled, isConclaveError } from '../errors/conclave-error.ts';
 import { headerOf, headerRevision } from '../kv/result.ts';
 import { ProgressQuestions } from './progress-questions.ts';

@@ -1,10 +1,10 @@
 import { Watch, WatchRequest, WatchResponse } from '@conclave/protocol';
 import type { CallEnd, Timer } from '@conclave/wire';
+import { LastingFailure } from '../call/lasting-failure.ts';
+import type { OnMemberResponse } from '../call/member-call.ts';
+import { PersistentStream } from '../call/persistent-stream.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
-import { LastingFailure } from '../connection/lasting-failure.ts';
-import type { OnMemberResponse } from '../connection/member-call.ts';
-import { PersistentStream } from '../connection/persistent-stream.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, fromReason, isRefusedStream } from '../errors/from-call-end.ts';
 import { askWhetherOrdered } from './progress-order.ts';

@@ -1,7 +1,7 @@
 import type { KeyValue, Namespace } from '@conclave/sdk';
-import type { Change, ChangeEdit } from '../../core/history.ts';
+import type { Change, ChangeEdit } from '../../core/journal/history.ts';
 import type { Writes } from '../../core/key-store.ts';
-import type { Listing, Problem } from '../../core/listing.ts';
+import type { Listing, Problem } from '../../core/operations/listing.ts';
 import { type LocalValue, type ReportedVersion, reportsIn, type ServiceReport, type SettingIssue } from '../reports/report.ts';
 import { type LayerAddress, namesOf, prefixBelow, type Stored, textOf, withChanges } from '../storage/layout.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';

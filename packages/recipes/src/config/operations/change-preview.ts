@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Namespace, RequestOptions } from '@conclave/sdk';
-import { valueChange } from '../../core/edit-summary.ts';
-import { type Change, type ChangeEdit, readHistory } from '../../core/history.ts';
+import { valueChange } from '../../core/journal/edit-summary.ts';
+import { type Change, type ChangeEdit, readHistory } from '../../core/journal/history.ts';
 import { locate, pathIn, prefixBelow, prefixesAround, textOf } from '../storage/layout.ts';
 import { readSecrets } from '../storage/secrets.ts';
 import { areRelated, isPlain, isTooDeep, merged, partsOf, valueAt } from '../values/setting.ts';

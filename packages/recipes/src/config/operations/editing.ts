@@ -1,10 +1,10 @@
 import { ConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { nearest, type RevisionLike } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
-import { type ChangeSource, undoWrites } from '../../core/history.ts';
-import type { Authorship } from '../../core/journal.ts';
+import { type ChangeSource, undoWrites } from '../../core/journal/history.ts';
+import type { Authorship } from '../../core/journal/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
-import { readableParts, readListing } from '../../core/listing.ts';
+import { readableParts, readListing } from '../../core/operations/listing.ts';
 import { reportPrefixes, reportsIn } from '../reports/report.ts';
 import { changesOf } from '../storage/changes.ts';
 import {

@@ -1,12 +1,19 @@
 import { ConclaveError, type Feed, type KeyValue, type RequestOptions, waitUntil, withCaller } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument, recipeError, unknownNameError } from '../../core/errors.ts';
-import { type ChangeList, followHistory, type HistoryOptions, type HistoryQuery, historyRules, readHistory } from '../../core/history.ts';
-import { authorshipIn, authorshipRules } from '../../core/journal.ts';
+import {
+  type ChangeList,
+  followHistory,
+  type HistoryOptions,
+  type HistoryQuery,
+  historyRules,
+  readHistory,
+} from '../../core/journal/history.ts';
+import { authorshipIn, authorshipRules } from '../../core/journal/journal.ts';
 import { assertKeptAsJson } from '../../core/json-text.ts';
-import { type Listing, type ListQuery, type Problem, readListing, watchListing } from '../../core/listing.ts';
-import { NamedList, type NameFilter } from '../../core/name-filter.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operator.ts';
+import { type Listing, type ListQuery, type Problem, readListing, watchListing } from '../../core/operations/listing.ts';
+import { NamedList, type NameFilter } from '../../core/operations/name-filter.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator, readTable } from '../../core/operations/operator.ts';
 import { aBoolean, anything, aRevision, type CallOptions, OptionTable, shared } from '../../core/options.ts';
 import { reportPrefixes } from '../reports/report.ts';
 import { byKey, Layout, locate, namesOf, prefixBelow, prefixesAround, subjectOf } from '../storage/layout.ts';

@@ -2,7 +2,7 @@ import type { KeyValue, Namespace } from '@conclave/sdk';
 import { nearest } from '../../core/arguments.ts';
 import { unknownNameError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing, Problem } from '../../core/listing.ts';
+import type { Listing, Problem } from '../../core/operations/listing.ts';
 import { type LocalValue, type ReportedProcess, reportPrefixes, reportsIn, type SettingIssue } from '../reports/report.ts';
 import { authorshipOf } from '../storage/authorship.ts';
 import { byKey, type LayerAddress, Layout, locate, namesOf, prefixesAround, type Stored, textOf } from '../storage/layout.ts';

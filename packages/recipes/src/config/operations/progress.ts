@@ -10,7 +10,7 @@ import {
 } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Listing, Problem } from '../../core/listing.ts';
+import type { Listing, Problem } from '../../core/operations/listing.ts';
 import { type ReportedProcess, reportsIn, type SettingIssue } from '../reports/report.ts';
 import { type LayerAddress, locate, placeOf, prefixBelow, prefixesAround, storedLayers, subjectOf } from '../storage/layout.ts';
 

@@ -1,5 +1,5 @@
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { ListQuery } from '../../core/listing.ts';
+import type { ListQuery } from '../../core/operations/listing.ts';
 import { reportsIn, type SettingIssue } from '../reports/report.ts';
 import { directoryQuery } from './target.ts';
 

@@ -1,7 +1,7 @@
 import type { KeyValue } from '@conclave/sdk';
 import { assertName, nearest } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
-import type { Listing, ListQuery, Problem } from '../../core/listing.ts';
+import type { Listing, ListQuery, Problem } from '../../core/operations/listing.ts';
 import { anything, OptionTable } from '../../core/options.ts';
 import { reportPrefixes, reportsIn } from '../reports/report.ts';
 import { isAuthorKey, type LayerAddress, locate, placeOf, prefixesAround, root, storedLayers, subjectOf } from '../storage/layout.ts';

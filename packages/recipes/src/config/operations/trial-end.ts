@@ -1,12 +1,12 @@
 /** Makes the last write of a trial, for the process that runs it or for any other. */
 
 import { ConclaveError, type KeyRange, type KeyValue, type Namespace, type RequestOptions } from '@conclave/sdk';
-import { compareAndSwap } from '../../core/compare-and-swap.ts';
 import { describeProcess } from '../../core/identity.ts';
-import { type Authorship, type Edit, entriesFrom } from '../../core/journal.ts';
+import { compareAndSwap } from '../../core/journal/compare-and-swap.ts';
+import { type Authorship, type Edit, entriesFrom } from '../../core/journal/journal.ts';
 import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
-import { parseRecord } from '../../core/listing.ts';
-import type { Verdict } from '../../core/stages.ts';
+import { parseRecord } from '../../core/operations/listing.ts';
+import type { Verdict } from '../../core/operations/stages.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
 import { byKey, type LayerAddress, type Layers, namesOf, subjectOf } from '../storage/layout.ts';
 import {

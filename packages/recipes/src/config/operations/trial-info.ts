@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { KeyValue } from '@conclave/sdk';
 import type { ProcessInfo } from '../../core/identity.ts';
-import type { Stage } from '../../core/stages.ts';
+import type { Stage } from '../../core/operations/stages.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
 import { byKey, locate, namesOf, placeOf, prefixBelow, type Stored, subjectOf, withChanges } from '../storage/layout.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';

@@ -1,11 +1,11 @@
 import { isConclaveError, type RequestOptions, withCaller } from '@conclave/sdk';
 import { unknownNameError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
-import { authorshipIn, authorshipRules } from '../../core/journal.ts';
+import { authorshipIn, authorshipRules } from '../../core/journal/journal.ts';
 import { etcdStore } from '../../core/key-store.ts';
-import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operator.ts';
+import { type Changed, type ChangeOptions, OperationTable, type Operator } from '../../core/operations/operator.ts';
+import { type StagedRun, stageRules } from '../../core/operations/stages.ts';
 import { aBoolean, aRevision, notNull, rule } from '../../core/options.ts';
-import { type StagedRun, stageRules } from '../../core/stages.ts';
 import { byKey, type LayerAddress, subjectOf } from '../storage/layout.ts';
 import { trialIn, trialKeyOf } from '../storage/trial-record.ts';
 import { type SettingsTarget, toPlace } from './target.ts';

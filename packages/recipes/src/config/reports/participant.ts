@@ -1,6 +1,6 @@
 import { type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 import { failureWithin } from '../../core/failure-reason.ts';
-import { type OwnInstance, ownInstances, whyDown } from '../../core/own-instances.ts';
+import { type OwnInstance, ownInstances, whyDown } from '../../core/presence/own-instances.ts';
 import { later, pause } from '../../core/time.ts';
 import { Layout, type Stored, withChanges } from '../storage/layout.ts';
 import { omittedReason } from '../storage/secrets.ts';

@@ -1,6 +1,6 @@
 import type { KeyValue } from '@conclave/sdk';
 import { type ProcessInfo, processIn, timeIn } from '../../core/identity.ts';
-import { type Problem, parseRecord } from '../../core/listing.ts';
+import { type Problem, parseRecord } from '../../core/operations/listing.ts';
 import { type LayerAddress, namesIn, namesOf, prefixBelow, root } from '../storage/layout.ts';
 import type { JsonSchema } from '../validation/json-schema.ts';
 import { type ConfigLayer, depthMax, isPlain, isTooDeep } from '../values/setting.ts';

@@ -1,8 +1,8 @@
 import type { Document } from 'yaml';
-import { contentOf, onlyDocument, parseJsonFile, parseYamlFile } from '../../core/data-file.ts';
 import { invalidArgument } from '../../core/errors.ts';
-import { repeatedNames } from '../../core/json-fault.ts';
-import { readText } from '../../core/text-file.ts';
+import { contentOf, onlyDocument, parseJsonFile, parseYamlFile } from '../../core/files/data-file.ts';
+import { repeatedNames } from '../../core/files/json-fault.ts';
+import { readText } from '../../core/files/text-file.ts';
 import { type Fragment, isPlain, type Setting } from '../values/setting.ts';
 import { typedJson, typedScalar, valueFields } from '../values/typed-text.ts';
 import { expand, type Variables } from './expand.ts';

@@ -1,4 +1,4 @@
-import { faultAt, readText } from '../../core/text-file.ts';
+import { faultAt, readText } from '../../core/files/text-file.ts';
 import type { Variables } from './expand.ts';
 
 /**

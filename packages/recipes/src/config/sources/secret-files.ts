@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Namespace } from '@conclave/sdk';
 import { invalidArgument } from '../../core/errors.ts';
-import { readText } from '../../core/text-file.ts';
+import { readText } from '../../core/files/text-file.ts';
 import { holdingTime, sleep } from '../../core/time.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
 import type { RefusedSetting } from '../validation/schema-validator.ts';

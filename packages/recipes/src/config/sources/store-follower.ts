@@ -1,6 +1,6 @@
 import { type Namespace, type View, type ViewChange, type ViewResync, waitUntil } from '@conclave/sdk';
+import { type LastGood, parseKeys, writeKeys } from '../../core/files/last-good.ts';
 import { Following, type FollowingStart } from '../../core/following.ts';
-import { type LastGood, parseKeys, writeKeys } from '../../core/last-good.ts';
 import { byKey, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
 import { isTrialKey } from '../storage/trial-record.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';

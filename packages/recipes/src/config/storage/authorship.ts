@@ -1,5 +1,5 @@
 import { timeIn } from '../../core/identity.ts';
-import type { Recording } from '../../core/journal.ts';
+import type { Recording } from '../../core/journal/journal.ts';
 import type { Writes } from '../../core/key-store.ts';
 import type { ConfigOrigin } from '../values/setting.ts';
 import { authorKeyOf, authorOf, locate, noteKeyOf, type Stored } from './layout.ts';

@@ -1,6 +1,6 @@
 import { nameOfPart } from '../../core/arguments.ts';
-import { shortened, valueChange } from '../../core/edit-summary.ts';
-import type { ChangeSource } from '../../core/history.ts';
+import { shortened, valueChange } from '../../core/journal/edit-summary.ts';
+import type { ChangeSource } from '../../core/journal/history.ts';
 import { isAuthorKey, locate, root, storedLayers, subjectOf } from './layout.ts';
 import { triedSettingIn } from './trial-record.ts';
 

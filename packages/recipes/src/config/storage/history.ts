@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import { isConclaveError, type Namespace } from '@conclave/sdk';
-import { readHistory } from '../../core/history.ts';
+import { readHistory } from '../../core/journal/history.ts';
 import { withDigits } from '../../core/json-text.ts';
 import type { Setting, StoredLayer } from '../values/setting.ts';
 import { authorshipOf } from './authorship.ts';

@@ -1,4 +1,4 @@
-import type { Problem } from '../../core/listing.ts';
+import type { Problem } from '../../core/operations/listing.ts';
 import { depthMax, isTooDeep, type Setting } from '../values/setting.ts';
 import { type LayerAddress, Layout, locate, placeOf, type Stored, type StoredKey, subjectOf } from './layout.ts';
 

@@ -1,7 +1,7 @@
 import { ConclaveError, isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
-import { compareAndSwap } from '../../core/compare-and-swap.ts';
 import { invalidArgument } from '../../core/errors.ts';
+import { compareAndSwap } from '../../core/journal/compare-and-swap.ts';
 import type { KeyStore, Snapshot, StoredKey, Targets, Writes } from '../../core/key-store.ts';
 import { type ChangeDescription, withAuthorship } from './authorship.ts';
 import {

@@ -1,0 +1,133 @@
+import { fsync } from 'node:fs';
+import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
+import { dirname } from 'node:path';
+import { promisify } from 'node:util';
+import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
+import type { StoredKey } from '../key-store.ts';
+import { holdingTime, pause } from '../time.ts';
+
+/** Time for which a start with saved state waits for a store that is not connected, in milliseconds. */
+const unconnectedWaitMs = 60;
+/** Time for which it waits for a store that is connected, and therefore probably just slow. */
+const connectedWaitMs = 5_000;
+
+/**
+ * Last good state of a recipe, saved in a file for starts without a server. The file is replaced as a whole: after a crash it
+ * contains either the old state or the new one.
+ */
+export class LastGood {
+  readonly path: string;
+  readonly #runtime: Namespace['runtime'];
+  #next: Iterable<string> | undefined;
+  #saving: Promise<void> | undefined;
+
+  constructor(path: string, runtime: Namespace['runtime']) {
+    this.path = path;
+    this.#runtime = runtime;
+  }
+
+  /**
+   * Returns the saved state, or undefined if there is none. Warns if the file cannot be read, or if `parse` throws.
+   *
+   * @param subject - such as `the flags of shop`
+   */
+  async read<T>(subject: string, parse: (text: string) => T): Promise<T | undefined> {
+    let text: string | undefined;
+    try {
+      text = await holdingTime(this.#runtime, readFile(this.path, 'utf8'));
+      return parse(text);
+    } catch (err) {
+      // The message of the parser would quote the file.
+      if (text !== undefined) this.#ignore(`is damaged, or does not belong to ${subject}`);
+      else if ((err as NodeJS.ErrnoException).code !== 'ENOENT') this.#ignore('cannot be read', err);
+      return undefined;
+    }
+  }
+
+  #ignore(problem: string, err?: unknown): void {
+    const { path } = this;
+    this.#runtime.log.warn(
+      { code: 'CONCLAVE_CACHE_IGNORED', err, path },
+      `the cache ${path} ${problem}, so this start needs the store: give each config, flags and discover a readable file of its own`,
+    );
+  }
+
+  /**
+   * Saves the state in the background. If states follow each other quickly, only the last one may be saved.
+   *
+   * @param state - text, or its parts, each of which is taken in its own turn of the event loop
+   */
+  save(state: string | Iterable<string>): void {
+    this.#next = typeof state === 'string' ? [state] : state;
+    this.#saving ??= holdingTime(this.#runtime, this.#saveAll());
+  }
+
+  /** Resolves when everything has been saved, or has failed to. */
+  async saved(): Promise<void> {
+    await this.#saving;
+  }
+
+  async #saveAll(): Promise<void> {
+    for (let state = this.#next; state !== undefined; state = this.#next) {
+      this.#next = undefined;
+      await this.#replace(state).catch((err: unknown) => {
+        this.#runtime.log.warn(
+          { code: 'CONCLAVE_CACHE_NOT_SAVED', err, path: this.path },
+          `the cache ${this.path} cannot be saved, so a start without the store would get old values or none: choose a writable ` +
+            'path with free space',
+        );
+      });
+    }
+    this.#saving = undefined;
+  }
+
+  async #replace(parts: Iterable<string>): Promise<void> {
+    await mkdir(dirname(this.path), { recursive: true });
+    // Each process uses its own temporary file, because several processes may share the path.
+    const unfinished = `${this.path}.${process.pid}.tmp`;
+    const file = await open(unfinished, 'w', 0o600);
+    const write = async (): Promise<void> => {
+      for (const part of parts) await file.writeFile(part);
+      // The file handles of Yarn's Plug'n'Play have no `sync`.
+      await promisify(fsync)(file.fd);
+    };
+    try {
+      await write().finally(() => file.close());
+      await rename(unfinished, this.path);
+    } catch (error) {
+      await rm(unfinished, { force: true });
+      throw error;
+    }
+  }
+}
+
+/** Returns the content of a cache of keys. @param of - prefix with the version of the format and the name of the owner */
+export function writeKeys(of: string, keys: readonly StoredKey[]): string {
+  return JSON.stringify({ of, keys: keys.map(({ key, value, modRevision }) => [key, value, `${modRevision}`]) });
+}
+
+/** Reverses {@link writeKeys}. */
+export function parseKeys(of: string, text: string): readonly StoredKey[] {
+  const cached = JSON.parse(text) as { readonly of: string; readonly keys: readonly (readonly [string, string, string])[] };
+  if (cached.of !== of) throw new TypeError(`the file contains ${cached.of}`);
+  return cached.keys.map(([key, value, revision]) => ({ key, value, modRevision: BigInt(revision) }));
+}
+
+/** Waits for as long as a start with saved state should wait for the store. */
+export async function waitForStore(client: Namespace, signal: AbortSignal): Promise<void> {
+  await waitUntil<void>(
+    client,
+    { deadlineMs: unconnectedWaitMs, signal },
+    (resolve) => {
+      // A client that knows that no server is reachable ends the wait early.
+      const status = (client as Partial<Client>).status?.().subscribe(({ state }) => {
+        if (state === 'failed') resolve();
+      });
+      return () => status?.unsubscribe();
+    },
+    () => undefined,
+  );
+  const { state } = client as Partial<Client>;
+  if (state?.state !== 'ready' && state?.state !== 'degraded') return;
+  await pause(client, connectedWaitMs, signal);
+}
