@@ -8,7 +8,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { launchServer } from '@conclave/testkit';
 import type { Browser, Page } from 'playwright-core';
-import { launchBrowser, openTab, screens, show, startCommand } from '../test/dashboard/browser.ts';
+import { launchBrowser, openTab, screens, show, startCommand } from '../test/product/dashboard/browser.ts';
 import { median, quantile } from './figures.ts';
 import { fill } from './fill.ts';
 

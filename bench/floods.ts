@@ -1,4 +1,4 @@
-import { FloodedServers, floods } from '../test/http2/flooded-servers.ts';
+import { FloodedServers, floods } from '../test/network/http2/flooded-servers.ts';
 import { quantile } from './figures.ts';
 
 /** Measures the p99 of a well-behaved client during each flood, beside that on an undisturbed server. Milliseconds. */

@@ -1,7 +1,7 @@
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { eventually, testTargets } from '@conclave/testkit';
-import { SupervisedFleet } from '../test/trials/supervised-fleet.ts';
+import { SupervisedFleet } from '../test/faults/trials/supervised-fleet.ts';
 import { median } from './figures.ts';
 
 const size = 20;

@@ -7,12 +7,12 @@
 //   --all           fails if no etcd is installed
 //   --slow          lists cases that take more than 500 ms
 import { parseArgs } from 'node:util';
-import { cases } from '../test/conformance/cases/index.ts';
-import { Session, type Verdict } from '../test/conformance/session.ts';
-import type { Target } from '../test/conformance/target.ts';
-import { etcdTarget } from '../test/conformance/targets/etcd.ts';
-import { commitPerEntryTarget, inMemoryTarget, inProcessTarget, stalledTarget } from '../test/conformance/targets/in-process.ts';
-import { serverProcessTarget } from '../test/conformance/targets/server-process.ts';
+import { cases } from '../test/etcd/conformance/cases/index.ts';
+import { Session, type Verdict } from '../test/etcd/conformance/session.ts';
+import type { Target } from '../test/etcd/conformance/target.ts';
+import { etcdTarget } from '../test/etcd/conformance/targets/etcd.ts';
+import { commitPerEntryTarget, inMemoryTarget, inProcessTarget, stalledTarget } from '../test/etcd/conformance/targets/in-process.ts';
+import { serverProcessTarget } from '../test/etcd/conformance/targets/server-process.ts';
 
 const { values } = parseArgs({
   options: {

@@ -37,7 +37,7 @@ const repeating = ['test', ...readdirSync('packages').map((name) => join('packag
   .flatMap((folder) => readdirSync(folder, { recursive: true, encoding: 'utf8' }).map((file) => join(folder, file)))
   .filter((file) => file.endsWith('.test.ts') && readFileSync(file, 'utf8').includes('repetitions('));
 
-const isOfServer = (file: string): boolean => /^(packages\/(raft|server)|test\/tls)\//.test(file);
+const isOfServer = (file: string): boolean => /^(packages\/(raft|server)|test\/network\/tls)\//.test(file);
 
 /** Parts of the names of scenarios: at least one for each kind of fault. */
 const nemesisSample = [
@@ -61,38 +61,48 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
   waiting: [
     {
       name: 'nemesis',
-      args: [...onSources, 'test/nemesis/main.ts', '--short', ...nemesisSample],
-      whole: [...onSources, 'test/nemesis/main.ts', '--short'],
+      args: [...onSources, 'test/faults/nemesis/main.ts', '--short', ...nemesisSample],
+      whole: [...onSources, 'test/faults/nemesis/main.ts', '--short'],
     },
-    { name: 'crash', args: proofs, paths: ['test/crash/'] },
+    { name: 'crash', args: proofs, paths: ['test/faults/crash/'] },
     {
       name: 'soak',
-      args: [...onSources, 'test/soak/main.ts', '--minutes', '1'],
-      whole: [...onSources, 'test/soak/main.ts', '--minutes', '3'],
+      args: [...onSources, 'test/faults/soak/main.ts', '--minutes', '1'],
+      whole: [...onSources, 'test/faults/soak/main.ts', '--minutes', '3'],
     },
     { name: 'conformance', args: [...onSources, 'scripts/conformance.ts', '--all', '--rest'] },
     {
       name: 'upgrade',
-      args: [...onSources, 'test/upgrade/main.ts'],
-      whole: [...onSources, 'test/upgrade/main.ts', '25cf86d', 'e1cadc5+825d2c1', '07f0b86', 'bc72502', '825d2c1', 'ac16f633', '00a60365'],
+      args: [...onSources, 'test/release/upgrade/main.ts'],
+      whole: [
+        ...onSources,
+        'test/release/upgrade/main.ts',
+        '25cf86d',
+        'e1cadc5+825d2c1',
+        '07f0b86',
+        'bc72502',
+        '825d2c1',
+        'ac16f633',
+        '00a60365',
+      ],
     },
-    { name: 'fleets of two releases', args: proofs, paths: ['test/upgrade/'] },
-    { name: 'interop', args: proofs, paths: ['test/interop/'] },
-    { name: 'proxies', args: [...proofs, '--maxConcurrency', '6'], paths: ['test/proxies/'] },
+    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'] },
+    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'] },
+    { name: 'proxies', args: [...proofs, '--maxConcurrency', '6'], paths: ['test/network/proxies/'] },
     {
       name: 'serve',
       // These files have no sample, and loading them takes seconds.
-      args: [...proofs, '--exclude', 'test/serve/{backups,changes,moving,recovery}.proof.ts'],
+      args: [...proofs, '--exclude', 'test/faults/serve/{backups,changes,moving,recovery}.proof.ts'],
       whole: [...proofs, '--maxConcurrency', '2'],
-      paths: ['test/serve/'],
+      paths: ['test/faults/serve/'],
     },
-    { name: 'operations', args: proofs, paths: ['test/operations/'] },
-    { name: 'deploy', args: proofs, paths: ['test/deploy/'] },
+    { name: 'operations', args: proofs, paths: ['test/docs/production/'] },
+    { name: 'deploy', args: proofs, paths: ['test/release/deploy/'] },
     { name: 'kit on etcd', args: proofs, paths: ['counter/counters', 'queue/queue', 'shards/shards', 'waitlist/turns'].map(proofOfRecipe) },
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
-    { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/frameworks/'] },
+    { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'] },
     { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
-    { name: 'trials', args: proofs, paths: ['test/trials/'] },
+    { name: 'trials', args: proofs, paths: ['test/faults/trials/'] },
   ],
   computing: [
     {
@@ -121,32 +131,36 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
       args: [vitest, 'run', '--maxWorkers', '1', ...repeating.filter(isOfServer)],
       whole: [vitest, 'run', '--maxWorkers', '1', ...repeating],
     },
-    { name: 'command', args: proofsInOneProcess, paths: ['test/cli/'] },
-    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/dashboard/'] },
+    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'] },
+    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'] },
     { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'] },
-    { name: 'checkers', args: proofs, paths: ['test/checkers/'] },
-    { name: 'differential', args: proofs, paths: ['test/differential/'] },
+    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'] },
+    { name: 'differential', args: proofs, paths: ['test/etcd/differential/'] },
     {
       name: 'package',
-      args: [...onSources, 'test/package/main.ts'],
-      whole: [...onSources, 'test/package/main.ts', '--nodes', '20,22,24,26'],
+      args: [...onSources, 'test/release/package/main.ts'],
+      whole: [...onSources, 'test/release/package/main.ts', '--nodes', '20,22,24,26'],
     },
   ],
   alone: [
     // Runs the tests that are left out without etcd. Their names contain its version.
     {
       name: 'tests that need etcd',
-      args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/conformance/**'],
+      args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/etcd/conformance/**'],
     },
-    { name: 'promise', args: [...onSources, 'test/promise/main.ts'], whole: [...onSources, 'test/promise/main.ts', '--whole'] },
-    { name: 'store', args: proofs, paths: ['test/store/'] },
-    { name: 'limits of HTTP/2', args: proofs, paths: ['test/http2/'] },
-    { name: 'watches', args: proofs, paths: ['test/watch/cut-watch.proof.ts', 'test/watch/slow-watch.proof.ts'] },
-    { name: 'loss of a member', args: proofs, paths: ['test/e2e/member-loss.proof.ts'] },
+    {
+      name: 'promise',
+      args: [...onSources, 'test/release/promise/main.ts'],
+      whole: [...onSources, 'test/release/promise/main.ts', '--whole'],
+    },
+    { name: 'store', args: proofs, paths: ['test/faults/store/'] },
+    { name: 'limits of HTTP/2', args: proofs, paths: ['test/network/http2/'] },
+    { name: 'watches', args: proofs, paths: ['test/faults/watch/cut-watch.proof.ts', 'test/faults/watch/slow-watch.proof.ts'] },
+    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/member-loss.proof.ts'] },
     {
       name: 'powerloss',
-      args: [...onSources, 'test/powerloss/main.ts', '--images', '30'],
-      whole: [...onSources, 'test/powerloss/main.ts', '--images', '400'],
+      args: [...onSources, 'test/faults/powerloss/main.ts', '--images', '30'],
+      whole: [...onSources, 'test/faults/powerloss/main.ts', '--images', '400'],
     },
   ],
 };

@@ -93,7 +93,7 @@ const tasks = {
   lockfile: () => script('scripts/lockfile.ts', args),
   package: () => {
     ensureBuilt();
-    script('test/package/main.ts', args);
+    script('test/release/package/main.ts', args);
   },
   release: () => {
     ensureBuilt();
@@ -131,19 +131,19 @@ const tasks = {
   },
   nemesis: () => {
     ensureBuilt();
-    script('test/nemesis/main.ts', args);
+    script('test/faults/nemesis/main.ts', args);
   },
   powerloss: () => {
     ensureBuilt();
-    script('test/powerloss/main.ts', args);
+    script('test/faults/powerloss/main.ts', args);
   },
   upgrade: () => {
     ensureBuilt();
-    script('test/upgrade/main.ts', args);
+    script('test/release/upgrade/main.ts', args);
   },
   soak: () => {
     ensureBuilt();
-    script('test/soak/main.ts', args);
+    script('test/faults/soak/main.ts', args);
   },
 };
 

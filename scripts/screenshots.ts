@@ -2,7 +2,7 @@
 // picture of the README. With arguments, such as `-- locks 'jobs?name=sync-prices'`, it takes only these views, and without a wait.
 import { mkdirSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { launchBrowser, openTab, screens, show, startCommand } from '../test/dashboard/browser.ts';
+import { launchBrowser, openTab, screens, show, startCommand } from '../test/product/dashboard/browser.ts';
 
 const folder = '.cache/screenshots';
 const details = [

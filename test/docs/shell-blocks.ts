@@ -5,23 +5,23 @@ import { blocksOf } from './markdown.ts';
 
 /** Tests that run all blocks of a guide and of its reference page, and fail if they leave one out. */
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
-  'test/cli/access.slow.test.ts': ['access'],
-  'test/cli/cluster-guides.proof.ts': ['backups', 'clusters', 'tls', 'upkeep', 'users'],
-  'test/cli/stages.slow.test.ts': ['trials'],
+  'test/product/cli/access.slow.test.ts': ['access'],
+  'test/product/cli/cluster-guides.proof.ts': ['backups', 'clusters', 'tls', 'upkeep', 'users'],
+  'test/product/cli/stages.slow.test.ts': ['trials'],
   'test/docs/tutorial.proof.ts': ['tutorial'],
-  'test/frameworks/guides.proof.ts': ['nestjs'],
-  'test/operations/manual-setup.proof.ts': ['manual-setup'],
-  'test/operations/production.proof.ts': ['production', 'serve'],
+  'test/product/frameworks/guides.proof.ts': ['nestjs'],
+  'test/docs/production/manual-setup.proof.ts': ['manual-setup'],
+  'test/docs/production/production.proof.ts': ['production', 'serve'],
 };
 
 /** Single blocks by their beginning, with the test that runs them or the reason why none does. */
 export const singleBlocks: readonly ({ readonly begins: string } & ({ readonly test: string } | { readonly reason: string }))[] = [
-  { begins: 'export PATH="$PWD/node_modules/.bin', test: 'test/cli/guide-commands.proof.ts' },
-  { begins: 'esbuild service.js', test: 'test/cli/guide-commands.proof.ts' },
-  { begins: 'curl localhost:2379/v3/kv/put', test: 'test/cli/guide-commands.proof.ts' },
-  { begins: 'npm install /path/to/conclave/conclave-', test: 'test/package/main.ts' },
-  { begins: 'npm run release -- --out', test: 'test/package/releases.ts' },
-  { begins: 'pnpm add ./vendor', test: 'test/package/releases.ts' },
+  { begins: 'export PATH="$PWD/node_modules/.bin', test: 'test/product/cli/guide-commands.proof.ts' },
+  { begins: 'esbuild service.js', test: 'test/product/cli/guide-commands.proof.ts' },
+  { begins: 'curl localhost:2379/v3/kv/put', test: 'test/product/cli/guide-commands.proof.ts' },
+  { begins: 'npm install /path/to/conclave/conclave-', test: 'test/release/package/main.ts' },
+  { begins: 'npm run release -- --out', test: 'test/release/package/releases.ts' },
+  { begins: 'pnpm add ./vendor', test: 'test/release/package/releases.ts' },
 ];
 
 export interface ShellBlock {
@@ -40,7 +40,7 @@ export const remainingBlocks: readonly ShellBlock[] = shellBlocks.filter(
   ({ topic, code }) => !Object.values(ownTests).flat().includes(topic) && !singleBlocks.some(({ begins }) => code.startsWith(begins)),
 );
 
-/** Returns true if a block has only calls of `conclave` that end by themselves. test/cli/guide-commands.proof.ts runs those that remain. */
+/** Returns true if a block has only calls of `conclave` that end by themselves. test/product/cli/guide-commands.proof.ts runs those that remain. */
 export function hasOnlyCommands({ code }: ShellBlock): boolean {
   const lines = code.replaceAll('\\\n', ' ').trim().split('\n');
   return lines.every((line) => /^ *(source <\()?conclave (?!dev\b|ui\b|.*--watch)/.test(line));

@@ -4,8 +4,8 @@ import { join, resolve } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 import { inflateSync } from 'node:zlib';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { launchBrowser } from '../dashboard/browser.ts';
-import { run } from '../package/program.ts';
+import { launchBrowser } from '../product/dashboard/browser.ts';
+import { run } from '../release/package/program.ts';
 import { pagesIn } from './markdown.ts';
 
 const site = resolve('.cache', `site-${process.pid}`);

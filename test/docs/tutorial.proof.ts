@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { launchBrowser, openTab } from '../dashboard/browser.ts';
+import { launchBrowser, openTab } from '../product/dashboard/browser.ts';
 import { followTutorial } from './tutorial.ts';
 
 test('the tutorial works as printed, with curl and a browser', async () => {

@@ -3,8 +3,8 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { join } from 'node:path';
 import { eventually, freePort } from '@conclave/testkit';
 import { expect, onTestFinished } from 'vitest';
-import { firstCommands } from '../package/first-minutes.ts';
-import { Program, run } from '../package/program.ts';
+import { firstCommands } from '../release/package/first-minutes.ts';
+import { Program, run } from '../release/package/program.ts';
 
 /** The dashboard in a browser. */
 interface DashboardTab {

@@ -8,7 +8,7 @@ export const unit = (file: string, test?: string): Finder => ({
 });
 
 const conformance = (test: string): Finder => ({
-  file: 'test/conformance/conformance.slow.test.ts',
+  file: 'test/etcd/conformance/conformance.slow.test.ts',
   test,
   environment: { ETCD_BIN_DIR: '' },
 });

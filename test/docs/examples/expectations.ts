@@ -1,6 +1,6 @@
 // Lists the pages whose examples need more than the default: they compile, run on our server, and print what their comments say.
 import { expect } from 'vitest';
-import { checkFirstProgram, firstProgram } from '../../package/first-program.ts';
+import { checkFirstProgram, firstProgram } from '../../release/package/first-program.ts';
 import { blocksOf } from '../markdown.ts';
 import type { Expectation } from './runner.ts';
 import { startSecuredEtcd } from './secured-etcd.ts';
@@ -37,7 +37,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     prints: [/^ready $/m, /^hello$/m, /^visits 1$/m, /^found hello$/m, /^identified hello$/m, /^takes requests true$/m],
   },
 
-  'docs/guides/dashboard.md': { testedBy: 'test/dashboard/mounting.test.ts' },
+  'docs/guides/dashboard.md': { testedBy: 'test/product/dashboard/mounting.test.ts' },
 
   'docs/guides/embedding.md': {
     async run(text, dir) {
@@ -47,9 +47,9 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     },
   },
 
-  'docs/guides/fastify.md': { testedBy: 'test/frameworks/guides.proof.ts', skips: ['compiler'] },
+  'docs/guides/fastify.md': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['compiler'] },
 
-  'docs/guides/fencing.md': { testedBy: 'test/frameworks/fencing.proof.ts', skips: ['first example'] },
+  'docs/guides/fencing.md': { testedBy: 'test/product/frameworks/fencing.proof.ts', skips: ['first example'] },
 
   'docs/guides/flags.md': {
     after: 'await shop.close(); web.close(); server.forceShutdown(); await client.close();',
@@ -92,9 +92,9 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
       const storage = 'data:,stored';`,
   },
 
-  'docs/guides/production.md': { testedBy: 'test/operations/production.proof.ts', skips: ['first example'] },
+  'docs/guides/production.md': { testedBy: 'test/docs/production/production.proof.ts', skips: ['first example'] },
 
-  'docs/guides/nestjs.md': { testedBy: 'test/frameworks/guides.proof.ts', skips: ['first example', 'compiler'] },
+  'docs/guides/nestjs.md': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['first example', 'compiler'] },
 
   'docs/guides/observability.md': {
     servers: both,

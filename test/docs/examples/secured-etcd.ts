@@ -5,7 +5,7 @@ import { CertificateAuthority, launchEtcd, RawClient } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { expect, type TestContext } from 'vitest';
-import { DnsServer } from '../../e2e/dns-server.ts';
+import { DnsServer } from '../../product/e2e/dns-server.ts';
 
 /**
  * Starts an etcd with TLS, client certificates, passwords and DNS records, for the guide to connections. Returns a function that

@@ -1,4 +1,4 @@
-// Tests of the status and the doctor in virtual time. test/cli has those with processes, etcd and TLS.
+// Tests of the status and the doctor in virtual time. test/product/cli has those with processes, etcd and TLS.
 import { campaign, config, lock, register, schedule } from '@conclave/recipes';
 import { type ClusterStatus, type Diagnosis, operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';

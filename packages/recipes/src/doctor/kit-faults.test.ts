@@ -1,4 +1,4 @@
-// Tests of the limits of the findings about waits and the kit. test/cli/broken-recipes.slow.test.ts provokes each, and runs its command.
+// Tests of the limits of the findings about waits and the kit. test/product/cli/broken-recipes.slow.test.ts provokes each, and runs its command.
 import { once } from 'node:events';
 import { lock, schedule } from '@conclave/recipes';
 import { barrier, latch, rateLimit, semaphore, shards } from '@conclave/recipes/kit';

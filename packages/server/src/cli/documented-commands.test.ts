@@ -9,7 +9,7 @@ for (const folder of ['guides', 'reference']) pages.push(...readdirSync(join('do
 
 /** Commands that start a server, from the code blocks of the documentation, with continued lines joined. */
 const commands = pages.flatMap((page) => {
-  // test/operations runs this page in a shell.
+  // test/docs/production runs this page in a shell.
   if (page.endsWith('manual-setup.md')) return [];
   const blocks = [...readFileSync(page, 'utf8').matchAll(/^```(?:sh)?\n([\s\S]*?)^```/gm)].map((match) => match[1] ?? '');
   const lines = blocks.join('\n').replaceAll('\\\n', ' ').split('\n');

@@ -1,4 +1,4 @@
-// Users on members that lag, restart or install a snapshot. test/conformance has the rules themselves.
+// Users on members that lag, restart or install a snapshot. test/etcd/conformance has the rules themselves.
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import {

@@ -1,0 +1,294 @@
+// Runs the commands of docs/guides/production.md and serve.md as printed. A machine is a folder and a loopback address. Shell
+// functions stand in for the commands that need root, a network or a running systemd. test/release/deploy covers Compose and Kubernetes.
+import { execFile, spawnSync } from 'node:child_process';
+import { existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { dirname } from 'node:path';
+import { promisify } from 'node:util';
+import { freePort, freePorts, launchServer, proofSize, ScratchDir } from '@conclave/testkit';
+import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest';
+import { blocksOf } from '../markdown.ts';
+
+const guide = 'docs/guides/production.md';
+const tasks = 'docs/guides/serve.md';
+const unit = readFileSync('deploy/conclave-serve.service', 'utf8');
+const home = new ScratchDir('production');
+const three = ['m1', 'm2', 'm3'];
+const five = [...three, 'm4', 'm5'];
+const firstPort = await freePorts(3);
+const patiently = { timeout: 180_000, interval: 500 };
+const isWhole = proofSize(0, 1) === 1;
+const unused = new Set([guide, tasks].flatMap((page) => blocksOf(page, ['sh'])).filter((block) => !/^(docker|kubectl) /m.test(block)));
+
+// All loopback addresses belong to this machine, so serve cannot tell which is its own.
+const standIns = `
+background() {
+  flock --no-fork /etc/systemd/lock "$@" --advertise $SELF $MEMBER_FLAGS >> /etc/systemd/journal 2>&1 &
+  echo $! > /etc/systemd/pid
+}
+conclave() {
+  case "$1 $2" in
+    'serve --'*) background conclave "$@" ;;
+    # Answers the command's question with yes. Exit code 7 means that it has asked.
+    *) command conclave --timeout 60s "$@" || { code=$?; [ $code = 7 ] || return $code; conclave "$@" --yes; } ;;
+  esac
+}
+systemctl() {
+  if [ "$1" = stop ]; then
+    kill "$(cat /etc/systemd/pid)"
+    # Serve holds this lock until it has ended.
+    flock /etc/systemd/lock rm /etc/systemd/pid
+  else
+    test -e "/etc/systemd/system/\${!#}.service"
+    background ${/^ExecStart=((?:.*\\\n)*.*)/m.exec(unit)?.[1]}
+  fi
+}
+scp() { host=\${2%%:*}; cp -p "$1" "../m\${host##*.}"; }
+install() { words="$*"; command install \${words/-o conclave/}; }
+runuser() { "\${@:4}"; }
+useradd() { :; }
+chown() { test -e "\${!#}"; }`;
+
+/** Returns the commands of a block below this heading, or before the first heading. */
+function block(page: string, heading: string, index = 0): string {
+  const sections = readFileSync(page, 'utf8').split(/^## /m);
+  const section = heading === '' ? sections[0] : sections.find((one) => one.startsWith(`${heading}\n`));
+  const commands = [...(section ?? '').matchAll(/^ *```sh\n(.*?)^ *```/gms)][index]?.[1];
+  if (commands === undefined) throw new Error(`${page} has no block ${index} below "${heading}"`);
+  unused.delete(commands);
+  return commands;
+}
+
+/** Moves paths into the machine's folder, and names to free ports on loopback. The machines share one installation. */
+function localized(machine: string, text: string): string {
+  return text
+    .replaceAll(/\/(etc\/(conclave|systemd)|var\/(lib|backups))/g, `${home.path}/${machine}/$1`)
+    .replaceAll('/opt/conclave', `${home.path}/opt`)
+    .replaceAll(/m(\d)\.internal(?::(\d+))?/g, (_, n: string, port = '2379') => `127.0.1.${n}:${firstPort + Number(port) - 2379}`);
+}
+
+/** Runs commands in the machine's folder, and returns their output. */
+async function shell(machine: string, commands: string): Promise<string> {
+  const PATH = [dirname(process.execPath), process.env['PATH']].join(':');
+  const env = { ...process.env, PATH, npm_config_prefer_offline: 'true', npm_config_audit: 'false' };
+  // CONCLAVE_URL stands in for the default, which is port 2379 of the same machine.
+  const variables = `SELF=${machine}.internal\nexport CONCLAVE_URL=$SELF\n${block(guide, 'Install').split('\n')[1]}`;
+  const script = localized(machine, `${standIns}\n${variables}\n${commands}`);
+  const options = { cwd: `${home.path}/${machine}`, env, timeout: 300_000 };
+  const { stdout } = await promisify(execFile)('bash', ['-ec', script], options).catch(({ stdout, stderr }) => {
+    throw new Error(`failed on ${machine}: ${commands}\n${stdout}${stderr}`);
+  });
+  return stdout.trim();
+}
+
+const asRoot = (machine: string, commands: string) => shell(machine, `${block(tasks, '').split('\n')[0]}\n${commands}`);
+const onEach = (machines: readonly string[], commands: string) => Promise.all(machines.map((machine) => asRoot(machine, commands)));
+const isRunning = (machine: string) => existsSync(localized(machine, '/etc/systemd/pid'));
+const stopAll = () => onEach(five.filter(isRunning), 'systemctl stop');
+const get = (machine: string, path: string) => fetch(localized(machine, `http://${machine}.internal:2381${path}`));
+const untilReady = (machines: readonly string[]) =>
+  Promise.all(machines.map((machine) => vi.waitFor(async () => expect((await get(machine, '/readyz')).status).toBe(200), patiently)));
+const untilSays = (machine: string, text: string) =>
+  vi.waitFor(async () => expect(await (await get(machine, '/readyz')).text()).toContain(text), patiently);
+const withUrl = (url: string, command: string) => shell('m1', `CONCLAVE_URL='${url}'\nconclave ${command}`);
+/** Copies the secret of m1 to the folder that follows. The star keeps `localized` from moving the path. */
+const fetchSecret = 'cp ../m1/etc/*/cluster.secret';
+
+/** Runs the guide's service, on a machine without the secret. */
+async function expectLock(url: string): Promise<void> {
+  const line = block(guide, 'Connect a service', 1).replace('etcd://cart:…', url);
+  // The service has the default of 5 s to connect, which a busy machine can exceed.
+  await vi.waitFor(async () => expect(await shell('service', line)).toBe('cart holds the lock'), patiently);
+}
+
+beforeAll(async () => {
+  for (const machine of five) {
+    for (const dir of ['etc/systemd/system', 'var/backups']) mkdirSync(`${home.path}/${machine}/${dir}`, { recursive: true });
+  }
+  mkdirSync(`${home.path}/service`);
+  symlinkSync('../opt/node_modules', `${home.path}/service/node_modules`);
+  writeFileSync(`${home.path}/service/cart.mjs`, blocksOf(guide).join(''));
+  await promisify(execFile)('npm', ['pack', '--silent', '--pack-destination', `${home.path}/m1`]);
+  await shell('m1', block(guide, 'Install'));
+}, 600_000);
+
+beforeEach(({ onTestFailed }) =>
+  onTestFailed(() => {
+    for (const machine of five.filter(isRunning))
+      console.log(readFileSync(localized(machine, '/etc/systemd/journal'), 'utf8').slice(-3_000));
+  }),
+);
+
+afterAll(async () => {
+  await Promise.allSettled(five.filter(isRunning).map((machine) => shell(machine, 'systemctl stop')));
+  home[Symbol.dispose]();
+}, 120_000);
+
+test('leads from three empty machines to a service that holds a lock, in five commands', async () => {
+  const steps = [block(guide, 'Start'), block(guide, 'Start', 1), block(guide, 'Connect a service'), block(guide, 'Connect a service', 1)];
+  expect(steps.join('').replaceAll('\\\n', '').trim().split('\n').length).toBeLessThanOrEqual(5);
+  await shell('m1', block(guide, 'Size') + block(guide, 'Start'));
+  for (const machine of three) await shell(machine, block(guide, 'Start', 1));
+  await untilReady(three);
+  await expectLock(await shell('m2', block(guide, 'Connect a service')));
+  await stopAll();
+});
+
+test.runIf(spawnSync('systemd-analyze', ['--version']).status === 0)('has a unit that systemd accepts', async () => {
+  const output = await shell(
+    'm1',
+    `cat > conclave-serve.service <<'EOF'\n${unit}EOF\nsystemd-analyze verify ./conclave-serve.service 2>&1`,
+  );
+  expect(output).not.toContain('conclave-serve.service');
+});
+
+/** URL of the service in the cluster that systemd runs. */
+let url = '';
+
+test('runs from the unit', async () => {
+  await onEach(three, block(guide, 'systemd'));
+  await untilReady(three);
+  await vi.waitFor(() => shell('m1', block(tasks, '')), patiently);
+  url = await asRoot('m1', 'conclave access add cart');
+  await withUrl(url, 'put cart/items 3');
+});
+
+test('replaces the secret without a restart', async () => {
+  const oldUrl = url;
+  await asRoot('m1', block(tasks, 'Replace the secret'));
+  await onEach(['m2', 'm3'], `${fetchSecret} /etc/conclave`);
+  const [rotate = '', finish = ''] = block(tasks, 'Replace the secret', 1).split('\n');
+  url = await asRoot('m1', rotate);
+  await expectLock(oldUrl);
+  await asRoot('m1', finish);
+  expect(await asRoot('m1', 'conclave access list')).toMatch(/^cart .* cart\.2$/m);
+  await onEach(three, block(tasks, 'Replace the secret', 2));
+  await expectLock(url);
+  await vi.waitFor(async () => expect((await asRoot('m1', 'conclave users')).match(/^root-/gm)).toHaveLength(1), patiently);
+});
+
+test.runIf(isWhole)('heals a machine that has lost its disk', async () => {
+  await asRoot('m3', 'systemctl stop; rm -r /var/lib/conclave; systemctl start conclave-serve');
+  await untilReady(three);
+  expect(await asRoot('m3', 'conclave get cart/items')).toBe('3');
+});
+
+test.runIf(isWhole)('grows to five, removes a machine, and lifts the removal', async () => {
+  // The status is a warning while a listed machine has stopped.
+  const voters = async () => (await asRoot('m1', 'conclave status || true')).match(/ (leader|follower) /g)?.length;
+  const longerList = block(tasks, 'Grow');
+  await onEach(three, longerList);
+  const setUp = block(guide, 'systemd').replace(/^echo .*\n/m, longerList);
+  await onEach(['m4', 'm5'], `${fetchSecret} .\n${setUp}`);
+  await untilReady(five);
+  await vi.waitFor(async () => expect(await voters()).toBe(5), patiently);
+
+  await asRoot('m1', block(tasks, 'Remove a machine'));
+  await untilSays('m5', 'a command has removed this machine');
+  expect(await voters()).toBe(4);
+  await asRoot('m1', block(tasks, 'Remove a machine', 1));
+  await untilReady(five);
+  await vi.waitFor(async () => expect(await voters()).toBe(5), patiently);
+
+  for (const machine of ['m5', 'm4']) {
+    await vi.waitFor(() => asRoot('m1', `conclave members remove ${machine}.internal`), patiently);
+    await asRoot(machine, 'systemctl stop');
+  }
+  await onEach(three, /^echo .*/m.exec(block(guide, 'systemd'))?.[0] ?? 'false');
+  await vi.waitFor(() => asRoot('m1', 'conclave doctor'), patiently);
+});
+
+// Installs the same release again.
+test.runIf(isWhole)('upgrades one machine at a time', async () => {
+  for (const machine of three) await asRoot(machine, block(tasks, 'Upgrade').replace('./conclave-', '../m1/conclave-'));
+  await expectLock(url);
+});
+
+async function restore(command: string): Promise<void> {
+  await onEach(three, block(tasks, 'Restore'));
+  await asRoot('m1', command);
+  await onEach(['m2', 'm3'], block(tasks, 'Restore', 2));
+  await onEach(three, block(tasks, 'Restore', 3));
+  await untilReady(three);
+}
+
+test.runIf(isWhole)('restores from a survivor, after the loss of a majority', async () => {
+  await onEach(['m2', 'm3'], 'systemctl stop; rm -r /var/lib/conclave; systemctl start conclave-serve');
+  await untilSays('m2', 'the cluster has lost its majority');
+  await restore(block(tasks, 'Restore', 1).replace(' /var/backups/conclave', ''));
+  expect(await withUrl(url, 'get cart/items')).toBe('3');
+});
+
+test.runIf(isWhole)('restores the latest backup, and keeps the URL of the service', async () => {
+  // Without a recent backup, serve makes one at once.
+  await withUrl(url, 'put cart/items 4');
+  await asRoot('m1', 'systemctl stop; rm -f /var/backups/conclave/*; systemctl start conclave-serve');
+  await vi.waitFor(() => shell('m1', 'ls /var/backups/conclave/*.db'), patiently);
+  await withUrl(url, 'put cart/items 5');
+  await restore(block(tasks, 'Restore', 1));
+  expect(await withUrl(url, 'get cart/items')).toBe('4');
+  const { revision } = JSON.parse(await asRoot('m1', 'conclave status --json')) as { revision: string };
+  expect(Number(revision)).toBeGreaterThan(1_000_000_000);
+});
+
+test.runIf(isWhole)('stops when only backups are left, and begins again on purpose', async () => {
+  await stopAll();
+  await onEach(three, 'rm -r /var/lib/conclave; systemctl start conclave-serve');
+  await untilSays('m2', 'show that a cluster existed');
+  await stopAll();
+  await onEach(three, `${block(tasks, 'Begin again')}systemctl start conclave-serve`);
+  await untilReady(three);
+  expect(await asRoot('m1', 'conclave access list')).toContain('Nobody has been given access');
+});
+
+/** Follows the steps of the move, on machines that have nothing but the unit and a secret. */
+async function move(oldUrl: string, memberFlags = ''): Promise<void> {
+  await stopAll();
+  await onEach(three, 'rm -rf /var/lib/conclave /var/backups/conclave/* /var/backups/moved.db');
+  await asRoot(
+    'm1',
+    `OLD_URL='${oldUrl}'\n${block(tasks, 'Move from `conclave-server`')}${block(tasks, 'Move from `conclave-server`', 1)}`,
+  );
+  await onEach(three, `MEMBER_FLAGS='${memberFlags}'\nsystemctl enable --now conclave-serve`);
+  await untilReady(three);
+}
+
+test.runIf(isWhole)('moves from a conclave-server without TLS and users', async () => {
+  await using old = await launchServer();
+  await shell('m1', `conclave put cart/items 7 --url ${old.address}`);
+  await move(old.address);
+  const newUrl = await asRoot('m1', 'conclave access add cart');
+  expect(await withUrl(newUrl, 'get cart/items')).toBe('7');
+  await expectLock(newUrl);
+});
+
+test.runIf(isWhole)('moves from a conclave-server with TLS and users, and keeps its authority', async () => {
+  const hosts = '--host 127.0.0.1 --host 127.0.1.1 --host 127.0.1.2 --host 127.0.1.3';
+  await shell('m1', `conclave certs authority client-ca; conclave certs issue m1 --authority client-ca ${hosts}`);
+  const flags = `--cert-file ${home.path}/m1/m1.pem --key-file ${home.path}/m1/m1.key`;
+  const port = await freePort();
+  const address = `127.0.0.1:${port}`;
+  const urls = `--listen-client-urls https://${address} --advertise-client-urls https://${address} --listen-peer-urls http://127.0.0.1:0`;
+  const oldUrl = (user: string, where = address) => `etcd://${user}:secret@${where}?ca=client-ca.pem`;
+  await shell('m4', `exec conclave-server ${flags} ${urls} > /etc/systemd/journal 2>&1 & echo $! > /etc/systemd/old`);
+  try {
+    const setUp = [
+      'put cart/items 8',
+      'users add root',
+      'roles add cart',
+      'roles grant cart read cart/ --prefix',
+      'users add cart --role cart',
+    ];
+    for (const command of [...setUp, 'auth enable'])
+      await shell('m1', `conclave ${command} --url ${address} --cacert client-ca.pem <<< secret`);
+    await move(oldUrl('root'), `-- ${flags}`);
+  } finally {
+    await shell('m4', 'kill "$(cat /etc/systemd/old)"');
+  }
+  expect(await withUrl(oldUrl('cart', 'm2.internal'), 'get cart/items')).toBe('8');
+  const newUrl = await asRoot('m1', block(tasks, 'Use your own authority'));
+  expect(await withUrl(newUrl, 'lock search/index -- echo held')).toBe('held');
+});
+
+test.runIf(isWhole)('has run every block of the guides', () => {
+  expect([...unused]).toEqual([]);
+});

@@ -1,0 +1,207 @@
+/** Bad input to `conclave serve`, and its verbs. The cases in which it keeps running are in serve.proof.ts. */
+import { chownSync, existsSync, lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:net';
+import { join } from 'node:path';
+import { startServer } from '@conclave/server';
+import { newSecret } from '@conclave/server/internal/secret';
+import { freePorts, ScratchDir } from '@conclave/testkit';
+import { systemRuntime } from '@conclave/wire';
+import { beforeEach, describe, expect, onTestFinished, test } from 'vitest';
+import { ownDataDir, stateFileIn } from '../../../packages/server/src/serve/data-dir.ts';
+import type { StoredMember } from '../../../packages/server/src/serve/state-file.ts';
+import { type Ended, inProcess } from './conclave.ts';
+
+let folder: string;
+let data: string;
+let port: number;
+let address: string;
+
+beforeEach(async () => {
+  const scratch = new ScratchDir('serve');
+  folder = scratch.path;
+  data = join(folder, 'data');
+  port = await freePorts(3);
+  address = `127.0.0.1:${port}`;
+  writeFileSync(join(folder, 'secret'), newSecret(0), { mode: 0o600 });
+  return () => scratch[Symbol.dispose]();
+});
+
+const stateFile = () => stateFileIn(data, systemRuntime());
+
+function serve(...more: string[]): Promise<Ended> {
+  return inProcess(['serve', '--secret-file', join(folder, 'secret'), '--data-dir', data, '--advertise', address, ...more]).ended;
+}
+
+function verb(...words: string[]): Promise<Ended> {
+  return inProcess(['serve', ...words, '--data-dir', data]).ended;
+}
+
+function contentsOf(path: string): object {
+  const files = readdirSync(path, { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile());
+  return Object.fromEntries(files.map(({ parentPath, name }) => [join(parentPath, name), readFileSync(join(parentPath, name), 'base64')]));
+}
+
+/** Gives the data dir a member of the cluster `c1`. */
+async function storeMember(member: Partial<StoredMember> = {}): Promise<void> {
+  await (await startServer({ dataDir: join(data, 'member-1'), log: false })).close();
+  const stored = { clusterId: 'c1', id: 'a', hasLog: true, ...member };
+  await stateFile().write({ generation: 1, diskId: 'd', predecessors: [], damagedAt: [], member: stored });
+}
+
+describe('serve', () => {
+  test.each([
+    [['--peers', ''], /list of peers is empty/],
+    [['--peers', 'https://a.example'], /not the address of a machine/],
+    [['--peers', '127.0.0.2,127.0.0.3'], /is not in the list of peers/],
+    [['--peers-file', '/missing/peers'], /--peers-file \/missing\/peers/],
+    [['--peers', '127.0.0.2', '--peers-file', 'peers'], /not both/],
+    [['--backup-command', 'true'], /needs --backup-dir/],
+    [['--backup-interval', '1ms'], /between 1s and 7d/],
+    [['--', '--initial-cluster', 'a=http://a:1'], /serve sets --initial-cluster itself/],
+    [['--', '--peer-auto-tls'], /serve sets --peer-auto-tls itself/],
+    [['--', '--cert-file', '/missing/cert', '--key-file', '/missing/key'], /cannot use --cert-file/],
+    [['--', '--quota'], /not defined: -quota/],
+  ])('refuses %j, and creates no data dir', async (words, message) => {
+    const { code, stderr } = await serve(...words);
+    expect(stderr).toMatch(message);
+    expect(code).toBe(2);
+    expect(existsSync(data)).toBe(false);
+  });
+
+  test('refuses a typed secret, and does not show it', async () => {
+    writeFileSync(join(folder, 'secret'), 'correct-horse-battery-staple\n');
+    const { stderr } = await serve();
+    expect(stderr).toContain('conclave secret');
+    expect(stderr).not.toContain('horse');
+    expect(existsSync(data)).toBe(false);
+  });
+
+  test.each([0, 1, 2])('names the port that is in use, %i above its own', async (offset) => {
+    const other = createServer();
+    await new Promise<void>((resolve) => other.listen(port + offset, '127.0.0.1', resolve));
+    onTestFinished(() => void other.close());
+    expect((await serve()).stderr).toContain(`cannot listen at port ${port + offset}: another process listens there`);
+    expect(existsSync(data)).toBe(false);
+  });
+
+  test('refuses a backup folder that it cannot write to', async () => {
+    const { stderr } = await serve('--backup-dir', join(folder, 'secret'));
+    expect(stderr).toContain(join(folder, 'secret'));
+    expect(existsSync(data)).toBe(false);
+  });
+
+  test('leaves a data dir of conclave-server alone, and names the way to move it', async () => {
+    await (await startServer({ dataDir: data, log: false })).close();
+    const before = contentsOf(data);
+    expect((await serve()).stderr).toContain(`"conclave serve restore ${data} --bump-revision 0"`);
+    expect(contentsOf(data)).toEqual(before);
+  });
+
+  test('leaves a data dir of etcd alone', async () => {
+    mkdirSync(join(data, 'member'), { recursive: true });
+    expect((await serve()).stderr).toContain('has the data of etcd');
+    expect(readdirSync(data)).toEqual(['member']);
+  });
+
+  test('leaves the data dir of another machine alone', async () => {
+    await storeMember({ address: 'b.example' });
+    const before = contentsOf(data);
+    expect((await serve()).stderr).toContain(`has the data of the member b.example, but this machine is ${address}`);
+    expect(contentsOf(data)).toEqual(before);
+  });
+});
+
+describe('serve restore', () => {
+  test('keeps the old data, and records the old cluster as its predecessor', async () => {
+    await storeMember();
+    const before = contentsOf(join(data, 'member-1'));
+    const { stdout } = await verb('restore', '--yes', '--json');
+    expect(JSON.parse(stdout)).toMatchObject({ revision: 1_000_000_001 });
+    expect(await stateFile().read()).toMatchObject({ generation: 2, predecessors: ['c1'] });
+    expect(contentsOf(join(data, 'member-1'))).toEqual(before);
+  });
+
+  test('refuses the data of a learner', async () => {
+    await storeMember({ isLearner: true });
+    expect((await verb('restore', '--yes')).stderr).toContain('was still catching up');
+  });
+
+  test('finds the data whose serve.json is damaged, and warns that its cluster is not known', async () => {
+    await storeMember();
+    const path = join(data, 'serve.json');
+    writeFileSync(path, readFileSync(path, 'utf8').replace('c1', 'c2'));
+    expect(await stateFile().open()).toMatchObject({ generation: 2, formerCluster: '' });
+    const { stdout, stderr } = await verb('restore', '--yes', '--json');
+    expect(JSON.parse(stdout)).toMatchObject({ source: join(data, 'member-1') });
+    expect(stderr).toContain('old members will not stop by themselves');
+  });
+
+  test('names the data that a reset has set aside', async () => {
+    await storeMember();
+    await verb('reset', '--yes');
+    expect((await verb('restore', '--yes')).stderr).toContain(`name ${join(data, 'member-1')}`);
+  });
+
+  test('keeps the member if the backup is damaged', async () => {
+    await storeMember();
+    const before = await stateFile().read();
+    expect((await verb('restore', join(folder, 'secret'), '--yes')).code).toBe(1);
+    expect(await stateFile().read()).toEqual(before);
+  });
+});
+
+describe('serve reset', () => {
+  test('refuses a folder that does not exist', async () => {
+    await storeMember();
+    const before = await stateFile().read();
+    expect((await verb('reset', '--yes', '--backup-dir', join(folder, 'typo'))).stderr).toContain('cannot read --backup-dir');
+    expect(await stateFile().read()).toEqual(before);
+    data = join(folder, 'typo');
+    expect((await verb('reset', '--yes')).stderr).toContain('cannot read --data-dir');
+  });
+
+  test('gives the cluster up without making its members stop', async () => {
+    await storeMember();
+    expect((await verb('reset', '--yes')).stdout).toContain(join(data, 'member-1'));
+    expect(await stateFile().read()).toEqual({
+      generation: 2,
+      diskId: expect.stringMatching(/^[\da-f]{32}$/),
+      damagedAt: [],
+      predecessors: [],
+      abandoned: ['c1'],
+    });
+  });
+});
+
+describe.runIf(process.getuid?.() === 0)('as root', () => {
+  function ownersBelow(path: string): readonly string[] {
+    const stats = readdirSync(path, { recursive: true, encoding: 'utf8' }).map((name) => lstatSync(join(path, name)));
+    return [...new Set(stats.map(({ uid, gid }) => `${uid}:${gid}`))];
+  }
+
+  test.each(['restore', 'reset'])('serve %s gives its files to the owner of the data dir', async (name) => {
+    await storeMember();
+    chownSync(data, 1234, 5678);
+    expect((await verb(name, '--yes')).code).toBe(0);
+    expect(ownersBelow(data)).toEqual(['1234:5678']);
+  });
+
+  test('serve restore gives a new data dir to the owner of the folder above, also if it fails', async () => {
+    const home = join(folder, 'home');
+    mkdirSync(home);
+    chownSync(home, 1234, 5678);
+    data = join(home, 'conclave', 'data');
+    expect((await verb('restore', join(folder, 'secret'), '--yes')).code).toBe(1);
+    expect(ownersBelow(home)).toEqual(['1234:5678']);
+  });
+});
+
+test.each(['restore', 'reset'])('serve %s changes nothing without an answer, or while serve runs', async (name) => {
+  await storeMember();
+  const before = await stateFile().read();
+  expect((await verb(name)).stderr).toContain('pass --yes');
+  const lock = await ownDataDir(data);
+  onTestFinished(() => lock.close());
+  expect((await verb(name, '--yes')).stderr).toContain('stop "conclave serve" on this machine first');
+  expect(await stateFile().read()).toEqual(before);
+});

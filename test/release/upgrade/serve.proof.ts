@@ -1,0 +1,78 @@
+// Today's `conclave serve` takes over the data dirs, secret, URLs, roles and backups of an earlier release.
+import { cpSync, readdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { campaign, config, lock, register, schedule } from '@conclave/recipes';
+import { shards } from '@conclave/recipes/kit';
+import { connect } from '@conclave/sdk';
+import { captureWarnings, eventually, ScratchDir, ServeCluster } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+import { z } from 'zod';
+import { command, commandOf } from '../../faults/serve/command.ts';
+import { buildCommand } from './release.ts';
+
+const commit = '00a60365';
+const patienceMs = 120_000;
+
+/** Uses today's recipes with the URL of a service, and returns a fencing token. */
+async function workAs(url: string): Promise<bigint> {
+  using warnings = captureWarnings();
+  await using client = await connect(url, { deadlineMs: patienceMs });
+  const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), report: true });
+  expect(settings.value).toEqual({ limit: 7 });
+  await register(client, 'cart', { address: 'web-1:80', drainMs: 0, ttlSeconds: 60 });
+  await (await campaign(client, 'cart/leader', { ttlSeconds: 60 })).resign();
+  await shards(client, 'cart/tenants', 1, { ttlSeconds: 60 }, ({ signal }) => new Promise((end) => signal.addEventListener('abort', end)));
+  await new Promise((ran, failed) => void schedule(client, 'cart/report', '* * * * * *', { ttlSeconds: 60 }, ran).catch(failed));
+  const token = await lock(client, 'cart/7', { ttlSeconds: 60 }, async (held) => held.token);
+  await client.drain();
+  expect(warnings.all).toEqual([]);
+  return token;
+}
+
+test(`a cluster of ${commit} is upgraded and restored, and the URL and role of its service keep working`, async ({ skip }) => {
+  const earlier = (await buildCommand(commit)) ?? skip(`the checkout lacks ${commit}`);
+  const oldCommand = commandOf(earlier);
+  using dir = new ScratchDir('serve-upgrade');
+  const backupDir = join(dir.path, 'backups');
+  await using cluster = new ServeCluster({ args: ['--backup-dir', backupDir, '--backup-interval', '1s'] });
+  const machines = await cluster.add(3);
+  const first = machines[0]!;
+  const secret = (await oldCommand('secret')).trim();
+  for (const machine of machines) {
+    machine.writeSecrets([secret]);
+    machine.script = earlier;
+    await machine.start();
+  }
+  await cluster.whole();
+  const asRoot = ['--secret-file', first.secretFile, '--url', cluster.endpoints.join(), '--timeout', '2m'];
+  const url = (await oldCommand('access', 'add', 'cart', ...asRoot)).trim();
+  await oldCommand('config', 'set', 'cart', 'limit', '7', '--yes', ...asRoot);
+  const tokens = [await workAs(url)];
+
+  // The next backup may have begun before the last write.
+  const backups = (): string[] => readdirSync(backupDir).filter((name) => name.endsWith('.db'));
+  const oldBackup = join(dir.path, 'earlier.db');
+  for (let count = 0; count < 2; count++) {
+    const before = backups();
+    const name = await eventually('there is a new backup', () => backups().find((one) => !before.includes(one)), patienceMs);
+    cpSync(join(backupDir, name), oldBackup);
+  }
+
+  const ids = await Promise.all(machines.map((machine) => machine.id()));
+  for (const machine of machines) {
+    await (machine === first ? machine.kill() : machine.stop());
+    machine.script = undefined;
+    await machine.start();
+    await cluster.whole();
+    tokens.push(await workAs(url));
+  }
+  // A machine that could not open its data would have healed, under a new id.
+  expect(await Promise.all(machines.map((machine) => machine.id()))).toEqual(ids);
+
+  await Promise.all(machines.map((machine) => machine.wipe()));
+  await command('serve', 'restore', oldBackup, '--data-dir', first.dataDir, '--yes');
+  await first.start();
+  await first.until('serving');
+  tokens.push(await workAs(url));
+  expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
+});
