@@ -1,9 +1,9 @@
 import { type Finder, type Mutant, simulated } from './mutant.ts';
 import { server, unit } from './server-mutants.ts';
 
-const model = unit('mvcc/key-index');
-const eachStep = unit('upkeep/indexer', 'a crash after each step');
-const snapshots = unit('upkeep/compactor', 'a snapshot that replaces');
+const model = unit('mvcc/key-index.slow');
+const eachStep = unit('upkeep/indexer.slow', 'a crash after each step');
+const snapshots = unit('upkeep/compactor.slow', 'a snapshot that replaces');
 /** Simulation with crashes in the middle of batches and conversions. */
 const aimed = (seeds: number): Finder => ({ ...simulated(seeds), environment: { AIMED: '1' } });
 
@@ -13,7 +13,7 @@ export const indexMutants: readonly Mutant[] = [
     name: 'index-compacted-above-watermark',
     origin: 'a batch passes changes whose rows are still deferred',
     edits: [server('mvcc/compaction', 'Math.min(target, this.#index.watermark)', 'target')],
-    finders: [unit('mvcc/key-index', 'hold up compaction'), model],
+    finders: [unit('mvcc/key-index.slow', 'hold up compaction'), model],
   },
   {
     name: 'index-cursor-moves-early',
@@ -49,13 +49,13 @@ export const indexMutants: readonly Mutant[] = [
         "    ['past', this.#deletedPast],\n    ['past', this.#replacedPast],\n",
       ),
     ],
-    finders: [unit('mvcc/key-index', 'at each step of a compaction')],
+    finders: [unit('mvcc/key-index.slow', 'at each step of a compaction')],
   },
   {
     name: 'index-repeated-batch-misses-deletion',
     origin: 'a repeated batch looks for a replaced deletion only in `past`, where the first has removed it',
     edits: [server('mvcc/compaction-batch', '(replaced === main || change[16] === 1)', 'replaced === main')],
-    finders: [unit('mvcc/key-index', 'repeated after a crash')],
+    finders: [unit('mvcc/key-index.slow', 'repeated after a crash')],
   },
   {
     name: 'index-head-before-past',
@@ -120,13 +120,13 @@ export const indexMutants: readonly Mutant[] = [
     name: 'index-view-without-deferred-rows',
     origin: 'a view shows only the stored rows of the index',
     edits: [server('mvcc/key-index', '{ ...this.#deferred.over(view), close: () => view.close() }', 'view')],
-    finders: [unit('mvcc/key-index', 'part of a view')],
+    finders: [unit('mvcc/key-index.slow', 'part of a view')],
   },
   {
     name: 'index-backup-without-deferred-rows',
     origin: 'a backup decides by the stored index alone which compacted rows survive',
     edits: [server('member/running-member', 'mvcc.index.view(store.view())', 'store.view()')],
-    finders: [unit('upkeep/indexer', 'in a backup')],
+    finders: [unit('upkeep/indexer.slow', 'in a backup')],
   },
   {
     name: 'index-count-without-deferred-rows',
@@ -144,7 +144,7 @@ export const indexMutants: readonly Mutant[] = [
     name: 'index-format-1-never-reached',
     origin: 'writes defer rows faster than the conversion back stores them',
     edits: [server('mvcc/key-index', 'this.convertsTo === 1 ? rows + added : this.#deferred.debt', 'this.#deferred.debt')],
-    finders: [unit('upkeep/indexer', 'under more writes')],
+    finders: [unit('upkeep/indexer.slow', 'under more writes')],
   },
   {
     name: 'index-format-1-amid-batch',
@@ -156,24 +156,24 @@ export const indexMutants: readonly Mutant[] = [
     name: 'index-format-1-with-deferred-rows',
     origin: 'the conversion back ends, and drops the rows that are still deferred',
     edits: [server('mvcc/deferred-rows', '    while (!this.isEmpty) this.write(Number.POSITIVE_INFINITY);\n', '')],
-    finders: [unit('mvcc/key-index', 'back to format 1')],
+    finders: [unit('mvcc/key-index.slow', 'back to format 1')],
   },
   {
     name: 'index-not-written-at-shutdown',
     origin: 'a clean start has to read the latest changes again',
     edits: [server('member/server', '    if (!this.#hasFailed) await this.#member?.indexer.close();\n', '')],
-    finders: [unit('upkeep/indexer', 'at shutdown')],
+    finders: [unit('upkeep/indexer.slow', 'at shutdown')],
   },
   {
     name: 'hot-range-claims-keys-it-has-not-loaded',
     origin: 'a load that ends early leaves a run that reaches to the end of its gap',
     edits: [server('mvcc/hot-ranges', '{ keys, end: text, work, isWhole: false }', '{ keys, end: until, work, isWhole: false }')],
-    finders: [unit('mvcc/hot-ranges')],
+    finders: [unit('mvcc/hot-ranges.slow')],
   },
   {
     name: 'hot-range-breaks-ties-by-chance',
     origin: 'keys of one revision come in descending order when a descending sort is cut',
     edits: [server('mvcc/hot-selection', 'rankOf(one) - rankOf(other));', 'rankOf(one) - rankOf(other) || -1);')],
-    finders: [unit('mvcc/hot-ranges', 'equals a scan')],
+    finders: [unit('mvcc/hot-ranges.slow', 'equals a scan')],
   },
 ];
