@@ -129,8 +129,11 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
   };
   let opened: { close(): Promise<void> } | undefined;
   const close = async (): Promise<void> => {
-    await opened?.close();
-    await place.close();
+    try {
+      await opened?.close();
+    } finally {
+      await place.close();
+    }
   };
   try {
     if (options.checkState !== undefined) await options.checkState(place.statePath);
@@ -185,8 +188,7 @@ async function openInPlace(options: MemberStorageOptions, place: Place, backend:
       setHasPeers: (hasPeers) => place.setHasPeers(hasPeers),
       giveUpRoom: () => backend.waitForRoom?.(false),
       async close() {
-        await snapshots.close();
-        await store.close();
+        await snapshots.close().finally(() => store.close());
         await formatMark.idle();
       },
     };

@@ -303,9 +303,12 @@ export class EmbeddedServer implements ConclaveServer {
     this.#member?.watches.close();
     this.#member?.leaderGuard.stop();
     await this.#member?.closePeers();
-    if (!this.#hasFailed) await this.#member?.indexer.close();
-    if (this.#member === undefined) await this.#storage?.log.close();
-    await this.#storage?.close();
+    try {
+      if (!this.#hasFailed) await this.#member?.indexer.close();
+      if (this.#member === undefined) await this.#storage?.log.close();
+    } finally {
+      await this.#storage?.close();
+    }
   }
 
   /** Stops serving at once, without answering pending requests, and rejects `failed`. */
