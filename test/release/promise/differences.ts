@@ -92,14 +92,40 @@ const correctedIn030: readonly Difference[] = [
   ]),
 ];
 
+const correctedAfter030: readonly Difference[] = [
+  {
+    file: 'packages/sdk/src/watch/relist.test.ts',
+    test: 'reads the keys again if their revision is compacted between two pages',
+    wrong: 'The watch began at the revision of its second read, and so skipped writes that followed the subscription.',
+  },
+];
+
+const ofPresenceIn030: readonly Difference[] = all(
+  'The store had no key that named a dead process or a candidate, so the doctor missed crash loops, and a leader had no process.',
+  [
+    [
+      'packages/recipes/src/doctor/absence-faults.test.ts',
+      'reports the death of the last process until it is forgotten, and stays one key',
+    ],
+    [
+      'packages/recipes/src/waitlist/contend.test.ts',
+      "'campaign' with a timeoutMs of 0 names the holder of a taken place, and gets a free one",
+    ],
+  ],
+);
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differencesByRelease: Readonly<Record<string, readonly Difference[]>> = {
-  ac16f633: correctedIn030,
-  '00a60365': [],
+  ac16f633: [...correctedIn030, ...correctedAfter030],
+  '00a60365': [...correctedAfter030, ...ofPresenceIn030],
 };
 
-/** Titles of earlier tests that are not run, because they can fail on any release. Today's suite has them without the race. */
+/** Titles of earlier tests that are not run, because they can fail on any release. Today's suite has them without that flaw. */
 export const racing: readonly string[] = [
   // Expects a write to be stored before a command that was started at the same moment has read.
   'shows who is missing at a barrier, and refuses to remove one in use',
+  // Expects a certain owner, whom random ids decide.
+  'the first grant of a replaced coordinator changes nothing',
+  // Calls module.register, which prints a warning on Node 26.
+  'does not load the dependencies of other recipes',
 ];
