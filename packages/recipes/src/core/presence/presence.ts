@@ -255,7 +255,9 @@ export class Presence {
       this.#isStopPending = false;
       return revision;
     } catch (err) {
-      if (!this.#isStopPending) warnOfRecord(this.#client, err, message);
+      // A candidate that was cut off has left the election already, and its program knows that.
+      const hasLeft = kind === 'election' && this.#lease?.state === 'lost';
+      if (!this.#isStopPending && !hasLeft) warnOfRecord(this.#client, err, message);
       this.#isStopPending = isRetryable(err);
       return undefined;
     }
