@@ -89,7 +89,9 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/locks.md': {
     areIndependent: true,
     before: `import { tryLock } from '@conclave/recipes';
-      const storage = 'data:,stored';`,
+      const storageServer = (await import('node:http')).createServer((_, response) => response.setHeader('connection', 'close').end());
+      await new Promise((listening) => storageServer.unref().listen(0, '127.0.0.1', () => listening(undefined)));
+      const storage = 'http://127.0.0.1:' + Object(storageServer.address()).port;`,
   },
 
   'docs/guides/production.md': { testedBy: 'test/docs/production/production.proof.ts', skips: ['first example'] },

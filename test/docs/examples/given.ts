@@ -1,4 +1,7 @@
 // Names that the examples in doc comments use without declaring them, such as a client.
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { type Lock, lock } from '@conclave/recipes';
 import {
   type Client,
@@ -49,6 +52,7 @@ export class Stage implements AsyncDisposable {
   readonly #shutdown = new AbortController();
   #client: Client | undefined;
   #c: TestCluster | undefined;
+  readonly #web = createServer((_, response) => response.setHeader('connection', 'close').end());
 
   async give(names: readonly string[]): Promise<Partial<Given>> {
     const given: Record<string, unknown> = {};
@@ -77,6 +81,7 @@ export class Stage implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.end();
+    this.#web.close();
     await this.#c?.close();
     await this.#server?.close();
   }
@@ -90,8 +95,8 @@ export class Stage implements AsyncDisposable {
     successor: () => ({ send: () => undefined }),
     held: async () => lock(await this.#connected(), 'jobs/nightly'),
     member: async () => (await (await this.#connected()).cluster.addLearner(['http://10.0.0.9:2380'])).member,
-    storage: () => 'data:,stored',
-    job: () => 'data:,done',
+    storage: () => this.#webUrl(),
+    job: () => this.#webUrl(),
     scheduler: () => ({ stop: () => undefined }),
     runScheduler: () => (signal) => new Promise((resolve) => signal.addEventListener('abort', () => resolve(), { once: true })),
     shutdown: () => this.#shutdown,
@@ -101,6 +106,12 @@ export class Stage implements AsyncDisposable {
     }),
     z: () => ({ string: () => schema('string'), number: () => schema('number'), object: () => schema('object') }),
   };
+
+  /** Starts a web server. A data URL would not do: Node 26 crashes if the signal of its fetch aborts later. */
+  async #webUrl(): Promise<string> {
+    if (!this.#web.listening) await once(this.#web.listen(0, '127.0.0.1'), 'listening');
+    return `http://127.0.0.1:${(this.#web.address() as AddressInfo).port}`;
+  }
 
   async #connected(): Promise<Client> {
     this.#client ??= this.#c === undefined ? await this.#ofServer() : await this.#c.client();

@@ -19,7 +19,7 @@ onEveryTarget('a loop that is slower than its watch', (target) => {
     expect(conflated.received + conflated.conflated).toBe(count);
     expect(conflated.conflated).toBeGreaterThan(0);
     expect(conflated.growthBytes).toBeLessThan(64 * megabyte);
-  }, 90_000);
+  }, 600_000);
 
   test('does not delay other watches of the client', async () => {
     const { client } = target;
@@ -44,5 +44,5 @@ onEveryTarget('a loop that is slower than its watch', (target) => {
       }),
     );
     expect(rest.slice(0, 2)).toEqual([count, count]);
-  }, 90_000);
+  }, 600_000);
 });

@@ -128,6 +128,12 @@ export class AppOperations {
    * Returns the running processes that have a record in this namespace, and the areas that could not be read. For the command `conclave`.
    *
    * @hidden
+   * @example
+   * ```ts
+   * import { operations } from '@conclave/recipes/operations';
+   *
+   * console.log((await operations(client).apps.processes()).processes);
+   * ```
    */
   async processes(options: CallOptions = {}): Promise<{ readonly processes: readonly ProcessInfo[]; readonly unread: readonly string[] }> {
     const survey = await this.#doctor.survey(readTable.check(options));

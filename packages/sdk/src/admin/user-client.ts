@@ -96,6 +96,10 @@ export class UserClient {
    * Replaces a user's password by its bcrypt hash. Check the version first: etcd 3.4 sets the empty password instead.
    *
    * @hidden
+   * @example
+   * ```ts
+   * await client.users.changePasswordHash('ann', '$2b$04$HI3/00gMJIPVA7KGX1e08OKux8PfCs9y9WkkAP86v9YWR8Yj4c1G2');
+   * ```
    */
   changePasswordHash(name: string, hash: string, options?: RequestOptions): Promise<void> {
     return request(this.#engine, changePasswordProcedure, { name, hashedPassword: Buffer.from(hash).toString('base64') }, options);
