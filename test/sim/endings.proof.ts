@@ -3,7 +3,7 @@ import { isConclaveError } from '@conclave/sdk';
 import { proofSize } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { scenarios } from './scenarios.ts';
-import { type Disturbance, type Scenario, Stage, spread, stopped } from './stage.ts';
+import { type Disturbance, type Scenario, Stage, spread, stopped } from './scenario-run.ts';
 
 interface Ending {
   readonly method: 'drain' | 'close';

@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { proofSize } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { scenarios } from './scenarios.ts';
-import { type Disturbance, type Scenario, Stage, spread } from './stage.ts';
+import { type Disturbance, type Scenario, Stage, spread } from './scenario-run.ts';
 
 interface Copy {
   /** Number of earlier writes. */

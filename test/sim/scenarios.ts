@@ -5,7 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, type Lease, prefix } from '@conclave/sdk';
 import { expect } from 'vitest';
 import { z } from 'zod';
-import type { Scenario, Stage } from './stage.ts';
+import type { Scenario, Stage } from './scenario-run.ts';
 
 const ttlSeconds = 3;
 const soon = { timeoutMs: 500 };

@@ -6,7 +6,7 @@ import { KV } from '@conclave/protocol';
 import { eventually, ScratchDir, ServeCluster, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import type { BackupState } from '../../../packages/server/src/serve/report.ts';
-import { isSample } from './stage.ts';
+import { isSample } from './drill.ts';
 
 const hangMs = 300_000;
 

@@ -12,7 +12,7 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
-import { isSample, onStage, type Stage, service } from './stage.ts';
+import { isSample, onStage, type Stage, service } from './drill.ts';
 
 /** Adds machines to the list and starts them. The load uses them once they vote. */
 async function grow(stage: Stage, count: number, prepare?: () => Promise<void>): Promise<void> {

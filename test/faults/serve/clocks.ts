@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { connect } from 'node:tls';
 import { ProcessFaults, type ServeMachine } from '@conclave/testkit';
-import { onStage, type Stage } from './stage.ts';
+import { onStage, type Stage } from './drill.ts';
 
 const minuteMs = 60_000;
 const dayMs = 86_400_000;

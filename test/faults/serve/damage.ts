@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { closeSync, openSync, readdirSync, readFileSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ServeMachine } from '@conclave/testkit';
-import { coldText } from './stage.ts';
+import { coldText } from './drill.ts';
 
 /** Returns the folder of the newest member of a machine. */
 export function memberFolderOf({ dataDir }: ServeMachine): string {

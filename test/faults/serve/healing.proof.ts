@@ -6,7 +6,7 @@ import { AlarmRequest_AlarmAction, AlarmType, Maintenance } from '@conclave/prot
 import { eventually, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { damageLog, damageState, flipBits, memberFolderOf, offsetsOf, type PlaceInState, stateFileOf } from './damage.ts';
-import { isSample, onStage, type Stage } from './stage.ts';
+import { isSample, onStage, type Stage } from './drill.ts';
 
 /** Members find damage in rows that nobody reads when they compare their data. The default is once an hour. */
 const oftenCompared = { args: ['--', '--corrupt-check-time', '2s'] };

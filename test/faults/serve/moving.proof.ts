@@ -7,7 +7,7 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
-import { isSample, onStage, type Stage } from './stage.ts';
+import { isSample, onStage, type Stage } from './drill.ts';
 
 const ann = { username: 'ann', password: 'the password of ann' };
 const oldRoot = { username: 'root', password: 'the old password of root' };

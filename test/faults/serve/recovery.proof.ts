@@ -7,7 +7,7 @@ import { eventually, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
 import { damageState, memberFolderOf } from './damage.ts';
-import { isSample, onStage, type Stage, service } from './stage.ts';
+import { isSample, onStage, type Stage, service } from './drill.ts';
 
 const lostMajority = /lost its majority.*Stop serve on all machines, run "conclave serve restore".*Acknowledged writes may be lost/;
 const clusterExisted = /a cluster existed.*"conclave serve restore".*"conclave serve reset"/;

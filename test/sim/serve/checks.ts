@@ -1,7 +1,7 @@
 import { type ConfChange, decodeConfChange } from '@conclave/raft';
 import type { PeerPacket } from '@conclave/server';
 import type { ServeState } from '../../../packages/server/src/serve/state-file.ts';
-import type { Fleet } from './fleet.ts';
+import type { Fleet } from './world.ts';
 import type { Site } from './site.ts';
 import { type Cluster, isMajority, type Seat } from './truth.ts';
 

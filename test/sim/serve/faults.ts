@@ -1,7 +1,7 @@
 import type { Random } from '@conclave/testing';
 import { drawPartition } from '../faults.ts';
 import { exponential, randomOf } from '../plan.ts';
-import type { Fleet, Port, Step } from './fleet.ts';
+import type { Fleet, Port, Step } from './world.ts';
 import { imageOf, isDetectable } from './old-disks.ts';
 import { type StrikeKind, strikeKinds } from './plan.ts';
 import type { Site } from './site.ts';

@@ -2,7 +2,7 @@ import { type Client, connect, isConclaveError } from '@conclave/sdk';
 import { Machine } from '@conclave/testing/simulation';
 import { HistoryRecorder, recordingTransport } from '@conclave/testkit';
 import { exponential, randomOf } from '../plan.ts';
-import { addresses, type Fleet } from './fleet.ts';
+import { addresses, type Fleet } from './world.ts';
 
 const keys = ['k0', 'k1', 'k2', 'k3'];
 /** Mean milliseconds between the requests of a client. */

@@ -2,7 +2,7 @@ import { idOf } from '../../../packages/server/src/serve/local-member.ts';
 import { durableIndexOf } from '../../../packages/server/src/storage/backend/buffered-store.ts';
 import type { Store } from '../../../packages/server/src/storage/backend/store.ts';
 import { StoredLocalMemory } from '../../../packages/server/src/storage/local-memory.ts';
-import type { Fleet } from './fleet.ts';
+import type { Fleet } from './world.ts';
 import type { Site } from './site.ts';
 import { memberTableOf } from './truth.ts';
 import type { Rows, Volume } from './volume.ts';

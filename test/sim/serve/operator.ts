@@ -7,7 +7,7 @@ import { idOf } from '../../../packages/server/src/serve/local-member.ts';
 import type { Secret } from '../../../packages/server/src/serve/secret.ts';
 import { type Answer, unary } from '../admin.ts';
 import { randomOf } from '../plan.ts';
-import { addresses, type Fleet, nextSecret, oldSecret } from './fleet.ts';
+import { addresses, type Fleet, nextSecret, oldSecret } from './world.ts';
 import type { Site } from './site.ts';
 import type { Seat } from './truth.ts';
 

@@ -3,7 +3,7 @@ import { checkHistory } from '@conclave/testkit';
 import type { RunOptions, RunResult } from '../simulation.ts';
 import { sampleMs } from './checks.ts';
 import { damages, ServeFaults } from './faults.ts';
-import { Fleet, nextSecret, oldSecret, steps } from './fleet.ts';
+import { Fleet, nextSecret, oldSecret, steps } from './world.ts';
 import { Load } from './load.ts';
 import type { ServePlan } from './plan.ts';
 

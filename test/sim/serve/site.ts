@@ -7,7 +7,7 @@ import { type ServeState, StateFile, type StoredMember } from '../../../packages
 import { type Host, Supervisor } from '../../../packages/server/src/serve/supervisor.ts';
 import { StateCorruptionError } from '../../../packages/server/src/storage/backend/state-corruption-error.ts';
 import { randomOf } from '../plan.ts';
-import type { Fleet } from './fleet.ts';
+import type { Fleet } from './world.ts';
 import { dataDir, stateFilePath, Volume } from './volume.ts';
 
 /** The command line and the files that the operator gives a machine. A twin shares them. */

@@ -8,7 +8,7 @@ import { durableIndexOf } from '../../../packages/server/src/storage/backend/buf
 import type { Store } from '../../../packages/server/src/storage/backend/store.ts';
 import { restorationUnderWay } from '../../../packages/server/src/storage/snapshot/restore.ts';
 import { RaftTrace } from '../raft-trace.ts';
-import type { Fleet } from './fleet.ts';
+import type { Fleet } from './world.ts';
 import type { Site } from './site.ts';
 import type { Rows } from './volume.ts';
 
