@@ -2,8 +2,8 @@
 import { isConclaveError } from '@conclave/sdk';
 import { proofSize } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
+import { type Disturbance, type Scenario, ScenarioRun, spread, stopped } from './scenario-run.ts';
 import { scenarios } from './scenarios.ts';
-import { type Disturbance, type Scenario, Stage, spread, stopped } from './scenario-run.ts';
 
 interface Ending {
   readonly method: 'drain' | 'close';
@@ -18,20 +18,20 @@ const aftermathMs = 6_000;
 
 async function momentsOf(scenario: Scenario): Promise<number> {
   let moments = 0;
-  await Stage.open({ at: () => void moments++ }, (stage) => scenario.play(stage));
+  await ScenarioRun.open({ at: () => void moments++ }, (run) => scenario.play(run));
   return moments;
 }
 
 /** Ends the client, and returns what is wrong from then on. */
-async function end(stage: Stage, { method, reactions }: Ending): Promise<string[]> {
+async function end(run: ScenarioRun, { method, reactions }: Ending): Promise<string[]> {
   for (let reaction = 0; reaction < reactions; reaction++) await Promise.resolve();
-  stage.isStopped = true;
-  await stage.client[method]();
-  const running = [...stage.running].filter(({ signal }) => method === 'drain' || signal?.aborted === false);
-  const before = stage.started.length;
-  await stage.sleep(aftermathMs);
+  run.isStopped = true;
+  await run.client[method]();
+  const running = [...run.running].filter(({ signal }) => method === 'drain' || signal?.aborted === false);
+  const before = run.started.length;
+  await run.sleep(aftermathMs);
   // A closing client does not wait for bodies. Those that begin to clean up after their abort are no fault.
-  const late = method === 'drain' ? stage.started.slice(before) : stage.unaborted.filter((name) => stage.started.indexOf(name) >= before);
+  const late = method === 'drain' ? run.started.slice(before) : run.unaborted.filter((name) => run.started.indexOf(name) >= before);
   return [...running.map(({ name }) => `${name} still runs`), ...late.map((name) => `${name} starts afterwards`)];
 }
 
@@ -39,14 +39,14 @@ function faultsOf(scenario: Scenario, ending: Ending): Promise<string[]> {
   let moments = 0;
   let ended: Promise<string[]> | undefined;
   const disturbance: Disturbance = {
-    at(_, stage) {
-      if (moments++ === ending.moment) ended = end(stage, ending);
+    at(_, run) {
+      if (moments++ === ending.moment) ended = end(run, ending);
     },
   };
-  return Stage.open(disturbance, async (stage) => {
-    await scenario.play(stage).catch((error: unknown) => {
+  return ScenarioRun.open(disturbance, async (run) => {
+    await scenario.play(run).catch((error: unknown) => {
       // Calls under way may reject once the client ends.
-      if (error !== stopped && !(stage.isStopped && isConclaveError(error))) throw error;
+      if (error !== stopped && !(run.isStopped && isConclaveError(error))) throw error;
     });
     return (await ended) ?? ['the moment did not come'];
   }).catch((error: Error) => [String(error)]);

@@ -2,8 +2,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import { proofSize } from '@conclave/testkit';
 import { expect, test } from 'vitest';
+import { type Disturbance, type Scenario, ScenarioRun, spread } from './scenario-run.ts';
 import { scenarios } from './scenarios.ts';
-import { type Disturbance, type Scenario, Stage, spread } from './scenario-run.ts';
 
 interface Copy {
   /** Number of earlier writes. */
@@ -45,13 +45,13 @@ function play(scenario: Scenario, copy?: Copy): Promise<Outcome> {
       if (points++ === copy.after) deliver();
     },
   };
-  return Stage.open(disturbance, async (stage) => {
-    await scenario.play(stage);
+  return ScenarioRun.open(disturbance, async (run) => {
+    await scenario.play(run);
     const counts = { writes, points };
     deliver();
-    await stage.sleep(settleMs);
-    await scenario.probe?.(stage.other);
-    return { ...counts, started: stage.started.toSorted(), seen: stage.seen, isUncertain: stage.isUncertain };
+    await run.sleep(settleMs);
+    await scenario.probe?.(run.other);
+    return { ...counts, started: run.started.toSorted(), seen: run.seen, isUncertain: run.isUncertain };
   });
 }
 

@@ -12,7 +12,7 @@ export interface Scenario {
   readonly hasBody?: boolean;
   /** Set if only copies of unanswered requests are harmless. */
   readonly skipsDuplicates?: boolean;
-  play(stage: Stage): Promise<unknown>;
+  play(run: ScenarioRun): Promise<unknown>;
   /** Rejects if the other client is blocked, or finds a state that no order of the calls explains. */
   probe?(other: Client): Promise<unknown>;
 }
@@ -22,7 +22,7 @@ export type Moment = 'request' | 'answer' | 'written' | 'message' | 'body' | 'st
 
 /** Means by which a sweep disturbs a scenario. */
 export interface Disturbance {
-  at?(moment: Moment, stage: Stage): void;
+  at?(moment: Moment, run: ScenarioRun): void;
   /** Returns true to hold the request back. The client then gets an error that proves nothing. @param send - delivers a copy */
   holdsBack?(send: () => void): boolean;
 }
@@ -40,7 +40,7 @@ function isWrite(path: string, request: Uint8Array): boolean {
 }
 
 /** A server and two clients in virtual time, with a record of what a scenario has done. Only `client` is disturbed. */
-export class Stage {
+export class ScenarioRun {
   readonly time = new VirtualRuntime();
   client!: Client;
   other!: Client;
@@ -57,11 +57,11 @@ export class Stage {
   isStopped = false;
   #disturbance: Disturbance = {};
 
-  /** Calls `use` on a new stage, and advances time until it has ended. */
-  static async open<T>(disturbance: Disturbance, use: (stage: Stage) => Promise<T>): Promise<T> {
+  /** Calls `use` on a new run, and advances time until it has ended. */
+  static async open<T>(disturbance: Disturbance, use: (run: ScenarioRun) => Promise<T>): Promise<T> {
     await preload();
-    const stage = new Stage();
-    return stage.time.run(stage.#host(disturbance, use), { deadlineMs: 300_000 });
+    const run = new ScenarioRun();
+    return run.time.run(run.#host(disturbance, use), { deadlineMs: 300_000 });
   }
 
   sleep(ms: number): Promise<void> {
@@ -106,7 +106,7 @@ export class Stage {
     this.#tell('body');
   }
 
-  async #host<T>(disturbance: Disturbance, use: (stage: Stage) => Promise<T>): Promise<T> {
+  async #host<T>(disturbance: Disturbance, use: (run: ScenarioRun) => Promise<T>): Promise<T> {
     const { time: runtime } = this;
     const network = loopback({ runtime });
     const server = await startServer({ name: 'store', runtime, network, log: false });
@@ -172,7 +172,7 @@ export class Stage {
   }
 }
 
-/** Ends a scenario whose stage was stopped. */
+/** Ends a scenario whose run was stopped. */
 export const stopped: Error = new Error('the scenario was stopped');
 
 /** Returns at most `count` of the cases, evenly spread. */

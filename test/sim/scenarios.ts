@@ -5,7 +5,7 @@ import { operations } from '@conclave/recipes/operations';
 import { type Client, type Lease, prefix } from '@conclave/sdk';
 import { expect } from 'vitest';
 import { z } from 'zod';
-import type { Scenario, Stage } from './scenario-run.ts';
+import type { Scenario, ScenarioRun } from './scenario-run.ts';
 
 const ttlSeconds = 3;
 const soon = { timeoutMs: 500 };
@@ -19,35 +19,35 @@ const probeLock = (other: Client): Promise<unknown> => lock(other, ['a', 'b'], s
 const probePermit = (other: Client): Promise<unknown> => semaphore(other, 'a', { ...soon, limit: 1 }, async () => undefined);
 const probeElection = async (other: Client): Promise<unknown> => (await campaign(other, 'a', soon)).resign();
 
-function bodyOf(stage: Stage, name: string): (held: { readonly signal: AbortSignal }) => Promise<void> {
-  return ({ signal }) => stage.work(name, signal);
+function bodyOf(run: ScenarioRun, name: string): (held: { readonly signal: AbortSignal }) => Promise<void> {
+  return ({ signal }) => run.work(name, signal);
 }
 
 /** Makes the calls at the same time, and waits for all, also if one rejects. */
-async function together(stage: Stage, calls: readonly (() => Promise<unknown>)[]): Promise<void> {
-  const steps = calls.map((call) => stage.step(call));
+async function together(run: ScenarioRun, calls: readonly (() => Promise<unknown>)[]): Promise<void> {
+  const steps = calls.map((call) => run.step(call));
   await Promise.allSettled(steps);
   await Promise.all(steps);
 }
 
 function atOnce(name: string, takes: readonly Take[], probe = probeLock): Scenario {
-  const play = (stage: Stage): Promise<void> =>
+  const play = (run: ScenarioRun): Promise<void> =>
     together(
-      stage,
-      takes.map((take, at) => () => take(stage.client, { ttlSeconds }, bodyOf(stage, `call ${at}`))),
+      run,
+      takes.map((take, at) => () => take(run.client, { ttlSeconds }, bodyOf(run, `call ${at}`))),
     );
   return { name, hasBody: true, play, probe };
 }
 
 /** Takes two turns on a lease that lives on. */
 function onLease(name: string, kind: 'session' | 'lease', take: Take, probe = probeLock): Scenario {
-  async function play(stage: Stage): Promise<void> {
-    const { client } = stage;
+  async function play(run: ScenarioRun): Promise<void> {
+    const { client } = run;
     const options =
       kind === 'session'
-        ? { session: await stage.need(() => client.session({ ttlSeconds })) }
-        : { lease: await stage.need(() => client.lease.grant({ ttlSeconds })) };
-    for (const turn of ['first', 'second']) await stage.step(() => take(client, options as { lease: Lease }, bodyOf(stage, turn)));
+        ? { session: await run.need(() => client.session({ ttlSeconds })) }
+        : { lease: await run.need(() => client.lease.grant({ ttlSeconds })) };
+    for (const turn of ['first', 'second']) await run.step(() => take(client, options as { lease: Lease }, bodyOf(run, turn)));
   }
   return { name, hasBody: true, play, probe };
 }
@@ -57,40 +57,40 @@ async function valuesUnder(client: Client, root: string): Promise<string[]> {
 }
 
 /** Makes each change in turn, and records what `read` returns after it. Reads once more when the last copies have arrived. */
-async function change(stage: Stage, read: () => Promise<unknown>, changes: readonly (() => Promise<unknown>)[]): Promise<void> {
+async function change(run: ScenarioRun, read: () => Promise<unknown>, changes: readonly (() => Promise<unknown>)[]): Promise<void> {
   for (const one of changes) {
-    await stage.step(one);
-    await stage.see(read);
+    await run.step(one);
+    await run.see(read);
   }
-  await stage.see(read);
+  await run.see(read);
 }
 
 function registration(name: string, isShared: boolean): Scenario {
-  async function play(stage: Stage): Promise<void> {
-    const { client, other } = stage;
-    const options = isShared ? { session: await stage.need(() => client.session({ ttlSeconds })) } : { ttlSeconds };
-    const instance = await stage.need(() => register(client, 'cart', { ...options, id: 'one', address: 'one:80', drainMs: 10 }));
+  async function play(run: ScenarioRun): Promise<void> {
+    const { client, other } = run;
+    const options = isShared ? { session: await run.need(() => client.session({ ttlSeconds })) } : { ttlSeconds };
+    const instance = await run.need(() => register(client, 'cart', { ...options, id: 'one', address: 'one:80', drainMs: 10 }));
     const read = async (): Promise<unknown> => (await valuesUnder(other, 'conclave/services/')).map((text) => JSON.parse(text).version);
-    await change(stage, read, [() => instance.update({ version: '1' }), () => instance.update({ version: '2' }), () => instance.close()]);
+    await change(run, read, [() => instance.update({ version: '1' }), () => instance.update({ version: '2' }), () => instance.close()]);
   }
   const probe = async (other: Client): Promise<void> => expect(await valuesUnder(other, 'conclave/services/')).toEqual([]);
   return { name, skipsDuplicates: isShared, play, probe };
 }
 
 function limit(name: string, options: { readonly strict: true } | { readonly batch: number }): Scenario {
-  async function play(stage: Stage): Promise<void> {
+  async function play(run: ScenarioRun): Promise<void> {
     const rule = { limit: 4, perMs: 3_600_000, ...options };
-    const mine = await stage.need(() => rateLimit(stage.client, 'a', rule));
-    for (const turn of [1, 2]) await stage.step(() => mine.take(1, { timeoutMs: 5_000 }).then(() => stage.work(`mine ${turn}`)));
-    await stage.step(() => mine.close());
-    const theirs = await rateLimit(stage.other, 'a', rule);
+    const mine = await run.need(() => rateLimit(run.client, 'a', rule));
+    for (const turn of [1, 2]) await run.step(() => mine.take(1, { timeoutMs: 5_000 }).then(() => run.work(`mine ${turn}`)));
+    await run.step(() => mine.close());
+    const theirs = await rateLimit(run.other, 'a', rule);
     const takeOne = (): Promise<boolean> =>
       theirs.take(1, soon).then(
         () => true,
         () => false,
       );
     let taken = 2;
-    while (await stage.step(takeOne)) taken++;
+    while (await run.step(takeOne)) taken++;
     expect(taken).toBeLessThanOrEqual(rule.limit);
   }
   return { name, play };
@@ -116,41 +116,41 @@ const turns: readonly Scenario[] = [
   {
     name: 'a lock whose lease is reused',
     hasBody: true,
-    async play(stage) {
-      await stage.step(() => lock(stage.client, 'a', { ttlSeconds }, bodyOf(stage, 'first')));
-      await stage.step(() => tryLock(stage.client, 'b', { ttlSeconds }, bodyOf(stage, 'second')));
-      await stage.step(() => lock(stage.client, 'kept', { ttlSeconds }));
+    async play(run) {
+      await run.step(() => lock(run.client, 'a', { ttlSeconds }, bodyOf(run, 'first')));
+      await run.step(() => tryLock(run.client, 'b', { ttlSeconds }, bodyOf(run, 'second')));
+      await run.step(() => lock(run.client, 'kept', { ttlSeconds }));
     },
     probe: probeLock,
   },
   {
     name: 'a lock that another client holds',
     hasBody: true,
-    async play(stage) {
-      const held = await lock(stage.other, 'a');
-      stage.time.timer(4_000, () => void held.release());
-      await stage.step(() => lock(stage.client, 'a', { ttlSeconds }, bodyOf(stage, 'waiter')));
+    async play(run) {
+      const held = await lock(run.other, 'a');
+      run.time.timer(4_000, () => void held.release());
+      await run.step(() => lock(run.client, 'a', { ttlSeconds }, bodyOf(run, 'waiter')));
     },
     probe: probeLock,
   },
   {
     name: 'a campaign on a session',
-    async play(stage) {
-      const session = await stage.need(() => stage.client.session({ ttlSeconds }));
-      const leadership = await stage.need(() => campaign(stage.client, 'a', { session, value: 'one' }));
+    async play(run) {
+      const session = await run.need(() => run.client.session({ ttlSeconds }));
+      const leadership = await run.need(() => campaign(run.client, 'a', { session, value: 'one' }));
       const changes = [() => leadership.proclaim('two'), () => leadership.proclaim('three')];
-      await change(stage, () => valuesUnder(stage.other, 'a/'), changes);
-      await stage.step(() => leadership.resign());
+      await change(run, () => valuesUnder(run.other, 'a/'), changes);
+      await run.step(() => leadership.resign());
     },
     probe: probeElection,
   },
   {
     name: 'lead',
     hasBody: true,
-    async play(stage) {
+    async play(run) {
       const stopping = new AbortController();
-      const body = (held: Held): Promise<void> => stage.work('leader', held.signal).then(() => stopping.abort());
-      await stage.step(() => lead(stage.client, 'a', { ttlSeconds, signal: stopping.signal }, body));
+      const body = (held: Held): Promise<void> => run.work('leader', held.signal).then(() => stopping.abort());
+      await run.step(() => lead(run.client, 'a', { ttlSeconds, signal: stopping.signal }, body));
     },
     probe: probeElection,
   },
@@ -160,62 +160,62 @@ const jobs: readonly Scenario[] = [
   {
     name: 'once',
     hasBody: true,
-    async play(stage) {
-      const call = (): Promise<unknown> => once(stage.client, 'a', { ttlSeconds }, bodyOf(stage, 'migration'));
-      await together(stage, [call, call]);
-      await stage.step(call);
+    async play(run) {
+      const call = (): Promise<unknown> => once(run.client, 'a', { ttlSeconds }, bodyOf(run, 'migration'));
+      await together(run, [call, call]);
+      await run.step(call);
     },
     probe: async (other) => expect(await once(other, 'a', soon, () => undefined)).toMatchObject({ ran: false }),
   },
   {
     name: 'a schedule that catches up',
     hasBody: true,
-    async play(stage) {
+    async play(run) {
       // The first run outlasts the other due times, so one turn with the lock does them all.
-      await stage.need(() =>
-        schedule(stage.client, 'a', '7-10 0 * * * *', { ttlSeconds, missed: 'all' }, ({ signal }, dueAt) =>
-          stage.work(dueAt.toISOString(), signal, dueAt.getUTCSeconds() === 7 ? 3_500 : 50),
+      await run.need(() =>
+        schedule(run.client, 'a', '7-10 0 * * * *', { ttlSeconds, missed: 'all' }, ({ signal }, dueAt) =>
+          run.work(dueAt.toISOString(), signal, dueAt.getUTCSeconds() === 7 ? 3_500 : 50),
         ),
       );
-      await stage.sleep(8_000);
+      await run.sleep(8_000);
     },
   },
   {
     name: 'a schedule with retries',
     hasBody: true,
-    async play(stage) {
+    async play(run) {
       const options = { ttlSeconds, retries: 2, retryDelayMs: 100 };
-      await stage.need(() =>
-        schedule(stage.client, 'a', '7 0 * * * *', options, async ({ signal }, _, { attempt }) => {
-          await stage.work(`attempt ${attempt}`, signal);
+      await run.need(() =>
+        schedule(run.client, 'a', '7 0 * * * *', options, async ({ signal }, _, { attempt }) => {
+          await run.work(`attempt ${attempt}`, signal);
           throw new Error('the report failed');
         }),
       );
-      await stage.sleep(5_000);
+      await run.sleep(5_000);
     },
   },
   {
     name: 'a schedule that is paused, resumed and run by hand',
     hasBody: true,
-    async play(stage) {
-      const body = ({ signal }: Held): Promise<void> => stage.work('by hand', signal);
-      const job = await stage.need(() => schedule(stage.client, 'a', '0 3 * * *', { ttlSeconds }, body));
+    async play(run) {
+      const body = ({ signal }: Held): Promise<void> => run.work('by hand', signal);
+      const job = await run.need(() => schedule(run.client, 'a', '0 3 * * *', { ttlSeconds }, body));
       const read = async (): Promise<boolean> => job.state.pause !== null;
-      await change(stage, read, [() => job.pause(), () => job.resume(), () => job.run()]);
-      await stage.sleep(1_000);
+      await change(run, read, [() => job.pause(), () => job.resume(), () => job.run()]);
+      await run.sleep(1_000);
     },
   },
   {
     name: 'the coordinator of node-cron',
     hasBody: true,
-    async play(stage) {
-      const coordinator = runCoordinator(stage.client);
-      for (const run of ['a:1', 'a:1', 'a:2'])
-        await stage.step(async () => {
-          if (!(await coordinator.shouldRun(run, 5_000))) return;
+    async play(run) {
+      const coordinator = runCoordinator(run.client);
+      for (const id of ['a:1', 'a:1', 'a:2'])
+        await run.step(async () => {
+          if (!(await coordinator.shouldRun(id, 5_000))) return;
           // A task of node-cron has no signal, so nothing can abort it.
-          await stage.work(run);
-          coordinator.onComplete(run);
+          await run.work(id);
+          coordinator.onComplete(id);
         });
     },
     probe: async (other) => expect(await runCoordinator(other).shouldRun('a:1', 5_000)).toBe(false),
@@ -223,35 +223,35 @@ const jobs: readonly Scenario[] = [
   {
     name: 'a queue',
     hasBody: true,
-    async play(stage) {
-      const mails = await queue<string>(stage.client, 'a');
-      await stage.step(() => mails.add('good'));
-      await stage.need(() =>
+    async play(run) {
+      const mails = await queue<string>(run.client, 'a');
+      await run.step(() => mails.add('good'));
+      await run.need(() =>
         mails.consume({ ttlSeconds, maxAttempts: 2, retryDelayMs: 100 }, async ({ value, attempt, signal }) => {
-          await stage.work(`${value} ${attempt}`, signal);
+          await run.work(`${value} ${attempt}`, signal);
           if (value === 'bad') throw new Error('the mail bounced');
         }),
       );
-      await stage.step(() => mails.add('named', { id: 'named' }));
-      await stage.step(() => mails.add('bad'));
-      await stage.sleep(3_000);
-      await stage.see(() => mails.counts());
+      await run.step(() => mails.add('named', { id: 'named' }));
+      await run.step(() => mails.add('bad'));
+      await run.sleep(3_000);
+      await run.see(() => mails.counts());
     },
   },
   {
     name: 'shards',
     hasBody: true,
-    async play(stage) {
+    async play(run) {
       const options = { ttlSeconds, settleMs: 10 };
-      const group = await stage.need(() =>
-        shards(stage.client, 'a', ['x', 'y'], options, async ({ item, signal }) => {
+      const group = await run.need(() =>
+        shards(run.client, 'a', ['x', 'y'], options, async ({ item, signal }) => {
           if (!signal.aborted) await new Promise((resolve) => signal.addEventListener('abort', resolve));
-          await stage.work(item, signal);
+          await run.work(item, signal);
         }),
       );
-      await stage.sleep(2_000);
-      await stage.see(async () => group.state.owned);
-      await stage.step(() => group.close());
+      await run.sleep(2_000);
+      await run.see(async () => group.state.owned);
+      await run.step(() => group.close());
     },
     async probe(other) {
       const hold = ({ signal }: { signal: AbortSignal }): Promise<void> =>
@@ -266,40 +266,40 @@ const jobs: readonly Scenario[] = [
 const values: readonly Scenario[] = [
   {
     name: 'a barrier',
-    async play(stage) {
-      const mine = await stage.need(() => barrier(stage.client, 'a', { parties: 2, participant: 'mine', ttlSeconds }));
-      const theirs = await barrier(stage.other, 'a', { parties: 2, participant: 'theirs' });
+    async play(run) {
+      const mine = await run.need(() => barrier(run.client, 'a', { parties: 2, participant: 'mine', ttlSeconds }));
+      const theirs = await barrier(run.other, 'a', { parties: 2, participant: 'theirs' });
       const limit = { timeoutMs: 5_000 };
-      for (let round = 0; round < 2; round++) await together(stage, [() => mine.wait(limit), () => theirs.wait(limit)]);
+      for (let round = 0; round < 2; round++) await together(run, [() => mine.wait(limit), () => theirs.wait(limit)]);
       await expect(theirs.wait(soon)).rejects.toThrow();
-      await stage.step(() => mine.close());
+      await run.step(() => mine.close());
       await theirs.close();
     },
     probe: async (other) => (await barrier(other, 'a', { parties: 2, participant: 'mine', ...soon })).close(),
   },
   {
     name: 'a latch',
-    async play(stage) {
-      const done = await stage.need(() => latch(stage.client, 'a', { count: 2, ttlSeconds }));
-      const participant = await stage.need(() => done.join('one'));
-      const read = async (): Promise<number> => (await operations(stage.other).barriers.list()).barriers.length;
-      await change(stage, read, [() => participant.countDown(), () => done.countDown('two'), () => done.wait(soon), () => done.remove()]);
+    async play(run) {
+      const done = await run.need(() => latch(run.client, 'a', { count: 2, ttlSeconds }));
+      const participant = await run.need(() => done.join('one'));
+      const read = async (): Promise<number> => (await operations(run.other).barriers.list()).barriers.length;
+      await change(run, read, [() => participant.countDown(), () => done.countDown('two'), () => done.wait(soon), () => done.remove()]);
     },
   },
   {
     name: 'a counter',
-    async play(stage) {
-      const sold = await counter(stage.client, 'a');
-      await change(stage, () => sold.get(), [() => sold.add(1), () => sold.add(-1), () => sold.add(5)]);
+    async play(run) {
+      const sold = await counter(run.client, 'a');
+      await change(run, () => sold.get(), [() => sold.add(1), () => sold.add(-1), () => sold.add(5)]);
     },
   },
   {
     name: 'ids',
-    async play(stage) {
-      const orders = await ids(stage.client, 'a', { batch: 1 });
+    async play(run) {
+      const orders = await ids(run.client, 'a', { batch: 1 });
       for (let turn = 0; turn < 4; turn++) {
-        const id = await stage.need(() => orders.next());
-        taken.set(stage.other, [...(taken.get(stage.other) ?? []), id]);
+        const id = await run.need(() => orders.next());
+        taken.set(run.other, [...(taken.get(run.other) ?? []), id]);
       }
     },
     async probe(other) {
@@ -315,45 +315,45 @@ const values: readonly Scenario[] = [
   {
     name: 'a key that a session holds',
     skipsDuplicates: true,
-    async play(stage) {
-      const session = await stage.need(() => stage.client.session({ ttlSeconds }));
+    async play(run) {
+      const session = await run.need(() => run.client.session({ ttlSeconds }));
       const held = session.hold('a/key', 'one');
-      await change(stage, () => valuesUnder(stage.other, 'a/'), [() => held.placed(), () => held.release()]);
+      await change(run, () => valuesUnder(run.other, 'a/'), [() => held.placed(), () => held.release()]);
     },
     probe: async (other) => expect(await valuesUnder(other, 'a/')).toEqual([]),
   },
   {
     name: 'settings',
-    async play(stage) {
+    async play(run) {
       const schema = z.object({ size: z.number().default(0) });
-      const settings = await stage.need(() => config(stage.client, 'cart', { schema }));
+      const settings = await run.need(() => config(run.client, 'cart', { schema }));
       const set = (size: number | undefined) => () => settings.set('size', size, { layer: 'service' });
-      await change(stage, async () => settings.value.size, [set(1), set(2), set(undefined)]);
+      await change(run, async () => settings.value.size, [set(1), set(2), set(undefined)]);
     },
   },
   {
     name: 'flags',
-    async play(stage) {
-      const shop = await stage.need(() => flags(stage.client, 'shop'));
+    async play(run) {
+      const shop = await run.need(() => flags(run.client, 'shop'));
       const flag = { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'on' } as const;
-      await stage.need(() => shop.set('a', flag));
+      await run.need(() => shop.set('a', flag));
       const changes = [() => shop.kill('a'), () => shop.revive('a'), () => shop.set('a', undefined)];
-      await change(stage, async () => JSON.stringify(shop.export()), changes);
+      await change(run, async () => JSON.stringify(shop.export()), changes);
     },
   },
   {
     name: 'changes of an operator',
-    async play(stage) {
+    async play(run) {
       // Leaves out `keys.put`, which is a plain write of the store and no recipe: its duplicate brings a deleted key back.
-      const { counters, semaphores } = operations(stage.client);
+      const { counters, semaphores } = operations(run.client);
       const read = (): Promise<unknown> =>
         Promise.all(
-          ['conclave/counter/', 'conclave/semaphores/1/limits/'].map(async (root) => (await valuesUnder(stage.other, root)).length),
+          ['conclave/counter/', 'conclave/semaphores/1/limits/'].map(async (root) => (await valuesUnder(run.other, root)).length),
         );
-      await change(stage, read, [
-        () => stage.need(() => counters.set('a', 5)),
+      await change(run, read, [
+        () => run.need(() => counters.set('a', 5)),
         () => counters.remove('a'),
-        () => stage.need(() => semaphores.setLimit('a', 2)),
+        () => run.need(() => semaphores.setLimit('a', 2)),
         () => semaphores.resetLimit('a'),
       ]);
     },

@@ -8,7 +8,7 @@ import { eventually, within } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { entryPointsOf, publicSymbols } from '../public-symbols.ts';
 import { compilerErrors, writeProject } from './example-project.ts';
-import { givenNames, Stage } from './given.ts';
+import { GivenObjects, givenNames } from './given.ts';
 
 /** Error codes of the calls that the test server refuses. The test fails if a listed call succeeds. */
 const refused: Readonly<Record<string, string>> = {
@@ -69,11 +69,11 @@ test('all examples compile', () => {
 describe('examples run', () => {
   test.for(examples)('$name', async ({ name, file, place, givens, promises }) => {
     printed = [];
-    await using stage = new Stage();
+    await using objects = new GivenObjects();
     const module = (await import(resolve(file))) as { example(given: unknown): Promise<void> };
-    if (/^sdk\/(User|Role)Client\.(?!add)/.test(name)) await stage.addReader();
+    if (/^sdk\/(User|Role)Client\.(?!add)/.test(name)) await objects.addReader();
     let isEnded = false;
-    const running = module.example(await stage.give(givens)).catch((error: unknown) => {
+    const running = module.example(await objects.give(givens)).catch((error: unknown) => {
       if (isEnded && isConclaveError(error)) return undefined;
       if (isConclaveError(error, refused[name] ?? '')) return error.code;
       throw error;
@@ -86,7 +86,7 @@ describe('examples run', () => {
       await within(`the example at ${place} ends, or is listed as endless`, running);
     }
     isEnded = true;
-    await stage.end();
+    await objects.end();
     expect(await within(`the example at ${place}`, running)).toBe(refused[name]);
     for (const promise of promises)
       expect(printed, 'output promised by the comments of the example').toContainEqual(expect.stringMatching(promise));

@@ -47,7 +47,7 @@ export interface Given {
 type ObjectOf<Shape> = { [Name in keyof Shape]: Shape[Name] extends StandardSchemaV1<infer Value> ? Value : never };
 
 /** Creates the objects that an example uses, on a new server, and disposes of them. */
-export class Stage implements AsyncDisposable {
+export class GivenObjects implements AsyncDisposable {
   #server: ConclaveServer | undefined;
   readonly #shutdown = new AbortController();
   #client: Client | undefined;

@@ -50,7 +50,7 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
       await workload.start(cluster.endpoints);
       await warmUp(workload);
       before = workload.tally.ok;
-      const stage = {
+      const context = {
         cluster,
         workload,
         electionMs,
@@ -58,7 +58,7 @@ export async function runScenario(scenario: Scenario, options: RunOptions): Prom
         lasts: (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, ms)),
         note: (text: string) => notes.push(text),
       };
-      await within(`scenario ${scenario.name}`, scenario.run(stage, prepared), scenarioMsMax);
+      await within(`scenario ${scenario.name}`, scenario.run(context, prepared), scenarioMsMax);
       await recovered(workload, cluster);
       const { history, settledRevision } = await workload.finish();
       problems.push(...(await judge({ name: scenario.name, cluster, history, settledRevision, mayEnd: scenario.mayEnd })));

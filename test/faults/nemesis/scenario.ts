@@ -3,7 +3,7 @@ import type { ClusterMember, ClusterOptions, ProcessCluster } from '@conclave/te
 import type { Workload, WorkloadOptions } from './workload.ts';
 
 /** Cluster, load and helpers for a scenario. */
-export interface Stage {
+export interface ScenarioContext {
   readonly cluster: ProcessCluster;
   readonly workload: Workload;
   readonly electionMs: number;
@@ -33,7 +33,7 @@ export interface Scenario {
   /** Called before each run. The result is disposed of after the cluster. */
   prepare?(): Prepared;
   /** Called under load. Must end all its faults and restart all members before it returns. */
-  run(stage: Stage, prepared: Prepared): Promise<void>;
+  run(context: ScenarioContext, prepared: Prepared): Promise<void>;
 }
 
 /** Scenario that measures. It starts its own cluster and load, and evaluates the result itself. */

@@ -7,11 +7,11 @@ import { type Bounds, Ledger } from './ledger.ts';
 import { RecycledSegments, type Subject } from './subject.ts';
 
 /** Activity during which the power was cut. */
-export type Stage = 'first start' | 'load' | 'restart' | 'after a kill';
+export type Phase = 'first start' | 'load' | 'restart' | 'after a kill';
 
 interface Image {
   readonly path: string;
-  readonly stage: Stage;
+  readonly phase: Phase;
   readonly bounds: Bounds;
 }
 
@@ -21,7 +21,7 @@ export interface LaneOptions {
   /** Counts the unfinished work on the index of keys in the images. */
   readonly crossings: Crossings;
   /** Called before each image is checked. Returns false to end the lane. */
-  readonly goOn: (stage: Stage) => boolean;
+  readonly goOn: (phase: Phase) => boolean;
 }
 
 export interface LaneReport {
@@ -89,7 +89,7 @@ export class Lane implements AsyncDisposable {
       const images = await this.#live();
       let last: Bounds | undefined;
       for (let image = images.shift(); image !== undefined; image = images.shift()) {
-        if (!this.#options.goOn(image.stage)) return;
+        if (!this.#options.goOn(image.phase)) return;
         const { found, more } = await this.#verify(image);
         last = found;
         images.push(...more);
@@ -194,13 +194,13 @@ export class Lane implements AsyncDisposable {
       await this.#subject.kill();
       this.#disk.mount(image.path);
       this.#segments.forget();
-      if (image.stage !== 'first start') for (const dir of this.#subject.dataDirs) await checkStoredIndex(dir, this.#options.crossings);
+      if (image.phase !== 'first start') for (const dir of this.#subject.dataDirs) await checkStoredIndex(dir, this.#options.crossings);
       // Some restarts have a power cut as well. Images of such cuts are checked without further ones.
-      if (image.stage === 'load' && Math.random() < 0.25) await this.#startAndCut('restart', more, image.bounds);
+      if (image.phase === 'load' && Math.random() < 0.25) await this.#startAndCut('restart', more, image.bounds);
       else await this.#start();
       return { found: await this.#check(image.bounds), more };
     } catch (error) {
-      throw await this.#loss(`power lost during ${image.stage}`, error);
+      throw await this.#loss(`power lost during ${image.phase}`, error);
     }
   }
 
@@ -230,18 +230,18 @@ export class Lane implements AsyncDisposable {
     this.#startMs = 0.9 * this.#startMs + 0.1 * (performance.now() - startedAt);
   }
 
-  async #startAndCut(stage: Stage, images: Image[], bounds: Bounds = this.#ledger.now): Promise<void> {
+  async #startAndCut(phase: Phase, images: Image[], bounds: Bounds = this.#ledger.now): Promise<void> {
     const starting = this.#start();
     starting.catch(() => {});
     await pause(Math.random() * this.#startMs);
-    images.push({ ...(await this.#cut(stage)), bounds });
+    images.push({ ...(await this.#cut(phase)), bounds });
     await starting;
   }
 
-  async #cut(stage: Stage): Promise<Image> {
+  async #cut(phase: Phase): Promise<Image> {
     const before = this.#ledger.now;
     const path = await this.#disk.cut();
-    return { path, stage, bounds: { ...before, begun: this.#ledger.now.begun, compacting: this.#ledger.now.compacting } };
+    return { path, phase, bounds: { ...before, begun: this.#ledger.now.begun, compacting: this.#ledger.now.compacting } };
   }
 }
 

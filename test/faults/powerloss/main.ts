@@ -7,7 +7,7 @@ import { ProcessFaults } from '@conclave/testkit';
 import { Crossings, indexStages } from '../../../packages/server/test/index-check.ts';
 import { smallBounds } from '../crash/stored-index.ts';
 import { ImageStore, whyNot } from './crash-disk.ts';
-import { Lane, Loss, type Stage } from './lane.ts';
+import { Lane, Loss, type Phase } from './lane.ts';
 import { Cluster, LoneServer, type Subject } from './subject.ts';
 
 const { values } = parseArgs({
@@ -45,11 +45,11 @@ interface Coverage {
 /** Checks `images` power cuts, and prints a summary. @throws Loss */
 async function prove(store: ImageStore, { what, images, lanes: laneCount, subject }: Plan): Promise<Coverage> {
   const startedAt = performance.now();
-  const stages = new Map<Stage, number>();
+  const phases = new Map<Phase, number>();
   let left = images;
-  const goOn = (stage: Stage): boolean => {
+  const goOn = (phase: Phase): boolean => {
     if (left-- <= 0) return false;
-    stages.set(stage, (stages.get(stage) ?? 0) + 1);
+    phases.set(phase, (phases.get(phase) ?? 0) + 1);
     return true;
   };
   const crossings = new Crossings();
@@ -61,7 +61,7 @@ async function prove(store: ImageStore, { what, images, lanes: laneCount, subjec
     await Promise.all(lanes.map((lane) => lane[Symbol.asyncDispose]()));
   }
   const sum = (of: (lane: Lane) => number): number => lanes.reduce((total, lane) => total + of(lane), 0);
-  const shown = [...stages].map(([stage, count]) => `${count} during ${stage}`).join(', ');
+  const shown = [...phases].map(([phase, count]) => `${count} during ${phase}`).join(', ');
   say(`${what}: ${images} images (${shown}) in ${((performance.now() - startedAt) / 1000).toFixed(0)} s`);
   say(`  ${sum(({ report }) => report.steps)} acknowledged changes in ${sum(({ report }) => report.lives)} server runs, none lost`);
   say(`  ${sum(({ report }) => report.defragmentations)} defragmentations ended meanwhile`);

@@ -12,16 +12,16 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
-import { isSample, onStage, type Stage, service } from './drill.ts';
+import { type Drill, isSample, runDrill, service } from './drill.ts';
 
 /** Adds machines to the list and starts them. The load uses them once they vote. */
-async function grow(stage: Stage, count: number, prepare?: () => Promise<void>): Promise<void> {
-  const added = await stage.cluster.add(count);
+async function grow(drill: Drill, count: number, prepare?: () => Promise<void>): Promise<void> {
+  const added = await drill.cluster.add(count);
   for (const machine of added) await machine.start();
   await prepare?.();
-  await stage.cluster.whole();
-  for (const { address } of added) await stage.workload.addMember(address);
-  await stage.recovered();
+  await drill.cluster.whole();
+  for (const { address } of added) await drill.workload.addMember(address);
+  await drill.recovered();
 }
 
 /** Returns whether a new client with this pin and login gets an answer from the machine. */
@@ -39,24 +39,24 @@ function rootOf({ user, password }: Secret): typeof service {
 
 describe.skipIf(isSample).concurrent('under load', () => {
   test('one member without a list grows to three and to five', () =>
-    onStage('growth', { hasOutages: true }, async (stage) => {
-      await stage.cluster.add(1);
-      await stage.machine(1).start([]);
-      await stage.cluster.whole();
-      await stage.startLoad();
-      await grow(stage, 2, async () => {
-        await stage.machine(2).until('waiting', /not in the list of peers/);
-        await stage.machine(1).stop();
-        await stage.machine(1).start();
+    runDrill('growth', { hasOutages: true }, async (drill) => {
+      await drill.cluster.add(1);
+      await drill.machine(1).start([]);
+      await drill.cluster.whole();
+      await drill.startLoad();
+      await grow(drill, 2, async () => {
+        await drill.machine(2).until('waiting', /not in the list of peers/);
+        await drill.machine(1).stop();
+        await drill.machine(1).start();
       });
-      await grow(stage, 2);
-      await stage.judge();
+      await grow(drill, 2);
+      await drill.judge();
     }));
 
   test('the secret is replaced in three steps, machine by machine', () =>
-    onStage('secret', {}, async (stage) => {
-      const { cluster } = stage;
-      await stage.start(3);
+    runDrill('secret', {}, async (drill) => {
+      const { cluster } = drill;
+      await drill.start(3);
       const nextText = (await command('secret')).trim();
       const old = new Secret(cluster.secret);
       const next = new Secret(nextText);
@@ -70,35 +70,35 @@ describe.skipIf(isSample).concurrent('under load', () => {
           for (const pin of pins) await eventually(`${machine.name} admits a service`, () => admits(machine, pin, service));
           for (const { address } of cluster.machines)
             await command('users', '--secret-file', bothFile, '--url', address, '--timeout', '60s');
-          const other = stage.machine(((at + 1) % 3) + 1);
+          const other = drill.machine(((at + 1) % 3) + 1);
           await other.stop();
           await other.start();
-          await stage.recovered();
+          await drill.recovered();
         }
       };
       await write([cluster.secret, nextText], [old, next]);
       for (const machine of cluster.machines) await eventually('the new root logs in', () => admits(machine, next, rootOf(next)));
 
-      stage.tls.pin = next.pin;
+      drill.tls.pin = next.pin;
       await write([nextText], [next]);
 
-      await using root = await stage.root();
+      await using root = await drill.root();
       await eventually('the old root is deleted', async () => !(await root.users.list()).includes(old.user));
       for (const machine of cluster.machines) {
         expect(await admits(machine, old, service)).toBe(false);
         expect((await machine.call(Auth.methods.authenticate, { name: old.user, password: old.password })).message).toMatch(/failed/);
         expect(machine.output).not.toContain(nextText);
       }
-      await stage.judge();
+      await drill.judge();
     }));
 
   test('a removed member stays out across restarts and a wiped disk, until it is added', () =>
-    onStage('removal', { hasOutages: true }, async (stage) => {
-      const { cluster } = stage;
-      await stage.start(3);
+    runDrill('removal', { hasOutages: true }, async (drill) => {
+      const { cluster } = drill;
+      await drill.start(3);
       const removed = await cluster.leader();
       const rest = cluster.machines.filter((machine) => machine !== removed);
-      const asRoot = ['--secret-file', removed.secretFile, '--url', (await stage.follower()).address];
+      const asRoot = ['--secret-file', removed.secretFile, '--url', (await drill.follower()).address];
       const barred = /a command has removed this machine/;
       await command('members', 'remove', removed.address, '--yes', ...asRoot);
       await removed.until('stopped', barred);
@@ -116,26 +116,26 @@ describe.skipIf(isSample).concurrent('under load', () => {
 
       const [, cure = ''] = /run "conclave ([^"]+)"/.exec(message) ?? [];
       await command(...cure.split(' '), ...asRoot);
-      await stage.judge();
+      await drill.judge();
     }));
 
   test('the members defragment by themselves, one at a time and the leader last', () =>
-    onStage('defragmentation', {}, async (stage) => {
-      const { cluster } = stage;
+    runDrill('defragmentation', {}, async (drill) => {
+      const { cluster } = drill;
       const sizeOf = async (machine: ServeMachine): Promise<number> =>
         (await eventually('it tells its size', async () => (await machine.call(Maintenance.methods.status, {})).response)).dbSize;
       const largeBytes = 80 * 2 ** 20;
       await cluster.start(3);
-      await using root = await stage.root();
+      await using root = await drill.root();
       for (let at = 0; at < 80; at++) await root.put(`large/${at}`, Buffer.alloc(2 ** 20, 'v'));
       for (const machine of cluster.machines) await eventually('its file has grown', async () => (await sizeOf(machine)) > largeBytes);
       await root.delete(prefix('large/'));
       // The load compacts the history, which frees the pages.
-      await stage.startLoad({ historyKept: 50 });
+      await drill.startLoad({ historyKept: 50 });
       const leader = await cluster.leader();
       for (const machine of cluster.machines)
         await eventually('its file has shrunk', async () => (await sizeOf(machine)) < largeBytes / 2, 300_000);
-      await stage.judge();
+      await drill.judge();
       const turns = cluster.machines.map((machine) => ({ machine, ...defragmentationOf(machine) })).sort((a, b) => a.from - b.from);
       for (const [at, turn] of turns.slice(1).entries()) expect(turn.from).toBeGreaterThanOrEqual(turns[at]!.until);
       if (leader === (await cluster.leader())) expect(turns.at(-1)?.machine.name).toBe(leader.name);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { connect } from 'node:tls';
 import { ProcessFaults, type ServeMachine } from '@conclave/testkit';
-import { onStage, type Stage } from './drill.ts';
+import { type Drill, runDrill } from './drill.ts';
 
 const minuteMs = 60_000;
 const dayMs = 86_400_000;
@@ -35,15 +35,15 @@ async function expiryOf({ address }: ServeMachine): Promise<number> {
 }
 
 /** Restarts a machine, so that the others must show valid certificates on all their ports. */
-async function restart(stage: Stage, machine: ServeMachine): Promise<void> {
+async function restart(drill: Drill, machine: ServeMachine): Promise<void> {
   await machine.stop();
   await machine.start();
-  await stage.recovered();
+  await drill.recovered();
 }
 
-await onStage('clocks', { environment }, async (stage) => {
-  const { machines } = stage.cluster;
-  await stage.start(3);
+await runDrill('clocks', { environment }, async (drill) => {
+  const { machines } = drill.cluster;
+  await drill.start(3);
   let days = 0;
   for (const machine of machines) {
     const expiries = await Promise.all(machines.map(expiryOf));
@@ -51,20 +51,20 @@ await onStage('clocks', { environment }, async (stage) => {
     await setClocks(days);
     assert(Math.max(...expiries) < Date.now(), 'invalid: the certificates have not expired');
     for (const other of machines) assert((await expiryOf(other)) > Date.now(), `${other.name} has not renewed its certificate`);
-    await restart(stage, machine);
+    await restart(drill, machine);
   }
 
-  await stage.machine(1).stop();
+  await drill.machine(1).stop();
   await setClocks(days + 200);
-  await stage.workload.changes(20);
-  await restart(stage, stage.machine(1));
-  await stage.judge();
+  await drill.workload.changes(20);
+  await restart(drill, drill.machine(1));
+  await drill.judge();
 
   for (const machine of machines) await machine.stop();
   await setClocks(days + 600);
   for (const machine of machines) await machine.start();
-  await stage.cluster.whole();
-  await stage.startLoad();
-  await stage.judge();
+  await drill.cluster.whole();
+  await drill.startLoad();
+  await drill.judge();
 });
 process.exit(0);

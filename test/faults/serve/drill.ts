@@ -25,7 +25,7 @@ interface Load {
   readonly held: Lock;
 }
 
-export interface StageOptions extends ServeClusterOptions {
+export interface DrillOptions extends ServeClusterOptions {
   /** Gives all machines one folder for backups, and an interval of two seconds. */
   readonly hasBackups?: boolean;
   /** Set if a restart takes the majority away. The held lock then outlasts a slow one. */
@@ -33,27 +33,27 @@ export interface StageOptions extends ServeClusterOptions {
 }
 
 /** Runs a scenario on machines that it starts itself. Keeps their logs under this name if it fails. */
-export async function onStage(name: string, options: StageOptions, scenario: (stage: Stage) => Promise<void>): Promise<void> {
-  await using stage = new Stage(name, options);
+export async function runDrill(name: string, options: DrillOptions, scenario: (drill: Drill) => Promise<void>): Promise<void> {
+  await using drill = new Drill(name, options);
   try {
-    await scenario(stage);
+    await scenario(drill);
   } catch (cause) {
-    throw new Error(`${String(cause)}\n${keepLogs(stage.name, { members: stage.cluster.machines })}`, { cause });
+    throw new Error(`${String(cause)}\n${keepLogs(drill.name, { members: drill.cluster.machines })}`, { cause });
   }
 }
 
 /** Machines of `conclave serve`, under the load of the nemesis. */
-export class Stage implements AsyncDisposable {
+export class Drill implements AsyncDisposable {
   readonly name: string;
   readonly cluster: ServeCluster;
-  readonly dir: ScratchDir = new ScratchDir('stage');
+  readonly dir: ScratchDir = new ScratchDir('drill');
   readonly backupDir: string = join(this.dir.path, 'backups');
   /** The TLS options of the load. A change of the pin counts for new connections, like a new URL for a service. */
   readonly tls: { pin: string } = { pin: '' };
   readonly #heldTtlSeconds: number;
   #load: Load | undefined;
 
-  constructor(name: string, { hasBackups = false, hasOutages = false, args = [], ...options }: StageOptions) {
+  constructor(name: string, { hasBackups = false, hasOutages = false, args = [], ...options }: DrillOptions) {
     this.name = `serve-${name.replaceAll(/\W+/g, '-')}`;
     this.#heldTtlSeconds = hasOutages ? patientTtlSeconds : heldTtlSeconds;
     const backups = hasBackups ? ['--backup-dir', this.backupDir, '--backup-interval', '2s'] : [];

@@ -7,7 +7,7 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
-import { isSample, onStage, type Stage } from './drill.ts';
+import { type Drill, isSample, runDrill } from './drill.ts';
 
 const ann = { username: 'ann', password: 'the password of ann' };
 const oldRoot = { username: 'root', password: 'the old password of root' };
@@ -37,7 +37,7 @@ async function anonymousCodes(machines: readonly ServeMachine[], work: () => Pro
 }
 
 /** Starts the machines, and checks that they refuse a read without a login from the first moment. */
-async function startClosed({ cluster }: Stage): Promise<void> {
+async function startClosed({ cluster }: Drill): Promise<void> {
   const codes = await anonymousCodes(cluster.machines, async () => {
     for (const machine of cluster.machines) await machine.start();
     await cluster.whole();
@@ -49,9 +49,9 @@ async function startClosed({ cluster }: Stage): Promise<void> {
 
 describe.skipIf(isSample).concurrent('serve', () => {
   test('answers nobody without a login while it founds a cluster', () =>
-    onStage('closed founding', {}, async (stage) => {
-      await stage.cluster.add(3);
-      await startClosed(stage);
+    runDrill('closed founding', {}, async (drill) => {
+      await drill.cluster.add(3);
+      await startClosed(drill);
     }));
 
   test.for([
@@ -59,8 +59,8 @@ describe.skipIf(isSample).concurrent('serve', () => {
     { title: 'without TLS and users, by a data dir', isSecure: false, source: 'data dir' },
     { title: 'with TLS and users, by a backup', isSecure: true, source: 'backup' },
   ])('takes over a cluster of conclave-server $title', ({ title, isSecure, source }) =>
-    onStage(`move ${title}`, {}, async (stage) => {
-      const files = isSecure ? writeTlsFiles(stage.dir.path) : undefined;
+    runDrill(`move ${title}`, {}, async (drill) => {
+      const files = isSecure ? writeTlsFiles(drill.dir.path) : undefined;
       const tls = files && { ca: files.caFile, cert: files.certFile, key: files.keyFile };
       await using old = await launchCluster({ kind: 'conclave', ...(files && { tls: files }) });
       await using client = await connect({ endpoints: old.endpoints, tls, deadlineMs: 120_000, log: false });
@@ -78,28 +78,28 @@ describe.skipIf(isSample).concurrent('serve', () => {
         await client.auth.enable();
       }
       const leader = await old.leader();
-      const path = source === 'backup' ? join(stage.dir.path, 'moved.db') : leader.dataDir;
+      const path = source === 'backup' ? join(drill.dir.path, 'moved.db') : leader.dataDir;
       const login = tls ? ['--cacert', tls.ca, '--cert', tls.cert, '--key', tls.key, '--user', `root:${oldRoot.password}`] : [];
       if (source === 'backup') await command('backup', '--timeout', '60s', path, '--url', leader.endpoint, ...login);
       await Promise.all(old.members.map((member) => member.stop()));
 
-      await stage.cluster.add(3);
-      await command('serve', 'restore', path, '--data-dir', stage.machine(2).dataDir, '--bump-revision', '0', '--yes');
-      await startClosed(stage);
-      await using root = await stage.root();
+      await drill.cluster.add(3);
+      await command('serve', 'restore', path, '--data-dir', drill.machine(2).dataDir, '--bump-revision', '0', '--yes');
+      await startClosed(drill);
+      await using root = await drill.root();
       const after = await root.list(prefix(''));
       expect(after.kvs).toEqual(before.kvs);
       expect(after.revision).toBe(before.revision);
       expect(await root.lease.list()).toEqual([lease.id]);
       expect((await root.get('shop/a', { revision: before.revision - 2n }))?.value).toBe('first');
       if (isSecure) {
-        await using user = await connect({ endpoints: stage.cluster.endpoints, ...stage.machine(1).root, credentials: ann });
+        await using user = await connect({ endpoints: drill.cluster.endpoints, ...drill.machine(1).root, credentials: ann });
         expect((await user.get('shop/a'))?.value).toBe('second');
         await expect(user.put('shop/a', 'more')).rejects.toMatchObject({ code: 'permission-denied' });
       }
       await root.lease.revoke(lease.id);
-      await stage.startLoad();
-      await stage.judge();
+      await drill.startLoad();
+      await drill.judge();
     }),
   );
 });

@@ -92,11 +92,11 @@ beforeAll(async () => {
 afterAll(() => rmSync(home, { recursive: true, force: true }), 900_000);
 
 /** Instances of an example, with a store that starts on request. */
-class Fleet implements AsyncDisposable {
+class Deployment implements AsyncDisposable {
   readonly programs: Program[] = [];
   readonly #example: Example;
   readonly #url: string;
-  readonly #dir = mkdtempSync(join(home, 'fleet-'));
+  readonly #dir = mkdtempSync(join(home, 'deployment-'));
   #store: { readonly server: AsyncDisposable; readonly client: Client } | undefined;
 
   constructor(example: Example, port: number) {
@@ -172,9 +172,9 @@ describe.concurrent.each(examples)('$title', (example) => {
   test.skipIf(isLeftOut)(
     'three instances restart under traffic, with no failed request, and no tick lost or run twice',
     async ({ expect }) => {
-      await using fleet = new Fleet(example, await freePort());
-      const client = await fleet.startStore();
-      const first = await Promise.all([fleet.start(), fleet.start(), fleet.start()]);
+      await using deployment = new Deployment(example, await freePort());
+      const client = await deployment.startStore();
+      const first = await Promise.all([deployment.start(), deployment.start(), deployment.start()]);
       const orders = await discover(client, 'orders');
       const isListed = (address: string): boolean => orders.instances.some((one) => one.address === address && one.state === 'up');
       await eventually('all are registered', () => first.every(({ address }) => isListed(address)));
@@ -196,41 +196,41 @@ describe.concurrent.each(examples)('$title', (example) => {
       };
       const traffic = Promise.all([caller(), caller(), caller()]);
       try {
-        await eventually('all get requests, and the job runs', () => served.size === 3 && fleet.ticks('ends').length > 0);
+        await eventually('all get requests, and the job runs', () => served.size === 3 && deployment.ticks('ends').length > 0);
         for (const { program } of first) {
           await program.end();
           expect(await program.exited, program.output).toBe(0);
-          const { address } = await fleet.start();
+          const { address } = await deployment.start();
           await eventually('the new instance gets requests', () => served.has(address) || failures.length > 0);
         }
         const restartedAt = Date.now();
-        await eventually('a later tick', () => fleet.ticks('ends').some((time) => time > restartedAt));
+        await eventually('a later tick', () => deployment.ticks('ends').some((time) => time > restartedAt));
       } finally {
         isOver = true;
         await traffic;
       }
-      await Promise.all(fleet.programs.map((program) => program.end()));
+      await Promise.all(deployment.programs.map((program) => program.end()));
 
-      const ticks = fleet.ticks('begins');
+      const ticks = deployment.ticks('begins');
       expect(failures).toEqual([]);
       expect(ticks).toEqual(ticks.map((_, at) => (ticks[0] as number) + at * (example.tickMs ?? 1_000)));
-      expect(fleet.ticks('ends')).toEqual(ticks);
-      expect(fleet.programs.flatMap(({ output }) => output.match(/^order \d+$/gm) ?? [])).toHaveLength(sent);
-      expect(fleet.complaints()).toEqual([]);
+      expect(deployment.ticks('ends')).toEqual(ticks);
+      expect(deployment.programs.flatMap(({ output }) => output.match(/^order \d+$/gm) ?? [])).toHaveLength(sent);
+      expect(deployment.complaints()).toEqual([]);
       console.log(`${example.title}: ${sent} requests, ${ticks.length} ticks`);
     },
   );
 
   test('on SIGTERM it drains, finishes a request and a job, cleans up, holds nothing and exits with 0', async ({ expect }) => {
-    await using fleet = new Fleet(example, await freePort());
-    const client = await fleet.startStore();
+    await using deployment = new Deployment(example, await freePort());
+    const client = await deployment.startStore();
     const order = await lock(client, 'orders/7');
     const ledger = await lock(client, 'ledger');
     const states: string[] = [];
     client
       .watch(prefix('conclave/services/'))
       .subscribe(({ type, value }) => states.push(type === 'put' ? (JSON.parse(value).state ?? 'up') : 'gone'));
-    const { program, address } = await fleet.start();
+    const { program, address } = await deployment.start();
     await eventually('it registers its address', async () => (await addresses(client)).includes(`${address} up`));
     const answer = ask(address, '/orders/7', 'POST');
     await eventually(
@@ -254,8 +254,8 @@ describe.concurrent.each(examples)('$title', (example) => {
 
     expect(await program.exited, program.output).toBe(0);
     expect(program.output).toMatch(/\nends \S+\nthe database is closed\n$/);
-    expect(fleet.ticks('ends')).toEqual(fleet.ticks('begins'));
-    expect(fleet.complaints()).toEqual([]);
+    expect(deployment.ticks('ends')).toEqual(deployment.ticks('begins'));
+    expect(deployment.complaints()).toEqual([]);
     const { kvs } = await client.list(prefix(''));
     expect(kvs.map(({ key }) => key).filter((key) => /^(orders|ledger)\/|\/queue\/|\/instances\//.test(key))).toEqual([]);
   });
@@ -264,19 +264,19 @@ describe.concurrent.each(examples)('$title', (example) => {
     'without a store it fails with the cause, or starts on its last good state if it has a cache',
     async ({ expect }) => {
       const port = await freePort();
-      await using fleet = new Fleet(example, port);
-      await operations(await fleet.startStore()).config.set({ service: 'orders' }, 'greeting', 'good day');
-      await (await fleet.start(true)).program.end();
-      await fleet.stopStore();
+      await using deployment = new Deployment(example, port);
+      await operations(await deployment.startStore()).config.set({ service: 'orders' }, 'greeting', 'good day');
+      await (await deployment.start(true)).program.end();
+      await deployment.stopStore();
 
-      const refused = fleet.spawn();
-      const { program, address } = await fleet.start(true);
+      const refused = deployment.spawn();
+      const { program, address } = await deployment.start(true);
       if (/nestjs|fastify/.test(example.file)) await program.says(/starts without the store.*ECONNREFUSED/);
       expect(await ask(address)).toBe('good day');
       expect(await within('the start fails', refused.exited)).toBe(1);
       expect(refused.output).toMatch(new RegExp(`127\\.0\\.0\\.1:${port}.*ECONNREFUSED`));
 
-      const client = await fleet.startStore();
+      const client = await deployment.startStore();
       await eventually('it registers when the store is back', async () => (await addresses(client)).includes(`${address} up`));
     },
   );

@@ -1,9 +1,9 @@
 import { type ConfChange, decodeConfChange } from '@conclave/raft';
 import type { PeerPacket } from '@conclave/server';
 import type { ServeState } from '../../../packages/server/src/serve/state-file.ts';
-import type { Fleet } from './world.ts';
 import type { Site } from './site.ts';
 import { type Cluster, isMajority, type Seat } from './truth.ts';
+import type { ServeWorld } from './world.ts';
 
 export const sampleMs = 200;
 /** Milliseconds of silence from which no leader counts a member as heard: two election timeouts, and a margin. */
@@ -25,7 +25,7 @@ export class Checks {
   readonly spoken = new Set<string>();
   /** Set when a twin has hidden the last disk that shows a cluster. No machine could tell that from its loss, so the run ends. */
   isVoid = false;
-  readonly #fleet: Fleet;
+  readonly #world: ServeWorld;
   /** A clock that stands still while a machine is paused. */
   #awakeMs = 0;
   /** By that clock: the last time at which the other voters were a healthy majority, and at which the member seemed gone. */
@@ -36,18 +36,18 @@ export class Checks {
   readonly #changes = new Set<string>();
   readonly #twinned = new Set<string>();
 
-  constructor(fleet: Fleet) {
-    this.#fleet = fleet;
+  constructor(world: ServeWorld) {
+    this.#world = world;
   }
 
   /** Observes the health of the members. Call it every {@link sampleMs}. */
   sample(): void {
-    if (!this.#fleet.sites.some(({ machine }) => machine.isPaused)) this.#awakeMs += sampleMs;
+    if (!this.#world.sites.some(({ machine }) => machine.isPaused)) this.#awakeMs += sampleMs;
     this.#observe();
   }
 
   #observe(): void {
-    const { sites, truth, time } = this.#fleet;
+    const { sites, truth, time } = this.#world;
     for (const site of sites) {
       if (site.isTwin) this.#twinned.add(site.address);
       if (site.isLeader) this.#onLeader(site);
@@ -72,7 +72,7 @@ export class Checks {
 
   /** Checks that no backup shows an earlier cluster, and no disk whose name leads to it alone. */
   #onLeader(site: Site): void {
-    const { truth, sites, backups, findings } = this.#fleet;
+    const { truth, sites, backups, findings } = this.#world;
     const cluster = truth.clusterOf(site)!;
     truth.hear(site, site);
     if (cluster.hasLed) return;
@@ -82,12 +82,12 @@ export class Checks {
     if (witness !== undefined)
       findings.add('one-cluster', `${site.machine.name} leads ${cluster.id}, but ${witness} shows another cluster`);
     else if (witnesses.length > 0) this.isVoid = true;
-    else this.#fleet.count([...truth.clusters.keys()].some(hasLed) ? 'founded again, with nothing left' : 'founded', site);
+    else this.#world.count([...truth.clusters.keys()].some(hasLed) ? 'founded again, with nothing left' : 'founded', site);
     cluster.hasLed = true;
   }
 
   onPacket(site: Site, packet: PeerPacket): void {
-    const { truth } = this.#fleet;
+    const { truth } = this.#world;
     const cluster = truth.clusterOf(site)!;
     const id = packet.from.toString(16);
     this.spoken.add(id);
@@ -99,7 +99,7 @@ export class Checks {
       for (const { type, index, data } of message.entries) {
         if (type !== 'confChange' || index <= Math.max(cluster.index, packet.commitIndex)) continue;
         const change = decodeConfChange(data);
-        if (this.#judge(cluster, change.type, change.member.toString(16))) this.#fleet.onStep(site, 'a proposed change');
+        if (this.#judge(cluster, change.type, change.member.toString(16))) this.#world.onStep(site, 'a proposed change');
       }
     }
   }
@@ -108,24 +108,24 @@ export class Checks {
   onLogCreated(site: Site): void {
     const { id } = site.member!;
     if (this.spoken.has(id) && !this.forgotten.has(id))
-      this.#fleet.findings.add('one-log', `${site.machine.name} has created a second log for member ${id}`);
+      this.#world.findings.add('one-log', `${site.machine.name} has created a second log for member ${id}`);
   }
 
   /** Checks that a machine gives up its member only if it is removed, never had a leader, or is struck beside a healthy majority. */
   beforeWrite(site: Site, next: ServeState): void {
-    const { truth, findings } = this.#fleet;
+    const { truth, findings } = this.#world;
     const { member, machine, volume } = site;
     if (next.member?.hasLog === false && member === undefined)
-      this.#fleet.count(next.member.founders ? 'became a founder' : 'became a learner', site);
+      this.#world.count(next.member.founders ? 'became a founder' : 'became a learner', site);
     if (member?.hasLog === true) volume.clusters.add(member.clusterId);
-    if (next.halt !== volume.state?.halt) this.#fleet.count(`halted as ${next.halt}`, site);
+    if (next.halt !== volume.state?.halt) this.#world.count(`halted as ${next.halt}`, site);
     if (next.member !== undefined || volume.state === undefined || next.diskId === volume.state.diskId) return;
     if (truth.clusterOf(site)?.hasLed === false) {
-      this.#fleet.count('left a founding without a leader', site);
+      this.#world.count('left a founding without a leader', site);
       return;
     }
     const isRemoved = this.#changes.has(`remove ${member?.id}`);
-    this.#fleet.count(member === undefined ? 'gave up a spent id' : `gave up a ${isRemoved ? 'removed' : 'damaged'} member`, site);
+    this.#world.count(member === undefined ? 'gave up a spent id' : `gave up a ${isRemoved ? 'removed' : 'damaged'} member`, site);
     if (member === undefined || isRemoved) return;
     this.#observe();
     if (!truth.struck.has(member.id)) findings.add('needless-healing', `${machine.name} gives up the intact member ${member.id}`);
@@ -135,11 +135,11 @@ export class Checks {
 
   /** Checks the changes that a commit shows. A leader that is alone has sent them to nobody. */
   onMembers(site: Site, before: readonly Seat[], after: readonly Seat[]): void {
-    const { truth, findings, time } = this.#fleet;
+    const { truth, findings, time } = this.#world;
     const cluster = truth.clusterOf(site)!;
     const changed = (what: string): void => {
-      this.#fleet.count(what, site);
-      this.#fleet.onStep(site, 'a change of the members');
+      this.#world.count(what, site);
+      this.#world.onStep(site, 'a change of the members');
     };
     for (const { id } of before.filter(({ id }) => !after.some((seat) => seat.id === id))) {
       this.#judge({ ...cluster, members: before }, 'remove', id);
@@ -158,7 +158,7 @@ export class Checks {
   }
 
   #removalOf(id: string): string {
-    const { truth } = this.#fleet;
+    const { truth } = this.#world;
     if (this.removedByUser.has(id)) return 'removed for a user';
     if (!truth.isOfDisk(id)) return 'removed the member that lifted a bar';
     return truth.isIntact(id) ? 'removed a silent member for its twin' : 'removed a lost member';
@@ -166,7 +166,7 @@ export class Checks {
 
   /** Checks a change of the members when it first shows. Returns false if it has shown before. */
   #judge(cluster: Cluster, type: ConfChange['type'], id: string): boolean {
-    const { truth, findings } = this.#fleet;
+    const { truth, findings } = this.#world;
     if (this.#changes.has(`${type} ${id}`)) return false;
     this.#changes.add(`${type} ${id}`);
     const isByServe = type === 'remove' ? !this.removedByUser.has(id) : type === 'addLearner' && truth.isOfDisk(id);

@@ -1,34 +1,34 @@
 import type { Random } from '@conclave/testing';
 import { drawPartition } from '../faults.ts';
 import { exponential, randomOf } from '../plan.ts';
-import type { Fleet, Port, Step } from './world.ts';
 import { imageOf, isDetectable } from './old-disks.ts';
 import { type StrikeKind, strikeKinds } from './plan.ts';
 import type { Site } from './site.ts';
+import type { Port, ServeWorld, Step } from './world.ts';
 
 export const damages = ['a damaged log', 'a damaged state', 'a lost state', 'a lost folder', 'a damaged serve.json'] as const;
 
 /** Injects the faults of a run of `conclave serve`, until {@link end}. */
 export class ServeFaults {
-  readonly #fleet: Fleet;
+  readonly #world: ServeWorld;
   readonly #random: Random;
   readonly #strikes: Readonly<Record<StrikeKind, (site: Site, random: Random) => void>>;
   #twins = 0;
 
-  constructor(fleet: Fleet) {
-    this.#fleet = fleet;
-    this.#random = randomOf(fleet.plan.seed, 'aimed faults');
+  constructor(world: ServeWorld) {
+    this.#world = world;
+    this.#random = randomOf(world.plan.seed, 'aimed faults');
     this.#strikes = {
       crash: (site, random) => {
-        for (const one of random.chance(0.2) ? fleet.sites : [site]) this.#crash(one, random, 'at any time');
+        for (const one of random.chance(0.2) ? world.sites : [site]) this.#crash(one, random, 'at any time');
       },
-      restart: (site, random) => void site.restart(random.below(1_000)).then(() => fleet.count('a restart', site)),
+      restart: (site, random) => void site.restart(random.below(1_000)).then(() => world.count('a restart', site)),
       absence: (site, random) => this.#sendAway([site], random),
       pause: (site, random) => this.#pause(site, random),
       partition: (_, random) => this.#partition(random),
       wipe: (site, random) => this.#wipe([site], random),
       wipeTwo: (site, random) => this.#wipeTwo(site, random),
-      wipeAll: (_, random) => this.#wipe(fleet.sites, random, true),
+      wipeAll: (_, random) => this.#wipe(world.sites, random, true),
       damage: (site, random) => this.#damage(site, random),
       oldDisk: (site, random) => void this.#putBack(site, random),
       alarm: (site, random) => this.#raiseAlarm(site, random),
@@ -38,12 +38,12 @@ export class ServeFaults {
   }
 
   start(): void {
-    const fleet = this.#fleet;
-    fleet.onStep = (site, step) => this.#aim(site, step);
+    const world = this.#world;
+    world.onStep = (site, step) => this.#aim(site, step);
     for (const kind of strikeKinds) {
-      const meanMs = fleet.plan.strikes[kind];
+      const meanMs = world.plan.strikes[kind];
       if (meanMs === undefined) continue;
-      const random = randomOf(fleet.plan.seed, `fault ${kind}`);
+      const random = randomOf(world.plan.seed, `fault ${kind}`);
       const strikeAfter = (ms: number): void =>
         this.#after(ms, () => {
           this.#strikes[kind](this.#victim(random), random);
@@ -56,9 +56,9 @@ export class ServeFaults {
 
   /** Ends all faults: the network is fine, every machine runs, and no name has two machines. */
   end(): void {
-    const fleet = this.#fleet;
-    fleet.isFaulty = false;
-    for (const site of fleet.sites) {
+    const world = this.#world;
+    world.isFaulty = false;
+    for (const site of world.sites) {
       site.machine.resume();
       if (site.isTwin) this.#giveUp(site);
       else site.start();
@@ -67,27 +67,27 @@ export class ServeFaults {
 
   /** Calls `strike` after `ms`, unless the faults have ended by then. */
   #after(ms: number, strike: () => void): void {
-    this.#fleet.time.timer(ms, () => {
-      if (this.#fleet.isFaulty) strike();
+    this.#world.time.timer(ms, () => {
+      if (this.#world.isFaulty) strike();
     });
   }
 
   /** Picks a machine, and prefers the leader and learners. */
   #victim(random: Random): Site {
-    const { sites } = this.#fleet;
+    const { sites } = this.#world;
     return random.pick([...sites, ...sites.filter((site) => site.isLeader || this.#isLearner(site))]);
   }
 
   #isLearner(site: Site): boolean {
-    return this.#fleet.truth.current?.members.some(({ id, isLearner }) => isLearner && id === site.member?.id) === true;
+    return this.#world.truth.current?.members.some(({ id, isLearner }) => isLearner && id === site.member?.id) === true;
   }
 
   #aim(site: Site, step: Step): void {
-    const { aimedCrash, aimedWipe } = this.#fleet.plan;
+    const { aimedCrash, aimedWipe } = this.#world.plan;
     const random = this.#random;
     // A write has four steps.
     const share = step === 'a write of serve.json' ? 1 / 4 : 1;
-    const victim = (): Site => (random.chance(0.6) && this.#fleet.sites.includes(site) ? site : this.#victim(random));
+    const victim = (): Site => (random.chance(0.6) && this.#world.sites.includes(site) ? site : this.#victim(random));
     if (random.chance(aimedCrash * share)) this.#after(0, () => this.#crash(victim(), random, `after ${step}`));
     if (random.chance(aimedWipe * share * share)) this.#after(0, () => this.#wipe([victim()], random));
   }
@@ -95,31 +95,31 @@ export class ServeFaults {
   #crash(site: Site, random: Random, when: string): void {
     if (!site.machine.isUp) return;
     const kind = random.pick(['process', 'power'] as const);
-    this.#fleet.count(`${kind === 'power' ? 'a power cut' : 'a crash'} ${when}`, site);
+    this.#world.count(`${kind === 'power' ? 'a power cut' : 'a crash'} ${when}`, site);
     site.crash(kind, random.pick([1, 300, 3_000]) + random.below(500));
   }
 
   /** Turns machines off for longer than the leader waits for a silent member. */
   #sendAway(sites: readonly Site[], random: Random): void {
     for (const site of sites) {
-      this.#fleet.count('an absence', site);
+      this.#world.count('an absence', site);
       site.crash('power', 11_000 + random.below(15_000));
     }
   }
 
   #pause(site: Site, random: Random): void {
-    this.#fleet.count('a pause', site);
+    this.#world.count('a pause', site);
     site.machine.pause();
     this.#after(50 + random.below(random.pick([1_000, 4_000, 15_000])), () => site.machine.resume());
   }
 
   #partition(random: Random): void {
     const ports = random.pick<readonly Port[]>([['peer', 'status'], ['peer', 'status'], ['peer'], ['status']]);
-    const ways = drawPartition(this.#fleet.sites, random);
+    const ways = drawPartition(this.#world.sites, random);
     const isOneWay = ways.some(([from, to]) => !ways.some((back) => back[0] === to && back[1] === from));
     const names = ways.map(([from, to]) => `${from.machine.name}>${to.machine.name}`);
-    if (ways.length > 0) this.#fleet.count(`a ${isOneWay ? 'one-way ' : ''}partition of ${ports.join(' and ')} ports`, names.join(' '));
-    const ends = ports.flatMap((port) => ways.map(([from, to]) => this.#fleet.block(port, from, to)));
+    if (ways.length > 0) this.#world.count(`a ${isOneWay ? 'one-way ' : ''}partition of ${ports.join(' and ')} ports`, names.join(' '));
+    const ends = ports.flatMap((port) => ways.map(([from, to]) => this.#world.block(port, from, to)));
     this.#after(200 + random.below(random.pick([3_000, 20_000])), () => {
       for (const end of ends) end();
     });
@@ -127,22 +127,22 @@ export class ServeFaults {
 
   /** Returns whether the plan lets these machines lose their data. */
   #mayLose(sites: readonly Site[]): boolean {
-    const { plan, truth } = this.#fleet;
+    const { plan, truth } = this.#world;
     const cluster = truth.current;
     return plan.isRuthless || cluster === undefined || truth.hasMajority(cluster, sites);
   }
 
   #strike({ member }: Site): void {
-    if (member !== undefined) this.#fleet.truth.struck.add(member.id);
+    if (member !== undefined) this.#world.truth.struck.add(member.id);
   }
 
   #wipe(sites: readonly Site[], random: Random, isForced = false): void {
-    const fleet = this.#fleet;
+    const world = this.#world;
     if (!isForced && !this.#mayLose(sites)) return;
-    if (sites.length > 1) fleet.count(sites.length === fleet.sites.length ? 'all disks wiped' : 'two disks wiped');
+    if (sites.length > 1) world.count(sites.length === world.sites.length ? 'all disks wiped' : 'two disks wiped');
     for (const site of sites) {
-      if (fleet.truth.current?.hasLed !== true) fleet.count('a disk wiped during the founding', site);
-      else fleet.count(`the disk of ${site.isLeader ? 'the leader' : this.#isLearner(site) ? 'a learner' : 'another machine'} wiped`, site);
+      if (world.truth.current?.hasLed !== true) world.count('a disk wiped during the founding', site);
+      else world.count(`the disk of ${site.isLeader ? 'the leader' : this.#isLearner(site) ? 'a learner' : 'another machine'} wiped`, site);
       site.crash('power', random.below(2_000));
       site.volume = site.emptyVolume();
     }
@@ -150,11 +150,11 @@ export class ServeFaults {
 
   /** Wipes two disks, which may be a majority. Often they cannot ask the others for a while, and so see no cluster. */
   #wipeTwo(site: Site, random: Random): void {
-    const others = this.#fleet.sites.filter((other) => other !== site);
+    const others = this.#world.sites.filter((other) => other !== site);
     if (others.length === 0) return;
     const second = random.pick(others);
     // Most runs would prove little after an early loss of the majority.
-    const isLate = this.#fleet.time.monotonic() > this.#fleet.plan.faultyMs / 2;
+    const isLate = this.#world.time.monotonic() > this.#world.plan.faultyMs / 2;
     if (!isLate && !this.#mayLose([site, second])) return;
     this.#wipe([site, second], random, true);
     const rest = others.filter((other) => other !== second);
@@ -165,7 +165,7 @@ export class ServeFaults {
     const { volume } = site;
     if (site.member?.hasLog !== true || volume.isWriting || !volume.hasLog || !this.#mayLose([site])) return;
     const damage = random.pick(damages);
-    this.#fleet.count(damage, site);
+    this.#world.count(damage, site);
     this.#strike(site);
     if (damage !== 'a damaged state') site.crash('power', random.below(2_000));
     if (damage === 'a damaged state') volume.damageState();
@@ -177,26 +177,26 @@ export class ServeFaults {
 
   /** Takes an image of a disk, and puts it back later if the cluster can tell. */
   async #putBack(site: Site, random: Random): Promise<void> {
-    const fleet = this.#fleet;
+    const world = this.#world;
     const image = await imageOf(site);
     if (image === undefined) return;
     this.#after(3_000 + random.below(20_000), () => {
-      const hasOtherImage = fleet.sites.some(({ member }) => member !== undefined && fleet.checks.forgotten.has(member.id));
-      if (!fleet.sites.includes(site) || hasOtherImage || !this.#mayLose([site])) return;
-      if (!isDetectable(fleet, site, image)) return fleet.reached.add('an old disk left out');
-      fleet.count(image.volume.state?.diskId === site.volume.state?.diskId ? 'an old disk' : 'an old disk of a former member', site);
+      const hasOtherImage = world.sites.some(({ member }) => member !== undefined && world.checks.forgotten.has(member.id));
+      if (!world.sites.includes(site) || hasOtherImage || !this.#mayLose([site])) return;
+      if (!isDetectable(world, site, image)) return world.reached.add('an old disk left out');
+      world.count(image.volume.state?.diskId === site.volume.state?.diskId ? 'an old disk' : 'an old disk of a former member', site);
       this.#strike(site);
       site.crash('power', random.below(2_000));
       site.volume = image.volume;
-      for (const id of fleet.truth.idsOf(image.volume.state!.diskId)) {
-        fleet.truth.struck.add(id);
-        fleet.checks.forgotten.add(id);
+      for (const id of world.truth.idsOf(image.volume.state!.diskId)) {
+        world.truth.struck.add(id);
+        world.checks.forgotten.add(id);
       }
     });
   }
 
   #raiseAlarm(site: Site, random: Random): void {
-    const { operator } = this.#fleet;
+    const { operator } = this.#world;
     if (random.chance(0.25)) {
       void operator.raiseAlarm('0');
       this.#after(15_000, () => void operator.tidyUp());
@@ -208,24 +208,24 @@ export class ServeFaults {
 
   /** Starts a second, empty machine behind a name, unless that would hide the only member. */
   #addTwin(site: Site, random: Random): void {
-    const fleet = this.#fleet;
+    const world = this.#world;
     const { setup } = site;
-    if (setup.peers.length === 1 || fleet.truth.current?.members.length === 1 || fleet.sites.some(({ isTwin }) => isTwin)) return;
-    const twin = fleet.add(setup, 0, `${setup.address}${++this.#twins}`);
-    fleet.count(fleet.truth.current === undefined ? 'a twin during the founding' : 'a twin', twin);
+    if (setup.peers.length === 1 || world.truth.current?.members.length === 1 || world.sites.some(({ isTwin }) => isTwin)) return;
+    const twin = world.add(setup, 0, `${setup.address}${++this.#twins}`);
+    world.count(world.truth.current === undefined ? 'a twin during the founding' : 'a twin', twin);
     this.#after(10_000 + random.below(30_000), () => this.#giveUp(twin));
     // The leader gives the name to the twin only after a long silence of the first machine.
     if (random.chance(0.25)) this.#sendAway([site], random);
   }
 
   #giveUp(twin: Site): void {
-    this.#fleet.count('the end of a twin', twin);
+    this.#world.count('the end of a twin', twin);
     twin.crash('power', Number.POSITIVE_INFINITY);
-    this.#fleet.sites = this.#fleet.sites.filter((site) => site !== twin);
+    this.#world.sites = this.#world.sites.filter((site) => site !== twin);
   }
 
   #remove(site: Site, random: Random): void {
-    const { truth, operator, checks } = this.#fleet;
+    const { truth, operator, checks } = this.#world;
     const members = truth.current?.members ?? [];
     const seat = members.find(({ address }) => address === site.address);
     if (seat === undefined || members.length < 3 || checks.barred.size > 0 || !this.#mayLose([site])) return;

@@ -2,7 +2,7 @@ import { type Client, connect, isConclaveError } from '@conclave/sdk';
 import { Machine } from '@conclave/testing/simulation';
 import { HistoryRecorder, recordingTransport } from '@conclave/testkit';
 import { exponential, randomOf } from '../plan.ts';
-import { addresses, type Fleet } from './world.ts';
+import { addresses, type ServeWorld } from './world.ts';
 
 const keys = ['k0', 'k1', 'k2', 'k3'];
 /** Mean milliseconds between the requests of a client. */
@@ -11,13 +11,13 @@ const pauseMs = 700;
 /** A few clients of the SDK that log in as the user of the secret, and write and read unique values. */
 export class Load {
   readonly recorder: HistoryRecorder = new HistoryRecorder();
-  readonly #fleet: Fleet;
+  readonly #world: ServeWorld;
   readonly #machines: readonly Machine[];
   #lastValue = 0;
 
-  constructor(fleet: Fleet) {
-    const { plan, time } = fleet;
-    this.#fleet = fleet;
+  constructor(world: ServeWorld) {
+    const { plan, time } = world;
+    this.#world = world;
     this.#machines = Array.from({ length: plan.clients }, (_, at) => new Machine(time, { name: `client${at}`, seed: at, quantumMs: 1 }));
   }
 
@@ -28,7 +28,7 @@ export class Load {
 
   /** Writes at a machine and reads all keys there, which shows a lost write to the checkers. Returns false if it is refused. */
   async probe(address: string): Promise<boolean> {
-    const machine = new Machine(this.#fleet.time, { name: `probe${++this.#lastValue}`, quantumMs: 1 });
+    const machine = new Machine(this.#world.time, { name: `probe${++this.#lastValue}`, quantumMs: 1 });
     const client = await this.#connect(machine, 99, [address]);
     const isServed = await this.#attempt(async () => {
       await client.put('probe', `${++this.#lastValue}`);
@@ -39,7 +39,7 @@ export class Load {
   }
 
   async #work(machine: Machine, number: number): Promise<void> {
-    const { plan, time } = this.#fleet;
+    const { plan, time } = this.#world;
     const random = randomOf(plan.seed + time.monotonic(), machine.name);
     const client = await this.#connect(machine, number, addresses.slice(0, plan.sizes.at(-1)));
     const runtime = machine.process;
@@ -51,7 +51,7 @@ export class Load {
   }
 
   #connect(machine: Machine, client: number, endpoints: readonly string[]): Promise<Client> {
-    const { calls, time, operator } = this.#fleet;
+    const { calls, time, operator } = this.#world;
     const runtime = machine.boot();
     const transport = recordingTransport(calls.transportOf(machine), { recorder: this.recorder, client, now: () => time.monotonic() });
     const credentials = { username: operator.secret.user, password: operator.secret.password };
@@ -63,7 +63,7 @@ export class Load {
       await request();
       return true;
     } catch (error) {
-      if (!isConclaveError(error)) this.#fleet.findings.add('client-crashed', String(error));
+      if (!isConclaveError(error)) this.#world.findings.add('client-crashed', String(error));
       return false;
     }
   }

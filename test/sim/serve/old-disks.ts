@@ -2,10 +2,10 @@ import { idOf } from '../../../packages/server/src/serve/local-member.ts';
 import { durableIndexOf } from '../../../packages/server/src/storage/backend/buffered-store.ts';
 import type { Store } from '../../../packages/server/src/storage/backend/store.ts';
 import { StoredLocalMemory } from '../../../packages/server/src/storage/local-memory.ts';
-import type { Fleet } from './world.ts';
 import type { Site } from './site.ts';
 import { memberTableOf } from './truth.ts';
 import type { Rows, Volume } from './volume.ts';
+import type { ServeWorld } from './world.ts';
 
 /** An image of a machine's disk. */
 export interface OldDisk {
@@ -27,7 +27,7 @@ export async function imageOf(site: Site): Promise<OldDisk | undefined> {
  * time with one voter is left out too, because it serves without asking any member. A founder that is late counts as a member: it
  * has met nobody, and will vote without a leader's consent.
  */
-export function isDetectable({ sites, truth, checks }: Fleet, site: Site, { volume, lastIndex }: OldDisk): boolean {
+export function isDetectable({ sites, truth, checks }: ServeWorld, site: Site, { volume, lastIndex }: OldDisk): boolean {
   const id = volume.state?.member?.id ?? truth.idsOf(volume.state!.diskId).find((one) => checks.spoken.has(one));
   if (id === undefined || isAlone(volume)) return false;
   const voters = truth.current?.members.filter(({ isLearner }) => !isLearner).map((seat) => truth.holderOf(seat.id)) ?? [];

@@ -7,42 +7,42 @@ import { idOf } from '../../../packages/server/src/serve/local-member.ts';
 import type { Secret } from '../../../packages/server/src/serve/secret.ts';
 import { type Answer, unary } from '../admin.ts';
 import { randomOf } from '../plan.ts';
-import { addresses, type Fleet, nextSecret, oldSecret } from './world.ts';
 import type { Site } from './site.ts';
 import type { Seat } from './truth.ts';
+import { addresses, nextSecret, oldSecret, type ServeWorld } from './world.ts';
 
-/** The person who runs the fleet: sets up machines, changes their files, and sends commands. The calls meet no faults. */
+/** The person who runs the machines: sets up machines, changes their files, and sends commands. The calls meet no faults. */
 export class Operator {
   /** The secret that all machines accept. */
   secret: Secret = oldSecret;
   /** Number of tasks that have begun and not ended. */
   tasks = 0;
-  readonly #fleet: Fleet;
+  readonly #world: ServeWorld;
   readonly #random: Random;
   readonly #transport: Transport;
 
-  constructor(fleet: Fleet) {
-    const machine = new Machine(fleet.time, { name: 'operator', quantumMs: 1 });
+  constructor(world: ServeWorld) {
+    const machine = new Machine(world.time, { name: 'operator', quantumMs: 1 });
     machine.boot();
-    this.#fleet = fleet;
-    this.#random = randomOf(fleet.plan.seed, 'operator');
-    this.#transport = fleet.calls.transportOf(machine);
+    this.#world = world;
+    this.#random = randomOf(world.plan.seed, 'operator');
+    this.#transport = world.calls.transportOf(machine);
   }
 
   /** Starts the machines of the first list. Then sets the further lists, and replaces the secret, machine by machine. */
   setUp(onNewSecret: () => void): Promise<void> {
-    const { plan } = this.#fleet;
+    const { plan } = this.#world;
     return this.#task(async () => {
       for (const [at, size] of plan.sizes.entries()) {
         if (at > 0) await this.#pause(plan.faultyMs / plan.sizes.length);
         const peers = addresses.slice(0, size);
         for (const address of this.#shuffled(peers)) {
-          const setup = this.#fleet.sites.find((site) => site.address === address)?.setup;
-          if (setup === undefined) this.#fleet.add({ address, peers, secrets: [oldSecret] }, this.#random.below(1_000));
+          const setup = this.#world.sites.find((site) => site.address === address)?.setup;
+          if (setup === undefined) this.#world.add({ address, peers, secrets: [oldSecret] }, this.#random.below(1_000));
           else setup.peers = peers;
           if (at > 0) await this.#pause(3_000);
         }
-        if (at > 0) this.#fleet.count(`a list of ${size}`);
+        if (at > 0) this.#world.count(`a list of ${size}`);
       }
       if (plan.changesSecret) await this.#changeSecret(onNewSecret);
     });
@@ -50,7 +50,7 @@ export class Operator {
 
   async #changeSecret(onNewSecret: () => void): Promise<void> {
     const give = async (secrets: readonly Secret[]): Promise<void> => {
-      for (const { setup } of this.#shuffled(this.#fleet.originals)) {
+      for (const { setup } of this.#shuffled(this.#world.originals)) {
         await this.#pause(8_000);
         setup.secrets = secrets;
       }
@@ -59,19 +59,19 @@ export class Operator {
     this.secret = nextSecret;
     onNewSecret();
     await give([nextSecret]);
-    this.#fleet.count('a new secret');
+    this.#world.count('a new secret');
   }
 
   /** Removes a member, and lifts the bar after `barredMs`. */
   remove({ id, address }: Seat, barredMs: number): Promise<void> {
-    const { checks } = this.#fleet;
+    const { checks } = this.#world;
     return this.#task(async () => {
       checks.removedByUser.add(id);
       const answer = await this.#command(Cluster.methods.memberRemove, { id: idOf(id) });
       if ('ok' in answer) checks.barred.add(address);
-      await this.#fleet.sleep(barredMs);
-      const site = this.#fleet.originals.find((one) => one.address === address);
-      if ('ok' in answer && site?.activity?.state === 'stopped') this.#fleet.count('kept a barred machine out', site);
+      await this.#world.sleep(barredMs);
+      const site = this.#world.originals.find((one) => one.address === address);
+      if ('ok' in answer && site?.activity?.state === 'stopped') this.#world.count('kept a barred machine out', site);
       checks.barred.delete(address);
       await this.tidyUp();
     });
@@ -82,16 +82,16 @@ export class Operator {
     const request = { action: AlarmRequest_AlarmAction.ACTIVATE, alarm: AlarmType.CORRUPT, memberId: idOf(id) };
     return this.#task(async () => {
       if ('ok' in (await this.#command(Maintenance.methods.alarm, request)))
-        this.#fleet.count(id === '0' ? 'the alarm for nobody' : 'the alarm for a member');
+        this.#world.count(id === '0' ? 'the alarm for nobody' : 'the alarm for a member');
     });
   }
 
   /** Does the work that `serve` leaves to a person: lifts bars, and clears an alarm that names nobody. */
   async tidyUp(): Promise<void> {
-    const { truth, checks } = this.#fleet;
+    const { truth, checks } = this.#world;
     for (const address of truth.current?.barred.filter((one) => !checks.barred.has(one)) ?? []) {
       const request = { peerUrls: [urlOf(address, 'peer')], isLearner: this.#random.chance(0.5) };
-      if ('ok' in (await this.#command(Cluster.methods.memberAdd, request))) this.#fleet.count('lifted a bar');
+      if ('ok' in (await this.#command(Cluster.methods.memberAdd, request))) this.#world.count('lifted a bar');
     }
     if (truth.current?.corrupt.includes('0') !== true) return;
     await this.#command(Maintenance.methods.alarm, { action: AlarmRequest_AlarmAction.DEACTIVATE, alarm: AlarmType.CORRUPT });
@@ -101,8 +101,8 @@ export class Operator {
   async tryWithoutLogin(site: Site): Promise<void> {
     if (this.#random.chance(0.1)) await this.#command(Auth.methods.authDisable, {});
     const answer = await this.#call(site, KV.methods.range, { key: Buffer.from('k0'), serializable: true });
-    if ('ok' in answer) this.#fleet.findings.add('open-cluster', `${site.machine.name} has answered a read without a login`);
-    else if (answer.error === 'user-empty') this.#fleet.reached.add('refused a read without a login');
+    if ('ok' in answer) this.#world.findings.add('open-cluster', `${site.machine.name} has answered a read without a login`);
+    else if (answer.error === 'user-empty') this.#world.reached.add('refused a read without a login');
   }
 
   async logIn(site: Site, { user, password }: Secret): Promise<string | undefined> {
@@ -115,7 +115,7 @@ export class Operator {
     method: MethodDescriptor<In, Out, false, false>,
     request: Init<In>,
   ): Promise<Answer<Out>> {
-    const serving = this.#fleet.sites.filter(({ activity }) => activity?.state === 'serving');
+    const serving = this.#world.sites.filter(({ activity }) => activity?.state === 'serving');
     const site = serving.length === 0 ? undefined : this.#random.pick(serving);
     const token = site && (await this.logIn(site, this.secret));
     return site === undefined || token === undefined ? { error: 'no login' } : await this.#call(site, method, request, token);
@@ -128,7 +128,7 @@ export class Operator {
     token?: string,
   ): Promise<Answer<Out>> {
     const connection = this.#transport(machine.name);
-    const deadline = this.#fleet.time.monotonic() + 3_000;
+    const deadline = this.#world.time.monotonic() + 3_000;
     const answer = await unary(connection, method, request, { deadline, ...(token !== undefined && { metadata: { token } }) });
     connection.close();
     return answer;
@@ -142,7 +142,7 @@ export class Operator {
 
   /** Waits for up to `mostMs`, and hurries once the faults have ended. */
   #pause(mostMs: number): Promise<void> {
-    return this.#fleet.sleep(this.#random.below(this.#fleet.isFaulty ? mostMs : 500));
+    return this.#world.sleep(this.#random.below(this.#world.isFaulty ? mostMs : 500));
   }
 
   #shuffled<T>(items: readonly T[]): readonly T[] {

@@ -19,14 +19,14 @@ async function startThree(): Promise<ServeRun> {
   return run;
 }
 
-function followerOf({ fleet }: ServeRun): Site {
-  return fleet.sites.find(({ isLeader }) => !isLeader)!;
+function followerOf({ world }: ServeRun): Site {
+  return world.sites.find(({ isLeader }) => !isLeader)!;
 }
 
 describe('simulated machines that run serve', () => {
   test('defragment one at a time, the leader last', async () => {
     const run = await startThree();
-    const { sites } = run.fleet;
+    const { sites } = run.world;
     for (const { volume } of sites) volume.unusedBytes = 2 ** 30;
     const order = new Set<Site>();
     const isDone = (): boolean => {
@@ -47,7 +47,7 @@ describe('simulated machines that run serve', () => {
     const site = followerOf(run);
     for (let damages = 0; damages < 3; damages++) {
       const { id } = site.member!;
-      run.fleet.truth.struck.add(id);
+      run.world.truth.struck.add(id);
       site.crash('power', 100);
       site.volume.damageLog();
       site.machine.stepWall(hoursApart * 3_600_000);
@@ -61,10 +61,10 @@ describe('simulated machines that run serve', () => {
     const site = followerOf(run);
     const { id } = site.member!;
     const image = site.volume.copy();
-    expect(await run.fleet.time.run(run.load.probe(site.address))).toBe(true);
+    expect(await run.world.time.run(run.load.probe(site.address))).toBe(true);
     await run.advance(3_000);
-    const ends = run.fleet.sites.map((other) => run.fleet.block('peer', site, other));
-    run.fleet.truth.struck.add(id);
+    const ends = run.world.sites.map((other) => run.world.block('peer', site, other));
+    run.world.truth.struck.add(id);
     site.crash('power', 100);
     site.volume = image;
     await run.advance(1_000);
@@ -79,8 +79,8 @@ describe('simulated machines that run serve', () => {
     const server = site.supervisor!.server!;
     const close = server.close.bind(server);
     server.close = () => close().then(() => Promise.reject(new StateCorruptionError('a page has a wrong checksum')));
-    run.fleet.truth.struck.add(id);
-    void run.fleet.operator.raiseAlarm(id);
+    run.world.truth.struck.add(id);
+    void run.world.operator.raiseAlarm(id);
     expect(await run.advance(60_000, () => site.member?.id !== id && run.isWhole)).toBe(true);
   });
 
@@ -95,7 +95,7 @@ describe('simulated machines that run serve', () => {
     const record = { ...founders, [site.address]: 'twin' };
     const { clusterId, memberId } = foundersOf(foundingConfigOf(record, site.address)).identity;
     const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), address: site.address, hasLog: false, founders: record };
-    await run.fleet.time.run(stateFile.write({ generation: 1, diskId: 'twin', predecessors: [], damagedAt: [], member }));
+    await run.world.time.run(stateFile.write({ generation: 1, diskId: 'twin', predecessors: [], damagedAt: [], member }));
     site.crash('process', 100);
     expect(await run.advance(60_000, () => site.member?.id !== id && run.isWhole)).toBe(true);
   });
@@ -103,7 +103,7 @@ describe('simulated machines that run serve', () => {
   test('heal a disk that is wiped again and again, and warn from the third time on', async () => {
     const run = await startThree();
     const site = followerOf(run);
-    const leader = run.fleet.sites.find(({ isLeader }) => isLeader)!;
+    const leader = run.world.sites.find(({ isLeader }) => isLeader)!;
     const warn = vi.spyOn(leader.machine.process!.log, 'warn');
     const warnings = (): unknown[] =>
       warn.mock.calls.filter(([fields]) => 'code' in fields && fields.code === 'CONCLAVE_DATA_LOST_REPEATEDLY');

@@ -3,9 +3,9 @@ import { checkHistory } from '@conclave/testkit';
 import type { RunOptions, RunResult } from '../simulation.ts';
 import { sampleMs } from './checks.ts';
 import { damages, ServeFaults } from './faults.ts';
-import { Fleet, nextSecret, oldSecret, steps } from './world.ts';
 import { Load } from './load.ts';
 import type { ServePlan } from './plan.ts';
+import { nextSecret, oldSecret, ServeWorld, steps } from './world.ts';
 
 /** Time limit after the faults for healing every machine, one after the other. */
 const recoveryMs = 150_000;
@@ -41,12 +41,12 @@ export const wantedOfServe: readonly string[] = [
 export async function simulateServe(plan: ServePlan, options: RunOptions = {}): Promise<RunResult> {
   await preload();
   const run = new ServeRun(plan, options.isVerbose ?? false);
-  const { time, findings, trace, truth, reached } = run.fleet;
+  const { time, findings, trace, truth, reached } = run.world;
   try {
     await run.advance(plan.faultyMs);
     await run.recover();
   } catch (error) {
-    if (run.fleet.checks.isVoid) reached.add('ended with a cluster hidden by a twin');
+    if (run.world.checks.isVoid) reached.add('ended with a cluster hidden by a twin');
     else if (findings.list.length === 0)
       findings.add('simulation', error instanceof Error ? (error.stack ?? error.message) : String(error));
   }
@@ -67,17 +67,17 @@ export async function simulateServe(plan: ServePlan, options: RunOptions = {}): 
   };
 }
 
-/** A fleet with its operator, clients and faults at work. */
+/** A cluster with its operator, clients and faults at work. */
 export class ServeRun {
-  readonly fleet: Fleet;
+  readonly world: ServeWorld;
   readonly load: Load;
   readonly #faults: ServeFaults;
 
   constructor(plan: ServePlan, isVerbose: boolean) {
-    this.fleet = new Fleet(plan, isVerbose);
-    this.load = new Load(this.fleet);
-    this.#faults = new ServeFaults(this.fleet);
-    void this.fleet.operator.setUp(() => this.load.start());
+    this.world = new ServeWorld(plan, isVerbose);
+    this.load = new Load(this.world);
+    this.#faults = new ServeFaults(this.world);
+    void this.world.operator.setUp(() => this.load.start());
     this.load.start();
     this.#faults.start();
   }
@@ -88,7 +88,7 @@ export class ServeRun {
    * @throws after the first finding
    */
   async advance(ms: number, condition: () => boolean = () => false): Promise<boolean> {
-    const { time, checks, findings } = this.fleet;
+    const { time, checks, findings } = this.world;
     for (let passedMs = 0; passedMs < ms && !condition(); passedMs += sampleMs) {
       await time.advance(sampleMs);
       checks.sample();
@@ -101,25 +101,25 @@ export class ServeRun {
 
   /** Ends the faults. The cluster must become whole, unless its majority is lost: then every machine must stop. */
   async recover(): Promise<void> {
-    const { time, operator, findings } = this.fleet;
+    const { time, operator, findings } = this.world;
     this.#faults.end();
     const deadline = time.monotonic() + recoveryMs;
     while (time.monotonic() < deadline) {
       this.#replaceSuspects();
       await this.#await(operator.tidyUp());
-      if (operator.tasks === 0 && this.isWhole && (await this.#await(this.#serves()))) return this.fleet.count('ended whole');
+      if (operator.tasks === 0 && this.isWhole && (await this.#await(this.#serves()))) return this.world.count('ended whole');
       if (operator.tasks === 0 && this.#isLost && (await this.#standsStill()))
-        return this.fleet.count(`ended stopped without ${this.fleet.truth.current === undefined ? 'any member' : 'a majority'}`);
+        return this.world.count(`ended stopped without ${this.world.truth.current === undefined ? 'any member' : 'a majority'}`);
       await this.advance(1_000);
     }
     const problem = this.#isLost ? 'the majority is lost, but not every machine says stopped' : 'the cluster is not whole';
-    const machines = this.fleet.sites.map(({ address, member, activity }) => `${address} ${member?.id}: ${JSON.stringify(activity)}`);
-    findings.add(this.#isLost ? 'says-stopped' : 'whole-again', problem, [...machines, JSON.stringify(this.fleet.truth.current)]);
+    const machines = this.world.sites.map(({ address, member, activity }) => `${address} ${member?.id}: ${JSON.stringify(activity)}`);
+    findings.add(this.#isLost ? 'says-stopped' : 'whole-again', problem, [...machines, JSON.stringify(this.world.truth.current)]);
   }
 
   /** True if each machine has a voter and serves, and there is no other member and no alarm. */
   get isWhole(): boolean {
-    const { sites, truth } = this.fleet;
+    const { sites, truth } = this.world;
     const cluster = truth.current;
     if (cluster === undefined || cluster.members.length !== sites.length || cluster.corrupt.length > 0) return false;
     const isVoter = (id: string | undefined): boolean => cluster.members.some((seat) => seat.id === id && !seat.isLearner);
@@ -127,7 +127,7 @@ export class ServeRun {
   }
 
   get #isLost(): boolean {
-    const { sites, truth, backups } = this.fleet;
+    const { sites, truth, backups } = this.world;
     const cluster = truth.current;
     if (cluster !== undefined) return !truth.hasMajority(cluster);
     return backups.size > 0 || sites.some(({ volume }) => volume.state?.formerCluster !== undefined);
@@ -135,7 +135,7 @@ export class ServeRun {
 
   /** Returns whether all machines say `stopped`, and keep saying it without a write of `serve.json`. */
   async #standsStill(): Promise<boolean> {
-    const { sites } = this.fleet;
+    const { sites } = this.world;
     const states = sites.map(({ volume }) => volume.state);
     const moves = (): boolean => sites.some(({ activity, volume }, at) => activity?.state !== 'stopped' || volume.state !== states[at]);
     return !(await this.advance(standstillMs, moves));
@@ -143,14 +143,14 @@ export class ServeRun {
 
   /** Returns whether every machine accepts a write, and none the login of a secret that was dropped. */
   async #serves(): Promise<boolean> {
-    const { sites, operator } = this.fleet;
+    const { sites, operator } = this.world;
     for (const site of sites) if (!(await this.load.probe(site.address))) return false;
     return operator.secret !== nextSecret || (await operator.logIn(sites[0]!, oldSecret)) === undefined;
   }
 
   /** Replaces the disks that `serve` has given up as suspect, as its message asks. */
   #replaceSuspects(): void {
-    for (const site of this.fleet.sites.filter(({ volume }) => volume.state?.halt === 'suspect')) {
+    for (const site of this.world.sites.filter(({ volume }) => volume.state?.halt === 'suspect')) {
       site.crash('power', 0);
       site.volume = site.emptyVolume();
     }

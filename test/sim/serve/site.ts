@@ -7,8 +7,8 @@ import { type ServeState, StateFile, type StoredMember } from '../../../packages
 import { type Host, Supervisor } from '../../../packages/server/src/serve/supervisor.ts';
 import { StateCorruptionError } from '../../../packages/server/src/storage/backend/state-corruption-error.ts';
 import { randomOf } from '../plan.ts';
-import type { Fleet } from './world.ts';
 import { dataDir, stateFilePath, Volume } from './volume.ts';
+import type { ServeWorld } from './world.ts';
 
 /** The command line and the files that the operator gives a machine. A twin shares them. */
 export interface Setup {
@@ -29,14 +29,14 @@ export class Site {
   volume: Volume;
   /** Undefined until the process has opened `serve.json`. */
   supervisor: Supervisor | undefined;
-  readonly #fleet: Fleet;
+  readonly #world: ServeWorld;
   readonly #random: Random;
   #restartAt = 0;
 
-  constructor(fleet: Fleet, setup: Setup, name: string) {
-    const { plan, time, findings } = fleet;
+  constructor(world: ServeWorld, setup: Setup, name: string) {
+    const { plan, time, findings } = world;
     this.setup = setup;
-    this.#fleet = fleet;
+    this.#world = world;
     this.#random = randomOf(plan.seed, `site ${name}`);
     const log = findings.logOf(name, (message) => expectedErrors.test(message) || message === this.activity?.message);
     this.machine = new Machine(time, { name, seed: this.#random.below(2 ** 32), quantumMs: 1, log });
@@ -68,7 +68,7 @@ export class Site {
       machine: this.machine,
       random: this.#random,
       onOperation: (operation) => this.#onOperation(operation),
-      onCommit: (rows) => this.#fleet.onCommit(this, rows),
+      onCommit: (rows) => this.#world.onCommit(this, rows),
     });
   }
 
@@ -82,13 +82,13 @@ export class Site {
       return await this.supervisor.failed;
     };
     run().catch((error: Error) => {
-      if (this.machine.process === runtime) this.#fleet.findings.add('serve-failed', `${this.machine.name}: ${error.stack}`);
+      if (this.machine.process === runtime) this.#world.findings.add('serve-failed', `${this.machine.name}: ${error.stack}`);
     });
   }
 
   /** Kills the process or cuts the power, and starts again after `downMs`. Infinity: never. */
   crash(kind: 'process' | 'power', downMs: number): void {
-    const { time } = this.#fleet;
+    const { time } = this.#world;
     this.supervisor = undefined;
     this.machine.kill();
     this.volume.crash(kind);
@@ -106,37 +106,37 @@ export class Site {
     const { member } = this;
     await supervisor.close().catch((error: Error) => {
       // The last commit may meet a damaged page. The process then ends with that error.
-      const isStruck = member !== undefined && this.#fleet.truth.struck.has(member.id);
+      const isStruck = member !== undefined && this.#world.truth.struck.has(member.id);
       if (!isStruck || !(error.cause instanceof StateCorruptionError))
-        this.#fleet.findings.add('serve-failed', `${this.machine.name}: ${error.stack}`);
+        this.#world.findings.add('serve-failed', `${this.machine.name}: ${error.stack}`);
     });
     if (this.supervisor === supervisor) this.crash('process', downMs);
   }
 
   #onOperation({ kind, path }: DiskOperation): void {
-    this.#fleet.trace.note(path.length, this.#fleet.time.monotonic());
-    if (path.startsWith(stateFilePath)) this.#fleet.onStep(this, 'a write of serve.json');
-    if (kind === 'rename' && path.endsWith('/wal.tmp')) this.#fleet.onLogCreated(this);
+    this.#world.trace.note(path.length, this.#world.time.monotonic());
+    if (path.startsWith(stateFilePath)) this.#world.onStep(this, 'a write of serve.json');
+    if (kind === 'rename' && path.endsWith('/wal.tmp')) this.#world.onLogCreated(this);
   }
 
   #hostIn(runtime: Runtime): Host {
-    const { plan, calls, peers, backups } = this.#fleet;
+    const { plan, calls, peers, backups } = this.#world;
     const { machine, setup, volume } = this;
     const disk = volume.disk.mount();
     const stateFile = new StateFile(disk, dataDir, () => Buffer.from(this.#random.bytes(16)).toString('hex'));
     const write = stateFile.write.bind(stateFile);
     stateFile.write = async (state: ServeState): Promise<void> => {
-      this.#fleet.checks.beforeWrite(this, state);
+      this.#world.checks.beforeWrite(this, state);
       volume.isWriting = true;
       await write(state);
       volume.isWriting = false;
       volume.state = state;
-      this.#fleet.onWritten(this);
+      this.#world.onWritten(this);
     };
     const network = calls.networkOf(machine);
     const serve: typeof network.serve = (_, routes) => {
       const server = network.serve(machine.name, routes);
-      this.#fleet.onPortOpened(this);
+      this.#world.onPortOpened(this);
       return server;
     };
     return {
@@ -145,7 +145,7 @@ export class Site {
       stateFile,
       peers: () => setup.peers,
       secrets: () => setup.secrets,
-      ask: (address) => this.#fleet.ask(this, address),
+      ask: (address) => this.#world.ask(this, address),
       backedUpClusters: () => Promise.resolve([...backups]),
       serverOptions: (folder) => ({
         dataDir: folder,

@@ -8,9 +8,9 @@ import { durableIndexOf } from '../../../packages/server/src/storage/backend/buf
 import type { Store } from '../../../packages/server/src/storage/backend/store.ts';
 import { restorationUnderWay } from '../../../packages/server/src/storage/snapshot/restore.ts';
 import { RaftTrace } from '../raft-trace.ts';
-import type { Fleet } from './world.ts';
 import type { Site } from './site.ts';
 import type { Rows } from './volume.ts';
+import type { ServeWorld } from './world.ts';
 
 export interface Seat {
   readonly id: string;
@@ -41,15 +41,15 @@ export class Truth {
   readonly #tokens = new Map<string, string>();
   /** Instants by the id of a member: alone for any leader, or with the name of the machine that has heard it. */
   readonly #heardAt = new Map<string, number>();
-  readonly #fleet: Fleet;
+  readonly #world: ServeWorld;
 
-  constructor(fleet: Fleet) {
-    this.#fleet = fleet;
+  constructor(world: ServeWorld) {
+    this.#world = world;
   }
 
   /** The cluster that the machines have members of. One that has had a leader comes first. */
   get current(): Cluster | undefined {
-    const clusters = this.#fleet.sites.flatMap((site) => this.clusterOf(site) ?? []);
+    const clusters = this.#world.sites.flatMap((site) => this.clusterOf(site) ?? []);
     return clusters.find(({ hasLed }) => hasLed) ?? clusters[0];
   }
 
@@ -65,7 +65,7 @@ export class Truth {
     const members = foundersOf(config).members.map(seatOf);
     for (const seat of members) this.#tokens.set(seat.id, config.clusterToken);
     for (const seat of members) this.#entitle(member.founders[seat.address]!, seat.id);
-    const raft = new RaftTrace(this.#fleet.findings);
+    const raft = new RaftTrace(this.#world.findings);
     // The founders are the first entries of the log.
     this.clusters.set(member.clusterId, {
       id: member.clusterId,
@@ -104,7 +104,7 @@ export class Truth {
   /** Returns the machine that has the data of a member, or can still create it. A disk that has agreed to another founding cannot. */
   holderOf(id: string): Site | undefined {
     const token = this.#tokens.get(id);
-    return this.#fleet.sites.find(({ volume: { state } }) => {
+    return this.#world.sites.find(({ volume: { state } }) => {
       if (state?.member !== undefined) return state.member.id === id;
       return state !== undefined && this.idsOf(state.diskId).includes(id) && (token === undefined || token === state.founds);
     });
@@ -122,7 +122,7 @@ export class Truth {
   /** Notes that `listener` hears the member on a machine, or is that member. */
   hear({ member }: Site, listener: Site): void {
     if (member === undefined) return;
-    const now = this.#fleet.time.monotonic();
+    const now = this.#world.time.monotonic();
     this.#heardAt.set(`${member.id} ${listener.machine.name}`, now);
     if (listener.isLeader) this.#heardAt.set(member.id, now);
   }
@@ -130,7 +130,7 @@ export class Truth {
   /** Returns the milliseconds since `listener`, or by default any leader, has heard a member. */
   silentMs(id: string, listener?: Site): number {
     const key = listener === undefined ? id : `${id} ${listener.machine.name}`;
-    return this.#fleet.time.monotonic() - (this.#heardAt.get(key) ?? Number.NEGATIVE_INFINITY);
+    return this.#world.time.monotonic() - (this.#heardAt.get(key) ?? Number.NEGATIVE_INFINITY);
   }
 
   #entitle(diskId: string, id: string): void {

@@ -24,7 +24,7 @@ export type Step = (typeof steps)[number];
 export type Port = 'peer' | 'status';
 
 /** Machines, networks and recorders of one run of `conclave serve`. */
-export class Fleet {
+export class ServeWorld {
   readonly plan: ServePlan;
   readonly time: VirtualRuntime;
   readonly findings: Findings;

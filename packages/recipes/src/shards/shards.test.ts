@@ -19,7 +19,7 @@ interface Member {
 }
 
 /** Members of one group in virtual time. Records their bodies, transactions and warnings. */
-class Fleet {
+class Team {
   readonly c: TestCluster;
   readonly members: Member[] = [];
   readonly started: Shard[] = [];
@@ -87,27 +87,27 @@ class Fleet {
   }
 }
 
-function scenario(title: string, body: (fleet: Fleet, c: TestCluster) => Promise<void>, warnings: readonly string[] = []): void {
+function scenario(title: string, body: (team: Team, c: TestCluster) => Promise<void>, warnings: readonly string[] = []): void {
   test(title, async () => {
     await using c = await cluster({ size: 1, seed: 1 });
-    const fleet = new Fleet(c);
-    await c.run(() => body(fleet, c));
-    expect(fleet.overlaps).toEqual([]);
-    expect([...new Set(fleet.warnings)]).toEqual(warnings);
+    const team = new Team(c);
+    await c.run(() => body(team, c));
+    expect(team.overlaps).toEqual([]);
+    expect([...new Set(team.warnings)]).toEqual(warnings);
   });
 }
 
-scenario('shares items evenly, and moves only the share of a member that comes or goes', async (fleet) => {
-  await fleet.fill(4, 62);
-  expect(fleet.shares).toEqual([15, 15, 16, 16]);
-  expect(await fleet.movesOf(() => fleet.join(62))).toBe(12);
-  expect(fleet.shares).toEqual([12, 12, 12, 13, 13]);
-  const { group } = fleet.takeOldest();
+scenario('shares items evenly, and moves only the share of a member that comes or goes', async (team) => {
+  await team.fill(4, 62);
+  expect(team.shares).toEqual([15, 15, 16, 16]);
+  expect(await team.movesOf(() => team.join(62))).toBe(12);
+  expect(team.shares).toEqual([12, 12, 12, 13, 13]);
+  const { group } = team.takeOldest();
   const share = group.state.owned.length;
-  expect(await fleet.movesOf(() => group.close())).toBe(share);
-  expect(fleet.shares).toEqual([15, 15, 16, 16]);
+  expect(await team.movesOf(() => group.close())).toBe(share);
+  expect(team.shares).toEqual([15, 15, 16, 16]);
   for (let item = 0; item < 62; item++) {
-    const tokens = fleet.started.filter((shard) => shard.item === `${item}`).map(({ token }) => Number(token));
+    const tokens = team.started.filter((shard) => shard.item === `${item}`).map(({ token }) => Number(token));
     expect(tokens).toEqual([...new Set(tokens)].sort((one, other) => one - other));
   }
 });
@@ -118,28 +118,28 @@ for (const [order, gapMs, movesMax] of [
   ['start first', 8_000, 120],
   ['stop first', 8_000, 120],
 ] as const)
-  scenario(`a rolling restart of 5 members (${order}, ${gapMs} ms apart) moves 60 items at most ${movesMax} times`, async (fleet, c) => {
-    await fleet.fill(5, 60);
-    const steps = [() => fleet.join(60), () => fleet.takeOldest().client.close()];
-    const moves = await fleet.movesOf(async () => {
+  scenario(`a rolling restart of 5 members (${order}, ${gapMs} ms apart) moves 60 items at most ${movesMax} times`, async (team, c) => {
+    await team.fill(5, 60);
+    const steps = [() => team.join(60), () => team.takeOldest().client.close()];
+    const moves = await team.movesOf(async () => {
       for (let count = 0; count < 5; count++)
         for (const step of order === 'start first' ? steps : steps.toReversed()) {
           await step();
           await c.advance(gapMs);
-          expect(fleet.running.size).toBe(60);
+          expect(team.running.size).toBe(60);
         }
     });
     expect(moves).toBeLessThanOrEqual(movesMax);
-    expect(fleet.shares).toEqual([12, 12, 12, 12, 12]);
+    expect(team.shares).toEqual([12, 12, 12, 12, 12]);
   });
 
-scenario('a rolling restart of 20 members moves at most two shares more in each 6 settle times', async (fleet, c) => {
-  await fleet.fill(20, 100);
-  const moves = await fleet.movesOf(async () => {
+scenario('a rolling restart of 20 members moves at most two shares more in each 6 settle times', async (team, c) => {
+  await team.fill(20, 100);
+  const moves = await team.movesOf(async () => {
     for (let count = 0; count < 20; count++) {
-      await fleet.join(100);
+      await team.join(100);
       await c.advance(2_000);
-      await fleet.takeOldest().client.close();
+      await team.takeOldest().client.close();
       await c.advance(2_000);
     }
   });
@@ -148,29 +148,29 @@ scenario('a rolling restart of 20 members moves at most two shares more in each 
 
 scenario(
   'moves an item only when its slow body has ended',
-  async (fleet, c) => {
+  async (team, c) => {
     const slow = new AbortController();
-    await fleet.join(2, () => once(slow.signal, 'abort'));
-    await fleet.join(2);
+    await team.join(2, () => once(slow.signal, 'abort'));
+    await team.join(2);
     await c.advance(10_000);
-    expect(fleet.shares).toEqual([0, 2]);
+    expect(team.shares).toEqual([0, 2]);
     slow.abort();
     await c.advance(100);
-    expect(fleet.shares).toEqual([1, 1]);
+    expect(team.shares).toEqual([1, 1]);
   },
   ['CONCLAVE_SHARD_FAILED'],
 );
 
-scenario('evens the shares out again when a member has ended items that nobody lists', async (fleet, c) => {
+scenario('evens the shares out again when a member has ended items that nobody lists', async (team, c) => {
   const slow = new AbortController();
-  const { group } = await fleet.join(['x', 'y'], (shard) => untilAborted(shard.item >= 'x' ? { ...shard, signal: slow.signal } : shard));
-  await fleet.join(['a', 'b']);
+  const { group } = await team.join(['x', 'y'], (shard) => untilAborted(shard.item >= 'x' ? { ...shard, signal: slow.signal } : shard));
+  await team.join(['a', 'b']);
   await c.advance(100);
   await group.setItems(['a', 'b']);
   await c.advance(6_000);
   slow.abort();
   await c.advance(1_000);
-  expect(fleet.shares).toEqual([1, 1]);
+  expect(team.shares).toEqual([1, 1]);
 });
 
 test('plans the moves once, and not again for each item that has moved', () => {
@@ -190,11 +190,11 @@ test('plans the moves once, and not again for each item that has moved', () => {
   expect([moving.length, lookups < 300]).toEqual([50, true]);
 });
 
-scenario('evens the shares out although a member keeps coming and going', async (fleet, c) => {
-  await fleet.fill(1, 12);
-  const { group } = await fleet.join(12);
+scenario('evens the shares out although a member keeps coming and going', async (team, c) => {
+  await team.fill(1, 12);
+  const { group } = await team.join(12);
   for (let count = 0; count < 8; count++) {
-    const visitor = await fleet.join(12);
+    const visitor = await team.join(12);
     await c.advance(2_000);
     await visitor.client.close();
     await c.advance(2_000);
@@ -206,25 +206,25 @@ for (const [items, transactionsMax] of [
   [2, 3],
   [1_000, 15],
 ] as const)
-  scenario(`moves half of ${items} items in ${transactionsMax} transactions, and makes none while nothing changes`, async (fleet, c) => {
-    await fleet.fill(1, items);
-    await fleet.join(items);
+  scenario(`moves half of ${items} items in ${transactionsMax} transactions, and makes none while nothing changes`, async (team, c) => {
+    await team.fill(1, items);
+    await team.join(items);
     await c.advance(1_000);
-    fleet.transactions = 0;
+    team.transactions = 0;
     await c.advance(60_000);
-    expect(fleet.shares).toEqual([items / 2, items / 2]);
-    expect(fleet.transactions).toBeLessThanOrEqual(transactionsMax);
+    expect(team.shares).toEqual([items / 2, items / 2]);
+    expect(team.transactions).toBeLessThanOrEqual(transactionsMax);
   });
 
 scenario(
   'keeps an item and its guard until the body has ended, hands the others over, and warns of a body that hangs',
-  async (fleet, c) => {
+  async (team, c) => {
     const hanging = new AbortController();
-    const old = await fleet.join(['a', 'b'], (shard) => untilAborted(shard.item === 'a' ? { ...shard, signal: hanging.signal } : shard));
-    const next = await fleet.join(['a', 'b']);
+    const old = await team.join(['a', 'b'], (shard) => untilAborted(shard.item === 'a' ? { ...shard, signal: hanging.signal } : shard));
+    const next = await team.join(['a', 'b']);
     const closing = old.group.close();
     await c.advance(31_000);
-    const shard = fleet.started.find(({ item }) => item === 'a') as Shard;
+    const shard = team.started.find(({ item }) => item === 'a') as Shard;
     const write = async () => (await old.client.txn().if(shard.guard).then(put('progress', '1')).commit()).succeeded;
     expect([shard.signal.reason.code, shard.isHeld, await write()]).toEqual(['shard-released', true, true]);
     expect(old.group.state).toMatchObject({ owned: ['a'], issues: [{ code: 'body-stuck', item: 'a' }] });
@@ -240,31 +240,31 @@ scenario(
 
 scenario(
   'calls a body that throws or returns early again, after growing pauses',
-  async (fleet, c) => {
+  async (team, c) => {
     let isBroken = true;
-    const { group } = await fleet.join(['returns', 'throws'], async (shard) => {
+    const { group } = await team.join(['returns', 'throws'], async (shard) => {
       if (!isBroken) await untilAborted(shard);
       else if (shard.item === 'throws') throw new Error('no database');
     });
     await c.advance(20_000);
-    expect(fleet.started.length).toBeGreaterThanOrEqual(2 * 5);
-    expect(fleet.started.length).toBeLessThanOrEqual(2 * 6);
-    expect(fleet.started.every(({ signal }) => signal.aborted)).toBe(true);
+    expect(team.started.length).toBeGreaterThanOrEqual(2 * 5);
+    expect(team.started.length).toBeLessThanOrEqual(2 * 6);
+    expect(team.started.every(({ signal }) => signal.aborted)).toBe(true);
     expect(group.state.issues).toMatchObject([
       { code: 'body-failed', item: 'returns', message: expect.stringContaining('returned before its signal aborted') },
       { code: 'body-failed', item: 'throws', message: expect.stringContaining('no database') },
     ]);
     isBroken = false;
     await c.advance(61_000);
-    expect([group.state.issues, fleet.running.size]).toEqual([[], 2]);
+    expect([group.state.issues, team.running.size]).toEqual([[], 2]);
   },
   ['CONCLAVE_SHARD_FAILED'],
 );
 
-scenario('takes the items from a member that is cut off, which learns of it first and joins again', async (fleet, c) => {
-  await fleet.fill(2, 4);
-  const [cut, other] = fleet.members as [Member, Member];
-  const lost = [...fleet.running].filter(({ item }) => cut.group.state.owned.includes(item));
+scenario('takes the items from a member that is cut off, which learns of it first and joins again', async (team, c) => {
+  await team.fill(2, 4);
+  const [cut, other] = team.members as [Member, Member];
+  const lost = [...team.running].filter(({ item }) => cut.group.state.owned.includes(item));
   c.isolate(cut.client);
   await c.until(() => lost.every(({ signal }) => signal.aborted));
   expect(lost.map(({ signal }) => signal.reason.code)).toEqual(['shard-lost', 'shard-lost']);
@@ -273,46 +273,46 @@ scenario('takes the items from a member that is cut off, which learns of it firs
   await c.compact();
   c.heal();
   await c.advance(20_000);
-  expect([fleet.shares, cut.group.state.isSynced]).toEqual([[2, 2], true]);
+  expect([team.shares, cut.group.state.isSynced]).toEqual([[2, 2], true]);
   expect(cut.group.members.map(({ id }) => id)).toEqual([other.group.id, cut.group.id]);
 });
 
 scenario(
   'gives an item only to members that list it, and tells all members while they disagree',
-  async (fleet, c) => {
-    const old = await fleet.join(['a', 'b', 'c', 'old']);
-    const next = await fleet.join(['a', 'b', 'c', 'new', 'newer']);
+  async (team, c) => {
+    const old = await team.join(['a', 'b', 'c', 'old']);
+    const next = await team.join(['a', 'b', 'c', 'new', 'newer']);
     await c.advance(31_000);
-    expect(fleet.shares).toEqual([3, 3]);
+    expect(team.shares).toEqual([3, 3]);
     expect(old.group.state).toMatchObject({ owned: expect.arrayContaining(['old']), issues: [{ code: 'items-differ' }] });
     expect(next.group.state.owned).toEqual(expect.arrayContaining(['new', 'newer']));
     expect(next.group.state.issues[0]?.message).toContain('this one lists 5, and test on c1, pid 1 lists 4');
     await old.group.setItems(['newer', 'new', 'c', 'b', 'a']);
     await c.advance(6_000);
-    expect([...fleet.running].map(({ item }) => item).sort()).toEqual(['a', 'b', 'c', 'new', 'newer']);
+    expect([...team.running].map(({ item }) => item).sort()).toEqual(['a', 'b', 'c', 'new', 'newer']);
     expect([old.group.state.issues, next.group.state.issues]).toEqual([[], []]);
     expect((await old.client.list(prefix(`${root}roster/lists/`))).count).toBe(0);
   },
   ['CONCLAVE_SHARDS_DISAGREE'],
 );
 
-scenario('a rolling deploy that adds items moves each old item once', async (fleet, c) => {
-  await fleet.fill(3, 30);
-  const moves = await fleet.movesOf(async () => {
+scenario('a rolling deploy that adds items moves each old item once', async (team, c) => {
+  await team.fill(3, 30);
+  const moves = await team.movesOf(async () => {
     for (let count = 0; count < 3; count++) {
-      await fleet.join(33);
+      await team.join(33);
       await c.advance(2_000);
-      await fleet.takeOldest().client.close();
+      await team.takeOldest().client.close();
       await c.advance(2_000);
     }
   });
-  expect(fleet.shares).toEqual([11, 11, 11]);
+  expect(team.shares).toEqual([11, 11, 11]);
   // The first new member takes all 3 new items, and gives its surplus up later.
   expect(moves).toBeLessThanOrEqual(33 + 3);
 });
 
-scenario('recovers from keys that were deleted or written by hand', async (fleet, c) => {
-  const { client, group } = await fleet.join(['a', 'b']);
+scenario('recovers from keys that were deleted or written by hand', async (team, c) => {
+  const { client, group } = await team.join(['a', 'b']);
   await c.advance(100);
   const [a, b] = (await client.list(prefix(`${root}grants/`))).kvs;
   await client.put(`${root}roster/members/stray`, 'null');
@@ -320,7 +320,7 @@ scenario('recovers from keys that were deleted or written by hand', async (fleet
   await client.delete(a?.key ?? '');
   await client.put(b?.key ?? '', 'mine');
   await c.advance(2_000);
-  const [oldA, oldB, ...again] = fleet.started as [Shard, Shard, ...Shard[]];
+  const [oldA, oldB, ...again] = team.started as [Shard, Shard, ...Shard[]];
   expect([oldA.signal.reason.code, oldB.signal.reason.code]).toEqual(['shard-lost', 'shard-lost']);
   expect(again.map(({ token }) => token > oldB.token)).toEqual([true, true]);
   expect([group.state.owned, group.members.length]).toEqual([['a', 'b'], 1]);
@@ -329,13 +329,13 @@ scenario('recovers from keys that were deleted or written by hand', async (fleet
 
 scenario(
   'reports that it may not write grants, and goes on when it may',
-  async (fleet, c) => {
-    const client = await fleet.connect();
+  async (team, c) => {
+    const client = await team.connect();
     const group = await shards(client, 'tenants', 1, untilAborted);
-    fleet.refused.add(client);
+    team.refused.add(client);
     await c.advance(3_000);
     expect(group.state).toMatchObject({ owned: [], issues: [{ code: 'write-refused' }] });
-    fleet.refused.clear();
+    team.refused.clear();
     await c.advance(3_000);
     expect(group.state).toEqual({ isSynced: true, owned: ['0'], issues: [] });
   },
@@ -346,32 +346,32 @@ const refusals = ['CONCLAVE_HOLD_FAILED', 'CONCLAVE_SHARDS_REFUSED'];
 
 scenario(
   'writes a record that was refused when it may, and releases items only after that',
-  async (fleet, c) => {
-    const { client, group } = await fleet.join(['a', 'b']);
+  async (team, c) => {
+    const { client, group } = await team.join(['a', 'b']);
     await c.advance(100);
-    fleet.refused.add(client);
+    team.refused.add(client);
     await expect(group.setItems(['a'])).rejects.toThrow('not allowed');
     await c.advance(3_000);
-    fleet.refused.clear();
-    fleet.transactions = 0;
+    team.refused.clear();
+    team.transactions = 0;
     await c.advance(1_500);
     expect([group.members[0]?.listed, group.state]).toEqual([1, { isSynced: true, owned: ['a'], issues: [] }]);
-    expect(fleet.transactions).toBe(3);
+    expect(team.transactions).toBe(3);
   },
   refusals,
 );
 
 scenario(
   'a lazy member joins when it may write',
-  async (fleet, c) => {
-    const client = await fleet.connect();
+  async (team, c) => {
+    const client = await team.connect();
     // The first transaction writes the key of the session.
-    fleet.unrefused = 1;
-    fleet.refused.add(client);
+    team.unrefused = 1;
+    team.refused.add(client);
     const group = await shards(client, 'tenants', 1, { lazy: true }, untilAborted);
     await c.advance(3_000);
     expect(group.members).toEqual([]);
-    fleet.refused.clear();
+    team.refused.clear();
     await c.advance(30_000);
     expect(group.state).toEqual({ isSynced: true, owned: ['0'], issues: [] });
   },
@@ -380,15 +380,15 @@ scenario(
 
 scenario(
   'publishes a list that it returns to before its record has changed',
-  async (fleet, c) => {
-    await fleet.join(['x']);
-    const publisher = await fleet.join(['a']);
-    const { client, group } = await fleet.join(['a']);
-    fleet.refused.add(client);
+  async (team, c) => {
+    await team.join(['x']);
+    const publisher = await team.join(['a']);
+    const { client, group } = await team.join(['a']);
+    team.refused.add(client);
     await expect(group.setItems(['b'])).rejects.toThrow('not allowed');
     await publisher.group.close();
     await c.advance(100);
-    fleet.refused.clear();
+    team.refused.clear();
     await group.setItems(['a']);
     await c.advance(1_000);
     expect((await client.list(prefix(`${root}roster/lists/`))).count).toBe(1);
@@ -396,8 +396,8 @@ scenario(
   refusals,
 );
 
-scenario('setItems resolves when the group closes before the store has answered', async (fleet, c) => {
-  const { client, group } = await fleet.join(1);
+scenario('setItems resolves when the group closes before the store has answered', async (team, c) => {
+  const { client, group } = await team.join(1);
   c.isolate(client);
   const [changed] = await Promise.allSettled([group.setItems(2), client.close()]);
   expect(changed.status).toBe('fulfilled');
@@ -405,9 +405,9 @@ scenario('setItems resolves when the group closes before the store has answered'
 
 scenario(
   'waits for the oldest body of an item that it lost twice, and warns of its error',
-  async (fleet, c) => {
+  async (team, c) => {
     const slow = new AbortController();
-    const { client } = await fleet.join(1, async (shard) => {
+    const { client } = await team.join(1, async (shard) => {
       if (slow.signal.aborted) return await untilAborted(shard);
       await once(slow.signal, 'abort');
       throw new Error('not saved');
@@ -417,20 +417,20 @@ scenario(
       await client.delete((await client.list(prefix(`${root}grants/`))).kvs[0]?.key ?? '');
     }
     await c.advance(1_000);
-    expect(fleet.started).toHaveLength(1);
+    expect(team.started).toHaveLength(1);
     slow.abort();
     await c.advance(100);
-    expect(fleet.started).toHaveLength(2);
+    expect(team.started).toHaveLength(2);
   },
   ['CONCLAVE_SHARD_FAILED'],
 );
 
-scenario('does not count the list of a leaving member as items without an owner', async (fleet, c) => {
+scenario('does not count the list of a leaving member as items without an owner', async (team, c) => {
   const slow = new AbortController();
-  const { group } = await fleet.join(['a', 'b', 'c'], (shard) =>
+  const { group } = await team.join(['a', 'b', 'c'], (shard) =>
     untilAborted(shard.item === 'a' ? { ...shard, signal: slow.signal } : shard),
   );
-  const { client } = await fleet.join(['a']);
+  const { client } = await team.join(['a']);
   const closing = group.close();
   await c.advance(1_000);
   expect((await operations(client).shards.list()).groups).toMatchObject([{ listed: 1, unowned: 0 }]);
@@ -443,8 +443,8 @@ scenario('a start that cannot read the members in time recommends no option that
   await expect(shards(client, 'tenants', 1, { timeoutMs: 500 }, untilAborted)).rejects.toThrow('in time; check that the store');
 });
 
-scenario('starts without the store only if it is lazy, and leaves only its record after a timeout or a cancel', async (fleet, c) => {
-  const client = await fleet.connect();
+scenario('starts without the store only if it is lazy, and leaves only its record after a timeout or a cancel', async (team, c) => {
+  const client = await team.connect();
   const stop = new AbortController();
   c.isolate(client);
   await expect(shards(client, 'tenants', 2, { timeoutMs: 500 }, untilAborted)).rejects.toMatchObject({ code: 'deadline-exceeded' });
@@ -468,8 +468,8 @@ scenario('starts without the store only if it is lazy, and leaves only its recor
   expect((await client.list(prefix('conclave/'))).kvs.map(({ key }) => key)).toEqual(['conclave/presence/1/shards/tenants/record']);
 });
 
-scenario('refuses wrong arguments before it writes', async (fleet) => {
-  const client = await fleet.connect();
+scenario('refuses wrong arguments before it writes', async (team) => {
+  const client = await team.connect();
   const long = Array.from({ length: 3_000 }, (_, at) => `${at}`.padEnd(500, 'x'));
   for (const [rest, message] of [
     [['', 1, untilAborted], 'needs a name'],
@@ -530,12 +530,12 @@ test('many small groups spread over all processes', async () => {
   // The ids are random, so about one seed in 25 gives a process no more than two items.
   await using c = await cluster({ size: 1, seed: 2 });
   const untilAborted = ({ signal }: { signal: AbortSignal }) => new Promise((resolve) => signal.addEventListener('abort', resolve));
-  const fleet = [];
+  const team = [];
   for (let member = 0; member < 3; member++) {
     const client = await c.client();
-    fleet.push(await c.run(Promise.all(Array.from({ length: 12 }, (_, at) => shards(client, `topic-${at}`, 2, untilAborted)))));
+    team.push(await c.run(Promise.all(Array.from({ length: 12 }, (_, at) => shards(client, `topic-${at}`, 2, untilAborted)))));
   }
   await c.advance(30_000);
-  const shares = fleet.map((groups) => groups.flatMap(({ state }) => state.owned).length);
+  const shares = team.map((groups) => groups.flatMap(({ state }) => state.owned).length);
   expect(Math.min(...shares)).toBeGreaterThan(2);
 });

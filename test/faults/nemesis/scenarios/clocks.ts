@@ -1,5 +1,5 @@
 import { ProcessFaults } from '@conclave/testkit';
-import { type Prepared, reignOf, type Scenario, type Stage } from '../scenario.ts';
+import { type Prepared, reignOf, type Scenario, type ScenarioContext } from '../scenario.ts';
 
 const hour = 3_600_000;
 const day = 24 * hour;
@@ -34,7 +34,7 @@ class Clocks implements Prepared, Disposable {
   }
 }
 
-async function jump({ cluster, workload, lasts, note }: Stage, prepared: Prepared): Promise<void> {
+async function jump({ cluster, workload, lasts, note }: ScenarioContext, prepared: Prepared): Promise<void> {
   const clocksOf = prepared as Clocks;
   const reign = await reignOf(cluster);
   for (const offset of [hour, -hour, 2 * day, -2 * day]) {

@@ -2,7 +2,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterMember, eventually, type ProcessFault, ProcessFaults, ScratchDir, within } from '@conclave/testkit';
-import { leaderAndRest, type Prepared, reignOf, type Scenario, type Stage } from '../scenario.ts';
+import { leaderAndRest, type Prepared, reignOf, type Scenario, type ScenarioContext } from '../scenario.ts';
 import { now } from '../workload.ts';
 
 const needsCLibrary = 'a preloaded library injects the faults, which works only for programs that use the C library';
@@ -52,7 +52,7 @@ class FaultyMembers implements Prepared, Disposable {
 }
 
 /** Delays flushes for longer than an election takes. Requests become slow, but heartbeats must not wait for the disk. */
-async function withSlowDisks({ cluster, workload, electionMs, note }: Stage, prepared: Prepared): Promise<void> {
+async function withSlowDisks({ cluster, workload, electionMs, note }: ScenarioContext, prepared: Prepared): Promise<void> {
   const members = prepared as FaultyMembers;
   const reign = await reignOf(cluster);
   const { leader, rest } = await leaderAndRest(cluster);
@@ -153,7 +153,7 @@ const leftBytes = 1024 * 1024;
 const diskFullCode = 5;
 
 /** Fills the leader's disk. The leader must end with exit code 5, and start again once there is space. */
-async function fillDisk({ cluster, workload, note }: Stage, prepared: Prepared): Promise<void> {
+async function fillDisk({ cluster, workload, note }: ScenarioContext, prepared: Prepared): Promise<void> {
   const disksOf = prepared as SmallDisks;
   const { leader, rest } = await leaderAndRest(cluster);
   disksOf.fill(leader);

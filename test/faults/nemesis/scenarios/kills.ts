@@ -1,5 +1,5 @@
 import type { ClusterMember } from '@conclave/testkit';
-import { leaderAndRest, type Scenario, type Stage } from '../scenario.ts';
+import { leaderAndRest, type Scenario, type ScenarioContext } from '../scenario.ts';
 
 /** Kills members and restarts them. */
 export const kills: readonly Scenario[] = [
@@ -44,7 +44,7 @@ function scenario(
 }
 
 /** Stops and restarts each member, as for an upgrade. A stopping leader hands over its leadership. */
-async function restartOneByOne({ cluster, workload, note }: Stage): Promise<void> {
+async function restartOneByOne({ cluster, workload, note }: ScenarioContext): Promise<void> {
   const waits: number[] = [];
   for (const member of cluster.members) {
     const others = cluster.members.filter((other) => other !== member).map(({ endpoint }) => endpoint);

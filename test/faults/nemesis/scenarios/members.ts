@@ -1,5 +1,5 @@
 import { type ClusterMember, eventually, within } from '@conclave/testkit';
-import { leaderAndRest, linksOf, type Scenario, type Stage } from '../scenario.ts';
+import { leaderAndRest, linksOf, type Scenario, type ScenarioContext } from '../scenario.ts';
 
 /** Adds, removes and moves members, and leaves members behind until they need a snapshot. */
 export const members: readonly Scenario[] = [
@@ -21,8 +21,8 @@ export const members: readonly Scenario[] = [
  * Replaces the oldest member, in turns in three ways: adds a learner and promotes it before the old member is removed, removes
  * the old member after killing it, or removes it while it runs. A removed member must not rejoin.
  */
-async function replace(stage: Stage): Promise<void> {
-  const { cluster, workload, rounds, note } = stage;
+async function replace(context: ScenarioContext): Promise<void> {
+  const { cluster, workload, rounds, note } = context;
   const tookMs: number[] = [];
   for (let round = 0; round < rounds; round++) {
     const begunAt = performance.now();
@@ -30,12 +30,12 @@ async function replace(stage: Stage): Promise<void> {
     if (round % 3 === 0) {
       const learner = await cluster.add({ isLearner: true });
       await cluster.promote(learner);
-      await welcome(stage, learner);
-      await leave(stage, old);
+      await welcome(context, learner);
+      await leave(context, old);
     } else {
       if (round % 3 === 1) await old.kill();
-      await leave(stage, old);
-      await welcome(stage, await cluster.add());
+      await leave(context, old);
+      await welcome(context, await cluster.add());
     }
     if (round < 3) await mustStayOut(old);
     await workload.changesThrough(cluster.endpoints);
@@ -51,7 +51,7 @@ async function replace(stage: Stage): Promise<void> {
  * Changes the peer addresses of the members, one at a time. Then kills another member, so that the moved one is needed for the
  * majority.
  */
-async function move({ cluster, workload, rounds }: Stage): Promise<void> {
+async function move({ cluster, workload, rounds }: ScenarioContext): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     const moved = cluster.members[round % cluster.members.length];
     const other = cluster.members[(round + 1) % cluster.members.length];
@@ -64,11 +64,11 @@ async function move({ cluster, workload, rounds }: Stage): Promise<void> {
   }
 }
 
-async function welcome({ workload }: Stage, member: ClusterMember): Promise<void> {
+async function welcome({ workload }: ScenarioContext, member: ClusterMember): Promise<void> {
   await workload.addMember(member.endpoint);
 }
 
-async function leave({ cluster, workload }: Stage, member: ClusterMember): Promise<void> {
+async function leave({ cluster, workload }: ScenarioContext, member: ClusterMember): Promise<void> {
   workload.removeMember(member.endpoint);
   await cluster.remove(member);
 }
@@ -85,7 +85,7 @@ async function mustStayOut(removed: ClusterMember): Promise<void> {
 }
 
 /** Lets a member miss so many entries that it needs a snapshot, which is transferred while the history is being compacted. */
-async function leaveBehind({ cluster, workload, rounds, note }: Stage): Promise<void> {
+async function leaveBehind({ cluster, workload, rounds, note }: ScenarioContext): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     const { leader, rest } = await leaderAndRest(cluster);
     // Alternates between a killed member and a partitioned one, which clients still reach, and between a follower and the leader.
