@@ -1,6 +1,6 @@
 /** Client for etcd v3 and compatible servers. */
 
-export { type ConnectionState, describeError, KnownOptions, type Logger } from '@conclave/wire';
+export { type ConnectionState, describeError, KnownOptions, type Logger, randomId } from '@conclave/wire';
 export type { CertificateInfo, MemberInspection } from '@conclave/wire/certificates';
 export type { Pem, TlsOptions } from '@conclave/wire/grpc-client';
 export type { AuthClient, AuthStatus } from './admin/auth-client.ts';
@@ -102,6 +102,7 @@ export type {
 } from './space/space.ts';
 export type { SchemaInput, SchemaOutput, StandardResult, StandardSchemaV1, ValueIssue } from './space/standard-schema.ts';
 export { onAbort } from './timing/abort.ts';
+export { Backoff } from './timing/backoff.ts';
 export { Gate } from './timing/gate.ts';
 export { waitUntil } from './timing/wait-until.ts';
 export type { View } from './view/view.ts';

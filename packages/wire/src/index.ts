@@ -25,6 +25,7 @@ export { KnownOptions } from './known-options.ts';
 export { loggingRuntime } from './logging-runtime.ts';
 export { type Loopback, type LoopbackOptions, type LoopbackServer, loopback } from './loopback.ts';
 export { patientTimer } from './patient-timer.ts';
+export { randomId, randomLeaseId } from './random-id.ts';
 export { isBytes, isError, isPromise } from './realms.ts';
 export { type Logger, type Runtime, silentLog, type Timer, type TimerOptions } from './runtime.ts';
 export { type MessageCodec, StatusError, type UnaryHandler, unaryRoute } from './service.ts';

@@ -1,3 +1,4 @@
+import { Backoff } from '@conclave/sdk';
 import { invalidArgument } from './errors.ts';
 import { type Rules, shared } from './options.ts';
 
@@ -30,5 +31,5 @@ export function retryRuleOf(options: RetryOptions): RetryRule {
 
 /** Returns the wait before the next attempt. It doubles with each failure. @param failures - 1 after the first */
 export function backoffMs({ retryDelayMs, maxRetryDelayMs }: RetryRule, failures: number): number {
-  return Math.min(maxRetryDelayMs, retryDelayMs * 2 ** Math.min(64, failures - 1));
+  return Backoff.ceilingMs(retryDelayMs, maxRetryDelayMs, failures - 1);
 }

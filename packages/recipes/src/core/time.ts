@@ -1,4 +1,4 @@
-import { type Namespace, onAbort, waitUntil } from '@conclave/sdk';
+import { Backoff, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 
 type Runtime = Namespace['runtime'];
 
@@ -55,7 +55,7 @@ export function controllerUnder(signal: AbortSignal | undefined): { readonly sig
 
 /** Waits for a random time that grows with the races lost in a row, up to 250 ms, so that rivals do not meet again. */
 export function afterConflict(runtime: Runtime, conflicts: number): Promise<void> {
-  return new Promise((resolve) => later(runtime, runtime.random() * Math.min(250, 2 ** (conflicts + 1)), resolve));
+  return new Promise((resolve) => later(runtime, runtime.random() * Backoff.ceilingMs(2, 250, conflicts), resolve));
 }
 
 /** Waits for a time, or until the signal is aborted. */

@@ -1,4 +1,4 @@
-import { ConclaveError, key, type Namespace, put, type RequestOptions, waitUntil } from '@conclave/sdk';
+import { ConclaveError, key, type Namespace, put, type RequestOptions, randomId, waitUntil } from '@conclave/sdk';
 import { recipeError, withOutcome } from '../core/errors.ts';
 import { afterConflict } from '../core/time.ts';
 import { counterKey, valueIn, valueMax } from './layout.ts';
@@ -81,7 +81,7 @@ class Adder {
       if (sums.size === 0) return true;
       concerned = [...sums.keys()];
       for (const addition of concerned) addition.isSent = true;
-      const id = [0, 1].map(() => Math.floor(client.runtime.random() * 2 ** 48).toString(16)).join('-');
+      const id = [0, 1].map(() => randomId(client.runtime, { parts: 1, bits: 48 })).join('-');
       // The transaction reads nothing, so that its result is known from its marker alone, also after a compaction.
       const { succeeded } = await client
         .txn()

@@ -1,4 +1,13 @@
-import { isConclaveError, isRetryable, onAbort, type RequestOptions, type View, type ViewChange, type ViewResync } from '@conclave/sdk';
+import {
+  isConclaveError,
+  isRetryable,
+  onAbort,
+  type RequestOptions,
+  randomId,
+  type View,
+  type ViewChange,
+  type ViewResync,
+} from '@conclave/sdk';
 import { reasonOf } from '../core/failure-reason.ts';
 import { Following } from '../core/following.ts';
 import type { Authorship } from '../core/journal/journal.ts';
@@ -77,9 +86,7 @@ export class RolloutRunner {
     this.#state = new LiveValue<RolloutState>({
       ...firstState(stages, options.soakMs ?? defaultSoakMs),
       stage: stages.findIndex(({ amount }) => amount >= percent) + 1,
-      id: Math.floor((1 + client.runtime.random()) * 2 ** 32)
-        .toString(16)
-        .slice(1),
+      id: randomId(client.runtime, { parts: 1 }),
       project: target.name,
       name,
       percent,

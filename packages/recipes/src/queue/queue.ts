@@ -1,4 +1,4 @@
-import { ConclaveError, type JsonValue, type Namespace, withCaller } from '@conclave/sdk';
+import { ConclaveError, type JsonValue, type Namespace, randomId, withCaller } from '@conclave/sdk';
 import { assertClient, hasLoneSurrogate, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
@@ -68,11 +68,10 @@ class OpenQueue<T> implements WorkQueue<T> {
   #lastId = 0;
 
   constructor(client: Namespace, name: string, store: ItemStore) {
-    const random = (): string => `${Math.floor(client.runtime.random() * 2 ** 40).toString(36)}`.padStart(8, '0');
     this.name = name;
     this.#client = client;
     this.#store = store;
-    this.#idPrefix = random() + random();
+    this.#idPrefix = randomId(client.runtime, { parts: 2, bits: 40, radix: 36 });
   }
 
   add(value: T, options: QueueAddOptions = {}): Promise<QueueAdded> {

@@ -1,4 +1,4 @@
-import type { Namespace, RequestOptions } from '@conclave/sdk';
+import { type Namespace, type RequestOptions, randomId } from '@conclave/sdk';
 import { compareAndSwap } from '../core/journal/compare-and-swap.ts';
 import { etcdStore, type Snapshot, type StoredKey, type Writes } from '../core/key-store.ts';
 import { afterConflict } from '../core/time.ts';
@@ -116,7 +116,7 @@ export class SlidingWindow {
   }
 
   #newId(): string {
-    return Math.floor(this.#client.runtime.random() * 2 ** 48).toString(36);
+    return randomId(this.#client.runtime, { parts: 1, bits: 48, radix: 36 });
   }
 
   /** Makes room for another grant, by letting the one that loses least end with its successor. */

@@ -1,3 +1,4 @@
+import { Backoff } from '@conclave/sdk';
 import { withoutLogin } from './address.ts';
 import type { Instance } from './instance.ts';
 import type { ListedInstance } from './instance-view.ts';
@@ -109,7 +110,7 @@ export class Balancer {
     const now = this.#init.runtime.monotonic();
     if (backend.ejectedUntil > now || backend.failures < (backend.ejections > 0 ? 1 : failuresMax) || !this.#mayEject(now))
       return undefined;
-    const ms = Math.min(ejectMs * 2 ** backend.ejections, ejectMsMax);
+    const ms = Backoff.ceilingMs(ejectMs, ejectMsMax, backend.ejections);
     backend.ejections++;
     backend.ejectedUntil = now + ms;
     this.#logChange(backend);

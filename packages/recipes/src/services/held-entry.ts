@@ -1,5 +1,6 @@
 import cluster from 'node:cluster';
 import {
+  Backoff,
   ConclaveError,
   type HeldKey,
   isRetryable,
@@ -172,11 +173,7 @@ export class HeldEntry {
     if (this.#isTakingOver) return;
     this.#isTakingOver = true;
     const { client } = this.#init;
-    for (
-      let waitMs = takeOverMsMin;
-      held.state.state === 'taken' && !this.#hasBegun && !this.#init.signal.aborted;
-      waitMs = Math.min(2 * waitMs, takeOverMsMax)
-    ) {
+    for (let attempt = 0; held.state.state === 'taken' && !this.#hasBegun && !this.#init.signal.aborted; attempt++) {
       try {
         const { guard, lease } = session;
         const isUnchanged = keyOf(this.#init.key).modRevision.equals(held.state.kv.modRevision);
@@ -190,7 +187,7 @@ export class HeldEntry {
         if (!isRetryable(err) && session.slackMs > 0) this.#warnOfRefusal(err);
       }
       // The session will soon notice that it has the key.
-      await pause(client, waitMs, this.#init.signal);
+      await pause(client, Backoff.ceilingMs(takeOverMsMin, takeOverMsMax, attempt), this.#init.signal);
     }
     this.#isTakingOver = false;
   }

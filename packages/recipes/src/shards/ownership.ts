@@ -1,5 +1,14 @@
 import { setMaxListeners } from 'node:events';
-import { type Comparison, type ConclaveError, describeError, type Lease, type Namespace, waitUntil, warnIfObservable } from '@conclave/sdk';
+import {
+  Backoff,
+  type Comparison,
+  type ConclaveError,
+  describeError,
+  type Lease,
+  type Namespace,
+  waitUntil,
+  warnIfObservable,
+} from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { Overdue } from '../core/overdue.ts';
 import { pause } from '../core/time.ts';
@@ -101,15 +110,16 @@ export class Ownership {
         (resolve) => void previous.then(resolve),
         () => undefined,
       ));
-    for (let delayMs = restartFirstMs; this.isHeld && !signal.aborted; delayMs = Math.min(restartMaxMs, 2 * delayMs)) {
+    const backoff = new Backoff(client.runtime, restartFirstMs, restartMaxMs);
+    while (this.isHeld && !signal.aborted) {
       const onHealthy = (): void => {
-        delayMs = restartFirstMs;
+        backoff.reset();
         if (!signal.aborted) issues.set(this, undefined);
       };
       const healthy = client.runtime.timer(restartMaxMs, onHealthy, { background: true });
       await this.#callBody();
       healthy.cancel();
-      await pause(client, delayMs * (0.5 + client.runtime.random() / 2), signal);
+      await pause(client, backoff.next(), signal);
     }
     this.#isOver = true;
     this.#stuck.set(false);

@@ -1,4 +1,4 @@
-import { ConclaveError, type Feed, key, type Namespace, withCaller } from '@conclave/sdk';
+import { ConclaveError, type Feed, key, type Namespace, randomId, withCaller } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { describeProcess, processOf } from '../core/identity.ts';
@@ -71,12 +71,8 @@ export class ShardGroup implements AsyncDisposable {
   constructor(init: ShardGroupInit) {
     const { client, name, body, ttlSeconds, settleMs } = init;
     const { runtime } = client;
-    const draw = (): string =>
-      Math.floor((1 + runtime.random()) * 2 ** 32)
-        .toString(16)
-        .slice(1);
     this.name = name;
-    this.id = draw() + draw();
+    this.id = randomId(runtime, { parts: 2 });
     this.#init = init;
     this.#list = init.list;
     this.#lifetime = new Lifetime(`the shards of ${name}`, () => this.#leave());

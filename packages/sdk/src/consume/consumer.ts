@@ -1,6 +1,6 @@
 import { KeyRange } from '@conclave/protocol';
+import { randomId } from '@conclave/wire';
 import type { BaseNamespace } from '../base-namespace.ts';
-import { drawId } from '../connection/draw-id.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
@@ -105,7 +105,7 @@ export class Consumer {
     if (start !== 'existing' && start !== 'now') throw invalidArgument(`start must be existing or now, not ${start}`);
     if (KeyRange.fromWire(this.#range.key, this.#range.rangeEnd).contains(prefix.key(cursor)))
       throw invalidArgument('the cursor must not be among the keys that are consumed');
-    this.#cursor = new DurableCursor(source.engine, namespace, cursor, drawId(source.engine.runtime));
+    this.#cursor = new DurableCursor(source.engine, namespace, cursor, randomId(source.engine.runtime));
   }
 
   async run(): Promise<void> {

@@ -1,6 +1,6 @@
 import { getEventListeners } from 'node:events';
 import { Lease as LeaseService } from '@conclave/protocol';
-import { KnownOptions, type Runtime } from '@conclave/wire';
+import { KnownOptions, type Runtime, randomLeaseId } from '@conclave/wire';
 import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { cancelled, isConclaveError } from '../errors/conclave-error.ts';
@@ -99,7 +99,7 @@ export class LeaseRegistry implements LeaseHolder {
   /** Grants a lease without renewing it. */
   async grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<Granted> {
     const attempt = new GrantAttempt(this.#engine.runtime);
-    const id = randomId(this.#engine.runtime);
+    const id = randomLeaseId(this.#engine.runtime);
     this.#engine.balancer.usesLeases = true;
     try {
       const ttl = await this.#request(grantProcedure, { ttl: ttlSeconds, id }, attempt, options);
@@ -459,13 +459,3 @@ const listProcedure = procedure(LeaseService.methods.leaseLeases, {
 const noKeys = undefined;
 
 function ignore(): void {}
-
-/**
- * Returns a random positive 63-bit number. Collisions are negligible: with a million leases a day for a century, the probability
- * is 1 in 14,000.
- */
-function randomId(runtime: Runtime): bigint {
-  const high = BigInt(Math.floor(runtime.random() * 2 ** 31));
-  const low = BigInt(Math.floor(runtime.random() * 2 ** 32));
-  return (high << 32n) | low || 1n;
-}

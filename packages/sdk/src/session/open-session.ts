@@ -1,7 +1,7 @@
+import { randomId } from '@conclave/wire';
 import type { BaseNamespace } from '../base-namespace.ts';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
-import { drawId } from '../connection/draw-id.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
@@ -60,7 +60,7 @@ export async function openSession(
   if (from !== undefined && (options.ttlSeconds !== undefined || lazy === true))
     throw invalidArgument('the options ttlSeconds and lazy cannot be used with from');
   const limit = new TimeLimit(engine, options);
-  const owner = drawId(engine.runtime);
+  const owner = randomId(engine.runtime);
   const keeper = new SessionKeeper({ engine, namespace, prefix, leases, ttlSeconds, owner, regains: options.regains === true });
   const session = new Session(keeper);
   try {

@@ -1,6 +1,6 @@
+import { randomId } from '@conclave/wire';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
-import { drawId } from '../connection/draw-id.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { type Comparison, key } from '../kv/comparison.ts';
 import { del } from '../kv/operation.ts';
@@ -184,8 +184,8 @@ export class Session implements AsyncDisposable {
     const limit = new TimeLimit(engine, options, lease.remaining());
     const keys = this.#heldKeys();
     const mark = this.#keeper.markOf(lease.id);
-    const claim = drawId(engine.runtime);
-    this.#offer = { lease: lease.id, mark, owner, claim, nextOwner: drawId(engine.runtime), keys };
+    const claim = randomId(engine.runtime);
+    this.#offer = { lease: lease.id, mark, owner, claim, nextOwner: randomId(engine.runtime), keys };
     // Ends the lease here before the offer, so that never two processes hold the session.
     lease.end('handed-over', 'its session was handed over');
     await limit.retry((rest) => mark.offer(owner, claim, rest));

@@ -1,29 +1,44 @@
 import type { Runtime } from '@conclave/wire';
-import type { IBackoff } from 'cockatiel';
 // The main entry would add almost half to the CPU time of a process that loads the SDK. deep-imports.test.ts guards the paths.
-import { ExponentialBackoff } from 'cockatiel/dist/backoff/ExponentialBackoff.js';
 import { noJitterGenerator } from 'cockatiel/dist/backoff/ExponentialBackoffGenerators.js';
 
-/** Pauses between attempts: they double, with jitter from the runtime, so that a run in virtual time can be repeated. */
+/**
+ * Pauses between attempts: they double, with jitter from the runtime, so that a run in virtual time can be repeated.
+ *
+ * @hidden
+ */
 export class Backoff {
   readonly #runtime: Runtime;
-  readonly #first: ExponentialBackoff<number>;
-  #current: IBackoff<unknown> | undefined;
+  readonly #initialMs: number;
+  readonly #maxMs: number;
+  #count = 0;
 
   /** The n-th pause, from 0, is between half and all of `initialMs · 2ⁿ`, and of `maxMs` at most. */
   constructor(runtime: Runtime, initialMs: number, maxMs: number) {
     this.#runtime = runtime;
-    this.#first = new ExponentialBackoff({ generator: noJitterGenerator, initialDelay: initialMs, maxDelay: maxMs });
+    this.#initialMs = initialMs;
+    this.#maxMs = maxMs;
+  }
+
+  /** Returns the n-th pause, from 0, without jitter. */
+  static ceilingMs(initialMs: number, maxMs: number, n: number): number {
+    const options = { generator: noJitterGenerator, initialDelay: initialMs, maxDelay: maxMs, exponent: 2 };
+    // An infinite power would turn an `initialMs` of 0 into NaN.
+    return noJitterGenerator(Math.min(64, n), options)[0];
+  }
+
+  /** Returns the n-th pause, from 0, for a caller that counts its attempts itself. */
+  at(n: number): number {
+    return Backoff.ceilingMs(this.#initialMs, this.#maxMs, n) * (0.5 + this.#runtime.random() / 2);
   }
 
   /** Returns the next pause, in milliseconds. */
   next(): number {
-    this.#current = this.#current === undefined ? this.#first.next() : this.#current.next(undefined);
-    return this.#current.duration * (0.5 + this.#runtime.random() / 2);
+    return this.at(this.#count++);
   }
 
   /** Starts over with the shortest pause, after a success. */
   reset(): void {
-    this.#current = undefined;
+    this.#count = 0;
   }
 }

@@ -6,7 +6,7 @@ import {
   type LeaseTimeToLiveRequest,
   type LeaseTimeToLiveResponse,
 } from '@conclave/protocol';
-import type { Runtime } from '@conclave/wire';
+import { randomLeaseId } from '@conclave/wire';
 import { maxLeaseTtlSeconds } from '../apply/lease-changes.ts';
 import { refusal } from '../refusal.ts';
 import type { LeaseRemaining } from '../replica/lease-keeper.ts';
@@ -76,14 +76,7 @@ function leases(member: ServedMember): LeaseLeasesResponse {
 
 function freeId(member: ServedMember): bigint {
   let id: bigint;
-  do id = randomId(member.runtime);
-  while (id === 0n || member.leases.has(id));
+  do id = randomLeaseId(member.runtime);
+  while (member.leases.has(id));
   return id;
-}
-
-/** Returns an id below 2^63. */
-function randomId(runtime: Runtime): bigint {
-  const high = BigInt(Math.floor(runtime.random() * 0x80000000));
-  const low = BigInt(Math.floor(runtime.random() * 0x100000000));
-  return (high << 32n) | low;
 }

@@ -1,4 +1,4 @@
-import { ConclaveError, del, isConclaveError, type KeyValue, key, type Namespace, type RequestOptions } from '@conclave/sdk';
+import { ConclaveError, del, isConclaveError, type KeyValue, key, type Namespace, type RequestOptions, randomId } from '@conclave/sdk';
 import type { RevisionLike } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import { describeProcess, type ProcessInfo, processOf } from '../../core/identity.ts';
@@ -97,9 +97,7 @@ export async function prepareTrial(
 
   const at = new Date(runtime.wall()).toISOString();
   const record: TrialRecord = {
-    id: Math.floor((1 + runtime.random()) * 2 ** 32)
-      .toString(16)
-      .slice(1),
+    id: randomId(runtime, { parts: 1 }),
     edits,
     since: BigInt(revision),
     base: [...stored.keys()].filter((one) => !isAuthorKey(one) && locate(one)?.place.layer !== 'instance' && concerns(edits, one)),

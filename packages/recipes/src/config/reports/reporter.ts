@@ -10,6 +10,7 @@ import {
   onAbort,
   prefix,
   put,
+  randomId,
   type StandardSchemaV1,
 } from '@conclave/sdk';
 import { processOf } from '../../core/identity.ts';
@@ -83,7 +84,7 @@ export class Reporter {
   constructor(init: ReporterInit) {
     this.#init = init;
     const { client, names, active, verify } = init;
-    const id = Math.floor(client.runtime.random() * 2 ** 52).toString(16);
+    const id = randomId(client.runtime, { parts: 1, bits: 52 });
     this.#key = prefixBelow('process', names.slice(0, 2)) + id;
     const redaction = new Redaction(init.validator.secretPaths);
     this.#redaction = redaction;

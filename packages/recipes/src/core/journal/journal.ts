@@ -1,4 +1,4 @@
-import { type KeyRange, type KeyValue, type Namespace, prefix, type RequestOptions, range } from '@conclave/sdk';
+import { type KeyRange, type KeyValue, type Namespace, prefix, type RequestOptions, randomId, range } from '@conclave/sdk';
 import { type ProcessInfo, processIn, processOf, timeIn } from '../identity.ts';
 import type { Snapshot, Writes } from '../key-store.ts';
 import { type Problem, parseRecord } from '../operations/listing.ts';
@@ -116,7 +116,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
   if (Buffer.byteLength(text) > entryBytesMax)
     text = JSON.stringify({ ...head, edits: (edits as Edit[]).map(({ key, hidden }) => ({ key, hidden: hidden ?? 'too-large' })) });
   // Keys sort by the revision that was read. Changes of different keys may have read the same one.
-  const id = `${hexOf(now.revision)}-${Math.floor(runtime.random() * 2 ** 48).toString(16)}`;
+  const id = `${hexOf(now.revision)}-${randomId(runtime, { parts: 1, bits: 48 })}`;
   return new Map([[`${journalRoot}${scope}/${id}`, text], ...surplus.map((key) => [key, undefined] as const)]);
 }
 

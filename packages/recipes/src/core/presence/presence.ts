@@ -1,6 +1,7 @@
 /** Records that a service, a schedule, a group or an election should have a process. `absence.ts` reads the records. See DESIGN.md. */
 
 import {
+  Backoff,
   del,
   isConclaveError,
   isRetryable,
@@ -64,7 +65,7 @@ export function presenceKeysOf(kind: AbsenceKind, name: string): PresenceKeys {
 
 /** Returns the pause before another attempt at a record, in milliseconds. */
 export function retryMsOf({ runtime }: Namespace, failures: number): number {
-  return Math.min(retryMsMax, retryMsMin * 2 ** failures) * (0.5 + runtime.random() / 2);
+  return new Backoff(runtime, retryMsMin, retryMsMax).at(failures);
 }
 
 /** Resolves when a write has ended, or after 250 ms. */
