@@ -1,9 +1,11 @@
 // `npm run ci:proofs`: runs the tests that need a real etcd or take minutes, as samples; `-- --whole` runs them at full length.
-// Arguments select parts by a part of their name. Fails if no etcd is installed.
-import { spawn } from 'node:child_process';
+// The commit selects the sample, unless `--sample N` does. Arguments select parts by their name, or a part of it.
+// Fails if no etcd is installed.
+import { execFile, spawn, spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { parseArgs } from 'node:util';
+import { parseArgs, promisify } from 'node:util';
+import { sampleOf } from '../packages/testkit/src/proof-size.ts';
 import { errorMessages } from './error-messages.ts';
 
 const binaries = process.env['ETCD_BIN_DIR'];
@@ -14,7 +16,26 @@ if (binaries === undefined || !['3.5', '3.4'].some((version) => existsSync(join(
   process.exit(1);
 }
 
-const { values, positionals: only } = parseArgs({ allowPositionals: true, options: { whole: { type: 'boolean', default: false } } });
+const { values, positionals: only } = parseArgs({
+  allowPositionals: true,
+  options: { whole: { type: 'boolean', default: false }, sample: { type: 'string' } },
+});
+
+/** Returns a number from the hash of the commit, or 0 outside a clone. */
+function sampleOfCommit(): number {
+  const { status, stdout } = spawnSync('git', ['rev-parse', 'HEAD'], { encoding: 'utf8' });
+  return status === 0 ? Number.parseInt(stdout.slice(0, 5), 16) : 0;
+}
+
+if (values.sample !== undefined && (values.whole || !/^\d{1,9}$/.test(values.sample))) {
+  console.error('--sample takes the number that an earlier run has printed, and cannot be combined with --whole.');
+  process.exit(2);
+}
+const sample = Number(values.sample ?? sampleOfCommit());
+
+/** Returns the first of `count` seeds among those of the whole run. */
+const firstSeed = (count: number, pool: number): string => `${1 + (sample % Math.floor(pool / count)) * count}`;
+const seeds = (count: number, pool: number): string[] => ['--seeds', `${count}`, '--from', firstSeed(count, pool)];
 
 interface Part {
   readonly name: string;
@@ -23,6 +44,12 @@ interface Part {
   readonly paths?: readonly string[];
   /** Used instead of `args` with `--whole`. Tests that run in Vitest call `proofSize` instead. */
   readonly whole?: readonly string[];
+  /** Limits a sample to half of the files, or to a number of tests. */
+  readonly sample?: 'half' | number;
+  /** First seed of the tests in a sample. */
+  readonly seed?: string;
+  /** Keeps the machine's extra certificate authorities, for npm. Loading them costs each process up to 0.2 s. */
+  readonly installs?: true;
 }
 
 const vitest = 'node_modules/vitest/vitest.mjs';
@@ -39,30 +66,15 @@ const repeating = ['test', ...readdirSync('packages').map((name) => join('packag
 
 const isOfServer = (file: string): boolean => /^(packages\/(raft|server)|test\/network\/tls)\//.test(file);
 
-/** Parts of the names of scenarios: at least one for each kind of fault. */
-const nemesisSample = [
-  'kill-leader',
-  'kill-all',
-  'pause-leader',
-  'partial-partition',
-  'slow-disk',
-  'eio-state',
-  'disk-full',
-  'clock',
-  'replace',
-  'snapshot',
-];
-
 /**
  * Parts that mostly wait, for elections and timers, run at the same time as parts that use one core. Parts that
- * need much memory, or both cores, run alone at the end.
+ * need both cores run alone. Last, those that need much memory run beside those that wait for crashed members.
  */
-const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>> = {
+const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'crashing', readonly Part[]>> = {
   waiting: [
     {
       name: 'nemesis',
-      args: [...onSources, 'test/faults/nemesis/main.ts', '--short', ...nemesisSample],
-      whole: [...onSources, 'test/faults/nemesis/main.ts', '--short'],
+      args: [...onSources, 'test/faults/nemesis/main.ts', '--short'],
     },
     { name: 'crash', args: proofs, paths: ['test/faults/crash/'] },
     {
@@ -86,41 +98,45 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
         '00a60365',
       ],
     },
-    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'] },
-    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'] },
+    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'], sample: 'half' },
+    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'], sample: 'half' },
     { name: 'proxies', args: [...proofs, '--maxConcurrency', '6'], paths: ['test/network/proxies/'] },
     {
       name: 'serve',
-      // These files have no sample, and loading them takes seconds.
-      args: [...proofs, '--exclude', 'test/faults/serve/{backups,changes,moving,recovery}.proof.ts'],
-      whole: [...proofs, '--maxConcurrency', '2'],
+      args: [...proofs, '--maxConcurrency', '2'],
+      sample: 1,
       paths: ['test/faults/serve/'],
     },
-    { name: 'operations', args: proofs, paths: ['test/docs/production/'] },
-    { name: 'deploy', args: proofs, paths: ['test/release/deploy/'] },
-    { name: 'kit on etcd', args: proofs, paths: ['counter/counters', 'queue/queue', 'shards/shards', 'waitlist/turns'].map(proofOfRecipe) },
+    { name: 'operations', args: proofs, paths: ['test/docs/production/'], sample: 'half', installs: true },
+    { name: 'deploy', args: proofs, paths: ['test/release/deploy/'], installs: true },
+    {
+      name: 'kit on etcd',
+      args: proofs,
+      paths: ['counter/counters', 'queue/queue', 'shards/shards', 'waitlist/turns'].map(proofOfRecipe),
+      sample: 'half',
+    },
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
-    { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'] },
+    { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'], installs: true },
     { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
     { name: 'trials', args: proofs, paths: ['test/faults/trials/'] },
   ],
   computing: [
     {
       name: 'sim',
-      args: [...onSources, 'test/sim/main.ts', '--seeds', '10', '--jobs', '1'],
+      args: [...onSources, 'test/sim/main.ts', ...seeds(10, 1_000)],
       whole: [...onSources, 'test/sim/main.ts', '--seeds', '1000', '--jobs', '2'],
     },
     {
       name: 'sim of the kit',
-      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '1', '--faulty-ms', '15000'],
+      args: [...onSources, 'test/sim/main.ts', '--recipe', 'all', ...seeds(1, 200), '--faulty-ms', '15000'],
       whole: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '200', '--jobs', '2'],
     },
     {
       name: 'sim of serve',
-      args: [...onSources, 'test/sim/main.ts', '--serve', '--seeds', '8'],
+      args: [...onSources, 'test/sim/main.ts', '--serve', ...seeds(8, 1_000)],
       whole: [...onSources, 'test/sim/main.ts', '--serve', '--seeds', '1000', '--jobs', '2'],
     },
-    { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'] },
+    { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'], seed: firstSeed(30, 3_000) },
     {
       name: 'mutants',
       args: [...onSources, 'test/mutants/main.ts', '--sample', '--jobs', '1'],
@@ -128,16 +144,18 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
     },
     {
       name: 'repetitions',
+      sample: 'half',
       args: [vitest, 'run', '--maxWorkers', '1', ...repeating.filter(isOfServer)],
       whole: [vitest, 'run', '--maxWorkers', '1', ...repeating],
     },
-    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'] },
-    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'] },
-    { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'] },
-    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'] },
-    { name: 'differential', args: proofs, paths: ['test/etcd/differential/'] },
+    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'], sample: 'half' },
+    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'], sample: 'half' },
+    { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'], installs: true },
+    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'], sample: 'half' },
+    { name: 'differential', args: proofs, paths: ['test/etcd/differential/'], seed: `${sample}` },
     {
       name: 'package',
+      installs: true,
       args: [...onSources, 'test/release/package/main.ts'],
       whole: [...onSources, 'test/release/package/main.ts', '--nodes', '20,22,24,26'],
     },
@@ -153,10 +171,14 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone', readonly Part[]>
       args: [...onSources, 'test/release/promise/main.ts'],
       whole: [...onSources, 'test/release/promise/main.ts', '--whole'],
     },
+  ],
+  large: [
     { name: 'store', args: proofs, paths: ['test/faults/store/'] },
-    { name: 'limits of HTTP/2', args: proofs, paths: ['test/network/http2/'] },
-    { name: 'watches', args: proofs, paths: ['test/faults/watch/cut-watch.proof.ts', 'test/faults/watch/slow-watch.proof.ts'] },
-    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/member-loss.proof.ts'] },
+    { name: 'limits of HTTP/2', args: proofs, paths: ['test/network/http2/'], sample: 3 },
+    { name: 'watches', args: proofs, paths: ['test/faults/watch/'], sample: 4 },
+  ],
+  crashing: [
+    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/member-loss.proof.ts'], sample: 5 },
     {
       name: 'powerloss',
       args: [...onSources, 'test/faults/powerloss/main.ts', '--images', '30'],
@@ -183,13 +205,39 @@ interface Ended {
   readonly last: string;
 }
 
+/** Returns the arguments that select `count` of the tests under the paths. */
+async function sampleOfTests(paths: readonly string[], count: number): Promise<string[]> {
+  const list = [vitest, 'list', ...paths, '--config', 'vitest.proofs.config.ts', '--no-isolate', '--json'];
+  const tests = JSON.parse((await promisify(execFile)(process.execPath, list)).stdout) as { name: string; file: string }[];
+  // Vitest orders files by the duration of their last run.
+  tests.sort((one, other) => one.file.localeCompare(other.file, 'en'));
+  const chosen = sampleOf(tests, count, `${sample}`);
+  const patterns = chosen.map(({ name }) => name.replace(/[$()*+.?[\\\]^{|}]/g, '\\$&').replaceAll(' > ', ' (> )?'));
+  return [...new Set(chosen.map(({ file }) => file)), '-t', `(${patterns.join('|')})$`];
+}
+
+async function argumentsOf({ args, whole = args, paths = [], sample: size }: Part): Promise<string[]> {
+  if (values.whole) return [...whole, ...paths];
+  if (typeof size === 'number') return [...args, ...(await sampleOfTests(paths, size))];
+  return [...args, ...paths, ...(size === 'half' ? [`--shard=${1 + (sample % 2)}/2`] : [])];
+}
+
+function variablesOf({ seed, installs }: Part): NodeJS.ProcessEnv {
+  const inherited = { ...process.env, ...(installs === undefined && { NODE_EXTRA_CA_CERTS: '' }) };
+  if (values.whole) return { ...inherited, CONCLAVE_PROOFS: 'whole' };
+  return { SEED: seed, ...inherited, CONCLAVE_PROOFS: 'sample', CONCLAVE_SAMPLE: `${sample}` };
+}
+
+const repeatCommand = `npm run ci:proofs -- ${values.whole ? '--whole' : `--sample ${sample}`}`;
+
 /** Runs a part. Prints its output immediately if nothing else runs, else when it ends. */
-function run({ name, args, paths = [], whole = args }: Part, isAlone: boolean): Promise<Ended> {
+async function run(part: Part, isAlone: boolean): Promise<Ended> {
+  const { name } = part;
   const started = Date.now();
   console.log(`\n=== proof: ${name}${isAlone ? '' : ' started'}`);
-  const child = spawn(process.execPath, [...(values.whole ? whole : args), ...paths], {
+  const child = spawn(process.execPath, await argumentsOf(part), {
     stdio: ['ignore', 'pipe', 'pipe'],
-    env: { ...process.env, CONCLAVE_PROOFS: values.whole ? 'whole' : 'sample' },
+    env: variablesOf(part),
   });
   const kept: Buffer[] = [];
   let last = '';
@@ -217,18 +265,20 @@ async function runAll(parts: readonly Part[], isAlone: boolean): Promise<Ended[]
   return ended;
 }
 
-const isWanted = ({ name }: Part): boolean => only.length === 0 || only.some((word) => name.includes(word));
-const waiting = lanes.waiting.filter(isWanted);
-const computing = lanes.computing.filter(isWanted);
-const alone = [otherProofs, ...lanes.alone].filter(isWanted);
-if (waiting.length + computing.length + alone.length === 0) {
-  const names = [...Object.values(lanes).flat(), otherProofs].map(({ name }) => name);
+const names = [...Object.values(lanes).flat(), otherProofs].map(({ name }) => name);
+const isWanted = ({ name }: Part): boolean =>
+  only.length === 0 || only.some((word) => (names.includes(word) ? name === word : name.includes(word)));
+/** The lanes of a phase run side by side. */
+const phases = [[lanes.waiting, lanes.computing], [[otherProofs, ...lanes.alone]], [lanes.large, lanes.crashing]].map((phase) =>
+  phase.map((lane) => lane.filter(isWanted)).filter((lane) => lane.length > 0),
+);
+if (phases.flat().length === 0) {
   console.error(`No part has ${only.join(' or ')} in its name. Parts: ${names.join(', ')}.`);
   process.exit(2);
 }
-const isAlone = waiting.length === 0 || computing.length === 0;
-const ended = (await Promise.all([runAll(waiting, isAlone), runAll(computing, isAlone)])).flat();
-ended.push(...(await runAll(alone, true)));
+console.log(`Repeat with: ${[repeatCommand, ...only.map((word) => JSON.stringify(word))].join(' ')}`);
+const ended: Ended[] = [];
+for (const phase of phases) ended.push(...(await Promise.all(phase.map((lane) => runAll(lane, phase.length === 1)))).flat());
 ended.sort((one, other) => other.seconds - one.seconds);
 
 const failed = ended.filter(({ isPassed }) => !isPassed);
@@ -236,5 +286,7 @@ for (const { name, last } of failed) console.log(`\n=== failed: ${name}, last ou
 const passed = ended.filter(({ isPassed }) => isPassed);
 console.log(`\npassed: ${passed.map(({ name, seconds }) => `${name} ${seconds.toFixed(0)} s`).join(', ')}`);
 for (const { name, seconds, last } of failed)
-  console.log(`FAILED: ${name} ${seconds.toFixed(0)} s\n${errorMessages(last, Math.floor(charactersAtEnd / failed.length))}`);
+  console.log(
+    `FAILED: ${name} ${seconds.toFixed(0)} s. Repeat with: ${repeatCommand} "${name}"\n${errorMessages(last, Math.floor(charactersAtEnd / failed.length))}`,
+  );
 process.exit(failed.length > 0 ? 1 : 0);

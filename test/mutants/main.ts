@@ -1,6 +1,7 @@
 // `npm run mutants`: puts historical bugs of etcd, Raft and similar systems back into the source, one at a time. The tests listed
 // for a bug must detect it. Arguments select mutants by a part of their name.
 import { parseArgs } from 'node:util';
+import { sampleOf } from '../../packages/testkit/src/proof-size.ts';
 import { type Finder, type Mutant, simulated } from './mutant.ts';
 import { mutants } from './mutants.ts';
 import { type Finding, runFinder } from './run-finder.ts';
@@ -11,10 +12,7 @@ const { values: flags, positionals } = parseArgs({
     jobs: { type: 'string', default: '2' },
     /** Skips the check that all tests pass without a mutant. */
     'no-baseline': { type: 'boolean', default: false },
-    /**
-     * Runs only the first test of each mutant, and skips the check without a mutant, which `npm test` and `npm run sim` cover.
-     * Without arguments, it also takes only every sixth mutant.
-     */
+    /** Runs only the first test of each mutant, and skips the check without a mutant, which `npm test` and `npm run sim` cover. */
     sample: { type: 'boolean', default: false },
     verbose: { type: 'boolean', default: false },
     /** Uses this many seeds of the simulation for all mutants, instead of the tests listed for them. */
@@ -62,7 +60,7 @@ const brief = (message: string): string => {
   return (lines.find((line) => /SEED=/.test(line)) ?? lines[0] ?? '').slice(0, 160);
 };
 
-const all = flags.sample ? mutants.filter((_, at) => at % 6 === 0) : mutants;
+const all = sampleOf(mutants, 12);
 const named = positionals.length === 0 ? all : mutants.filter(({ name }) => positionals.some((word) => name.includes(word)));
 const everywhere = flags.sim === undefined ? undefined : [simulated(Number(flags.sim))];
 const chosen: readonly Hunt[] = named.flatMap((mutant) =>

@@ -59,6 +59,8 @@ function vitest(finder: Finder, args: readonly string[], environment: Readonly<R
   const env = {
     CONCLAVE_PROOFS: 'sample',
     ...process.env,
+    // A finder needs the same cases in every sample.
+    CONCLAVE_SAMPLE: undefined,
     ...(seeds !== undefined && { SEEDS: `${seeds}` }),
     ...finder.environment,
     ...environment,

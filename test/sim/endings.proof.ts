@@ -1,8 +1,8 @@
 // Begins `drain()` or `close()` at each moment of each scenario that has a body. Vitest fails on an unhandled rejection.
 import { isConclaveError } from '@conclave/sdk';
-import { proofSize } from '@conclave/testkit';
+import { sampleOf } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
-import { type Disturbance, type Scenario, ScenarioRun, spread, stopped } from './scenario-run.ts';
+import { type Disturbance, type Scenario, ScenarioRun, stopped } from './scenario-run.ts';
 import { scenarios } from './scenarios.ts';
 
 interface Ending {
@@ -57,7 +57,7 @@ describe.for(['drain', 'close'] as const)('%s() at any moment', (method) => {
     const moments = Array.from({ length: await momentsOf(scenario) }, (_, moment) => moment);
     const endings = moments.flatMap((moment) => [1, 4, 10].map((reactions) => ({ method, moment, reactions })));
     const faults: string[] = [];
-    for (const ending of spread(endings, proofSize(4, Number.POSITIVE_INFINITY)))
+    for (const ending of sampleOf(endings, 4))
       for (const fault of await faultsOf(scenario, ending)) faults.push(`${JSON.stringify(ending)}: ${fault}`);
     expect(faults.length, faults.join('\n')).toBe(0);
   });

@@ -1,8 +1,8 @@
 // Delivers a copy of each write of each scenario at each later point. The copy must change nothing that a program can see.
 import { isDeepStrictEqual } from 'node:util';
-import { proofSize } from '@conclave/testkit';
+import { sampleOf } from '@conclave/testkit';
 import { expect, test } from 'vitest';
-import { type Disturbance, type Scenario, ScenarioRun, spread } from './scenario-run.ts';
+import { type Disturbance, type Scenario, ScenarioRun } from './scenario-run.ts';
 import { scenarios } from './scenarios.ts';
 
 interface Copy {
@@ -76,10 +76,10 @@ test.for(scenarios)('a late copy of a write does not disturb $name', { timeout: 
   const modes = scenario.skipsDuplicates === true ? [true] : [true, false];
   const originals = modes.flatMap((isHeld) => Array.from({ length: expected.writes }, (_, write) => ({ write, isHeld })));
   expect(originals).not.toEqual([]);
-  for (const original of spread(originals, proofSize(4, Number.POSITIVE_INFINITY))) {
+  for (const original of sampleOf(originals, 4)) {
     const points = await attempt({ ...original, after: Number.MAX_SAFE_INTEGER });
     const earlier = Array.from({ length: points }, (_, after) => after);
-    for (const after of spread(earlier, proofSize(1, Number.POSITIVE_INFINITY))) await attempt({ ...original, after });
+    for (const after of sampleOf(earlier, 1)) await attempt({ ...original, after });
   }
   expect(faults.length, faults.join('\n')).toBe(0);
 });

@@ -174,9 +174,3 @@ export class ScenarioRun {
 
 /** Ends a scenario whose run was stopped. */
 export const stopped: Error = new Error('the scenario was stopped');
-
-/** Returns at most `count` of the cases, evenly spread. */
-export function spread<T>(cases: readonly T[], count: number): readonly T[] {
-  if (cases.length <= count) return cases;
-  return Array.from({ length: count }, (_, at) => cases[Math.floor(((at + 0.5) * cases.length) / count)] as T);
-}

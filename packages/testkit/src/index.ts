@@ -48,7 +48,7 @@ export {
 } from './history.ts';
 export { PeerLinks } from './net-links.ts';
 export { type ProcessFault, ProcessFaults } from './process-faults.ts';
-export { proofSize, repetitions } from './proof-size.ts';
+export { proofSize, repetitions, sampleOf } from './proof-size.ts';
 export { type Answer, type RawCallOptions, RawClient, RawStream } from './raw-client.ts';
 export { grpcFrame, rawGrpcCall } from './raw-http2.ts';
 export { launch, type RunningProcess } from './running-process.ts';

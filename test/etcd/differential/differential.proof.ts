@@ -5,8 +5,8 @@ import { describe, expect, it } from 'vitest';
 import { DifferenceError, Pair, runSequence } from './pair.ts';
 import { type Command, command, type Position } from './random-command.ts';
 
-/** `DIFF_SEED` repeats a run, `DIFF_COMMANDS` sets its length. */
-const seed = Number(process.env['DIFF_SEED'] ?? randomInt(2 ** 31));
+/** `SEED` repeats a run, `DIFF_COMMANDS` sets its length. */
+const seed = Number(process.env['SEED'] ?? randomInt(2 ** 31));
 const commandsWanted = Number(process.env['DIFF_COMMANDS'] ?? proofSize(5_000, 20_000));
 const sequencesARound = 25;
 const shrinkWithinMs = Number(process.env['DIFF_SHRINK_MS'] ?? 60_000);
@@ -21,7 +21,7 @@ describe('conclave-server and etcd 3.5', () => {
     const startedAt = performance.now();
     for (let round = 0; run.commands < commandsWanted; round++) await run.round(seed + round);
     const seconds = ((performance.now() - startedAt) / 1000).toFixed(0);
-    console.log(`${run.versions}: ${run.commands} commands in ${run.sequences} sequences, ${seconds} s, DIFF_SEED=${seed}`);
+    console.log(`${run.versions}: ${run.commands} commands in ${run.sequences} sequences, ${seconds} s, SEED=${seed}`);
     expect(run.commands).toBeGreaterThanOrEqual(commandsWanted);
   });
 });
@@ -49,7 +49,7 @@ class Run implements AsyncDisposable {
     await fc.check(property, { seed: roundSeed, numRuns: sequencesARound });
     if (this.#failure === undefined) return;
     const smaller = this.#smaller ?? 'none, the failure needs the state of earlier sequences';
-    throw new Error(`DIFF_SEED=${seed}: ${this.#failure}\n\nsmallest sequence that fails on new servers: ${smaller}`);
+    throw new Error(`SEED=${seed}: ${this.#failure}\n\nsmallest sequence that fails on new servers: ${smaller}`);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -8,7 +8,7 @@ import { Pair } from './pair.ts';
 import { call } from './random-command.ts';
 import { rangeByRule, txnByRule } from './shown.ts';
 
-const seed = Number(process.env['DIFF_SEED'] ?? 1);
+const seed = Number(process.env['SEED'] ?? 1);
 const steps = proofSize(1_200, 30_000);
 const keyCount = 3_000;
 

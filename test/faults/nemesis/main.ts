@@ -1,6 +1,7 @@
 // `npm run nemesis`: runs clusters of real processes under load, with faults of processes, networks, disks and clocks. Arguments
 // select scenarios by a part of their name.
 import { parseArgs } from 'node:util';
+import { sampleOf } from '@conclave/testkit';
 import { type Report, runMeasurement, runScenario } from './run.ts';
 import type { Scenario } from './scenario.ts';
 import { scenarios } from './scenarios/index.ts';
@@ -44,7 +45,8 @@ function roundsOf({ rounds, roundsInShort }: Scenario): number {
 }
 
 async function main(): Promise<boolean> {
-  const chosen = scenarios.filter(({ name }) => positionals.length === 0 || positionals.some((word) => name.includes(word)));
+  const named = scenarios.filter(({ name }) => positionals.length === 0 || positionals.some((word) => name.includes(word)));
+  const chosen = sampleOf(named, 6);
   if (chosen.length === 0) throw new Error(`no scenario has ${positionals.join(' or ')} in its name; --list shows all`);
   const startedAt = performance.now();
   const reports: Report[] = [];

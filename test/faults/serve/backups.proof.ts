@@ -6,7 +6,6 @@ import { KV } from '@conclave/protocol';
 import { eventually, ScratchDir, ServeCluster, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import type { BackupState } from '../../../packages/server/src/serve/report.ts';
-import { isSample } from './drill.ts';
 
 const hangMs = 300_000;
 
@@ -74,7 +73,7 @@ async function expectHandled(folder: string, fault: { begin(): void; end(): void
   await untilHealthy(machine);
 }
 
-describe.skipIf(isSample || process.platform !== 'linux' || process.getuid?.() !== 0)('a backup folder', () => {
+describe.skipIf(process.platform !== 'linux' || process.getuid?.() !== 0)('a backup folder', () => {
   test('that is full is named with its cure', async ({ skip }) => {
     const folder = mount(skip, () => ['-t', 'tmpfs', '-o', 'size=4m', 'tmpfs']);
     const ballast = join(folder, 'ballast');

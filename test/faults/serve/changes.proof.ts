@@ -12,7 +12,7 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
-import { type Drill, isSample, runDrill, service } from './drill.ts';
+import { type Drill, runDrill, service } from './drill.ts';
 
 /** Adds machines to the list and starts them. The load uses them once they vote. */
 async function grow(drill: Drill, count: number, prepare?: () => Promise<void>): Promise<void> {
@@ -37,7 +37,7 @@ function rootOf({ user, password }: Secret): typeof service {
   return { username: user, password };
 }
 
-describe.skipIf(isSample).concurrent('under load', () => {
+describe.concurrent('under load', () => {
   test('one member without a list grows to three and to five', () =>
     runDrill('growth', { hasOutages: true }, async (drill) => {
       await drill.cluster.add(1);
@@ -158,7 +158,7 @@ describe.skipIf(isSample).concurrent('under load', () => {
   });
 });
 
-describe.skipIf(isSample).concurrent('a single machine', () => {
+describe.concurrent('a single machine', () => {
   test('accepts a token from before its restart', async () => {
     await using cluster = new ServeCluster();
     await cluster.start(1);

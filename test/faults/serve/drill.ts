@@ -9,7 +9,6 @@ import { compareMembers, judge, keepLogs } from '../nemesis/judge.ts';
 import { Workload, type WorkloadOptions } from '../nemesis/workload.ts';
 import { storeNow } from '../soak/store-now.ts';
 
-export const isSample = proofSize(1, 0) === 1;
 /** The login of the load, which does not change with the secret. */
 export const service = { username: 'service', password: 'the password of the service' };
 /** Text in the values of keys that the load never changes. */

@@ -6,7 +6,7 @@ import { AlarmRequest_AlarmAction, AlarmType, Maintenance } from '@conclave/prot
 import { eventually, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { damageLog, damageState, flipBits, memberFolderOf, offsetsOf, type PlaceInState, stateFileOf } from './damage.ts';
-import { type Drill, isSample, runDrill } from './drill.ts';
+import { type Drill, runDrill } from './drill.ts';
 
 /** Members find damage in rows that nobody reads when they compare their data. The default is once an hour. */
 const oftenCompared = { args: ['--', '--corrupt-check-time', '2s'] };
@@ -51,7 +51,7 @@ test('the leader heals after its disk is wiped', () =>
     await drill.judge();
   }));
 
-describe.skipIf(isSample).concurrent('a member heals', () => {
+describe.concurrent('a member heals', () => {
   test('after each disk is wiped in turn', () =>
     runDrill('wiped in turn', {}, async (drill) => {
       await drill.start(3);

@@ -7,7 +7,7 @@ import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
-import { type Drill, isSample, runDrill } from './drill.ts';
+import { type Drill, runDrill } from './drill.ts';
 
 const ann = { username: 'ann', password: 'the password of ann' };
 const oldRoot = { username: 'root', password: 'the old password of root' };
@@ -47,7 +47,7 @@ async function startClosed({ cluster }: Drill): Promise<void> {
   expect(codes).toContain(StatusCode.INVALID_ARGUMENT);
 }
 
-describe.skipIf(isSample).concurrent('serve', () => {
+describe.concurrent('serve', () => {
   test('answers nobody without a login while it founds a cluster', () =>
     runDrill('closed founding', {}, async (drill) => {
       await drill.cluster.add(3);

@@ -7,7 +7,7 @@ import { eventually, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
 import { damageState, memberFolderOf } from './damage.ts';
-import { type Drill, isSample, runDrill, service } from './drill.ts';
+import { type Drill, runDrill, service } from './drill.ts';
 
 const lostMajority = /lost its majority.*Stop serve on all machines, run "conclave serve restore".*Acknowledged writes may be lost/;
 const clusterExisted = /a cluster existed.*"conclave serve restore".*"conclave serve reset"/;
@@ -41,7 +41,7 @@ async function expectRestored(drill: Drill, oldRevision: bigint): Promise<void> 
   expect(held.token).toBeGreaterThan(oldRevision);
 }
 
-describe.skipIf(isSample).concurrent('a cluster that cannot heal', () => {
+describe.concurrent('a cluster that cannot heal', () => {
   test('stops after two disks are wiped, and goes on from the survivor', () =>
     runDrill('survivor', {}, async (drill) => {
       const { cluster } = drill;

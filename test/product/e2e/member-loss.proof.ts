@@ -1,5 +1,5 @@
 import { existsSync } from 'node:fs';
-import { type ClusterOptions, etcdBinary, proofSize, serverScript } from '@conclave/testkit';
+import { type ClusterOptions, etcdBinary, serverScript } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { type Loss, loseMember } from './member-loss.ts';
 
@@ -10,9 +10,7 @@ const targets: readonly { readonly name: string; readonly cluster: ClusterOption
 const losses: readonly Loss[] = ['killed', 'paused', 'cut off from its clients', 'cut off from the other members'];
 
 describe.each(targets.filter(({ isThere }) => isThere))('three members of $name', ({ name, cluster }) => {
-  // The sample has each case once, on one of the two servers.
-  const roles = cluster.kind === 'etcd' ? ['a follower', 'the leader'] : ['the leader', 'a follower'];
-  const cases = losses.flatMap((loss) => roles.slice(0, proofSize(1, 2)).map((who) => ({ loss, who })));
+  const cases = losses.flatMap((loss) => ['the leader', 'a follower'].map((who) => ({ loss, who })));
   test.each(cases)('while $who is $loss, no read fails, and every write reaches every watch', async ({ loss, who }) => {
     const report = await loseMember(cluster, loss, who === 'the leader', 10_000);
     const { reads, p99Ms, maxMs, lagMs, events } = report;

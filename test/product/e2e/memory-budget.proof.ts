@@ -4,7 +4,7 @@ import { type ClientHttp2Session, type ClientHttp2Stream, connect as connectHttp
 import { PutRequest, RangeRequest, RangeRequest_SortTarget, TxnRequest } from '@conclave/protocol';
 import { type Client, connect, list, prefix, put } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
-import { eventually } from '@conclave/testkit';
+import { eventually, sampleOf } from '@conclave/testkit';
 import { silentLog } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { ask, base64, Scrape } from '../../network/http/http-client.ts';
@@ -17,7 +17,7 @@ const large = prefix('large/');
 const range = { key: Buffer.from('large/'), rangeEnd: Buffer.from('large0') };
 const sort = { by: 'modRevision', order: 'descend' } as const;
 
-describe.each(['built-in', 'grpc-js'] as const)('the memory budget on %s', (grpc) => {
+describe.each(sampleOf(['built-in', 'grpc-js'] as const, 1))('the memory budget on %s', (grpc) => {
   let server: ConclaveServer;
   let client: Client;
   let url: string;

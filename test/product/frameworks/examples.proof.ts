@@ -6,7 +6,7 @@ import { discover, lock } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, freePort, proofSize, within } from '@conclave/testkit';
+import { eventually, freePort, sampleOf, within } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, test } from 'vitest';
 import { Program, run } from '../../release/package/program.ts';
 
@@ -165,61 +165,55 @@ async function addresses(client: Client): Promise<readonly string[]> {
 
 const waiters = async (client: Client, name: string): Promise<number> => (await client.list(prefix(`${name}/`))).kvs.length - 1;
 
-describe.concurrent.each(examples)('$title', (example) => {
-  // CI takes the other examples through the shutdown only.
-  const isLeftOut = !/^(NestJS 12$|Fastify 5|Express 5)/.test(example.title) && proofSize(1, 2) === 1;
+describe.concurrent.each(sampleOf(examples, 2))('$title', (example) => {
+  test('three instances restart under traffic, with no failed request, and no tick lost or run twice', async ({ expect }) => {
+    await using deployment = new Deployment(example, await freePort());
+    const client = await deployment.startStore();
+    const first = await Promise.all([deployment.start(), deployment.start(), deployment.start()]);
+    const orders = await discover(client, 'orders');
+    const isListed = (address: string): boolean => orders.instances.some((one) => one.address === address && one.state === 'up');
+    await eventually('all are registered', () => first.every(({ address }) => isListed(address)));
 
-  test.skipIf(isLeftOut)(
-    'three instances restart under traffic, with no failed request, and no tick lost or run twice',
-    async ({ expect }) => {
-      await using deployment = new Deployment(example, await freePort());
-      const client = await deployment.startStore();
-      const first = await Promise.all([deployment.start(), deployment.start(), deployment.start()]);
-      const orders = await discover(client, 'orders');
-      const isListed = (address: string): boolean => orders.instances.some((one) => one.address === address && one.state === 'up');
-      await eventually('all are registered', () => first.every(({ address }) => isListed(address)));
-
-      const served = new Set<string>();
-      const failures: unknown[] = [];
-      let sent = 0;
-      let isOver = false;
-      // `call` would hide a refused connection by trying another instance.
-      const caller = async (): Promise<void> => {
-        while (!isOver) {
-          const picked = orders.pick();
-          const answer = await ask(picked.address, `/orders/${sent++}`, 'POST').catch((error: unknown) => error);
-          picked.done();
-          if (answer === 'saved') served.add(picked.address);
-          else failures.push(answer);
-          if (failures.length > 10) return;
-        }
-      };
-      const traffic = Promise.all([caller(), caller(), caller()]);
-      try {
-        await eventually('all get requests, and the job runs', () => served.size === 3 && deployment.ticks('ends').length > 0);
-        for (const { program } of first) {
-          await program.end();
-          expect(await program.exited, program.output).toBe(0);
-          const { address } = await deployment.start();
-          await eventually('the new instance gets requests', () => served.has(address) || failures.length > 0);
-        }
-        const restartedAt = Date.now();
-        await eventually('a later tick', () => deployment.ticks('ends').some((time) => time > restartedAt));
-      } finally {
-        isOver = true;
-        await traffic;
+    const served = new Set<string>();
+    const failures: unknown[] = [];
+    let sent = 0;
+    let isOver = false;
+    // `call` would hide a refused connection by trying another instance.
+    const caller = async (): Promise<void> => {
+      while (!isOver) {
+        const picked = orders.pick();
+        const answer = await ask(picked.address, `/orders/${sent++}`, 'POST').catch((error: unknown) => error);
+        picked.done();
+        if (answer === 'saved') served.add(picked.address);
+        else failures.push(answer);
+        if (failures.length > 10) return;
       }
-      await Promise.all(deployment.programs.map((program) => program.end()));
+    };
+    const traffic = Promise.all([caller(), caller(), caller()]);
+    try {
+      await eventually('all get requests, and the job runs', () => served.size === 3 && deployment.ticks('ends').length > 0);
+      for (const { program } of first) {
+        await program.end();
+        expect(await program.exited, program.output).toBe(0);
+        const { address } = await deployment.start();
+        await eventually('the new instance gets requests', () => served.has(address) || failures.length > 0);
+      }
+      const restartedAt = Date.now();
+      await eventually('a later tick', () => deployment.ticks('ends').some((time) => time > restartedAt));
+    } finally {
+      isOver = true;
+      await traffic;
+    }
+    await Promise.all(deployment.programs.map((program) => program.end()));
 
-      const ticks = deployment.ticks('begins');
-      expect(failures).toEqual([]);
-      expect(ticks).toEqual(ticks.map((_, at) => (ticks[0] as number) + at * (example.tickMs ?? 1_000)));
-      expect(deployment.ticks('ends')).toEqual(ticks);
-      expect(deployment.programs.flatMap(({ output }) => output.match(/^order \d+$/gm) ?? [])).toHaveLength(sent);
-      expect(deployment.complaints()).toEqual([]);
-      console.log(`${example.title}: ${sent} requests, ${ticks.length} ticks`);
-    },
-  );
+    const ticks = deployment.ticks('begins');
+    expect(failures).toEqual([]);
+    expect(ticks).toEqual(ticks.map((_, at) => (ticks[0] as number) + at * (example.tickMs ?? 1_000)));
+    expect(deployment.ticks('ends')).toEqual(ticks);
+    expect(deployment.programs.flatMap(({ output }) => output.match(/^order \d+$/gm) ?? [])).toHaveLength(sent);
+    expect(deployment.complaints()).toEqual([]);
+    console.log(`${example.title}: ${sent} requests, ${ticks.length} ticks`);
+  });
 
   test('on SIGTERM it drains, finishes a request and a job, cleans up, holds nothing and exits with 0', async ({ expect }) => {
     await using deployment = new Deployment(example, await freePort());
@@ -260,26 +254,23 @@ describe.concurrent.each(examples)('$title', (example) => {
     expect(kvs.map(({ key }) => key).filter((key) => /^(orders|ledger)\/|\/queue\/|\/instances\//.test(key))).toEqual([]);
   });
 
-  test.skipIf(isLeftOut)(
-    'without a store it fails with the cause, or starts on its last good state if it has a cache',
-    async ({ expect }) => {
-      const port = await freePort();
-      await using deployment = new Deployment(example, port);
-      await operations(await deployment.startStore()).config.set({ service: 'orders' }, 'greeting', 'good day');
-      await (await deployment.start(true)).program.end();
-      await deployment.stopStore();
+  test('without a store it fails with the cause, or starts on its last good state if it has a cache', async ({ expect }) => {
+    const port = await freePort();
+    await using deployment = new Deployment(example, port);
+    await operations(await deployment.startStore()).config.set({ service: 'orders' }, 'greeting', 'good day');
+    await (await deployment.start(true)).program.end();
+    await deployment.stopStore();
 
-      const refused = deployment.spawn();
-      const { program, address } = await deployment.start(true);
-      if (/nestjs|fastify/.test(example.file)) await program.says(/starts without the store.*ECONNREFUSED/);
-      expect(await ask(address)).toBe('good day');
-      expect(await within('the start fails', refused.exited)).toBe(1);
-      expect(refused.output).toMatch(new RegExp(`127\\.0\\.0\\.1:${port}.*ECONNREFUSED`));
+    const refused = deployment.spawn();
+    const { program, address } = await deployment.start(true);
+    if (/nestjs|fastify/.test(example.file)) await program.says(/starts without the store.*ECONNREFUSED/);
+    expect(await ask(address)).toBe('good day');
+    expect(await within('the start fails', refused.exited)).toBe(1);
+    expect(refused.output).toMatch(new RegExp(`127\\.0\\.0\\.1:${port}.*ECONNREFUSED`));
 
-      const client = await deployment.startStore();
-      await eventually('it registers when the store is back', async () => (await addresses(client)).includes(`${address} up`));
-    },
-  );
+    const client = await deployment.startStore();
+    await eventually('it registers when the store is back', async () => (await addresses(client)).includes(`${address} up`));
+  });
 });
 
 test('Jest tests a module of NestJS 11 without a server, configured as the CLI of Nest does', async ({ expect }) => {

@@ -7,6 +7,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
+import { sampleOf } from '@conclave/testkit';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
 import { run } from './program.ts';
@@ -208,7 +209,7 @@ async function nodes(): Promise<readonly string[]> {
 }
 
 try {
-  const parts = [checkGit(), checkClone(), checkFile(), checkReleases()];
+  const parts = [checkFile, ...sampleOf([checkGit, checkClone, checkReleases], 1)].map((part) => part());
   await Promise.allSettled(parts);
   if (values.nodes !== undefined) await Promise.allSettled([10, 11, 12].map(checkGitWith));
 } finally {

@@ -5,7 +5,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { schedule } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
-import { eventually, proofSize, testTargets } from '@conclave/testkit';
+import { eventually, proofSize, sampleOf, testTargets } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
 const ttlSeconds = 5;
@@ -106,7 +106,13 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
   3_600_000,
 );
 
-test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
+// The servers take turns, because the clients of three leave a busy machine no moment without a run.
+test.each(
+  sampleOf(
+    testTargets().filter(({ skip }) => skip === undefined),
+    1,
+  ),
+)(
   'a tick of three processes adds at most 2.5 KB to the database of $name',
   async ({ name, start }) => {
     const jobs = 20;
