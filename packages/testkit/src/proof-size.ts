@@ -12,7 +12,7 @@ export function repetitions(few: number, many: number): number {
  * Returns `count` evenly spaced cases of a pool. Each sample begins one case later than the one before, so all cases get their turn.
  * `npm run ci:proofs` takes the number of the sample from the commit. Without a number, returns the whole pool.
  */
-export function sampleOf<T>(pool: readonly T[], count: number, sample = process.env['CONCLAVE_SAMPLE']): readonly T[] {
+export function sampleOf<T>(pool: readonly T[], count: number, sample: string | undefined = process.env['CONCLAVE_SAMPLE']): readonly T[] {
   if (sample === undefined || pool.length <= count) return pool;
   return Array.from({ length: count }, (_, at) => pool[(Number(sample) + Math.floor((at * pool.length) / count)) % pool.length] as T);
 }
