@@ -1,5 +1,6 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { posix } from 'node:path';
+import { withoutBlocks } from '@conclave/testkit';
 
 /** Relative link of a page. */
 export interface Link {
@@ -22,13 +23,7 @@ export function pagesIn(folder: string): readonly string[] {
 
 /** Returns the text of a page without its code blocks. */
 export function proseOf(page: string): string {
-  return readFileSync(page, 'utf8').replaceAll(/^ *```.*\n[\s\S]*?^ *```$/gm, '');
-}
-
-/** Returns the code blocks of a page that are in one of these languages, including those in lists. */
-export function blocksOf(page: string, languages: readonly string[] = ['js', 'ts']): readonly string[] {
-  const blocks = [...readFileSync(page, 'utf8').matchAll(/^ *```(.*)\n([\s\S]*?)^ *```$/gm)];
-  return blocks.filter(([, language = '']) => languages.includes(language)).map(([, , code = '']) => code);
+  return withoutBlocks(readFileSync(page, 'utf8'));
 }
 
 /** Returns the relative links and images of a page, or of a part of its prose. */

@@ -1,7 +1,7 @@
 /** Assigns each shell block of the guides and the reference to the test that runs it. */
 import { readdirSync } from 'node:fs';
 import { basename } from 'node:path';
-import { blocksOf } from './markdown.ts';
+import { type CodeBlock, readBlocks } from '@conclave/testkit';
 
 /** Tests that run all blocks of a guide and of its reference page, and fail if they leave one out. */
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
@@ -24,16 +24,15 @@ export const singleBlocks: readonly ({ readonly begins: string } & ({ readonly t
   { begins: 'pnpm add ./vendor', test: 'test/release/package/releases.ts' },
 ];
 
-export interface ShellBlock {
+export interface ShellBlock extends CodeBlock {
   readonly page: string;
   /** Name that a guide and its reference page share. */
   readonly topic: string;
-  readonly code: string;
 }
 
 export const shellBlocks: readonly ShellBlock[] = ['docs/guides', 'docs/reference']
   .flatMap((folder) => readdirSync(folder).map((name) => `${folder}/${name}`))
-  .flatMap((page) => blocksOf(page, ['sh']).map((code) => ({ page, topic: basename(page, '.md'), code })));
+  .flatMap((page) => readBlocks(page, ['sh']).map((block) => ({ ...block, page, topic: basename(page, '.md') })));
 
 /** Blocks that neither list names. */
 export const remainingBlocks: readonly ShellBlock[] = shellBlocks.filter(

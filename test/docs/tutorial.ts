@@ -1,7 +1,7 @@
 // Follows docs/guides/tutorial.md as printed, on free ports: saves its files, types its commands, and looks at the dashboard.
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { eventually, freePort } from '@conclave/testkit';
+import { eventually, freePort, parseBlocks } from '@conclave/testkit';
 import { expect, onTestFinished } from 'vitest';
 import { firstCommands } from '../release/package/first-minutes.ts';
 import { Program, run } from '../release/package/program.ts';
@@ -31,10 +31,10 @@ const tutorial = readFileSync('docs/guides/tutorial.md', 'utf8')
   .replaceAll(/(?<=:|listen\()3000/g, String(shopPort))
   .replace(/^npx conclave dev$/m, `$& --store-port ${storePort} --port ${dashboardPort}`);
 /** Blocks that have not been followed yet. */
-const blocks = [...tutorial.matchAll(/(?:`(\S+)`:\n\n)?^```(\w*)\n([\s\S]*?)\n```$/gm)].map(([, file = '', language, text = '']) => ({
-  file,
+const blocks = parseBlocks(tutorial).map(({ intro, language, code }) => ({
+  file: /`(\S+)`:\n\n$/.exec(intro)?.[1] ?? '',
   language,
-  text,
+  text: code.trimEnd(),
 }));
 
 // Inside the repository, whose packages stand in for the installed ones.

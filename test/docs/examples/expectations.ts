@@ -1,7 +1,8 @@
 // Lists the pages whose examples need more than the default: they compile, run on our server, and print what their comments say.
+
+import { blocksOf } from '@conclave/testkit';
 import { expect } from 'vitest';
 import { checkFirstProgram, firstProgram } from '../../release/package/first-program.ts';
-import { blocksOf } from '../markdown.ts';
 import type { Expectation } from './runner.ts';
 import { startSecuredEtcd } from './secured-etcd.ts';
 

@@ -1,9 +1,9 @@
 // Compiles and runs the examples of every page. `npm run examples -- guides/locks` selects one page.
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { testTargets } from '@conclave/testkit';
+import { blocksOf, testTargets } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
-import { blocksOf, pagesIn } from '../markdown.ts';
+import { pagesIn } from '../markdown.ts';
 import { compilerErrors, writeProject } from './example-project.ts';
 import { expectations } from './expectations.ts';
 import { commentsOf, continuesGuide, programsOf } from './programs.ts';

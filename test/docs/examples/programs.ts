@@ -1,6 +1,6 @@
 // Joins the code blocks of a page into programs, by the rules in CONTRIBUTING.md.
 import { existsSync, readFileSync } from 'node:fs';
-import { blocksOf } from '../markdown.ts';
+import { blocksOf } from '@conclave/testkit';
 
 export interface ProgramOptions {
   /** Words after the opening fence of the blocks to take. Default: `js` and `ts`. */

@@ -5,9 +5,9 @@ import { join, resolve } from 'node:path';
 import { promisify } from 'node:util';
 import { startServer } from '@conclave/server';
 import type { TestTarget } from '@conclave/testkit';
+import { blocksOf } from '@conclave/testkit';
 import { transformSync } from 'esbuild';
 import { expect, type TestContext } from 'vitest';
-import { blocksOf } from '../markdown.ts';
 import { commentsOf, keepsRunning, type ProgramOptions, programsOf, promisesOf } from './programs.ts';
 
 /** Describes how the examples of a page run, and what they must print. */

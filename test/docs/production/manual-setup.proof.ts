@@ -6,10 +6,10 @@ import { existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { connect } from '@conclave/sdk';
-import { freePort, proofSize, ScratchDir } from '@conclave/testkit';
+import { BlockChecklist, freePort, proofSize, readBlocks, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 
-const guide = readFileSync('docs/reference/manual-setup.md', 'utf8');
+const guide = new BlockChecklist(readBlocks('docs/reference/manual-setup.md', ['sh']));
 const unit = readFileSync('deploy/conclave.service', 'utf8');
 const home = new ScratchDir('operations');
 const members = ['m1', 'm2', 'm3'];
@@ -39,26 +39,8 @@ systemctl() {
   fi
 }`;
 
-const unused = new Set(blocksIn(guide));
-
-function blocksIn(text: string): string[] {
-  return [...text.matchAll(/^```sh\n(.*?)^```/gms)].map(([, commands = '']) => commands);
-}
-
 /** Returns the block of another guide that contains this text. */
-function linkedBlock(page: string, text: string): string {
-  const commands = blocksIn(readFileSync(`docs/guides/${page}.md`, 'utf8')).find((one) => one.includes(text));
-  if (commands === undefined) throw new Error(`${page}.md has no block with "${text}"`);
-  return commands;
-}
-
-/** Returns the commands of a block below this heading. */
-function block(heading: string, index = 0): string {
-  const commands = blocksIn(guide.split(/^## /m).find((section) => section.startsWith(`${heading}\n`)) ?? '')[index];
-  if (commands === undefined) throw new Error(`the guide has no block ${index} below "${heading}"`);
-  unused.delete(commands);
-  return commands;
-}
+const linkedBlock = (page: string, text: string) => new BlockChecklist(readBlocks(`docs/guides/${page}.md`, ['sh'])).containing(text);
 
 /** Moves paths into the machine's folder, and addresses to free ports on loopback. */
 function localized(machine: string, text: string): string {
@@ -79,10 +61,10 @@ async function shell(machine: string, commands: string): Promise<string> {
 }
 
 const onMember = (name: string, commands: string) =>
-  shell(name, `${block('Configure').replace('NAME=m1 IP=10.0.0.1', `NAME=${name} IP=10.0.0.${name.slice(1)}`)}\n${commands}`);
-const asOperator = (commands: string) => shell('operator', `${block('Check')}\n${commands}`);
+  shell(name, `${guide.below('Configure').replace('NAME=m1 IP=10.0.0.1', `NAME=${name} IP=10.0.0.${name.slice(1)}`)}\n${commands}`);
+const asOperator = (commands: string) => shell('operator', `${guide.below('Check')}\n${commands}`);
 // The doctor also reports a member that is just catching up.
-const check = () => vi.waitFor(() => asOperator(block('Check', 1)), patiently);
+const check = () => vi.waitFor(() => asOperator(guide.below('Check', 1)), patiently);
 
 async function onEachMember(commands: string): Promise<void> {
   for (const name of members) await onMember(name, commands);
@@ -108,12 +90,12 @@ afterAll(async () => {
 }, 60_000);
 
 test('installs and starts three members with TLS', async () => {
-  await onMember('m1', block('Install'));
+  await onMember('m1', guide.below('Install'));
   // The other machines share this installation, which saves most of the time.
   for (const name of ['m2', 'm3']) symlinkSync('../m1/opt', join(home.path, name, 'opt'));
   symlinkSync('m1/opt/conclave', join(home.path, 'operator'));
   await shell('operator', linkedBlock('tls', 'certs authority'));
-  await onEachMember(block('Configure', 1));
+  await onEachMember(guide.below('Configure', 1));
   await check();
   await asOperator('conclave put cart/items 3');
   await expectOnEachMember('cart/items', '3');
@@ -130,7 +112,7 @@ const asCart = (command: string) => asOperator(`conclave ${command} --cert cart.
 
 test('confines a service to its keys', async () => {
   expect(await asOperator('conclave put other 1 >&2; conclave get other --cert app.pem --key app.key')).toBe('1');
-  await asOperator(block('Secure'));
+  await asOperator(guide.below('Secure'));
   expect(await asCart('get cart/items')).toBe('3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
 });
@@ -138,9 +120,9 @@ test('confines a service to its keys', async () => {
 test.runIf(isWhole)('replaces a member that lost its disk', async () => {
   await onMember('m3', 'systemctl stop; rm -r /var/lib/conclave');
   await expect(asOperator('conclave doctor')).rejects.toMatchObject({ code: 11, stdout: expect.stringContaining('m3 is down') });
-  await asOperator(block('Replace a member'));
-  await onMember('m3', `STATE=existing\n${block('Configure', 1)}`);
-  await asOperator(block('Replace a member', 1));
+  await asOperator(guide.below('Replace a member'));
+  await onMember('m3', `STATE=existing\n${guide.below('Configure', 1)}`);
+  await asOperator(guide.below('Replace a member', 1));
   await expectOnEachMember('cart/items', '3');
 });
 
@@ -149,7 +131,7 @@ test.runIf(isWhole)('upgrades one member at a time', async () => {
   // npm fails to install into a folder that it reaches through a link.
   for (const name of ['m2', 'm3']) await shell(name, `rm ${name}/opt && cp -a m1/opt ${name}/opt`);
   for (const name of members) {
-    await onMember(name, block('Upgrade'));
+    await onMember(name, guide.below('Upgrade'));
     await check();
   }
   await expectOnEachMember('cart/items', '3');
@@ -157,14 +139,14 @@ test.runIf(isWhole)('upgrades one member at a time', async () => {
 
 test.runIf(isWhole)('restores keys and users from a backup, with a new cluster id and higher revisions', async () => {
   const header = async () => JSON.parse(await asOperator('conclave status --json')) as { clusterId: string; revision: string };
-  await asOperator(`${block('Back up')}\nconclave put cart/items 4`);
+  await asOperator(`${guide.below('Back up')}\nconclave put cart/items 4`);
   const before = await header();
-  await onEachMember(block('Restore'));
+  await onEachMember(guide.below('Restore'));
   const restore = linkedBlock('backups', 'restore backup.db')
     .replaceAll('http://', 'https://')
     .replace('--name m1', '--name "$NAME"')
     .replace('-urls https://10.0.0.1', '-urls https://$IP');
-  await onEachMember(`${block('Restore', 1)}${restore}${block('Restore', 2)}`);
+  await onEachMember(`${guide.below('Restore', 1)}${restore}${guide.below('Restore', 2)}`);
   await expectOnEachMember('cart/items', '3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
   const after = await header();
@@ -177,7 +159,7 @@ test('serves clients after the steps of the container file', async () => {
   const lines = (instruction: string) => [...file.matchAll(new RegExp(`^${instruction} (.*)`, 'gm'))].map(([, rest]) => rest).join('\n');
   await shell('image', `install -D ${lines('COPY')}\n${lines('RUN')}`);
   const entry = (JSON.parse(lines('ENTRYPOINT')) as string[]).join(' ');
-  const flags = block('In a container').split('\\\n')[1];
+  const flags = guide.below('In a container').split('\\\n')[1];
   const command = `${lines('ENV').replaceAll('\n', ' ')} exec ${entry} --listen-peer-urls http://127.0.0.1:0 ${flags}`;
   const server = spawn('bash', ['-c', localized('image', command)], { cwd: home.path, stdio: 'ignore' });
   const ended = once(server, 'exit');
@@ -191,5 +173,5 @@ test('serves clients after the steps of the container file', async () => {
 });
 
 test.runIf(isWhole)('has run every block of the guide', () => {
-  expect([...unused]).toEqual([]);
+  expect(guide.unused).toEqual([]);
 });

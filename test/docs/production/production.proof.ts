@@ -4,12 +4,11 @@ import { execFile, spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { promisify } from 'node:util';
-import { freePort, freePorts, launchServer, proofSize, ScratchDir } from '@conclave/testkit';
+import { BlockChecklist, blocksOf, freePort, freePorts, launchServer, proofSize, readBlocks, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest';
-import { blocksOf } from '../markdown.ts';
 
-const guide = 'docs/guides/production.md';
-const tasks = 'docs/guides/serve.md';
+const guide = new BlockChecklist(readBlocks('docs/guides/production.md', ['sh']));
+const tasks = new BlockChecklist(readBlocks('docs/guides/serve.md', ['sh']));
 const unit = readFileSync('deploy/conclave-serve.service', 'utf8');
 const home = new ScratchDir('production');
 const three = ['m1', 'm2', 'm3'];
@@ -17,7 +16,6 @@ const five = [...three, 'm4', 'm5'];
 const firstPort = await freePorts(3);
 const patiently = { timeout: 180_000, interval: 500 };
 const isWhole = proofSize(0, 1) === 1;
-const unused = new Set([guide, tasks].flatMap((page) => blocksOf(page, ['sh'])).filter((block) => !/^(docker|kubectl) /m.test(block)));
 
 // All loopback addresses belong to this machine, so serve cannot tell which is its own.
 const standIns = `
@@ -48,16 +46,6 @@ runuser() { "\${@:4}"; }
 useradd() { :; }
 chown() { test -e "\${!#}"; }`;
 
-/** Returns the commands of a block below this heading, or before the first heading. */
-function block(page: string, heading: string, index = 0): string {
-  const sections = readFileSync(page, 'utf8').split(/^## /m);
-  const section = heading === '' ? sections[0] : sections.find((one) => one.startsWith(`${heading}\n`));
-  const commands = [...(section ?? '').matchAll(/^ *```sh\n(.*?)^ *```/gms)][index]?.[1];
-  if (commands === undefined) throw new Error(`${page} has no block ${index} below "${heading}"`);
-  unused.delete(commands);
-  return commands;
-}
-
 /** Moves paths into the machine's folder, and names to free ports on loopback. The machines share one installation. */
 function localized(machine: string, text: string): string {
   return text
@@ -71,7 +59,7 @@ async function shell(machine: string, commands: string): Promise<string> {
   const PATH = [dirname(process.execPath), process.env['PATH']].join(':');
   const env = { ...process.env, PATH, npm_config_prefer_offline: 'true', npm_config_audit: 'false' };
   // CONCLAVE_URL stands in for the default, which is port 2379 of the same machine.
-  const variables = `SELF=${machine}.internal\nexport CONCLAVE_URL=$SELF\n${block(guide, 'Install').split('\n')[1]}`;
+  const variables = `SELF=${machine}.internal\nexport CONCLAVE_URL=$SELF\n${guide.below('Install').split('\n')[1]}`;
   const script = localized(machine, `${standIns}\n${variables}\n${commands}`);
   const options = { cwd: `${home.path}/${machine}`, env, timeout: 300_000 };
   const { stdout } = await promisify(execFile)('bash', ['-ec', script], options).catch(({ stdout, stderr }) => {
@@ -80,7 +68,7 @@ async function shell(machine: string, commands: string): Promise<string> {
   return stdout.trim();
 }
 
-const asRoot = (machine: string, commands: string) => shell(machine, `${block(tasks, '').split('\n')[0]}\n${commands}`);
+const asRoot = (machine: string, commands: string) => shell(machine, `${tasks.below('').split('\n')[0]}\n${commands}`);
 const onEach = (machines: readonly string[], commands: string) => Promise.all(machines.map((machine) => asRoot(machine, commands)));
 const isRunning = (machine: string) => existsSync(localized(machine, '/etc/systemd/pid'));
 const stopAll = () => onEach(five.filter(isRunning), 'systemctl stop');
@@ -95,7 +83,7 @@ const fetchSecret = 'cp ../m1/etc/*/cluster.secret';
 
 /** Runs the guide's service, on a machine without the secret. */
 async function expectLock(url: string): Promise<void> {
-  const line = block(guide, 'Connect a service', 1).replace('etcd://cart:…', url);
+  const line = guide.below('Connect a service', 1).replace('etcd://cart:…', url);
   // The service has the default of 5 s to connect, which a busy machine can exceed.
   await vi.waitFor(async () => expect(await shell('service', line)).toBe('cart holds the lock'), patiently);
 }
@@ -106,9 +94,9 @@ beforeAll(async () => {
   }
   mkdirSync(`${home.path}/service`);
   symlinkSync('../opt/node_modules', `${home.path}/service/node_modules`);
-  writeFileSync(`${home.path}/service/cart.mjs`, blocksOf(guide).join(''));
+  writeFileSync(`${home.path}/service/cart.mjs`, blocksOf('docs/guides/production.md').join(''));
   await promisify(execFile)('npm', ['pack', '--silent', '--pack-destination', `${home.path}/m1`]);
-  await shell('m1', block(guide, 'Install'));
+  await shell('m1', guide.below('Install'));
 }, 600_000);
 
 beforeEach(({ onTestFailed }) =>
@@ -124,12 +112,12 @@ afterAll(async () => {
 }, 120_000);
 
 test('leads from three empty machines to a service that holds a lock, in five commands', async () => {
-  const steps = [block(guide, 'Start'), block(guide, 'Start', 1), block(guide, 'Connect a service'), block(guide, 'Connect a service', 1)];
+  const steps = [guide.below('Start'), guide.below('Start', 1), guide.below('Connect a service'), guide.below('Connect a service', 1)];
   expect(steps.join('').replaceAll('\\\n', '').trim().split('\n').length).toBeLessThanOrEqual(5);
-  await shell('m1', block(guide, 'Size') + block(guide, 'Start'));
-  for (const machine of three) await shell(machine, block(guide, 'Start', 1));
+  await shell('m1', guide.below('Size') + guide.below('Start'));
+  for (const machine of three) await shell(machine, guide.below('Start', 1));
   await untilReady(three);
-  await expectLock(await shell('m2', block(guide, 'Connect a service')));
+  await expectLock(await shell('m2', guide.below('Connect a service')));
   await stopAll();
 });
 
@@ -145,23 +133,23 @@ test.runIf(spawnSync('systemd-analyze', ['--version']).status === 0)('has a unit
 let url = '';
 
 test('runs from the unit', async () => {
-  await onEach(three, block(guide, 'systemd'));
+  await onEach(three, guide.below('systemd'));
   await untilReady(three);
-  await vi.waitFor(() => shell('m1', block(tasks, '')), patiently);
+  await vi.waitFor(() => shell('m1', tasks.below('')), patiently);
   url = await asRoot('m1', 'conclave access add cart');
   await withUrl(url, 'put cart/items 3');
 });
 
 test('replaces the secret without a restart', async () => {
   const oldUrl = url;
-  await asRoot('m1', block(tasks, 'Replace the secret'));
+  await asRoot('m1', tasks.below('Replace the secret'));
   await onEach(['m2', 'm3'], `${fetchSecret} /etc/conclave`);
-  const [rotate = '', finish = ''] = block(tasks, 'Replace the secret', 1).split('\n');
+  const [rotate = '', finish = ''] = tasks.below('Replace the secret', 1).split('\n');
   url = await asRoot('m1', rotate);
   await expectLock(oldUrl);
   await asRoot('m1', finish);
   expect(await asRoot('m1', 'conclave access list')).toMatch(/^cart .* cart\.2$/m);
-  await onEach(three, block(tasks, 'Replace the secret', 2));
+  await onEach(three, tasks.below('Replace the secret', 2));
   await expectLock(url);
   await vi.waitFor(async () => expect((await asRoot('m1', 'conclave users')).match(/^root-/gm)).toHaveLength(1), patiently);
 });
@@ -175,17 +163,17 @@ test.runIf(isWhole)('heals a machine that has lost its disk', async () => {
 test.runIf(isWhole)('grows to five, removes a machine, and lifts the removal', async () => {
   // The status is a warning while a listed machine has stopped.
   const voters = async () => (await asRoot('m1', 'conclave status || true')).match(/ (leader|follower) /g)?.length;
-  const longerList = block(tasks, 'Grow');
+  const longerList = tasks.below('Grow');
   await onEach(three, longerList);
-  const setUp = block(guide, 'systemd').replace(/^echo .*\n/m, longerList);
+  const setUp = guide.below('systemd').replace(/^echo .*\n/m, longerList);
   await onEach(['m4', 'm5'], `${fetchSecret} .\n${setUp}`);
   await untilReady(five);
   await vi.waitFor(async () => expect(await voters()).toBe(5), patiently);
 
-  await asRoot('m1', block(tasks, 'Remove a machine'));
+  await asRoot('m1', tasks.below('Remove a machine'));
   await untilSays('m5', 'a command has removed this machine');
   expect(await voters()).toBe(4);
-  await asRoot('m1', block(tasks, 'Remove a machine', 1));
+  await asRoot('m1', tasks.below('Remove a machine', 1));
   await untilReady(five);
   await vi.waitFor(async () => expect(await voters()).toBe(5), patiently);
 
@@ -193,28 +181,28 @@ test.runIf(isWhole)('grows to five, removes a machine, and lifts the removal', a
     await vi.waitFor(() => asRoot('m1', `conclave members remove ${machine}.internal`), patiently);
     await asRoot(machine, 'systemctl stop');
   }
-  await onEach(three, /^echo .*/m.exec(block(guide, 'systemd'))?.[0] ?? 'false');
+  await onEach(three, /^echo .*/m.exec(guide.below('systemd'))?.[0] ?? 'false');
   await vi.waitFor(() => asRoot('m1', 'conclave doctor'), patiently);
 });
 
 // Installs the same release again.
 test.runIf(isWhole)('upgrades one machine at a time', async () => {
-  for (const machine of three) await asRoot(machine, block(tasks, 'Upgrade').replace('./conclave-', '../m1/conclave-'));
+  for (const machine of three) await asRoot(machine, tasks.below('Upgrade').replace('./conclave-', '../m1/conclave-'));
   await expectLock(url);
 });
 
 async function restore(command: string): Promise<void> {
-  await onEach(three, block(tasks, 'Restore'));
+  await onEach(three, tasks.below('Restore'));
   await asRoot('m1', command);
-  await onEach(['m2', 'm3'], block(tasks, 'Restore', 2));
-  await onEach(three, block(tasks, 'Restore', 3));
+  await onEach(['m2', 'm3'], tasks.below('Restore', 2));
+  await onEach(three, tasks.below('Restore', 3));
   await untilReady(three);
 }
 
 test.runIf(isWhole)('restores from a survivor, after the loss of a majority', async () => {
   await onEach(['m2', 'm3'], 'systemctl stop; rm -r /var/lib/conclave; systemctl start conclave-serve');
   await untilSays('m2', 'the cluster has lost its majority');
-  await restore(block(tasks, 'Restore', 1).replace(' /var/backups/conclave', ''));
+  await restore(tasks.below('Restore', 1).replace(' /var/backups/conclave', ''));
   expect(await withUrl(url, 'get cart/items')).toBe('3');
 });
 
@@ -224,7 +212,7 @@ test.runIf(isWhole)('restores the latest backup, and keeps the URL of the servic
   await asRoot('m1', 'systemctl stop; rm -f /var/backups/conclave/*; systemctl start conclave-serve');
   await vi.waitFor(() => shell('m1', 'ls /var/backups/conclave/*.db'), patiently);
   await withUrl(url, 'put cart/items 5');
-  await restore(block(tasks, 'Restore', 1));
+  await restore(tasks.below('Restore', 1));
   expect(await withUrl(url, 'get cart/items')).toBe('4');
   const { revision } = JSON.parse(await asRoot('m1', 'conclave status --json')) as { revision: string };
   expect(Number(revision)).toBeGreaterThan(1_000_000_000);
@@ -235,7 +223,7 @@ test.runIf(isWhole)('stops when only backups are left, and begins again on purpo
   await onEach(three, 'rm -r /var/lib/conclave; systemctl start conclave-serve');
   await untilSays('m2', 'show that a cluster existed');
   await stopAll();
-  await onEach(three, `${block(tasks, 'Begin again')}systemctl start conclave-serve`);
+  await onEach(three, `${tasks.below('Begin again')}systemctl start conclave-serve`);
   await untilReady(three);
   expect(await asRoot('m1', 'conclave access list')).toContain('Nobody has been given access');
 });
@@ -244,10 +232,7 @@ test.runIf(isWhole)('stops when only backups are left, and begins again on purpo
 async function move(oldUrl: string, memberFlags = ''): Promise<void> {
   await stopAll();
   await onEach(three, 'rm -rf /var/lib/conclave /var/backups/conclave/* /var/backups/moved.db');
-  await asRoot(
-    'm1',
-    `OLD_URL='${oldUrl}'\n${block(tasks, 'Move from `conclave-server`')}${block(tasks, 'Move from `conclave-server`', 1)}`,
-  );
+  await asRoot('m1', `OLD_URL='${oldUrl}'\n${tasks.below('Move from `conclave-server`')}${tasks.below('Move from `conclave-server`', 1)}`);
   await onEach(three, `MEMBER_FLAGS='${memberFlags}'\nsystemctl enable --now conclave-serve`);
   await untilReady(three);
 }
@@ -285,10 +270,10 @@ test.runIf(isWhole)('moves from a conclave-server with TLS and users, and keeps 
     await shell('m4', 'kill "$(cat /etc/systemd/old)"');
   }
   expect(await withUrl(oldUrl('cart', 'm2.internal'), 'get cart/items')).toBe('8');
-  const newUrl = await asRoot('m1', block(tasks, 'Use your own authority'));
+  const newUrl = await asRoot('m1', tasks.below('Use your own authority'));
   expect(await withUrl(newUrl, 'lock search/index -- echo held')).toBe('held');
 });
 
 test.runIf(isWhole)('has run every block of the guides', () => {
-  expect([...unused]).toEqual([]);
+  expect([...guide.unused, ...tasks.unused].filter((block) => !/^(docker|kubectl) /m.test(block))).toEqual([]);
 });

@@ -1,12 +1,12 @@
 // Runs the SDK's watches, leases and locks through real proxies, with the configurations of docs/guides/proxies.md.
 import { once } from 'node:events';
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { existsSync, writeFileSync } from 'node:fs';
 import { connect as connectSocket } from 'node:net';
 import { dirname, join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
 import { lock } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
-import { etcdBinary, eventually, freePort, launch, launchServer, type RunningProcess, within } from '@conclave/testkit';
+import { blocksOf, etcdBinary, eventually, freePort, launch, launchServer, type RunningProcess, within } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
 import { CertificateFiles } from '../tls/certificate-files.ts';
 
@@ -17,8 +17,6 @@ const memberPair = files.pair('m1', files.authority.issue('m1', ['127.0.0.1']));
 const issued = files.authority.issue('', ['127.0.0.1']);
 files.pair('proxy', issued);
 files.write('proxy-and-key.pem', issued.cert + issued.key);
-
-const guide = readFileSync('docs/guides/proxies.md', 'utf8');
 
 interface Proxy {
   /** Language of its code block in the guide. */
@@ -68,7 +66,7 @@ const proxies: Readonly<Record<string, Proxy>> = {
 
 function launchProxy(name: string, member: RunningProcess, isSecure: boolean): Promise<RunningProcess> {
   const { language, withoutTls, command } = proxies[name]!;
-  const printed = guide.split(`\`\`\`${language}\n`)[1]?.split('```')[0] ?? '';
+  const [printed = ''] = blocksOf('docs/guides/proxies.md', [language]);
   const chosen = isSecure ? printed : withoutTls(printed);
   // Without these addresses a proxy would use its defaults, where something else may listen.
   if (!chosen.includes('10.0.0.9:2379') || !chosen.includes('10.0.0.1:2379'))

@@ -7,10 +7,9 @@ import { parseEnv, promisify } from 'node:util';
 import { lock, register } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { etcdBinary, ScratchDir } from '@conclave/testkit';
+import { blocksOf, etcdBinary, ScratchDir } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { blocksOf } from '../../docs/markdown.ts';
 import { CertificateFiles } from '../../network/tls/certificate-files.ts';
 import { inProcess } from './conclave.ts';
 

@@ -2,7 +2,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect } from '@conclave/sdk';
-import { etcdBinary, eventually, freePort, launchEtcd, launchServer, ScratchDir, serverScript } from '@conclave/testkit';
+import { BlockChecklist, etcdBinary, eventually, freePort, launchEtcd, launchServer, ScratchDir, serverScript } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { shellBlocks } from '../../docs/shell-blocks.ts';
 import { shell } from './conclave.ts';
@@ -24,8 +24,7 @@ conclave-server() {
 async function guide(name: string, env: Record<string, string> = {}) {
   const dir = new ScratchDir(name);
   const ports: Record<string, number> = { 2379: await freePort(), 2380: await freePort() };
-  const blocks = shellBlocks.filter(({ topic }) => topic === name).map(({ code }) => code);
-  const unused = new Set(blocks);
+  const blocks = new BlockChecklist(shellBlocks.filter(({ topic }) => topic === name));
   const read = (file: string): string => (existsSync(join(dir.path, file)) ? readFileSync(join(dir.path, file), 'utf8') : '');
   const localized = (text: string): string =>
     text
@@ -40,18 +39,13 @@ async function guide(name: string, env: Record<string, string> = {}) {
   onTestFinished(async ({ task }) => {
     await stopServers();
     dir[Symbol.dispose]();
-    if (task.result?.state !== 'fail') expect([...unused]).toEqual([]);
+    if (task.result?.state !== 'fail') expect(blocks.unused).toEqual([]);
   });
   return {
     localized,
     read,
     stopServers,
-    block(text: string): string {
-      const found = blocks.find((one) => one.includes(text));
-      if (found === undefined) throw new Error(`${name}.md has no block with "${text}"`);
-      unused.delete(found);
-      return found;
-    },
+    block: (text: string) => blocks.containing(text),
     async run(lines: string): Promise<string> {
       const { code, stdout, stderr } = await shell(`${person}\n${localized(lines)}`, {
         cwd: dir.path,

@@ -2,10 +2,9 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { eventually, launchServer, proofSize, ScratchDir, testTargets } from '@conclave/testkit';
+import { blocksOf, eventually, launchServer, proofSize, ScratchDir, testTargets } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test } from 'vitest';
-import { blocksOf } from '../../docs/markdown.ts';
 import { hasOnlyCommands, remainingBlocks, shellBlocks } from '../../docs/shell-blocks.ts';
 import { hasTerminal, shell, shellInTerminal } from './conclave.ts';
 import { openKit, openShop, storeOf } from './small-shop.ts';

@@ -6,10 +6,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { startServer } from '@conclave/server';
-import { eventually, freePort } from '@conclave/testkit';
+import { blocksOf, eventually, freePort } from '@conclave/testkit';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
-import { blocksOf } from '../../docs/markdown.ts';
 
 const guide = 'docs/guides/fencing.md';
 const [sql = ''] = blocksOf(guide, ['sql']);

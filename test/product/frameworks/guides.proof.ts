@@ -2,9 +2,8 @@
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { startServer } from '@conclave/server';
-import { eventually, freePort } from '@conclave/testkit';
+import { blocksOf, eventually, freePort } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
-import { blocksOf } from '../../docs/markdown.ts';
 import { Program, run } from '../../release/package/program.ts';
 
 /** Compiles files inside the repository, where they find the packages. Returns their folder. */

@@ -7,7 +7,7 @@ import { lock, register, schedule } from '@conclave/recipes';
 import { queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
-import { eventually, ScratchDir, ServeCluster, testTargets } from '@conclave/testkit';
+import { blocksOf, eventually, ScratchDir, ServeCluster, testTargets } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { parse } from 'yaml';
 
@@ -137,7 +137,7 @@ test('the alert rules are valid, and each fires for its fault only', () => {
 });
 
 test('the scrape configuration of the guide is valid', () => {
-  const [, yaml = ''] = /```yaml\n(.*?)```/s.exec(readFileSync('docs/guides/observability.md', 'utf8')) ?? [];
+  const [yaml = ''] = blocksOf('docs/guides/observability.md', ['yaml']);
   expect(yaml).toContain('job_name: conclave-dashboard');
   using dir = new ScratchDir('scrape');
   writeFileSync(join(dir.path, 'prometheus.yaml'), yaml);

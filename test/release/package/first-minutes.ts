@@ -1,9 +1,9 @@
-import { readFileSync } from 'node:fs';
-import { eventually } from '@conclave/testkit';
+import { blocksOf, eventually } from '@conclave/testkit';
 import { Program, run } from './program.ts';
 
 /** Commands of the README that lead from an empty folder to a lock in the dashboard, without their comments. */
-export const firstCommands: readonly string[] = (/^```sh\n([\s\S]*?)\n```/m.exec(readFileSync('README.md', 'utf8'))?.[1] ?? '')
+export const firstCommands: readonly string[] = (blocksOf('README.md', ['sh'])[0] ?? '')
+  .trimEnd()
   .split('\n')
   .map((line) => line.replace(/ +#.*/, ''));
 

@@ -1,11 +1,11 @@
-import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { freePort } from '@conclave/testkit';
+import { freePort, readBlocks } from '@conclave/testkit';
 import { Program } from './program.ts';
 
 /** Program of the guide that starts its own server. */
 export const firstProgram: string =
-  /^## A first program[\s\S]*?^```js\n([\s\S]*?)^```/m.exec(readFileSync('docs/guides/embedding.md', 'utf8'))?.[1] ?? '';
+  readBlocks('docs/guides/embedding.md').find(({ section }) => section.startsWith('A first program'))?.code ?? '';
 
 export interface FirstRun {
   readonly dir: string;

@@ -1,14 +1,14 @@
-import { readFileSync } from 'node:fs';
 import { compileFunction } from 'node:vm';
 import { isRetryable, type PutOptions, type RequestOptions } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
+import { BlockChecklist, readBlocks } from '@conclave/testkit';
 import * as cockatiel from 'cockatiel';
 import { expect, onTestFinished, test, vi } from 'vitest';
 
 /** Runs the code block of the manual that defines the policy. */
 function documentedPolicy(): cockatiel.IPolicy {
-  const page = readFileSync(new URL('../../../../docs/reference/errors.md', import.meta.url), 'utf8');
-  const [, code] = /from 'cockatiel';([^`]*)```/.exec(page) ?? [];
+  const block = new BlockChecklist(readBlocks('docs/reference/errors.md')).containing("from 'cockatiel';");
+  const [, code] = block.split("from 'cockatiel';");
   const imports = { ...cockatiel, isRetryable };
   return compileFunction(`${code}\nreturn policy;`, [], { contextExtensions: [imports] })() as cockatiel.IPolicy;
 }

@@ -1,6 +1,6 @@
-import { readFileSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ScratchDir } from '@conclave/testkit';
+import { blocksOf, ScratchDir } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
 import { type Command, parseConfig } from './config.ts';
 
@@ -107,7 +107,7 @@ test('ignores flags and variables beside a configuration file, and names them', 
 });
 
 test('reads the configuration file of the reference', () => {
-  const [, content = ''] = /```yaml\n(.*?)```/s.exec(readFileSync('docs/reference/server.md', 'utf8')) ?? [];
+  const [content = ''] = blocksOf('docs/reference/server.md', ['yaml']);
   expect(read(content)).toMatchObject({ options: { name: 'm1', watchProgressNotifyMs: 5000 }, warnings: [] });
 });
 

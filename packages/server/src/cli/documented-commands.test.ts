@@ -1,5 +1,6 @@
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
+import { blocksOf } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { isBackupCommand, parseBackupCommand } from './backup-commands.ts';
 import { parseConfig } from './config.ts';
@@ -11,7 +12,7 @@ for (const folder of ['guides', 'reference']) pages.push(...readdirSync(join('do
 const commands = pages.flatMap((page) => {
   // test/docs/production runs this page in a shell.
   if (page.endsWith('manual-setup.md')) return [];
-  const blocks = [...readFileSync(page, 'utf8').matchAll(/^```(?:sh)?\n([\s\S]*?)^```/gm)].map((match) => match[1] ?? '');
+  const blocks = blocksOf(page, ['', 'sh']);
   const lines = blocks.join('\n').replaceAll('\\\n', ' ').split('\n');
   return lines.flatMap((line) => /^(?:npx )?conclave-server ([^#]*)/.exec(line)?.[1]?.trim() ?? []);
 });
