@@ -2,9 +2,9 @@
 //
 //   npm run compare -- [--items 1,2,7] [--server etcd|conclave] [--version 3.5]
 //
-// With etcd as the server, replaces the rows of these tests in docs/reference/comparison.md. Exits with 1 if our SDK misses a
+// With etcd as the server, replaces the rows of these tests in docs/reference/from-etcd3.md. Exits with 1 if our SDK misses a
 // target.
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { type Client, connect } from '@conclave/sdk';
 import { type EtcdLine, etcdBinary, launchEtcd, launchServer } from '@conclave/testkit';
@@ -75,7 +75,7 @@ for (const item of asked) {
 if (unhandled.length > 0) console.log(`\n${unhandled.length} unhandled rejections, the first: ${unhandled[0]}`);
 
 const missed = rows.filter(({ ours }) => ours.isMet === false);
-const file = 'docs/reference/comparison.md';
+const file = 'docs/reference/from-etcd3.md';
 if (kind === 'etcd') {
   writeFileSync(file, page());
   console.log(`\nwritten to ${file}`);
@@ -93,7 +93,6 @@ function shown({ text, isMet }: Cell): string {
 
 /** Returns the existing rows of items that are not part of this run. */
 function keptRows(): readonly string[] {
-  if (!existsSync(file)) return [];
   return readFileSync(file, 'utf8')
     .split('\n')
     .filter((text) => /^\| \d/.test(text) && !asked.includes(Number(text.split('|')[1])));
@@ -101,9 +100,10 @@ function keptRows(): readonly string[] {
 
 function page(): string {
   const lines = [...keptRows(), ...rows.map(line)].sort((a, b) => Number(a.split('|')[1]) - Number(b.split('|')[1]));
-  return `# The SDK compared with npm \`etcd3\`
+  const [guide] = readFileSync(file, 'utf8').split(/^## Measurements$/m);
+  return `${guide}## Measurements
 
-\`npm run compare\` writes this page, so do not edit it. It gives both clients the same work.
+\`npm run compare\` writes this section, so do not edit it. It gives both clients the same work.
 Rows with the same item number come from one run. A cut is a broken connection.
 
 Server: ${serverName}. Machine: ${machine},

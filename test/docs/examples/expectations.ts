@@ -69,13 +69,6 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     ],
   },
 
-  'docs/guides/from-etcd3.md': [
-    // npm etcd3 sometimes keeps the process alive with the timer of a revoked lease. Conclave must not need exit().
-    { ...besideEtcd3, languages: ['js'], after: 'client.close(); process.exit();', skips: ['compiler'] },
-    { ...besideEtcd3, languages: ['ts'], after: 'await client.close();' },
-    { ...besideEtcd3, languages: ['ts bridge'], after: 'await client.close(); process.exit();', skips: ['compiler'] },
-  ],
-
   'docs/guides/http-servers.md': {
     servers: both,
     prints: ['up\ncloses the database\nclosed\n'],
@@ -150,6 +143,13 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
     servers: both,
     prints: ['put config/color green', 'delete config/color', 'in stock milk bread', 'price 50 left out', 'caught up true'],
   },
+
+  'docs/reference/from-etcd3.md': [
+    // npm etcd3 sometimes keeps the process alive with the timer of a revoked lease. Conclave must not need exit().
+    { ...besideEtcd3, languages: ['js'], after: 'client.close(); process.exit();', skips: ['compiler'] },
+    { ...besideEtcd3, languages: ['ts'], after: 'await client.close();' },
+    { ...besideEtcd3, languages: ['ts bridge'], after: 'await client.close(); process.exit();', skips: ['compiler'] },
+  ],
 
   'docs/reference/operations.md': {
     servers: both,

@@ -1,7 +1,7 @@
 // Compiles and runs the examples of every page. `npm run examples -- guides/locks` selects one page.
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { blocksOf, testTargets } from '@conclave/testkit';
+import { blocksOf, readBlocks, testTargets } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { pagesIn } from '../markdown.ts';
 import { compilerErrors, writeProject } from './example-project.ts';
@@ -87,10 +87,9 @@ test('pages with `await using` link to the Node versions that support it', () =>
   expect(readFileSync('docs/guides/installing.md', 'utf8')).toContain('\n## `await using`\n');
 });
 
-describe('docs/guides/from-etcd3.md', () => {
+describe('docs/reference/from-etcd3.md', () => {
   test('follows each example for etcd3 with one for Conclave', () => {
-    const text = ['guides', 'reference'].map((folder) => readFileSync(`docs/${folder}/from-etcd3.md`, 'utf8')).join('\n');
-    const languages = [...text.matchAll(/^```(js|ts)$/gm)].map((match) => match[1]);
+    const languages = readBlocks('docs/reference/from-etcd3.md').map(({ language }) => language);
     expect(languages.join(' ')).toMatch(/^js ts( js ts)+$/);
   });
 
@@ -99,7 +98,7 @@ describe('docs/guides/from-etcd3.md', () => {
     { language: 'ts', least: 20 },
     { language: 'ts bridge', least: 4 },
   ])('promises at least $least lines in $language', ({ language, least }) => {
-    const program = programsOf('docs/guides/from-etcd3.md', { languages: [language] }).join('\n');
+    const program = programsOf('docs/reference/from-etcd3.md', { languages: [language] }).join('\n');
     expect(commentsOf(program).length).toBeGreaterThanOrEqual(least);
   });
 });
