@@ -6,12 +6,19 @@ import { type CodeBlock, readBlocks } from '@conclave/testkit';
 /** Tests that run all blocks of a guide and of its reference page, and fail if they leave one out. */
 export const ownTests: Readonly<Record<string, readonly string[]>> = {
   'test/product/cli/access.slow.test.ts': ['access'],
-  'test/product/cli/cluster-guides.proof.ts': ['backups', 'clusters', 'tls', 'upkeep', 'users'],
+  'test/product/cli/cluster-guides.proof.ts': ['backups', 'tls', 'upkeep', 'users'],
   'test/product/cli/stages.slow.test.ts': ['trials'],
   'test/docs/tutorial.proof.ts': ['tutorial'],
   'test/product/frameworks/guides.proof.ts': ['nestjs'],
   'test/docs/production/manual-setup.proof.ts': ['manual-setup'],
   'test/docs/production/production.proof.ts': ['production', 'serve'],
+};
+
+/** Sections of the manual setup that need no systemd. cluster-guides.proof.ts runs each with the guide of this name. */
+export const sectionsWithoutSystemd: Readonly<Record<string, string>> = {
+  'A cluster from flags': 'clusters',
+  'Make certificates': 'tls',
+  'Restore from a surviving member': 'backups',
 };
 
 /** Single blocks by their beginning, with the test that runs them or the reason why none does. */

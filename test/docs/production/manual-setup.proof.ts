@@ -8,8 +8,10 @@ import { promisify } from 'node:util';
 import { connect } from '@conclave/sdk';
 import { BlockChecklist, freePort, proofSize, readBlocks, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
+import { sectionsWithoutSystemd } from '../shell-blocks.ts';
 
-const guide = new BlockChecklist(readBlocks('docs/reference/manual-setup.md', ['sh']));
+const blocks = readBlocks('docs/reference/manual-setup.md', ['sh']);
+const guide = new BlockChecklist(blocks);
 const unit = readFileSync('deploy/conclave.service', 'utf8');
 const home = new ScratchDir('operations');
 const members = ['m1', 'm2', 'm3'];
@@ -38,9 +40,6 @@ systemctl() {
     echo $! > /etc/systemd/pid
   fi
 }`;
-
-/** Returns the block of another guide that contains this text. */
-const linkedBlock = (page: string, text: string) => new BlockChecklist(readBlocks(`docs/guides/${page}.md`, ['sh'])).containing(text);
 
 /** Moves paths into the machine's folder, and addresses to free ports on loopback. */
 function localized(machine: string, text: string): string {
@@ -94,7 +93,7 @@ test('installs and starts three members with TLS', async () => {
   // The other machines share this installation, which saves most of the time.
   for (const name of ['m2', 'm3']) symlinkSync('../m1/opt', join(home.path, name, 'opt'));
   symlinkSync('m1/opt/conclave', join(home.path, 'operator'));
-  await shell('operator', linkedBlock('tls', 'certs authority'));
+  await shell('operator', guide.below('Make certificates'));
   await onEachMember(guide.below('Configure', 1));
   await check();
   await asOperator('conclave put cart/items 3');
@@ -142,11 +141,7 @@ test.runIf(isWhole)('restores keys and users from a backup, with a new cluster i
   await asOperator(`${guide.below('Back up')}\nconclave put cart/items 4`);
   const before = await header();
   await onEachMember(guide.below('Restore'));
-  const restore = linkedBlock('backups', 'restore backup.db')
-    .replaceAll('http://', 'https://')
-    .replace('--name m1', '--name "$NAME"')
-    .replace('-urls https://10.0.0.1', '-urls https://$IP');
-  await onEachMember(`${guide.below('Restore', 1)}${restore}${guide.below('Restore', 2)}`);
+  await onEachMember([1, 2, 3].map((index) => guide.below('Restore', index)).join(''));
   await expectOnEachMember('cart/items', '3');
   await expect(asCart('get other')).rejects.toThrow('permission denied');
   const after = await header();
@@ -173,5 +168,6 @@ test('serves clients after the steps of the container file', async () => {
 });
 
 test.runIf(isWhole)('has run every block of the guide', () => {
-  expect(guide.unused).toEqual([]);
+  const runElsewhere = blocks.filter(({ section }) => section in sectionsWithoutSystemd).map(({ code }) => code);
+  expect(guide.unused.filter((code) => !runElsewhere.includes(code))).toEqual([]);
 });

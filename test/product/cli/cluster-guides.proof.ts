@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { connect } from '@conclave/sdk';
 import { BlockChecklist, etcdBinary, eventually, freePort, launchEtcd, launchServer, ScratchDir, serverScript } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
-import { shellBlocks } from '../../docs/shell-blocks.ts';
+import { sectionsWithoutSystemd, shellBlocks } from '../../docs/shell-blocks.ts';
 import { shell } from './conclave.ts';
 import { isAlive } from './processes.ts';
 
@@ -24,7 +24,7 @@ conclave-server() {
 async function guide(name: string, env: Record<string, string> = {}) {
   const dir = new ScratchDir(name);
   const ports: Record<string, number> = { 2379: await freePort(), 2380: await freePort() };
-  const blocks = new BlockChecklist(shellBlocks.filter(({ topic }) => topic === name));
+  const blocks = new BlockChecklist(shellBlocks.filter(({ topic, section }) => topic === name || sectionsWithoutSystemd[section] === name));
   const read = (file: string): string => (existsSync(join(dir.path, file)) ? readFileSync(join(dir.path, file), 'utf8') : '');
   const localized = (text: string): string =>
     text
@@ -90,7 +90,7 @@ test('the users guide turns authentication on, and changes users and roles', asy
   expect(await at(`${block('--without-password')}conclave users --user root`)).toMatch(/ROLES\nbilling +-\nroot +root\n$/);
 });
 
-test('the clusters guide starts three members, and replaces one', async () => {
+test('the manual setup starts three members from flags, and replaces one', async () => {
   const { block, run, localized, untilServing } = await guide('clusters');
   const start = block('--name m1');
   for (const n of [1, 2, 3]) await run(start.replace(/^.*--(?:name|listen).*$/gm, (line) => line.replaceAll(/(m|\.)1\b(?!\.)/g, `$1${n}`)));
@@ -110,7 +110,8 @@ test('the backups guide saves, verifies and restores', async () => {
   await run('conclave put greeting hello --url 10.0.0.1:2379');
   expect(await run(`${block('conclave backup')}${block('verify')}`)).toMatch(/verified up to revision 2\.\n\w+, 2, /);
   await stopServers();
-  await run(`mkdir /var/lib/conclave\n${block('restore backup.db')}`);
+  const setup = new BlockChecklist(shellBlocks.filter(({ topic }) => topic === 'manual-setup'));
+  await run(`mkdir /var/lib/conclave\n${setup.below('Configure')}${setup.containing('restore backup.db')}`);
   await run(`rm -r /var/lib/conclave/data\nmv /var/lib/old /var/lib/conclave/old\n${block('restore /var/lib/conclave/old')}`);
   await run(`conclave-server --name m1 --data-dir /var/lib/conclave/data ${ownPorts}`);
   await using client = await connect(localized('10.0.0.1:2379'), { deadlineMs: 60_000 });

@@ -10,9 +10,8 @@ for (const folder of ['guides', 'reference']) pages.push(...readdirSync(join('do
 
 /** Commands that start a server, from the code blocks of the documentation, with continued lines joined. */
 const commands = pages.flatMap((page) => {
-  // test/docs/production runs this page in a shell.
-  if (page.endsWith('manual-setup.md')) return [];
-  const blocks = blocksOf(page, ['', 'sh']);
+  // test/docs/production runs the blocks with a member's variables in a shell.
+  const blocks = blocksOf(page, ['', 'sh']).filter((code) => !code.includes('$NAME'));
   const lines = blocks.join('\n').replaceAll('\\\n', ' ').split('\n');
   return lines.flatMap((line) => /^(?:npx )?conclave-server ([^#]*)/.exec(line)?.[1]?.trim() ?? []);
 });
