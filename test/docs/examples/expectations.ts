@@ -135,13 +135,13 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/views.md': {
     after: 'await client.close();',
     servers: both,
-    prints: ['10.0.0.8:8080@eu-2 1 2', 'already there services/cart/1', 'started 1', 'bills/orders/1 two apples'],
+    prints: ['10.0.0.8:8080@eu-2 1 2', 'already there cart/servers/1', 'started 1', 'cart/bills/1 two apples'],
   },
 
   'docs/guides/watches.md': {
     after: 'await client.close();',
     servers: both,
-    prints: ['put config/color green', 'delete config/color', 'in stock milk bread', 'price 50 left out', 'caught up true'],
+    prints: ['put cart/config/color green', 'delete cart/config/color', 'in stock milk bread', 'price 50 left out', 'caught up true'],
   },
 
   'docs/reference/from-etcd3.md': [
@@ -153,7 +153,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
 
   'docs/reference/operations.md': {
     servers: both,
-    prints: ['accounts/42 cart\nkilled by ada\nada kill shop new-checkout payments fail\n', 'enabled\n'],
+    prints: ['cart/accounts/42 cart\nkilled by ada\nada kill shop new-checkout payments fail\n', 'enabled\n'],
   },
 
   'docs/reference/upkeep.md': {

@@ -22,7 +22,7 @@ onEveryTarget('the commands of the manual', (target) => {
   const pages = [...scripts].filter((_, at) => proofSize(0, 1) > 0 || servers[at % servers.length] === target.name);
   test.runIf(hasTerminal).each(pages)('runs every line of %s', async (topic, script) => {
     using dir = new ScratchDir('guide');
-    await (kit.includes(topic) ? openKit(target, 'cart/') : openShop(target, topic.startsWith('packages/') ? '' : 'cart/'));
+    await (kit.includes(topic) ? openKit(target, 'cart/') : openShop(target, 'cart/'));
     const session = shellInTerminal(script, { ...storeOf(target), cwd: dir.path });
     let answered = 0;
     let isOver = false;

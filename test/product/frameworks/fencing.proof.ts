@@ -70,7 +70,7 @@ test('the example of the guide writes, and is refused after a higher token', asy
       .replace('127.0.0.1:2379', server.endpoints[0] ?? ''),
   );
   expect(await outputOf(file)).toBe('written\n');
-  await db.query("SELECT fence('invoices', 1000)");
+  await db.query("SELECT fence('cart/invoices', 1000)");
   await expect(outputOf(file)).rejects.toThrow("code: 'ZF001'");
   expect((await db.query('SELECT total FROM invoices')).rows).toEqual([{ total: 42 }]);
 });

@@ -49,7 +49,7 @@ test('the guide for NestJS runs as printed', async () => {
   const conclave = (...words: string[]): Promise<string> => run(process.execPath, ['packages/cli/bin/conclave.js', ...words, '--url', url]);
   for (const line of blocksOf(guide, ['sh']).join('').trim().split('\n')) await conclave(...line.split(' ').slice(2));
   await eventually('it follows the changes', async () => (await ask('/cart')) === '{"limit":20,"isNew":true}');
-  await conclave('jobs', 'run', 'report', '--yes');
+  await conclave('jobs', 'run', 'cart/report', '--yes');
   await service.says(/report for 20/);
   await service.end();
   expect(await service.exited).toBe(0);
