@@ -48,7 +48,7 @@ export const clientMutants: readonly Mutant[] = [
   {
     name: 'lease-reused-after-a-lost-request',
     origin: 'planted: a late request creates the key of an earlier lock again, under a lease that a later lock renews',
-    edits: [{ file: 'packages/recipes/src/waitlist/place.ts', find: 'kind.isBrief && !mayArriveLate &&', replace: 'kind.isBrief &&' }],
+    edits: [{ file: 'packages/recipes/src/waitlist/release.ts', find: 'kind.isBrief && !mayArriveLate &&', replace: 'kind.isBrief &&' }],
     finders: [
       { file: 'packages/recipes/src/lock/idle-leases.slow.test.ts', test: 'a lease is revoked if the response to the request was lost' },
     ],
@@ -82,9 +82,9 @@ export const clientMutants: readonly Mutant[] = [
     origin: 'planted: all releases of one request get the result of the first',
     edits: [
       {
-        file: 'packages/recipes/src/waitlist/place.ts',
-        find: 'result?.responses[at]?.succeeded',
-        replace: 'result?.responses[0]?.succeeded',
+        file: 'packages/recipes/src/waitlist/deleter.ts',
+        find: 'result?.responses[at]',
+        replace: 'result?.responses[0]',
       },
     ],
     finders: [{ file: 'packages/recipes/src/lock/idle-leases.slow.test.ts', test: 'releases of one turn share requests' }],

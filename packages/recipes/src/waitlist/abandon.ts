@@ -1,15 +1,16 @@
 import { type KeyValue, waitUntil } from '@conclave/sdk';
 import type { Entry } from './entry.ts';
-import { isTransient, leave, type Place } from './place.ts';
+import { LeaseState } from './lease-state.ts';
+import { isTransient, type Place } from './place.ts';
+import { release } from './release.ts';
 import { retryInScope } from './retry-in-scope.ts';
 import { Scope } from './scope.ts';
-import { isClaimed } from './shared-lease.ts';
 
 /**
  * Maximum time for which a contender that gives up waits until its key is removed. Otherwise the key is removed later, at the
  * latest when its lease expires.
  */
-const leaveMsMax = 1_000;
+const releaseMsMax = 1_000;
 
 /**
  * Removes a place that did not get its turn. Waits for a moment, so that a rejected caller finds no key left behind.
@@ -21,32 +22,32 @@ const leaveMsMax = 1_000;
  */
 export async function abandon(place: Place, sent: Promise<Entry | undefined> | undefined): Promise<void> {
   const { client } = place;
-  const left = leaveWith(place, sent).catch((error: unknown) => {
+  const released = releaseIfWritten(place, sent).catch((error: unknown) => {
     client.runtime.log.warn({ err: error, key: place.key }, 'a place in a queue could not be released; it is freed when its lease expires');
   });
   await waitUntil<void>(
     client,
-    { deadlineMs: leaveMsMax },
-    (resolve) => void left.then(resolve),
+    { deadlineMs: releaseMsMax },
+    (resolve) => void released.then(resolve),
     () => undefined,
   );
 }
 
-async function leaveWith(place: Place, sent: Promise<Entry | undefined> | undefined): Promise<void> {
-  if (place.ownsLease || place.token !== 0n) return void (await leave(place));
+async function releaseIfWritten(place: Place, sent: Promise<Entry | undefined> | undefined): Promise<void> {
+  if (place.ownsLease || place.token !== 0n) return void (await release(place));
   const [answer] = await Promise.allSettled([sent]);
   if (answer.status === 'fulfilled') {
-    if (answer.value !== undefined) await leaveUnclaimed(place, answer.value.token);
+    if (answer.value !== undefined) await releaseUnclaimed(place, answer.value.token);
     return;
   }
   // The write was rejected. If the key exists, it belongs to an earlier place of the same lease.
   if (!isTransient(answer.reason)) return;
   const own = await readUntilAnswered(place);
-  if (own !== undefined) await leaveUnclaimed(place, own.createRevision);
+  if (own !== undefined) await releaseUnclaimed(place, own.createRevision);
 }
 
-async function leaveUnclaimed(place: Place, token: bigint): Promise<void> {
-  if (!isClaimed(place.lease, token)) await leave({ ...place, token });
+async function releaseUnclaimed(place: Place, token: bigint): Promise<void> {
+  if (!LeaseState.of(place.lease).isClaimed(token)) await release({ ...place, token });
 }
 
 /**

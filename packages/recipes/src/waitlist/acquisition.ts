@@ -1,14 +1,15 @@
 import { ConclaveError, isConclaveError, type Lease, type ListResult, type Session, type Value } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { abandon } from './abandon.ts';
+import { ClientState } from './client-state.ts';
 import { type ContendOptions, ttlSecondsDefault } from './contend-options.ts';
 import { type Entry, enqueue, enterIfEmpty, leaseInUse } from './entry.ts';
 import { askerOf, withHolder } from './holder.ts';
-import { isTransient, keepLeaseForReuse, noteEntered, type Place, placeOf } from './place.ts';
+import { LeaseState } from './lease-state.ts';
+import { idleLeasesOf, isTransient, type Place, placeOf } from './place.ts';
+import { keepLease } from './release.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
 import type { Scope } from './scope.ts';
-import { claim, claimToken, disclaim } from './shared-lease.ts';
-import { disown, idleLeasesOf, own } from './strays.ts';
 import type { Target } from './target.ts';
 import { oldestFirst, type TurnRule } from './turn.ts';
 import { type TurnRequest, waitForTurn } from './wait-for-turn.ts';
@@ -110,38 +111,38 @@ export class Acquisition implements TurnRequest {
   }
 
   async #take(place: Place, isReused: boolean): Promise<Acquired | undefined> {
-    const { kind, lease, ownsLease, queues } = place;
+    const { client, kind, lease, ownsLease, queues } = place;
     const scope = this.scope;
-    if (!ownsLease && !claim(place)) throw leaseInUse(place);
-    place.mayFindStray = own(place);
+    const leaseState = LeaseState.of(lease);
+    if (!ownsLease && !leaseState.claimKeys(place)) throw leaseInUse(place);
+    place.mayFindStray = leaseState.occupy(place);
     try {
       // Until the store has taken it, a reused lease can be replaced without losing the place in the queue.
       if (!isReused) scope.endWith(lease);
       const entry = await this.#write(place, isReused);
       if (entry !== undefined) {
-        if (!ownsLease && !claimToken(lease, entry.token)) throw leaseInUse(place);
+        if (!ownsLease && !leaseState.claimToken(entry.token)) throw leaseInUse(place);
         if (isReused) lease.assertHeld();
         place.token = entry.token;
-        noteEntered(place);
+        ClientState.of(client).addPlace(place);
         place.onLeft = this.#target.onEntered?.(lease, entry.token);
         if (isReused) scope.endWith(lease);
         const revision = await waitForTurn(place, entry, this);
         if (revision !== undefined) return { place, revision };
       }
       // The name is taken. That answer holds even if the key cannot be removed and remains until its lease ends.
-      if (entry !== undefined || (ownsLease && !keepLeaseForReuse(place))) await abandon(place, this.#sent);
-      if (!ownsLease) disclaim(place);
-      disown(place);
+      if (entry !== undefined || (ownsLease && !keepLease(place))) await abandon(place, this.#sent);
+      leaseState.vacate(place);
       return undefined;
     } catch (error) {
       // Reads the holder while the place is removed, because both requests wait for the same server.
-      const explained = isConclaveError(error, kind.timeout) ? withHolder(error, place, [place.blockedIn ?? (queues[0] as string)]) : error;
+      const rejection = isConclaveError(error, kind.timeout) ? withHolder(error, place, [place.blockedIn ?? (queues[0] as string)]) : error;
       const isOwn = ownsLease || !isConclaveError(error, 'lease-in-use');
       if (isOwn) await abandon(place, this.#sent);
-      if (!ownsLease) disclaim(place);
       if (!ownsLease) place.onLeft?.();
-      if (isOwn) disown(place);
-      throw await explained;
+      if (isOwn) leaseState.vacate(place);
+      else leaseState.dropClaims(place);
+      throw await rejection;
     }
   }
 

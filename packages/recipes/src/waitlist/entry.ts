@@ -13,8 +13,8 @@ import {
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { isReader, warnOfStray } from './holder.ts';
+import { LeaseState } from './lease-state.ts';
 import { guardFailed, type Place, writeTo } from './place.ts';
-import { isBeingSwept } from './strays.ts';
 import type { TurnRule } from './turn.ts';
 
 /** Place that the store has taken. */
@@ -88,7 +88,7 @@ async function resume({ place, value, isRepeat }: EntryRequest, existing: readon
       await writeTo({ ...place, key: name, keys: [name], token }, del(name));
     throw new ConclaveError({ code: 'guard-failed', message: `a stray place of ${place.name} was removed`, outcome: 'not-applied' });
   }
-  // A lease that was taken over still has the places of its previous process. Within this process, `claim` prevents two calls
+  // A lease that was taken over still has the places of its previous process. Within this process, `LeaseState` prevents two calls
   // from using the same place.
   if (first === undefined || !(isRepeat || lease.isTakenOver)) return undefined;
   const token = first.createRevision;
@@ -105,12 +105,12 @@ async function resume({ place, value, isRepeat }: EntryRequest, existing: readon
 }
 
 function isOwnWrite({ lease }: Place, one: KeyValue | undefined, first: KeyValue | undefined): boolean {
-  return one !== undefined && one.createRevision === first?.createRevision && !isBeingSwept(lease, one.createRevision);
+  return one !== undefined && one.createRevision === first?.createRevision && !LeaseState.of(lease).isBeingSwept(one.createRevision);
 }
 
 export function leaseInUse({ lease, queues }: Place): ConclaveError {
-  const cure = lease.isTakenOver
+  const remedy = lease.isTakenOver
     ? 'continue it with the same names as its previous process'
     : 'release it first, or pass no lease or session';
-  return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${queues.join('/ or ')}/: ${cure}`);
+  return recipeError('lease-in-use', `lease ${lease.id.toString(16)} already has a place under ${queues.join('/ or ')}/: ${remedy}`);
 }

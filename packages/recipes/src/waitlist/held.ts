@@ -15,9 +15,9 @@ import { afterBodyBegan, recipeError } from '../core/errors.ts';
 import { warnIfStuck } from '../core/overdue.ts';
 import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
-import { guardOf, leave, type Place, unwatchedMs } from './place.ts';
-import { disclaim } from './shared-lease.ts';
-import { disown } from './strays.ts';
+import { LeaseState } from './lease-state.ts';
+import { guardOf, type Place, unwatchedMs } from './place.ts';
+import { release } from './release.ts';
 
 /** Time after which the log reports that a place is still held. Most places are held briefly, or while a body runs. */
 const remindMs = 60_000;
@@ -68,7 +68,7 @@ export class Held implements AsyncDisposable {
     enumerable: true,
     configurable: true,
     get(this: Held): string {
-      this.place.isLeaseKnown = true;
+      this.place.isLeaseExposed = true;
       return this.place.key;
     },
   };
@@ -136,7 +136,7 @@ export class Held implements AsyncDisposable {
     }
     const loss = this.#lateLoss ?? this.#end;
     if (!isConclaveError(loss, kind.lost)) return result;
-    throw recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${this.key}, was lost while the body ran`, loss, 'unknown');
+    throw recipeError(kind.lost, `${kind.noun} ${this.name}, held as ${this.place.key}, was lost while the body ran`, loss, 'unknown');
   }
 
   /** Whether the place is held, by a cautious local estimate. */
@@ -208,7 +208,8 @@ export class Held implements AsyncDisposable {
   }
 
   /**
-   * Returns a form for logs: name, key and token as text.
+   * Returns a form for logs: name, key and token as text. Reads `key`, so the lease of a lock is not reused, which costs two more requests.
+   * On a hot path, log `name` and `token` instead.
    *
    * @example
    * ```ts
@@ -294,7 +295,7 @@ export class Held implements AsyncDisposable {
     if (!isBrief) this.#report(seconds, undefined);
     try {
       // The place of the option `fixed` is not in a store.
-      if (this.place.lease.id !== 0n && !(await leave(this.place)) && wasHeld) {
+      if (this.place.lease.id !== 0n && !(await release(this.place)) && wasHeld) {
         this.#lateLoss = this.#lossBecause('its key was deleted');
         // The signal has reported a normal release, so only a warning can report the loss.
         if (!this.#hasBody) this.#warnOfLoss(this.#lateLoss);
@@ -364,7 +365,7 @@ export class Held implements AsyncDisposable {
       return;
     }
     // A lease that was granted for this place has no other use, but would be renewed forever.
-    this.#release ??= leave(this.place, true)
+    this.#release ??= release(this.place, true)
       .then(() => this.#forgetKeys())
       .catch((error: unknown) => {
         client.runtime.log.warn({ err: error, key: own }, `a lost ${kind.noun} could not be cleared; it ends with its lease`);
@@ -377,8 +378,7 @@ export class Held implements AsyncDisposable {
     if (this.place.ownsLease || this.#areKeysForgotten) return;
     this.#areKeysForgotten = true;
     this.place.onLeft?.();
-    disclaim(this.place);
-    disown(this.place);
+    LeaseState.of(this.place.lease).vacate(this.place);
   }
 
   /** Returns the time for which the place was held, in seconds; undefined if this was called before. */
@@ -431,6 +431,6 @@ export class Held implements AsyncDisposable {
   #warnUnwatched(err: unknown): void {
     const { client, kind } = this.place;
     const message = `the key of the held ${kind.noun} ${this.name} is no longer watched, so its deletion would go unnoticed`;
-    client.runtime.log.warn({ code: 'CONCLAVE_KEY_UNWATCHED', err, key: this.key }, message);
+    client.runtime.log.warn({ code: 'CONCLAVE_KEY_UNWATCHED', err, key: this.place.key }, message);
   }
 }

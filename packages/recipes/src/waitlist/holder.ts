@@ -1,5 +1,6 @@
 import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
-import { describeProcess, type ProcessInfo, processIn, processOf, timeIn } from '../core/identity.ts';
+import { describeProcess, type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
+import { ClientState } from './client-state.ts';
 import type { Place } from './place.ts';
 import type { Target } from './target.ts';
 
@@ -9,14 +10,8 @@ const askMsMax = 1_000;
 /** Places held by this process, by key, with the location in the program where they were taken. */
 const takenHere = new Map<string, { readonly taken: Error | undefined; readonly client: Namespace }>();
 
-/** Number of places of a client whose stacks are kept, in each second. A stack costs as much as a request. */
-const capturesPerSecond = 100;
-const captures = new WeakMap<object, { readonly since: number; count: number }>();
-
 const lockStart = '{"kind":"lock"';
 const readerStart = `${lockStart},"mode":"read"`;
-/** Fields that name the process, as JSON. */
-const processFields = new WeakMap<Namespace, string>();
 let lastTime = { wall: Number.NaN, field: '' };
 
 /** Returns the value for the key of a lock: the process and the time of asking. Go's mutex ignores it. */
@@ -27,13 +22,7 @@ export function askerOf(client: Namespace): string {
 
 /** Returns the fields of JSON that name the process and the present time, each after a comma. Empty with `identity: false`. */
 export function askerFields(client: Namespace): string {
-  let fields = processFields.get(client);
-  if (fields === undefined) {
-    const process = processOf(client);
-    // The version is left out, because every lock would pay for its bytes.
-    fields = process === undefined ? '' : `,${JSON.stringify(process, ['application', 'host', 'pid', 'user']).slice(1, -1)}`;
-    processFields.set(client, fields);
-  }
+  const fields = ClientState.of(client).processFields;
   if (fields === '') return '';
   const now = client.runtime.wall();
   if (now !== lastTime.wall) lastTime = { wall: now, field: `,"askedAt":"${new Date(now).toISOString()}"` };
@@ -64,7 +53,7 @@ export function askerIn(value: string, kind = 'lock'): { readonly process: Proce
 
 /** Returns an error with the stack of the caller, unless the client takes very many places. */
 export function stackOf({ client, kind, name }: Place): Error | undefined {
-  if (!mayCaptureStack(client.runtime)) return undefined;
+  if (!ClientState.of(client).admitStack()) return undefined;
   const { stackTraceLimit } = Error;
   // The lines of the program come after those of the recipes and of promise instrumentation.
   Error.stackTraceLimit = 2 * stackTraceLimit;
@@ -76,16 +65,6 @@ export function stackOf({ client, kind, name }: Place): Error | undefined {
 /** Records that this process holds the place. */
 export function noteTaken({ client, keys }: Place, taken: Error | undefined): void {
   for (const key of keys) takenHere.set(key, { taken, client });
-}
-
-function mayCaptureStack(runtime: Namespace['runtime']): boolean {
-  const now = runtime.monotonic();
-  let second = captures.get(runtime);
-  if (second === undefined || now - second.since >= 1_000) {
-    second = { since: now, count: 0 };
-    captures.set(runtime, second);
-  }
-  return ++second.count <= capturesPerSecond;
 }
 
 export function forgetTaken({ keys }: Place): void {

@@ -2,36 +2,22 @@ import {
   type Comparison,
   ConclaveError,
   type DeleteOperation,
-  del,
   get,
-  isConclaveError,
   isRetryable,
   key,
   type Lease,
+  type LeaseClient,
   type Namespace,
   type Operation,
   type PutOperation,
   put,
-  retry,
-  txn,
   type Value,
 } from '@conclave/sdk';
 import type { QueueKind } from './kind.ts';
-import { disown, idleLeasesOf } from './strays.ts';
 import type { Target } from './target.ts';
 
 /** Time after which a brief place starts to watch its own keys. Most have ended by then. */
 export const unwatchedMs = 40;
-
-/** Time after which a release stops waiting for its deletion and revokes the lease. A revocation can be repeated on another member. */
-const deleteMsMax = 500;
-/** Number of places that one request deletes. */
-const deletionsMax = 32;
-/** Deletions that wait for the end of the turn of the event loop. */
-const deletions = new WeakMap<
-  Namespace,
-  { readonly place: Place; resolve(wasThere: boolean | undefined | Promise<boolean | undefined>): void }[]
->();
 
 /** Place in one or more queues: a key of its own in each, attached to a lease. */
 export interface Place {
@@ -52,7 +38,7 @@ export interface Place {
   /** Set if an earlier place of the lease had one of the keys, which a late request may have created again. */
   mayFindStray: boolean;
   /** Set once the holder has read the key. It names the lease, to which any process may then have attached keys. */
-  isLeaseKnown: boolean;
+  isLeaseExposed: boolean;
   /** Queue in which the place has waited last. */
   blockedIn: string | undefined;
   successor: Successor | undefined;
@@ -70,14 +56,10 @@ export interface ReadResults {
 interface Successor {
   readonly reads: readonly Operation[];
   /** Set once a release is on its way with the reads. Its answer then wakes the place, although the event may come first. */
-  isServed: boolean;
+  areReadsSent: boolean;
   /** Called when the place has left. `results` is undefined if its release has not made the reads. Later calls have no effect. */
   wake(results: ReadResults | undefined): void;
 }
-
-/** Recent places of each client, in which a new place looks for its predecessor. */
-const entered = new WeakMap<Namespace, Place[]>();
-const enteredMax = 256;
 
 export function placeOf({ client, kind, name, queues = [name] }: Target, lease: Lease, ownsLease: boolean): Place {
   const end = `/${kind.keyPart}${lease.id.toString(16)}`;
@@ -94,7 +76,7 @@ export function placeOf({ client, kind, name, queues = [name] }: Target, lease: 
     token: 0n,
     mayArriveLate: false,
     mayFindStray: false,
-    isLeaseKnown: false,
+    isLeaseExposed: false,
     blockedIn: undefined,
     successor: undefined,
     onLeft: undefined,
@@ -163,133 +145,9 @@ export function guardFailed(lease: Lease): ConclaveError {
   return new ConclaveError({ code: 'guard-failed', message, outcome: 'not-applied' });
 }
 
-/** Notes that the store has taken the place, so that a successor in this client needs no watch and no call of its own. */
-export function noteEntered(place: Place): void {
-  const { client, kind, ownsLease, keys } = place;
-  if (!kind.isBrief || !ownsLease || keys.length > 1) return;
-  const places = entered.get(client) ?? [];
-  if (places.push(place) === 1) entered.set(client, places);
-  if (places.length > enteredMax) places.shift();
-}
-
-/** Returns the place of the same client that has this key, if it is older and has not begun to leave. */
-export function predecessorOf({ client, token }: Place, key: string): Place | undefined {
-  const other = entered.get(client)?.findLast((one) => one.key === key);
-  return other !== undefined && other.token < token && other.successor === undefined ? other : undefined;
-}
-
-/** Leaves the queues. Returns false if the store has shown that a key was gone before. */
-export async function leave(place: Place, isLost = false): Promise<boolean> {
-  const places = entered.get(place.client);
-  const at = places?.indexOf(place) ?? -1;
-  if (at >= 0) places?.splice(at, 1);
-  try {
-    return await remove(place, isLost);
-  } finally {
-    place.successor?.wake(undefined);
-  }
-}
-
-async function remove(place: Place, isLost: boolean): Promise<boolean> {
-  const { kind, lease, keys } = place;
-  if (!place.ownsLease) return !(await Promise.all(keys.map((own) => removeKey({ ...place, key: own, keys: [own] })))).includes(false);
-  if (isLost || !kind.isBrief || place.token === 0n || lease.state !== 'held') return await lease.revoke().then(() => true);
-  const wasThere = await deleteKeys(place);
-  if (wasThere === true && !place.isLeaseKnown && keepLeaseForReuse(place)) {
-    disown(place);
-    return true;
-  }
-  try {
-    await lease.revoke();
-  } catch (error) {
-    // If no key is left, the rest is only a lease that expires.
-    if (wasThere === undefined || (!wasThere && keys.length > 1)) throw error;
-  }
-  return wasThere ?? true;
-}
-
-/**
- * Deletes the keys of a place, if all are still there. Resolves with undefined if no answer comes soon. The first deletion in a turn of
- * the event loop is sent at once, and the others share requests at its end.
- */
-function deleteKeys(place: Place): Promise<boolean | undefined> {
-  const { client, keys, successor } = place;
-  const waiting = deletions.get(client);
-  if (waiting === undefined) {
-    deletions.set(client, []);
-    client.runtime.endOfTurn(() => deleteWaiting(client));
-  } else if (keys.length === 1 && successor === undefined) {
-    return new Promise((resolve) => waiting.push({ place, resolve }));
-  }
-  return deleteAlone(place);
-}
-
-async function deleteAlone(place: Place): Promise<boolean | undefined> {
-  const { client, keys, successor } = place;
-  if (successor !== undefined) successor.isServed = true;
-  // Sorted, so that watchers get the same events as when the lease ends.
-  const operations: Operation[] = (keys.length === 1 ? keys : keys.toSorted()).map((own) => del(own));
-  const removal = client
-    .txn()
-    .if(guardOf(place))
-    .then(...operations, ...(successor?.reads ?? []));
-  const result = await answerTo(client, removal.commit());
-  successor?.wake(result?.succeeded ? { responses: result.responses.slice(keys.length), revision: result.revision } : undefined);
-  return result?.succeeded;
-}
-
-function deleteWaiting(client: Namespace): void {
-  const waiting = deletions.get(client) ?? [];
-  deletions.delete(client);
-  while (waiting.length > 0) {
-    const batch = waiting.splice(0, deletionsMax);
-    const removals = batch.map(({ place }) => txn().if(guardOf(place)).then(del(place.key)));
-    const request = client.txn().then(...removals);
-    const call = request.commit().catch((error: unknown) => {
-      // The store may have refused the request because of one place, which must not affect the others.
-      if (isConclaveError(error) && error.outcome === 'not-applied' && !isRetryable(error)) return 'refused' as const;
-      throw error;
-    });
-    void answerTo(client, call).then((result) => {
-      for (const [at, { place, resolve }] of batch.entries())
-        resolve(result === 'refused' ? deleteAlone(place) : result?.responses[at]?.succeeded);
-    });
-  }
-}
-
-/** Resolves with undefined if a deletion fails, or is not answered soon. */
-function answerTo<Result>(client: Namespace, call: Promise<Result>): Promise<Result | undefined> {
-  return new Promise((resolve) => {
-    const timer = client.runtime.timer(deleteMsMax, () => resolve(undefined), { background: true });
-    const end = (result: Result | undefined): void => {
-      timer.cancel();
-      resolve(result);
-    };
-    call.then(end, () => end(undefined));
-  });
-}
-
-/** Keeps the lease of a place without keys for a later place. Returns false if it must be revoked instead. */
-export function keepLeaseForReuse({ client, kind, lease, mayArriveLate }: Place): boolean {
-  return kind.isBrief && !mayArriveLate && idleLeasesOf(client).putIdle?.(lease) === true;
-}
-
-/** Deletes the key of a place on a shared lease, if it still belongs to the place. Retries while the outcome is unknown. */
-function removeKey(place: Place): Promise<boolean> {
-  const { client, lease } = place;
-  const removeOnce = async (_: unknown, attempt: number): Promise<boolean> => {
-    // The place was handed over with the lease, and now belongs to another process.
-    if (lease.state === 'handed-over') return true;
-    try {
-      // An earlier attempt may have deleted the key, or the end of the lease may have overtaken this one.
-      return (await writeTo(place, del(place.key))) || attempt > 0 || lease.state !== 'held';
-    } catch (error) {
-      // The key was deleted when the lease ended.
-      if (lease.state === 'held') throw error;
-      return true;
-    }
-  };
-  return retry(client, {}, removeOnce, isTransient);
+/** Returns the methods for idle leases, which a client of version 0.1.0 lacks. */
+export function idleLeasesOf(client: Namespace): Partial<Pick<LeaseClient, 'putIdle' | 'takeIdle' | 'isIdle'>> {
+  return client.lease;
 }
 
 /** Whether a write to a place may succeed later: also when the session's own key is missing, which the session puts again. */

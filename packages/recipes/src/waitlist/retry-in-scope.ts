@@ -1,10 +1,7 @@
-import { Gate, isConclaveError, type Namespace, retry } from '@conclave/sdk';
+import { isConclaveError, type Namespace, retry } from '@conclave/sdk';
+import { ClientState } from './client-state.ts';
 import { isTransient } from './place.ts';
 import type { Scope } from './scope.ts';
-
-/** Maximum number of concurrent requests by the contenders of one client. */
-const callsMax = 64;
-const gates = new WeakMap<Namespace, Gate>();
 
 /** Retries a call until it succeeds or the scope ends. Creates the signal of the scope only if the first attempt fails. */
 export async function retryInScope<Result>(
@@ -14,7 +11,7 @@ export async function retryInScope<Result>(
   mayRetry: (error: unknown) => boolean = isTransient,
 ): Promise<Result> {
   const send = (isRepeat: boolean): Promise<Result> =>
-    gateOf(client).pass(() => {
+    ClientState.of(client).gate.pass(() => {
       scope.throwIfEnded();
       return call(isRepeat);
     });
@@ -32,13 +29,4 @@ export async function retryInScope<Result>(
 export function isBriefFailure(error: unknown): boolean {
   const isUnreachable = isConclaveError(error, 'unavailable') && error.outcome === 'not-applied';
   return isTransient(error) && !isUnreachable && !isConclaveError(error, 'deadline-exceeded');
-}
-
-function gateOf(client: Namespace): Gate {
-  let gate = gates.get(client);
-  if (gate === undefined) {
-    gate = new Gate(callsMax);
-    gates.set(client, gate);
-  }
-  return gate;
 }

@@ -1,9 +1,10 @@
 import { get, isConclaveError, type KeyValue, type ListResult, type Operation, put } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
+import { ClientState } from './client-state.ts';
 import { ttlSecondsDefault } from './contend-options.ts';
 import type { Entry } from './entry.ts';
 import { logWaiting, warnOfStray } from './holder.ts';
-import { isTransient, type Place, predecessorOf, type ReadResults, unwatchedMs, writeTo } from './place.ts';
+import { isTransient, type Place, type ReadResults, unwatchedMs, writeTo } from './place.ts';
 import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
 import type { Scope } from './scope.ts';
 import type { TurnRule, Wait, Wake } from './turn.ts';
@@ -82,11 +83,11 @@ function untilWoken(
     const watch = ({ keys, onPut }: Wake) =>
       client
         .watch(keys, { startRevision, ignore: onPut ? undefined : 'put', endOnNewCluster: true })
-        .subscribe({ next: () => predecessor?.successor?.isServed || resolve(), error: onError, complete: resolve });
+        .subscribe({ next: () => predecessor?.successor?.areReadsSent || resolve(), error: onError, complete: resolve });
     const [only] = wakes;
     const isPlain = wakes.length === 1 && own.length === 1 && only?.onPut === false;
-    const predecessor = isPlain && typeof only.keys === 'string' ? predecessorOf(place, only.keys) : undefined;
-    if (predecessor !== undefined) predecessor.successor = { reads: wait.reads(), isServed: false, wake };
+    const predecessor = isPlain && typeof only.keys === 'string' ? ClientState.of(client).predecessorOf(place, only.keys) : undefined;
+    if (predecessor !== undefined) predecessor.successor = { reads: wait.reads(), areReadsSent: false, wake };
     const subscriptions = predecessor === undefined ? wakes.map(watch) : [];
     const watchAll = (): void => {
       if (predecessor !== undefined) subscriptions.push(...wakes.map(watch));

@@ -1,10 +1,8 @@
-import { del, key, type Lease, type LeaseClient, type Namespace, txn } from '@conclave/sdk';
+import { Backoff, del, key, type Lease, type Namespace, txn } from '@conclave/sdk';
+import { ClientState } from './client-state.ts';
+import { idleLeasesOf, type Place } from './place.ts';
 
-interface Keys {
-  readonly client: Namespace;
-  readonly lease: Lease;
-  readonly keys: readonly string[];
-}
+export type PlaceKeys = Pick<Place, 'client' | 'keys'>;
 
 /** Number of keys that are remembered for each lease and namespace. */
 const keysMax = 10_000;
@@ -16,79 +14,44 @@ interface FormerKeys {
   readonly keys: Set<string>;
 }
 
-const sweepers = new WeakMap<Lease, Sweeper>();
-const prefixes = new WeakMap<Namespace, string | Namespace>();
-
-/** Returns the methods for idle leases, which a client of version 0.1.0 lacks. */
-export function idleLeasesOf(client: Namespace): Partial<Pick<LeaseClient, 'putIdle' | 'takeIdle' | 'isIdle'>> {
-  return client.lease;
-}
-
-/** Notes that no call owns these keys any longer. From now on they are deleted if they come back. */
-export function disown(place: Keys): void {
-  if (place.lease.state !== 'held') return;
-  let sweeper = sweepers.get(place.lease);
-  if (sweeper === undefined) {
-    sweeper = new Sweeper(place.client, place.lease);
-    sweepers.set(place.lease, sweeper);
-  }
-  sweeper.add(place);
-}
-
-/** Notes that a call owns these keys. Returns whether an earlier place had one of them, so that it may exist as a stray. */
-export function own(place: Keys): boolean {
-  return sweepers.get(place.lease)?.remove(place) === true;
-}
-
-/** Returns whether a sweep has sent the deletion of a key with this create revision, which may still arrive. */
-export function isBeingSwept(lease: Lease, createRevision: bigint): boolean {
-  return sweepers.get(lease)?.sweptRevisions.has(createRevision) === true;
-}
-
-/** Identifies a namespace, of which a program can have many objects. A client of version 0.1.0 does not tell its prefix. */
-function prefixOf(client: Namespace): string | Namespace {
-  let text = prefixes.get(client);
-  if (text === undefined) {
-    const bytes = client.context?.prefix;
-    text = bytes === undefined ? client : Buffer.from(bytes).toString('latin1');
-    prefixes.set(client, text);
-  }
-  return text;
-}
-
 /**
  * Deletes the places on a lease that no call owns. A late copy of a request, or a restore, can bring back a place that has left. It
  * would block its queue for as long as the lease is renewed.
  */
-class Sweeper {
+export class Sweeper {
   /** Create revisions of the keys for which a deletion was sent. */
-  readonly sweptRevisions = new Set<bigint>();
+  readonly sweptRevisions: Set<bigint> = new Set();
   readonly #runtime: Namespace['runtime'];
   readonly #lease: Lease;
   readonly #former = new Map<string | Namespace, FormerKeys>();
   #timer: { cancel(): void } | undefined;
-  /** Doubles up to the TTL while no place leaves, because late requests become rare. */
-  #delayMs = sweepMsMin;
+  /** Sweeps since a place last left. They back off up to the TTL, because late requests become rare. */
+  #sweeps = 0;
 
   constructor(client: Namespace, lease: Lease) {
     this.#runtime = client.runtime;
     this.#lease = lease;
   }
 
-  add({ client, keys }: Keys): void {
-    const left = this.#former.get(prefixOf(client)) ?? { client, keys: new Set<string>() };
-    this.#former.set(prefixOf(client), left);
+  add({ client, keys }: PlaceKeys): void {
+    const { namespaceId } = ClientState.of(client);
+    const left = this.#former.get(namespaceId) ?? { client, keys: new Set<string>() };
+    this.#former.set(namespaceId, left);
     for (const name of keys) left.keys.add(name);
     if (left.keys.size > 2 * keysMax) for (const name of [...left.keys].slice(0, keysMax)) left.keys.delete(name);
     if (this.#timer !== undefined && this.#delayMs === sweepMsMin) return;
-    this.#delayMs = sweepMsMin;
+    this.#sweeps = 0;
     this.#sweepLater();
   }
 
-  remove({ client, keys }: Keys): boolean {
-    const left = this.#former.get(prefixOf(client));
+  remove({ client, keys }: PlaceKeys): boolean {
+    const left = this.#former.get(ClientState.of(client).namespaceId);
     if (this.#timer === undefined) this.#sweepLater();
     return keys.filter((name) => left?.keys.delete(name)).length > 0;
+  }
+
+  get #delayMs(): number {
+    return this.#sweeps === 0 ? sweepMsMin : Backoff.ceilingMs(sweepMsMin, this.#lease.ttlSeconds * 1_000, this.#sweeps);
   }
 
   #sweepLater(): void {
@@ -102,7 +65,7 @@ class Sweeper {
     this.#timer = undefined;
     // An idle lease expires with its strays.
     if (lease.state !== 'held' || present.length === 0 || idleLeasesOf((present[0] as FormerKeys).client).isIdle?.(lease) === true) return;
-    this.#delayMs = Math.min(2 * this.#delayMs, lease.ttlSeconds * 1_000);
+    this.#sweeps++;
     this.#sweepLater();
     try {
       for (const left of present) await this.#deleteStrays(left);

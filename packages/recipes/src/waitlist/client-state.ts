@@ -1,0 +1,89 @@
+import { Gate, type Namespace } from '@conclave/sdk';
+import { processOf } from '../core/identity.ts';
+import { Deleter } from './deleter.ts';
+import type { Place } from './place.ts';
+
+const concurrentRequestsMax = 64;
+const recentPlacesMax = 256;
+/** Rate limit for capturing where a place was taken. A stack costs as much as a request. */
+const stacksPerSecond = 100;
+
+interface StackBudget {
+  since: number;
+  used: number;
+}
+
+/** State that the places of one client share. Each namespace object counts as a client, because keys are relative to it. */
+export class ClientState {
+  static readonly #byClient = new WeakMap<Namespace, ClientState>();
+  /** The namespaces of a client share one budget, because a program may create a namespace for each call. */
+  static readonly #stackBudgets = new WeakMap<Namespace['runtime'], StackBudget>();
+
+  /** Limits the concurrent requests of the calls that do not have their turn yet. */
+  readonly gate: Gate = new Gate(concurrentRequestsMax);
+  readonly deleter: Deleter;
+  /** Equal for all objects of one namespace. A client of version 0.1.0 does not tell its prefix, and stands for itself. */
+  readonly namespaceId: string | Namespace;
+  readonly #client: Namespace;
+  readonly #stackBudget: StackBudget;
+  /** Places whose release can wake a successor, the oldest first. */
+  readonly #recentPlaces: Place[] = [];
+  #processFields: string | undefined;
+
+  static of(client: Namespace): ClientState {
+    let state = ClientState.#byClient.get(client);
+    if (state === undefined) {
+      state = new ClientState(client);
+      ClientState.#byClient.set(client, state);
+    }
+    return state;
+  }
+
+  private constructor(client: Namespace) {
+    this.#client = client;
+    this.deleter = new Deleter(client);
+    const prefix = client.context?.prefix;
+    this.namespaceId = prefix === undefined ? client : Buffer.from(prefix).toString('latin1');
+    this.#stackBudget = ClientState.#stackBudgets.get(client.runtime) ?? { since: Number.NEGATIVE_INFINITY, used: 0 };
+    ClientState.#stackBudgets.set(client.runtime, this.#stackBudget);
+  }
+
+  /** Fields of JSON that name the process, each after a comma. Empty with `identity: false`. */
+  get processFields(): string {
+    if (this.#processFields === undefined) {
+      const process = processOf(this.#client);
+      // The version is left out, because every lock would pay for its bytes.
+      this.#processFields = process === undefined ? '' : `,${JSON.stringify(process, ['application', 'host', 'pid', 'user']).slice(1, -1)}`;
+    }
+    return this.#processFields;
+  }
+
+  /** Records a place that the store has taken, so that a successor in this client needs no watch and no request of its own. */
+  addPlace(place: Place): void {
+    if (!place.kind.isBrief || !place.ownsLease || place.keys.length > 1) return;
+    if (this.#recentPlaces.push(place) > recentPlacesMax) this.#recentPlaces.shift();
+  }
+
+  /** Forgets a place whose release begins, so that it gets no successor from now on. */
+  removePlace(place: Place): void {
+    const at = this.#recentPlaces.indexOf(place);
+    if (at >= 0) this.#recentPlaces.splice(at, 1);
+  }
+
+  /** Returns the place that has this key, if it is older than the given one and has no successor yet. */
+  predecessorOf({ token }: Place, key: string): Place | undefined {
+    const other = this.#recentPlaces.findLast((one) => one.key === key);
+    return other !== undefined && other.token < token && other.successor === undefined ? other : undefined;
+  }
+
+  /** Counts a stack against the rate limit. Returns false if it exceeds the limit. */
+  admitStack(): boolean {
+    const budget = this.#stackBudget;
+    const now = this.#client.runtime.monotonic();
+    if (now - budget.since >= 1_000) {
+      budget.since = now;
+      budget.used = 0;
+    }
+    return ++budget.used <= stacksPerSecond;
+  }
+}

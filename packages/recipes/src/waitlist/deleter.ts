@@ -1,0 +1,90 @@
+import { del, isConclaveError, isRetryable, type Namespace, type Operation, txn } from '@conclave/sdk';
+import { guardOf, type Place, type ReadResults } from './place.ts';
+
+/** Time after which a deletion counts as unanswered. The release then revokes the lease, which can be retried on another member. */
+const timeoutMs = 500;
+/** Number of places that one request deletes. */
+const batchSize = 32;
+
+interface Deletion {
+  /** `missing`: a key was gone, so none was deleted. `unknown`: the request has failed or timed out. */
+  readonly outcome: 'deleted' | 'missing' | 'unknown';
+  /** Results of the reads that were sent along, if the keys were deleted. */
+  readonly results: ReadResults | undefined;
+}
+
+interface PendingDeletion {
+  readonly place: Place;
+  resolve(deletion: Deletion | Promise<Deletion>): void;
+}
+
+/** Deletes the keys of places. The first deletion in a tick of the event loop is sent at once, and the others in batches at its end. */
+export class Deleter {
+  readonly #client: Namespace;
+  /** Undefined until the first deletion of a tick. */
+  #pending: PendingDeletion[] | undefined;
+
+  constructor(client: Namespace) {
+    this.#client = client;
+  }
+
+  /** Deletes the keys of a place, if all are still there. @param reads - operations that follow in the same transaction */
+  delete(place: Place, reads: readonly Operation[] | undefined): Promise<Deletion> {
+    const pending = this.#pending;
+    if (pending === undefined) {
+      this.#pending = [];
+      this.#client.runtime.endOfTurn(() => this.#flush());
+    } else if (place.keys.length === 1 && reads === undefined) {
+      return new Promise((resolve) => pending.push({ place, resolve }));
+    }
+    return this.#sendAlone(place, reads);
+  }
+
+  #flush(): void {
+    const pending = this.#pending ?? [];
+    this.#pending = undefined;
+    while (pending.length > 0) void this.#sendBatch(pending.splice(0, batchSize));
+  }
+
+  async #sendAlone(place: Place, reads?: readonly Operation[]): Promise<Deletion> {
+    const { keys } = place;
+    // Sorted, so that watchers get the same events as when the lease ends.
+    const deletions: Operation[] = (keys.length === 1 ? keys : keys.toSorted()).map((own) => del(own));
+    const request = this.#client
+      .txn()
+      .if(guardOf(place))
+      .then(...deletions, ...(reads ?? []));
+    const result = await this.#withTimeout(request.commit());
+    const results = reads && result?.succeeded ? { responses: result.responses.slice(keys.length), revision: result.revision } : undefined;
+    return { outcome: outcomeOf(result), results };
+  }
+
+  async #sendBatch(batch: readonly PendingDeletion[]): Promise<void> {
+    const request = this.#client.txn().then(...batch.map(({ place }) => txn().if(guardOf(place)).then(del(place.key))));
+    const call = request.commit().catch((error: unknown) => {
+      // The store may have refused the request because of one place, which must not affect the others.
+      if (isConclaveError(error) && error.outcome === 'not-applied' && !isRetryable(error)) return 'refused' as const;
+      throw error;
+    });
+    const result = await this.#withTimeout(call);
+    for (const [at, { place, resolve }] of batch.entries())
+      resolve(result === 'refused' ? this.#sendAlone(place) : { outcome: outcomeOf(result?.responses[at]), results: undefined });
+  }
+
+  /** Resolves with undefined if the call fails or times out. */
+  #withTimeout<Result>(call: Promise<Result>): Promise<Result | undefined> {
+    return new Promise((resolve) => {
+      const timer = this.#client.runtime.timer(timeoutMs, () => resolve(undefined), { background: true });
+      const end = (result: Result | undefined): void => {
+        timer.cancel();
+        resolve(result);
+      };
+      call.then(end, () => end(undefined));
+    });
+  }
+}
+
+function outcomeOf(response: { readonly succeeded: boolean } | undefined): Deletion['outcome'] {
+  if (response === undefined) return 'unknown';
+  return response.succeeded ? 'deleted' : 'missing';
+}

@@ -1,0 +1,79 @@
+import type { Lease, Namespace } from '@conclave/sdk';
+import type { Place } from './place.ts';
+import { type PlaceKeys, Sweeper } from './sweeper.ts';
+
+/**
+ * State that the places of one lease share: the keys that calls of this process have claimed, and the keys that have left.
+ *
+ * Only a shared lease needs claims. The store knows its places as well, but a request is retried after a lost response, and the key
+ * that the retry finds could belong to another call.
+ */
+export class LeaseState {
+  static readonly #byLease = new WeakMap<Lease, LeaseState>();
+
+  readonly #lease: Lease;
+  #claimedKeys: WeakMap<Namespace, Set<string>> | undefined;
+  /** Tokens of the claimed places, once the store has answered. They detect two namespace objects for the same keys. */
+  #claimedTokens: Set<bigint> | undefined;
+  /** Created when the lease first outlives a place. */
+  #sweeper: Sweeper | undefined;
+
+  static of(lease: Lease): LeaseState {
+    let state = LeaseState.#byLease.get(lease);
+    if (state === undefined) {
+      state = new LeaseState(lease);
+      LeaseState.#byLease.set(lease, state);
+    }
+    return state;
+  }
+
+  private constructor(lease: Lease) {
+    this.#lease = lease;
+  }
+
+  /** Claims the keys of a place. Returns false if another call has one of them. */
+  claimKeys({ client, keys }: PlaceKeys): boolean {
+    this.#claimedKeys ??= new WeakMap();
+    const claimed = this.#claimedKeys.get(client) ?? new Set<string>();
+    if (keys.some((key) => claimed.has(key))) return false;
+    for (const key of keys) claimed.add(key);
+    this.#claimedKeys.set(client, claimed);
+    return true;
+  }
+
+  /** Claims a place by its token. Returns false if another call has claimed it through another namespace object. */
+  claimToken(token: bigint): boolean {
+    if (this.isClaimed(token)) return false;
+    this.#claimedTokens ??= new Set();
+    this.#claimedTokens.add(token);
+    return true;
+  }
+
+  isClaimed(token: bigint): boolean {
+    return this.#claimedTokens?.has(token) === true;
+  }
+
+  /** Drops the claims of a place without sweeping its keys, which may belong to another call. */
+  dropClaims({ client, keys, token }: PlaceKeys & Pick<Place, 'token'>): void {
+    for (const key of keys) this.#claimedKeys?.get(client)?.delete(key);
+    this.#claimedTokens?.delete(token);
+  }
+
+  /** Exempts the keys of a place from sweeps. Returns whether an earlier place had one of them, so that it may exist as a stray. */
+  occupy(place: PlaceKeys): boolean {
+    return this.#sweeper?.remove(place) === true;
+  }
+
+  /** Drops the claims of a place that has left. From now on its keys are deleted if they come back. */
+  vacate(place: Place): void {
+    this.dropClaims(place);
+    if (this.#lease.state !== 'held') return;
+    this.#sweeper ??= new Sweeper(place.client, this.#lease);
+    this.#sweeper.add(place);
+  }
+
+  /** Returns whether a sweep has sent the deletion of a key with this create revision, which may still arrive. */
+  isBeingSwept(createRevision: bigint): boolean {
+    return this.#sweeper?.sweptRevisions.has(createRevision) === true;
+  }
+}
