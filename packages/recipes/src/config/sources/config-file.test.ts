@@ -68,6 +68,8 @@ describe('an invalid file is rejected with the line and the cause', () => {
     ['a.json', '{"a": {\n  "b": [1, x]\n}}', 'a.json, line 2: expected a value (text needs double quotes)'],
     ['a.json', '{\n  "a": "C:\\Users"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
     ['a.json', '{\n  "a": 1', 'a.json, line 2: unexpected end of the file'],
+    ['a.json', '{\n  "a": "\u001b"\n}', 'a.json, line 2: a text is not closed on its line, or contains an invalid escape'],
+    ['a.json', '{\n  "ä😀 !#[]\u007f": 1,\n}', 'a.json, line 3: unexpected comma after the last item'],
     ['a.json', '{}\n{}', 'a.json, line 2: unexpected text after the end of the value'],
     ['a.yaml', 'a:\n\tb: 1\n', 'a.yaml, line 2: YAML does not accept tabs as indentation: use spaces'],
     ['a.yaml', 'a: 1\nb: 2\na: 3\n', 'a.yaml, line 3: a name occurs twice'],

@@ -7,12 +7,13 @@ export interface JsonFault {
 }
 
 const space = /[ \t\n\r]*/y;
-const text = /"(?:[^"\\\n\t]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*"/y;
+const text = /"(?:(?!["\\])[ -\uFFFF]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*"/y;
 const word = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null/y;
 
 /**
  * Finds the first syntax error of a text that `JSON.parse` refused. The message of `JSON.parse` lacks the position in some
- * versions of Node, and quotes the text, which may be secret.
+ * versions of Node, and quotes the text, which may be secret. `jsonc-parser` finds the same lines, but its main entry fails to load
+ * in a bundle that esbuild makes for Node.
  */
 export function jsonFault(source: string): JsonFault {
   try {
