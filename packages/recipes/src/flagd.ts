@@ -1,4 +1,4 @@
-import type { Namespace } from '@conclave/sdk';
+import { LiveValue, type Namespace } from '@conclave/sdk';
 import {
   Metadata,
   type Server,
@@ -10,7 +10,6 @@ import {
   status,
 } from '@grpc/grpc-js';
 import { invalidArgument } from './core/errors.ts';
-import { LiveValue } from './core/live-value.ts';
 import type { FlagDefinition } from './flags/flag-definition.ts';
 import type { Flags } from './flags/flags.ts';
 import { hashingField, isSplitting } from './flags/fractional.ts';

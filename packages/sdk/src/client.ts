@@ -222,7 +222,7 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
    * ```
    */
   get state(): ClientStatus {
-    return this.#core.engine.state.current;
+    return this.#core.engine.state.value;
   }
 
   /**
@@ -234,7 +234,7 @@ export class Client extends NamespaceView implements Namespace, AsyncDisposable 
    * ```
    */
   status(): Feed<ClientStatus> {
-    return this.#core.engine.state.feed(this);
+    return this.#core.engine.state.everyValue(this);
   }
 
   /**

@@ -1,6 +1,15 @@
 /** Client for etcd v3 and compatible servers. */
 
-export { type ConnectionState, describeError, KnownOptions, type Logger, randomId } from '@conclave/wire';
+export {
+  type ConnectionState,
+  describeError,
+  KnownOptions,
+  type Logger,
+  metricHeader,
+  metricSample,
+  nearest,
+  randomId,
+} from '@conclave/wire';
 export type { CertificateInfo, MemberInspection } from '@conclave/wire/certificates';
 export type { Pem, TlsOptions } from '@conclave/wire/grpc-client';
 export type { AuthClient, AuthStatus } from './admin/auth-client.ts';
@@ -75,7 +84,8 @@ export type { GrantOptions, LeaseClient, LeaseInfo } from './lease/lease-client.
 export type { Credentials, PasswordCredentials, TokenCredentials } from './login/authenticator.ts';
 export type { ClientGauges, JobResult, Metrics } from './metrics/metrics.ts';
 export type { Namespace } from './namespace.ts';
-export type { Feed, FeedSink, FeedSource } from './rx/feed.ts';
+export type { Feed, FeedHost, FeedSink, FeedSource } from './rx/feed.ts';
+export { LiveValue, type LiveValueRules } from './rx/live-value.ts';
 export type { Watch } from './rx/watch.ts';
 export type { Establish, Establishing, HeldFunction } from './session/held-function.ts';
 export type { HeldKey, HoldOptions } from './session/held-key.ts';

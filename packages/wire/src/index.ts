@@ -24,6 +24,8 @@ export type { HttpHandler, HttpRequest, HttpResponse } from './http-exchange.ts'
 export { KnownOptions } from './known-options.ts';
 export { loggingRuntime } from './logging-runtime.ts';
 export { type Loopback, type LoopbackOptions, type LoopbackServer, loopback } from './loopback.ts';
+export { metricHeader, metricSample } from './metric-text.ts';
+export { nearest } from './nearest.ts';
 export { patientTimer } from './patient-timer.ts';
 export { randomId, randomLeaseId } from './random-id.ts';
 export { isBytes, isError, isPromise } from './realms.ts';

@@ -1,17 +1,4 @@
-/** Option names of other libraries, with the names used here. The first one that the function has is suggested. */
-const synonyms: readonly (readonly [words: string, meant: string])[] = [
-  ['timeout timeoutms deadline deadlinems', 'timeoutMs deadlineMs'],
-  ['leasettl expiry', 'ttlSeconds'],
-  ['abortsignal', 'signal'],
-  ['port host hostname address url uri hosts servers nodes', 'listen endpoints'],
-  ['user username password auth token', 'credentials'],
-  ['ssl ca pin cert key', 'tls'],
-  ['dir path folder', 'dataDir'],
-  ['logger', 'log'],
-  ['prefix keyprefix', 'namespace'],
-  ['rev revision', 'revision startRevision'],
-  ['previous', 'prevKv'],
-];
+import { nearest } from './nearest.ts';
 
 /**
  * The known options of a function. Finds misspelled ones, which JavaScript ignores, as do types that were widened.
@@ -75,38 +62,8 @@ export class KnownOptions<Options extends object> {
 
   /** Returns the known name that an unknown one probably stands for. Returns undefined for a known name. */
   closestTo(name: string): string | undefined {
-    if (this.#names.has(name)) return undefined;
-    const word = plain(name);
-    const names = [...this.#names];
-    return (
-      names.find((known) => plain(known) === word) ??
-      synonymsOf(word).find((known) => this.#names.has(known)) ??
-      names.find((known) => word.length > 1 && (plain(known).startsWith(word) || word.startsWith(plain(known)))) ??
-      names.find((known) => distance(plain(known), word) <= Math.min(2, word.length / 3))
-    );
+    return nearest(name, this.#names);
   }
 }
 
 const none: readonly string[] = [];
-
-function synonymsOf(word: string): readonly string[] {
-  return synonyms.find(([words]) => words.split(' ').includes(word))?.[1].split(' ') ?? none;
-}
-
-function plain(name: string): string {
-  return name.toLowerCase().replaceAll(/[-_]/g, '');
-}
-
-/** Returns the edit distance: how many letters must be added, removed or replaced to turn one word into the other. */
-function distance(one: string, other: string): number {
-  let row = Array.from({ length: other.length + 1 }, (_, at) => at);
-  for (let at = 0; at < one.length; at++) {
-    const next = [at + 1];
-    for (let to = 0; to < other.length; to++) {
-      const exchanged = (row[to] as number) + (one[at] === other[to] ? 0 : 1);
-      next.push(Math.min(exchanged, (row[to + 1] as number) + 1, (next[to] as number) + 1));
-    }
-    row = next;
-  }
-  return row[other.length] as number;
-}

@@ -1,6 +1,7 @@
 /** Writes the readings in the text format of Prometheus. A figure that is not known is left out, and never served as 0. */
 
 import type { Diagnosis } from '@conclave/recipes/operations';
+import { metricHeader, metricSample } from '@conclave/sdk';
 import type { Readings } from './sampler.ts';
 import { type Figures, labelOf, type Row } from './sources.ts';
 
@@ -109,11 +110,6 @@ function named<Field extends string>(figures: Figures<Field> | undefined, read: 
 
 function family(suffix: string, help: string, samples: readonly Sample[]): string {
   const name = `conclave_${suffix}`;
-  const lines = samples.flatMap(([value, labels = {}]) => {
-    const pairs = Object.entries(labels).map(([label, text]) => `${label}="${text.replace(/["\\]/g, '\\$&').replaceAll('\n', '\\n')}"`);
-    return Number.isFinite(Number(value)) ? `${name}${pairs.length === 0 ? '' : `{${pairs.join()}}`} ${Number(value)}\n` : [];
-  });
-  return lines.length === 0
-    ? ''
-    : `# HELP ${name} ${help}\n# TYPE ${name} ${name.endsWith('_total') ? 'counter' : 'gauge'}\n${lines.join('')}`;
+  const lines = samples.flatMap(([value, labels]) => (Number.isFinite(Number(value)) ? metricSample(name, Number(value), labels) : []));
+  return lines.length === 0 ? '' : metricHeader(name, help, name.endsWith('_total') ? 'counter' : 'gauge') + lines.join('');
 }

@@ -1,6 +1,15 @@
 import { randomBytes } from 'node:crypto';
-import { type Client, ConclaveError, isConclaveError, type Namespace, type Permission, prefix, type RequestOptions } from '@conclave/sdk';
-import { hasLoneSurrogate, nearest } from '../core/arguments.ts';
+import {
+  type Client,
+  ConclaveError,
+  isConclaveError,
+  type Namespace,
+  nearest,
+  type Permission,
+  prefix,
+  type RequestOptions,
+} from '@conclave/sdk';
+import { hasLoneSurrogate } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import type { KeyNeed } from '../core/key-needs.ts';
 import { filterRules, type NameFilter, Selection } from '../core/operations/name-filter.ts';

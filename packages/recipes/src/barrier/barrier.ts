@@ -1,8 +1,7 @@
-import { type Feed, type Namespace, withCaller } from '@conclave/sdk';
+import { type Feed, LiveValue, type Namespace, withCaller } from '@conclave/sdk';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { aBoolean, anything, callRules, callTimeoutMs, OptionTable, requestOf, required, shared, wholeNumber } from '../core/options.ts';
 import { type BarrierState, Membership } from './membership.ts';

@@ -6,6 +6,7 @@ import {
   type KeyValue,
   key,
   type Lease,
+  LiveValue,
   type Namespace,
   onAbort,
   prefix,
@@ -18,7 +19,6 @@ import { invalidArgument, recipeError } from '../core/errors.ts';
 import { Following } from '../core/following.ts';
 import { processOf } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { type BarrierKeys, barrierKeys, describeParticipant, isWaiting, type Member, memberIn, passedIn } from './layout.ts';
 import { type BarrierWaitOptions, namesOf, participantLost, type Waiter, waitForOthers } from './waiting.ts';
 

@@ -1,9 +1,8 @@
-import { type Feed, Gate, type Namespace, withCaller } from '@conclave/sdk';
+import { type Feed, Gate, type LiveValue, type Namespace, withCaller } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../core/arguments.ts';
 import { type Authorship, authorshipRules } from '../core/journal/journal.ts';
 import { assertKeptAsJson, withDigits } from '../core/json-text.ts';
 import type { KeyStore, Writes } from '../core/key-store.ts';
-import type { LiveValue } from '../core/live-value.ts';
 import { aFunction, anything, aRevision, assertValue, OptionTable } from '../core/options.ts';
 import { selectFrom } from '../core/snapshot.ts';
 import type { StoreFollower } from './sources/store-follower.ts';

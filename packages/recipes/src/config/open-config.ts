@@ -1,11 +1,10 @@
-import { type Namespace, type SchemaInput, type SchemaOutput, type StandardSchemaV1, withCaller } from '@conclave/sdk';
+import { type LiveValue, type Namespace, type SchemaInput, type SchemaOutput, type StandardSchemaV1, withCaller } from '@conclave/sdk';
 import { assertClient, assertName, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { LastGood } from '../core/files/last-good.ts';
 import { etcdStore, type KeyStore, memoryStore } from '../core/key-store.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import type { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { aBoolean, aFunction, anything, OptionTable, rule, startRules } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';

@@ -1,4 +1,4 @@
-import { KnownOptions, type Namespace } from '@conclave/sdk';
+import type { Namespace } from '@conclave/sdk';
 import { invalidArgument } from './errors.ts';
 import type { OptionTable } from './options.ts';
 
@@ -71,19 +71,6 @@ export function optionsAndBody<Options extends object, Body extends (held: never
 
 function isBody<Options extends object, Body extends (held: never) => unknown>(given: Options | Body | undefined): given is Body {
   return typeof given === 'function';
-}
-
-/** Returns the known name that an unknown one probably stands for, by the rules for misspelt options. */
-export function nearest(name: string, known: Iterable<string>): string | undefined {
-  const all = [...known];
-  const names = new KnownOptions<Record<string, unknown>>('', Object.fromEntries(all.map((one) => [one, true])));
-  // The rules for options count two swapped letters as two mistakes, which is too many for a short name.
-  const isSwapped = (one: string): boolean =>
-    one.length === name.length &&
-    one !== name &&
-    one.length <= 16 &&
-    name.split('').some((letter, at) => one === name.slice(0, at) + name.charAt(at + 1) + letter + name.slice(at + 2));
-  return names.closestTo(name) ?? all.find(isSwapped);
 }
 
 /** Escapes a name, so that the keys of a service called a/b are not below those of a. */

@@ -1,6 +1,5 @@
-import { ConclaveError, type Namespace, onAbort } from '@conclave/sdk';
+import { ConclaveError, LiveValue, type Namespace, onAbort } from '@conclave/sdk';
 import { beforeClose, beforeDrained } from './closing.ts';
-import { LiveValue } from './live-value.ts';
 
 /** Error code of calls that closing cuts short. */
 export type CloseCode = 'cancelled' | 'client-closed';

@@ -1,7 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import { isDate, isMap, isSet } from 'node:util/types';
-import type { Feed, Namespace } from '@conclave/sdk';
-import type { LiveValue } from './live-value.ts';
+import type { Feed, LiveValue, Namespace } from '@conclave/sdk';
 
 const depthMax = 100;
 const snapshots = new WeakMap<object, unknown>();

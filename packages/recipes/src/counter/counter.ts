@@ -1,9 +1,8 @@
-import { type Feed, isConclaveError, type Namespace, retry, withCaller } from '@conclave/sdk';
+import { type Feed, isConclaveError, LiveValue, type Namespace, retry, withCaller } from '@conclave/sdk';
 import { assertClient, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { recipeError } from '../core/errors.ts';
 import { Following } from '../core/following.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { assertValue, callRules, callTimeoutMs, OptionTable, requestOf, wholeNumber } from '../core/options.ts';
 import { add } from './adder.ts';

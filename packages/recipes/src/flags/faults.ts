@@ -1,4 +1,4 @@
-import { nearest } from '../core/arguments.ts';
+import { nearest } from '@conclave/sdk';
 import { isObject } from '../core/json-text.ts';
 import type { FlagDefinition } from './flag-definition.ts';
 import { bucketsFault, hashingField, hashings } from './fractional.ts';

@@ -1,6 +1,5 @@
-import type { Logger } from '@conclave/sdk';
+import { type Logger, nearest } from '@conclave/sdk';
 import type { FeatureFlag } from '@openfeature/flagd-core';
-import { nearest } from '../core/arguments.ts';
 import { depthMax, isTooDeep, parseJson, withDigits } from '../core/json-text.ts';
 import type { StoredKey } from '../core/key-store.ts';
 import { fromStored } from './description.ts';

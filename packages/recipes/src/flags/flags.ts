@@ -1,8 +1,7 @@
-import { ConclaveError, type Feed, Gate, type JsonValue, type Namespace, withCaller } from '@conclave/sdk';
+import { ConclaveError, type Feed, Gate, type JsonValue, type LiveValue, type Namespace, withCaller } from '@conclave/sdk';
 import { assertName, type RevisionLike } from '../core/arguments.ts';
 import type { Authorship } from '../core/journal/journal.ts';
 import type { StoredKey } from '../core/key-store.ts';
-import type { LiveValue } from '../core/live-value.ts';
 import { aFunction, aRevision, assertValue, OptionTable, rule } from '../core/options.ts';
 import { selectFrom } from '../core/snapshot.ts';
 import { type FlagChange, readChanges } from './flag-change.ts';

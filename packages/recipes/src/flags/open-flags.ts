@@ -1,11 +1,10 @@
-import { type JsonValue, type Namespace, prefix, withCaller } from '@conclave/sdk';
+import { type JsonValue, LiveValue, type Namespace, prefix, withCaller } from '@conclave/sdk';
 import { assertClient, type StartOptions } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { LastGood, parseKeys, writeKeys } from '../core/files/last-good.ts';
 import { Following } from '../core/following.ts';
 import { etcdStore, memoryStore, type StoredKey } from '../core/key-store.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { anything, OptionTable, startRules } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';

@@ -1,5 +1,4 @@
-import { type Feed, type JsonValue, type KeyValue, type Logger, type Namespace, prefix } from '@conclave/sdk';
-import { nearest } from '../core/arguments.ts';
+import { type Feed, type JsonValue, type KeyValue, type Logger, type Namespace, nearest, prefix } from '@conclave/sdk';
 import { unknownNameError } from '../core/errors.ts';
 import {
   type Change,

@@ -1,6 +1,7 @@
 import {
   isConclaveError,
   isRetryable,
+  LiveValue,
   onAbort,
   type RequestOptions,
   randomId,
@@ -12,7 +13,6 @@ import { reasonOf } from '../core/failure-reason.ts';
 import { Following } from '../core/following.ts';
 import type { Authorship } from '../core/journal/journal.ts';
 import type { StoredKey } from '../core/key-store.ts';
-import { LiveValue } from '../core/live-value.ts';
 import {
   defaultSoakMs,
   firstState,

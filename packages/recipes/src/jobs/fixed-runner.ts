@@ -1,4 +1,4 @@
-import type { LiveValue } from '../core/live-value.ts';
+import type { LiveValue } from '@conclave/sdk';
 import { underFixedLock } from '../lock/lock.ts';
 import type { LocalJob } from './local-job.ts';
 import { isoOf, type JobRun } from './run.ts';

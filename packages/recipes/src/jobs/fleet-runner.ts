@@ -1,5 +1,4 @@
-import { describeError, isConclaveError, isRetryable, retry, type WatchEvent } from '@conclave/sdk';
-import type { LiveValue } from '../core/live-value.ts';
+import { describeError, isConclaveError, isRetryable, type LiveValue, retry, type WatchEvent } from '@conclave/sdk';
 import type { ChangeOptions } from '../core/operations/operator.ts';
 import { LeasedPresence } from '../core/presence/leased-presence.ts';
 import { presenceKeysOf } from '../core/presence/presence.ts';

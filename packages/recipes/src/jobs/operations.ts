@@ -1,5 +1,5 @@
-import { ConclaveError, type Feed, isConclaveError, prefix, type RequestOptions } from '@conclave/sdk';
-import { assertName, namePart, nearest, toName } from '../core/arguments.ts';
+import { ConclaveError, type Feed, isConclaveError, nearest, prefix, type RequestOptions } from '@conclave/sdk';
+import { assertName, namePart, toName } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import { type RecordedSwap, recordedChange } from '../core/journal/recorded-change.ts';
 import { etcdStore, type Snapshot, type Writes } from '../core/key-store.ts';

@@ -1,5 +1,5 @@
+import type { LiveValue } from '@conclave/sdk';
 import type { Authorship } from '../core/journal/journal.ts';
-import type { LiveValue } from '../core/live-value.ts';
 import type { ChangeOptions } from '../core/operations/operator.ts';
 import type { JobOrder, JobRun } from './run.ts';
 

@@ -7,6 +7,7 @@ import {
   isConclaveError,
   isRetryable,
   type Lease,
+  type LiveValue,
   type Namespace,
   type RequestOptions,
   waitUntil,
@@ -15,7 +16,6 @@ import {
 import { Attempt } from '../core/attempt.ts';
 import { recipeError, withoutPasswords } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import type { LiveValue } from '../core/live-value.ts';
 import { Overdue } from '../core/overdue.ts';
 import { backoffMs, type RetryRule } from '../core/retry-rule.ts';
 import { inSpan } from '../core/spans.ts';

@@ -1,8 +1,7 @@
-import { type ConclaveError, isConclaveError, isRetryable, type Namespace, retry, waitUntil } from '@conclave/sdk';
+import { type ConclaveError, isConclaveError, isRetryable, LiveValue, type Namespace, retry, waitUntil } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { recipeError } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { callTimeoutMs, requestOf } from '../core/options.ts';
 import { later } from '../core/time.ts';
 import { drained, type Rate } from './bucket.ts';

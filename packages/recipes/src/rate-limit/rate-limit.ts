@@ -1,8 +1,7 @@
-import { type Feed, type Namespace, withCaller } from '@conclave/sdk';
+import { type Feed, LiveValue, type Namespace, withCaller } from '@conclave/sdk';
 import { assertClient, type StartOptions, toName } from '../core/arguments.ts';
 import { quietAtClose } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { offlineClient } from '../core/offline.ts';
 import { aBoolean, assertValue, callRules, either, OptionTable, oneOf, required, startRules, wholeNumber } from '../core/options.ts';
 import { Limiter, type LimiterSettings, type RateLimitState } from './limiter.ts';

@@ -1,9 +1,8 @@
-import type { ConclaveError, Feed, InvalidEntry, Namespace } from '@conclave/sdk';
+import { type ConclaveError, type Feed, type InvalidEntry, LiveValue, type Namespace } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { anything, OptionTable, shared } from '../core/options.ts';
 import { withoutLogin } from './address.ts';
 import { type AddressCheck, Balancer } from './balancer.ts';

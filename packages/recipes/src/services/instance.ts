@@ -1,5 +1,4 @@
-import type { JsonValue } from '@conclave/sdk';
-import { nearest } from '../core/arguments.ts';
+import { type JsonValue, nearest } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { anything, type Rules } from '../core/options.ts';
 

@@ -1,5 +1,5 @@
-import type { JsonValue } from '@conclave/sdk';
-import { hasLoneSurrogate, namePart, nearest, toName } from '../core/arguments.ts';
+import { type JsonValue, nearest } from '@conclave/sdk';
+import { hasLoneSurrogate, namePart, toName } from '../core/arguments.ts';
 import { invalidArgument } from '../core/errors.ts';
 import { parseJson } from '../core/json-text.ts';
 import { prefixNeed, type RecipeNeeds } from '../core/key-needs.ts';

@@ -1,5 +1,5 @@
-import { ConclaveError, type Feed, type Namespace, type RequestOptions } from '@conclave/sdk';
-import { namePart, nearest, type RevisionLike, toRevision } from '../core/arguments.ts';
+import { ConclaveError, type Feed, type Namespace, nearest, type RequestOptions } from '@conclave/sdk';
+import { namePart, type RevisionLike, toRevision } from '../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import { toLine } from '../core/failure-reason.ts';
 import { compareAndSwap } from '../core/journal/compare-and-swap.ts';

@@ -4,6 +4,7 @@ import {
   type Feed,
   isConclaveError,
   isRetryable,
+  LiveValue,
   type Namespace,
   onAbort,
   type RequestOptions,
@@ -14,7 +15,6 @@ import { beforeClose } from '../core/closing.ts';
 import { processOf } from '../core/identity.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { type CallOptions, callRules, OptionTable, requestOf } from '../core/options.ts';
 import { Overdue } from '../core/overdue.ts';
 import { lendToMarks } from '../core/presence/leased-presence.ts';

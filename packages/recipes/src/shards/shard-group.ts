@@ -1,9 +1,8 @@
-import { ConclaveError, type Feed, key, type Namespace, randomId, withCaller } from '@conclave/sdk';
+import { ConclaveError, type Feed, key, LiveValue, type Namespace, randomId, withCaller } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
 import { describeProcess, processOf } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
-import { LiveValue } from '../core/live-value.ts';
 import { fixedLease } from '../core/offline.ts';
 import { Overdue } from '../core/overdue.ts';
 import { GroupMembership } from './group-membership.ts';

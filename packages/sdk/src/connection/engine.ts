@@ -13,7 +13,7 @@ import { Authenticator, type Credentials, callersTokens, type Login, type Passwo
 import { PasswordLogin } from '../login/password-login.ts';
 import { anonymous, type TokenSource } from '../login/token.ts';
 import type { Meter } from '../metrics/meter.ts';
-import { ObservableState } from '../rx/observable-state.ts';
+import { type LiveValue, liveState } from '../rx/live-value.ts';
 import { Ticks } from '../timing/ticks.ts';
 import { Balancer, type Choice, describeEndpoints } from './balancer.ts';
 import { type ClientStatus, statusOf } from './client-status.ts';
@@ -50,7 +50,7 @@ export class Engine implements CallHost {
   readonly runtime: Runtime;
   readonly ticks: Ticks;
   readonly isSecure: boolean;
-  readonly state: ObservableState<ClientStatus>;
+  readonly state: LiveValue<ClientStatus>;
   readonly balancer: Balancer;
   readonly authenticator: Authenticator | undefined;
   readonly parked: Set<Closable> = new Set();
@@ -89,7 +89,7 @@ export class Engine implements CallHost {
       askCluster: (endpoint, done) => askCluster(endpoint, this.runtime, (this.authenticator?.token ?? anonymous).call, done),
       onProbe: (endpoint, done) => probe(endpoint, this.runtime, (this.authenticator?.token ?? anonymous).call, done),
     });
-    this.state = new ObservableState<ClientStatus>(this.#status(), ['closed']);
+    this.state = liveState<ClientStatus>(this.#status(), ['closed']);
   }
 
   get sockets(): EngineOptions['sockets'] {

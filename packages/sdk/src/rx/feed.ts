@@ -22,6 +22,15 @@ export interface FeedSink<T> {
 }
 
 /**
+ * Creates feeds, as a client or a namespace does.
+ *
+ * @hidden
+ */
+export interface FeedHost {
+  feed<T>(open: (sink: FeedSink<T>) => FeedSource): Feed<T>;
+}
+
+/**
  * An rxjs Observable that also supports `for await`, and can be closed as a whole.
  *
  * Each subscription and each loop opens its own source. Subscribers are called as values arrive. A loop takes them one by one,

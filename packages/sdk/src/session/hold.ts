@@ -7,7 +7,7 @@ import type { Engine } from '../connection/engine.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { Feed } from '../rx/feed.ts';
-import { ObservableState } from '../rx/observable-state.ts';
+import { type LiveValue, liveState } from '../rx/live-value.ts';
 import { Backoff } from '../timing/backoff.ts';
 import type { Gate } from '../timing/gate.ts';
 import { pause, waitUntil } from '../timing/wait-until.ts';
@@ -57,7 +57,7 @@ export abstract class Hold implements AsyncDisposable {
   protected readonly host: HoldHost;
   /** For logs and error messages. */
   readonly #name: string;
-  readonly #state: ObservableState<HoldState>;
+  readonly #state: LiveValue<HoldState>;
   readonly #trouble: string;
   readonly #failure: LastingFailure;
   #sessionLease: SessionLease | undefined;
@@ -75,12 +75,12 @@ export abstract class Hold implements AsyncDisposable {
     // Without the lease in the name of a session's own key, so that each new lease does not count as a new cause.
     this.#trouble = `a session cannot establish its hold (${name.replace(/(?<=conclave\/session\/)[\da-f]+$/, '…')})`;
     this.#failure = new LastingFailure(host.engine.runtime, this.#trouble);
-    this.#state = new ObservableState<HoldState>({ state: 'pending' }, ['released'], () => host.onSubscription());
+    this.#state = liveState<HoldState>({ state: 'pending' }, ['released'], () => host.onSubscription());
   }
 
   get state(): HoldState {
     this.host.check();
-    return this.#state.current;
+    return this.#state.value;
   }
 
   /**
@@ -110,7 +110,7 @@ export abstract class Hold implements AsyncDisposable {
    */
   status(): Feed<HoldState> {
     this.host.check();
-    return this.#state.feed(this.host.namespace);
+    return this.#state.everyValue(this.host.namespace);
   }
 
   /**

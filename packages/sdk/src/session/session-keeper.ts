@@ -9,7 +9,7 @@ import type { KeyPrefix } from '../kv/key-range.ts';
 import { toBytes } from '../kv/text.ts';
 import type { Lease } from '../lease/lease.ts';
 import type { LeaseRegistry } from '../lease/lease-client.ts';
-import { ObservableState } from '../rx/observable-state.ts';
+import { type LiveValue, liveState } from '../rx/live-value.ts';
 import { Backoff } from '../timing/backoff.ts';
 import type { Gate } from '../timing/gate.ts';
 import { pause, waitUntil } from '../timing/wait-until.ts';
@@ -56,7 +56,7 @@ export class SessionKeeper implements HoldHost {
   readonly engine: Engine;
   readonly namespace: BaseNamespace;
   readonly leases: LeaseRegistry;
-  readonly state: ObservableState<SessionState>;
+  readonly state: LiveValue<SessionState>;
   readonly slack: SlackTracker;
   readonly holds: Set<Hold> = new Set();
   owner: string;
@@ -91,15 +91,13 @@ export class SessionKeeper implements HoldHost {
     this.#prefix = prefix;
     this.#ttlSeconds = ttlSeconds;
     this.#regains = regains;
-    this.state = new ObservableState<SessionState>({ state: 'connecting', at: engine.runtime.wall() }, ['closed'], () =>
-      this.onSubscription(),
-    );
+    this.state = liveState<SessionState>({ state: 'connecting', at: engine.runtime.wall() }, ['closed'], () => this.onSubscription());
     this.slack = new SlackTracker(engine.runtime, {
       onRisk: (slackMs) => {
-        if (this.state.current.state === 'live') this.state.set({ state: 'at-risk', at: this.#wall(), slackMs });
+        if (this.state.value.state === 'live') this.state.set({ state: 'at-risk', at: this.#wall(), slackMs });
       },
       onRelief: () => {
-        if (this.state.current.state === 'at-risk') this.#tellLive();
+        if (this.state.value.state === 'at-risk') this.#tellLive();
       },
     });
   }
@@ -138,7 +136,7 @@ export class SessionKeeper implements HoldHost {
 
   /** Creates the error that explains why there is no lease. */
   gone(): ConclaveError {
-    const { current } = this.state;
+    const current = this.state.value;
     if (current.state === 'closed')
       return new ConclaveError({ code: 'session-closed', message: 'the session is closed', outcome: 'not-applied', cause: current.error });
     if (current.state === 'handed-over')
@@ -196,7 +194,7 @@ export class SessionKeeper implements HoldHost {
 
   /** Closes the session and revokes its lease. */
   async end(error: unknown): Promise<void> {
-    if (this.state.isFinal) return;
+    if (this.state.isEnded) return;
     const lease = this.#lease;
     this.state.set(error === undefined ? { state: 'closed', at: this.#wall() } : { state: 'closed', at: this.#wall(), error });
     this.#life.abort();
@@ -220,13 +218,13 @@ export class SessionKeeper implements HoldHost {
         lease ??= await this.gate.pass(() => this.leases.grant({ ttlSeconds: this.#ttlSeconds, deadlineMs, signal }), signal);
         deadlineMs = grantMs;
         // The session was closed during the grant. Unrevoked, the lease would be renewed forever.
-        if (this.state.isFinal) return await lease.revoke();
+        if (this.state.isEnded) return await lease.revoke();
         await this.#use(lease);
         backoff.reset();
         failure.heal();
-        if (this.state.isFinal || this.#isHandedOver) return;
+        if (this.state.isEnded || this.#isHandedOver) return;
       } catch (error) {
-        if (this.state.isFinal) return;
+        if (this.state.isEnded) return;
         if (this.engine.isClosed) return await this.end(error);
         this.#lastTrouble = error;
         if (isConclaveError(error, 'deadline-exceeded')) deadlineMs = Math.min(grantMsMax, 2 * deadlineMs);
@@ -342,7 +340,7 @@ export class SessionKeeper implements HoldHost {
     this.slack.stop();
     this.#mark?.end();
     for (const hold of this.holds) hold.suspend();
-    if (this.state.isFinal) return;
+    if (this.state.isEnded) return;
     this.#lostAt = this.engine.runtime.monotonic();
     const { reason } = lease.signal;
     this.#lastTrouble = reason;
@@ -363,7 +361,7 @@ export class SessionKeeper implements HoldHost {
   }
 
   get #isHandedOver(): boolean {
-    return this.state.current.state === 'handed-over';
+    return this.state.value.state === 'handed-over';
   }
 
   #late(): ConclaveError {

@@ -55,7 +55,7 @@ export class Session implements AsyncDisposable {
   /** The present state, checked against the clock. */
   get state(): SessionState {
     this.#keeper.check();
-    return this.#keeper.state.current;
+    return this.#keeper.state.value;
   }
 
   /**
@@ -70,7 +70,7 @@ export class Session implements AsyncDisposable {
    */
   status(): Feed<SessionState> {
     this.#keeper.check();
-    return this.#keeper.state.feed(this.#keeper.namespace);
+    return this.#keeper.state.everyValue(this.#keeper.namespace);
   }
 
   /**
@@ -149,7 +149,7 @@ export class Session implements AsyncDisposable {
   hold(what: Key | Establish, given?: Value, options?: HoldOptions): Hold {
     const ifTaken = options?.ifTaken ?? 'wait';
     const keeper = this.#keeper;
-    if (keeper.state.isFinal) throw keeper.gone();
+    if (keeper.state.isEnded) throw keeper.gone();
     if (typeof what === 'function') return keeper.begin(new HeldFunction(keeper, what));
     if (ifTaken !== 'wait' && ifTaken !== 'overwrite') throw invalidArgument(`ifTaken must be wait or overwrite, not ${ifTaken}`);
     const bytes = toBytes(what);
@@ -246,7 +246,7 @@ export class Session implements AsyncDisposable {
     const keeper = this.#keeper;
     const { engine, leases } = keeper;
     const offer = this.#offer;
-    if (keeper.state.isFinal) throw keeper.gone();
+    if (keeper.state.isEnded) throw keeper.gone();
     if (offer === undefined) throw invalidArgument('the session was not handed over');
     const limit = new TimeLimit(engine, options);
     await limit.retry((rest) => offer.mark.takeBack(offer.owner, offer.claim, offer.nextOwner, rest));

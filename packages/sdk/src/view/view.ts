@@ -7,7 +7,7 @@ import type { KeyValue } from '../kv/key-value.ts';
 import type { PinnedList } from '../kv/pinned-list.ts';
 import { type Key, noBytes, toCounter } from '../kv/text.ts';
 import type { Feed, FeedSink, FeedSource } from '../rx/feed.ts';
-import { ObservableState } from '../rx/observable-state.ts';
+import { liveState } from '../rx/live-value.ts';
 import type { Slices } from '../timing/slices.ts';
 import { readRevision } from '../watch/watch-hub.ts';
 import { ChangeFollower } from './change-feed.ts';
@@ -42,7 +42,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   readonly #follower: ViewFollower;
   readonly #waiters: RevisionWaiters;
   readonly #followers = new Set<ChangeFollower>();
-  readonly #state = new ObservableState<ViewState>({ state: 'stale', reason: 'listing' }, ['failed', 'closed']);
+  readonly #state = liveState<ViewState>({ state: 'stale', reason: 'listing' }, ['failed', 'closed']);
   #revision = 0;
   #hasContent = false;
   /** Set while the content comes from a store that was replaced. Its revision says nothing about the present one. */
@@ -78,7 +78,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
 
   /** Current state of the view. */
   get state(): ViewState {
-    return this.#state.current;
+    return this.#state.value;
   }
 
   /** Number of keys in the view. */
@@ -199,7 +199,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
    * ```
    */
   status(): Feed<ViewState> {
-    return this.#state.feed(this.#init);
+    return this.#state.everyValue(this.#init);
   }
 
   /**
@@ -220,7 +220,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   }
 
   get #isEnded(): boolean {
-    return this.#state.isFinal;
+    return this.#state.isEnded;
   }
 
   async #onList(list: PinnedList, askedAt: number, slices: Slices): Promise<void> {
@@ -299,7 +299,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   }
 
   #endFollower(follower: ChangeFollower): void {
-    const { current } = this.#state;
+    const current = this.#state.value;
     if (current.state === 'failed') follower.error(current.error);
     else follower.complete();
   }
@@ -309,7 +309,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   }
 
   #endError(): ConclaveError {
-    const { current } = this.#state;
+    const current = this.#state.value;
     if (current.state === 'failed') return current.error;
     return new ConclaveError({ code: 'view-closed', message: 'the view is closed', outcome: 'not-applied' });
   }

@@ -1,4 +1,5 @@
 import type { LeaseKeepAliveRequest, LeaseKeepAliveResponse } from '@conclave/protocol';
+import { crowdedStreams } from '../mvcc/watch/catch-up.ts';
 import { headerNow } from './header.ts';
 import type { ServedMember } from './member.ts';
 import type { ServedStream } from './route.ts';
@@ -16,8 +17,7 @@ const maxInFlight = 1000;
 /** Time for which a renewal may hold up the replies for other leases, for example while its own lease is being revoked. */
 const overtakeMs = 250;
 
-/** Number of open streams from which their renewals are gathered, and the time for which they are. */
-const crowdedStreams = 100;
+/** Time for which a crowded member gathers renewals. */
 const gatherMs = 200;
 
 /**

@@ -1,3 +1,4 @@
+import { metricHeader, metricSample } from '@conclave/wire';
 import type { Histogram } from '../histogram.ts';
 
 export type Labels = Readonly<Record<string, string>>;
@@ -7,11 +8,11 @@ export class MetricsPage {
   readonly #families = new Map<string, string[]>();
 
   counter(name: string, help: string): (value: number, labels?: Labels) => void {
-    return (value, labels) => void this.#family(name, help, 'counter').push(sample(name, value, labels));
+    return (value, labels) => void this.#family(name, help, 'counter').push(metricSample(name, value, labels));
   }
 
   gauge(name: string, help: string): (value: number | boolean, labels?: Labels) => void {
-    return (value, labels) => void this.#family(name, help, 'gauge').push(sample(name, Number(value), labels));
+    return (value, labels) => void this.#family(name, help, 'gauge').push(metricSample(name, Number(value), labels));
   }
 
   histogram(name: string, help: string): (value: Histogram, labels?: Labels) => void {
@@ -20,9 +21,9 @@ export class MetricsPage {
       let total = 0;
       for (const [at, count] of counts.entries()) {
         total += count;
-        lines.push(sample(`${name}_bucket`, total, { ...labels, le: String(bounds[at] ?? '+Inf') }));
+        lines.push(metricSample(`${name}_bucket`, total, { ...labels, le: String(bounds[at] ?? '+Inf') }));
       }
-      lines.push(sample(`${name}_sum`, sumSeconds, labels), sample(`${name}_count`, total, labels));
+      lines.push(metricSample(`${name}_sum`, sumSeconds, labels), metricSample(`${name}_count`, total, labels));
     };
   }
 
@@ -34,13 +35,8 @@ export class MetricsPage {
   }
 
   #family(name: string, help: string, type: string): string[] {
-    const lines = this.#families.get(name) ?? [`# HELP ${name} ${help}\n# TYPE ${name} ${type}\n`];
+    const lines = this.#families.get(name) ?? [metricHeader(name, help, type)];
     this.#families.set(name, lines);
     return lines;
   }
-}
-
-function sample(name: string, value: number, labels: Labels = {}): string {
-  const pairs = Object.entries(labels).map(([label, text]) => `${label}="${text.replace(/["\\]/g, '\\$&').replaceAll('\n', '\\n')}"`);
-  return `${name}${pairs.length === 0 ? '' : `{${pairs.join()}}`} ${value === Number.POSITIVE_INFINITY ? '+Inf' : value}\n`;
 }

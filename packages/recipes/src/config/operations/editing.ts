@@ -1,5 +1,5 @@
-import { ConclaveError, type KeyValue, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
-import { nearest, type RevisionLike } from '../../core/arguments.ts';
+import { ConclaveError, type KeyValue, type Namespace, nearest, prefix, type RequestOptions } from '@conclave/sdk';
+import type { RevisionLike } from '../../core/arguments.ts';
 import { invalidArgument, unknownNameError } from '../../core/errors.ts';
 import { type ChangeSource, undoWrites } from '../../core/journal/history.ts';
 import type { Authorship } from '../../core/journal/journal.ts';

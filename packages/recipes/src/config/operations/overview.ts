@@ -1,5 +1,4 @@
-import type { KeyValue, Namespace } from '@conclave/sdk';
-import { nearest } from '../../core/arguments.ts';
+import { type KeyValue, type Namespace, nearest } from '@conclave/sdk';
 import { unknownNameError } from '../../core/errors.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import type { Listing, Problem } from '../../core/operations/listing.ts';

@@ -1,5 +1,5 @@
-import type { KeyValue } from '@conclave/sdk';
-import { assertName, nearest } from '../../core/arguments.ts';
+import { type KeyValue, nearest } from '@conclave/sdk';
+import { assertName } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
 import type { Listing, ListQuery, Problem } from '../../core/operations/listing.ts';
 import { anything, OptionTable } from '../../core/options.ts';

@@ -6,6 +6,7 @@ import {
   type KeyValue,
   key,
   type Lease,
+  LiveValue,
   type Namespace,
   onAbort,
   prefix,
@@ -20,7 +21,6 @@ import { reasonOf } from '../../core/failure-reason.ts';
 import { Following } from '../../core/following.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
-import { LiveValue } from '../../core/live-value.ts';
 import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/operations/stages.ts';
 import { whyDown } from '../../core/presence/own-instances.ts';
 import { later, pause } from '../../core/time.ts';

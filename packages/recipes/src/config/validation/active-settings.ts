@@ -1,6 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import { Gate, type Namespace } from '@conclave/sdk';
-import { LiveValue } from '../../core/live-value.ts';
+import { Gate, LiveValue, type Namespace } from '@conclave/sdk';
 import { Overdue } from '../../core/overdue.ts';
 import { snapshotOf } from '../../core/snapshot.ts';
 import { authorKeyOf, authorOf, type Changes, type Layout, type Stored, type StoredKey, withChanges } from '../storage/layout.ts';

@@ -1,5 +1,4 @@
-import type { StandardSchemaV1 } from '@conclave/sdk';
-import { nearest } from '../../core/arguments.ts';
+import { nearest, type StandardSchemaV1 } from '@conclave/sdk';
 import { isPlain, type Setting, valueAt } from '../values/setting.ts';
 import { widenToInput } from './zod-input.ts';
 

@@ -1,6 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import type { StandardSchemaV1 } from '@conclave/sdk';
-import { nearest } from '../../core/arguments.ts';
+import { nearest, type StandardSchemaV1 } from '@conclave/sdk';
 import { areRelated, isPlain, merged, valueAt } from '../values/setting.ts';
 import { jsonSchemaOf } from './json-schema.ts';
 import type { Validate } from './type-resolver.ts';

@@ -1,50 +1,42 @@
-import type { Feed, FeedSink, Namespace } from '@conclave/sdk';
+import { type Feed, type FeedHost, type FeedSink, LiveValue } from '@conclave/sdk';
 
 interface Run<T> {
-  readonly sinks: Set<FeedSink<T>>;
-  last?: T;
+  /** Latest notification of the source, as a function that passes it to a sink. */
+  readonly latest: LiveValue<(sink: FeedSink<T>) => void>;
   subscription?: { unsubscribe(): void };
 }
 
 /**
  * Returns a function whose feeds share one subscription to the feed of `open`, for as long as any of them is followed. A late
  * subscriber begins with the latest answer. Subscribers cannot pause it, so they must keep up.
+ *
+ * RxJS has `share` for this, but only the SDK imports RxJS, and the operator would add a fifth to the CPU time of its start.
  */
-export function sharedFeed<T extends object>(client: Namespace, open: () => Feed<T>): () => Feed<T> {
+export function sharedFeed<T>(client: FeedHost, open: () => Feed<T>): () => Feed<T> {
   let current: Run<T> | undefined;
-  const end = (run: Run<T>): readonly FeedSink<T>[] => {
+  const end = (run: Run<T>, notify: (sink: FeedSink<T>) => void): void => {
     if (current === run) current = undefined;
     run.subscription?.unsubscribe();
-    return [...run.sinks];
-  };
-  const start = (sink: FeedSink<T>): Run<T> => {
-    const feed = open();
-    const run: Run<T> = { sinks: new Set([sink]) };
-    current = run;
-    run.subscription = feed.subscribe({
-      next(value) {
-        run.last = value;
-        for (const one of [...run.sinks]) one.next(value);
-      },
-      error(error: unknown) {
-        for (const one of end(run)) one.error(error);
-      },
-      complete() {
-        for (const one of end(run)) one.complete();
-      },
-    });
-    return run;
+    run.latest.set(notify);
   };
   return () =>
     client.feed<T>((sink) => {
-      const run = current ?? start(sink);
-      const isLate = !run.sinks.has(sink);
-      run.sinks.add(sink);
-      if (isLate && run.last !== undefined) sink.next(run.last);
+      const source = current === undefined ? open() : undefined;
+      const run: Run<T> = current ?? { latest: new LiveValue<(sink: FeedSink<T>) => void>(ignore) };
+      current = run;
+      const unsubscribe = run.latest.subscribe((notify) => notify(sink));
+      if (source !== undefined)
+        run.subscription = source.subscribe({
+          next: (value) => run.latest.set((one) => one.next(value)),
+          error: (error: unknown) => end(run, (one) => one.error(error)),
+          complete: () => end(run, (one) => one.complete()),
+        });
       const cancel = (): void => {
-        run.sinks.delete(sink);
-        if (run.sinks.size === 0) end(run);
+        unsubscribe();
+        if (!run.latest.hasListeners) end(run, ignore);
       };
-      return { cancel, pause: () => undefined, resume: () => undefined };
+      return { cancel, pause: ignore, resume: ignore };
     });
 }
+
+function ignore(): void {}

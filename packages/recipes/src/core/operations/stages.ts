@@ -1,11 +1,10 @@
 /** Shared by the trials of settings and the staged rollouts of flags: the options, the soak, and the object that shows the progress. */
 
-import type { Feed, Namespace } from '@conclave/sdk';
+import type { Feed, LiveValue, Namespace } from '@conclave/sdk';
 import { invalidArgument } from '../errors.ts';
 import { failureWithin } from '../failure-reason.ts';
 import { authorshipRules } from '../journal/journal.ts';
 import { Lifetime } from '../lifetime.ts';
-import type { LiveValue } from '../live-value.ts';
 import { aFunction, type CallOptions, type Rules, required, rule } from '../options.ts';
 import { pause } from '../time.ts';
 import type { ChangeOptions } from './operator.ts';

@@ -9,8 +9,9 @@ import { WatcherIndex } from './watcher-index.ts';
 
 // Maximum time that one slice reads, so that other work on this thread does not wait.
 const maxSliceMs = 2;
-/** Number of streams and time of a sweep from which a pause follows, that pause as a multiple of the time, and its limit. */
-const crowdedStreams = 100;
+/** Number of streams of one kind, watch or keep-alive, from which a member is crowded and batches their work. */
+export const crowdedStreams = 100;
+/** Time of a sweep from which a crowded member pauses, that pause as a multiple of the time, and its limit. */
 const longSweepMs = 10;
 const restFactor = 8;
 const restMsMax = 1_000;
