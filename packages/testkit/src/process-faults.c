@@ -6,8 +6,8 @@
  * it counts the calls that a rule has changed. Every call reads the rules, so a change of the file takes effect at once in all
  * threads.
  *
- *   sync  <path-part> errno <number> | delay <ms> | skip
- *   write <path-part> errno <number> | delay <ms>
+ *   sync  <path-part> errno <number> | delay <ms> | hang | skip
+ *   write <path-part> errno <number> | delay <ms> | hang
  *   space <path-part> errno <number>
  *   clock * offset <ms>
  */
@@ -77,6 +77,12 @@ static int is_faulty(const char *operation, int fd, ssize_t *result) {
   if (strcmp(action, "delay") == 0) {
     struct timespec wait = {number / 1000, number % 1000 * 1000000};
     nanosleep(&wait, NULL);
+    return 0;
+  }
+  if (strcmp(action, "hang") == 0) {
+    struct timespec wait = {0, 10000000};
+    while (find_rule(operation, fd, action, &number) && strcmp(action, "hang") == 0) nanosleep(&wait, NULL);
+    errno = saved;
     return 0;
   }
   *result = strcmp(action, "skip") == 0 ? 0 : -1;

@@ -1,4 +1,5 @@
-import { spawnSync } from 'node:child_process';
+import { execFile, spawnSync } from 'node:child_process';
+import { promisify } from 'node:util';
 import { describe, expect, test } from 'vitest';
 import { type ProcessFault, ProcessFaults } from './process-faults.ts';
 import { ScratchDir } from './scratch-dir.ts';
@@ -51,6 +52,18 @@ describe.skipIf(!hasCompiler)('faults of a process', () => {
     const startedAt = performance.now();
     expect(run({ on: 'sync', path: '/bad', action: 'delay', ms: 150 }).hits).toBe(2n);
     expect(performance.now() - startedAt).toBeGreaterThan(300);
+  });
+
+  test('hang flushes until the fault is removed', async () => {
+    using dir = new ScratchDir('faulty');
+    using faults = new ProcessFaults();
+    faults.set([{ on: 'sync', path: '/bad', action: 'hang' }]);
+    const env = { ...process.env, ...faults.environment, PROGRAM: program };
+    const running = promisify(execFile)(process.execPath, ['-e', program, dir.path], { env });
+    await expect.poll(() => faults.hits, { timeout: 30_000, interval: 200 }).toBe(1n);
+    faults.clear();
+    expect((await running).stdout).toContain('main: good ok ok, bad ok ok');
+    expect(faults.hits).toBe(1n);
   });
 
   test('shift the wall clock by years', () => {

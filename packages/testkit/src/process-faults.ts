@@ -6,13 +6,16 @@ import { ScratchDir } from './scratch-dir.ts';
 /**
  * A fault that applies to files whose path contains `path`.
  *
- * - `sync`: `fsync` and `fdatasync` fail, take longer, or report success without flushing.
- * - `write`: writes fail or take longer.
+ * - `sync`: `fsync` and `fdatasync` fail, take longer, hang, or report success without flushing.
+ * - `write`: writes fail, take longer or hang.
  * - `space`: preallocation fails.
  * - `clock`: the wall clock is wrong. Monotonic clocks are not affected.
+ *
+ * A call that hangs goes on when its fault is removed.
  */
 export type ProcessFault =
   | { readonly on: 'sync'; readonly path: string; readonly action: 'skip' }
+  | { readonly on: 'sync' | 'write'; readonly path: string; readonly action: 'hang' }
   | { readonly on: 'sync' | 'write'; readonly path: string; readonly action: 'delay'; readonly ms: number }
   | { readonly on: 'sync' | 'write' | 'space'; readonly path: string; readonly action: 'fail'; readonly code: 'EIO' | 'ENOSPC' }
   | { readonly on: 'clock'; readonly offsetMs: number };
@@ -77,7 +80,7 @@ function ruleOf(fault: ProcessFault): string {
   if (fault.on === 'clock') return `clock * offset ${Math.round(fault.offsetMs)}\n`;
   const rule = `${fault.on} ${fault.path}`;
   if (fault.action === 'delay') return `${rule} delay ${Math.round(fault.ms)}\n`;
-  return fault.action === 'skip' ? `${rule} skip\n` : `${rule} errno ${errno[fault.code]}\n`;
+  return fault.action === 'fail' ? `${rule} errno ${errno[fault.code]}\n` : `${rule} ${fault.action}\n`;
 }
 
 function compile(): NonNullable<typeof library> {
