@@ -1,16 +1,10 @@
-import dns from 'node:dns';
 import { connect, isIP, type NetConnectOpts, type Socket } from 'node:net';
+import { hostNames, hostOf } from './host-names.ts';
 import type { Runtime, Timer } from './runtime.ts';
 import { tcpKeepalive } from './tcp-keepalive.ts';
 
 /** Head start of each address of a host over the next (RFC 8305, section 5). */
 const headStartMs = 250;
-
-/** Returns the host of `host:port` or `[v6]:port`. */
-export function hostOf(address: string): string {
-  const [, v6, name] = /^(?:\[([^\]]+)\]|(.*?))(?::\d+)?$/.exec(address) ?? [];
-  return v6 ?? name ?? address;
-}
 
 /**
  * Connects to `host:port`, `[v6]:port` or `unix:path`. The addresses of a name race, and the first that answers wins. Node's own
@@ -62,18 +56,11 @@ export async function dial(runtime: Runtime, address: string, signal: AbortSigna
 /** Returns the addresses to try, with IPv4 and IPv6 in turns. */
 async function targetsOf(address: string): Promise<NetConnectOpts[]> {
   if (address.startsWith('unix:')) return [{ path: address.slice('unix:'.length) }];
-  const name = hostOf(address);
-  const found = isIP(name) === 0 ? await lookUp(name) : [name];
+  const found = await hostNames.lookUp(hostOf(address));
   const rankOf = (host: string, at: number): number => found.slice(0, at).filter((other) => isIP(other) === isIP(host)).length;
   const port = Number(address.slice(address.lastIndexOf(':') + 1));
   return found
     .map((host, at) => ({ host, rank: rankOf(host, at) }))
     .sort((one, other) => one.rank - other.rank)
     .map(({ host }) => ({ host, port, noDelay: true, ...tcpKeepalive }));
-}
-
-function lookUp(name: string): Promise<string[]> {
-  return new Promise((resolve, reject) => {
-    dns.lookup(name, { all: true }, (error, found) => (error ? reject(error) : resolve(found.map(({ address }) => address))));
-  });
 }

@@ -20,6 +20,7 @@ export { type CallMemory, type CallStage, countedBytes, type MemoryHolder } from
 export { describeError } from './describe-error.ts';
 export { type Distrust, distrustOf } from './distrust.ts';
 export type { GrpcImplementation } from './grpc.ts';
+export { type HostNames, hostNames } from './host-names.ts';
 export type { HttpHandler, HttpRequest, HttpResponse } from './http-exchange.ts';
 export { KnownOptions } from './known-options.ts';
 export { loggingRuntime } from './logging-runtime.ts';

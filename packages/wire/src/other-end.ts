@@ -1,7 +1,8 @@
 import { isIP, type Socket } from 'node:net';
 import { type ConnectionOptions, connect as connectSecurely } from 'node:tls';
-import { dial, hostOf } from './dial.ts';
+import { dial } from './dial.ts';
 import { distrustTexts } from './distrust.ts';
+import { hostOf } from './host-names.ts';
 import { ErrorCode, errorName, FrameType, preface } from './http2/frames.ts';
 import { patientTimer } from './patient-timer.ts';
 import type { Runtime } from './runtime.ts';

@@ -12,8 +12,9 @@ import {
 import { fileURLToPath } from 'node:url';
 import { types } from 'node:util';
 import { CertificateWarnings, dateProblemOf, quotedName, usageProblemOf, withoutRoot } from './certificate-checks.ts';
-import { dial, hostOf } from './dial.ts';
+import { dial } from './dial.ts';
 import { distrustTexts } from './distrust.ts';
+import { hostOf } from './host-names.ts';
 import { certificatesIn, isContents, mayBeSecret, privateKeyIn } from './pem.ts';
 import { chainOf, isPin, pinOf } from './pin.ts';
 import type { Runtime, Timer } from './runtime.ts';

@@ -243,7 +243,7 @@ test.each([
     lookup: async (name: string) => {
       if (name === 'slow.test') await new Promise(() => undefined);
       if (name === 'missing.test') throw new Error('ENOTFOUND');
-      return [{ address: name === 'forward.test' ? '10.0.0.1' : '10.0.0.3' }];
+      return [name === 'forward.test' ? '10.0.0.1' : '10.0.0.3'];
     },
   };
   const certificate = new X509Certificate(authority.issue('a', hosts).cert).toLegacyObject();

@@ -1,10 +1,12 @@
+import { systemRuntime } from '@conclave/wire';
 import { describe, expect, test } from 'vitest';
 import { addressAt, findOwnAddress, type Network, parseAddress, parsePeers, urlOf } from './address.ts';
 
 const zone: Readonly<Record<string, string>> = { 'a.example': '192.0.2.1', 'b.example': '192.0.2.2', 'own-name': '127.0.1.1' };
 
 const network: Network = {
-  lookup: (name) => (name in zone ? Promise.resolve([{ address: zone[name]! }]) : Promise.reject(new Error('ENOTFOUND'))),
+  lookup: (name) => (name in zone ? Promise.resolve([zone[name]!]) : Promise.reject(new Error('ENOTFOUND'))),
+  timer: (_, callback) => systemRuntime().timer(0, callback),
   networkInterfaces: () => ({ eth0: [{ address: '192.0.2.2' }] }),
 };
 
@@ -45,6 +47,24 @@ describe('a list of peers', () => {
 });
 
 describe('the own entry', () => {
+  const silentFor = (...hosts: string[]): Network => ({
+    ...network,
+    lookup: (name) => (hosts.includes(name) ? new Promise(() => undefined) : network.lookup(name)),
+  });
+
+  test('is found although DNS never answers for another name', async () => {
+    expect(await findOwnAddress(['a.example', 'b.example'], undefined, silentFor('a.example'))).toBe('b.example');
+  });
+
+  test('stays the earlier one while DNS is silent', async () => {
+    expect(await findOwnAddress(['a.example', 'b.example'], 'b.example', silentFor('a.example', 'b.example'))).toBe('b.example');
+  });
+
+  test('is awaited at the first start, if DNS is slow', async () => {
+    const lookup = (name: string) => new Promise<void>((resolve) => systemRuntime().timer(20, resolve)).then(() => network.lookup(name));
+    expect(await findOwnAddress(['a.example', 'b.example'], undefined, { ...network, lookup })).toBe('b.example');
+  });
+
   test('is the one with an address of this machine, although another does not resolve', async () => {
     expect(await ownOf(['a.example', 'b.example', 'typo'])).toBe('b.example');
   });

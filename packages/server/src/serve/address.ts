@@ -1,7 +1,8 @@
 /** Entries of the list of peers: `host`, or `host:port` with the port for clients. The two ports above it belong to the entry too. */
-import { lookup } from 'node:dns/promises';
+
 import { isIP } from 'node:net';
 import { networkInterfaces } from 'node:os';
+import { hostNames, type Runtime, systemRuntime } from '@conclave/wire';
 import { messageWithCauses } from '../message-with-causes.ts';
 
 const defaultPort = 2379;
@@ -75,9 +76,12 @@ export function isLoopback(host: string): boolean {
   return host === 'localhost' || host === '::1' || (isIP(host) === 4 && host.startsWith('127.'));
 }
 
+/** Time for which a silent name may delay the start, once the own entry is known. */
+const lookupMs = 1_000;
+
 /** The names and addresses of the network, as this machine sees them. */
-export interface Network {
-  lookup(name: string, options: { readonly all: true }): Promise<readonly { readonly address: string }[]>;
+export interface Network extends Pick<Runtime, 'timer'> {
+  lookup(name: string): Promise<readonly string[]>;
   networkInterfaces(): NodeJS.Dict<readonly { readonly address: string }[]>;
 }
 
@@ -90,20 +94,34 @@ export interface Network {
 export async function findOwnAddress(
   peers: readonly string[],
   earlier?: string,
-  network: Network = { lookup, networkInterfaces },
+  network: Network = { ...systemRuntime(), lookup: (name) => hostNames.lookUp(name), networkInterfaces },
 ): Promise<string> {
   const local = new Set(Object.values(network.networkInterfaces()).flatMap((addresses = []) => addresses.map(({ address }) => address)));
-  const unresolved = new Map<string, string>();
-  const isOwn = (peer: string): Promise<boolean> =>
-    network.lookup(hostOf(peer), { all: true }).then(
-      (found) => found.some(({ address }) => local.has(address) || isLoopback(address)),
-      (error: unknown) => {
-        unresolved.set(peer, `${hostOf(peer)} does not resolve (${messageWithCauses(error)})`);
-        return false;
-      },
-    );
-  const verdicts = await Promise.all(peers.map(isOwn));
-  const own = peers.filter((_, at) => verdicts[at]);
+  const unresolved = new Map(peers.map((peer) => [peer, `DNS has not answered for ${hostOf(peer)}`]));
+  const found = new Set<string>();
+  const lookUp = async (peer: string): Promise<void> => {
+    try {
+      if ((await network.lookup(hostOf(peer))).some((address) => local.has(address) || isLoopback(address))) found.add(peer);
+      unresolved.delete(peer);
+    } catch (error) {
+      unresolved.set(peer, `${hostOf(peer)} does not resolve (${messageWithCauses(error)})`);
+    }
+  };
+  // The other machines come first, because the member needs their addresses next.
+  const lookups = Promise.all(peers.toSorted((one, other) => Number(one === earlier) - Number(other === earlier)).map(lookUp));
+  const hasCandidate = (): boolean => found.size > 0 || (earlier !== undefined && unresolved.has(earlier));
+  await new Promise<void>((resolve) => {
+    const check = (): void => {
+      if (hasCandidate()) resolve();
+      else timer = network.timer(lookupMs, check);
+    };
+    let timer = network.timer(lookupMs, check);
+    void lookups.then(() => {
+      timer.cancel();
+      resolve();
+    });
+  });
+  const own = peers.filter((peer) => found.has(peer));
   if (own.length === 1) return own[0]!;
   if (own.length === 0 && earlier !== undefined && unresolved.has(earlier)) return earlier;
   const cause =

@@ -2,7 +2,7 @@ import { Agent, createServer, get, type IncomingMessage } from 'node:http';
 import type { Socket } from 'node:net';
 import { text as readText } from 'node:stream/consumers';
 import { TLSSocket } from 'node:tls';
-import { isError, type Runtime } from '@conclave/wire';
+import { hostNames, isError, type Runtime } from '@conclave/wire';
 import { Listener } from '../api/listener.ts';
 import { parseListenUrl } from '../api/listener-url.ts';
 import { hasCode } from '../bind.ts';
@@ -76,9 +76,8 @@ export class StatusPort {
       const response = await new Promise<IncomingMessage>((resolve, reject) => void get(options, resolve).on('error', reject));
       return answerOf(address, await readText(response));
     } catch (error) {
-      return {
-        problem: deadline.signal.aborted ? `does not answer at port ${port}: is it down, or behind a firewall?` : problemOf(error, port),
-      };
+      if (!deadline.signal.aborted) return { problem: problemOf(error, port) };
+      return { problem: `does not answer at port ${port}${hostNames.describeDelay(address) || ': is it down, or behind a firewall?'}` };
     } finally {
       timer.cancel();
     }

@@ -1,7 +1,8 @@
 import { X509Certificate } from 'node:crypto';
-import { lookup, reverse } from 'node:dns/promises';
+import { reverse } from 'node:dns/promises';
 import { isIP } from 'node:net';
 import type { PeerCertificate } from 'node:tls';
+import { hostNames } from '@conclave/wire';
 
 /** Returns the common name, unless it is empty. As in etcd, the last of several counts. */
 export function commonNameOf({ subject }: Partial<PeerCertificate>): string | undefined {
@@ -18,7 +19,7 @@ export function isValidFor({ raw }: PeerCertificate, host: string): boolean {
 }
 
 interface Dns {
-  lookup(name: string, options: { readonly all: true }): Promise<readonly { readonly address: string }[]>;
+  lookup(name: string): Promise<readonly string[]>;
   reverse(address: string): Promise<readonly string[]>;
 }
 
@@ -26,7 +27,11 @@ interface Dns {
  * Returns whether a member may present this certificate from this IP address: the certificate lists the address, or a name that
  * DNS connects with it in either direction, or no host at all.
  */
-export async function mayComeFrom(certificate: PeerCertificate, remoteAddress: string, dns: Dns = { lookup, reverse }): Promise<boolean> {
+export async function mayComeFrom(
+  certificate: PeerCertificate,
+  remoteAddress: string,
+  dns: Dns = { lookup: (name) => hostNames.lookUp(name), reverse },
+): Promise<boolean> {
   const address = remoteAddress.replace(/^::ffff:(?=\d+\.)/, '');
   // Node escapes commas within a name.
   const hosts = (certificate.subjectaltname ?? '').split(', ').filter((name) => /^(DNS|IP Address):/.test(name));
@@ -36,8 +41,7 @@ export async function mayComeFrom(certificate: PeerCertificate, remoteAddress: s
   const isListed = (found: string): boolean =>
     names.some((name) => (name.startsWith('*.') ? found.endsWith(name.slice(1)) : found === name));
   const pointsBack = async (): Promise<boolean> => (await dns.reverse(address)).some((found) => isListed(found.toLowerCase()));
-  const resolves = async (name: string): Promise<boolean> =>
-    (await dns.lookup(name, { all: true })).some((found) => found.address === address);
+  const resolves = async (name: string): Promise<boolean> => (await dns.lookup(name)).includes(address);
   const queries = [pointsBack(), ...names.filter((name) => !name.startsWith('*.')).map(resolves)];
   // The first match decides, so that a name without an answer does not hold the member up.
   return new Promise((resolve) => {

@@ -1,7 +1,7 @@
 import { constants, X509Certificate } from 'node:crypto';
 import { isIP } from 'node:net';
 import { connect, type DetailedPeerCertificate, type SecureContextOptions, type TLSSocket } from 'node:tls';
-import { type Runtime, type Timer, tcpKeepalive } from '@conclave/wire';
+import { hostNames, type Runtime, type Timer, tcpKeepalive } from '@conclave/wire';
 import { CertificateWarnings, quotedName } from '@conclave/wire/certificates';
 import type { MemberSettings } from '../settings.ts';
 import { commonNameOf, isValidFor } from './certificate-names.ts';
@@ -92,6 +92,7 @@ export class Credentials {
       ...this.#diallingPair?.(),
       ca: this.#trusted(),
       ...options,
+      lookup: hostNames.forSocket,
       // RFC 6066 forbids an IP address as a server name.
       ...(isIP(host) === 0 && { servername: host }),
       rejectUnauthorized: !this.policy.isSelfSigned,

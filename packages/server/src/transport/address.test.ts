@@ -12,6 +12,6 @@ test.each(['plain', 'tls'] as const)('gives each address of a name half of the t
   const connect = vi.spyOn(Socket.prototype, 'connect');
   onTestFinished(() => void vi.restoreAllMocks());
   const { peer } = new MemberTls(systemRuntime(), defaultSettings, { client: [], metrics: [], peer: [] });
-  dialPeer({ host: 'member.test', port: 2380, security, withinMs: 6_000 }, peer, () => undefined).destroy();
-  expect(connect.mock.calls.flat(2)[0]).toMatchObject({ host: 'member.test', autoSelectFamilyAttemptTimeout: 3_000 });
+  dialPeer({ host: 'silent.test', port: 2380, security, withinMs: 6_000 }, peer, () => undefined).destroy();
+  expect(connect.mock.calls.flat(2)[0]).toMatchObject({ host: 'silent.test', autoSelectFamilyAttemptTimeout: 3_000 });
 });

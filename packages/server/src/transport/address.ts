@@ -1,5 +1,5 @@
 import { connect, type Socket } from 'node:net';
-import { tcpKeepalive } from '@conclave/wire';
+import { hostNames, tcpKeepalive } from '@conclave/wire';
 import type { Credentials } from '../tls/credentials.ts';
 import type { Security } from '../tls/handshakes.ts';
 import { isSecureUrl } from '../tls/policy.ts';
@@ -32,6 +32,6 @@ export function dialPeer(
   // By default, Node gives up each address of a name after 250 ms, and so never reaches a distant member.
   const options = { host, port, autoSelectFamilyAttemptTimeout: Math.ceil(withinMs / 2) };
   return security === 'plain'
-    ? connect({ ...options, noDelay: true, ...tcpKeepalive }, onReady)
+    ? connect({ ...options, lookup: hostNames.forSocket, noDelay: true, ...tcpKeepalive }, onReady)
     : credentials.dial(options).once('secureConnect', onReady);
 }

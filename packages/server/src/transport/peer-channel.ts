@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { MemberId } from '@conclave/raft';
-import type { Runtime, Timer } from '@conclave/wire';
+import { hostNames, type Runtime, type Timer } from '@conclave/wire';
 import type { Credentials } from '../tls/credentials.ts';
 import { dialPeer, type PeerAddressParts } from './address.ts';
 import { FramedSocket } from './framed-socket.ts';
@@ -175,7 +175,7 @@ export class PeerChannel {
       }),
       frameBytesMax: handshakeBytesMax,
       onFrame: (body) => (this.#state === 'dialling' ? this.#welcome(body) : this.#options.onFrame(body)),
-      onEnd: (reason) => this.#lose(reason),
+      onEnd: (reason) => this.#lose(reason + hostNames.describeDelay(address.host)),
     });
     this.#connection = connection;
     this.#timer = runtime.timer(dialMs, () => connection.cut(`no answer within ${dialMs} ms`), { background: true });

@@ -1,5 +1,5 @@
 import type { MemberId } from '@conclave/raft';
-import { isError, type Runtime, type Timer } from '@conclave/wire';
+import { hostNames, isError, type Runtime, type Timer } from '@conclave/wire';
 import { defaultSettings } from '../settings.ts';
 import { Credentials } from '../tls/credentials.ts';
 import { policyOf } from '../tls/policy.ts';
@@ -309,7 +309,7 @@ async function describeAt({ runtime, credentials, timeouts }: Dialling, address:
       isWelcome = true;
       connection.frameBytesMax = descriptionBytesMax;
     },
-    onEnd: (reason) => failed(new Error(reason)),
+    onEnd: (reason) => failed(new Error(reason + hostNames.describeDelay(address.host))),
   });
   const timer = runtime.timer(timeouts.dialMs, () => connection.cut(`no answer within ${timeouts.dialMs} ms`));
   try {

@@ -12,6 +12,7 @@ import type {
 } from '../call.ts';
 import { dial } from '../dial.ts';
 import { type GrpcTransportOptions, healthCheckPath } from '../grpc.ts';
+import { hostNames } from '../host-names.ts';
 import { explainGoaway, OtherEnd, streamLimitPatienceMs, warnOfStreamLimit } from '../other-end.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
@@ -429,7 +430,7 @@ class Attempt {
   fail(reason: string): void {
     if (this.#isOver) return;
     this.abandon();
-    void this.#connection.onFailedAttempt(this, reason);
+    void this.#connection.onFailedAttempt(this, reason + hostNames.describeDelay(this.#connection.address));
   }
 
   abandon(): void {
