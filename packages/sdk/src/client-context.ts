@@ -79,6 +79,10 @@ export interface ClientContext {
    * should do so too. Missing before 0.3.0.
    */
   readonly isRecovering?: boolean;
+  /** Recent answer time of the store in milliseconds, without the stalls of this process. Missing up to 0.3.0. */
+  readonly answerMs?: number;
+  /** Time after which an answer is overdue: a multiple of `answerMs`, from 100 ms to 10 s. Missing up to 0.3.0. */
+  readonly timeoutMs?: number;
   /** Number of timers with which all clients keep this process alive. Missing up to 0.3.0. */
   readonly pendingTimers?: number;
   /** Returns the keys of this namespace that the roles of the user may read, or undefined if the client has no user name. */
@@ -119,6 +123,12 @@ export function contextOf(
     },
     get isRecovering() {
       return engine.balancer.recovery.isHoldingBack;
+    },
+    get answerMs() {
+      return engine.balancer.pace.answerMs;
+    },
+    get timeoutMs() {
+      return engine.balancer.pace.timeoutMs;
     },
     get pendingTimers() {
       return pendingTimers();

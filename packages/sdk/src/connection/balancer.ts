@@ -3,6 +3,7 @@ import { type AskCluster, ClusterFilter } from '../discovery/cluster-filter.ts';
 import { Endpoint, type EndpointListener } from './endpoint.ts';
 import type { EndpointJournal } from './endpoint-journal.ts';
 import type { KeepaliveSettings } from './liveness.ts';
+import { Pace } from './pace.ts';
 import { type Preferences, turnOf } from './preference.ts';
 import { Recovery } from './recovery.ts';
 
@@ -57,6 +58,7 @@ export function describeEndpoints(endpoints: readonly EndpointStatus[]): string 
 
 /** Spreads calls over the ready endpoints, round-robin, and queues calls while none is ready. */
 export class Balancer {
+  readonly pace: Pace;
   readonly recovery: Recovery;
   /** Set once the client has asked for a lease. Its writes under that lease reach all endpoints, and show whether they are one store. */
   usesLeases = false;
@@ -93,6 +95,7 @@ export class Balancer {
     owner: BalancerOwner,
   ) {
     this.#runtime = runtime;
+    this.pace = new Pace(runtime);
     this.recovery = new Recovery(runtime);
     this.#owner = owner;
     this.#preferences = preferences;
@@ -232,6 +235,7 @@ export class Balancer {
     this.#waiters.clear();
     this.#endKeepAlive();
     this.recovery.end();
+    this.pace.close();
     for (const endpoint of [...this.#endpoints, ...this.#retired]) endpoint.close();
   }
 

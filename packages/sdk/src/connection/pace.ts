@@ -1,0 +1,139 @@
+import type { Runtime, Timer } from '@conclave/wire';
+
+/** The timeout as a multiple of the answer time, and its floor. */
+const timeoutFactor = 8;
+const timeoutMsMin = 100;
+/** Cap of the timeout, and of all holding back. It is the default TTL: by then, the leases of a fleet are renewed or gone. */
+export const waitMsMax = 10_000;
+/** Time within which a store that is well answers any request. It is the timeout until there is a measurement. */
+export const slowMs = 500;
+/** Least wait before a step that is costly if the member was only busy, such as a further handshake. An election takes less. */
+export const silentMs = 2_000;
+/** Shortest step of the clock. A stall of this process counts as one step. */
+const stepMsMin = timeoutMsMin / 4;
+
+/** Request that waits for its answer. */
+export interface Awaited {
+  /** Bounds of its timeout, in milliseconds. Default: none. */
+  readonly leastMs?: number;
+  readonly mostMs?: number;
+  /** Called after the timeout, and again after each further one, at least `slowMs` apart. */
+  onOverdue?(): void;
+}
+
+/** Record of an {@link Awaited}. Only {@link Pace} uses its fields. */
+export interface Wait {
+  readonly awaited: Awaited;
+  readonly startedAt: number;
+  /** Number of samples before its start. */
+  readonly round: number;
+  overdueAt: number | undefined;
+  /** Position among the open waits; -1 once it has ended. */
+  position: number;
+}
+
+/**
+ * Measures the answer time of the store, and derives the client's timeout from it. Both use a clock that stops while this process
+ * stalls, because the lag of its own event loop says nothing about the store. See DESIGN.md.
+ */
+export class Pace {
+  readonly #runtime: Runtime;
+  readonly #waits: Wait[] = [];
+  /** The last three samples. The initial ones let a single answer lower the median, but not raise it. */
+  readonly #samples: [number, number, number] = [slowMs / timeoutFactor, slowMs / timeoutFactor, 0];
+  #round = 0;
+  #stalledMs = 0;
+  #timer: Timer | undefined;
+  #stepMs = Number.POSITIVE_INFINITY;
+  #stepEndsAt = Number.POSITIVE_INFINITY;
+  #isClosed = false;
+
+  constructor(runtime: Runtime) {
+    this.#runtime = runtime;
+  }
+
+  /** Median of the last three round trips, so that a single election or slow member does not count. */
+  get answerMs(): number {
+    const [first, second, third] = this.#samples;
+    return Math.max(Math.min(first, second), Math.min(Math.max(first, second), third));
+  }
+
+  /** The timeout without its floor. Clients spread work over it that a whole fleet would otherwise do at once. */
+  get spreadMs(): number {
+    return Math.min(waitMsMax, timeoutFactor * this.answerMs);
+  }
+
+  /** Time after which an answer is overdue. That fails no call: it makes the client try another member. */
+  get timeoutMs(): number {
+    return Math.max(timeoutMsMin, this.spreadMs);
+  }
+
+  /** Starts to time a request. Call `end` or `measure` afterwards. */
+  begin(awaited: Awaited = {}): Wait {
+    // The timer outlives the wait, so that many short calls share one.
+    if (this.#stepMs > stepMsMin) this.#startStep(stepMsMin);
+    const wait = { awaited, startedAt: this.#now(), round: this.#round, overdueAt: undefined, position: this.#waits.length };
+    this.#waits.push(wait);
+    return wait;
+  }
+
+  /** Ends a wait, and returns its duration in milliseconds; 0 if it is not open. */
+  end(wait: Wait | undefined): number {
+    if (wait === undefined || wait.position < 0) return 0;
+    const last = this.#waits.pop() as Wait;
+    if (last !== wait) this.#waits[wait.position] = last;
+    last.position = wait.position;
+    wait.position = -1;
+    return this.#now() - wait.startedAt;
+  }
+
+  /** As `end`, for a request that the store has answered. Requests that overlap give one sample. */
+  measure(wait: Wait | undefined): number {
+    const isSample = wait?.round === this.#round && wait.position >= 0;
+    const tookMs = this.end(wait);
+    if (isSample) this.#samples[this.#round++ % this.#samples.length] = tookMs;
+    return tookMs;
+  }
+
+  /** Replaces all samples, when they no longer describe the store. */
+  restart(answerMs: number): void {
+    this.#samples.fill(answerMs);
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#timer?.cancel();
+  }
+
+  #now(): number {
+    return Math.min(this.#runtime.monotonic(), this.#stepEndsAt) - this.#stalledMs;
+  }
+
+  /** An infinite step sets no timer. */
+  #startStep(stepMs: number): void {
+    const now = this.#runtime.monotonic();
+    this.#stalledMs += Math.max(0, now - this.#stepEndsAt);
+    this.#stepMs = stepMs;
+    this.#stepEndsAt = now + stepMs;
+    this.#timer?.cancel();
+    if (this.#isClosed || stepMs === Number.POSITIVE_INFINITY) return;
+    this.#timer = this.#runtime.timer(stepMs, () => this.#onStep(), { background: true });
+  }
+
+  #onStep(): void {
+    const now = this.#now();
+    const { timeoutMs } = this;
+    const youngestMs = this.#waits.reduce((least, { startedAt }) => Math.min(least, now - startedAt), Number.POSITIVE_INFINITY);
+    // Long waits need less precision.
+    const stepMs = Math.min(slowMs, Math.max(stepMsMin, Math.floor(youngestMs / timeoutFactor)));
+    this.#startStep(this.#waits.length === 0 ? Number.POSITIVE_INFINITY : stepMs);
+    const isDue = ({ awaited: { leastMs = 0, mostMs = Number.POSITIVE_INFINITY }, startedAt, overdueAt }: Wait): boolean => {
+      const ownMs = Math.min(mostMs, Math.max(leastMs, timeoutMs));
+      return overdueAt === undefined ? now - startedAt >= ownMs : now - overdueAt >= Math.max(slowMs, ownMs);
+    };
+    for (const wait of this.#waits.filter(isDue)) {
+      wait.overdueAt = now;
+      if (wait.position >= 0) wait.awaited.onOverdue?.();
+    }
+  }
+}
