@@ -75,6 +75,7 @@ export const stmOptions: KnownOptions<StmOptions> = new KnownOptions('stm', {
   isolation: true,
   guards: true,
   attemptsMax: true,
+  once: true,
 });
 
 export const watchOptions: KnownOptions<WatchOptions> = new KnownOptions('watch', {

@@ -16,7 +16,7 @@ import type { KeyPrefix, Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';
 import { type CompactOptions, KvClient } from './kv/kv-client.ts';
 import { OnceCommit } from './kv/once-commit.ts';
-import type { DeleteOptions, GetOptions, ListOptions, PutOptions } from './kv/operation.ts';
+import type { DeleteOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from './kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from './kv/result.ts';
 import { Scan, type ScanOptions } from './kv/scan.ts';
 import { runStm, type StmOptions } from './kv/stm.ts';
@@ -91,10 +91,10 @@ class NamespaceView implements Namespace {
   #context: ClientContext | undefined;
 
   /** @internal */
-  constructor(core: Core, prefix: KeyPrefix) {
+  constructor(core: Core, prefix: KeyPrefix, markerPrefix: KeyPrefix = prefix) {
     this.#core = core;
     this.#prefix = prefix;
-    this.#kv = new KvClient(core.engine, prefix);
+    this.#kv = new KvClient(core, prefix, markerPrefix);
     this.lease = new LeaseClient(core.leases, prefix);
   }
 
@@ -107,7 +107,7 @@ class NamespaceView implements Namespace {
     return this.#context;
   }
 
-  put(key: Key, value: Value, options?: PutOptions & RequestOptions): Promise<PutResult> {
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<PutResult> {
     return this.#kv.put(key, value, options);
   }
 
@@ -124,7 +124,7 @@ class NamespaceView implements Namespace {
     return new Scan(this.#core.engine, this.#prefix, target, options ?? {});
   }
 
-  delete(target: Target, options?: DeleteOptions & RequestOptions): Promise<DeleteResult> {
+  delete(target: Target, options?: DeleteOptions & WriteOptions): Promise<DeleteResult> {
     return this.#kv.delete(target, options);
   }
 
@@ -139,7 +139,7 @@ class NamespaceView implements Namespace {
 
   stm<T>(body: (tx: StmTransaction) => T | Promise<T>, options?: StmOptions): Promise<T> {
     stmOptions.warn(options);
-    return runStm(this.#core.engine, this.#prefix, body, options ?? {});
+    return runStm(this.#core, this.#prefix, body, options ?? {});
   }
 
   watch(target: Target): Watch;
@@ -174,7 +174,9 @@ class NamespaceView implements Namespace {
   space<Schema extends StandardSchemaV1>(prefix: Key, schema: Schema): Space<SchemaInput<Schema>, SchemaOutput<Schema>>;
   space<In, Out>(prefix: Key, codec: Codec<In, Out>): Space<In, Out>;
   space(prefix: Key, codec: Codec<unknown> | StandardSchemaV1): Space<unknown> {
-    return new Space(this.namespace(prefix), isSchema(codec) ? json(codec) : codec);
+    // The markers of `once` stay outside the space, whose codec could not read them.
+    const keys = new NamespaceView(this.#core, this.#prefix.append(prefix), this.#prefix);
+    return new Space(keys, isSchema(codec) ? json(codec) : codec);
   }
 
   namespace(prefix: Key): Namespace {

@@ -71,6 +71,7 @@ export {
   type PutOptions,
   put,
   type Sort,
+  type WriteOptions,
 } from './kv/operation.ts';
 export type { DeleteResult, ListResult, PutResult } from './kv/result.ts';
 export type { Scan, ScanOptions } from './kv/scan.ts';

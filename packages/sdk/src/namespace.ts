@@ -5,7 +5,7 @@ import type { ConsumeBody, ConsumeOptions } from './consume/consumer.ts';
 import type { Target } from './kv/key-range.ts';
 import type { KeyValue } from './kv/key-value.ts';
 import type { CompactOptions } from './kv/kv-client.ts';
-import type { DeleteOptions, GetOptions, ListOptions, PutOptions } from './kv/operation.ts';
+import type { DeleteOptions, GetOptions, ListOptions, PutOptions, WriteOptions } from './kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from './kv/result.ts';
 import type { Scan, ScanOptions } from './kv/scan.ts';
 import type { StmOptions } from './kv/stm.ts';
@@ -31,7 +31,7 @@ import type { WatchEmission, WatchOptions } from './watch/watch-options.ts';
  *
  * Every method takes `deadlineMs` and `signal`, and rejects with a {@link ConclaveError}. Reads are retried until they succeed or
  * time out. A write is sent again only if no server can have received it. If the response to a write is lost, the call rejects
- * with the outcome `unknown`.
+ * with the outcome `unknown`, unless it has the option `once`.
  */
 export interface Namespace {
   /** Clocks, timers and log of the client. */
@@ -54,7 +54,7 @@ export interface Namespace {
    * const { revision } = await client.put('greeting', 'hello');
    * ```
    */
-  put(key: Key, value: Value, options?: PutOptions & RequestOptions): Promise<PutResult>;
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<PutResult>;
 
   /**
    * Reads one key. Returns undefined if the key does not exist.
@@ -104,7 +104,7 @@ export interface Namespace {
    * const { deleted } = await client.delete(prefix('config/'));
    * ```
    */
-  delete(target: Target, options?: DeleteOptions & RequestOptions): Promise<DeleteResult>;
+  delete(target: Target, options?: DeleteOptions & WriteOptions): Promise<DeleteResult>;
 
   /**
    * Begins a transaction: conditions, the operations to run if all of them hold, and the operations to run otherwise.
@@ -126,7 +126,7 @@ export interface Namespace {
    * effects except through `tx`. Returns the result of `body`. If `body` throws, nothing is written.
    *
    * A body that writes nothing costs only its reads, except with `repeatableReads` and more than one read. If the response to the
-   * commit is lost, the call rejects with the outcome `unknown` and `body` does not run again.
+   * commit is lost, the call rejects with the outcome `unknown` and `body` does not run again; `once: true` avoids that.
    *
    * @throws ConclaveError `conflict` after `attemptsMax` runs, `guard-failed`, `too-many-operations` for more than 127 keys,
    * `unavailable`, `deadline-exceeded`, `cancelled`, …

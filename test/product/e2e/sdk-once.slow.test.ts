@@ -5,6 +5,7 @@ import {
   fromKey,
   get,
   isConclaveError,
+  json,
   key,
   type ListOptions,
   list,
@@ -272,6 +273,44 @@ onEveryTarget('transactions marked with once()', (target) => {
     const refused = client.txn().then(put('k', '1'), put('k', '2')).once('id').commit();
     await expect(refused).rejects.toMatchObject({ code: 'duplicate-key', outcome: 'not-applied' });
     expect((await client.list(prefix(''))).count).toBe(0);
+  });
+
+  test('put, delete and stm with once are applied once when responses are lost', async () => {
+    const { proxy, client: faulty } = await target.throughProxy({ namespace: target.space, deadlineMs: 20_000 });
+    await faulty.put('k', '1', { once: true });
+    proxy.loseResponse(1);
+    expect((await faulty.put('k', '2', { once: true, prevKv: true })).prevKv?.value).toBe('1');
+    let runs = 0;
+    await faulty.stm(
+      async (tx) => {
+        tx.put('k', `${await tx.get('k')}+`);
+        if (++runs === 1) await client.put('k', '3');
+        proxy.loseResponse(1);
+      },
+      { once: true },
+    );
+    expect(await client.get('k')).toMatchObject({ value: '3+', version: 4n });
+    proxy.loseResponse(1);
+    expect((await faulty.delete('k', { once: true })).deleted).toBe(1);
+    expect(proxy.cuts).toBe(4);
+  });
+
+  test('a put with a used id returns the first result, and leaves no marker in its space', async () => {
+    const scores = client.space('scores/', json());
+    const first = await scores.put('ada', 1, { once: 'id' });
+    expect(await scores.put('ada', 1, { once: 'id' })).toEqual(first);
+    await expect(scores.put('ada', 2, { once: 'id' })).rejects.toMatchObject({ code: 'once-mismatch' });
+    expect((await scores.delete(allKeys(), { once: true })).deleted).toBe(1);
+  });
+
+  test.each<[string, () => Promise<unknown>]>([
+    ['must not be empty', () => client.put('k', 'v', { once: '' })],
+    ['once must be true, or an id', () => client.put('k', 'v', { once: 0 as never })],
+    ['must not cover conclave/once/', () => client.delete(allKeys(), { once: true })],
+    ['each attempt gets its own id', () => client.stm(() => 1, { once: 'id' as never })],
+    ['applies to a whole transaction', () => client.stm((tx) => tx.put('k', 'v', { once: true } as never))],
+  ])('a mistaken option once is rejected with "%s"', async (text, call) => {
+    await expect(call()).rejects.toMatchObject({ code: 'invalid-argument', message: expect.stringContaining(text) });
   });
 
   test('a hundred transactions are applied once and return correct results when responses are lost', async () => {

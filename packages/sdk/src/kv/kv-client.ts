@@ -1,6 +1,7 @@
-import { KV } from '@conclave/protocol';
+import { type Init, KV, type RequestOp, type ResponseOp } from '@conclave/protocol';
 import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
+import { invalidArgument } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
 import { noteNamedLease } from '../lease/named-leases.ts';
 import type { KeyPrefix, Target } from './key-range.ts';
@@ -14,6 +15,7 @@ import {
   toGetRequest,
   toListRequest,
   toPutRequest,
+  type WriteOptions,
 } from './operation.ts';
 import {
   type DeleteResult,
@@ -25,19 +27,27 @@ import {
   toListResult,
   toPutResult,
 } from './result.ts';
-import { type Integer, type Key, toCounter, type Value } from './text.ts';
+import { type Integer, isBytes, type Key, toCounter, typeOf, type Value } from './text.ts';
+import { sendOnce, type TxnSource } from './txn.ts';
+import { failAsMismatch } from './txn-result.ts';
 
 /** Sends single requests on keys, for one namespace. */
 export class KvClient {
   readonly #engine: Engine;
   readonly #prefix: KeyPrefix;
+  readonly #source: TxnSource;
+  readonly #markerPrefix: KeyPrefix;
 
-  constructor(engine: Engine, prefix: KeyPrefix) {
-    this.#engine = engine;
+  /** @param markerPrefix - namespace for the markers of the option `once` */
+  constructor(source: TxnSource, prefix: KeyPrefix, markerPrefix: KeyPrefix) {
+    this.#engine = source.engine;
+    this.#source = source;
+    this.#markerPrefix = markerPrefix;
     this.#prefix = prefix;
   }
 
-  put(key: Key, value: Value, options: (PutOptions & RequestOptions) | undefined): Promise<PutResult> {
+  put(key: Key, value: Value, options: (PutOptions & WriteOptions) | undefined): Promise<PutResult> {
+    if (hasOnce(options)) return this.#putOnce(key, value, options);
     // This promise is the only one created for a call. An error thrown in the executor rejects it.
     return settledLater((resolve, reject) => {
       noteNamedLease(this.#engine, options);
@@ -57,7 +67,8 @@ export class KvClient {
     });
   }
 
-  delete(target: Target, options: (DeleteOptions & RequestOptions) | undefined): Promise<DeleteResult> {
+  delete(target: Target, options: (DeleteOptions & WriteOptions) | undefined): Promise<DeleteResult> {
+    if (hasOnce(options)) return this.#deleteOnce(target, options);
     return settledLater((resolve, reject) => {
       this.#engine.start(deleteProcedure, toDeleteRequest(this.#prefix, target, options), this.#prefix, options, resolve, reject);
     });
@@ -69,6 +80,33 @@ export class KvClient {
       this.#engine.start(compactProcedure, request, undefined, options, resolve, reject);
     });
   }
+
+  async #putOnce(key: Key, value: Value, options: PutOptions & WithOnce): Promise<PutResult> {
+    noteNamedLease(this.#engine, options);
+    const response = await this.#writeOnce({ requestPut: toPutRequest(this.#prefix, key, value, options) }, options);
+    return toPutResult(response?.responsePut ?? failAsMismatch(), this.#prefix);
+  }
+
+  async #deleteOnce(target: Target, options: DeleteOptions & WithOnce): Promise<DeleteResult> {
+    const response = await this.#writeOnce({ requestDeleteRange: toDeleteRequest(this.#prefix, target, options) }, options);
+    return toDeleteResult(response?.responseDeleteRange ?? failAsMismatch(), this.#prefix);
+  }
+
+  async #writeOnce(operation: Init<RequestOp>, options: WithOnce): Promise<ResponseOp | undefined> {
+    const { once } = options;
+    if (once !== true && typeof once !== 'string' && !isBytes(once))
+      throw invalidArgument(`once must be true, or an id as text or bytes, not ${typeOf(once)}`);
+    const { responses } = await sendOnce(this.#source, { prefix: this.#markerPrefix, once, request: { success: [operation] } }, options);
+    return responses[0];
+  }
+}
+
+interface WithOnce extends RequestOptions {
+  readonly once: true | Key;
+}
+
+function hasOnce(options: WriteOptions | undefined): options is WithOnce {
+  return (options?.once ?? false) !== false;
 }
 
 export interface CompactOptions {

@@ -122,6 +122,6 @@ function mismatch({ revision, branches }: FirstRun): ConclaveError<'once-mismatc
 }
 
 /** Returns the same error with another outcome, for when more is known about the effect than the failed call could tell. */
-function withOutcome({ code, message, details, grpcCode, cause }: ConclaveError, outcome: Outcome): ConclaveError {
+export function withOutcome({ code, message, details, grpcCode, cause }: ConclaveError, outcome: Outcome): ConclaveError {
   return new ConclaveError({ code, message, outcome, details, grpcCode, cause });
 }

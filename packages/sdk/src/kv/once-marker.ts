@@ -2,13 +2,14 @@ import { createHash } from 'node:crypto';
 import {
   Compare_CompareTarget as CompareTarget,
   type Init,
+  KeyRange,
   type RequestOp,
   TxnRequest,
   type TxnResponse,
   type KeyValue as WireKeyValue,
 } from '@conclave/protocol';
 import type { KeyPrefix } from './key-range.ts';
-import { concatBytes, toBytes, toText } from './text.ts';
+import { concatBytes, noBytes, toBytes, toText } from './text.ts';
 
 /** Record of the first execution: which branches ran, and at which revision. */
 export interface FirstRun {
@@ -42,6 +43,14 @@ export class OnceMarker {
     this.#request = request;
     this.#paths = pathsOf(request, rootPath);
     this.#fingerprint = fingerprintOf(request);
+  }
+
+  /** Whether the branch `then` deletes a range that contains the marker. */
+  get deletesItself(): boolean {
+    return branchOf(this.#request, true).some(
+      ({ requestDeleteRange: range }) =>
+        range && KeyRange.fromWire(range.key ?? noBytes, range.rangeEnd ?? noBytes).contains(this.#key(rootPath)),
+    );
   }
 
   /** Returns the request to send: the transaction with its markers if there are none yet, otherwise a read of the markers. */

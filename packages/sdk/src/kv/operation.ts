@@ -74,6 +74,16 @@ export interface DeleteOptions {
   readonly prevKv?: boolean | undefined;
 }
 
+/** Options of a single `put` or `delete`. */
+export interface WriteOptions extends RequestOptions {
+  /**
+   * Makes the write safe to repeat, as {@link Txn.once} does: the client sends it again if its response is lost or slow, and it is
+   * applied once. With `true`, the client chooses the id. With an id of your own, a later call with that id also changes nothing,
+   * and returns the first result. Each write leaves a key under `conclave/once/` of the namespace for 5 to 10 minutes. Default: false.
+   */
+  readonly once?: boolean | Key | undefined;
+}
+
 export interface PutOperation {
   readonly kind: 'put';
   readonly key: Key;
@@ -153,8 +163,9 @@ const request = { deadlineMs: true, signal: true } as const;
 const getNames = { ...request, revision: true, serializable: true } as const;
 
 /** Options of single calls and of operations in transactions. */
-const putOptions = new KnownOptions<PutOptions & RequestOptions>('put', {
+const putOptions = new KnownOptions<PutOptions & WriteOptions>('put', {
   ...request,
+  once: true,
   lease: true,
   prevKv: true,
   ignoreValue: true,
@@ -172,7 +183,7 @@ const listOptions = new KnownOptions<ListOptions & RequestOptions>('list', {
   minCreateRevision: true,
   maxCreateRevision: true,
 });
-const deleteOptions = new KnownOptions<DeleteOptions & RequestOptions>('delete', { ...request, prevKv: true });
+const deleteOptions = new KnownOptions<DeleteOptions & WriteOptions>('delete', { ...request, once: true, prevKv: true });
 
 export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options: PutOptions | undefined): Init<PutRequest> {
   if (options === undefined || options === null) return { key: prefix.key(key), value: toValueBytes(value, key) };
@@ -186,6 +197,12 @@ export function toPutRequest(prefix: KeyPrefix, key: Key, value: Value, options:
     ignoreValue: options.ignoreValue,
     ignoreLease: options.ignoreLease,
   };
+}
+
+/** Throws if a write within a transaction has the option `once`, which would have no effect there. */
+export function refuseOnce(options: object | undefined): void {
+  if ((options as WriteOptions | undefined)?.once)
+    throw invalidArgument('once applies to a whole transaction: write txn().once(id), or stm(body, { once: true })');
 }
 
 export function toGetRequest(prefix: KeyPrefix, key: Key, options: GetOptions | undefined): Init<RangeRequest> {

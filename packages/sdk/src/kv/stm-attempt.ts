@@ -5,18 +5,20 @@ import {
   type Init,
   type RequestOp,
   type TxnRequest,
+  type TxnResponse,
   type KeyValue as WireKeyValue,
 } from '@conclave/protocol';
 import type { TimeLimit } from '../call/time-limit.ts';
-import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, invalidArgument, isConclaveError } from '../errors/conclave-error.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
-import { type PutOptions, toPutRequest } from './operation.ts';
+import { withOutcome } from './once-commit.ts';
+import { type PutOptions, refuseOnce, toPutRequest } from './operation.ts';
 import { readRange } from './read-range.ts';
 import { sendTxn } from './send-txn.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
 import { type Key, toText, type Value } from './text.ts';
+import { sendOnce, type TxnSource } from './txn.ts';
 
 /** Current state of the keys that an attempt had read when it met a conflict, at one revision. */
 export interface Found {
@@ -28,6 +30,7 @@ export interface Found {
 interface StmRules {
   readonly isolation: Isolation;
   readonly guards: readonly Comparison[];
+  readonly once: boolean;
 }
 
 interface Read {
@@ -50,7 +53,8 @@ interface Write {
  * keys are read at the same revision, `#revision`.
  */
 export class StmAttempt implements StmTransaction {
-  readonly #engine: Engine;
+  readonly #source: TxnSource;
+  readonly #isOnce: boolean;
   readonly #prefix: KeyPrefix;
   readonly #isolation: Isolation;
   readonly #guards: readonly Comparison[];
@@ -66,8 +70,9 @@ export class StmAttempt implements StmTransaction {
   /** Set when a read failed because the revision of the other reads is compacted. */
   isCompacted = false;
 
-  constructor(engine: Engine, prefix: KeyPrefix, rules: StmRules, limit: TimeLimit, found: Found | undefined) {
-    this.#engine = engine;
+  constructor(source: TxnSource, prefix: KeyPrefix, rules: StmRules, limit: TimeLimit, found: Found | undefined) {
+    this.#source = source;
+    this.#isOnce = rules.once;
     this.#prefix = prefix;
     this.#isolation = rules.isolation;
     this.#guards = rules.guards;
@@ -95,6 +100,7 @@ export class StmAttempt implements StmTransaction {
 
   put(key: Key, value: Value, options?: Pick<PutOptions, 'lease'>): void {
     const wireKey = this.#key(key);
+    refuseOnce(options);
     const requestPut = toPutRequest(this.#prefix, key, value, options);
     this.#writes.set(nameOf(wireKey), { key: wireKey, value: requestPut.value, operation: { requestPut } });
   }
@@ -123,7 +129,25 @@ export class StmAttempt implements StmTransaction {
       // Reads the current state, and checks whether the guards were the reason.
       failure: [{ requestTxn: { compare: guards } }, ...reads.map(({ key }) => ({ requestRange: { key } }))],
     };
-    const response = await sendTxn(this.#engine, request, writes.length === 0 ? 'reads' : 'writes', this.#limit.rest());
+    if (this.#isOnce && writes.length > 0) return await this.#commitOnce(request, reads);
+    return this.#conflictIn(
+      await sendTxn(this.#source.engine, request, writes.length === 0 ? 'reads' : 'writes', this.#limit.rest()),
+      reads,
+    );
+  }
+
+  async #commitOnce(request: Init<TxnRequest>, reads: readonly Read[]): Promise<Found | undefined> {
+    try {
+      return this.#conflictIn(await sendOnce(this.#source, { prefix: this.#prefix, once: true, request }, this.#limit.rest()), reads);
+    } catch (error) {
+      // The branch is all that counts. After a conflict, the next attempt reads the keys itself.
+      if (isConclaveError(error, 'result-unavailable')) return error.details.succeeded ? undefined : { revision: 0, kvs: new Map() };
+      // The request was executed, but it may have met a conflict.
+      throw isConclaveError(error) && error.outcome === 'applied' ? withOutcome(error, 'unknown') : error;
+    }
+  }
+
+  #conflictIn(response: TxnResponse, reads: readonly Read[]): Found | undefined {
     if (response.succeeded) return undefined;
     const [guarded, ...found] = response.responses;
     if (guarded?.responseTxn?.succeeded !== true) throw guardFailed();
@@ -187,7 +211,7 @@ export class StmAttempt implements StmTransaction {
 
   async #fetch(key: Uint8Array): Promise<WireKeyValue | undefined> {
     try {
-      const { kvs, header } = await readRange(this.#engine, { key, revision: this.#revision }, this.#limit.rest());
+      const { kvs, header } = await readRange(this.#source.engine, { key, revision: this.#revision }, this.#limit.rest());
       if (this.#isOneRevision && this.#revision === 0) this.#revision = header?.revision ?? 0;
       return kvs[0];
     } catch (error) {

@@ -1,6 +1,5 @@
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
-import type { Engine } from '../connection/engine.ts';
 import { ConclaveError, invalidArgument } from '../errors/conclave-error.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { pause } from '../timing/wait-until.ts';
@@ -9,7 +8,8 @@ import { assertGuards, type Comparison } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { type Found, StmAttempt } from './stm-attempt.ts';
 import type { Isolation, StmTransaction } from './stm-transaction.ts';
-import { toCounter } from './text.ts';
+import { toCounter, typeOf } from './text.ts';
+import type { TxnSource } from './txn.ts';
 
 /** `deadlineMs` and `signal` apply to all attempts together. */
 export interface StmOptions extends RequestOptions {
@@ -23,6 +23,11 @@ export interface StmOptions extends RequestOptions {
   readonly guards?: readonly Comparison[] | undefined;
   /** Maximum number of attempts before the transaction rejects with `conflict`, at least 1. Default: 100. */
   readonly attemptsMax?: number | undefined;
+  /**
+   * Makes each commit safe to repeat, as {@link Txn.once} does, under an id of its own. The client sends it again if its response is
+   * lost or slow, and the writes are applied once. Default: false.
+   */
+  readonly once?: boolean | undefined;
 }
 
 const attemptsMaxDefault = 100;
@@ -33,13 +38,19 @@ const isolations: readonly Isolation[] = ['serializableSnapshot', 'serializable'
 
 /** Runs the body until its writes are committed without a conflict. */
 export async function runStm<T>(
-  engine: Engine,
+  source: TxnSource,
   prefix: KeyPrefix,
   body: (tx: StmTransaction) => T | Promise<T>,
   options: StmOptions = {},
 ): Promise<T> {
   if (typeof body !== 'function') throw invalidArgument('stm needs a function as its body');
   const { isolation = 'serializableSnapshot', guards = [], attemptsMax = attemptsMaxDefault } = options;
+  const { engine } = source;
+  const once = options.once ?? false;
+  if (typeof once !== 'boolean')
+    throw invalidArgument(
+      `once must be true or false in stm, not ${typeOf(once)}: each attempt gets its own id. For an id of yours, use txn().once(id)`,
+    );
   assertGuards(guards);
   if (!isolations.includes(isolation)) throw invalidArgument(`isolation must be one of ${isolations.join(', ')}, not ${isolation}`);
   if (toCounter(attemptsMax, 'attemptsMax') === 0) throw invalidArgument('attemptsMax must be 1 or more');
@@ -48,7 +59,7 @@ export async function runStm<T>(
   let found: Found | undefined;
   for (let attempts = 1; ; attempts++) {
     limit.check();
-    const attempt = new StmAttempt(engine, prefix, { isolation, guards }, limit, found);
+    const attempt = new StmAttempt(source, prefix, { isolation, guards, once }, limit, found);
     try {
       const result = warnIfObservable(engine.runtime.log, 'the body of stm', await body(attempt));
       found = await attempt.commit();

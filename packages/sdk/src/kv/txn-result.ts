@@ -119,19 +119,19 @@ function readBranch(
 function readResponse(operation: Operation, response: ResponseOp, prefix: KeyPrefix, revision: bigint): unknown {
   switch (operation.kind) {
     case 'put':
-      return toPutResult(response.responsePut ?? fail(), prefix);
+      return toPutResult(response.responsePut ?? failAsMismatch(), prefix);
     case 'get':
-      return toGetResult(response.responseRange ?? fail(), prefix);
+      return toGetResult(response.responseRange ?? failAsMismatch(), prefix);
     case 'list':
-      return toListResult(response.responseRange ?? fail(), prefix);
+      return toListResult(response.responseRange ?? failAsMismatch(), prefix);
     case 'delete':
-      return toDeleteResult(response.responseDeleteRange ?? fail(), prefix);
+      return toDeleteResult(response.responseDeleteRange ?? failAsMismatch(), prefix);
     case 'txn':
-      return readBranch(response.responseTxn ?? fail(), operation.success, operation.failure, prefix, revision);
+      return readBranch(response.responseTxn ?? failAsMismatch(), operation.success, operation.failure, prefix, revision);
   }
 }
 
-function fail(): never {
+export function failAsMismatch(): never {
   throw unexpected();
 }
 

@@ -1,4 +1,5 @@
 import { type Init, KV, type RequestOp, type TxnRequest, type TxnResponse } from '@conclave/protocol';
+import { randomId } from '@conclave/wire';
 import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
@@ -7,7 +8,7 @@ import { noteNamedLeases } from '../lease/named-leases.ts';
 import { type Comparison, toCompares } from './comparison.ts';
 import type { KeyPrefix } from './key-range.ts';
 import { OnceMarker } from './once-marker.ts';
-import { toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
+import { refuseOnce, toDeleteRequest, toGetRequest, toListRequest, toPutRequest } from './operation.ts';
 import { headerOf } from './result.ts';
 import { assertTtl, type Key, toBytes, typeOf } from './text.ts';
 import { type AnyTxnResult, type Operation, type TxnOperation, type TxnResult, toTxnResult } from './txn-result.ts';
@@ -214,6 +215,19 @@ function toOnce(id: Key, { ttlSeconds = markerTtlSecondsDefault }: OnceOptions):
   return { id: bytes, ttlSeconds };
 }
 
+/** Commits a request for the option `once`. Its markers lie under `prefix`, and `true` stands for a new id. */
+export function sendOnce(
+  source: TxnSource,
+  { prefix, once, request }: { readonly prefix: KeyPrefix; readonly once: true | Key; readonly request: Init<TxnRequest> },
+  options: RequestOptions | undefined,
+): Promise<TxnResponse> {
+  const { id, ttlSeconds } = toOnce(once === true ? randomId(source.engine.runtime) : once, {});
+  const marker = new OnceMarker(prefix, id, request);
+  if (marker.deletesItself)
+    throw invalidArgument('a delete with once must not cover conclave/once/, which holds its id: narrow the range, or leave out once');
+  return source.commitOnce(marker, ttlSeconds, options);
+}
+
 type AnyTxnParts = TxnParts<readonly Operation[], readonly Operation[]>;
 
 interface TxnContext {
@@ -250,12 +264,14 @@ function toTxnRequest(prefix: KeyPrefix, { comparisons, success, failure }: AnyT
 function toRequestOp(prefix: KeyPrefix, operation: Operation): Init<RequestOp> {
   switch (operation?.kind) {
     case 'put':
+      refuseOnce(operation.options);
       return { requestPut: toPutRequest(prefix, operation.key, operation.value, operation.options) };
     case 'get':
       return { requestRange: toGetRequest(prefix, operation.key, operation.options) };
     case 'list':
       return { requestRange: toListRequest(prefix, operation.target, operation.options) };
     case 'delete':
+      refuseOnce(operation.options);
       return { requestDeleteRange: toDeleteRequest(prefix, operation.target, operation.options) };
     case 'txn':
       return { requestTxn: toTxnRequest(prefix, operation) };

@@ -4,7 +4,7 @@ import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { withJsonForm } from '../json-form.ts';
 import { allKeys, type Target } from '../kv/key-range.ts';
 import type { KeyValue } from '../kv/key-value.ts';
-import type { GetOptions, ListOptions, PutOptions } from '../kv/operation.ts';
+import type { GetOptions, ListOptions, PutOptions, WriteOptions } from '../kv/operation.ts';
 import type { DeleteResult, ListResult, PutResult } from '../kv/result.ts';
 import type { Scan, ScanOptions } from '../kv/scan.ts';
 import { isBytes, type Key, notBytes, toText, type Value } from '../kv/text.ts';
@@ -28,7 +28,7 @@ export type EntryEvent<T> =
   | { readonly type: 'put'; readonly key: string; readonly value: T; readonly revision: bigint; readonly event: WatchEvent }
   | { readonly type: 'delete'; readonly key: string; readonly revision: bigint; readonly event: WatchEvent };
 
-export type EntryPutOptions = Omit<PutOptions, 'prevKv' | 'ignoreValue'> & RequestOptions;
+export type EntryPutOptions = Omit<PutOptions, 'prevKv' | 'ignoreValue'> & WriteOptions;
 export type EntryListOptions = Omit<ListOptions, 'keysOnly' | 'countOnly'> & RequestOptions;
 export type EntryScanOptions = Omit<ScanOptions, 'keysOnly'>;
 export type EntryWatchOptions = Omit<WatchOptions, 'prevKv'>;
@@ -39,11 +39,11 @@ export type EntryEmission<T, Options extends EntryWatchOptions> = EntryEvent<T> 
 /** Methods of the namespace that a space uses. */
 interface StoredKeys {
   readonly runtime: Runtime;
-  put(key: Key, value: Value, options?: PutOptions & RequestOptions): Promise<PutResult>;
+  put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<PutResult>;
   get(key: Key, options?: GetOptions & RequestOptions): Promise<KeyValue | undefined>;
   list(target: Target, options?: ListOptions & RequestOptions): Promise<ListResult>;
   scan(target: Target, options?: ScanOptions): Scan;
-  delete(target: Target, options?: RequestOptions): Promise<DeleteResult>;
+  delete(target: Target, options?: WriteOptions): Promise<DeleteResult>;
   watch(target: Target, options: WatchOptions): Watch<WatchEmission<WatchOptions>>;
   view<IndexName extends string>(targets: Target | readonly Target[], options: ViewOptions<IndexName>): Promise<View<IndexName>>;
 }
@@ -104,7 +104,7 @@ export class Space<In, Out = In> {
   }
 
   /** Deletes one key or a range of keys. Does not fail if there are none. */
-  async delete(target: Target, options?: RequestOptions): Promise<Omit<DeleteResult, 'prevKvs'>> {
+  async delete(target: Target, options?: WriteOptions): Promise<Omit<DeleteResult, 'prevKvs'>> {
     const { deleted, revision } = await this.#keys.delete(target, options);
     return withJsonForm({ deleted, revision });
   }
