@@ -181,10 +181,14 @@ export class Conclave<Settings = unknown> {
   /**
    * Calls `body` whenever this process is elected, from the time when the application is ready. The process stays the leader after
    * `body` has returned, until `leadership.signal` aborts. If `body` throws, it warns, resigns, and campaigns again after 5 s.
+   * With the option `health`, the process leads only while that check passes.
    */
   lead(name: string, body: (leadership: Leadership) => unknown, options: Omit<LeadOptions, 'signal' | 'fixed'> = {}): void {
     if (typeof name !== 'string' || name === '' || typeof body !== 'function')
       throw invalidArgument('lead needs the name of an election, and then the function to run');
+    const health = options?.health ?? undefined;
+    if (health !== undefined && typeof (typeof health === 'object' ? health.check : health) !== 'function')
+      throw invalidArgument(`the health check of the election "${name}" must be a function, which looks at the leader's work`);
     const { client } = this.#parts;
     if (client !== undefined) this.#whenReady(() => void this.#keepLeading(client, name, body, options));
   }

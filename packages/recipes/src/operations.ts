@@ -78,6 +78,7 @@ export type { SettingIssue } from './config/reports/report.ts';
 export type { JsonSchema } from './config/validation/json-schema.ts';
 export type { ConfigLayer, StoredLayer } from './config/values/setting.ts';
 export type { RevisionLike } from './core/arguments.ts';
+export type { Health } from './core/health-checker.ts';
 export type { ProcessInfo } from './core/identity.ts';
 export type { ChangeFilter, ChangeOperations } from './core/journal/change-operations.ts';
 export type { Change, ChangeEdit, ChangeKind, ChangeList, HistoryOptions } from './core/journal/history.ts';
@@ -146,7 +147,7 @@ export type {
   ServiceOperations,
   ServiceOptions,
 } from './services/operations.ts';
-export type { Health, NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
+export type { NoCallsCause, OverrideNote, WhyNoCalls } from './services/records.ts';
 export type { InstanceInfo, OverrideInfo, ServiceInfo } from './services/service-list.ts';
 export type { ShardMember } from './shards/layout.ts';
 export type { ShardFilter, ShardGroupInfo, ShardGroupList, ShardInfo, ShardMemberInfo, ShardOperations } from './shards/operations.ts';

@@ -180,6 +180,23 @@ describe('NestJS', () => {
     expect(logged).toEqual([expect.stringContaining('Orders.work and Invoices.work both declare the job "sync"')]);
   });
 
+  test('gives the health check of a leader its instance, and ends the leadership when it fails', async () => {
+    function check(this: Mailer): boolean {
+      return this.signal === undefined;
+    }
+    class Mailer {
+      signal: AbortSignal | undefined;
+      @WhileLeading('checked', { health: { check, intervalMs: 5 } })
+      poll({ signal }: { signal: AbortSignal }): void {
+        this.signal = signal;
+      }
+    }
+    const app = await (await create([Mailer])).init();
+    await eventually('the leadership ends', () => app.get(Mailer).signal?.aborted === true);
+    expect(logged).toEqual([expect.stringContaining('gives up the leadership')]);
+    expect(() => app.get(Conclave).lead('other', () => undefined, { health: '/healthz' as never })).toThrow('must be a function');
+  });
+
   test('warns of each decorated method that returns an Observable', async () => {
     class Calls {
       @WhileLeading('mailer')

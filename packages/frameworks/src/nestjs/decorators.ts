@@ -104,6 +104,7 @@ export function Scheduled(name: string, pattern: string, options?: ScheduleOptio
 
 /**
  * Calls a method whenever this process is elected, as {@link Conclave.lead} does. Its work must end when `leadership.signal` aborts.
+ * The check of the option `health` gets the instance as `this`.
  *
  * @example
  * ```ts
@@ -119,9 +120,14 @@ export function Scheduled(name: string, pattern: string, options?: ScheduleOptio
  * ```
  */
 export function WhileLeading(name: string, options?: Omit<LeadOptions, 'signal' | 'fixed'>): MethodDecorator {
-  return duty('WhileLeading', `the election "${name}"`, (conclave, method) =>
-    conclave.lead(name, (leadership: Leadership) => method(leadership), options),
+  return duty('WhileLeading', `the election "${name}"`, (conclave, method, instance) =>
+    conclave.lead(name, (leadership: Leadership) => method(leadership), { ...options, health: boundTo(instance, options?.health) }),
   );
+}
+
+function boundTo(instance: object, health: LeadOptions['health']): LeadOptions['health'] {
+  if (typeof health === 'function') return health.bind(instance);
+  return typeof health?.check === 'function' ? { ...health, check: health.check.bind(instance) } : health;
 }
 
 /** Returns the duties of an instance or a prototype. An override inherits those of its method, unless it declares its own. */
@@ -132,14 +138,19 @@ export function dutiesOf(object: object | null): readonly Duty[] {
   return [...own, ...inherited.filter(({ key }) => !own.some((one) => one.key === key))];
 }
 
-function duty(decorator: string, subject: string, start: (conclave: Conclave, method: Method) => unknown): MethodDecorator {
+function duty(
+  decorator: string,
+  subject: string,
+  start: (conclave: Conclave, method: Method, instance: object) => unknown,
+): MethodDecorator {
   return (prototype, key, descriptor) => {
     const declared: Duty = {
       title: titleOf(decorator, prototype, key, descriptor),
       key,
       subject,
       // The method is looked up at each call, because other decorators may have replaced it.
-      start: (conclave, instance) => start(conclave, (...args) => Reflect.apply(Reflect.get(instance, key) as Method, instance, args)),
+      start: (conclave, instance) =>
+        start(conclave, (...args) => Reflect.apply(Reflect.get(instance, key) as Method, instance, args), instance),
     };
     duties.set(prototype, [...(duties.get(prototype) ?? []), declared]);
   };

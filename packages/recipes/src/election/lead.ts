@@ -8,13 +8,20 @@ import { Presence, presenceKeysOf, waitBriefly } from '../core/presence/presence
 import { controllerUnder } from '../core/time.ts';
 import { tryRules } from '../waitlist/contend-options.ts';
 import { electionKind } from '../waitlist/kind.ts';
+import { CandidateHealth, type LeadHealthCheck, type LeadHealthOptions, toLeadHealth } from './candidate-health.ts';
 import { leadTag } from './candidate-keys.ts';
 import { type CampaignOptions, campaign, elect, type Leadership } from './leadership.ts';
 
-export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'> {}
+export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'> {
+  /**
+   * Check that must pass for this process to campaign. If a leader fails it, `leadership.signal` aborts, and the process resigns when
+   * its body has ended, or after 5 s. Not run with `fixed`. Default: none.
+   */
+  readonly health?: LeadHealthCheck | LeadHealthOptions | undefined;
+}
 
 const { lease: _, ...leadRules } = tryRules;
-const leadOptions = new OptionTable<LeadOptions>('lead', { ...leadRules, value: anything });
+const leadOptions = new OptionTable<LeadOptions>('lead', { ...leadRules, value: anything, health: anything });
 
 /** A body that returns within this time has probably only started its work. */
 const immediateMs = 250;
@@ -29,7 +36,8 @@ export type LeadBody = (leadership: Leadership) => Promise<void>;
  * aborted, or the client drains or is closed.
  *
  * `leadership.signal` aborts when the leadership is lost, `signal` is aborted or the client drains; `body` should then end soon. The next leader can
- * start only after `body` has ended, however long that takes, or when the lease has ended. If `body` throws, `lead` rejects with
+ * start only after `body` has ended, however long that takes, or when the lease has ended or the check
+ * `health` fails. If `body` throws, `lead` rejects with
  * that error, unless the leadership was already lost.
  *
  * With `fixed: true` the body runs once. With `fixed: 'taken'` it does not run, and the call resolves when `signal` is aborted, or
@@ -51,11 +59,13 @@ export async function lead(
   name: string,
   ...given: readonly (LeadBody | LeadOptions | undefined)[]
 ): Promise<void> {
-  const { options, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
+  const { options: all, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
   if (body === undefined) throw invalidArgument('lead needs a function to run while this process leads');
+  const { health: check, ...options } = all;
+  const healthSettings = check === undefined ? undefined : toLeadHealth(check);
   const { signal: outer } = options;
   if (options.fixed) {
-    if (options.fixed === true && outer?.aborted !== true) await term(await campaign(undefined, name, options), body, outer);
+    if (options.fixed === true && outer?.aborted !== true) await term(await campaign(undefined, name, options), body, { signal: outer });
     else if (outer?.aborted === false) await once(outer, 'abort');
     return;
   }
@@ -69,9 +79,11 @@ export async function lead(
   const stopping = controllerUnder(outer);
   const { signal } = stopping;
   const letDrain = beforeDrained(client, `the leader's work for ${name}`, stopping.abort);
+  const health = healthSettings && new CandidateHealth(client, name, healthSettings);
   let isClosing = false;
   const letClose = beforeClose(client, () => {
     isClosing = true;
+    health?.close();
     void recordStop().then(letClose);
   });
   const isStopped = (): boolean => isClosing || signal.aborted;
@@ -81,19 +93,22 @@ export async function lead(
     return true;
   };
   const checkedBody = warningOfReturns(client, body);
+  const stand = (until: AbortSignal): Promise<Leadership> =>
+    retry(client, { signal: until }, () => elect({ client, name, onEntered }, { ...options, signal: until }), mayRetry);
   try {
     while (!isStopped()) {
-      let leadership: Leadership;
+      let leadership: Leadership | undefined;
       try {
-        leadership = await retry(client, { signal }, () => elect({ client, name, onEntered }, { ...options, signal }), mayRetry);
+        leadership = await (health === undefined ? stand(signal) : health.campaign(signal, stand));
       } catch (error) {
         if (isStopped() && isRetryable(error, 'cancelled', 'client-closed', electionKind.lost)) return;
         throw error;
       }
       // Errors of the body are not inspected here, because they may come from other calls or other elections.
-      await term(leadership, checkedBody, signal, client);
+      if (leadership !== undefined) await term(leadership, checkedBody, { signal, client, health });
     }
   } finally {
+    health?.close();
     stopping.release();
     if (isStopped() || options.session?.state?.state === 'closed') await recordStop();
     letClose();
@@ -118,25 +133,29 @@ function warningOfReturns({ runtime }: Namespace, body: LeadBody): LeadBody {
   };
 }
 
-/** Runs the body for one term, and resigns when it has ended. */
-async function term(
-  leadership: Leadership,
-  body: (leadership: Leadership) => Promise<void>,
-  signal: AbortSignal | undefined,
-  client?: Namespace,
-): Promise<void> {
+interface TermOptions {
+  readonly signal: AbortSignal | undefined;
+  readonly client?: Namespace;
+  readonly health?: CandidateHealth | undefined;
+}
+
+/** Runs the body for one term, and resigns when it has ended or its health check has given it up. */
+async function term(leadership: Leadership, body: LeadBody, { signal, client, health }: TermOptions): Promise<void> {
   const stop = (): void => leadership.stop(recipeError('cancelled', `leading ${leadership.name} was cancelled`, signal?.reason, 'unknown'));
   // The signal may have been aborted during the campaign.
   const stopListening = signal?.aborted === true ? stop() : signal && onAbort(signal, stop);
+  const ended = leadership
+    .runBody(() => body(leadership))
+    .catch((error: unknown) => {
+      // A body that was told to stop may end with any error.
+      if (leadership.isHeld) throw error;
+      if (isCausedBy(error, leadership.signal)) return;
+      const { name: election } = leadership;
+      const message = `the body of the election "${election}" failed after its leadership had ended`;
+      client?.runtime.log.warn({ code: 'CONCLAVE_LEADER_FAILED', err: error, election }, message);
+    });
   try {
-    await leadership.runBody(() => body(leadership));
-  } catch (error) {
-    // A body that was told to stop may end with any error.
-    if (leadership.isHeld) throw error;
-    if (isCausedBy(error, leadership.signal)) return;
-    const { name: election } = leadership;
-    const message = `the body of the election "${election}" failed after its leadership had ended`;
-    client?.runtime.log.warn({ code: 'CONCLAVE_LEADER_FAILED', err: error, election }, message);
+    await (health === undefined ? ended : health.supervise(leadership, ended));
   } finally {
     stopListening?.();
     await leadership[Symbol.asyncDispose]();

@@ -1,6 +1,7 @@
 import { type ConclaveError, type Feed, type InvalidEntry, LiveValue, type Namespace } from '@conclave/sdk';
 import type { StartOptions } from '../core/arguments.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
+import type { Health } from '../core/health-checker.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { anything, OptionTable, shared } from '../core/options.ts';
@@ -11,7 +12,7 @@ import { InstanceView, type InstanceViewInit, type ListedInstance } from './inst
 import { outcomeOf, wasNeverSent } from './outcome.ts';
 import { type Called, CalledInstance, type Picked, PickedInstance } from './picked.ts';
 import type { Backend, Balance } from './pool.ts';
-import type { Health, ServiceIssue, WhyNoCalls } from './records.ts';
+import type { ServiceIssue, WhyNoCalls } from './records.ts';
 import { aSelector, type Canary, CanaryShare, type Selector } from './selection.ts';
 
 /** Options of `discover` that decide which instance gets a call. */

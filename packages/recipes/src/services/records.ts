@@ -1,16 +1,7 @@
 import { toLine } from '../core/failure-reason.ts';
+import type { Health } from '../core/health-checker.ts';
 import { type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { type InstanceValues, instanceIn, overrideIn } from './instance.ts';
-
-/** Verdict of the health check of an instance. */
-export interface Health {
-  /** `pending` until the first threshold is reached. */
-  readonly state: 'pending' | 'passing' | 'failing';
-  /** Reason of the failure, in up to 200 characters. Null while the check passes. */
-  readonly reason: string | null;
-  /** Time at which `state` began, by the clock of the instance. */
-  readonly since: string | null;
-}
 
 /** Fields that an entry has beside the values of its instance. Releases that do not know them ignore them. */
 export interface InstanceDetails extends Partial<ProcessInfo> {

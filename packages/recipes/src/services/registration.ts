@@ -12,6 +12,7 @@ import {
   withCaller,
 } from '@conclave/sdk';
 import { beforeClose } from '../core/closing.ts';
+import { type Health, HealthChecker } from '../core/health-checker.ts';
 import { processOf } from '../core/identity.ts';
 import { assertKeptAsJson } from '../core/json-text.ts';
 import { Lifetime } from '../core/lifetime.ts';
@@ -21,11 +22,11 @@ import { lendToMarks } from '../core/presence/leased-presence.ts';
 import { type OwnInstance, ownInstances } from '../core/presence/own-instances.ts';
 import { Presence, presenceKeysOf } from '../core/presence/presence.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
-import { assertCheckable, HealthChecker, type HealthSettings, lastingFailure } from './health-check.ts';
+import { assertCheckable, checkAt, type HealthSettings, lastingFailure } from './health-check.ts';
 import { HeldEntry } from './held-entry.ts';
 import { givenInstance, type InstanceState, type InstanceValues, valueRules } from './instance.ts';
 import type { ServiceLayout } from './layout.ts';
-import { describeHealth, type Health, type InstanceDetails, type ServiceIssue } from './records.ts';
+import { describeHealth, type InstanceDetails, type ServiceIssue } from './records.ts';
 
 /** Rejects unknown names, because the update would not do what it was called for. */
 const changesTable = new OptionTable<Partial<InstanceValues>>('update', valueRules, 'reject');
@@ -163,7 +164,7 @@ export class Registration implements AsyncDisposable {
     // Rejects properties that the layout cannot store.
     this.#write(values);
     assertCheckable(this.#init.health, values.address);
-    if (values.address !== this.#values.address && !this.#life.signal.aborted) this.#checker?.start(values.address);
+    if (values.address !== this.#values.address && !this.#life.signal.aborted) this.#startChecks(values.address);
     this.#values = values;
     if (changes?.address !== undefined) this.#checkAddress();
     if (this.state !== 'draining') this.#drain = undefined;
@@ -241,7 +242,7 @@ export class Registration implements AsyncDisposable {
       if (isLazy) placed.catch(() => undefined);
       else await placed;
       this.#entry.isAwaited = false;
-      if (!this.#life.signal.aborted) this.#checker?.start(this.#values.address);
+      if (!this.#life.signal.aborted) this.#startChecks(this.#values.address);
       this.#publish();
     } catch (cause) {
       void this[Symbol.asyncDispose]();
@@ -267,6 +268,11 @@ export class Registration implements AsyncDisposable {
     const state = this.#stateOf(values);
     const setBy = state === (values.state ?? 'up') ? undefined : 'health';
     return layout.write({ ...values, state, service, id }, { ...this.#origin, health: this.#checker?.health, setBy });
+  }
+
+  #startChecks(address: string): void {
+    const { health } = this.#init;
+    if (health !== undefined) this.#checker?.start(checkAt(health, address));
   }
 
   #onHealth(): void {

@@ -1,12 +1,12 @@
 import type { JsonValue, KeyValue } from '@conclave/sdk';
 import { nameOfPart, namePart } from '../core/arguments.ts';
+import type { Health } from '../core/health-checker.ts';
 import type { ProcessInfo } from '../core/identity.ts';
 import { type Problem, parseRecord } from '../core/operations/listing.ts';
 import { withoutLogin } from './address.ts';
 import { type InstanceState, type InstanceValues, misspeltIn, toInstance } from './instance.ts';
 import { misplacedBecause, ownLayout, type ServiceLayout, servicesRoot } from './layout.ts';
 import {
-  type Health,
   type InstanceRecord,
   instanceRecordIn,
   type OverrideNote,
