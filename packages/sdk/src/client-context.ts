@@ -83,6 +83,8 @@ export interface ClientContext {
   readonly answerMs?: number;
   /** Time after which an answer is overdue: a multiple of `answerMs`, from 100 ms to 10 s. Missing up to 0.3.0. */
   readonly timeoutMs?: number;
+  /** Lets watches resume together with the renewals after an outage, until the returned function is called. Missing up to 0.3.0. */
+  readonly watchLock?: () => () => void;
   /** Number of timers with which all clients keep this process alive. Missing up to 0.3.0. */
   readonly pendingTimers?: number;
   /** Returns the keys of this namespace that the roles of the user may read, or undefined if the client has no user name. */
@@ -133,6 +135,7 @@ export function contextOf(
     get pendingTimers() {
       return pendingTimers();
     },
+    watchLock: () => engine.balancer.recovery.watchLock(),
     prefix: namespace.bytes,
     metrics: engine.meter?.metrics,
     startSpan: engine.middleware?.map((one) => spanStarters.get(one)).find((start) => start !== undefined),

@@ -183,16 +183,13 @@ export class FleetRunner implements Runner {
 
   /** Reads the keys, and again if that is asked for in the meantime. Resolves when a read has succeeded, or the schedule has ended. */
   #refresh(): Promise<void> {
-    const { client } = this.#job;
     const { signal } = this.#job.lifetime;
     const read = async (): Promise<void> => {
       this.#isStale = false;
       try {
         const ownChanges = this.#ownChanges;
         const wasOpen = this.#isOpen;
-        const startedAt = client.runtime.monotonic();
         const reading = await this.#copy.replace(() => (wasOpen ? this.#store.read({ signal }) : this.#open(undefined)));
-        this.#precedence.noteRead(client.runtime.monotonic() - startedAt);
         if (wasOpen) await this.#store.restoreDefinition(reading, { signal });
         if (ownChanges === this.#ownChanges) this.#onRead(reading);
       } catch (error) {
@@ -306,9 +303,9 @@ export class FleetRunner implements Runner {
       }
       await this.#refresh();
       if (this.#wait !== wait) return;
-      wait.isOver = isLast || !precedence.wasReadSlow;
+      wait.isOver = isLast || !precedence.isStoreBusy;
       if (wait.isOver) this.#act(false);
-      else wait.cancel = readLater(precedence.isStoreBusy);
+      else wait.cancel = readLater(true);
     };
     const wait: Wait = { progress: progressOf(this.#stored, this.#keys), isOver: false, cancel: readLater(false) };
     return wait;

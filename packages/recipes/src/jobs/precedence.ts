@@ -14,11 +14,8 @@ const claimMs = 2_000;
 const claimPart = 0.8;
 /** Time for which a closing process tries to give up the first place. */
 const leaveMs = 250;
-/** Duration from which a read is slow. The first process then cannot take the lock within the usual wait. */
-const slowReadMs = 250;
-/** Longest wait on a busy store, as a multiple of the duration of a read, and in milliseconds. */
-const longWaitFactor = 16;
-const longWaitMsMax = 30_000;
+/** Answer time from which the store is busy. The first process then cannot take the lock within the usual wait. */
+const busyMs = 250;
 /** Skew of the random waits towards the longest. Few processes then act early, in fleets of up to about 3,000 (e^8). */
 const steepness = 8;
 /** Bounds of the time after a failed run in which another process claims the first place. */
@@ -68,9 +65,6 @@ export class Precedence {
   /** Whether this process takes its place back from one that has as many jobs, such as one that has just started. */
   #mayReclaim = false;
   #backoffRunsLeft = 0;
-  #lastReadMs = 0;
-  /** Duration of the quicker of the last two reads. A single slow read may have waited for the end of an outage. */
-  #usualReadMs = 0;
   #claim: { readonly before: number; readonly cancel: () => void } | undefined;
   /** Set while the place is passed on after a failed run. `endsAt` is a monotonic time. */
   #handover: { readonly endsAt: number; readonly cancel: () => void } | undefined;
@@ -90,12 +84,8 @@ export class Precedence {
     });
   }
 
-  get wasReadSlow(): boolean {
-    return this.#lastReadMs >= slowReadMs;
-  }
-
   get isStoreBusy(): boolean {
-    return this.#usualReadMs >= slowReadMs;
+    return (this.#job.client.context?.answerMs ?? 0) >= busyMs;
   }
 
   /** Number of first places that this client had got before that of this job, and still has. */
@@ -132,11 +122,6 @@ export class Precedence {
     this.#backoffRunsLeft = 0;
   }
 
-  noteRead(tookMs: number): void {
-    this.#usualReadMs = Math.min(this.#lastReadMs, tookMs);
-    this.#lastReadMs = tookMs;
-  }
-
   /** Finds the first process in the keys. If there is none, or it has too many jobs, plans a claim before the time `next`. */
   update(stored: StoredJob, next: number | undefined): void {
     const before = this.#current;
@@ -154,7 +139,7 @@ export class Precedence {
 
   /** Returns a random time to wait on a busy store. The first process to end its wait has time to take the lock before most others. */
   longWaitMs(): number {
-    return Math.min(longWaitMsMax, longWaitFactor * this.#usualReadMs) * this.#jitter();
+    return (this.#job.client.context?.timeoutMs ?? 0) * this.#jitter();
   }
 
   /** Tells the others that the first place is vacant, if this process has it. */

@@ -17,9 +17,11 @@ export function behindWatch(): ConclaveError<'deadline-exceeded'> {
   return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
 }
 
-export function congested(): ConclaveError<'deadline-exceeded'> {
-  const message = 'the event loop is too slow to recover from an outage in time: give this process more CPU, or fewer clients';
-  return new ConclaveError({ code: 'deadline-exceeded', message, outcome: 'not-applied' });
+/** Returns the error of a write of which another copy may still be applied. */
+export function inDoubt(error: ConclaveError): ConclaveError {
+  if (error.outcome !== 'not-applied') return error;
+  const { code, message, details, grpcCode, cause } = error;
+  return new ConclaveError({ code, message, details, grpcCode, cause, outcome: 'unknown' });
 }
 
 export function stale(seen: number): ConclaveError<'stale'> {

@@ -4,9 +4,6 @@ import type { TokenWaiter } from '../login/token.ts';
 import { Backoff } from '../timing/backoff.ts';
 import type { CallHost, Closable } from './procedure.ts';
 
-const retryInitialMs = 20;
-const retryMaxMs = 1_000;
-
 /** Waits of a call between attempts: for an endpoint, for a token, or for the next retry. */
 export class CallWait {
   readonly #host: CallHost;
@@ -24,7 +21,7 @@ export class CallWait {
   /** Returns the pause before the next attempt, in milliseconds; 0 before the first retry if `mayHurry`. */
   nextPauseMs(mayHurry: boolean): number {
     const isFirst = this.#backoff === undefined;
-    this.#backoff ??= new Backoff(this.#host.runtime, retryInitialMs, retryMaxMs);
+    this.#backoff ??= new Backoff(this.#host.runtime);
     return isFirst && mayHurry ? 0 : this.#backoff.next();
   }
 

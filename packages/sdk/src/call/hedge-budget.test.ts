@@ -1,8 +1,7 @@
 import { RangeResponse } from '@conclave/protocol';
 import { scriptedClient } from '@conclave/testkit';
 import { expect, test, vi } from 'vitest';
-import type { AwaitedCall } from '../connection/liveness.ts';
-import { HedgeBudget } from './hedge-budget.ts';
+import { type AwaitedCall, HedgeBudget } from './hedge-budget.ts';
 
 /** Creates an exhausted budget, and calls that wait for it. */
 function spent(refused: number) {

@@ -1,4 +1,7 @@
-import type { AwaitedCall } from '../connection/liveness.ts';
+/** Call that is to be hedged. */
+export interface AwaitedCall {
+  onSlow(): void;
+}
 
 /** Calls that earn one hedge, so that at most a tenth of all calls is hedged. */
 const callsPerHedge = 10;

@@ -1,6 +1,6 @@
 import type { Call } from '@conclave/wire';
 import type { Endpoint } from '../connection/endpoint.ts';
-import type { AwaitedCall } from '../connection/liveness.ts';
+import type { AwaitedCall } from './hedge-budget.ts';
 import type { CallHost } from './procedure.ts';
 
 /** A call in flight on one endpoint. */
@@ -11,26 +11,27 @@ export interface Attempt {
 
 /** With the first attempt, a call is sent to three endpoints at most. */
 const attemptsMax = 2;
-const pauseMs = 500;
 
 /** Additional attempts of a slow call, each on another endpoint. */
 export class Hedges {
   readonly #call: AwaitedCall;
   #attempts: readonly Attempt[] = [];
-  #nextAt = Number.NEGATIVE_INFINITY;
 
   constructor(call: AwaitedCall) {
     this.#call = call;
   }
 
   /** Returns the endpoint for the next hedge and takes it from the budget; undefined if there is none yet. */
-  next({ balancer, runtime, hedgeBudget }: CallHost, first: Endpoint): Endpoint | undefined {
-    const now = runtime.monotonic();
-    if (this.#attempts.length >= attemptsMax || now < this.#nextAt) return undefined;
+  next({ balancer, hedgeBudget }: CallHost, first: Endpoint): Endpoint | undefined {
+    if (this.#attempts.length >= attemptsMax) return undefined;
     const endpoint = balancer.pickHealthy([first, ...this.#attempts.map((attempt) => attempt.endpoint)]);
     if (endpoint === undefined || !hedgeBudget.spend(this.#call)) return undefined;
-    this.#nextAt = now + pauseMs;
     return endpoint;
+  }
+
+  /** Called when the hedges are overdue too. */
+  doubt(): void {
+    for (const { endpoint } of this.#attempts) endpoint.doubt();
   }
 
   add(attempt: Attempt): void {

@@ -1,4 +1,4 @@
-import type { CallEnd, ClientStream, Timer } from '@conclave/wire';
+import type { CallEnd, ClientStream, Metadata, Timer } from '@conclave/wire';
 import type { Endpoint, MovableStream } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
 import { ConclaveError } from '../errors/conclave-error.ts';
@@ -7,9 +7,6 @@ import { anonymous, refusalsMax, type Token } from '../login/token.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { callMember, type OnMemberResponse } from './member-call.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
-
-const reopenInitialMs = 20;
-const reopenMaxMs = 1_000;
 
 export interface PersistentStreamHandler {
   /** Lets the stream open before the recovery from an outage is over. Default: false. */
@@ -53,7 +50,7 @@ export class PersistentStream implements MovableStream {
     this.#engine = engine;
     this.#path = path;
     this.#handler = handler;
-    this.#backoff = new Backoff(engine.runtime, reopenInitialMs, reopenMaxMs);
+    this.#backoff = new Backoff(engine.runtime);
   }
 
   /** Opens the stream. Not done by the constructor, as `onOpen` may be called at once and needs this object. */
@@ -105,6 +102,11 @@ export class PersistentStream implements MovableStream {
     callMember(this.#engine, endpoint, { path, request, metadata, timeoutMs }, (response, error) => {
       if (this.#stream === stream) done(response, error);
     });
+  }
+
+  /** Returns `own` with the metadata that the middleware has given the open stream. */
+  metadata(own: Metadata): Metadata {
+    return this.#chain?.metadata(own) ?? own;
   }
 
   pause(): void {
@@ -219,7 +221,6 @@ export class PersistentStream implements MovableStream {
   #onEnd(endpoint: Endpoint, end: CallEnd): void {
     const isTokenRefused = refusesToken(end.code, end.message) && this.#engine.authenticator !== undefined;
     const mayRenew = isTokenRefused && this.#refuseToken();
-    if (mayRenew) this.#engine.balancer.recovery.onTokenRefused();
     this.#forget(endpoint, !end.notProcessed, end.code === 0 ? undefined : fromCallEnd(end, false));
     if (isTokenRefused && !mayRenew) this.onRefused(fromCallEnd(end, false));
     else this.#afterLoss(isTokenRefused ? undefined : end);

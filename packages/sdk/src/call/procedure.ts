@@ -25,9 +25,9 @@ export interface Procedure<Request, Response, Context, Result> {
   readonly isAnonymous?: boolean;
   /** Whether a repeat costs the server so much that a late answer to a ping must not end the call. Default: false. */
   readonly isCostly?: boolean;
-  /** Whether the call waits while a congested process recovers from an outage. Default: false. */
-  readonly isDeferred?: boolean;
-  /** Called just before each attempt. A procedure that has this is never hedged. */
+  /** Called once in place of a hedge, if the copy must differ from the request. */
+  readonly hedge?: (context: Context, slow: Endpoint) => void;
+  /** Called just before each attempt. A procedure that has this is hedged only through `hedge`. */
   readonly onSend?: (context: Context, endpoint: Endpoint) => void;
   /** Called when a failed attempt is to be repeated. Returns the least pause before that, in milliseconds. */
   readonly onRetry?: (context: Context, end: CallEnd) => number;
@@ -52,6 +52,14 @@ export interface RequestOptions {
   readonly deadlineMs?: number | undefined;
   /** Cancels the call when aborted: it rejects with `cancelled`, unless the response has already arrived. */
   readonly signal?: AbortSignal | undefined;
+}
+
+/** Options of calls that the SDK and the recipes make. */
+export interface CopyOptions extends RequestOptions {
+  /** Lets a slow write go to further members, as a read does. Called before each copy. From then on, a failure has the outcome `unknown`. */
+  readonly onCopy?: (() => void) | undefined;
+  /** Endpoint that the first attempt avoids. */
+  readonly avoid?: Endpoint | undefined;
 }
 
 /** A part of a client that closes with it. */

@@ -6,7 +6,6 @@ import { LastingFailure } from './lasting-failure.ts';
 import type { RequestOptions } from './procedure.ts';
 
 const initialMs = 50;
-const maxMs = 1_000;
 
 /**
  * Repeats a call while it fails with a retryable error, after pauses that grow from 50 ms to 1 s. Rejects with the last error
@@ -32,7 +31,7 @@ export async function retry<T>(
   const { runtime } = client;
   const isAborted = (): boolean => signal?.aborted === true;
   const deadline = runtime.monotonic() + (deadlineMs ?? Number.POSITIVE_INFINITY);
-  const backoff = new Backoff(runtime, initialMs, maxMs);
+  const backoff = new Backoff(runtime, initialMs);
   let lasting: LastingFailure | undefined;
   for (let attempt = 0; ; attempt++) {
     try {

@@ -1,20 +1,20 @@
-import { KV, type RangeRequest, StatusCode } from '@conclave/protocol';
+import { KV, Lease, type RangeRequest, StatusCode } from '@conclave/protocol';
 import type { Call, CallEnd, CallOptions } from '@conclave/wire';
 import type { Endpoint } from '../connection/endpoint.ts';
-import type { AwaitedCall } from '../connection/liveness.ts';
-import { stepMs } from '../connection/recovery.ts';
+import { type Awaited, slowMs, type Wait } from '../connection/pace.ts';
 import type { Expected, Header, Seen } from '../connection/timeline.ts';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { fromCallEnd, isAnswer, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
 import { withPermissionsOfCall } from '../errors/with-permissions.ts';
 import { notIdentified, refusalsMax, type Token } from '../login/token.ts';
 import { onAbort } from '../timing/abort.ts';
-import { behindWatch, congested, heldBack, stale, unreachable } from './call-errors.ts';
+import { behindWatch, heldBack, inDoubt, stale, unreachable } from './call-errors.ts';
 import { CallWait } from './call-wait.ts';
+import type { AwaitedCall } from './hedge-budget.ts';
 import { type Attempt, Hedges } from './hedges.ts';
 import { LastingFailure } from './lasting-failure.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
-import type { CallHost, Procedure, RequestOptions } from './procedure.ts';
+import type { CallHost, CopyOptions, Procedure } from './procedure.ts';
 import type { StartingWatch } from './starting-watches.ts';
 
 /**
@@ -24,13 +24,16 @@ import type { StartingWatch } from './starting-watches.ts';
  * A mutation is sent again only if the first attempt certainly had no effect: no server received it, or the server says so. Other
  * failures are reported to the caller, with the outcome as far as it is known.
  */
-export class UnaryCall<Request, Response, Context, Result> implements AwaitedCall {
+export class UnaryCall<Request, Response, Context, Result> implements Awaited, AwaitedCall {
+  readonly leastMs: number;
   readonly #host: CallHost;
   readonly #procedure: Procedure<Request, Response, Context, Result>;
   readonly #request: Uint8Array;
   readonly #context: Context;
   readonly #deadline: number;
   readonly #signal: AbortSignal | undefined;
+  readonly #onCopy: (() => void) | undefined;
+  readonly #avoid: Endpoint | undefined;
   readonly #resolve: (result: Result) => void;
   readonly #reject: (error: ConclaveError) => void;
 
@@ -49,7 +52,10 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   #call: Call | undefined;
   /** Created when the call is slow. */
   #hedges: Hedges | undefined;
-  #isSlow = false;
+  /** Times the attempt in flight. */
+  #timing: Wait | undefined;
+  /** Set once a hedge was sent. */
+  #isCopied = false;
   /** The end of the last failed attempt. */
   #failure: CallEnd | undefined;
   /** Created for the first wait. */
@@ -66,7 +72,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     procedure: Procedure<Request, Response, Context, Result>,
     request: Request,
     context: Context,
-    options: RequestOptions | undefined,
+    options: CopyOptions | undefined,
     resolve: (result: Result) => void,
     reject: (error: ConclaveError) => void,
   ) {
@@ -76,6 +82,9 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#context = context;
     this.#deadline = host.deadlineOf(options?.deadlineMs);
     this.#signal = options?.signal ?? undefined;
+    this.#onCopy = options?.onCopy;
+    this.#avoid = options?.avoid;
+    this.leastMs = isBrief(procedure.path, request) ? 0 : slowMs;
     this.#seen = host.timeline.seen;
     this.#expected = expectedOf(procedure, request);
     this.#watches = host.startingWatches.affectedBy(procedure.path, request);
@@ -127,7 +136,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   #attemptAfterWatches(): void {
     if (this.#isSettled) return;
     const waiting = this.#watches?.findLast((watch) => watch.waiting !== undefined)?.waiting;
-    if (waiting === undefined) this.#attempt(undefined);
+    if (waiting === undefined) this.#attempt(this.#avoid);
     else this.#waitForWatch(waiting);
   }
 
@@ -151,10 +160,6 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     else this.#fail(cancelled('the call', this.#signal));
   }
 
-  get isCostly(): boolean {
-    return this.#procedure.isCostly === true;
-  }
-
   get isCancelled(): boolean {
     return this.#isCancelled;
   }
@@ -167,6 +172,11 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#drop({ endpoint: this.#endpoint as Endpoint, call });
     this.#chain?.fail(StatusCode.CANCELLED, 'the member did not respond');
     this.#send(endpoint);
+  }
+
+  /** Ends the pause before the next attempt. */
+  hurry(): void {
+    if (this.#call === undefined) this.#attempt(this.#endpoint);
   }
 
   /** Called when the client closes, for calls that wait. Calls in flight end with their connections. */
@@ -191,13 +201,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#lazyWait?.end();
     const endpoint = this.#host.balancer.pick(avoid);
     if (endpoint === undefined) this.#waitForEndpoint();
-    else if (this.#procedure.isDeferred === true && this.#host.balancer.recovery.isCongested) this.#defer(avoid);
     else this.#attemptOn(endpoint);
-  }
-
-  #defer(avoid: Endpoint | undefined): void {
-    if (this.#wait.allows(stepMs)) this.#wait.pause(stepMs, () => this.#attempt(avoid));
-    else this.#fail(congested());
   }
 
   #attemptOn(endpoint: Endpoint): void {
@@ -238,8 +242,10 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   #send(endpoint: Endpoint): void {
     if (this.#endpoint !== undefined) this.#reportRetry(endpoint);
     this.#endpoint = endpoint;
-    this.#isSlow = false;
-    endpoint.begin(true, this);
+    const { pace } = this.#host.balancer;
+    // A costly call is slow at a member that is well.
+    if (this.#procedure.isCostly !== true) this.#timing = pace.begin(this);
+    endpoint.begin(true, this.#procedure.isCostly);
     this.#chain?.attempt(endpoint.address);
     this.#procedure.onSend?.(this.#context, endpoint);
     const call = endpoint.connection.unary(this.#procedure.path, this.#request, this.#callOptions(), (end, response) => {
@@ -248,19 +254,31 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#call = call;
   }
 
+  onOverdue(): void {
+    this.#endpoint?.doubt();
+    this.#hedges?.doubt();
+    this.onSlow();
+  }
+
   /**
    * Sends a slow read to a second healthy endpoint too, and later to a third, if the budget allows. The first response counts.
    * The first attempt goes on, as its response may just be large.
    */
   onSlow(): void {
-    this.#isSlow = true;
-    const { isRepeatable, onSend, path } = this.#procedure;
-    if (this.#call === undefined || this.#isCancelled || !isRepeatable || onSend !== undefined) return;
+    const { isRepeatable, onSend, hedge, path } = this.#procedure;
+    const mayCopy = hedge === undefined ? (isRepeatable && onSend === undefined) || this.#onCopy !== undefined : !this.#isCopied;
+    if (this.#call === undefined || this.#isCancelled || !mayCopy) return;
     this.#hedges ??= new Hedges(this);
     const endpoint = this.#hedges.next(this.#host, this.#endpoint as Endpoint);
     if (endpoint === undefined) return;
+    this.#isCopied = true;
+    if (hedge !== undefined) {
+      hedge(this.#context, this.#endpoint as Endpoint);
+      return;
+    }
+    this.#onCopy?.();
     this.#reportRetry(endpoint);
-    endpoint.begin(true, this);
+    endpoint.begin(true, this.#procedure.isCostly);
     this.#chain?.attempt(endpoint.address);
     const call = endpoint.connection.unary(path, this.#request, this.#callOptions(), (end, response) => {
       if (this.#call === call) this.#onDone(endpoint, end, response);
@@ -286,7 +304,10 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
 
   #onDone(endpoint: Endpoint, end: CallEnd, response: Uint8Array | undefined): void {
     this.#call = undefined;
-    this.#judge(endpoint, end, this.#isSlow);
+    const { pace } = this.#host.balancer;
+    const tookMs = end.code === 0 ? pace.measure(this.#timing) : pace.end(this.#timing);
+    // A deadline that is shorter than `slowMs` says more about the caller than about the member.
+    this.#judge(endpoint, end, this.#timing?.overdueAt !== undefined && tookMs >= (end.code === 0 ? pace.timeoutMs : slowMs));
     if (end.code === 0) {
       this.#dropHedges();
       this.#succeed(response as Uint8Array, endpoint);
@@ -297,6 +318,7 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     if (next !== undefined) {
       this.#endpoint = next.endpoint;
       this.#call = next.call;
+      this.#timing = pace.begin(this);
       return;
     }
     this.#dropHedges();
@@ -314,14 +336,16 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     const others = this.#hedges?.remove(call);
     if (others === undefined) return;
     this.#judge(endpoint, end, false);
-    // A failed hedge: the first attempt is still in flight.
-    if (end.code !== 0) return;
+    // After a failed hedge, the first attempt is still in flight. But a lease that is gone is an answer: that attempt may have revoked it.
+    if (end.code !== 0 && end.code !== StatusCode.NOT_FOUND) return;
+    this.#host.balancer.pace.end(this.#timing);
     const first = { endpoint: this.#endpoint as Endpoint, call: this.#call as Call };
     this.#call = undefined;
-    for (const older of [first, ...others]) older.endpoint.fail('no response, while other members responded');
+    for (const older of [first, ...others]) older.endpoint.doubt(true);
     this.#drop(first);
     this.#dropHedges();
-    this.#succeed(response as Uint8Array, endpoint);
+    if (end.code === 0) this.#succeed(response as Uint8Array, endpoint);
+    else this.#fail(fromCallEnd(end, !this.#procedure.isRepeatable));
     this.#host.hedgeBudget.refund();
   }
 
@@ -332,19 +356,19 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
   }
 
   #drop({ endpoint, call }: Attempt): void {
-    endpoint.end(true, false, this);
+    endpoint.end(true, false, this.#procedure.isCostly);
     call.cancel();
   }
 
   #judge(endpoint: Endpoint, end: CallEnd, isSlow: boolean): void {
-    endpoint.end(true, isAnswer(end), this);
+    endpoint.end(true, isAnswer(end), this.#procedure.isCostly);
     endpoint.judge(end, isSlow);
   }
 
   #mayRepeat(end: CallEnd): boolean {
     if (end.code === StatusCode.DEADLINE_EXCEEDED && this.#host.runtime.monotonic() >= this.#deadline) return false;
     // A Conclave server reports `not-applied` for a request that was lost with its leader: it may be sent again.
-    return end.notProcessed || ((this.#procedure.isRepeatable || outcomeOf(end) === 'not-applied') && isTransient(end));
+    return end.notProcessed || ((this.#procedure.isRepeatable || this.#isCopied || outcomeOf(end) === 'not-applied') && isTransient(end));
   }
 
   #mayRenew(end: CallEnd): boolean {
@@ -424,8 +448,9 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
     this.#resolve(result);
   }
 
-  #fail(error: ConclaveError): void {
+  #fail(last: ConclaveError): void {
     if (this.#isSettled) return;
+    const error = this.#isCopied && !this.#procedure.isRepeatable ? inDoubt(last) : last;
     this.#lazyWait?.end();
     this.#settle(error);
     this.#reject(error);
@@ -445,7 +470,15 @@ export class UnaryCall<Request, Response, Context, Result> implements AwaitedCal
 }
 
 const noOptions = {};
-const { put, range, txn } = KV.methods;
+const { put, range, txn, deleteRange } = KV.methods;
+const briefPaths = new Set([put, txn, deleteRange, ...Object.values(Lease.methods)].map(({ path }) => path));
+
+/** Returns false for lists and administration, which may take long at a member that is well. */
+function isBrief(path: string, request: unknown): boolean {
+  if (path !== range.path) return briefPaths.has(path);
+  const { rangeEnd, limit } = request as Partial<RangeRequest>;
+  return rangeEnd === undefined || rangeEnd.length === 0 || limit === 1;
+}
 
 function expectedOf({ path, isRepeatable }: { readonly path: string; readonly isRepeatable: boolean }, request: unknown): Expected {
   if (path === put.path) return 'next';

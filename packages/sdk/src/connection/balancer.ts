@@ -1,9 +1,9 @@
-import { type ConnectionState, distrustOf, type Runtime, type Timer, type Transport } from '@conclave/wire';
+import { type ConnectionState, distrustOf, hostNames, type Runtime, type Timer, type Transport } from '@conclave/wire';
 import { type AskCluster, ClusterFilter } from '../discovery/cluster-filter.ts';
 import { Endpoint, type EndpointListener } from './endpoint.ts';
 import type { EndpointJournal } from './endpoint-journal.ts';
 import type { KeepaliveSettings } from './liveness.ts';
-import { Pace } from './pace.ts';
+import { Pace, slowMs } from './pace.ts';
 import { type Preferences, turnOf } from './preference.ts';
 import { Recovery } from './recovery.ts';
 
@@ -20,22 +20,19 @@ const keepAliveMs = 2 ** 31 - 1;
 /** Number of streams on one endpoint from which further ones are spread over all. */
 const homeStreamsMax = 16;
 
-/** Longest wait before a spare connection. */
-const spareMsMax = 30_000;
-/** Time within which a connection is made to a member that is not crowded. */
-const uncrowdedMs = 250;
-
 /** Called once, when any endpoint is ready. */
 export interface Waiter {
   onReady(): void;
 }
 
 /** The engine, as the balancer uses it. */
-export interface BalancerOwner extends Pick<EndpointListener, 'onProbe'> {
+export interface BalancerOwner {
   readonly journal: EndpointJournal;
   readonly askCluster: AskCluster;
   /** Called when the status of any endpoint has changed. */
   onChange(): void;
+  /** Sends a request that only a healthy member can answer. */
+  onProbe(endpoint: Endpoint, done: (isHealthy: boolean) => void): void;
 }
 
 /** The state of one endpoint. */
@@ -53,7 +50,9 @@ export interface EndpointStatus {
 
 /** Lists the endpoints with their states and failures, for an error message. */
 export function describeEndpoints(endpoints: readonly EndpointStatus[]): string {
-  return endpoints.map(({ address, state, failure }) => `${address} ${state}${failure === undefined ? '' : `: ${failure}`}`).join(', ');
+  return endpoints
+    .map(({ address, state, failure }) => `${address} ${state}${failure === undefined ? hostNames.describeDelay(address) : `: ${failure}`}`)
+    .join(', ');
 }
 
 /** Spreads calls over the ready endpoints, round-robin, and queues calls while none is ready. */
@@ -78,13 +77,11 @@ export class Balancer {
   #preferences: Preferences | undefined;
   /** The endpoints to choose from, in order of their turns. An endpoint with a larger share is in it several times. */
   #ready: readonly Endpoint[] = [];
+  /** The same with the suspect ones, each once. */
+  #usable: readonly Endpoint[] = [];
   #turn = 0;
   /** Endpoint of the streams. */
   #home: Endpoint | undefined;
-  /** Random part of the longest wait before a spare connection. */
-  #sparePart: number | undefined;
-  /** Set when a stream had to return to the endpoint that it left. */
-  #lacksChoice = false;
   #isClosed = false;
 
   constructor(
@@ -96,7 +93,7 @@ export class Balancer {
   ) {
     this.#runtime = runtime;
     this.pace = new Pace(runtime);
-    this.recovery = new Recovery(runtime);
+    this.recovery = new Recovery(runtime, this);
     this.#owner = owner;
     this.#preferences = preferences;
     this.#clusterFilter = new ClusterFilter(runtime, owner.askCluster, () => this.#onState());
@@ -104,9 +101,15 @@ export class Balancer {
       onChange: (address, state, failure) => owner.journal.change(address, state, failure),
       onState: () => this.#onState(),
       onSuspicion: () => this.#select(),
-      mayConnect: (endpoint, lateMs) => this.#mayConnect(endpoint, lateMs),
-      isCongested: () => this.recovery.isCongested,
-      onProbe: (endpoint, done) => owner.onProbe(endpoint, done),
+      pace: this.pace,
+      mayConnect: () => this.#mayConnect(),
+      isRecovering: () => this.recovery.isHoldingBack,
+      hasChoice: () => this.#endpoints.length > 1,
+      onProbe: (endpoint, done) =>
+        this.#probe(endpoint, (tookMs) => {
+          if (tookMs === undefined) done('failing');
+          else done(tookMs > this.pace.timeoutMs ? 'late' : 'well');
+        }),
     };
     this.#open = (address) => new Endpoint(address, transport, runtime, settings, listener);
     this.#wanted = new Set(addresses);
@@ -153,8 +156,10 @@ export class Balancer {
       const isSecond = home.streamCount === 1 && this.#endpoints.every((one) => one === home || one.streamCount === 0);
       return isSecond && avoid === undefined && !this.usesLeases ? this.pick(home) : home;
     }
-    const others = this.#ready.filter((endpoint) => endpoint !== avoid);
-    this.#lacksChoice = others.length === 0 && this.#ready.length > 0 && !this.recovery.isUnderWay;
+    const isOther = (endpoint: Endpoint): boolean => endpoint !== avoid;
+    // The evidence against the others may be older than that against `avoid`.
+    const others = (avoid?.suspicion === 0 || this.#ready.some(isOther) ? this.#ready : this.#usable).filter(isOther);
+    if (others.length === 0 && !this.recovery.isUnderWay) this.recovery.allowSpares();
     this.#home = others.length > 1 ? others[Math.floor(this.#runtime.random() * others.length)] : (others[0] ?? this.#ready[0]);
     return this.#home;
   }
@@ -176,6 +181,31 @@ export class Balancer {
   /** Whether an endpoint other than `than` is ready. */
   hasOther(than: Endpoint): boolean {
     return this.#ready.some((endpoint) => endpoint !== than);
+  }
+
+  /** Probes the members in turn, and calls back when one answers quickly. That ends a pause which was to spare a crowded store. */
+  untilQuick(everyMs: number, done: () => void): Timer {
+    let isCancelled = false;
+    let timer: Timer | undefined;
+    const onProbe = (tookMs = Number.POSITIVE_INFINITY): void => {
+      if (isCancelled || this.#isClosed) return;
+      if (tookMs < slowMs / 2) {
+        this.pace.restart(tookMs);
+        done();
+      } else timer = this.#runtime.timer(everyMs, ask, { background: true });
+    };
+    const ask = (): void => {
+      const endpoint = this.pick();
+      if (endpoint === undefined) onProbe();
+      else this.#probe(endpoint, onProbe);
+    };
+    onProbe();
+    return {
+      cancel: () => {
+        isCancelled = true;
+        timer?.cancel();
+      },
+    };
   }
 
   wait(waiter: Waiter): void {
@@ -232,6 +262,7 @@ export class Balancer {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#ready = [];
+    this.#usable = [];
     this.#waiters.clear();
     this.#endKeepAlive();
     this.recovery.end();
@@ -259,28 +290,19 @@ export class Balancer {
   }
 
   /** Lets a client that returns from an outage make one handshake at a time, and only one until its leases are renewed. */
-  #mayConnect(endpoint: Endpoint, lateMs: number): boolean {
-    const isLate = this.recovery.noteDelay(lateMs);
-    if (this.#ready.length > 0) return !this.recovery.needsOneConnection && this.#isSpareDue(endpoint, isLate);
-    // In a congested process, an attempt takes long although its member is well.
-    if (this.recovery.isCongested || (isLate && this.recovery.isUnderWay)) return !this.#endpoints.some(({ hasTurn }) => hasTurn);
-    return !this.recovery.isUnderWay || !this.#endpoints.some(({ isRetrying }) => isRetrying);
+  #mayConnect(): boolean {
+    const { recovery } = this;
+    if (this.#ready.length === 0) return !recovery.isUnderWay || !this.#endpoints.some(({ isRetrying }) => isRetrying);
+    return recovery.allowsSpares || (!recovery.isUnderWay && this.#ready.every(({ suspicion }) => suspicion > 0));
   }
 
-  /**
-   * Delays a further connection by a random time if an earlier one was slow to open. That is the sign of a fleet, whose
-   * handshakes would otherwise all reach a member in the second after its start.
-   */
-  #isSpareDue({ failedAt }: Endpoint, isLate: boolean): boolean {
-    const { recovery } = this;
-    if (this.#lacksChoice || recovery.needsAnotherConnection) return true;
-    const waitedMs = this.#runtime.monotonic() - Math.max(failedAt, recovery.endedAt);
-    if (isLate) return waitedMs >= spareMsMax;
-    if (this.#endpoints.every(({ connectMs }) => connectMs < uncrowdedMs)) return true;
-    // An unanswered ping is no reason: a crowded member leaves those of all its clients unanswered for a while.
-    if (this.#ready.every(({ failure }) => failure !== undefined)) return true;
-    this.#sparePart ??= this.#runtime.random();
-    return waitedMs >= this.#sparePart * spareMsMax;
+  /** Calls back with the answer time, or with undefined if the member has failed the probe. */
+  #probe(endpoint: Endpoint, done: (tookMs: number | undefined) => void): void {
+    const wait = this.pace.begin();
+    this.#owner.onProbe(endpoint, (isHealthy) => {
+      const tookMs = this.pace.end(wait);
+      done(isHealthy ? tookMs : undefined);
+    });
   }
 
   #retire(): void {
@@ -292,12 +314,14 @@ export class Balancer {
     for (const endpoint of leaving) endpoint.retire();
   }
 
-  /** Chooses from the ready endpoints. Suspect ones are left out, unless all are. */
+  /** Chooses the least suspect of the ready endpoints. */
   #select(): void {
+    if (this.#isClosed) return;
     const usable = this.#endpoints.filter((endpoint) => endpoint.state === 'ready' && !this.#excluded.has(endpoint));
-    const ready = this.#clusterFilter.select(usable);
-    const trusted = ready.filter((endpoint) => !endpoint.isSuspect);
-    this.#ready = turnOf(trusted.length > 0 ? trusted : ready, this.#preferences);
+    this.#usable = this.#clusterFilter.select(usable);
+    const least = Math.min(...this.#usable.map(({ suspicion }) => suspicion));
+    const trusted = this.#usable.filter(({ suspicion }) => suspicion === least);
+    this.#ready = turnOf(trusted, this.#preferences);
   }
 
   #release(): void {

@@ -77,7 +77,7 @@ describe('hedged reads', () => {
     const { runtime, client, ill, asked } = await servers('a:1,b:2,c:3');
     for (const address of ['a:1', 'b:2', 'c:3']) ill.set(address, silent);
     const read = client.get('k');
-    await runtime.advance(1_000);
+    await runtime.advance(500);
     const untouched = ['a:1', 'b:2', 'c:3'].filter((address) => asked(address) === 0);
     expect(untouched).toHaveLength(1);
     ill.delete(untouched[0] ?? '');
@@ -107,16 +107,17 @@ describe('hedged reads', () => {
 
   test('hedges a tenth of the calls when all members are slow, after a reserve of twenty', async () => {
     const { runtime, script, client, ill } = await servers('a:1,b:2');
-    const late = (call: ScriptedCall): void => void runtime.timer(3_000, () => call.reply(found));
+    const late = (call: ScriptedCall): void => void runtime.timer(isProbe(call) ? 0 : 3_000, () => call.reply(found));
     for (const address of ['a:1', 'b:2']) ill.set(address, late);
     const sent = async (reads: number): Promise<number> => {
       const before = script.calls.length;
       await runtime.run(Promise.all(Array.from({ length: reads }, () => client.get('k'))));
-      return script.calls.length - before;
+      return script.calls.slice(before).filter((call) => !isProbe(call)).length;
     };
     expect(await sent(100)).toBe(100 + 20);
     expect(await sent(100)).toBe(100 + 10);
-    expect(await sent(50)).toBe(50 + 5);
+    // The timeout has followed the store.
+    expect(await sent(50)).toBe(50);
   });
 
   test('hedges without limit while the second endpoint responds first', async () => {

@@ -7,23 +7,31 @@ const failuresMax = 3;
 const pauseInitialMs = 1_000;
 const pauseMaxMs = 30_000;
 
+/** Result of a probe. A `late` answer came after the client's timeout. */
+export type Health = 'well' | 'late' | 'failing';
+
 /**
- * Circuit breaker of an endpoint that is connected but keeps failing. Open, it keeps calls away from the endpoint. After a
- * pause it sends a probe: success closes the breaker, failure makes the next pause longer.
+ * Circuit breaker of a connected endpoint. A single overdue answer puts it in doubt, which quietly keeps new calls away. Failures open
+ * it, which also moves streams and shows in the status. In both states it sends probes, after growing pauses.
  *
  * The failures are counted by cockatiel. Its breaker policy reads the system clock, so the pauses are timed here.
  */
 export class Breaker {
   readonly #runtime: Runtime;
-  readonly #probe: (done: (isHealthy: boolean) => void) => void;
-  readonly #onChange: () => void;
+  readonly #probe: (done: (health: Health) => void) => void;
+  readonly #onChange: (hasToggled: boolean) => void;
   readonly #failures = new ConsecutiveBreaker(failuresMax);
   readonly #backoff: Backoff;
   #reason: string | undefined;
+  /** Set if another member has answered a request that this one left unanswered. */
+  #isOutrun = false;
   #timer: Timer | undefined;
 
-  /** @param probe - sends a request that only a healthy member can answer */
-  constructor(runtime: Runtime, probe: (done: (isHealthy: boolean) => void) => void, onChange: () => void) {
+  /**
+   * @param probe - sends a request that only a healthy member can answer
+   * @param onChange - `hasToggled` says whether the breaker has opened or closed
+   */
+  constructor(runtime: Runtime, probe: (done: (health: Health) => void) => void, onChange: (hasToggled: boolean) => void) {
     this.#runtime = runtime;
     this.#probe = probe;
     this.#onChange = onChange;
@@ -35,42 +43,59 @@ export class Breaker {
     return this.#reason;
   }
 
-  succeed(): void {
+  /** Also true while the breaker is open. */
+  get isInDoubt(): boolean {
+    return this.#timer !== undefined;
+  }
+
+  /** A late answer closes the breaker, but leaves the doubt. */
+  succeed(isLate: boolean): void {
     this.#failures.success();
-    if (this.#reason !== undefined) this.reset();
+    if (!this.isInDoubt) return;
+    const wasOpen = this.#reason !== undefined;
+    this.#reason = undefined;
+    this.#isOutrun = false;
+    if (!isLate) {
+      this.#backoff.reset();
+      this.#timer?.cancel();
+      this.#timer = undefined;
+    }
+    this.#onChange(wasOpen);
+  }
+
+  doubt(isOutrun: boolean): void {
+    this.#isOutrun ||= isOutrun;
+    if (this.isInDoubt) return;
+    this.#pause();
+    this.#onChange(false);
   }
 
   fail(why: string): void {
-    if (!this.#failures.failure() || this.#reason !== undefined) return;
+    if (this.#failures.failure()) this.open(why);
+  }
+
+  open(why: string): void {
+    if (this.#reason !== undefined) return;
     this.#reason = `not used, as calls fail: ${why}`;
-    this.#pause();
-    this.#onChange();
+    if (!this.isInDoubt) this.#pause();
+    this.#onChange(true);
   }
 
   /** Closes the breaker, for a new connection or a closed endpoint. */
   reset(): void {
-    this.#failures.success();
-    this.#backoff.reset();
-    this.#timer?.cancel();
-    this.#timer = undefined;
-    if (this.#reason === undefined) return;
-    this.#reason = undefined;
-    this.#onChange();
+    this.succeed(false);
   }
 
   #pause(): void {
-    const timer = this.#runtime.timer(
-      this.#backoff.next(),
-      () => {
-        this.#probe((isHealthy) => {
-          // The breaker was reset before the reply came.
-          if (this.#timer !== timer) return;
-          if (isHealthy) this.reset();
-          else this.#pause();
-        });
-      },
-      { background: true },
-    );
+    const onProbe = (health: Health): void => {
+      // The breaker was reset before the reply came.
+      if (this.#timer !== timer) return;
+      if (health !== 'well') this.#pause();
+      if (health !== 'failing') this.succeed(health === 'late');
+      else if (this.#isOutrun) this.open('no response, while other members responded');
+      else this.fail('no response to a probe');
+    };
+    const timer = this.#runtime.timer(this.#backoff.next(), () => this.#probe(onProbe), { background: true });
     this.#timer = timer;
   }
 }

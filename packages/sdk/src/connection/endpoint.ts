@@ -3,6 +3,7 @@ import {
   type CallEnd,
   type Connection,
   type ConnectionState,
+  hostNames,
   patientTimer,
   type Runtime,
   type Timer,
@@ -10,33 +11,29 @@ import {
 } from '@conclave/wire';
 import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
 import { Backoff } from '../timing/backoff.ts';
-import { Breaker } from './breaker.ts';
-import { type AwaitedCall, type KeepaliveSettings, Liveness, type Peer } from './liveness.ts';
+import { Breaker, type Health } from './breaker.ts';
+import { type KeepaliveSettings, Liveness, type Peer } from './liveness.ts';
+import { type Pace, silentMs, type Wait, waitMsMax } from './pace.ts';
 
-const reconnectInitialMs = 50;
-const reconnectMaxMs = 1_000;
 /** Limits an attempt to connect. The kernel retries with growing pauses, so a new attempt succeeds earlier. */
 const connectTimeoutMs = 5_000;
-/** The same after a quick failure. That shows that the machine answers, so a slow attempt waits in the queue of a crowded server. */
-const retryTimeoutMs = 9_000;
-/** Time within which a failure counts as quick. */
-const quickMs = 1_000;
-/** Time for which an attempt after a quick failure holds back those of other endpoints. The machine may have gone dark since. */
-const exclusiveMs = 1_500;
 
 export interface EndpointListener {
+  readonly pace: Pace;
   /** Called for each change of the connection, for the log and metrics. */
   onChange(address: string, state: ConnectionState, failure: string | undefined): void;
   /** Called when `state` or `failure` has changed. */
   onState(): void;
-  /** Called when `isSuspect` has changed. */
+  /** Called when `suspicion` has changed. */
   onSuspicion(): void;
-  /** Returns false if the next attempt to connect should be left out. Its timer has fired `lateMs` late. */
-  mayConnect(endpoint: Endpoint, lateMs: number): boolean;
-  /** Returns whether this process is too slow to judge its peers by the usual timeouts. */
-  isCongested(): boolean;
+  /** Returns false if the next attempt to connect should be left out. */
+  mayConnect(): boolean;
+  /** Returns whether the client has just returned from an outage, perhaps with a whole fleet. */
+  isRecovering(): boolean;
+  /** Returns whether the client has other endpoints. */
+  hasChoice(): boolean;
   /** Sends a request that only a healthy member can answer. */
-  onProbe(endpoint: Endpoint, done: (isHealthy: boolean) => void): void;
+  onProbe(endpoint: Endpoint, done: (health: Health) => void): void;
 }
 
 /** A stream that can move to another endpoint. */
@@ -70,13 +67,11 @@ export class Endpoint implements Peer {
   /** Writes that wait for the answer to a ping. */
   readonly #verifying: (() => void)[] = [];
 
-  /** Start of the present attempt, if it follows a quick failure. */
-  #retriedAt: number | undefined;
-  #attemptedAt = 0;
+  /** Times the present attempt to connect. */
+  #attempt: Wait | undefined;
   #connectMs = 0;
-  #failedAt = 0;
-  #hasFailedQuickly = false;
-  #hasTurn = false;
+  /** Set if the last attempt failed quickly, which shows that the machine answers. */
+  #wasRefused = false;
   #retryTimer: Timer | undefined;
   #connectTimer: Timer | undefined;
 
@@ -85,9 +80,9 @@ export class Endpoint implements Peer {
     this.#transport = transport;
     this.#runtime = runtime;
     this.#listener = listener;
-    this.#backoff = new Backoff(runtime, reconnectInitialMs, reconnectMaxMs);
-    const onProbe = (done: (isHealthy: boolean) => void): void => listener.onProbe(this, done);
-    this.#breaker = new Breaker(runtime, onProbe, () => this.#onBreaker());
+    this.#backoff = new Backoff(runtime);
+    const onProbe = (done: (health: Health) => void): void => listener.onProbe(this, done);
+    this.#breaker = new Breaker(runtime, onProbe, (hasToggled) => (hasToggled ? this.#onBreaker() : listener.onSuspicion()));
     this.#liveness = new Liveness(this, runtime, settings);
     this.#connection = this.#open();
   }
@@ -104,8 +99,8 @@ export class Endpoint implements Peer {
     return this.#isClosed;
   }
 
-  get isCongested(): boolean {
-    return this.#listener.isCongested();
+  get leastPingMs(): number {
+    return this.#listener.isRecovering() ? this.#listener.pace.timeoutMs : 0;
   }
 
   /** Counts the connections that became ready. */
@@ -144,24 +139,21 @@ export class Endpoint implements Peer {
     return this.#connectMs;
   }
 
-  /** Instant of the last failure, on `runtime.monotonic()`. */
-  get failedAt(): number {
-    return this.#failedAt;
-  }
-
-  /** Whether an attempt that the listener has allowed is under way. Attempts that follow a timeout do not count: they never pause. */
-  get hasTurn(): boolean {
-    return this.#hasTurn;
-  }
-
   /** Whether an attempt after a quick failure is under way, and is still likely to succeed. */
   get isRetrying(): boolean {
-    return this.#runtime.monotonic() - (this.#retriedAt ?? Number.NEGATIVE_INFINITY) < exclusiveMs;
+    return this.#wasRefused && this.#attempt !== undefined && this.#attempt.overdueAt === undefined;
   }
 
-  /** Whether a ping is unanswered or the breaker is open. Calls and streams go to other endpoints if possible. */
+  /** Whether a ping is unanswered or the breaker is open. */
   get isSuspect(): boolean {
     return this.#liveness.isPinging || this.#breaker.reason !== undefined;
+  }
+
+  /** Grade of the evidence against the endpoint, from 0. Calls go to the endpoints with the lowest. */
+  get suspicion(): number {
+    if (this.#liveness.isPinging) return 3;
+    if (this.#breaker.reason !== undefined) return 2;
+    return this.#breaker.isInDoubt ? 1 : 0;
   }
 
   /** Connects, unless it is connected, connecting, or pausing after a failure. */
@@ -169,14 +161,14 @@ export class Endpoint implements Peer {
     if (this.#retryTimer === undefined && (this.state === 'idle' || this.state === 'failed')) this.#connection.connect();
   }
 
-  /** Registers a call or stream. `call` is notified when its response takes long. */
-  begin(isAwaited: boolean, call?: AwaitedCall): void {
-    this.#liveness.begin(isAwaited, call);
+  /** Registers a call or stream. @param isCostly - a repeat would cost the server much */
+  begin(isAwaited: boolean, isCostly = false): void {
+    this.#liveness.begin(isAwaited, isCostly);
   }
 
   /** Unregisters a call or stream, once for each `begin`. @param heard - the peer has sent something */
-  end(wasAwaited: boolean, heard: boolean, call?: AwaitedCall): void {
-    this.#liveness.end(wasAwaited, heard, call);
+  end(wasAwaited: boolean, heard: boolean, isCostly = false): void {
+    this.#liveness.end(wasAwaited, heard, isCostly);
     if (this.#isRetired && this.#liveness.isIdle) this.close();
   }
 
@@ -195,15 +187,25 @@ export class Endpoint implements Peer {
 
   /** Counts the end of a call as success or failure of the endpoint. An expired deadline counts only for a slow call. */
   judge(end: CallEnd, isSlow: boolean): void {
-    if (end.code === 0) this.#breaker.succeed();
+    if (end.code === 0) this.#breaker.succeed(isSlow);
     else if (!isMemberAtFault(end)) {
-      if (isAnswer(end)) this.#breaker.succeed();
+      if (isAnswer(end)) this.#breaker.succeed(isSlow);
     } else if (isSlow || end.code !== StatusCode.DEADLINE_EXCEEDED) this.fail(end.message);
   }
 
   /** Counts a failure of an endpoint that is connected. */
   fail(why: string): void {
     if (this.state === 'ready' && !this.#isClosed) this.#breaker.fail(why);
+  }
+
+  /** Keeps new calls away until the member answers in time again. @param isOutrun - another member has answered in its place */
+  doubt(isOutrun = false): void {
+    if (this.state === 'ready' && !this.#isClosed && this.#listener.hasChoice()) this.#breaker.doubt(isOutrun);
+  }
+
+  /** Opens the breaker at once, so that streams move too. */
+  leave(why: string): void {
+    if (this.state === 'ready' && !this.#isClosed) this.#breaker.open(why);
   }
 
   /** Called when the peer has sent something. */
@@ -239,7 +241,8 @@ export class Endpoint implements Peer {
     this.#unsubscribe();
     this.#breaker.reset();
     this.#liveness.close();
-    for (const timer of [this.#retryTimer, this.#connectTimer]) timer?.cancel();
+    this.#retryTimer?.cancel();
+    this.#endAttempt();
     this.#connection.close();
     this.#runtime.endOfTurn(() => this.#endVerifying());
   }
@@ -251,18 +254,18 @@ export class Endpoint implements Peer {
   #open(): Connection {
     const connection = this.#transport(this.address);
     this.#unsubscribe = connection.onState((state) => this.#onState(state));
-    this.#setConnectTimer();
+    this.#beginAttempt();
     connection.connect();
     return connection;
   }
 
   #onState(state: ConnectionState): void {
     if (this.#isClosed) return;
-    if (state === 'connecting') this.#setConnectTimer();
-    else this.#endAttempt();
+    const attemptMs = this.#endAttempt();
+    if (state === 'connecting') this.#beginAttempt();
     if (state === 'ready') {
       this.#connectionNumber++;
-      this.#connectMs = this.#runtime.monotonic() - this.#attemptedAt;
+      this.#connectMs = attemptMs;
       this.#backoff.reset();
       this.#liveness.renew();
       this.#failure = undefined;
@@ -278,9 +281,8 @@ export class Endpoint implements Peer {
       return;
     }
     if (state === 'failed') {
-      this.#failedAt = this.#runtime.monotonic();
       this.#isUnreachable = this.#isAttempt;
-      this.#hasFailedQuickly = this.#isAttempt && this.#runtime.monotonic() - this.#attemptedAt < quickMs;
+      this.#wasRefused = this.#isAttempt && attemptMs < silentMs;
       this.#isAttempt = true;
       this.#connectLater();
     }
@@ -296,34 +298,29 @@ export class Endpoint implements Peer {
 
   #connectLater(): void {
     this.#retryTimer?.cancel();
-    const pauseMs = this.#backoff.next();
-    const dueAt = this.#runtime.monotonic() + pauseMs;
     const connect = (): void => {
       this.#retryTimer = undefined;
-      if (!this.#listener.mayConnect(this, this.#runtime.monotonic() - dueAt)) {
-        this.#connectLater();
-        return;
-      }
-      this.#hasTurn = true;
-      if (this.#hasFailedQuickly) this.#retriedAt = this.#runtime.monotonic();
-      this.#connection.connect();
+      if (this.#listener.mayConnect()) this.#connection.connect();
+      else this.#connectLater();
     };
-    this.#retryTimer = this.#runtime.timer(pauseMs, connect, { background: true });
+    this.#retryTimer = this.#runtime.timer(this.#backoff.next(), connect, { background: true });
   }
 
-  #setConnectTimer(): void {
-    this.#connectTimer?.cancel();
-    this.#attemptedAt = this.#runtime.monotonic();
-    const timeoutMs = this.#retriedAt === undefined ? connectTimeoutMs : retryTimeoutMs;
-    const giveUp = (): void => this.#replace(`no connection within ${timeoutMs} ms`);
+  #beginAttempt(): void {
+    this.#attempt = this.#listener.pace.begin({ leastMs: silentMs, mostMs: silentMs });
+    // A slow attempt at a machine that answers waits in the queue of a crowded server.
+    const timeoutMs = this.#wasRefused ? waitMsMax : connectTimeoutMs;
+    const giveUp = (): void => this.#replace(`no connection within ${timeoutMs} ms${hostNames.describeDelay(this.address)}`);
     this.#connectTimer = patientTimer(this.#runtime, timeoutMs, giveUp, { background: true });
   }
 
-  #endAttempt(): void {
-    this.#hasTurn = false;
-    this.#retriedAt = undefined;
+  /** Returns the duration of the attempt, in milliseconds. */
+  #endAttempt(): number {
+    const tookMs = this.#listener.pace.end(this.#attempt);
+    this.#attempt = undefined;
     this.#connectTimer?.cancel();
     this.#connectTimer = undefined;
+    return tookMs;
   }
 
   #onBreaker(): void {
@@ -336,6 +333,7 @@ export class Endpoint implements Peer {
     this.#failure = why;
     this.#isUnreachable = this.#isAttempt;
     this.#isAttempt = true;
+    this.#wasRefused = false;
     const old = this.#connection;
     this.#listener.onChange(this.address, 'failed', why);
     this.#unsubscribe();

@@ -4,7 +4,7 @@ import { HedgeBudget } from '../call/hedge-budget.ts';
 import { toleratedMs } from '../call/lasting-failure.ts';
 import { callMember, type OnMemberResponse } from '../call/member-call.ts';
 import type { Middleware } from '../call/middleware.ts';
-import type { CallHost, Closable, Procedure, RequestOptions } from '../call/procedure.ts';
+import type { CallHost, Closable, CopyOptions, Procedure } from '../call/procedure.ts';
 import { StartingWatches } from '../call/starting-watches.ts';
 import { UnaryCall } from '../call/unary-call.ts';
 import type { Caller } from '../errors/access-command.ts';
@@ -20,7 +20,7 @@ import { type ClientStatus, statusOf } from './client-status.ts';
 import type { Endpoint } from './endpoint.ts';
 import { EndpointJournal } from './endpoint-journal.ts';
 import type { KeepaliveSettings } from './liveness.ts';
-import { askCluster, probe } from './probe.ts';
+import { askCluster, probe, probeMs } from './probe.ts';
 import { Timeline } from './timeline.ts';
 
 export interface EngineOptions {
@@ -87,7 +87,10 @@ export class Engine implements CallHost {
       // Called first while the balancer is constructed.
       onChange: () => this.state?.set(this.#status()),
       askCluster: (endpoint, done) => askCluster(endpoint, this.runtime, (this.authenticator?.token ?? anonymous).call, done),
-      onProbe: (endpoint, done) => probe(endpoint, this.runtime, (this.authenticator?.token ?? anonymous).call, done),
+      onProbe: (endpoint, done) => {
+        const deadline = this.runtime.monotonic() + Math.max(probeMs, this.balancer.pace.timeoutMs);
+        probe(endpoint, { deadline, metadata: (this.authenticator?.token ?? anonymous).stream }, done);
+      },
     });
     this.state = liveState<ClientStatus>(this.#status(), ['closed']);
   }
@@ -115,7 +118,7 @@ export class Engine implements CallHost {
     procedure: Procedure<Request, Response, Context, Result>,
     request: Request,
     context: Context,
-    options: RequestOptions | undefined,
+    options: CopyOptions | undefined,
     resolve: (result: Result) => void,
     reject: (error: ConclaveError) => void,
   ): UnaryCall<Request, Response, Context, Result> {

@@ -1,14 +1,11 @@
 import type { Connection, ConnectionState, Runtime, Timer } from '@conclave/wire';
+import { slowMs } from './pace.ts';
 
-/** Silence of the peer after which it is pinged while responses are pending. */
-const awaitedSilenceMs = 500;
-/** Ticks after which a call counts as slow: it has waited between 0.5 and 1 s. */
-const slowTicks = 2;
 /** Minimum time between pings while the server sends nothing: etcd closes connections with pings less than 5 s apart. */
 const pingFloorMs = 6_000;
 /** Silence after which a write does not rely on the connection. Firewalls and load balancers forget one after a few minutes. */
 const dormantMs = 60_000;
-/** Least timeout of a ping during a costly call, or a congested recovery. A member that hashes passwords for a fleet takes seconds to answer. */
+/** Least timeout of a ping during a costly call. A member that hashes passwords for a fleet takes seconds to answer. */
 const patientPingMs = 15_000;
 const slowdownMax = 1_024;
 
@@ -24,37 +21,26 @@ export function clampKeepalive(keepaliveMs = 10_000, keepaliveTimeoutMs = 2_000)
   return { keepaliveMs: Math.max(pingFloorMs, keepaliveMs), keepaliveTimeoutMs: Math.max(100, keepaliveTimeoutMs) };
 }
 
-/** A call that waits for its response. */
-export interface AwaitedCall {
-  /** Whether a repeat would cost the server much. Default: false. */
-  readonly isCostly?: boolean;
-  /** Called every half second once the call has waited for 0.5 s or more. */
-  onSlow(): void;
-}
-
 /** The endpoint that is watched. */
 export interface Peer {
   readonly connection: Connection;
   readonly state: ConnectionState;
   readonly isClosed: boolean;
-  readonly isCongested: boolean;
+  /** Least timeout of a ping. */
+  readonly leastPingMs: number;
   /** Called when a ping is sent. */
   onPing(): void;
   /** Called when a ping is answered or has timed out, unless the connection was replaced before. */
   onPong(isAlive: boolean): void;
 }
 
-/** Pings the peer when it sends nothing while calls or streams are open, and notifies calls that are slow. */
+/** Pings the peer when it sends nothing while calls or streams are open. */
 export class Liveness {
   readonly #peer: Peer;
   readonly #runtime: Runtime;
   readonly #settings: KeepaliveSettings;
-  /** Pending calls, with the tick at which each began. */
-  #calls = new Map<AwaitedCall, number>();
-  /** Calls since the map was last copied. */
-  #addedCalls = 0;
-  /** Number of ticks so far. */
-  #ticks = 0;
+  /** Open calls whose repeat would cost the server much. */
+  #costly = 0;
   /** Open calls and streams. */
   #inFlight = 0;
   /** Open calls that wait for a response. */
@@ -99,9 +85,9 @@ export class Liveness {
     return pingFloorMs * this.#slowdown;
   }
 
-  /** Registers a call or stream. `call` is notified when its response takes long. */
-  begin(isAwaited: boolean, call: AwaitedCall | undefined): void {
-    if (call !== undefined) this.#remember(call);
+  /** Registers a call or stream. */
+  begin(isAwaited: boolean, isCostly: boolean): void {
+    if (isCostly) this.#costly++;
     if (this.#inFlight++ === 0) this.#isActive = true;
     if (!isAwaited) {
       if (this.#tickTimer === undefined) this.#setTick();
@@ -109,25 +95,16 @@ export class Liveness {
     }
     this.#awaiting++;
     // The timer outlives the call, so that many short calls share one.
-    if (this.#tickTimer === undefined || this.#tickMs > awaitedSilenceMs) {
+    if (this.#tickTimer === undefined || this.#tickMs > slowMs) {
       this.#isActive = true;
       this.#setTick();
     }
     // Calls with deadlines shorter than the silence would never trigger a ping from the timer.
-    if (this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= awaitedSilenceMs) this.ping();
+    if (this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= slowMs) this.ping();
   }
 
-  /** Copies the map now and then. V8 links each outgrown table to the next, which would keep ended calls until a full collection. */
-  #remember(call: AwaitedCall): void {
-    if (++this.#addedCalls > 256 + 8 * this.#calls.size) {
-      this.#addedCalls = 0;
-      this.#calls = new Map(this.#calls);
-    }
-    this.#calls.set(call, this.#ticks);
-  }
-
-  end(wasAwaited: boolean, heard: boolean, call: AwaitedCall | undefined): void {
-    if (call !== undefined) this.#calls.delete(call);
+  end(wasAwaited: boolean, heard: boolean, isCostly: boolean): void {
+    if (isCostly) this.#costly--;
     this.#inFlight--;
     if (wasAwaited) this.#awaiting--;
     if (heard) this.hear();
@@ -168,7 +145,7 @@ export class Liveness {
     this.#heardSincePing = false;
     const pinged = this.#peer.connection;
     this.#peer.onPing();
-    const leastMs = this.#peer.isCongested || [...this.#calls.keys()].some((call) => call.isCostly) ? patientPingMs : 0;
+    const leastMs = this.#costly > 0 ? patientPingMs : this.#peer.leastPingMs;
     pinged.ping(Math.max(leastMs, this.#settings.keepaliveTimeoutMs), (isAnswered) => this.#onPong(pinged, isAnswered));
   }
 
@@ -185,7 +162,7 @@ export class Liveness {
   /** Sets the next tick: after 0.5 s while responses are pending, less often while only streams are open. */
   #setTick(): void {
     this.#tickTimer?.cancel();
-    this.#tickMs = this.#awaiting > 0 ? awaitedSilenceMs : this.#settings.keepaliveMs / 2;
+    this.#tickMs = this.#awaiting > 0 ? slowMs : this.#settings.keepaliveMs / 2;
     this.#tickTimer = this.#runtime.timer(this.#tickMs, () => this.#tick(), { background: true });
   }
 
@@ -193,14 +170,6 @@ export class Liveness {
     this.#tickTimer = undefined;
     // Without calls and streams, silence is normal, and servers punish pings.
     if (this.#inFlight === 0) return;
-    this.#ticks++;
-    // Ordered by start.
-    for (const [call, beganAt] of this.#calls) {
-      // The map may have been copied within this loop.
-      if (!this.#calls.has(call)) continue;
-      if (this.#ticks - beganAt < slowTicks) break;
-      call.onSlow();
-    }
     const elapsedMs = this.#tickMs;
     this.#setTick();
     if (this.#isActive) {
@@ -209,6 +178,6 @@ export class Liveness {
       return;
     }
     this.#silentMs += elapsedMs;
-    if (this.#silentMs >= (this.#awaiting > 0 ? awaitedSilenceMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
+    if (this.#silentMs >= (this.#awaiting > 0 ? slowMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
   }
 }

@@ -21,7 +21,7 @@ export interface Awaited {
   onOverdue?(): void;
 }
 
-/** Record of an {@link Awaited}. Only {@link Pace} uses its fields. */
+/** Record of an {@link Awaited}. Only {@link Pace} changes its fields. */
 export interface Wait {
   readonly awaited: Awaited;
   readonly startedAt: number;
@@ -129,7 +129,7 @@ export class Pace {
     this.#startStep(this.#waits.length === 0 ? Number.POSITIVE_INFINITY : stepMs);
     const isDue = ({ awaited: { leastMs = 0, mostMs = Number.POSITIVE_INFINITY }, startedAt, overdueAt }: Wait): boolean => {
       const ownMs = Math.min(mostMs, Math.max(leastMs, timeoutMs));
-      return overdueAt === undefined ? now - startedAt >= ownMs : now - overdueAt >= Math.max(slowMs, ownMs);
+      return overdueAt === undefined ? now - startedAt >= ownMs : now - overdueAt > Math.max(slowMs, ownMs);
     };
     for (const wait of this.#waits.filter(isDue)) {
       wait.overdueAt = now;

@@ -1,32 +1,44 @@
 import { VirtualRuntime } from '@conclave/testing';
 import { Machine } from '@conclave/testing/simulation';
 import { expect, test } from 'vitest';
+import { Pace } from './pace.ts';
 import { Recovery } from './recovery.ts';
 
-/** Returns a recovery whose first renewal was answered after a second, and a function that blocks its event loop for another. */
-async function renewed() {
+/** Returns a recovery that waits for the answer to its first renewal. */
+function renewing(connectMs = 0) {
   const time = new VirtualRuntime();
   const machine = new Machine(time, { name: 'app' });
-  const recovery = new Recovery(Object.assign(machine.boot(), { random: () => 0.5 }));
+  const runtime = Object.assign(machine.boot(), { random: () => 0.5 });
+  const store = { isQuick: false };
+  const recovery = new Recovery(runtime, {
+    pace: new Pace(runtime),
+    untilQuick: (everyMs, done) => runtime.timer(everyMs, () => store.isQuick && done()),
+  });
   recovery.onOutage();
-  recovery.onConnected();
+  recovery.onConnected(connectMs);
   recovery.onRenewalSent();
-  await time.advance(1_000);
-  recovery.onRenewed();
-  const lag = async (): Promise<void> => {
-    machine.pause();
-    await time.advance(1_000);
-    machine.resume();
-    await time.advance(1);
-  };
-  return { time, recovery, lag };
+  return { time, machine, recovery, store };
 }
 
-test('a responsive process is never congested, and goes on after the random wait', async () => {
-  const { time, recovery } = await renewed();
+test('a client goes on after the random wait, and opens spare connections last', async () => {
+  const { time, recovery } = renewing();
+  await time.advance(1_000);
+  recovery.onRenewed();
   await time.advance(1_900);
-  expect([recovery.isUnderWay, recovery.isCongested]).toEqual([true, false]);
+  expect(recovery.isUnderWay).toBe(true);
   await time.advance(200);
+  expect(recovery.isUnderWay).toBe(false);
+  expect(recovery.allowsSpares).toBe(false);
+  await time.advance(4_000);
+  expect(recovery.allowsSpares).toBe(true);
+});
+
+test('a quick probe ends the random wait', async () => {
+  const { time, recovery, store } = renewing();
+  await time.advance(1_500);
+  recovery.onRenewed();
+  store.isQuick = true;
+  await time.advance(600);
   expect(recovery.isUnderWay).toBe(false);
 });
 
@@ -34,33 +46,35 @@ test.each([
   [10, true],
   [1_500, false],
 ])('a first connection that took %i ms decides whether an answer is overdue after 3 s', async (connectMs, isOverdue) => {
-  const time = new VirtualRuntime();
-  const recovery = new Recovery(Object.assign(new Machine(time, { name: 'app' }).boot(), { random: () => 0.5 }));
-  recovery.onOutage();
-  recovery.onConnected(connectMs);
-  recovery.onRenewalSent();
+  const { time, recovery } = renewing(connectMs);
   await time.advance(3_000);
-  expect([recovery.needsAnotherConnection, recovery.needsOneConnection]).toEqual([isOverdue, !isOverdue]);
+  expect(recovery.allowsSpares).toBe(isOverdue);
 });
 
-test('the wait stands still while the event loop lags', async () => {
-  const { time, recovery, lag } = await renewed();
-  for (let turn = 0; turn < 20; turn++) await lag();
-  expect(recovery.isCongested).toBe(true);
-  await time.advance(2_100);
-  expect([recovery.isUnderWay, recovery.isCongested]).toEqual([false, false]);
-});
-
-test('the wait also ends in a process that always lags', async () => {
-  const { recovery, lag } = await renewed();
-  for (let turn = 0; turn < 60; turn++) await lag();
+test('a stall of the event loop does not lengthen the wait', async () => {
+  const { time, machine, recovery } = renewing();
+  machine.pause();
+  await time.advance(1_000);
+  machine.resume();
+  recovery.onRenewed();
+  await time.advance(200);
   expect(recovery.isUnderWay).toBe(false);
 });
 
+test.each([true, false])('nothing is held back for more than 10 s (renewal answered: %s)', async (isAnswered) => {
+  const { time, recovery } = renewing(9_000);
+  await time.advance(9_000);
+  if (isAnswered) recovery.onRenewed();
+  await time.advance(1_001);
+  expect(recovery.isUnderWay).toBe(false);
+  expect(recovery.allowsSpares).toBe(true);
+});
+
 test('a second outage cancels the wait of the first, so that leases are renewed first again', async () => {
-  const { time, recovery } = await renewed();
+  const { time, recovery } = renewing();
+  recovery.onRenewed();
   recovery.onOutage();
-  await time.advance(10_000);
+  await time.advance(11_000);
   recovery.onConnected();
   expect(recovery.isHoldingBack).toBe(true);
 });

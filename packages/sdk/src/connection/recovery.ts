@@ -1,49 +1,35 @@
 import type { Runtime, Timer } from '@conclave/wire';
+import { type Pace, silentMs, slowMs, type Wait, waitMsMax } from './pace.ts';
 
-/** Time for which the first renewal after an outage may hold back other work. */
-const renewalMs = 2_000;
-/** Further time, as a multiple of the time that the first connection took to open, and its limit. A crowded member is slow at both. */
-const crowdFactor = 2;
-const crowdMsMax = 6_000;
-/** Time for that renewal if it needs a login first. */
-const loginMs = 15_000;
-/** Longest random wait after that renewal, as a multiple of the time that it took. */
-const spreadFactor = 4;
-const spreadMsMax = 8_000;
-/** Longest step of a wait, and the delay of a timer from which the event loop counts as stalled. */
-export const stepMs = 250;
-/** Longest further wait of a congested process, as a multiple of the longest delay of a timer, and in milliseconds. */
-const congestionFactor = 8;
-const congestionMsMax = 16_000;
-/** Time from the first connection after which late steps count too. */
-const patienceMs = 45_000;
+type Stage = 'over' | 'outage' | 'connected' | 'renewing' | 'spreading';
+
+/** The balancer, as the recovery uses it. */
+export interface RecoveryHost {
+  readonly pace: Pace;
+  untilQuick(everyMs: number, done: () => void): Timer;
+}
 
 /**
  * Orders the work of a client after no endpoint could be reached. A whole fleet returns at that moment, and its leases have only
- * seconds left. So they are renewed first, over the first connection. Other work waits for a random time, which grows with the time
- * that the renewal took: it is milliseconds on an idle store, and seconds on a crowded one.
- *
- * The clients of a fleet may also share a process or its cores. So each wait runs in steps, which do not count while the event
- * loop is congested.
+ * seconds left. So they are renewed first, over the first connection. Watches and the new leases of sessions follow after a random
+ * wait, and spare connections last. See DESIGN.md.
  */
 export class Recovery {
   readonly #runtime: Runtime;
+  readonly #host: RecoveryHost;
   readonly #waiters = new Set<() => void>();
-  #stage: 'over' | 'outage' | 'connected' | 'renewing' | 'spreading' = 'over';
-  #connectedAt = 0;
-  #endedAt = 0;
-  #crowdMs = 0;
-  /** Failure of the first renewal. */
-  #failure: 'ended' | 'overdue' | undefined;
-  /** Longest delay of a timer since the outage began. */
-  #lateMs = 0;
-  /** Number of times that the event loop was blocked since then, and the end of the last. A single stall is no congestion. */
-  #stalls = 0;
-  #stalledUntil = 0;
-  #timer: Timer | undefined;
+  readonly #locks = new Set<object>();
+  #stage: Stage = 'over';
+  /** Instants on `runtime.monotonic()`. */
+  #deadline = 0;
+  #sparesAt = Number.NEGATIVE_INFINITY;
+  /** Times the first renewal, with the login that it may need. */
+  #renewal: Wait | undefined;
+  readonly #timers: Timer[] = [];
 
-  constructor(runtime: Runtime) {
+  constructor(runtime: Runtime, host: RecoveryHost) {
     this.#runtime = runtime;
+    this.#host = host;
   }
 
   /** Whether watches and new leases must wait. */
@@ -56,36 +42,26 @@ export class Recovery {
     return this.#stage !== 'over' && this.#stage !== 'outage';
   }
 
-  /** Time for the answer to a renewal, after which another member is tried. */
-  get answerMs(): number {
-    return renewalMs + this.#crowdMs;
+  /** Whether a client that has a connection may open further ones. */
+  get allowsSpares(): boolean {
+    return this.#runtime.monotonic() >= this.#sparesAt;
   }
 
-  /** Instant at which the last recovery ended, on `runtime.monotonic()`. */
-  get endedAt(): number {
-    return this.#endedAt;
+  /** Whether the client watches a lock or a candidacy. Others wait for its reaction, so such watches are never held back. */
+  get watchesLocks(): boolean {
+    return this.#locks.size > 0;
   }
 
-  /** Whether this process cannot keep up with its recovery, so that nobody may get a new lease yet. */
-  get isCongested(): boolean {
-    return this.#stalls > 1;
-  }
-
-  /** Whether the first connection has not done its job. A congested process is patient with a member that is only slow. */
-  get needsAnotherConnection(): boolean {
-    if (this.#failure === undefined || !this.isUnderWay) return false;
-    return this.#failure === 'ended' || !this.isCongested || this.#runtime.monotonic() - this.#connectedAt >= loginMs;
-  }
-
-  /** Whether further connections can wait, because the first one is expected to do its job. */
-  get needsOneConnection(): boolean {
-    if (!this.isHoldingBack || this.needsAnotherConnection) return false;
-    if (this.isCongested) return true;
-    return this.#stage !== 'renewing' || this.#runtime.monotonic() - this.#connectedAt < this.answerMs;
+  /** Sets `watchesLocks` until the returned function is called. */
+  watchLock(): () => void {
+    const lock = {};
+    this.#locks.add(lock);
+    if (this.isHoldingBack && this.#locks.size === 1) this.#wake();
+    return () => void this.#locks.delete(lock);
   }
 
   /**
-   * Calls back once: when the recovery is over or another outage begins, or at once if no recovery is under way.
+   * Calls back once: when the recovery is over, another outage begins or `watchesLocks` is set, or at once if no recovery is under way.
    *
    * @returns a function that cancels the wait
    */
@@ -95,91 +71,79 @@ export class Recovery {
     return () => void this.#waiters.delete(done);
   }
 
-  /** Called by a timer with the time by which it has fired late. Returns whether that is a sign of congestion. */
-  noteDelay(lateMs: number): boolean {
-    if (lateMs <= stepMs) return false;
-    if (!this.isUnderWay) return true;
-    const now = this.#runtime.monotonic();
-    if (now - this.#stalledUntil > stepMs) this.#stalls++;
-    this.#stalledUntil = now;
-    this.#lateMs = Math.max(this.#lateMs, lateMs);
-    return true;
-  }
-
   onOutage(): void {
-    this.#timer?.cancel();
-    this.#stage = 'outage';
-    this.#failure = undefined;
-    // They wait for an endpoint instead, which keeps the process alive.
+    this.#enter('outage');
+    // The waiters wait for an endpoint instead, which keeps the process alive.
     this.#wake();
   }
 
   /** Called before the streams that wait for an endpoint are opened, with the time that its connection took to open. */
   onConnected(connectMs = 0): void {
     if (this.#stage !== 'outage') return;
-    this.#crowdMs = Math.min(crowdMsMax, crowdFactor * connectMs);
-    this.#stage = 'connected';
-    this.#connectedAt = this.#runtime.monotonic();
+    this.#enter('connected');
+    this.#host.pace.restart(connectMs);
+    this.#deadline = this.#runtime.monotonic() + waitMsMax;
+    this.#planSpares();
     // Ends the recovery of a client that has nothing to renew.
-    this.#after(0, () => this.end());
+    this.#endAfter(0);
   }
 
   onRenewalSent(): void {
     if (this.#stage !== 'connected') return;
-    this.#stage = 'renewing';
-    this.#after(this.answerMs, () => this.#giveUp());
+    this.#enter('renewing');
+    this.#sparesAt = this.#deadline;
+    this.#renewal = this.#host.pace.begin({ leastMs: silentMs, mostMs: waitMsMax / 2, onOverdue: () => this.allowSpares() });
+    this.#endAfter(this.#leftMs);
   }
 
-  /** Called when a member has refused the token, as it does after a restart. It works, so the client is patient with it. */
-  onTokenRefused(): void {
-    if (this.#stage !== 'renewing') return;
-    this.#after(Math.max(0, this.#connectedAt + loginMs - this.#runtime.monotonic()), () => this.#giveUp());
-  }
-
+  /** Called when a renewal was answered, or none is left to wait for. */
   onRenewed(): void {
     if (this.#stage !== 'renewing') return;
-    this.#stage = 'spreading';
-    const tookMs = this.#runtime.monotonic() - this.#connectedAt;
-    const congestionMs = this.isCongested ? Math.min(congestionMsMax, congestionFactor * this.#lateMs) : 0;
-    this.#after(this.#runtime.random() * (Math.min(spreadMsMax, spreadFactor * tookMs) + congestionMs), () => this.end());
+    const { pace } = this.#host;
+    pace.restart(Math.max(pace.answerMs, pace.end(this.#renewal)));
+    this.#enter('spreading');
+    this.#planSpares();
+    this.#endAfter(this.#runtime.random() * this.#spreadMs);
+    // The renewal may have waited for an election, and not for a crowd.
+    this.#timers.push(this.#host.untilQuick(slowMs, () => this.end()));
   }
 
-  /** Called when a member has ended the stream of renewals. Another member may be able to serve it. */
-  onRenewalFailed(): void {
-    this.#failure = 'ended';
+  /** Called when the first connection does not do its job. */
+  allowSpares(): void {
+    this.#sparesAt = Number.NEGATIVE_INFINITY;
   }
 
   end(): void {
-    this.#timer?.cancel();
-    this.#stage = 'over';
-    this.#crowdMs = 0;
-    this.#lateMs = 0;
-    this.#stalls = 0;
-    this.#endedAt = this.#runtime.monotonic();
+    this.#enter('over');
     this.#wake();
   }
 
-  #giveUp(): void {
-    this.#failure ??= 'overdue';
-    this.onRenewed();
+  get #leftMs(): number {
+    return Math.max(0, this.#deadline - this.#runtime.monotonic());
+  }
+
+  /** Length of each of the two windows before the deadline: the first for watches, the second for spare connections. */
+  get #spreadMs(): number {
+    return Math.min(this.#host.pace.spreadMs, this.#leftMs) / 2;
+  }
+
+  #planSpares(): void {
+    this.#sparesAt = this.#runtime.monotonic() + this.#spreadMs * (1 + this.#runtime.random());
+  }
+
+  #enter(stage: Stage): void {
+    for (const timer of this.#timers.splice(0)) timer.cancel();
+    this.#host.pace.end(this.#renewal);
+    this.#stage = stage;
+  }
+
+  #endAfter(delayMs: number): void {
+    this.#timers.push(this.#runtime.timer(delayMs, () => this.end()));
   }
 
   #wake(): void {
     const waiting = [...this.#waiters];
     this.#waiters.clear();
     for (const done of waiting) done();
-  }
-
-  #after(delayMs: number, callback: () => void): void {
-    this.#timer?.cancel();
-    const thisStepMs = Math.min(stepMs, delayMs);
-    const dueAt = this.#runtime.monotonic() + thisStepMs;
-    this.#timer = this.#runtime.timer(thisStepMs, () => {
-      const now = this.#runtime.monotonic();
-      const isRepeated = this.noteDelay(now - dueAt) && this.#stage !== 'connected' && now - this.#connectedAt < patienceMs;
-      const leftMs = isRepeated ? delayMs : delayMs - thisStepMs - Math.max(0, now - dueAt);
-      if (leftMs > 0) this.#after(leftMs, callback);
-      else callback();
-    });
   }
 }

@@ -1,7 +1,8 @@
 import { getEventListeners } from 'node:events';
 import { Lease as LeaseService } from '@conclave/protocol';
 import { KnownOptions, type Runtime, randomLeaseId } from '@conclave/wire';
-import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
+import { type CopyOptions, type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
+import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
 import { cancelled, isConclaveError } from '../errors/conclave-error.ts';
 import { settledLater } from '../errors/settled-later.ts';
@@ -16,7 +17,6 @@ import { Lease, type LeaseHolder, type LeaseState } from './lease.ts';
 import { LeaseKeeper } from './lease-keeper.ts';
 import { wasNamed } from './named-leases.ts';
 import { Occupants } from './occupants.ts';
-import { renewOnce } from './renew-once.ts';
 
 const sessionCallsMax = 64;
 const idleMax = 64;
@@ -96,13 +96,47 @@ export class LeaseRegistry implements LeaseHolder {
     return this.#hold(granted);
   }
 
-  /** Grants a lease without renewing it. */
-  async grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<Granted> {
-    const attempt = new GrantAttempt(this.#engine.runtime);
+  /**
+   * Grants a lease without renewing it. A slow grant goes to a second member under another id, and the later lease is revoked. With
+   * the same id, a late copy could bring back a lease that has ended.
+   */
+  grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<Granted> {
+    const engine = this.#engine;
+    return new Promise((resolve, reject) => {
+      const deadline = engine.deadlineOf(options.deadlineMs);
+      let pending = 1;
+      let isGranted = false;
+      const onGranted = (granted: Granted): void => {
+        if (isGranted) this.#revokeInBackground(granted.id);
+        isGranted = true;
+        resolve(granted);
+      };
+      const onError = (error: unknown): void => {
+        if (--pending === 0) reject(error);
+      };
+      const hedge = (avoid: Endpoint): void => {
+        pending++;
+        const rest = { signal: options.signal, deadlineMs: Math.max(0, deadline - engine.runtime.monotonic()), avoid };
+        this.#grantId(ttlSeconds, rest, undefined).then((granted) => {
+          if (!isGranted) engine.hedgeBudget.refund();
+          onGranted(granted);
+        }, onError);
+      };
+      this.#grantId(ttlSeconds, options, hedge).then(onGranted, onError);
+    });
+  }
+
+  async #grantId(ttlSeconds: number, options: CopyOptions, hedge: GrantAttempt['hedge']): Promise<Granted> {
+    const attempt = new GrantAttempt(this.#engine.runtime, hedge);
     const id = randomLeaseId(this.#engine.runtime);
     this.#engine.balancer.usesLeases = true;
     try {
-      const ttl = await this.#request(grantProcedure, { ttl: ttlSeconds, id }, attempt, options);
+      const ttl = await this.#request(
+        hedge === undefined ? grantProcedure : hedgedGrantProcedure,
+        { ttl: ttlSeconds, id },
+        attempt,
+        options,
+      );
       return { id, ttlSeconds: ttl, provenAt: attempt.lastSentAt };
     } catch (error) {
       // The id is random. If it exists, an earlier attempt of this grant succeeded and its response was lost. If it exists on the
@@ -124,13 +158,35 @@ export class LeaseRegistry implements LeaseHolder {
     return this.#hold({ id, ttlSeconds: info.grantedTtlSeconds, provenAt }, true);
   }
 
+  /**
+   * Keeps the keys of a lost lease in the store for three more renewals, so that its session can move them to the next lease.
+   *
+   * @returns a function that stops the renewals
+   */
+  prolong(lost: Lease): () => void {
+    let firstAt: number | undefined;
+    const stop = this.#keeper.rescue(lost, (renewed) => {
+      // The session does not ask for its next lease before the recovery is over.
+      if (renewed === undefined || this.#engine.balancer.recovery.isUnderWay) return;
+      firstAt ??= renewed.provenAt.monotonic;
+      // Limits the time for which the places of the lease keep others waiting, if the session gets no further.
+      if (renewed.provenAt.monotonic - firstAt > (renewed.ttlSeconds * 1_000) / 2) stop();
+    });
+    return stop;
+  }
+
   async regain(lost: Lease, signal: AbortSignal): Promise<Lease | undefined> {
     const engine = this.#engine;
     let lease = lost;
     while (lease.isOverdue && !signal.aborted) {
-      const renewed = await renewOnce(engine, lost.id, signal);
+      const renewed = await waitUntil<Omit<Granted, 'id'> | undefined>(
+        engine,
+        { signal },
+        (resolve) => this.#keeper.rescue(lost, resolve),
+        () => undefined,
+      );
       if (renewed === undefined) break;
-      lease = this.#hold(renewed);
+      lease = this.#hold({ id: lost.id, ...renewed });
       const recovered = (resolve: () => void): (() => void) => {
         const stops = [onAbort(lease.signal, resolve), engine.balancer.recovery.wait(resolve)];
         return () => {
@@ -399,12 +455,14 @@ export class LeaseClient {
  * may be as old as the first.
  */
 class GrantAttempt {
+  readonly hedge: ((slow: Endpoint) => void) | undefined;
   readonly #runtime: Runtime;
   #firstSentAt: Instant | undefined;
   #lastSentAt: Instant | undefined;
   #sendings = 0;
 
-  constructor(runtime: Runtime) {
+  constructor(runtime: Runtime, hedge: GrantAttempt['hedge']) {
+    this.hedge = hedge;
     this.#runtime = runtime;
   }
 
@@ -430,10 +488,11 @@ class GrantAttempt {
 const grantProcedure = procedure(LeaseService.methods.leaseGrant, {
   // Retries use the same id, so the server recognises them.
   isRepeatable: true,
-  isDeferred: true,
   onSend: (attempt: GrantAttempt) => attempt.onSend(),
   result: (response) => response.ttl,
 });
+
+const hedgedGrantProcedure: typeof grantProcedure = { ...grantProcedure, hedge: (attempt, slow) => attempt.hedge?.(slow) };
 
 const revokeProcedure = procedure(LeaseService.methods.leaseRevoke, {
   // Ids are never reused, so revoking a lease twice is harmless.

@@ -5,17 +5,24 @@ import type { Instant } from './instant.ts';
 import { type Lease, longTimerMs } from './lease.ts';
 import { RenewalStream } from './renewal-stream.ts';
 
+/** Called for each renewal of a lost lease, and with undefined when no more can come. */
+export type OnRescue = (renewed: { readonly ttlSeconds: number; readonly provenAt: Instant } | undefined) => void;
+
 interface Kept {
   readonly lease: Lease;
+  /** Set for a lease that has run out here. Its renewals prove nothing to the lease itself. */
+  readonly onRescue?: OnRescue;
   timer: Timer | undefined;
 }
 
 /** Shortest interval while a lease moves to the common ticks, as a part of the usual one. It is also the time for a response. */
 const leastIntervalPart = 0.75;
+/** Number of attempts that fit into the life of a lease. */
+const formersMax = 8;
 
 /**
  * Renews all leases of a client over one stream, each after every third of its TTL. Whether a lease is still held is decided by
- * the lease itself.
+ * the lease itself. See DESIGN.md.
  *
  * A server that refuses to renew a lease ends the stream (etcd with authentication, when the lease has keys that the user may not
  * write). That lease is then renewed on a separate stream, so that it cannot interrupt the others.
@@ -27,8 +34,8 @@ export class LeaseKeeper {
   readonly #resumed: Kept[] = [];
   /** Opened for the first renewal: most locks are released before they need one. */
   #stream: RenewalStream | undefined;
-  /** Previous stream, open while responses on it are overdue. */
-  #former: RenewalStream | undefined;
+  /** Earlier streams, the oldest first. Each is open while a response on it would still be of use. */
+  #formers: RenewalStream[] = [];
   /** Leases that the server refused to renew. They are renewed on the separate stream, one at a time, in this order. */
   readonly #refused = new Set<Kept>();
   #apart: RenewalStream | undefined;
@@ -46,7 +53,8 @@ export class LeaseKeeper {
   slackMs(): number | undefined {
     let least: number | undefined;
     // Reading the remaining time can end a lease, which removes it from the map.
-    for (const { lease } of this.#all()) {
+    for (const { lease, onRescue } of this.#all()) {
+      if (onRescue !== undefined) continue;
       const leftMs = lease.remaining();
       if (least === undefined || leftMs < least) least = leftMs;
     }
@@ -57,9 +65,28 @@ export class LeaseKeeper {
     // A lease that was granted slowly or taken over late may have expired.
     if (lease.state !== 'held') return;
     const kept: Kept = { lease, timer: undefined };
+    const rescued = this.#kept.get(lease.id);
+    if (rescued?.onRescue !== undefined) this.#lose(rescued, 'it is held again');
     this.#kept.set(lease.id, kept);
     this.#schedule(kept);
     if (this.#isDue(kept)) this.#renew(kept);
+  }
+
+  /**
+   * Renews a lease that has run out here, in case the store still has it, as it does after an outage. The lease stays lost.
+   *
+   * @returns a function that stops the renewals
+   */
+  rescue(lease: Lease, onRescue: OnRescue): () => void {
+    const kept: Kept = { lease, onRescue, timer: undefined };
+    if (this.#engine.isClosed || this.#kept.has(lease.id)) onRescue(undefined);
+    else {
+      this.#kept.set(lease.id, kept);
+      this.#renew(kept);
+    }
+    return () => {
+      if (this.#kept.get(lease.id) === kept) this.forget(lease);
+    };
   }
 
   /** Renews a lease again that was idle, at the times at which it would have been renewed anyway. Returns false if one has passed. */
@@ -80,15 +107,24 @@ export class LeaseKeeper {
     kept.timer?.cancel();
     this.#kept.delete(lease.id);
     this.#acquit(kept);
+    for (const former of this.#formers) former.drop(lease.id);
     if (this.#kept.size > 0) return;
-    for (const stream of [this.#stream, this.#former]) stream?.close();
+    for (const stream of [this.#stream, ...this.#formers.splice(0)]) stream?.close();
     this.#stream = undefined;
-    this.#former = undefined;
+    const { balancer, runtime, isClosed } = this.#engine;
+    // Watches need not wait for a renewal any longer, unless a rescue follows at once.
+    if (balancer.recovery.isHoldingBack && !isClosed) runtime.timer(0, () => this.#stream === undefined && balancer.recovery.onRenewed());
   }
 
   /** Ends all leases as lost, because nothing renews them from now on. */
   close(): void {
-    for (const { lease } of this.#all()) lease.end('lost', 'the client was closed');
+    for (const kept of this.#all()) this.#lose(kept, 'the client was closed');
+  }
+
+  #lose({ lease, onRescue }: Kept, why: string): void {
+    if (onRescue === undefined) lease.end('lost', why);
+    else this.forget(lease);
+    onRescue?.(undefined);
   }
 
   #all(): Kept[] {
@@ -114,7 +150,8 @@ export class LeaseKeeper {
     return kept;
   }
 
-  #isDue({ lease }: Kept): boolean {
+  #isDue({ lease, onRescue }: Kept): boolean {
+    if (onRescue !== undefined) return true;
     const leftMs = lease.remaining();
     // Reading the remaining time can end the lease.
     return leftMs > 0 && leftMs < this.#intervalMs(lease) * 2;
@@ -131,25 +168,29 @@ export class LeaseKeeper {
     const onTurn = (): void => this.#onTurn(kept);
     kept.lease.expectTurn(intervalMs);
     // A lease that lasts joins the common ticks. Its own timer keeps the process alive.
-    kept.timer = kept.lease.wasRenewed ? ticks.next(intervalMs, leastIntervalPart * intervalMs, onTurn) : runtime.timer(intervalMs, onTurn);
+    const isLasting = kept.lease.wasRenewed && kept.onRescue === undefined;
+    kept.timer = isLasting ? ticks.next(intervalMs, leastIntervalPart * intervalMs, onTurn) : runtime.timer(intervalMs, onTurn);
   }
 
   #onTurn(kept: Kept): void {
     // Checked first: if the event loop was blocked, the lease may have expired, and must not be renewed.
-    if (kept.lease.state !== 'held') return;
+    if (kept.lease.state !== 'held' && kept.onRescue === undefined) return;
     const { id } = kept.lease;
     const isRefused = this.#refused.has(kept);
-    const stream = isRefused ? this.#apart : this.#stream;
-    const askedAt = stream?.askedAt(id);
-    if (!isRefused && askedAt === undefined) {
+    const silent = (isRefused ? [this.#apart] : [...this.#formers, this.#stream]).filter((stream) => stream?.askedAt(id) !== undefined);
+    if (!isRefused && silent.length === 0) {
       this.#renew(kept);
       return;
     }
     this.#schedule(kept);
-    if (askedAt === undefined) return;
+    if (silent.length === 0) return;
     this.#warn(kept.lease, 'no response to a renewal');
+    // An earlier ping could cost a crowded member all its connections.
+    for (const stream of silent) stream?.suspect();
     if (isRefused) this.#apart?.reopen();
-    else this.#replaceStream();
+    // The timeout may not have come: this process stalls, or the member answers other renewals.
+    else if (silent[0] === this.#stream) this.#replaceStream();
+    else this.#stream?.ask(id, this.#intervalMs(kept.lease));
   }
 
   #renew(kept: Kept): void {
@@ -164,29 +205,36 @@ export class LeaseKeeper {
   }
 
   #newStream(): RenewalStream {
-    return new RenewalStream(this.#engine, {
+    const stream: RenewalStream = new RenewalStream(this.#engine, {
       onOpen: () => this.#renewDue(),
-      onAnswer: (id, sentAt, ttlSeconds) => this.#onAnswer(id, sentAt, ttlSeconds),
+      onAnswer: (id, sentAt, ttlSeconds) => {
+        for (const former of this.#formers) {
+          if (former === stream) break;
+          former.drop(id, stream);
+        }
+        this.#onAnswer(id, sentAt, ttlSeconds);
+      },
       onRefusal: (id, error) => this.#onRefusal(id, error),
+      onOverdue: () => this.#replaceStream(),
     });
+    return stream;
   }
 
-  /**
-   * Repeats overdue renewals on a new stream. Keeps the previous stream open: if every response takes longer than a third of the
-   * TTL, they arrive only there.
-   */
+  /** Repeats overdue renewals on a new stream. Keeps the earlier streams open: if all members are slow, the oldest answers first. */
   #replaceStream(): void {
-    this.#former?.close();
-    this.#former = this.#stream;
+    const former = this.#stream;
+    if (former === undefined) return;
+    this.#formers = [...this.#formers.filter(({ isOpen }) => isOpen), former];
+    if (this.#formers.length > formersMax) this.#formers.shift()?.close();
     this.#stream = this.#newStream();
-    this.#former?.retire();
-    this.#stream.open(this.#former);
+    former.retire();
+    this.#stream.open(former);
   }
 
-  /** Sends a renewal. The response has time until the next one is due. */
+  /** Sends a renewal, and plans the next one. */
   #ask(kept: Kept): void {
     this.#schedule(kept);
-    this.#stream?.ask(kept.lease.id);
+    this.#stream?.ask(kept.lease.id, this.#intervalMs(kept.lease));
   }
 
   /**
@@ -195,7 +243,12 @@ export class LeaseKeeper {
    */
   #renewDue(): void {
     for (const kept of this.#all()) {
-      if (!this.#refused.has(kept) && this.#isDue(kept)) this.#ask(kept);
+      const { lease } = kept;
+      if (this.#refused.has(kept)) continue;
+      const isDue = this.#isDue(kept);
+      // A repeat leaves the turn as it is.
+      if (this.#formers.some((former) => former.askedAt(lease.id) !== undefined)) this.#stream?.ask(lease.id, this.#intervalMs(lease));
+      else if (isDue) this.#ask(kept);
     }
   }
 
@@ -204,7 +257,11 @@ export class LeaseKeeper {
     if (kept === undefined) return;
     const { lease } = kept;
     if (ttlSeconds <= 0) {
-      lease.end('lost', 'the server no longer has it');
+      this.#lose(kept, 'the server no longer has it');
+      return;
+    }
+    if (kept.onRescue !== undefined) {
+      kept.onRescue({ ttlSeconds, provenAt: sentAt });
       return;
     }
     lease.prove(sentAt, ttlSeconds);
@@ -215,7 +272,8 @@ export class LeaseKeeper {
 
   #onRefusal(id: bigint, error: ConclaveError): void {
     const kept = this.#kept.get(id);
-    if (kept !== undefined) this.#setApart(kept, error);
+    if (kept?.onRescue !== undefined) this.#lose(kept, error.message);
+    else if (kept !== undefined) this.#setApart(kept, error);
     // Reopened at once instead of after a backoff: the other leases are waiting, and the lease that ended the stream is no longer
     // on it.
     this.#engine.runtime.endOfTurn(() => this.#stream?.open());
@@ -228,6 +286,7 @@ export class LeaseKeeper {
       'the server refuses to renew a lease; it will be lost unless a retry succeeds in time. Its user needs the permission to write all its keys',
     );
     kept.lease.refusal = err;
+    for (const former of this.#formers) former.drop(kept.lease.id);
     this.#refused.add(kept);
     this.#apart ??= new RenewalStream(this.#engine, {
       onOpen: () => this.#askApart(),
@@ -242,7 +301,7 @@ export class LeaseKeeper {
 
   #askApart(): void {
     const [next] = this.#refused;
-    if (next !== undefined) this.#apart?.ask(next.lease.id);
+    if (next !== undefined) this.#apart?.ask(next.lease.id, this.#intervalMs(next.lease));
   }
 
   #putLast(id: bigint): void {

@@ -2,6 +2,7 @@ import { LeaseKeepAliveRequest, LeaseKeepAliveResponse, Lease as LeaseService } 
 import type { CallEnd } from '@conclave/wire';
 import { PersistentStream } from '../call/persistent-stream.ts';
 import type { Engine } from '../connection/engine.ts';
+import type { Wait } from '../connection/pace.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, isRefusedStream } from '../errors/from-call-end.ts';
 import { type Instant, now } from './instant.ts';
@@ -16,6 +17,8 @@ export interface RenewalListener {
   onAnswer(id: bigint, sentAt: Instant, ttlSeconds: number): void;
   /** Called when the server ended the stream instead of renewing this lease. */
   onRefusal(id: bigint, error: ConclaveError): void;
+  /** Called when renewals wait, and the member has answered none within the timeout. */
+  onOverdue?(): void;
 }
 
 /** Sends renewals over one stream and records which are unanswered. Reopens the stream when it breaks. */
@@ -28,6 +31,11 @@ export class RenewalStream {
    * remains when a lease is dropped: if the lease is added again, the old response must not count for a later renewal.
    */
   readonly #asked = new Map<bigint, Instant>();
+  /** Times the silence of the member while renewals wait. */
+  #silence: Wait | undefined;
+  /** Shortest interval among the leases that were asked for since all were answered. */
+  #intervalMs = Number.POSITIVE_INFINITY;
+  #hasAnswered = false;
   #isRetired = false;
 
   constructor(engine: Engine, listener: RenewalListener) {
@@ -59,6 +67,8 @@ export class RenewalStream {
   }
 
   close(): void {
+    this.#asked.clear();
+    this.#timeSilence();
     this.#stream.close();
   }
 
@@ -68,9 +78,13 @@ export class RenewalStream {
   }
 
   /** Sends a renewal, unless the previous one is unanswered. */
-  ask(id: bigint): void {
+  ask(id: bigint, intervalMs: number): void {
     if (!this.#stream.isOpen || this.#asked.has(id)) return;
     this.#asked.set(id, now(this.#engine.runtime));
+    if (intervalMs < this.#intervalMs) {
+      this.#intervalMs = intervalMs;
+      this.#timeSilence();
+    }
     this.#engine.balancer.recovery.onRenewalSent();
     this.#stream.write(LeaseKeepAliveRequest.encode({ id }));
   }
@@ -83,8 +97,36 @@ export class RenewalStream {
   /** Marks the stream as replaced. Responses to it still count; closes after the last one. */
   retire(): void {
     this.#isRetired = true;
-    this.#stream.suspect();
+    this.#stream.endpoint?.doubt();
     if (this.#asked.size === 0) this.close();
+  }
+
+  /** Pings the member. */
+  suspect(): void {
+    this.#stream.suspect();
+  }
+
+  /** Stops waiting for a lease on a retired stream. @param renewer - the later stream that has renewed it */
+  drop(id: bigint, renewer?: RenewalStream): void {
+    if (!this.#asked.delete(id)) return;
+    const { endpoint } = this.#stream;
+    if (renewer !== undefined && renewer.#stream.endpoint !== endpoint) endpoint?.doubt(true);
+    if (this.#asked.size === 0) this.close();
+  }
+
+  /** Bounds the timeout by the interval, so that a lease gets four to eight attempts, whatever was measured. */
+  #timeSilence(): void {
+    const { pace } = this.#engine.balancer;
+    pace.end(this.#silence);
+    if (this.#asked.size === 0) {
+      this.#intervalMs = Number.POSITIVE_INFINITY;
+      this.#hasAnswered = false;
+      return;
+    }
+    const onOverdue = (): void => {
+      if (!this.#isRetired) this.#listener.onOverdue?.();
+    };
+    this.#silence = pace.begin({ leastMs: this.#intervalMs / 4, mostMs: this.#intervalMs / 2, onOverdue });
   }
 
   #onBytes(bytes: Uint8Array): void {
@@ -99,6 +141,10 @@ export class RenewalStream {
     const sentAt = this.#asked.get(response.id);
     if (sentAt === undefined) return;
     this.#asked.delete(response.id);
+    // Later answers of a batch have waited for longer than the silence before them.
+    if (!this.#hasAnswered) this.#engine.balancer.pace.measure(this.#silence);
+    this.#hasAnswered = true;
+    this.#timeSilence();
     this.#engine.balancer.recovery.onRenewed();
     this.#listener.onAnswer(response.id, sentAt, response.ttl);
     if (this.#isRetired && this.#asked.size === 0) this.close();
@@ -107,8 +153,10 @@ export class RenewalStream {
   #onLost(end: CallEnd | undefined): void {
     const [first] = this.#asked.keys();
     this.#asked.clear();
-    if (end !== undefined) this.#engine.balancer.recovery.onRenewalFailed();
+    this.#timeSilence();
+    if (end !== undefined) this.#engine.balancer.recovery.allowSpares();
     if (first === undefined || end === undefined || !isRefusedStream(end)) return;
+    this.#engine.balancer.recovery.onRenewed();
     this.#listener.onRefusal(first, fromCallEnd(end, false));
   }
 }

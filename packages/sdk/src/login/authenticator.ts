@@ -1,4 +1,5 @@
 import { describeError, type Runtime, type Timer } from '@conclave/wire';
+import { slowMs } from '../connection/pace.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { anonymous, type Token, type TokenSource, type TokenWaiter, tokenOf } from './token.ts';
 
@@ -41,8 +42,6 @@ export type Login = (resolve: (token: string) => void, reject: (error: ConclaveE
 
 /** Time for which a login goes on after the last call has stopped waiting for it. */
 const unattendedMs = 60_000;
-/** Time between checks whether such a login is still under way. */
-const checkMs = 500;
 
 interface Attempt {
   call?: PendingLogin;
@@ -116,7 +115,7 @@ export class Authenticator implements TokenSource {
   /** Lets the login go on while it is under way. A login that waits for an endpoint would keep the process alive. */
   #keepFor(leftMs: number): void {
     if (leftMs <= 0 || this.#attempt?.call?.isUnderWay !== true) this.#cancel();
-    else this.#unattended = this.#runtime.timer(checkMs, () => this.#keepFor(leftMs - checkMs), { background: true });
+    else this.#unattended = this.#runtime.timer(slowMs, () => this.#keepFor(leftMs - slowMs), { background: true });
   }
 
   #cancel(): void {

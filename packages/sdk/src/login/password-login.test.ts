@@ -13,6 +13,8 @@ class Store {
   loginMs = 7_000;
   /** Number of logins that end with etcd's timeout. */
   timeouts = 0;
+  /** Time after which a call without a valid token is refused. */
+  refusalMs = 0;
   stateOf: (address: string) => 'working' | 'overloaded' | 'silent' | 'leaderless' = () => 'working';
   accepts: (call: ScriptedCall) => boolean = (call) => call.options.metadata?.['token'] !== undefined;
   #script: ScriptedTransport | undefined;
@@ -44,6 +46,7 @@ class Store {
     if (state !== 'working') return;
     if (isLogin) this.#script?.runtime.timer(this.loginMs, () => this.#endLogin(call));
     else if (this.accepts(call)) call.reply(new Uint8Array());
+    else if (this.refusalMs > 0) this.#script?.runtime.timer(this.refusalMs, () => call.end(16, invalidToken));
     else call.end(16, invalidToken);
   }
 
@@ -76,6 +79,7 @@ describe('a slow login', () => {
 
   test('is repeated ever more seldom while working members keep timing out', async () => {
     const store = new Store();
+    store.refusalMs = 400;
     store.timeouts = Number.POSITIVE_INFINITY;
     const { client, runtime } = await store.connect({ lazy: true });
     client.watch('k').subscribe({ error: expect.unreachable });
@@ -84,6 +88,16 @@ describe('a slow login', () => {
     store.timeouts = 0;
     await runtime.advance(120_000 + store.loginMs);
     await runtime.run(client.put('k', 'v'));
+  });
+
+  test('ends a long pause when the store is quick again', async () => {
+    const store = Object.assign(new Store(), { refusalMs: 400, timeouts: 7 });
+    const { client, runtime } = await store.connect({ lazy: true });
+    client.watch('k').subscribe({ error: expect.unreachable });
+    await runtime.runUntil(() => store.timeouts === 0, { deadlineMs: 600_000 });
+    Object.assign(store, { refusalMs: 0, loginMs: 100 });
+    await runtime.run(client.put('k', 'v', { deadlineMs: 6_000 }));
+    expect(store.logins).toHaveLength(8);
   });
 
   test.each(['silent', 'leaderless', 'overloaded'] as const)('moves from a member that is %s to one that works', async (state) => {

@@ -3,24 +3,17 @@ import type { CallEnd, Timer } from '@conclave/wire';
 import { type CallHost, type Procedure, procedure } from '../call/procedure.ts';
 import { UnaryCall } from '../call/unary-call.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
-import { probeWithin } from '../connection/probe.ts';
+import { silentMs, slowMs, waitMsMax } from '../connection/pace.ts';
+import { type ProbeOptions, probe, probeMs } from '../connection/probe.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd } from '../errors/from-call-end.ts';
+import { Backoff } from '../timing/backoff.ts';
 import type { PendingLogin } from './authenticator.ts';
+import { anonymous } from './token.ts';
 
-/** Time after which the member of a login is probed. */
-const slowMs = 500;
-/** Time for which a busy member may take to answer the probe. */
-const probeMs = 15_000;
-/** Time for which a sign that the member works stays valid. */
-const servedMs = 5_000;
-/** Time between looks for a better member while the probe has no answer. Each move makes it four times as long, up to `probeMs`. */
-const compareMs = 1_000;
-/** Time within which a better member answers its probe. In a cluster that is overloaded as a whole, none does. */
-const promptMs = 500;
-/** Pause after a working member has timed out: between a quarter and all of this. */
-const restMs = 4_000;
-/** Limit of that pause. After further failures, it grows to twice the time since the first. */
+/** Time for which a sign that the member works stays valid, and between the probes of a pause. */
+const servedMs = waitMsMax / 2;
+/** Longest pause after failures at working members. The hashes of a fleet can keep etcd busy for that long. */
 const restMsMax = 120_000;
 /** Time after which a login counts as lost, even at a working member. */
 const lostMs = 300_000;
@@ -48,9 +41,11 @@ export class PasswordLogin implements PendingLogin {
   /** The attempt in flight, compared by identity. */
   #attempt: { readonly endpoint: Endpoint; isServed: boolean } | undefined;
   #timer: Timer | undefined;
-  #compareMs = compareMs;
+  /** Time between looks for a better member while the probe has no answer. It grows with each move. */
+  #compareMs = probeMs;
+  readonly #rests: Backoff;
+  #hasFailed = false;
   /** Instants on `runtime.monotonic()`. */
-  #firstFailedAt: number | undefined;
   #restsUntil = Number.NEGATIVE_INFINITY;
   #servedUntil = Number.NEGATIVE_INFINITY;
 
@@ -61,6 +56,7 @@ export class PasswordLogin implements PendingLogin {
     reject: (error: ConclaveError) => void,
   ) {
     this.#host = host;
+    this.#rests = new Backoff(host.runtime, 2 * silentMs, restMsMax);
     const onToken = (token: string): void => {
       this.#endAttempt();
       resolve(token);
@@ -100,6 +96,9 @@ export class PasswordLogin implements PendingLogin {
 
   onSend(endpoint: Endpoint): void {
     this.#attempt = { endpoint, isServed: false };
+    // A probe may have ended the pause early.
+    this.#restsUntil = Number.NEGATIVE_INFINITY;
+    this.#servedUntil = Math.min(this.#servedUntil, this.#host.runtime.monotonic() + servedMs);
     this.#after(slowMs, () => this.#probe());
   }
 
@@ -108,14 +107,14 @@ export class PasswordLogin implements PendingLogin {
     const wasServed = this.#attempt !== undefined && this.isServed;
     this.#endAttempt();
     if (!wasServed) return 0;
-    const { runtime } = this.#host;
+    const { runtime, balancer } = this.#host;
     const now = runtime.monotonic();
-    this.#firstFailedAt ??= now;
     // A timeout at a member that had a leader means overload, and the other members share it. So do repeated failures: the hashes
     // of a fleet can keep etcd too busy to finish any login.
-    const leastMs = fromCallEnd(end, false).code.startsWith('request-timeout') ? restMs : 0;
-    const longestMs = Math.max(leastMs, Math.min(restMsMax, 2 * (now - this.#firstFailedAt)));
-    const pauseMs = (longestMs * (1 + 3 * runtime.random())) / 4;
+    const isOverloaded = this.#hasFailed || fromCallEnd(end, false).code.startsWith('request-timeout');
+    const pauseMs = isOverloaded ? this.#rests.next() : 0;
+    this.#hasFailed = true;
+    this.#timer = balancer.untilQuick(servedMs, () => this.#call.hurry());
     this.#restsUntil = now + pauseMs;
     this.#servedUntil = this.#restsUntil + servedMs;
     return pauseMs;
@@ -131,7 +130,7 @@ export class PasswordLogin implements PendingLogin {
     const askOwn = (isLocal: boolean, done: (isHealthy: boolean) => void): void => {
       if (pending.has(isLocal)) return;
       pending.add(isLocal);
-      this.#ask(endpoint, { deadline: runtime.monotonic() + probeMs, isLocal }, (isHealthy) => {
+      this.#ask(endpoint, { deadline: runtime.monotonic() + waitMsMax, isLocal }, (isHealthy) => {
         pending.delete(isLocal);
         done(isHealthy);
       });
@@ -152,10 +151,10 @@ export class PasswordLogin implements PendingLogin {
       // A member whose disk has stalled still knows its leader, so only the full probe keeps the login there.
       const other = balancer.pickHealthy([endpoint]);
       if (other === undefined) return;
-      this.#ask(other, { deadline: runtime.monotonic() + promptMs, isLocal: false }, (isHealthy) => {
+      this.#ask(other, { deadline: runtime.monotonic() + slowMs, isLocal: false }, (isHealthy) => {
         if (!isHealthy || attempt.isServed) return;
-        this.#compareMs = Math.min(probeMs, 4 * this.#compareMs);
-        endpoint.fail('no response, while other members responded');
+        this.#compareMs = Math.min(waitMsMax, 4 * this.#compareMs);
+        endpoint.doubt(true);
         this.#call.moveTo(other);
       });
     };
@@ -163,9 +162,10 @@ export class PasswordLogin implements PendingLogin {
   }
 
   /** Probes a member. `done` is not called if the attempt has ended by then. */
-  #ask(endpoint: Endpoint, options: Parameters<typeof probeWithin>[1], done: (isHealthy: boolean) => void): void {
+  #ask(endpoint: Endpoint, options: Omit<ProbeOptions, 'metadata'>, done: (isHealthy: boolean) => void): void {
     const attempt = this.#attempt;
-    probeWithin(endpoint, options, (isHealthy) => {
+    // The metadata of streams makes a member without a leader say so.
+    probe(endpoint, { ...options, metadata: anonymous.stream }, (isHealthy) => {
       if (this.#attempt === attempt) done(isHealthy);
     });
   }

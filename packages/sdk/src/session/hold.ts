@@ -14,8 +14,6 @@ import { pause, waitUntil } from '../timing/wait-until.ts';
 import type { SessionLease } from './session-lease.ts';
 import type { HoldState } from './session-state.ts';
 
-const retryInitialMs = 50;
-const retryMaxMs = 1_000;
 /** Minimum time between two disturbances after which the hold is restored without a pause. */
 const calmMs = 5_000;
 
@@ -256,7 +254,7 @@ export abstract class Hold implements AsyncDisposable {
     // Attempts never overlap: a write under the previous lease may still be pending.
     await before;
     const { engine } = this.host;
-    const backoff = new Backoff(engine.runtime, retryInitialMs, retryMaxMs);
+    const backoff = new Backoff(engine.runtime);
     let disturbedAt = Number.NEGATIVE_INFINITY;
     this.#woken = undefined;
     while (this.isCurrent(sessionLease)) {
@@ -312,8 +310,9 @@ export abstract class Hold implements AsyncDisposable {
     const { lease } = sessionLease;
     try {
       const { engine } = this.host;
+      const backoff = new Backoff(engine.runtime);
       const remove = async (): Promise<void> => {
-        while (lease.state === 'held' && !(await this.remove(sessionLease))) await pause(engine, retryInitialMs, lease.signal);
+        while (lease.state === 'held' && !(await this.remove(sessionLease))) await pause(engine, backoff.next(), lease.signal);
       };
       await retry(engine, { signal: lease.signal }, remove, (error) => isRetryable(error, 'no-space'));
     } catch (error) {

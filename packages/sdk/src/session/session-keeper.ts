@@ -3,6 +3,7 @@ import { LastingFailure } from '../call/lasting-failure.ts';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
+import { silentMs, slowMs, waitMsMax } from '../connection/pace.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
@@ -13,7 +14,6 @@ import { type LiveValue, liveState } from '../rx/live-value.ts';
 import { Backoff } from '../timing/backoff.ts';
 import type { Gate } from '../timing/gate.ts';
 import { pause, waitUntil } from '../timing/wait-until.ts';
-import { prolongFormerLease } from './former-lease.ts';
 import { HeldKey } from './held-key.ts';
 import type { Hold, HoldHost } from './hold.ts';
 import type { SessionLease } from './session-lease.ts';
@@ -21,21 +21,6 @@ import { heldBy, SessionMark } from './session-mark.ts';
 import type { SessionState } from './session-state.ts';
 import { SlackTracker } from './slack-tracker.ts';
 
-/** Timeout of the first grant: a server without a leader may not respond at all. Later ones get longer, because it may be busy. */
-const grantMs = 2_000;
-const grantMsMax = 5_000;
-/** Random delay before a new lease, so that many sessions that lost theirs together do not return at once. */
-const spreadMs = 500;
-/**
- * Longest such delay after a lease that did not last, as a multiple of the time that the store took for its mark, and in milliseconds.
- * Sessions that returned at once to an overloaded store would keep it overloaded, and lose their leases again.
- */
-const overloadFactor = 8;
-const overloadMsMax = 30_000;
-/** Age from which a lease has lasted, in TTLs. */
-const lastingTtls = 3;
-const retryInitialMs = 250;
-const retryMaxMs = 1_000;
 const formerLeasesMax = 8;
 
 /** Constructor argument of {@link SessionKeeper}. */
@@ -77,7 +62,6 @@ export class SessionKeeper implements HoldHost {
   #current: SessionLease | undefined;
   #leaseCount = 0;
   #lostAt = 0;
-  #spreadMs = spreadMs;
   #lastTrouble: unknown;
   #onTrouble: (error: unknown) => void = () => {};
   /** Closes a session that was handed over with the client. Such a session has no lease whose end would do that. */
@@ -207,27 +191,31 @@ export class SessionKeeper implements HoldHost {
   }
 
   async #run(first: Lease | undefined): Promise<void> {
-    const backoff = new Backoff(this.engine.runtime, retryInitialMs, retryMaxMs);
+    const backoff = new Backoff(this.engine.runtime);
     const failure = new LastingFailure(this.engine.runtime, 'a session cannot get a lease, so its keys are missing');
-    let deadlineMs = grantMs;
+    // A server without a leader may not respond at all. Later grants get longer, because it may be busy.
+    let deadlineMs = silentMs;
+    let hasFailed = false;
     for (let lease = first; ; lease = undefined) {
       try {
         lease ??= await this.#regain();
-        if (lease === undefined && this.#leaseCount > 0) await this.#awaitTurn();
+        if (lease === undefined && this.#leaseCount > 0) await this.#awaitTurn(hasFailed);
         const { signal } = this.#life;
         lease ??= await this.gate.pass(() => this.leases.grant({ ttlSeconds: this.#ttlSeconds, deadlineMs, signal }), signal);
-        deadlineMs = grantMs;
+        deadlineMs = silentMs;
         // The session was closed during the grant. Unrevoked, the lease would be renewed forever.
         if (this.state.isEnded) return await lease.revoke();
         await this.#use(lease);
+        hasFailed = false;
         backoff.reset();
         failure.heal();
         if (this.state.isEnded || this.#isHandedOver) return;
       } catch (error) {
         if (this.state.isEnded) return;
         if (this.engine.isClosed) return await this.end(error);
+        hasFailed = true;
         this.#lastTrouble = error;
-        if (isConclaveError(error, 'deadline-exceeded')) deadlineMs = Math.min(grantMsMax, 2 * deadlineMs);
+        if (isConclaveError(error, 'deadline-exceeded')) deadlineMs = Math.min(waitMsMax / 2, 2 * deadlineMs);
         this.engine.runtime.log.warn({ err: error }, 'a session has no lease; requesting another');
         // Until the first lease, the call that opens the session reports the error.
         if (this.#leaseCount > 0) failure.fail(error);
@@ -252,10 +240,11 @@ export class SessionKeeper implements HoldHost {
   }
 
   /** Waits before the request for another lease. Without an endpoint, the request is made all the same, to report the outage. */
-  async #awaitTurn(): Promise<void> {
+  async #awaitTurn(isRetry: boolean): Promise<void> {
     const { engine } = this;
     const { signal } = this.#life;
-    await pause(engine, engine.runtime.random() * this.#spreadMs, signal);
+    // Sessions that returned at once to an overloaded store would keep it overloaded, and lose their leases again.
+    await pause(engine, engine.runtime.random() * Math.max(isRetry ? 0 : slowMs, engine.balancer.pace.spreadMs), signal);
     const recovered = (resolve: () => void): (() => void) => engine.balancer.recovery.wait(resolve);
     if (engine.balancer.pick() !== undefined) await waitUntil<void>(engine, { signal }, recovered, () => undefined);
   }
@@ -278,11 +267,8 @@ export class SessionKeeper implements HoldHost {
     // Overwrites: while this process holds the lease, no valid value of another owner can be there.
     const own = new HeldKey(this, toBytes(mark.key), toBytes(heldBy(this.owner)), 'overwrite');
     this.#mark = own;
-    const { runtime } = this.engine;
-    const begunAt = runtime.monotonic();
     own.begin(bare);
     await own.settled(bare);
-    const markMs = runtime.monotonic() - begunAt;
     if (own.state.state === 'failed') throw own.state.error;
     // The mark was deleted and cannot be put again: no guard of this lease would ever hold, so the session needs another lease.
     own.status().subscribe((state) => {
@@ -290,8 +276,6 @@ export class SessionKeeper implements HoldHost {
     });
     if (lease.state === 'held') await this.#restore({ ...bare, guards: lease.guards });
     await over;
-    const hasLasted = runtime.monotonic() - begunAt >= lastingTtls * lease.ttlSeconds * 1_000;
-    this.#spreadMs = hasLasted ? spreadMs : Math.max(spreadMs, Math.min(overloadMsMax, overloadFactor * markMs));
   }
 
   async #restore(sessionLease: SessionLease): Promise<void> {
@@ -353,8 +337,7 @@ export class SessionKeeper implements HoldHost {
     this.#formerLeases.add(lease.id);
     for (const id of this.#formerLeases) if (this.#formerLeases.size > formerLeasesMax) this.#formerLeases.delete(id);
     const hasKeys = [...this.holds].some((hold) => hold instanceof HeldKey);
-    if (lease.isOverdue && lease !== this.#regainable && !this.engine.isClosed && hasKeys)
-      this.#prolonged.push(prolongFormerLease(this.engine, lease.id));
+    if (lease.isOverdue && lease !== this.#regainable && !this.engine.isClosed && hasKeys) this.#prolonged.push(this.leases.prolong(lease));
     if (this.#prolonged.length > formerLeasesMax) this.#prolonged.shift()?.();
     if (this.engine.isClosed) void this.end(this.engine.closedError());
     else this.state.set({ state: 'lost', at: this.#wall(), error: reason });

@@ -2,6 +2,10 @@ import type { Runtime } from '@conclave/wire';
 // The main entry would add almost half to the CPU time of a process that loads the SDK. deep-imports.test.ts guards the paths.
 import { noJitterGenerator } from 'cockatiel/dist/backoff/ExponentialBackoffGenerators.js';
 
+/** Bounds of the pauses between all cheap attempts of a client. */
+const pauseMsMin = 20;
+const pauseMsMax = 1_000;
+
 /**
  * Pauses between attempts: they double, with jitter from the runtime, so that a run in virtual time can be repeated.
  *
@@ -14,7 +18,7 @@ export class Backoff {
   #count = 0;
 
   /** The n-th pause, from 0, is between half and all of `initialMs · 2ⁿ`, and of `maxMs` at most. */
-  constructor(runtime: Runtime, initialMs: number, maxMs: number) {
+  constructor(runtime: Runtime, initialMs: number = pauseMsMin, maxMs: number = pauseMsMax) {
     this.#runtime = runtime;
     this.#initialMs = initialMs;
     this.#maxMs = maxMs;

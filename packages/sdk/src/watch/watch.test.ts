@@ -328,6 +328,7 @@ describe('ending a watch', () => {
     record.unsubscribe();
     await settle();
     expect(server.stream.isCancelled).toBe(true);
+    await scripted.runtime.advance(25);
     expect(scripted.runtime.pendingTimers).toBeLessThanOrEqual(1);
   });
 
