@@ -132,6 +132,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       whole: [...onSources, 'test/sim/main.ts', '--recipe', 'all', '--seeds', '200', '--jobs', '2'],
     },
     {
+      name: 'sim of liveness',
+      args: [...onSources, 'test/sim/main.ts', '--recipe', 'liveness', ...seeds(10, 1_000)],
+      whole: [...onSources, 'test/sim/main.ts', '--recipe', 'liveness', '--seeds', '1000', '--jobs', '2'],
+    },
+    {
       name: 'sim of serve',
       args: [...onSources, 'test/sim/main.ts', '--serve', ...seeds(8, 1_000)],
       whole: [...onSources, 'test/sim/main.ts', '--serve', '--seeds', '1000', '--jobs', '2'],

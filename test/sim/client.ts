@@ -16,6 +16,7 @@ export interface ClientProcess {
   readonly world: World;
   readonly name: string;
   readonly number: number;
+  readonly machine: Machine;
   readonly runtime: Runtime;
   readonly client: Client;
   /** Makes calls without the SDK. They are recorded too. */
@@ -81,7 +82,7 @@ export class SimulatedClient {
     const endpoints = members.map((member) => member.name);
     // The names of the real process would make the size of requests differ between runs.
     const identity = { application: 'sim', host: 'sim', pid: 1 };
-    connect({ endpoints, transport, runtime, lazy: true, deadlineMs: 3_000, identity }).then((client) => {
+    connect({ endpoints, transport, runtime, lazy: true, deadlineMs: this.#world.plan.deadlineMs, identity }).then((client) => {
       if (isAlive()) this.#begin({ client, transport, runtime, isAlive });
     }, this.#crashed);
   }
@@ -116,6 +117,7 @@ export class SimulatedClient {
       world: this.#world,
       name: this.name,
       number: this.#number,
+      machine: this.machine,
       runtime,
       client,
       transport,

@@ -200,7 +200,7 @@ async function many(limits: PlanLimits): Promise<boolean> {
     `${flags.serve ? 'serve' : (limits.recipe ?? 'locks and elections')}, ${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
   );
   if (ofThree.cpuMs > 0) out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}`);
-  out(`${flags.serve ? 'reached' : 'unfinished work on the index'}: ${crossings}`);
+  out(`${flags.serve || limits.recipe === 'liveness' ? 'reached' : 'unfinished work on the index'}: ${crossings}`);
   const missing = crossings.missing(wantedCrossings(seeds, limits));
   for (const what of missing) out(`invalid: no ${what}`);
   const first = failed.toSorted((a, b) => a.seed - b.seed)[0];

@@ -25,6 +25,8 @@ export class Member {
   server: ConclaveServer | undefined;
   /** Additional latency of the disk in milliseconds. */
   diskSlowness = 0;
+  /** Returns the additional milliseconds of a flush that begins now. */
+  flushDelayMs: (file: 'log' | 'state') => number = () => 0;
   isDiskFull = false;
   /** Makes the next flush fail. */
   willFailSync = false;
@@ -73,7 +75,7 @@ export class Member {
     this.#index = new IndexWatch(name, world);
     this.state = new SimulatedBackend(this.machine, {
       random: randomOf(plan.seed, `backend ${name}`),
-      commitMs: () => between(this.#random, plan.disk.commitMs) + this.diskSlowness,
+      commitMs: () => between(this.#random, plan.disk.commitMs) + this.diskSlowness + this.flushDelayMs('state'),
       onCommit: () => this.#onCommit(),
     });
   }
@@ -254,7 +256,11 @@ export class Member {
 
   #latency({ kind }: DiskOperation): number {
     if (kind !== 'sync' && kind !== 'syncDir') return 0;
-    return between(this.#random, this.#plan.disk.syncMs) + (this.diskSlowness > 0 ? this.#random.below(this.diskSlowness) : 0);
+    return (
+      between(this.#random, this.#plan.disk.syncMs) +
+      this.flushDelayMs('log') +
+      (this.diskSlowness > 0 ? this.#random.below(this.diskSlowness) : 0)
+    );
   }
 
   #fault({ kind, growth = 0 }: DiskOperation): string | undefined {

@@ -27,6 +27,8 @@ export interface Plan {
   readonly members: number;
   readonly clients: number;
   readonly operationsPerSecond: number;
+  /** Deadline of the clients' calls. Undefined: the default. */
+  readonly deadlineMs: number | undefined;
   /** Simulated milliseconds with faults. The recovery phase follows. */
   readonly faultyMs: number;
   /** Mean milliseconds between two faults of a kind. Missing kinds do not occur. */
@@ -123,8 +125,9 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
   const segmentFirst = random.pick([16, 32, 64, 256]) * 1024;
   const aimed = randomOf(seed, 'aimed crashes');
   const aimsCrashes = aimed.chance(0.6) && limits.without?.includes('aimedCrash') !== true;
-  return {
+  const plan: Plan = {
     seed,
+    deadlineMs: 3_000,
     members: limits.members ?? members,
     clients: Math.min(limits.clients ?? clients, clients),
     // The recipes make most of the calls of their runs.
@@ -169,6 +172,27 @@ export function drawPlan(seed: number, limits: PlanLimits = {}): Plan {
       compactionShare: random.pick([0, 0.01, 0.05]),
       leaseTtlSeconds: random.pick([2, 3, 5]),
     },
+  };
+  return limits.recipe === 'liveness' ? forLiveness(plan, limits) : plan;
+}
+
+/** Returns a plan with three members, default timeouts and no faults. `sick-member.ts` injects them, one at a time. */
+function forLiveness(plan: Plan, limits: PlanLimits): Plan {
+  return {
+    ...plan,
+    members: 3,
+    clients: Math.min(limits.clients ?? 3, 3),
+    operationsPerSecond: 2,
+    deadlineMs: undefined,
+    faultyMs: limits.faultyMs ?? (plan.seed % 20 === 0 ? 180_000 : 30_000),
+    faults: {},
+    unansweredShare: 0,
+    aimsCrashes: false,
+    network: { loss: 0, duplication: 0, delayMs: [1, 1] },
+    settings: { ...plan.settings, electionMs: 1_000, watchProgressNotifyMs: 600_000, autoCompactionRetention: 0 },
+    quotas: [],
+    oldReleases: 0,
+    workload: { ...plan.workload, compactionShare: 0 },
   };
 }
 

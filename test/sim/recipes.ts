@@ -2,6 +2,7 @@ import { barrierCheck, latchCheck } from './barrier.ts';
 import { counterCheck, idsCheck } from './counter.ts';
 import { formatChangesCheck } from './format-changes.ts';
 import { lateHoldersCheck } from './late-holders.ts';
+import { LivenessCheck } from './liveness.ts';
 import { QueueCheck } from './queue.ts';
 import { rateLimitCheck } from './rate-limit.ts';
 import type { RecipeCheck } from './recipe-check.ts';
@@ -23,4 +24,5 @@ export const recipeChecks: Readonly<Record<string, (world: World) => RecipeCheck
   queue: (world) => new QueueCheck(world),
   'late-holders': lateHoldersCheck,
   'format-changes': formatChangesCheck,
+  liveness: (world) => new LivenessCheck(world),
 };

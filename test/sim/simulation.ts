@@ -164,7 +164,8 @@ class Simulation {
     const random = randomOf(this.#plan.seed, 'heal');
     const { members } = this.#world;
     this.#faults.heal();
-    const outsideMost = Math.floor((members.length - 1) / 2);
+    // The check of liveness promises its clients a healthy majority, and its sick member has yet to catch up.
+    const outsideMost = this.#plan.recipe === 'liveness' ? 0 : Math.floor((members.length - 1) / 2);
     const outsideCount = this.#faults.replacement?.isUnderWay === true ? 0 : random.below(outsideMost + 1);
     const shuffled = members.map((member) => ({ member, by: random.next() })).toSorted((a, b) => a.by - b.by);
     this.#outside = shuffled.slice(0, outsideCount).map(({ member }) => member);

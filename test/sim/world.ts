@@ -24,6 +24,8 @@ export class World {
   readonly claims: Claim[] = [];
   /** Unfinished work on the index of keys that crashes and snapshots have met. */
   readonly crossings: Crossings = new Crossings();
+  /** Paths between members on which connections are refused, as `from to`. */
+  readonly refused: Set<string> = new Set();
   /** True during the phase with faults. */
   isFaulty = false;
   /** Highest fencing token of each protected resource. */
@@ -112,6 +114,7 @@ export class World {
   #link(from: Machine, to: Machine): LinkState {
     const isCut = (this.#blocked.get(`${from.name} ${to.name}`) ?? 0) > 0;
     if (isCut) return cut;
+    if (this.refused.size > 0 && this.refused.has(`${from.name} ${to.name}`)) return rejecting;
     return this.#isNoisy ? this.#noisy : fine;
   }
 
@@ -124,3 +127,4 @@ export class World {
 
 const fine: LinkState = { isCut: false, loss: 0, duplication: 0, delayMs: [1, 1] };
 const cut: LinkState = { ...fine, isCut: true };
+const rejecting = { ...fine, isRefused: true };
