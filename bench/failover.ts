@@ -1,130 +1,266 @@
-import { PutRequest } from '@conclave/protocol';
-import { type ClusterMember, type EtcdLine, launchCluster, type ProcessCluster, RawClient, within } from '@conclave/testkit';
-import { type Connection, systemRuntime } from '@conclave/wire';
-import { grpcTransport } from '@conclave/wire/grpc-client';
-import { quantile } from './figures.ts';
+// `npm run bench -- failover`: measures what applications with default options feel while one member of three is sick. Needs Linux,
+// gcc, and strace to slow the disk of etcd.
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type Flags, flags, lead, lock, register } from '@conclave/recipes';
+import { operations } from '@conclave/recipes/operations';
+import { type Client, connect, prefix } from '@conclave/sdk';
+import {
+  type ClusterMember,
+  type EtcdLine,
+  eventually,
+  launchCluster,
+  type ProcessCluster,
+  ProcessFaults,
+  ScratchDir,
+  TcpProxy,
+  writeTlsFiles,
+} from '@conclave/testkit';
+import { median } from './figures.ts';
 
-export interface FailoverOptions {
+export const failoverOptions = {
+  /** Selects faults by a part of their name. */
+  fault: { type: 'string', default: '' },
+  /** Number of faults that are measured at a time, each on its own clusters. */
+  jobs: { type: 'string', default: '2' },
+} as const;
+
+interface Options {
   readonly rounds: number;
   readonly etcd: EtcdLine;
   readonly heartbeatMs: number;
   readonly electionMs: number;
+  readonly fault: string;
+  readonly jobs: number;
 }
 
-/** Milliseconds without acknowledged writes, one value per round. */
-interface Outages {
-  readonly ours: readonly number[];
-  readonly theirs: readonly number[];
+interface Fault {
+  readonly who: 'leader' | 'follower';
+  readonly kind: 'killed' | 'frozen' | 'cut off' | keyof typeof flushMs;
+  /** Upper limit of the longest `lock()` on our server. */
+  readonly floorMs: number;
 }
 
-/** Interval of the writes. They do not wait for each other. */
-const writeEveryMs = 5;
-const writeTimeoutMs = 15_000;
-const beforeKillMs = 1_500;
-/** Writes that must be acknowledged before the kill, for the round to be valid. */
-const writesBeforeMin = 100;
-const outageMaxMs = 60_000;
+const flushMs = { 'disk hangs': 600_000, 'flushes in 1 s': 1_000, 'flushes in 2 s': 2_000 };
+const faults: readonly Fault[] = [
+  { who: 'leader', kind: 'killed', floorMs: 300 },
+  { who: 'follower', kind: 'frozen', floorMs: 1_500 },
+  { who: 'follower', kind: 'cut off', floorMs: 1_500 },
+  { who: 'leader', kind: 'frozen', floorMs: 3_000 },
+  { who: 'leader', kind: 'cut off', floorMs: 3_000 },
+  ...(['leader', 'follower'] as const).flatMap((who) =>
+    (['disk hangs', 'flushes in 1 s', 'flushes in 2 s'] as const).map((kind) => ({ who, kind, floorMs: 5_000 })),
+  ),
+];
+const flagFloorMs = { conclave: 6_000, etcd: 12_000 };
 
-/**
- * Kills the leader with SIGKILL under a steady load of writes to all members. Measures the time until a surviving member
- * acknowledges a write that was sent after the kill.
- */
-export async function benchFailover({ rounds, etcd, heartbeatMs, electionMs }: FailoverOptions): Promise<Outages> {
-  await using ours = await launchCluster({ kind: 'conclave', heartbeatMs, electionMs });
-  await using theirs = await launchCluster({ kind: 'etcd', version: etcd, heartbeatMs, electionMs });
-  console.log(`# leader killed: conclave / etcd ${etcd}, three members each, heartbeat ${heartbeatMs} ms, election ${electionMs} ms`);
-  const outages = { ours: [] as number[], theirs: [] as number[] };
-  for (let round = 0; round < rounds; round += 1) {
-    if (round % 2 === 0) outages.ours.push(await outage(ours));
-    outages.theirs.push(await outage(theirs));
-    if (round % 2 === 1) outages.ours.push(await outage(ours));
-    console.log(`round ${String(round + 1).padStart(3)}   ${outages.ours.at(-1)?.toFixed(0)} / ${outages.theirs.at(-1)?.toFixed(0)} ms`);
-  }
-  for (const [name, share] of [
-    ['p50', 0.5],
-    ['p90', 0.9],
-    ['max', 1],
-    ['min', 0],
-  ] as const) {
-    const our = quantile(outages.ours, share);
-    const their = quantile(outages.theirs, share);
-    console.log(`${name}   ${our.toFixed(0)} / ${their.toFixed(0)} ms   x${(our / their).toFixed(2)}`);
-  }
-  return outages;
+const applications = 6;
+/** Duration of a fault: longer than the TTL of a lease, and than the floors. */
+const faultMs = 14_000;
+/** Interval between the starts of two calls of `lock()`. They do not wait for each other. */
+const lockEveryMs = 50;
+/** Flags that are killed one after the other, from the start of the fault on. */
+const switches = ['first', 'second', 'third'];
+
+interface Round {
+  /** Longest `lock()` of a free name, with its release. */
+  lockMs: number;
+  /** Longest time from the answer to a kill until the last application has seen it. */
+  flagMs: number;
+  /** Lost locks, leaderships and registrations, and failed calls. */
+  readonly harm: string[];
 }
 
-async function outage(cluster: ProcessCluster): Promise<number> {
-  const leader = await cluster.leader();
-  const writes = new SteadyWrites(cluster.members);
-  try {
-    // Random, so that kills are spread evenly between two heartbeats.
-    await pause(beforeKillMs + Math.random() * 200);
-    if (writes.acknowledged < writesBeforeMin) throw new Error(`only ${writes.acknowledged} writes were acknowledged before the kill`);
-    const killedAt = performance.now();
-    const died = leader.kill();
-    const next = writes.nextWithout(leader, killedAt);
-    await died;
-    return (await within('the next acknowledged write', next, outageMaxMs)) - killedAt;
-  } finally {
-    await writes.stop();
-    await leader.restart();
-  }
-}
-
-/** Sends writes to all members in turn, at fixed intervals. A pending write does not delay the next one. */
-class SteadyWrites {
-  readonly #connections: Connection[] = [];
-  readonly #clients = new Map<ClusterMember, RawClient>();
-  readonly #timer: NodeJS.Timeout;
-  #turn = 0;
-  #acknowledged = 0;
-  #onAcknowledged: (sentAt: number) => void = () => undefined;
-
-  constructor(members: readonly ClusterMember[]) {
-    const transport = grpcTransport({ runtime: systemRuntime() });
-    for (const member of members) {
-      const connection = transport(member.endpoint);
-      this.#connections.push(connection);
-      this.#clients.set(member, new RawClient(connection));
+/** Prints the medians of the rounds, and fails above a floor. */
+export async function benchFailover(options: Options): Promise<unknown> {
+  const waiting = faults.filter(({ who, kind }) => `${who} ${kind}`.includes(options.fault));
+  if (waiting.length === 0) throw new TypeError(`no such fault. Faults: ${faults.map(({ who, kind }) => `${who} ${kind}`).join(', ')}`);
+  console.log(`# three members with TLS, conclave / etcd ${options.etcd}; seconds, median (worst) of ${options.rounds} rounds`);
+  const results: unknown[] = [];
+  const work = async (): Promise<void> => {
+    for (let fault = waiting.shift(); fault !== undefined; fault = waiting.shift()) {
+      const [ours, theirs] = await Promise.all([measure('conclave', fault, options), measure('etcd', fault, options)]);
+      judge(fault, ours, theirs);
+      results.push({ ...fault, ours, theirs });
     }
-    this.#timer = setInterval(() => this.#write(), writeEveryMs);
-  }
-
-  get acknowledged(): number {
-    return this.#acknowledged;
-  }
-
-  /** Stops writing to `member`. Resolves with the time of the first acknowledgement of a write that was sent after `since`. */
-  nextWithout(member: ClusterMember, since: number): Promise<number> {
-    this.#clients.delete(member);
-    return new Promise((resolve) => {
-      this.#onAcknowledged = (sentAt) => {
-        if (sentAt > since) resolve(performance.now());
-      };
-    });
-  }
-
-  async stop(): Promise<void> {
-    clearInterval(this.#timer);
-    for (const connection of this.#connections) connection.close();
-    await pause(50);
-  }
-
-  #write(): void {
-    const clients = [...this.#clients.values()];
-    const client = clients[this.#turn++ % clients.length];
-    const sentAt = performance.now();
-    const request = PutRequest.encode({ key: Buffer.from(`failover/${this.#turn % 1000}`), value: Buffer.alloc(64, 'v') });
-    void client?.unaryBytes('/etcdserverpb.KV/Put', request, { timeoutMs: writeTimeoutMs }).then(({ end }) => {
-      if (end.code !== 0) return;
-      this.#acknowledged += 1;
-      this.#onAcknowledged(sentAt);
-    });
-  }
+  };
+  await Promise.all(Array.from({ length: options.jobs }, work));
+  return results;
 }
 
-function pause(ms: number): Promise<void> {
-  return new Promise((resolve) => {
-    setTimeout(resolve, ms);
-  });
+function judge({ who, kind, floorMs }: Fault, ours: readonly Round[], theirs: readonly Round[]): void {
+  const cell = (rounds: readonly Round[], field: 'lockMs' | 'flagMs', limitMs = Number.POSITIVE_INFINITY): string => {
+    const all = rounds.map((round) => round[field]);
+    const isMissed = median(all) > limitMs;
+    if (isMissed) process.exitCode = 1;
+    return `${(median(all) / 1_000).toFixed(2)} (${(Math.max(...all) / 1_000).toFixed(2)})${isMissed ? ' ABOVE THE FLOOR' : ''}`;
+  };
+  const ourHarm = ours.flatMap(({ harm }) => harm);
+  const theirHarm = theirs.flatMap(({ harm }) => harm);
+  if (ourHarm.length > 0) process.exitCode = 1;
+  console.log(
+    `${`${who} ${kind}`.padEnd(24)} lock() ${cell(ours, 'lockMs', floorMs)} / ${cell(theirs, 'lockMs')}   ` +
+      `flag ${cell(ours, 'flagMs', flagFloorMs.conclave)} / ${cell(theirs, 'flagMs', flagFloorMs.etcd)}   ` +
+      `lost or failed ${ourHarm.length} / ${theirHarm.length}`,
+  );
+  if (ourHarm.length > 0) console.log(`  conclave, first: ${ourHarm[0]}`);
+  if (theirHarm.length > 0) console.log(`  etcd, first: ${theirHarm[0]}`);
+}
+
+async function measure(kind: 'conclave' | 'etcd', fault: Fault, { rounds, etcd, heartbeatMs, electionMs }: Options): Promise<Round[]> {
+  // The folders are removed when this process exits.
+  const files = writeTlsFiles(new ScratchDir('failover').path);
+  const disks = new Map<string, ProcessFaults>();
+  const member = (name: string): ProcessFaults => disks.set(name, new ProcessFaults()).get(name) as ProcessFaults;
+  const hasLinks = fault.kind === 'cut off';
+  await using cluster = await launchCluster({ kind, version: etcd, heartbeatMs, electionMs, tls: files, hasLinks, member });
+  const proxies = hasLinks ? await Promise.all(cluster.endpoints.map((endpoint) => TcpProxy.to(endpoint))) : [];
+  const endpoints = hasLinks ? proxies.map(({ address }) => address) : cluster.endpoints;
+  const open = (to: readonly string[]): Promise<Client> =>
+    connect({ endpoints: to, tls: { ca: files.caFile, cert: files.certFile, key: files.keyFile }, log: false });
+  const results: Round[] = [];
+  while (results.length < rounds) {
+    for (const endpoint of cluster.endpoints) {
+      await using client = await open([endpoint]);
+      await eventually('each member serves', () => client.put('ready', '').catch(() => undefined));
+    }
+    const workload = new Workload(`round-${results.length}`);
+    for (let at = 0; at < applications; at++) await workload.add(await open(endpoints));
+    await workload.begin();
+    // Random, so that faults fall anywhere between two heartbeats, renewals and probes.
+    await sleep(1_000 + Math.random() * 3_000);
+    const leader = await cluster.leader();
+    const victim = fault.who === 'leader' ? leader : (cluster.members.filter((one) => one !== leader)[results.length % 2] as ClusterMember);
+    await using operator = await open(cluster.endpoints.filter((endpoint) => endpoint !== victim.endpoint));
+    const heal = await strike(fault, { cluster, victim, disk: disks.get(victim.name), proxy: proxies[cluster.members.indexOf(victim)] });
+    const killed = workload.killFlags(operator);
+    await sleep(faultMs);
+    workload.stop();
+    await Promise.all([heal(), killed]);
+    results.push(await workload.end());
+  }
+  for (const proxy of proxies) await proxy[Symbol.asyncDispose]();
+  return results;
+}
+
+interface Target {
+  readonly cluster: ProcessCluster;
+  readonly victim: ClusterMember;
+  readonly disk: ProcessFaults | undefined;
+  readonly proxy: TcpProxy | undefined;
+}
+
+/** Begins a fault, and returns the function that ends it. */
+async function strike({ kind }: Fault, { cluster, victim, disk, proxy }: Target): Promise<() => unknown> {
+  if (kind === 'killed') {
+    await victim.kill();
+    return () => victim.restart();
+  }
+  if (kind === 'frozen') {
+    victim.pause();
+    return () => victim.resume();
+  }
+  if (kind === 'cut off') {
+    const others = cluster.names.filter((name) => name !== victim.name);
+    cluster.links?.partition([victim.name], others);
+    proxy?.silence();
+    return () => {
+      cluster.links?.heal();
+      proxy?.heal();
+    };
+  }
+  if (cluster.kind === 'conclave') {
+    disk?.set([{ on: 'sync', path: '/', ...(kind === 'disk hangs' ? { action: 'hang' } : { action: 'delay', ms: flushMs[kind] }) }]);
+    return () => disk?.clear();
+  }
+  // Go calls the kernel directly, so a preloaded library does not reach it.
+  const inject = `inject=fsync,fdatasync:delay_enter=${flushMs[kind]}ms`;
+  const strace = spawn('strace', ['-f', '-o', '/dev/null', '-e', 'trace=fsync,fdatasync', '-e', inject, '-p', `${victim.pid}`]);
+  const said = String(await once(strace.stderr, 'data'));
+  if (!said.includes('attached')) throw new Error(`strace cannot slow the disk of etcd: ${said}`);
+  return () => strace.kill('SIGKILL');
+}
+
+/** Applications that each hold a lock, lead, are registered and follow flags, while they take free locks and write. */
+class Workload {
+  readonly #name: string;
+  readonly #round: Round = { lockMs: 0, flagMs: 0, harm: [] };
+  readonly #clients: Client[] = [];
+  readonly #flags: Flags[] = [];
+  readonly #calls: Promise<unknown>[] = [];
+  #registrations: readonly bigint[] = [];
+  #timer: NodeJS.Timeout | undefined;
+  #isOver = false;
+
+  constructor(name: string) {
+    this.#name = name;
+  }
+
+  async add(client: Client): Promise<void> {
+    const number = this.#clients.push(client);
+    const hold = ({ signal }: { readonly signal: AbortSignal }): Promise<void> =>
+      once(signal, 'abort').then(() => this.#fail(signal.reason));
+    void hold(await lock(client, `${this.#name}/held-${number}`));
+    lead(client, `${this.#name}/leader-${number}`, hold).catch(this.#fail);
+    await register(client, this.#name, { address: `127.0.0.1:${number}` });
+    this.#flags.push(await flags(client, this.#name));
+  }
+
+  async begin(): Promise<void> {
+    for (const name of switches)
+      await this.#flags[0]?.set(name, { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'on' });
+    await eventually('all have the flags', () => this.#flags.every((one) => switches.every((name) => one.boolean(name, false))));
+    this.#registrations = await this.#listRegistrations();
+    if (this.#registrations.length !== applications) throw new Error('not all applications are registered');
+    this.#timer = setInterval(() => this.#calls.push(this.#call(this.#calls.length).catch(this.#fail)), lockEveryMs);
+  }
+
+  /** Called when the fault has begun. */
+  async killFlags(operator: Client): Promise<void> {
+    this.#round.lockMs = 0;
+    const kill = async (name: string, at: number): Promise<void> => {
+      await sleep(at * 700);
+      await eventually('the flag is killed', () =>
+        operations(operator)
+          .flags.kill(this.#name, name)
+          .catch(() => undefined),
+      );
+      const killedAt = performance.now();
+      await eventually('all have seen the kill', () => this.#flags.every((one) => !one.boolean(name, false)));
+      this.#round.flagMs = Math.max(this.#round.flagMs, performance.now() - killedAt);
+    };
+    await Promise.all(switches.map(kill));
+  }
+
+  stop(): void {
+    clearInterval(this.#timer);
+  }
+
+  async end(): Promise<Round> {
+    await Promise.all(this.#calls);
+    const left = await eventually('the store answers', () => this.#listRegistrations().catch(() => undefined));
+    for (const revision of this.#registrations) if (!left.includes(revision)) this.#fail('a registration was lost');
+    this.#isOver = true;
+    await Promise.all(this.#clients.map((client) => client.close()));
+    return this.#round;
+  }
+
+  async #call(number: number): Promise<void> {
+    const client = this.#clients[number % applications] as Client;
+    const written = number % 5 === 0 ? client.put(`${this.#name}/data`, `${number}`, { once: true }).catch(this.#fail) : undefined;
+    const startedAt = performance.now();
+    await lock(client, `${this.#name}/free-${number}`, () => undefined).catch(this.#fail);
+    this.#round.lockMs = Math.max(this.#round.lockMs, performance.now() - startedAt);
+    await written;
+  }
+
+  async #listRegistrations(): Promise<bigint[]> {
+    const { kvs } = await (this.#clients[0] as Client).list(prefix(`conclave/services/1/${this.#name}/instances/`));
+    return kvs.map(({ createRevision }) => createRevision);
+  }
+
+  readonly #fail = (reason: unknown): void => {
+    if (!this.#isOver) this.#round.harm.push(String(reason));
+  };
 }

@@ -7,7 +7,7 @@
 //   npm run bench -- keys [--before COMMIT]                            random keys beside the newest etcd; checks the floors. See keys/main.ts
 //   npm run bench -- fleet [--before COMMIT] [--clients 1000]          a fleet of SDK clients beside the newest etcd; checks the floors. See fleet/main.ts
 //   npm run bench -- connections [--clients 10000]                     light clients that repeat what an SDK client sent. See fleet/main.ts
-//   npm run bench -- failover [--rounds 20]                            time without acknowledged writes after a kill of the leader
+//   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
 //   npm run bench -- start [--rounds 5] [--keys 0,1000000]             Conclave only: time until a restarted server serves
@@ -32,7 +32,7 @@ import { parseArgs } from 'node:util';
 import { etcdBinary, etcdVersion } from '@conclave/testkit';
 import { benchCluster } from './cluster.ts';
 import { benchDashboard } from './dashboard.ts';
-import { benchFailover } from './failover.ts';
+import { benchFailover, failoverOptions } from './failover.ts';
 import { machine } from './figures.ts';
 import { benchFlags } from './flags.ts';
 import { benchConnections, benchFleet, fleetOptions } from './fleet/main.ts';
@@ -65,6 +65,7 @@ const { values: options, positionals } = parseArgs({
     out: { type: 'string' },
     ...keysOptions,
     ...fleetOptions,
+    ...failoverOptions,
   },
 });
 const what = positionals[0] ?? 'single';
@@ -95,7 +96,8 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
     peers: await benchQueuePeers({ rounds: compared.rounds, etcd: newestEtcd }),
     sizes: await benchQueue((options.keys ?? '10000,100000').split(',').filter(Boolean).map(Number)),
   }),
-  failover: () => benchFailover({ ...compared, rounds: Number(options.rounds ?? 20) }),
+  failover: () =>
+    benchFailover({ ...timing, etcd: newestEtcd, rounds: Number(options.rounds ?? 9), fault: options.fault, jobs: Number(options.jobs) }),
   serve: () => benchServe({ rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000), keys: Number(options.keys ?? 100_000) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
@@ -146,6 +148,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);
