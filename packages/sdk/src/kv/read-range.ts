@@ -1,8 +1,8 @@
 import { type Init, KV, PackedRange, type RangeRequest, type RangeResponse } from '@conclave/protocol';
-import type { Procedure, RequestOptions } from '../call/procedure.ts';
+import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { settledLater } from '../errors/settled-later.ts';
-import { headerOf } from './result.ts';
+import { headerOf, headerRevision } from './result.ts';
 
 /** Reads a range and returns the response of the server. For callers that combine several reads at one revision. */
 export function readRange(engine: Engine, request: Init<RangeRequest>, options: RequestOptions | undefined): Promise<RangeResponse> {
@@ -31,3 +31,10 @@ const { path, input, output } = KV.methods.range;
 const common = { path, input, isRepeatable: true, header: headerOf } as const;
 const rangeProcedure: RangeProcedure<RangeResponse> = { ...common, output, result: (response) => response };
 const packedProcedure: RangeProcedure<PackedRange> = { ...common, output: PackedRange, result: (response) => response };
+
+/** Reads the current revision of the store. */
+export const readRevision: Procedure<Init<RangeRequest>, RangeResponse, undefined, number> = procedure(KV.methods.range, {
+  isRepeatable: true,
+  header: headerOf,
+  result: headerRevision,
+});

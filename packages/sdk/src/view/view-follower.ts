@@ -8,6 +8,7 @@ import { type PinnedList, pinnedList } from '../kv/pinned-list.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { Slices } from '../timing/slices.ts';
 import { askWhetherOrdered } from '../watch/progress-order.ts';
+import { type Proof, probeMs, QuorumProbe } from '../watch/quorum-probe.ts';
 import { WatchStream, type WatchStreamOwner } from '../watch/watch-stream.ts';
 import { lookForChanges } from './progress-proof.ts';
 import { revisionOf, ViewPart } from './view-part.ts';
@@ -30,10 +31,11 @@ export interface FollowerSink {
   onFailure(error: ConclaveError): void;
 }
 
-const proveInitialMs = 20;
-const proveMaxMs = 1_000;
 /** Time for the answer to a progress request. etcd ignores the request while a watch is behind, and catches up every 100 ms. */
 const answerMs = 80;
+/** Part of `staleAfterMs` after which a view that is behind the store checks its progress: at every other tick. */
+const checkPart = 0.6;
+const proofsMax = 16;
 
 /**
  * Reads several ranges and follows their changes, always at one common revision. Changes of one range are held until all other
@@ -53,6 +55,8 @@ export class ViewFollower {
   readonly #life = new AbortController();
 
   readonly #stopListening: () => void;
+  readonly #probe: QuorumProbe;
+  readonly #ignoreProofs: () => void;
 
   /** Set when the store has changed since the current list began. */
   #isOutdated = false;
@@ -69,23 +73,27 @@ export class ViewFollower {
   #isOrderGuessed = false;
   /** Set while a progress check is pending. A late response is still used. */
   #isAsking = false;
-  /** Time of the last progress check. */
-  #askedAt = 0;
   /** Set when another check was requested while one was pending. */
   #isAskedAgain = false;
   #look: Closable | undefined;
   #retryTimer: Timer | undefined;
   #tickTimer: Timer | undefined;
-  /** Start time of the last check that found the view up to date. */
+  /** The view has every write that was acknowledged before this instant. */
   #provenAt = 0;
+  /** Instant at which the stream last broke. Only a later proof ends the state `disconnected`. */
+  #brokenAt = 0;
+  /** Proofs whose revisions the view has not reached yet. */
+  #proofs: readonly Proof[] = [];
 
   constructor(engine: Engine, ranges: readonly WireRange[], staleAfterMs: number, sink: FollowerSink) {
     this.#engine = engine;
     this.#ranges = ranges;
     this.#staleAfterMs = staleAfterMs;
     this.#sink = sink;
-    this.#backoff = new Backoff(engine.runtime, proveInitialMs, proveMaxMs);
+    this.#backoff = new Backoff(engine.runtime);
     this.#stopListening = engine.timeline.subscribe(() => this.#onStoreChange());
+    this.#probe = QuorumProbe.of(engine);
+    this.#ignoreProofs = this.#probe.subscribe((proof) => this.#onProof(proof));
   }
 
   start(): void {
@@ -104,6 +112,7 @@ export class ViewFollower {
     if (this.#isClosed) return;
     this.#life.abort();
     this.#stopListening();
+    this.#ignoreProofs();
     this.#tickTimer?.cancel();
     this.#endStream();
   }
@@ -145,6 +154,7 @@ export class ViewFollower {
     if (this.#isOutdated) return this.#list();
     this.#revision = list.revision;
     this.#provenAt = askedAt;
+    this.#proofs = [];
     await this.#sink.onList(list, askedAt, new Slices(this.#engine.runtime, this.#life.signal));
     if (this.#isClosed) return;
     if (!this.#isOutdated) return this.#follow(list);
@@ -180,9 +190,8 @@ export class ViewFollower {
     for (const part of this.#parts) if (part.watcher.id === id) part.isStanding = true;
     const stream = this.#stream;
     if (stream === undefined || !this.#areStanding) return;
-    // The keys were read just now, so there is nothing to catch up with.
-    const isFresh = this.#engine.runtime.monotonic() - this.#provenAt < this.#staleAfterMs;
-    if (isFresh && (this.#stale === 'listing' || this.#stale === 'compacted')) this.#setStale(undefined);
+    this.#useProofs();
+    if (this.#stale !== undefined) this.#probe.ask(stream);
     if (this.#stream === stream) this.#askForOrder(stream);
   }
 
@@ -201,6 +210,7 @@ export class ViewFollower {
     for (const part of this.#parts) part.isStanding = false;
     this.#forgetProof();
     this.#isOrdered = undefined;
+    this.#brokenAt = this.#engine.runtime.monotonic();
     this.#setStale('disconnected');
   }
 
@@ -223,7 +233,6 @@ export class ViewFollower {
   #prove(): void {
     if (this.#isOrdered === undefined || this.#isAsking) return;
     this.#isAsking = true;
-    this.#askedAt = this.#engine.runtime.monotonic();
     this.#isAskedAgain = false;
     this.#retryTimer?.cancel();
     if (this.#isOrdered) {
@@ -233,10 +242,14 @@ export class ViewFollower {
       this.#retryTimer = this.#engine.runtime.timer(waitMs, () => this.#askAgain(), { background: true });
       return;
     }
+    const askedAt = this.#engine.runtime.monotonic();
     const look = lookForChanges(
       this.#engine,
       this.#parts,
-      (revision) => this.#onAnswer(revision),
+      (revision) => {
+        this.#keep({ revision, askedAt });
+        this.#onAnswer(revision);
+      },
       () => this.#onAnswer(undefined),
     );
     this.#look = { close: () => look.cancel() };
@@ -258,11 +271,7 @@ export class ViewFollower {
     if (this.#isClosed || this.#stream === undefined) return;
     this.#release();
     if (this.#isClosed || this.#stream === undefined) return;
-    if (revision !== undefined && this.#revision >= revision) {
-      this.#backoff.reset();
-      this.#provenAt = this.#askedAt;
-      this.#setStale(undefined);
-    }
+    if (revision !== undefined && this.#revision >= revision && !this.#isCheckDue) this.#backoff.reset();
     if (this.#isAskedAgain) this.#prove();
     else this.#askAgainLater();
   }
@@ -280,7 +289,40 @@ export class ViewFollower {
   }
 
   get #isProofWanted(): boolean {
-    return this.#sink.isAwaited() || this.#stale !== undefined || this.#parts.some(({ isAhead }) => isAhead);
+    return this.#sink.isAwaited() || this.#isCheckDue || this.#parts.some(({ isAhead }) => isAhead);
+  }
+
+  /** Whether the view must reach the revision of a proof, to become or stay synced. */
+  get #isCheckDue(): boolean {
+    return this.#proofs.length > 0 && (this.#stale !== undefined || this.#ageMs >= checkPart * this.#staleAfterMs);
+  }
+
+  get #ageMs(): number {
+    return this.#engine.runtime.monotonic() - this.#provenAt;
+  }
+
+  #onProof(proof: Proof): void {
+    if (this.#stream === undefined) return;
+    this.#keep(proof);
+    this.#useProofs();
+    if (this.#isCheckDue && (this.#stale !== undefined || this.#proofs.length === 1)) this.#prove();
+  }
+
+  #keep(proof: Proof): void {
+    const oldest = Math.max(this.#provenAt, this.#engine.runtime.monotonic() - this.#staleAfterMs);
+    this.#proofs = [...this.#proofs, proof].filter(({ askedAt }) => askedAt >= oldest).slice(-proofsMax);
+  }
+
+  /** Takes the proofs that the view has reached. Nothing else makes it synced. */
+  #useProofs(): void {
+    if (this.#stream === undefined) return;
+    if (this.#proofs.length > 0) {
+      for (const { revision, askedAt } of this.#proofs) if (revision <= this.#revision) this.#provenAt = Math.max(this.#provenAt, askedAt);
+      this.#proofs = this.#proofs.filter(({ revision }) => revision > this.#revision);
+    }
+    if (this.#stale === undefined || !this.#areStanding) return;
+    const isSinceBreak = this.#stale !== 'disconnected' || this.#provenAt > this.#brokenAt;
+    if (isSinceBreak && this.#ageMs < this.#staleAfterMs) this.#setStale(undefined);
   }
 
   get #areStanding(): boolean {
@@ -297,17 +339,18 @@ export class ViewFollower {
       if (this.#parts.length > 1) events.sort((one, other) => revisionOf(one) - revisionOf(other));
       this.#sink.onEvents(events, revision);
     }
+    this.#useProofs();
   }
 
-  /** Checks the progress periodically, even if nothing changes. */
+  /** Checks periodically how old the last proof is. */
   #tick(): void {
     const periodMs = this.#staleAfterMs / 3;
     this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => {
       this.#tick();
-      const silentMs = this.#engine.runtime.monotonic() - this.#provenAt;
-      if (this.#stale === undefined && silentMs > this.#staleAfterMs) this.#setStale('silent');
+      if (this.#stale === undefined && this.#ageMs > this.#staleAfterMs) this.#setStale('silent');
+      if (periodMs < probeMs && this.#stream !== undefined) this.#probe.ask(this.#stream);
       if (this.#isOrderGuessed && this.#isOrdered === false && this.#stream !== undefined) this.#askForOrder(this.#stream);
-      else this.#prove();
+      else if (this.#isProofWanted) this.#prove();
     });
   }
 

@@ -20,8 +20,8 @@ export interface ViewOptions<IndexName extends string = never> {
   /** Functions that index the keys, see {@link View.by}. */
   readonly indexes?: Readonly<Record<IndexName, IndexFunction>> | undefined;
   /**
-   * Time without a confirmation from the server that the view is up to date, in milliseconds, after which the view counts as
-   * stale. The client asks for a confirmation three times in this period. Default: 10,000; at least 1000.
+   * Time without a confirmation from a majority of the members that the view is up to date, in milliseconds, after which the view counts as
+   * stale. The client asks for a confirmation at least three times in this period. Default: 10,000; at least 1000.
    */
   readonly staleAfterMs?: number | undefined;
 }

@@ -191,6 +191,7 @@ describe('state of a view', () => {
     const { states } = follow(view);
     await scripted.runtime.advance(60_000);
     expect(states).toEqual(['synced']);
+    store.revision++;
     store.onProgress = () => {};
     await scripted.runtime.advance(2_000);
     expect(states).toEqual(['synced']);
@@ -212,12 +213,15 @@ describe('state of a view', () => {
     expect(states).toEqual(['synced', 'disconnected']);
     progress(stream(), 15);
     await settle();
+    expect(states).toEqual(['synced', 'disconnected']);
+    progress(stream(), 20);
+    await settle();
     expect(states).toEqual(['synced', 'disconnected', 'synced']);
-    expect(view.revision).toBe(15n);
+    expect(view.revision).toBe(20n);
     // The watch starts after the confirmed revision.
     scripted.script.cut();
     await scripted.runtime.advance(2_000);
-    expect(decoded(stream())[0]?.createRequest).toMatchObject({ startRevision: 15 });
+    expect(decoded(stream())[0]?.createRequest).toMatchObject({ startRevision: 20 });
   });
 
   test('becomes failed when the watch is rejected, and every method reports the error', async () => {
@@ -480,7 +484,7 @@ describe('reading from a view', () => {
       progress(stream);
     };
     await scripted.runtime.advance(60_000);
-    expect(asked).toBe(18);
+    expect(asked).toBe(0);
   });
 
   test('distinguishes keys that are not valid UTF-8', async () => {

@@ -7,9 +7,6 @@ import { Backoff } from '../timing/backoff.ts';
 import { askWhetherOrdered } from './progress-order.ts';
 import type { WatchStream, WatchStreamOwner } from './watch-stream.ts';
 
-const repeatInitialMs = 20;
-const repeatMaxMs = 1_000;
-
 interface Question {
   answer(revision: number): void;
   fail(error: ConclaveError): void;
@@ -36,7 +33,7 @@ export class ProgressQuestions implements WatchStreamOwner {
   constructor(engine: Engine, tell: (revision: number) => number | undefined) {
     this.#engine = engine;
     this.#tell = tell;
-    this.#backoff = new Backoff(engine.runtime, repeatInitialMs, repeatMaxMs);
+    this.#backoff = new Backoff(engine.runtime);
   }
 
   /** Sets the stream for the requests. */

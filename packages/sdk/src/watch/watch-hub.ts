@@ -1,10 +1,10 @@
-import { type Event, type Init, KV, type RangeRequest, type RangeResponse } from '@conclave/protocol';
-import { type Procedure, procedure, type RequestOptions } from '../call/procedure.ts';
+import type { Event, Init, RangeRequest, RangeResponse } from '@conclave/protocol';
+import type { RequestOptions } from '../call/procedure.ts';
 import type { UnaryCall } from '../call/unary-call.ts';
 import type { Engine } from '../connection/engine.ts';
 import type { StoreChange } from '../connection/timeline.ts';
 import { type ConclaveError, cancelled, isConclaveError } from '../errors/conclave-error.ts';
-import { headerOf, headerRevision } from '../kv/result.ts';
+import { readRevision } from '../kv/read-range.ts';
 import { ProgressQuestions } from './progress-questions.ts';
 import { Relist, type ResyncSink } from './relist.ts';
 import { RepeatedFailures } from './repeated-failures.ts';
@@ -32,13 +32,6 @@ export interface HubSink extends WatchSink {
   /** Called when the client was closed. Nothing follows. */
   onClosed(): void;
 }
-
-/** Reads the current revision, for watches without a start revision. They begin after it. */
-export const readRevision: Procedure<Init<RangeRequest>, RangeResponse, undefined, number> = procedure(KV.methods.range, {
-  isRepeatable: true,
-  header: headerOf,
-  result: headerRevision,
-});
 
 /**
  * Maximum number of watches on one stream. A server handles each stream sequentially: etcd 3.5 delivers the same 20 changes to

@@ -1,5 +1,5 @@
 import { Watch, WatchRequest, WatchResponse } from '@conclave/protocol';
-import type { CallEnd, Timer } from '@conclave/wire';
+import type { CallEnd, Metadata, Timer } from '@conclave/wire';
 import { LastingFailure } from '../call/lasting-failure.ts';
 import type { OnMemberResponse } from '../call/member-call.ts';
 import { PersistentStream } from '../call/persistent-stream.ts';
@@ -9,6 +9,7 @@ import { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, fromReason, isRefusedStream } from '../errors/from-call-end.ts';
 import { askWhetherOrdered } from './progress-order.ts';
 import { QuietProgress } from './quiet-progress.ts';
+import { QuorumProbe } from './quorum-probe.ts';
 import type { Verdict, Watcher } from './watcher.ts';
 
 /** Id in responses that concern the whole stream. */
@@ -77,6 +78,9 @@ export class WatchStream {
     this.#followsStore = followsStore;
     this.#failure = new LastingFailure(engine.runtime, 'watches and views get no changes: their stream keeps failing');
     this.#stream = new PersistentStream(engine, Watch.methods.watch.path, {
+      get isUrgent() {
+        return followsStore && engine.balancer.recovery.watchesLocks;
+      },
       onOpen: () => this.#onOpen(),
       onMessage: (bytes) => this.#onMessage(bytes),
       onLost: (end) => this.#onLost(end),
@@ -91,6 +95,16 @@ export class WatchStream {
   /** Undefined while the stream is not open. */
   get endpoint(): Endpoint | undefined {
     return this.#stream.endpoint;
+  }
+
+  get watchedKey(): Uint8Array | undefined {
+    // A stalled member may confirm no watch at all.
+    const [confirmed] = this.#confirmed();
+    return (confirmed ?? this.#unanswered[0])?.key;
+  }
+
+  metadata(own: Metadata): Metadata {
+    return this.#stream.metadata(own);
   }
 
   /** Whether the server is known to be etcd's grpc-proxy, which ignores progress requests. */
@@ -130,6 +144,10 @@ export class WatchStream {
     if (this.#watchers.size === 0) this.#spareTimer = this.#engine.runtime.timer(spareMs, () => this.#end(), { background: true });
   }
 
+  move(): void {
+    this.#stream.onBreak();
+  }
+
   pause(): void {
     this.#isPaused = true;
     this.#stream.pause();
@@ -159,6 +177,7 @@ export class WatchStream {
 
   #onOpen(): void {
     this.#isOpen = true;
+    QuorumProbe.of(this.#engine).add(this);
     if (this.#followsStore) this.#followStore();
     this.#unanswered = [];
     this.#unsent = [];
@@ -366,6 +385,7 @@ export class WatchStream {
     this.#isOpen = false;
     this.#spareTimer?.cancel();
     this.#quiet?.close();
+    QuorumProbe.of(this.#engine).remove(this);
     this.#unfollow?.();
     this.#unfollow = undefined;
     this.#stream.close();

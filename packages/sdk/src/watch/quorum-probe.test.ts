@@ -1,0 +1,96 @@
+import { KV, RangeResponse, StatusCode, StatusResponse, WatchRequest, WatchResponse } from '@conclave/protocol';
+import { scriptedClient } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+
+/** Returns a client of members that confirm progress at once, however long their linearizable reads take. */
+async function members(endpoints = ['a:1', 'b:1', 'c:1']) {
+  const { client, runtime, script } = await scriptedClient({ endpoints });
+  const store = { revision: 10, streamRevision: 10, readMs: (_address: string) => 1, requests: 0, refusals: 0 };
+  script.unimplemented.add(KV.methods.rangeStream.path);
+  script.onCall = (call) => {
+    store.requests++;
+    const reply = (): void => call.reply(RangeResponse.encode({ header: { revision: store.revision } }));
+    if (call.path !== KV.methods.range.path) call.reply(StatusResponse.encode({ version: '3.5.30' }));
+    else if (store.refusals > 0 && store.refusals-- % 2 === 0) call.end(StatusCode.UNAUTHENTICATED, { message: 'expired' });
+    else runtime.timer(store.readMs(call.address), reply);
+  };
+  script.onStream = (stream) => {
+    stream.onWrite = (written) => {
+      store.requests++;
+      const { createRequest } = WatchRequest.decode(written);
+      const header = { revision: store.streamRevision };
+      stream.send(WatchResponse.encode({ header, watchId: createRequest?.watchId ?? -1n, created: createRequest !== undefined }));
+    };
+  };
+  const addresses = (): string[] => script.streams.map(({ address }) => address);
+  const slowDown = (ms: number): void => {
+    const slow = addresses().at(-1);
+    store.readMs = (address) => (address === slow ? ms : 1);
+  };
+  return { client, runtime, store, addresses, slowDown, view: (key = 'k') => runtime.run(client.view(key)) };
+}
+
+test.each(['view', 'watch'])('a %s leaves a stalled member within 2.5 s', async (kind) => {
+  const { client, runtime, addresses, slowDown, view } = await members();
+  if (kind === 'view') await view();
+  else client.watch('k').subscribe();
+  await runtime.advance(5_010);
+  slowDown(60_000);
+  await runtime.advance(2_500);
+  expect(new Set(addresses()).size).toBe(2);
+});
+
+test('a view is stale while its only member confirms progress without a quorum', async () => {
+  const { runtime, slowDown, view } = await members(['a:1']);
+  const opened = await view();
+  slowDown(60_000);
+  await runtime.advance(14_000);
+  expect(opened.state).toMatchObject({ state: 'stale', reason: 'silent' });
+  slowDown(1);
+  await runtime.advance(8_000);
+  expect(opened.state.state).toBe('synced');
+});
+
+test('a view is stale while its stream stays behind the revision of a quorum', async () => {
+  const { runtime, store, view } = await members();
+  const opened = await view();
+  store.revision = 11;
+  await runtime.advance(14_000);
+  expect(opened.state.state).toBe('stale');
+  store.streamRevision = 11;
+  await runtime.advance(1_500);
+  expect(opened.state.state).toBe('synced');
+});
+
+test.each(['all members are slow', 'one member is a little slow', 'each probe is refused'])(
+  'a view stays synced in place if %s',
+  async (trouble) => {
+    const { runtime, store, addresses, slowDown, view } = await members();
+    const states: string[] = [];
+    (await view()).status().subscribe(({ state }) => states.push(state));
+    if (trouble === 'all members are slow') store.readMs = () => 500 + 2_000 * runtime.random();
+    else if (trouble === 'each probe is refused') store.refusals = 1_000;
+    else slowDown(400);
+    await runtime.advance(120_000);
+    expect(addresses()).toHaveLength(1);
+    expect(states).toEqual(['synced']);
+  },
+);
+
+test.each([
+  { writes: 0, requests: 6 },
+  { writes: 1, requests: 12 },
+])('four views cost $requests requests in 10 s, at $writes writes of other keys a second', async ({ writes, requests }) => {
+  const { runtime, store, view } = await members(['a:1']);
+  const states = new Set<string>();
+  for (const key of 'abcd') (await view(key)).status().subscribe(({ state }) => states.add(state));
+  await runtime.advance(500);
+  store.requests = 0;
+  for (let second = 0; second < 60; second++) {
+    store.revision += writes;
+    store.streamRevision = store.revision;
+    await runtime.advance(1_000);
+  }
+  expect(store.requests / 6).toBeLessThanOrEqual(requests);
+  expect([...states]).toEqual(['synced']);
+});

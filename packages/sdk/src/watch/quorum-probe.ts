@@ -1,0 +1,159 @@
+import { type Init, KV, type RangeRequest } from '@conclave/protocol';
+import type { Metadata, Timer } from '@conclave/wire';
+import type { Endpoint } from '../connection/endpoint.ts';
+import type { Engine } from '../connection/engine.ts';
+import { waitMsMax } from '../connection/pace.ts';
+import type { Header } from '../connection/timeline.ts';
+import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
+import { readRevision } from '../kv/read-range.ts';
+import { anonymous } from '../login/token.ts';
+import { MemberCheck } from './member-check.ts';
+
+/** Half the period of the renewals of a default lease, so that every other probe shares their packet. */
+export const probeMs: number = 10_000 / 6;
+const readMsMax = waitMsMax / 2;
+
+/** Statement of a quorum: no write that was acknowledged before `askedAt` has a higher revision. */
+export interface Proof {
+  readonly revision: number;
+  /** Instant on `runtime.monotonic()`. */
+  readonly askedAt: number;
+}
+
+/** A stream of watches, as the probe uses it. */
+export interface ProbedStream {
+  readonly endpoint: Endpoint | undefined;
+  /** Key that the server lets this stream watch, so that the user may also read it. */
+  readonly watchedKey: Uint8Array | undefined;
+  metadata(own: Metadata): Metadata;
+  /** Moves to a healthy member, if there is one. */
+  move(): void;
+}
+
+/**
+ * Sends a linearizable read to each member that carries watches of a client, however many there are. A stalled member confirms its own
+ * old revision on a stream, but cannot answer this read. The answers prove views fresh, and their absence moves streams. See DESIGN.md.
+ */
+export class QuorumProbe {
+  static readonly #byEngine = new WeakMap<Engine, QuorumProbe>();
+
+  readonly #engine: Engine;
+  readonly #streams = new Set<ProbedStream>();
+  readonly #listeners = new Set<(proof: Proof) => void>();
+  readonly #checks = new Map<Endpoint, MemberCheck>();
+  #timer: Timer | undefined;
+  #movedAt = Number.NEGATIVE_INFINITY;
+  #isCalling = false;
+
+  static of(engine: Engine): QuorumProbe {
+    const probe = QuorumProbe.#byEngine.get(engine) ?? new QuorumProbe(engine);
+    QuorumProbe.#byEngine.set(engine, probe);
+    return probe;
+  }
+
+  private constructor(engine: Engine) {
+    this.#engine = engine;
+  }
+
+  add(stream: ProbedStream): void {
+    this.#streams.add(stream);
+    if (this.#timer === undefined) this.#schedule();
+  }
+
+  remove(stream: ProbedStream): void {
+    this.#streams.delete(stream);
+    if (this.#streams.size > 0) return;
+    this.#timer?.cancel();
+    this.#timer = undefined;
+    for (const check of this.#checks.values()) check.close();
+  }
+
+  /** Calls the listener with each proof. Returns a function that removes it. */
+  subscribe(listener: (proof: Proof) => void): () => void {
+    this.#listeners.add(listener);
+    return () => void this.#listeners.delete(listener);
+  }
+
+  /** Probes the member of a stream now, unless that is under way. */
+  ask(stream: ProbedStream): void {
+    const { endpoint } = stream;
+    if (endpoint === undefined || this.#checks.has(endpoint)) return;
+    const key = stream.watchedKey;
+    if (key === undefined) return;
+    const { runtime } = this.#engine;
+    const check = new MemberCheck(this.#engine, endpoint, {
+      hasJustMoved: runtime.monotonic() - this.#movedAt < waitMsMax,
+      read: (member, done) => this.#read(member, { stream, key }, done),
+      onBehind: () => {
+        this.#movedAt = runtime.monotonic();
+        endpoint.leave('it is behind the other members');
+        // The breaker may have opened earlier, when the streams had nowhere to go.
+        for (const one of [...this.#streams]) if (one.endpoint === endpoint) one.move();
+      },
+      onEnd: () => void this.#checks.delete(endpoint),
+    });
+    this.#checks.set(endpoint, check);
+    check.start();
+  }
+
+  #schedule(): void {
+    this.#timer = this.#engine.ticks.next(probeMs, probeMs / 10, () => {
+      this.#schedule();
+      for (const stream of [...this.#streams]) this.ask(stream);
+    });
+  }
+
+  /** Reads as a part of the stream: with its metadata, and unseen by middleware and metrics. */
+  #read(endpoint: Endpoint, { stream, key }: { stream: ProbedStream; key: Uint8Array }, done: (isAnswered: boolean) => void): void {
+    const { runtime, timeline, authenticator, balancer } = this.#engine;
+    const { path, input } = KV.methods.range;
+    const request = { key, limit: 1, keysOnly: true };
+    const askedAt = runtime.monotonic();
+    const { seen } = timeline;
+    const options = { deadline: askedAt + readMsMax, metadata: stream.metadata((authenticator?.token ?? anonymous).call) };
+    const wait = balancer.pace.begin();
+    // No caller waits for the read, so a slow answer is no reason to give up the connection.
+    endpoint.begin(false);
+    endpoint.connection.unary(path, input.encode(request), options, (end, response) => {
+      endpoint.end(false, isAnswer(end));
+      const header = response && headerIn(response);
+      if (header === undefined) balancer.pace.end(wait);
+      else balancer.pace.measure(wait);
+      const isRefused = end.code !== 0 && isAnswer(end) && !isMemberAtFault(end);
+      done(end.code === 0 || isRefused);
+      if (isRefused) this.#readAsCall(stream, request);
+      if (header === undefined || this.#engine.isClosed) return;
+      timeline.observe(header, endpoint, seen, 'same');
+      this.#publish({ revision: header.revision, askedAt }, seen.era);
+    });
+  }
+
+  /** Repeats a refused read as an ordinary call, which renews the token. The next probe takes the key of another stream. */
+  #readAsCall(stream: ProbedStream, request: Init<RangeRequest>): void {
+    if (this.#streams.delete(stream)) this.#streams.add(stream);
+    if (this.#isCalling) return;
+    this.#isCalling = true;
+    const { runtime, timeline } = this.#engine;
+    const askedAt = runtime.monotonic();
+    const { era } = timeline.seen;
+    const end = (revision: number | undefined): void => {
+      this.#isCalling = false;
+      if (revision !== undefined) this.#publish({ revision, askedAt }, era);
+    };
+    // Views report a lasting failure, by becoming stale.
+    this.#engine.start(readRevision, request, undefined, { deadlineMs: readMsMax }, end, () => end(undefined));
+  }
+
+  #publish(proof: Proof, era: number): void {
+    if (era === this.#engine.timeline.seen.era && proof.revision > 0) for (const listener of [...this.#listeners]) listener(proof);
+  }
+}
+
+function headerIn(response: Uint8Array): Header | undefined {
+  try {
+    return KV.methods.range.output.decode(response).header;
+  } catch {
+    // An unreadable response proves nothing.
+    return undefined;
+  }
+}
