@@ -54,6 +54,30 @@ export const clientMutants: readonly Mutant[] = [
     ],
   },
   {
+    name: 'lease-reused-after-a-copied-entry',
+    origin: 'planted: the copy at a frozen member creates the key of a released lock again',
+    edits: [{ file: 'packages/recipes/src/waitlist/entry.ts', find: 'request.place.mayArriveLate = true;', replace: '' }],
+    finders: [{ file: 'packages/recipes/src/lock/slow-member.test.ts', test: 'whose entry was copied is revoked' }],
+  },
+  {
+    name: 'entry-copied-on-a-shared-lease',
+    origin: 'planted: a late copy creates a key under a lease that cannot be revoked',
+    edits: [{ file: 'packages/recipes/src/waitlist/entry.ts', find: 'if (!request.place.ownsLease) return undefined;', replace: '' }],
+    finders: [{ file: 'packages/recipes/src/lock/slow-member.test.ts', test: 'on a shared lease is not copied' }],
+  },
+  {
+    name: 'view-synced-behind-its-proof',
+    origin: 'planted: a view counts as fresh although it has not reached the revision of a quorum',
+    edits: [
+      {
+        file: 'packages/sdk/src/view/view-follower.ts',
+        find: 'if (revision <= this.#revision) this.#provenAt',
+        replace: 'if (revision > 0) this.#provenAt',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/watch/quorum-probe.test.ts', test: 'stays behind the revision of a quorum' }],
+  },
+  {
     name: 'several-names-wait-only-for-the-first',
     origin: 'planted: a lock of several names looks at one queue',
     edits: [{ file: 'packages/recipes/src/waitlist/turn.ts', find: 'of found.entries()', replace: 'of found.slice(0, 1).entries()' }],

@@ -1,5 +1,5 @@
 import { del, isConclaveError, isRetryable, type Namespace, type Operation, txn } from '@conclave/sdk';
-import { guardOf, type Place, type ReadResults } from './place.ts';
+import { guardOf, hedged, type Place, type ReadResults } from './place.ts';
 
 /** Time after which a deletion counts as unanswered. The release then revokes the lease, which can be retried on another member. */
 const timeoutMs = 500;
@@ -54,21 +54,32 @@ export class Deleter {
       .txn()
       .if(guardOf(place))
       .then(...deletions, ...(reads ?? []));
-    const result = await this.#withTimeout(request.commit());
+    let isCopied = false;
+    const result = await this.#withTimeout(
+      request.commit(
+        hedged(() => {
+          isCopied = true;
+        }),
+      ),
+    );
     const results = reads && result?.succeeded ? { responses: result.responses.slice(keys.length), revision: result.revision } : undefined;
-    return { outcome: outcomeOf(result), results };
+    return { outcome: outcomeOf(result, isCopied), results };
   }
 
   async #sendBatch(batch: readonly PendingDeletion[]): Promise<void> {
     const request = this.#client.txn().then(...batch.map(({ place }) => txn().if(guardOf(place)).then(del(place.key))));
-    const call = request.commit().catch((error: unknown) => {
+    let isCopied = false;
+    const options = hedged(() => {
+      isCopied = true;
+    });
+    const call = request.commit(options).catch((error: unknown) => {
       // The store may have refused the request because of one place, which must not affect the others.
       if (isConclaveError(error) && error.outcome === 'not-applied' && !isRetryable(error)) return 'refused' as const;
       throw error;
     });
     const result = await this.#withTimeout(call);
     for (const [at, { place, resolve }] of batch.entries())
-      resolve(result === 'refused' ? this.#sendAlone(place) : { outcome: outcomeOf(result?.responses[at]), results: undefined });
+      resolve(result === 'refused' ? this.#sendAlone(place) : { outcome: outcomeOf(result?.responses[at], isCopied), results: undefined });
   }
 
   /** Resolves with undefined if the call fails or times out. */
@@ -84,7 +95,8 @@ export class Deleter {
   }
 }
 
-function outcomeOf(response: { readonly succeeded: boolean } | undefined): Deletion['outcome'] {
-  if (response === undefined) return 'unknown';
+function outcomeOf(response: { readonly succeeded: boolean } | undefined, isCopied: boolean): Deletion['outcome'] {
+  // Either copy may have deleted the keys that the other one misses.
+  if (response === undefined || (isCopied && !response.succeeded)) return 'unknown';
   return response.succeeded ? 'deleted' : 'missing';
 }

@@ -9,12 +9,13 @@ import {
   list,
   prefix,
   put,
+  type RequestOptions,
   type Value,
 } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { isReader, warnOfStray } from './holder.ts';
 import { LeaseState } from './lease-state.ts';
-import { guardFailed, type Place, writeTo } from './place.ts';
+import { guardFailed, hedged, type Place, writeTo } from './place.ts';
 import type { TurnRule } from './turn.ts';
 
 /** Place that the store has taken. */
@@ -28,8 +29,8 @@ export interface Entry {
 interface EntryRequest {
   readonly place: Place;
   readonly value: Value;
-  /** Whether an earlier attempt may have written the keys. */
-  readonly isRepeat: boolean;
+  /** Whether an earlier attempt, or a copy of this one, may have written the keys. */
+  isRepeat: boolean;
 }
 
 /**
@@ -44,7 +45,7 @@ export async function enqueue(request: EntryRequest, rule: TurnRule): Promise<En
     .if(...lease.guards, ...keys.map((own) => key(own).missing()))
     .then(...keys.map((own) => put(own, value, { lease })), ...rule.reads(queues, undefined))
     .else(...keys.map((own) => get(own)))
-    .commit();
+    .commit(optionsOf(request));
   const { revision } = result;
   if (result.succeeded) {
     const lists = result.responses.slice(keys.length) as ListResult[];
@@ -66,7 +67,7 @@ export async function enterIfEmpty(request: EntryRequest, onlyIf: Comparison | u
     .if(...lease.guards, ...ranges.map((range) => key(range).missing()), ...(onlyIf === undefined ? [] : [onlyIf]))
     .then(...keys.map((own) => put(own, value, { lease })))
     .else(...ranges.map((range) => list(range, { sort: { by: 'createRevision', order: 'ascend' }, limit: 1 })))
-    .commit();
+    .commit(optionsOf(request));
   const { revision } = result;
   if (result.succeeded) return { token: revision, revision, found: [] };
   const oldest = result.responses.map(({ kvs }) => kvs[0]);
@@ -74,6 +75,15 @@ export async function enterIfEmpty(request: EntryRequest, onlyIf: Comparison | u
   for (const [at, { kvs }] of result.responses.entries()) warnOfStray(place, kvs, queues[at]);
   const token = await resume(request, oldest);
   return token === undefined ? undefined : { token, revision, found: [] };
+}
+
+/** Allows a copy only if the lease can be revoked afterwards, because a late copy would create the keys again. */
+function optionsOf(request: EntryRequest): RequestOptions | undefined {
+  if (!request.place.ownsLease) return undefined;
+  return hedged(() => {
+    request.isRepeat = true;
+    request.place.mayArriveLate = true;
+  });
 }
 
 /** Returns the token of existing keys, if they are those of this place and it may continue with them. */

@@ -411,6 +411,7 @@ export class Held implements AsyncDisposable {
         else this.#warnUnwatched(error);
       },
     });
+    subscription.add(client.context?.watchLock?.());
     this.#watches.set(own, subscription);
   }
 

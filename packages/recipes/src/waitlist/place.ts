@@ -11,6 +11,7 @@ import {
   type Operation,
   type PutOperation,
   put,
+  type RequestOptions,
   type Value,
 } from '@conclave/sdk';
 import type { QueueKind } from './kind.ts';
@@ -143,6 +144,16 @@ export function guardFailed(lease: Lease): ConclaveError {
   if (lease.state !== 'held') return lease.signal.reason;
   const message = `the key of the session with the lease ${lease.id.toString(16)} is missing`;
   return new ConclaveError({ code: 'guard-failed', message, outcome: 'not-applied' });
+}
+
+/**
+ * Returns options that let a slow write go to a second member too. Only for places that own their leases. A client up to version 0.3.0
+ * ignores them.
+ *
+ * @param onCopy - called before a copy is sent
+ */
+export function hedged(onCopy: () => void): RequestOptions & { onCopy(): void } {
+  return { onCopy };
 }
 
 /** Returns the methods for idle leases, which a client of version 0.1.0 lacks. */

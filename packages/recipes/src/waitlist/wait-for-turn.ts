@@ -88,6 +88,7 @@ function untilWoken(
     const isPlain = wakes.length === 1 && own.length === 1 && only?.onPut === false;
     const predecessor = isPlain && typeof only.keys === 'string' ? ClientState.of(client).predecessorOf(place, only.keys) : undefined;
     if (predecessor !== undefined) predecessor.successor = { reads: wait.reads(), areReadsSent: false, wake };
+    const endUrgency = client.context?.watchLock?.();
     const subscriptions = predecessor === undefined ? wakes.map(watch) : [];
     const watchAll = (): void => {
       if (predecessor !== undefined) subscriptions.push(...wakes.map(watch));
@@ -99,6 +100,7 @@ function untilWoken(
     if (timer === undefined) watchAll();
     return () => {
       timer?.cancel();
+      endUrgency?.();
       if (predecessor !== undefined) predecessor.successor = undefined;
       for (const subscription of subscriptions) subscription.unsubscribe();
     };

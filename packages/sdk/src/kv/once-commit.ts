@@ -11,9 +11,6 @@ import { type FirstRun, type OnceMarker, rootPath, unmarked } from './once-marke
 import { OnceReplay } from './once-replay.ts';
 import { sendTxn } from './send-txn.ts';
 
-const retryInitialMs = 20;
-const retryMaxMs = 1_000;
-
 /** Parts of a client that the commit uses. */
 interface OnceSource {
   readonly engine: Engine;
@@ -54,7 +51,7 @@ export class OnceCommit {
 
   async #untilAnswered(): Promise<TxnResponse> {
     const { engine, markers } = this.#source;
-    const backoff = new Backoff(engine.runtime, retryInitialMs, retryMaxMs);
+    const backoff = new Backoff(engine.runtime);
     for (let hasNewLease = false; ; ) {
       try {
         return await this.#attempt();
@@ -101,8 +98,13 @@ export class OnceCommit {
   }
 
   async #send(lease: MarkerLease): Promise<TxnResponse> {
+    // A slow request may go to a second member too. The answer may then come from the copy that found the marker.
+    const onCopy = (): void => {
+      lease.isUsed = true;
+      this.#isDoubtful = true;
+    };
     try {
-      const response = await sendTxn(this.#source.engine, this.#marker.request(lease.id), 'writes', this.#limit.rest());
+      const response = await sendTxn(this.#source.engine, this.#marker.request(lease.id), 'writes', { ...this.#limit.rest(), onCopy });
       lease.isUsed ||= response.succeeded;
       return response;
     } catch (error) {
