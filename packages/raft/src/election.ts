@@ -4,6 +4,8 @@ import { type MemberId, noMember, type PeerMessage, type RequestVote, type Reque
 
 /** Asks for votes as a candidate, and grants them as a voter. */
 export class Election {
+  /** Set while the host keeps this member from campaigning. */
+  standsAside = false;
   readonly #member: Member;
   /** Answers in the current campaign. */
   readonly #votes: Map<MemberId, boolean> = new Map();
@@ -20,7 +22,7 @@ export class Election {
    */
   get mayCampaign(): boolean {
     const { isVoter, log } = this.#member;
-    return isVoter && !log.isRestoring && !log.hasConfChange(log.appliedIndex, log.committedIndex);
+    return isVoter && !this.standsAside && !log.isRestoring && !log.hasConfChange(log.appliedIndex, log.committedIndex);
   }
 
   /** Forgets the votes of the last campaign. */

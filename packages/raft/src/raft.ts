@@ -176,6 +176,25 @@ export class Raft {
   }
 
   /**
+   * Makes a follower forget its leader, so that it grants pre-votes at once. For a host that has reason to think the leader
+   * dead. A mistake is safe: the leader's next message undoes it.
+   */
+  forgetLeader(): void {
+    if (this.#role === 'follower') this.#setLeader(noMember);
+  }
+
+  /** Keeps this member from starting campaigns, or allows them again. It still votes, and a leader goes on leading. */
+  standAside(standsAside: boolean): void {
+    this.#election.standsAside = standsAside;
+  }
+
+  /** Returns the committed entries that are not applied, also those that are not durable here. Empty during a restore. */
+  unappliedEntries(): readonly Entry[] {
+    const { log } = this.#member;
+    return log.isRestoring ? [] : log.slice(log.appliedIndex, log.committedIndex);
+  }
+
+  /**
    * Proposes data. The leader appends it, and a follower forwards it to the leader. The host must not propose it again,
    * because it could be applied twice, unless it was dropped or an applied entry of a later term proves that it is lost.
    * @param data must not be empty.

@@ -255,6 +255,11 @@ export class Cluster implements HostListener {
     if (this.#chance(faults.compact)) node.host.compact(this.#below(8) - 1, 100);
     if (this.#chance(faults.confChange)) this.#changeConf(node.host);
     if (this.#chance(faults.transfer)) node.host.raft.transferLeadership(this.#pick([...this.nodes.keys()])!);
+    if (this.#chance(faults.transfer)) node.host.raft.standAside(this.#chance(0.3));
+    if (this.#chance(faults.transfer)) {
+      node.host.raft.forgetLeader();
+      if (this.#chance(0.5)) node.host.raft.campaign();
+    }
     if (this.#chance(faults.pause)) this.#pause(node);
     if (this.#chance(faults.partition)) this.#partition();
     this.#pump(node);
@@ -322,6 +327,7 @@ export class Cluster implements HostListener {
     for (const node of this.nodes.values()) {
       node.pausedUntil = 0;
       if (!node.isUp) this.#start(node);
+      node.host.raft.standAside(false);
     }
   }
 

@@ -1,4 +1,4 @@
-import { type WireErrorKey, wireErrors } from '@conclave/protocol';
+import { StatusCode, type WireErrorKey, wireErrors } from '@conclave/protocol';
 import { StatusError } from '@conclave/wire';
 
 /**
@@ -17,6 +17,13 @@ export function refusal(key: WireErrorKey): StatusError {
 export function refusalBeforeLog(key: WireErrorKey): StatusError {
   const { code, message, outcome } = wireErrors[key];
   return new StatusError(code, message, outcome === 'unknown' ? { [outcomeTrailer]: 'not-applied' } : {});
+}
+
+export const badDiskMessage = 'the disk of this member is too slow or hangs: use another member';
+
+/** Returns the error of a member that stands aside. With etcd's `no leader`, its Go client would end watches instead of moving them. */
+export function badDisk(outcome: 'not-applied' | 'unknown', message: string = badDiskMessage): StatusError {
+  return new StatusError(StatusCode.UNAVAILABLE, message, { [outcomeTrailer]: outcome });
 }
 
 /** Returns the error for a limit that etcd does not have. `remedy` begins with "the limit is". */

@@ -15,6 +15,8 @@ import type { Random } from './random.ts';
 export interface LinkState {
   /** Drops all packets without informing the sender. */
   readonly isCut: boolean;
+  /** Rejects all packets, as a firewall does. To the sender, the receiver seems dead. Default: false. */
+  readonly isRefused?: boolean;
   /** Probabilities, 0 to 1, that a packet is lost, and that it arrives twice. */
   readonly loss: number;
   readonly duplication: number;
@@ -55,6 +57,7 @@ export class SimulatedPeers {
     return {
       open: (self) => {
         const side = new Endpoint(this, machine, self);
+        if (!this.#sides.has(machine)) machine.observe({ killed: () => this.#reportDeath(machine) });
         this.#sides.set(machine, side);
         return Promise.resolve(side);
       },
@@ -70,13 +73,18 @@ export class SimulatedPeers {
     const to = this.#sideOf(packet.to, from.self.clusterId);
     // No process listens there. The connection is refused, which the sender notices.
     if (to === undefined) {
-      this.#reportUnreachable(from, packet, random.below(3));
+      const last = [...this.#sides.values()].find(({ self }) => self.id === packet.to);
+      from.reportUnreachable(packet.to, random.below(3), last !== undefined && this.#areLinked(from, last));
       return;
     }
     const state = link(from.machine, to.machine);
     if (state.isCut) return;
+    if (state.isRefused === true) {
+      from.reportUnreachable(packet.to, this.#delay(state), true);
+      return;
+    }
     if (random.chance(state.loss)) {
-      if (random.chance(0.2)) this.#reportUnreachable(from, packet, this.#delay(state));
+      if (random.chance(0.2)) from.reportUnreachable(packet.to, this.#delay(state), false);
       return;
     }
     const bytes = encodePacket(packet);
@@ -94,10 +102,18 @@ export class SimulatedPeers {
     });
   }
 
-  #reportUnreachable(from: Endpoint, { to }: PeerPacket, delayMs: number): void {
-    from.machine.arrive(delayMs, () => {
-      if (from.isOpen) from.emit({ kind: 'unreachable', member: to });
-    });
+  /** Tells the others after three trips: the connection closes, they dial again, and the port refuses. */
+  #reportDeath(machine: Machine): void {
+    const dead = this.#sides.get(machine) as Endpoint;
+    for (const side of this.#sides.values()) {
+      if (!side.isOpen || !this.#areLinked(side, dead)) continue;
+      side.reportUnreachable(dead.self.id, 3 * this.#delay(this.#options.link(machine, side.machine)), true);
+    }
+  }
+
+  #areLinked(one: Endpoint, other: Endpoint): boolean {
+    const { link } = this.#options;
+    return !link(one.machine, other.machine).isCut && !link(other.machine, one.machine).isCut;
   }
 
   #delay({ delayMs: [least, most] }: LinkState): number {
@@ -151,6 +167,12 @@ class Endpoint implements Peers {
 
   emit(event: PeerEvent): void {
     this.#listener?.(event);
+  }
+
+  reportUnreachable(member: bigint, delayMs: number, isRefused: boolean): void {
+    this.machine.arrive(delayMs, () => {
+      if (this.isOpen) this.emit({ kind: 'unreachable', member, ...(isRefused && { isRefused }) });
+    });
   }
 
   send(packet: PeerPacket): void {

@@ -5,7 +5,7 @@ import type { AuthTable, Identity } from '../auth/auth-table.ts';
 import type { Permissions } from '../auth/permissions.ts';
 import { type Need, ruleOf } from '../auth/rules.ts';
 import type { Tokens } from '../login/tokens.ts';
-import { refusal } from '../refusal.ts';
+import { badDisk, refusal } from '../refusal.ts';
 import type { Replica } from '../replica/replica.ts';
 
 /** The caller of a request, as its log entry records it. */
@@ -14,7 +14,7 @@ export interface Caller extends Identity {
   readonly deadline: number;
 }
 
-type Barriers = Pick<Replica<Applied>, 'leader' | 'readBarrier'>;
+type Barriers = Pick<Replica<Applied>, 'leader' | 'readBarrier' | 'standsAside'>;
 
 /** Identifies the callers of this member, and checks their requests against the rules. */
 export class Access {
@@ -49,6 +49,8 @@ export class Access {
     if (typeof verdict === 'string' && this.#replica.leader !== 0n) {
       // If the barrier fails, the state of this member decides.
       await new Promise((resolve) => this.#replica.readBarrier(resolve));
+      // The users and roles here may be outdated, and a denial would be final.
+      if (this.#replica.standsAside) throw badDisk('not-applied');
       verdict = this.#judge(needs, call);
     }
     if (typeof verdict === 'string') throw refusal(verdict);

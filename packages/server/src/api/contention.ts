@@ -18,7 +18,7 @@ import {
   wireErrors,
 } from '@conclave/protocol';
 import { type CallContext, StatusError } from '@conclave/wire';
-import { refusal } from '../refusal.ts';
+import { badDisk, badDiskMessage, refusal } from '../refusal.ts';
 import { serveRange, serveTxn } from './kv.ts';
 import { serveGrant } from './lease.ts';
 import type { ServedMember } from './member.ts';
@@ -180,6 +180,7 @@ export class Contention {
 export function throwAsUnknown(error: unknown): never {
   // A stopping etcd closes the connection, which its callers see as UNAVAILABLE.
   if (error instanceof StatusError && error.message === wireErrors['server-stopped'].message) throw refusal('server-stopped');
+  if (error instanceof StatusError && error.message === badDiskMessage) throw badDisk('unknown');
   throw error instanceof StatusError ? new StatusError(StatusCode.UNKNOWN, error.message) : error;
 }
 

@@ -12,6 +12,7 @@ import {
   wireErrors,
 } from '@conclave/protocol';
 import type { CallContext } from '@conclave/wire';
+import { badDiskMessage } from '../refusal.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { BackupCalls } from './backup-calls.ts';
 import { CallSlicer } from './call-slicer.ts';
@@ -85,7 +86,7 @@ function statusErrors({ replica, applier }: ServedMember): string[] {
       ({ memberId, alarm }) =>
         `${memberId === 0n ? '' : `memberID:${memberId} `}alarm:${alarm === AlarmType.NOSPACE ? 'NOSPACE' : 'CORRUPT'}`,
     );
-  return replica.leader === 0n ? [wireErrors['no-leader'].message, ...alarms] : alarms;
+  return [...(replica.leader === 0n ? [wireErrors['no-leader'].message] : []), ...(replica.standsAside ? [badDiskMessage] : []), ...alarms];
 }
 
 async function serveHashKv(member: ServedMember, { revision }: HashKVRequest, call: CallContext): Promise<HashKVResponse> {

@@ -30,6 +30,7 @@ export interface ServedMember {
     | 'progress'
     | 'call'
     | 'isLearner'
+    | 'standsAside'
     | 'leaseRemaining'
     | 'renewLease'
     | 'transferLeadership'
@@ -43,6 +44,8 @@ export interface ServedMember {
   readonly budget: MemoryBudget;
   readonly passwords: Passwords;
   readonly leaderGuard: LeaderGuard;
+  /** Streams that a member ends when it stands aside. */
+  readonly movableStreams: Set<{ fail(error: Error): void }>;
   /** Functions that end the calls which wait for a lock or an election. A stopping member calls them instead of waiting. */
   readonly waitingCalls: Set<(error: Error) => void>;
   readonly memberTable: Pick<MemberTable, 'list' | 'get' | 'clusterVersion'>;

@@ -1,9 +1,10 @@
 import type { Init, MethodDescriptor } from '@conclave/protocol';
-import { StatusCode } from '@conclave/protocol';
+import { Cluster, Health, Lease, Maintenance, StatusCode } from '@conclave/protocol';
 import { type CallContext, isBytes, isError, type Route, type ServerStream, StatusError, unaryRoute } from '@conclave/wire';
-import { refusalBeforeLog } from '../refusal.ts';
+import { badDisk, refusalBeforeLog } from '../refusal.ts';
 import type { Access, Caller } from './access.ts';
 import type { LeaderGuard } from './leader-guard.ts';
+import type { ServedMember } from './member.ts';
 
 /** Routes of a service, by procedure. A missing route does not compile. */
 export type ServiceRoutes<S extends { readonly methods: object }> = { readonly [Name in keyof S['methods']]: Route };
@@ -32,6 +33,26 @@ export interface RouteOptions<I> {
   readonly onDenied?: (error: unknown, request: I) => void;
 }
 
+const { status, defragment, hash, hashKv, moveLeader, snapshot } = Maintenance.methods;
+/**
+ * Procedures that a member serves while it stands aside: those about itself, and renewals. The leader answers these, so a
+ * client that knows no other member keeps its leases.
+ */
+const servedAside: ReadonlySet<object> = new Set<object>([
+  status,
+  defragment,
+  hash,
+  hashKv,
+  moveLeader,
+  snapshot,
+  Cluster.methods.memberList,
+  Lease.methods.leaseKeepAlive,
+  ...Object.values(Health.methods),
+]);
+
+/** Text on which etcd's Go client sends even a write to its next endpoint. */
+const goRetryMessage = 'there is no connection available';
+
 /**
  * Binds handlers to procedures. Checks each call before its handler runs: a learner refuses most requests, a caller that asks for
  * a leader (metadata `hasleader: true`) is refused while there is none, and the caller must meet the rule in `auth/rules.ts`.
@@ -39,17 +60,19 @@ export interface RouteOptions<I> {
 export class RouteBinder {
   readonly #guard: LeaderGuard;
   readonly #access: Access;
+  readonly #member: ServedMember;
 
-  constructor(guard: LeaderGuard, access: Access) {
-    this.#guard = guard;
-    this.#access = access;
+  constructor(member: ServedMember) {
+    this.#guard = member.leaderGuard;
+    this.#access = member.access;
+    this.#member = member;
   }
 
   unary<I, O>(method: MethodDescriptor<I, O, false, false>, handler: Handler<I, Answer<O>>, options: RouteOptions<I> = {}): Route {
     const { learnerServes = false } = options;
     const reconsider = this.#reconsidering(method, handler, options);
     return unaryRoute<I, Answer<O>>(method.input, method.output, (request, call) => {
-      this.#admit(call, typeof learnerServes === 'function' ? learnerServes(request) : learnerServes);
+      this.#admit(method, call, typeof learnerServes === 'function' ? learnerServes(request) : learnerServes);
       const caller = this.#access.admit(method, request, call);
       return caller === undefined ? reconsider(request, request, call) : handler(request, caller, call);
     });
@@ -64,7 +87,7 @@ export class RouteBinder {
     const input = { decode: (bytes: Uint8Array): Received<I> => ({ request: method.input.decode(bytes), bytes }) };
     const reconsider = this.#reconsidering(method, handler, options);
     return unaryRoute<Received<I>, Answer<O>>(input, method.output, (received, call) => {
-      this.#admit(call, false);
+      this.#admit(method, call, false);
       const caller = this.#access.admit(method, received.request, call);
       return caller === undefined ? reconsider(received.request, received, call) : handler(received, caller, call);
     });
@@ -91,7 +114,11 @@ export class RouteBinder {
       handle: (raw) => {
         const stream = new ServedStream(method, raw, this.#access);
         try {
-          this.#admit(raw, learnerServes);
+          this.#admit(method, raw, learnerServes);
+          if (!servedAside.has(method)) {
+            this.#member.movableStreams.add(stream);
+            stream.onClosed(() => this.#member.movableStreams.delete(stream));
+          }
           if (wantsLeader(raw)) this.#guard.watch(stream);
           open(stream);
         } catch (error) {
@@ -114,7 +141,11 @@ export class RouteBinder {
     };
   }
 
-  #admit(call: CallContext, learnerServes: boolean): void {
+  #admit(method: object, call: CallContext, learnerServes: boolean): void {
+    if (this.#member.replica.standsAside && !servedAside.has(method)) {
+      const isGoClient = call.metadata('client-api-version') !== undefined;
+      throw badDisk('not-applied', isGoClient ? goRetryMessage : undefined);
+    }
     if (this.#guard.isLearner && !learnerServes) throw refusalBeforeLog('not-supported-for-learner');
     if (!this.#guard.hasLeader && wantsLeader(call)) throw refusalBeforeLog('no-leader');
   }

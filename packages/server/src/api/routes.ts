@@ -22,7 +22,7 @@ import { watchRoutes } from './watch.ts';
  * net.serve('member-1', routes);
  */
 export function createRoutes(member: ServedMember): Routes {
-  const bind = new RouteBinder(member.leaderGuard, member.access);
+  const bind = new RouteBinder(member);
   const admission = new Admission(member.runtime);
   const keepAlives = new KeepAlives(member);
   return new Map([

@@ -202,6 +202,7 @@ class World {
       budget: new MemoryBudget(runtime, 2 ** 30),
       passwords: new Passwords(runtime, 4),
       waitingCalls: new Set(),
+      movableStreams: new Set(),
       leaderGuard: this.leaderGuard,
       memberTable: this.members,
       connectedSince: () => undefined,

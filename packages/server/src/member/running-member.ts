@@ -17,6 +17,7 @@ import { MemberTable } from '../membership/member-table.ts';
 import type { MeasuredMember } from '../metrics/measured-member.ts';
 import { Mvcc } from '../mvcc/mvcc.ts';
 import { WatchHub } from '../mvcc/watch/watch-hub.ts';
+import { badDisk } from '../refusal.ts';
 import { Replica } from '../replica/replica.ts';
 import { grpcOverheadBytes, inFlightBytesOf, type MemberSettings, quotaBytesOf, responseBytesOf } from '../settings.ts';
 import type { Fatal } from '../storage/contract.ts';
@@ -127,6 +128,11 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     memory,
     isRemoved: (id) => members.isRemoved(id),
     onRemoved,
+    onStandAside: () => {
+      for (const stream of member.movableStreams) stream.fail(badDisk('not-applied'));
+      for (const end of member.waitingCalls) end(badDisk('unknown'));
+    },
+    isCopying: () => defragmenter.isRunning,
     ...(peers !== undefined && { peers }),
     tickMs: settings.heartbeatMs,
     electionTicks: Math.floor(settings.electionMs / settings.heartbeatMs),
@@ -145,6 +151,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     header: (revision) => headerAt({ clusterId, memberId, replica }, revision),
     fragmentBytes: settings.maxRequestBytes + grpcOverheadBytes,
     progressIntervalMs: settings.watchProgressNotifyMs,
+    isBehind: () => replica.isBehind,
   });
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
@@ -207,6 +214,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     passwords,
     budget: new MemoryBudget(runtime, inFlightBytesOf(settings)),
     waitingCalls: new Set(),
+    movableStreams: new Set(),
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),
     trafficWith: (id) => peers?.trafficWith?.(id),

@@ -3,6 +3,9 @@ import type { Snapshots } from '../storage/contract.ts';
 import type { Applying } from './applying.ts';
 import type { ReplicaContext } from './options.ts';
 
+/** Responses that wait for one write. Each heartbeat adds one while a disk hangs. Further ones count as lost messages. */
+const responsesMax = 1000;
+
 /** An append in progress, and the messages that depend on it. */
 interface Write {
   /** Mutable: responses without a write of their own join the last write in progress. */
@@ -15,6 +18,8 @@ interface Write {
  * place), never before: a vote or an acknowledgement that a crash can undo elects two leaders, or loses an acknowledged write.
  */
 export class AppendQueue<R> {
+  /** Appends that the log was given, and those of them that are durable. */
+  readonly counts = { begun: 0, flushed: 0 };
   readonly #context: ReplicaContext<R>;
   readonly #applying: Applying<R>;
   readonly #send: (message: PeerMessage) => void;
@@ -47,7 +52,8 @@ export class AppendQueue<R> {
     const { log, loop } = this.#context;
     const write: Write = { responses, isDone: false };
     this.#writes.push(write);
-    if (snapshot === undefined) log.append({ entries, hardState }, () => loop.take(() => this.#done(write)));
+    this.counts.begun++;
+    if (snapshot === undefined) log.append({ entries, hardState }, () => loop.take(() => this.#flushed(write)));
     else this.#appendSnapshot({ entries, hardState, snapshot }, write);
   }
 
@@ -66,6 +72,7 @@ export class AppendQueue<R> {
   /** Puts the snapshot in place. The log names it by now, so the next start finishes a restore that a crash interrupts. */
   #restore(snapshots: Snapshots, snapshot: SnapshotMeta, write: Write): void {
     const { loop } = this.#context;
+    this.counts.flushed++;
     const inPlace = (): void => {
       this.#restoring -= 1;
       this.#applying.restored(snapshot);
@@ -84,7 +91,12 @@ export class AppendQueue<R> {
   #releaseAfterWrites(responses: readonly Message[]): void {
     const last = this.#writes.at(-1);
     if (last === undefined) this.#release(responses);
-    else last.responses = [...last.responses, ...responses];
+    else if (last.responses.length < responsesMax) last.responses = [...last.responses, ...responses];
+  }
+
+  #flushed(write: Write): void {
+    this.counts.flushed++;
+    this.#done(write);
   }
 
   #done(write: Write): void {

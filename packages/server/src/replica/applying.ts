@@ -164,6 +164,14 @@ export class Applying<R> {
     this.#events.onBacklog();
   }
 
+  /** Reads ahead in the entries that the followers have committed before this leader's own flush. */
+  readUnflushed(): void {
+    const { raft } = this.#context;
+    if (!raft.isLeader || raft.commitIndex <= raft.durableIndex) return;
+    this.backlog.read(raft.unappliedEntries(), 0);
+    this.#events.onBacklog();
+  }
+
   #measure(entry: Entry, durationMs: number): void {
     this.counts.durations.observe(durationMs);
     if (durationMs > (this.#context.slowApplyMs || slowMs)) this.#reportSlow(entry, durationMs);

@@ -3,8 +3,8 @@ import type { Entry } from '@conclave/raft';
 import { decodeEntry } from '../apply/entry.ts';
 
 /**
- * Knows what the committed entries that wait behind a long entry, or for a full store, will do to leases. Renewals then need not wait
- * for them: see "Leases" in DESIGN.md.
+ * Knows what the committed entries that wait behind a long entry, for a full store or for a flush will do to leases. Renewals then
+ * need not wait for them: see "Leases" in DESIGN.md.
  */
 export class LeaseBacklog {
   /** Every entry that is not applied, up to this index, was read. 0 while applying is not held up. */

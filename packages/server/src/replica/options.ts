@@ -32,6 +32,10 @@ export interface ReplicaOptions<R> {
   readonly onMembership?: () => void;
   /** Called once when this member has been removed from the cluster. It no longer takes part and should be stopped. */
   readonly onRemoved?: () => void;
+  /** Called when this member begins to stand aside because of its disk. */
+  readonly onStandAside?: () => void;
+  /** Tells whether the database is being copied, which slows a healthy disk too. Default: never. */
+  readonly isCopying?: () => boolean;
   /** Milliseconds between ticks, etcd's `--heartbeat-interval`. Default 100. */
   readonly tickMs?: number;
   /** Ticks without a leader before an election: etcd's `--election-timeout` divided by `tickMs`. Default 10. */

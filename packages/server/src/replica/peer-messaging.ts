@@ -1,4 +1,4 @@
-import type { MemberId, PeerMessage } from '@conclave/raft';
+import type { MemberId, PeerMessage, RequestVote } from '@conclave/raft';
 import type { PeerEvent, PeerFrame, PeerPacket } from '../transport/packet.ts';
 import { CommitNotices } from './commit-notices.ts';
 import type { ReplicaContext } from './options.ts';
@@ -15,6 +15,10 @@ interface PeerListener {
   readonly onRemoved: () => void;
   /** Called when packets to a member may have been lost. */
   readonly onUnreachable: (member: MemberId) => void;
+  /** Called when a member's port has refused a connection. */
+  readonly onRefused: (member: MemberId) => void;
+  /** Returns true if raft must not see the pre-vote. */
+  readonly preempts: (preVote: RequestVote) => boolean;
 }
 
 /** Routes incoming frames to raft, the calls and the snapshot transfers, and sends the outgoing ones, in one packet per member. */
@@ -45,7 +49,6 @@ export class PeerMessaging<R> {
     const send = (to: MemberId, frame: PeerFrame): void => this.#queue(to, frame);
     this.#commits = new CommitNotices(runtime, (message) => send(message.to, { kind: 'raft', message }), loop.run);
     this.calls = new PeerCalls(context, send);
-    this.calls.handle('ping', (body) => Promise.resolve(body));
     if (snapshots === undefined) return;
     this.transfers = new SnapshotTransfers(context, snapshots, send);
     this.receiver = new SnapshotReceiver(context, snapshots, send);
@@ -106,6 +109,7 @@ export class PeerMessaging<R> {
       this.#context.raft.step({ type: 'unreachable', member: event.member });
       this.calls.unreachable(event.member);
       this.#listener.onUnreachable(event.member);
+      if (event.isRefused === true) this.#listener.onRefused(event.member);
     }
   }
 
@@ -121,6 +125,7 @@ export class PeerMessaging<R> {
     switch (frame.kind) {
       case 'raft':
         if (frame.message.from !== from) break;
+        if (frame.message.type === 'requestPreVote' && this.#listener.preempts(frame.message)) break;
         // Gives the proposer the first packet, because its clients also wait for its own flush.
         if (frame.message.type === 'propose' && !this.#frames.has(from)) this.#frames.set(from, []);
         this.#commits.received(frame.message);

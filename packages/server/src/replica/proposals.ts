@@ -2,7 +2,7 @@ import type { WireErrorKey } from '@conclave/protocol';
 import { type MemberId, noMember, type ProposalResult, type Propose, type Raft } from '@conclave/raft';
 import { encodeEntry, type LoggedRequest, type MembershipKind, type RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
-import { refusal, refusalBeforeLog } from '../refusal.ts';
+import { badDisk, refusal, refusalBeforeLog } from '../refusal.ts';
 import type { Loop } from './loop.ts';
 import type { MembershipChange, ProposeOptions, ReplicaContext } from './options.ts';
 
@@ -365,6 +365,17 @@ export class Proposals<R> {
   /** Called when this member has become leader. */
   elected(): void {
     this.#ledSince = this.#context.runtime.monotonic();
+  }
+
+  /** Fails the requests that wait, as the member stands aside. The others may apply those that have entered raft. */
+  turnAway(): void {
+    this.#queuedBytes = 0;
+    for (const proposal of [...this.#queue.splice(0), ...this.#changes.splice(0)]) proposal.reject(badDisk('not-applied'));
+    for (const [counter, proposal] of this.#pending) {
+      if (proposal.isUrgent) continue;
+      this.#forget(counter, proposal);
+      proposal.reject(badDisk('unknown'));
+    }
   }
 
   /** Fails everything queued or pending, as the member stops. */

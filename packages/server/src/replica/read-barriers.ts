@@ -157,14 +157,14 @@ export class ReadBarriers {
     return waiters.filter((waiter) => waiter.expiresAt > now);
   }
 
-  /** Fails all reads, as the member stops. */
-  abandon(): void {
+  /** Fails all reads. */
+  abandon(error: StatusError): void {
     const waiters = [this.#gathered, ...[...this.#asked, ...this.#confirmed, ...this.#passing].map((batch) => batch.waiters)].flat();
     this.#gathered = [];
     this.#asked = [];
     this.#confirmed = [];
     this.#passing = [];
-    this.#finish(waiters, refusal('server-stopped'));
+    this.#finish(waiters, error);
   }
 
   /** A callback that throws must not end the member. */

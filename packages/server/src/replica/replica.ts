@@ -12,11 +12,12 @@ import {
 import type { MembershipKind, RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
 import { encodeCheckpoint } from '../lease/checkpoint.ts';
-import { refusal, refusalBeforeLog } from '../refusal.ts';
+import { badDisk, refusal, refusalBeforeLog } from '../refusal.ts';
 import type { RecoveredLog } from '../storage/contract.ts';
 import type { PeerMethod } from '../transport/packet.ts';
 import { AppendQueue } from './append-queue.ts';
 import { Applying } from './applying.ts';
+import { DiskWatch } from './disk-watch.ts';
 import { LeaderCalls } from './leader-calls.ts';
 import { LeadershipTransfer } from './leadership-transfer.ts';
 import { LeaseKeeper, type LeaseRemaining } from './lease-keeper.ts';
@@ -26,6 +27,7 @@ import { defaultLimits, type MembershipChange, type ProposeOptions, type Replica
 import type { CallHandler } from './peer-calls.ts';
 import { PeerMessaging } from './peer-messaging.ts';
 import { Proposals } from './proposals.ts';
+import { QuickElection } from './quick-election.ts';
 import { type BarrierDone, type MayPass, ReadBarriers } from './read-barriers.ts';
 import type { SnapshotReceiver } from './snapshot-receiver.ts';
 import { Ticker } from './ticker.ts';
@@ -37,6 +39,10 @@ const requestTimeoutBaseMs = 5000;
  * requested it here still needs its response.
  */
 const removalTimeouts = 2;
+/** Election timeouts for which a member that stands aside still waits for its writes: failing them leaves their outcome unknown. */
+const lastWritesTimeouts = 0.4;
+/** Election timeouts between its attempts to hand leadership over. A failed one holds up all writes for one. */
+const handOverTimeouts = 3;
 
 /** Counts for `/metrics`, since the start. */
 interface ReplicaCounts {
@@ -74,6 +80,10 @@ export class Replica<R> {
   readonly #leaderCalls: LeaderCalls;
   readonly #transfer: LeadershipTransfer;
   readonly #ticker: Ticker;
+  readonly #disk: DiskWatch<R>;
+  readonly #election: QuickElection;
+  /** Ticks for which this member has stood aside. */
+  #asideTicks = 0;
   #softState: SoftState;
   /** Ticks until this member, once removed, leaves the cluster; undefined while it is a member. */
   #ticksToLeave: number | undefined;
@@ -107,9 +117,15 @@ export class Replica<R> {
     this.#raft = raft;
     this.#loop = loop;
     this.#softState = { role: raft.role, leader: raft.leader, term: raft.term };
+    this.#election = new QuickElection(context);
     this.#messaging = new PeerMessaging(context, {
       onRemoved: () => this.#removed(),
       onUnreachable: (member) => this.#proposals.unreachable(member),
+      onRefused: (member) => {
+        this.#disk.forget(member);
+        this.#election.refusedBy(member);
+      },
+      preempts: (preVote) => this.#election.preempts(preVote),
     });
     const { calls, transfers } = this.#messaging;
     this.#proposals = new Proposals(context);
@@ -122,6 +138,7 @@ export class Replica<R> {
       onBacklog: () => this.#releaseReads(),
     });
     this.#appends = new AppendQueue(context, this.#applying, (message) => this.#messaging.send([message]));
+    this.#disk = new DiskWatch(context, this.#appends, this.#messaging);
     this.#transfer = new LeadershipTransfer(context);
     this.leases = new LeaseKeeper({
       runtime,
@@ -173,6 +190,18 @@ export class Replica<R> {
   }
   get appliedIndex(): number {
     return this.#context.stateMachine.appliedIndex;
+  }
+  /** True while this member's disk holds it up and a majority of others keeps up. Its clients should use those. */
+  get standsAside(): boolean {
+    return this.#disk.standsAside;
+  }
+  /** True while the applied state may be much older than that of the others, because of this member's disk. */
+  get isBehind(): boolean {
+    return this.#disk.isBehind;
+  }
+  /** Age of the oldest entry that is committed and not applied. */
+  get lagMs(): number {
+    return this.#disk.lagMs;
   }
   /** Progress of the other members, by ascending id. Empty unless this member leads. */
   progress(): readonly MemberProgress[] {
@@ -239,10 +268,11 @@ export class Replica<R> {
   /**
    * Calls `done` once this member has applied every write that any member acknowledged before this call: reads that `done` makes synchronously are
    * linearizable. Calls it with a StatusError (`request-timeout`, `request-timeout-applied-index`, `server-stopped`) if that takes too long. In a
-   * cluster of one, `done` may be called before this method returns.
+   * cluster of one, and while the member stands aside, `done` may be called before this method returns.
    */
   readBarrier(done: BarrierDone): void {
-    this.#barrier(done, undefined);
+    if (this.standsAside) done(badDisk('not-applied'));
+    else this.#barrier(done, undefined);
   }
 
   #barrier(done: BarrierDone, mayPass: MayPass | undefined): void {
@@ -265,7 +295,8 @@ export class Replica<R> {
   #confirmLeadership(lease: bigint | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const done: BarrierDone = (error) => {
-        if (error !== undefined) reject(error);
+        // After `no-leader`, the caller tries the successor.
+        if (error !== undefined) reject(this.standsAside ? refusal('no-leader') : error);
         else if (this.isLeader) resolve();
         else reject(refusal('no-leader'));
       };
@@ -345,9 +376,8 @@ export class Replica<R> {
     await this.#context.log.close();
   }
 
-  /** Transfers leadership to the member that lags least, if any, which saves the others an election timeout. Raft gives up after one. */
-  async handOver(): Promise<void> {
-    const target = this.#transfer.bestTarget;
+  /** Transfers leadership, by default to the member that lags least, which saves the others an election timeout. Raft gives up after one. */
+  async handOver(target: MemberId | undefined = this.#transfer.bestTarget): Promise<void> {
     if (target === undefined) return;
     await this.transferLeadership(target).catch((cause: unknown) => {
       this.#context.runtime.log.warn({ target: target.toString(16), cause }, 'transferring leadership failed');
@@ -368,10 +398,11 @@ export class Replica<R> {
 
   #end(): void {
     this.#ticker.stop();
+    this.#election.stop();
     this.leases.demote();
     this.#applying.abandon();
     this.#proposals.abandon();
-    this.#reads.abandon();
+    this.#reads.abandon(refusal('server-stopped'));
     this.#messaging.end();
     this.#leaderCalls.stop();
     this.#transfer.abandon();
@@ -475,9 +506,34 @@ export class Replica<R> {
     this.#leaderCalls.retry();
     this.#transfer.update();
     if (!this.#appends.isRestoring) this.#compaction.release();
+    this.#applying.readUnflushed();
+    if (!this.#hasLeft) this.#watchDisk();
     if (this.#ticksToLeave === undefined) return;
     this.#ticksToLeave -= 1;
     if (this.#ticksToLeave <= 0) this.#leave();
+  }
+
+  #watchDisk(): void {
+    this.#disk.tick();
+    this.#raft.standAside(this.standsAside);
+    if (this.standsAside) {
+      this.#standAside(this.#asideTicks++);
+    } else if (this.#asideTicks > 0) {
+      this.#asideTicks = 0;
+      this.#context.runtime.log.info({}, 'this member serves again: its disk is well, or the others are no better');
+    }
+  }
+
+  #standAside(ticks: number): void {
+    const { electionTicks, onStandAside } = this.#context;
+    if (ticks === 0) onStandAside?.();
+    if (ticks === Math.ceil(lastWritesTimeouts * electionTicks)) this.#proposals.turnAway();
+    this.#reads.abandon(badDisk('not-applied'));
+    const attempt = ticks / (handOverTimeouts * electionTicks);
+    if (!this.isLeader || !Number.isInteger(attempt)) return;
+    const matchOf = (member: MemberId): number => this.#raft.progressOf(member)?.matchIndex ?? 0;
+    const targets = this.#disk.betterMembers.sort((a, b) => matchOf(b) - matchOf(a));
+    void this.handOver(targets[attempt % targets.length]);
   }
 }
 

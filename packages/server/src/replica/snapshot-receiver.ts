@@ -46,6 +46,10 @@ export class SnapshotReceiver {
     this.#send = send;
   }
 
+  get isReceiving(): boolean {
+    return this.#reception?.term === this.#context.raft.term;
+  }
+
   receive(from: MemberId, chunk: SnapshotChunk): void {
     const { raft } = this.#context;
     const { term, id, snapshot } = chunk;

@@ -17,6 +17,8 @@ export interface Log {
    * returns: it calls {@link Fatal}.
    */
   append(batch: LogBatch, durable: () => void): void;
+  /** Calls `done` once the disk has completed a flush, and adds nothing to the log. Absent in a log without a disk. */
+  probe?(done: () => void): void;
   /**
    * Allows the log to drop entries up to and including `index`, because the backend holds them
    * durably. The index never decreases.

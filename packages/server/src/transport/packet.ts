@@ -82,8 +82,11 @@ export interface PeerPacket {
 /** @hidden */
 export type PeerEvent =
   | { readonly kind: 'packet'; readonly packet: PeerPacket }
-  /** The last packets to this member may be lost: a connection broke or could not be made, or the queue was full. */
-  | { readonly kind: 'unreachable'; readonly member: MemberId };
+  /**
+   * The last packets to this member may be lost: a connection broke or could not be made, or the queue was full. `isRefused`
+   * means that its port refused a connection, so that its process is probably gone.
+   */
+  | { readonly kind: 'unreachable'; readonly member: MemberId; readonly isRefused?: boolean };
 
 /** @hidden */
 export interface PeerAddress {

@@ -10,6 +10,8 @@ import type { PeerPacket, PeerTraffic } from './packet.ts';
 import { packetBytes, writePacket } from './peer-codec.ts';
 import type { PeerTimeouts } from './timeouts.ts';
 
+/** Pauses of the first attempts after a connection has closed. They show whether the process has died, whose port may close last. */
+const quickPausesMs = [0, 5, 20];
 const backoffMinMs = 50;
 const backoffMaxMs = 1_000;
 /** Number of beats after which a connection resets the backoff. */
@@ -38,7 +40,7 @@ export interface PeerChannelOptions {
   readonly frameBytesMax: number;
   readonly onFrame: (body: Uint8Array) => void;
   /** Called when packets may have been lost. Never called from within a method of the channel. */
-  readonly onLost: () => void;
+  readonly onLost: (isRefused: boolean) => void;
 }
 
 /**
@@ -58,6 +60,7 @@ export class PeerChannel {
   #timer: Timer | undefined;
   #backoffMs = backoffMinMs;
   #beats = 0;
+  #quickPausesMs: number[] = [];
   /** The reason for having no connection that was logged last. It is not logged again at every attempt. */
   #problem: string | undefined;
 
@@ -206,20 +209,28 @@ export class PeerChannel {
     this.#timer?.cancel();
     this.#clear();
     if (this.#state === 'open' && this.#options.purpose === 'control') this.#options.traffic.disconnections++;
+    const hasLasted = this.#state === 'open' && this.#options.runtime.monotonic() - this.#openSince >= backoffMinMs;
+    if (hasLasted && this.#options.purpose === 'control') this.#quickPausesMs = [...quickPausesMs];
     this.#state = 'waiting';
     if (reason !== this.#problem) this.#log('warn', 'no connection to a peer', reason);
     this.#problem = reason;
     const { runtime } = this.#options;
-    const delay = this.#backoffMs * (0.5 + runtime.random() / 2);
-    this.#backoffMs = Math.min(2 * this.#backoffMs, backoffMaxMs);
+    const delay = this.#quickPausesMs.shift() ?? this.#backOff();
     this.#timer = runtime.timer(delay, () => this.#dial(), { background: true });
-    this.#reportLoss();
+    const error: NodeJS.ErrnoException | null | undefined = this.#connection?.socket.errored;
+    this.#reportLoss(error?.code === 'ECONNREFUSED');
   }
 
-  #reportLoss(): void {
+  #backOff(): number {
+    const delay = this.#backoffMs * (0.5 + this.#options.runtime.random() / 2);
+    this.#backoffMs = Math.min(2 * this.#backoffMs, backoffMaxMs);
+    return delay;
+  }
+
+  #reportLoss(isRefused = false): void {
     this.#hasLost = false;
     this.#options.traffic.failures++;
-    this.#options.onLost();
+    this.#options.onLost(isRefused);
   }
 
   #log(level: 'info' | 'warn', message: string, reason?: string): void {

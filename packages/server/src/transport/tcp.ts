@@ -191,7 +191,7 @@ class OpenPeers implements TcpPeers {
         traffic,
         frameBytesMax: wireFrameBytesMax,
         onFrame: (body) => this.#receive(member, body),
-        onLost: () => this.#emit({ kind: 'unreachable', member }),
+        onLost: (isRefused) => this.#emit({ kind: 'unreachable', member, ...(isRefused && { isRefused }) }),
       });
     const channels = { control: open('control', controlQueueBytesMax), bulk: open('bulk', bulkQueueBytesMax), traffic };
     this.#members.set(member, channels);

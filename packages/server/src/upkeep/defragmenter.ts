@@ -14,6 +14,8 @@ export interface DefragmenterOptions {
 
 /** Shrinks the member's database file on request, one run at a time. A run continues when its callers give up. */
 export class Defragmenter {
+  /** True while the database is being copied. */
+  isRunning = false;
   readonly #options: DefragmenterOptions;
   /** Resolves when the runs so far have ended. Never rejects. */
   #idle: Promise<void> = Promise.resolve();
@@ -58,6 +60,7 @@ export class Defragmenter {
     const { runtime, store } = this.#options;
     if (this.#isStopped) throw refusal('server-stopped');
     const startedAt = runtime.monotonic();
+    this.isRunning = true;
     try {
       const { total, inUse } = store.size();
       runtime.log.info({ 'size-bytes': total, 'in-use-bytes': inUse }, 'defragmenting the database');
@@ -71,6 +74,8 @@ export class Defragmenter {
       const reason = isError(error) ? error.message : String(error);
       runtime.log.warn({ error: reason }, 'could not defragment the database');
       throw isFullDisk(error) ? noRoom(reason) : new StatusError(StatusCode.INTERNAL, `cannot defragment: ${reason}`);
+    } finally {
+      this.isRunning = false;
     }
   }
 }

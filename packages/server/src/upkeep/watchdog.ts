@@ -15,7 +15,7 @@ export interface WatchdogOptions {
   readonly alarms: Pick<AlarmTable, 'list' | 'isAboutDisk'>;
   readonly members: Pick<MemberTable, 'list'>;
   readonly isConnected: (memberId: bigint) => boolean;
-  readonly replica: { readonly leader: bigint };
+  readonly replica: { readonly leader: bigint; readonly standsAside: boolean };
 }
 
 /** A state in which the cluster does less than it should. */
@@ -36,7 +36,7 @@ const marks = [50, 80];
 /** Percentage points by which the size must fall below a mark before that mark warns again. */
 const markSlack = 5;
 
-/** Warns when the database passes a mark of its quota, and once a minute of an alarm, a missing leader or an unreachable member. */
+/** Warns when the database passes a mark of its quota, and once a minute of an alarm, a bad disk, a missing leader or an unreachable member. */
 export class Watchdog {
   readonly #options: WatchdogOptions;
   /** Time of the next warning for each current trouble, by its message. */
@@ -90,6 +90,10 @@ export class Watchdog {
     if (replica.leader === 0n) {
       const message = `member ${memberId.toString(16)} has no leader, so it serves no writes and no current reads. Start a majority of the members, and check that they reach each other's peer URLs`;
       troubles.push({ code: 'CONCLAVE_NO_LEADER', message, graceMs });
+    }
+    if (replica.standsAside) {
+      const message = `the disk of member ${memberId.toString(16)} hangs, or is much slower than those of the others. The member does not lead, and sends its clients to the others, until the disk is well. Check the disk and what else uses it`;
+      troubles.push({ code: 'CONCLAVE_DISK_SLOW', message, graceMs: 0 });
     }
     for (const { id, peerUrls } of members.list()) {
       if (id === memberId || isConnected(id)) continue;

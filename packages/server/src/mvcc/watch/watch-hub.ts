@@ -25,6 +25,8 @@ export interface WatchHubOptions {
    * 0 means the default, 10 minutes.
    */
   readonly progressIntervalMs?: number;
+  /** Tells whether the source may be far behind the cluster. No progress is confirmed then. Default: never. */
+  readonly isBehind?: () => boolean;
   /**
    * Limit for the events that wait for a stream that does not drain. Above it, its watches go back to
    * reading history. Bytes; default 1 MiB.
@@ -48,6 +50,7 @@ export class WatchHub {
   readonly #header: (revision: number) => ResponseHeader;
   readonly #fragmentBytes: number;
   readonly #progressIntervalMs: number;
+  readonly #isBehind: () => boolean;
   readonly #maxHeldBytes: number;
   readonly #live = new WatcherIndex();
   readonly #catchUp: CatchUp;
@@ -65,6 +68,7 @@ export class WatchHub {
     this.#runtime = options.runtime;
     this.#header = (revision) => options.header(revision);
     this.#fragmentBytes = options.fragmentBytes ?? 2 * 1024 * 1024;
+    this.#isBehind = options.isBehind ?? (() => false);
     this.#progressIntervalMs = Math.max(minProgressIntervalMs, options.progressIntervalMs || defaultProgressIntervalMs);
     this.#maxHeldBytes = options.maxHeldBytes ?? 1024 * 1024;
     this.#parts = new RevisionParts(this.#fragmentBytes);
@@ -89,6 +93,7 @@ export class WatchHub {
       {
         runtime: this.#runtime,
         progressIntervalMs: this.#progressIntervalMs,
+        isBehind: this.#isBehind,
         maxHeldBytes: this.#maxHeldBytes,
         source: this.#source,
         header: this.#header,

@@ -12,6 +12,7 @@ export interface StreamHost {
   readonly runtime: Runtime;
   readonly source: WatchSource;
   readonly progressIntervalMs: number;
+  isBehind(): boolean;
   readonly maxHeldBytes: number;
   header(revision: number): ResponseHeader;
   /** Starts delivering events from the watcher's `next` on. */
@@ -172,6 +173,7 @@ export class WatchStream {
   }
 
   #sendProgress(watchId: bigint, revision: number): void {
+    if (this.#host.isBehind()) return;
     this.#outlet.reply(WatchResponse.encode({ header: this.#host.header(revision), watchId }));
   }
 }

@@ -8,7 +8,7 @@ import { BatchWriter } from './batch-writer.ts';
 import { entryRecord, hardStateRecord, type SnapshotPoint, snapshotRecord } from './log-record.ts';
 import { recordBytes } from './record.ts';
 import type { LiveSegment } from './recovery.ts';
-import { batchHeadRecord, type Identity, type Position, type SegmentHead, segmentHeadRecord } from './segment.ts';
+import { alignToBlock, batchHeadRecord, type Identity, type Position, type SegmentHead, segmentHeadRecord } from './segment.ts';
 import { SegmentSupply } from './segment-supply.ts';
 
 /** Segment sizes in bytes. Each segment is twice as large as the one before, from `first` up to `max`. */
@@ -83,6 +83,7 @@ export class Wal implements Log {
   #failure: Error | undefined;
   #isClosed = false;
   #onIdle: (() => void) | undefined;
+  readonly #probes: (() => void)[] = [];
 
   constructor(state: WalState) {
     this.#state = state;
@@ -104,6 +105,17 @@ export class Wal implements Log {
     this.#pending.push({ batch, durable });
     this.#pump();
     this.#throwFailure();
+  }
+
+  /** Waits for the flush in progress, or else writes zeroes to the block that the next batch will overwrite. */
+  probe(done: () => void): void {
+    if (this.#failure !== undefined || this.#isClosed) return;
+    this.#probes.push(done);
+    if (this.#isFlushing) return;
+    const { offset, size } = this.#active;
+    this.#isFlushing = true;
+    // The file must not grow: the disk may be full.
+    this.#write(new Uint8Array(offset < size ? alignToBlock(1) : 0), undefined);
   }
 
   release(index: number): void {
@@ -234,7 +246,8 @@ export class Wal implements Log {
     this.#write(this.#writer.finish(), durable);
   }
 
-  #write(bytes: Uint8Array, durable: () => void): void {
+  /** @param durable undefined for a probe, whose bytes are no part of the log */
+  #write(bytes: Uint8Array, durable: (() => void) | undefined): void {
     const active = this.#active;
     const startedAt = this.#state.runtime.monotonic();
     const done = (error: Error | undefined): void => {
@@ -248,8 +261,13 @@ export class Wal implements Log {
         this.#fail(error);
         return;
       }
-      active.offset += bytes.length;
       if (this.#state.room.isShort) this.#state.room.report('log', undefined);
+      while (this.#probes.length > 0) this.#probes.pop()?.();
+      if (durable === undefined) {
+        this.#pump();
+        return;
+      }
+      active.offset += bytes.length;
       this.#afterFlush();
       this.counts.flushes.observe(this.#lastFlushAt - startedAt);
       this.counts.bytes += bytes.length;
