@@ -91,6 +91,14 @@ groups:
           summary: One in a hundred flushes at {{ $labels.instance }} takes more than 250 ms.
           description: Every write waits for a flush. Give the member a faster disk, or one of its own.
 
+      - alert: ConclaveMemberBehind
+        expr: conclave_disk_slow == 1 or conclave_apply_lag_seconds > 5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The member at {{ $labels.instance }} does not keep up.
+          description: Its disk hangs or is slow, and one more failure may stop the cluster. Check the disk.
+
       - alert: ConclaveQuotaNear
         expr: etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 10m

@@ -7,6 +7,8 @@ export const unit = (file: string, test?: string): Finder => ({
   ...(test !== undefined && { test }),
 });
 
+const sickMember = (test: string): Finder => ({ file: 'test/product/e2e/sick-member.slow.test.ts', test });
+
 const conformance = (test: string): Finder => ({
   file: 'test/etcd/conformance/conformance.slow.test.ts',
   test,
@@ -341,5 +343,23 @@ export const serverMutants: readonly Mutant[] = [
     origin: 'etcd PR 21736: updating a learner promotes it',
     edits: [server('apply/member-changes', 'members.change(id, { peerUrls });', 'members.change(id, { peerUrls, isLearner: false });')],
     finders: [unit('apply/member-changes')],
+  },
+  {
+    name: 'bad-disk-denies-a-write',
+    origin: 'planted: a member that stands aside calls a write not applied that the others apply',
+    edits: [server('replica/proposals', "badDisk('unknown')", "badDisk('not-applied')")],
+    finders: [sickMember('ends a write in flight')],
+  },
+  {
+    name: 'bad-disk-without-comparison',
+    origin: 'planted: a member stands aside although the other disks are as slow',
+    edits: [server('replica/disk-watch', 'overLogMs >= Math.max(', 'overLogMs >= Math.min(0, ')],
+    finders: [sickMember('the slowest of three')],
+  },
+  {
+    name: 'bad-disk-confirms-progress',
+    origin: 'etcd: a member with a hung disk confirms its old revision to watches',
+    edits: [server('mvcc/watch/watch-stream', 'if (this.#host.isBehind()) return;', '')],
+    finders: [sickMember('stops the progress')],
   },
 ];

@@ -92,6 +92,9 @@ const cases: readonly Case[] = [
   ['ConclaveWritesFailing', 'once', { [`etcd_server_proposals_failed_total{${a}}`]: '0x18 50 50' }, []],
   ['ConclaveDiskSlow', 'slow', flushes(900), [`${a},severity="warning"`]],
   ['ConclaveDiskSlow', 'fast', flushes(995), []],
+  ['ConclaveMemberBehind', 'standing aside', { [`conclave_disk_slow{${a}}`]: '1x20' }, [`${a},severity="warning"`]],
+  ['ConclaveMemberBehind', 'lagging', { [`conclave_apply_lag_seconds{${a}}`]: '0+60x20' }, [`${a},severity="warning"`]],
+  ['ConclaveMemberBehind', 'a spike', { [`conclave_disk_slow{${a}}`]: '0x19 1' }, []],
   ['ConclaveQuotaNear', 'near', quota(85, '100'), [`${a},severity="warning"`]],
   ['ConclaveQuotaNear', 'without a quota', quota(85, 'Inf'), []],
   [

@@ -1,6 +1,6 @@
 import { type CertificateInfo, type Client, isConclaveError, type Member, type MemberInspection, type RequestOptions } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
-import { controllerUnder } from '../core/time.ts';
+import { controllerUnder, later } from '../core/time.ts';
 import { Compaction } from './compaction.ts';
 import { askServePorts, isServing, machinesOf, type ServePage } from './machines.ts';
 import { type Answer, isLoginPending, type Limits, RollCall, reasonOf } from './roll-call.ts';
@@ -14,8 +14,8 @@ interface ListFailure {
 
 /** Time that a member has to answer. */
 const answerMs = 1_500;
-/** Lag from which a member is asked again, because its answer may be older than that of the leader. */
-const doubtfulLag = 100;
+/** Time in which a member must apply the entries that the leader or a majority has applied. */
+const catchUpMs = 1_000;
 /** Time for which the certificates and the quota of a member are not read again. */
 const inspectionMs = 60_000;
 /** The same for a member of Conclave, whose inspection also tells its release and the state of `conclave serve`. */
@@ -25,7 +25,12 @@ const ownErrors =
   /^(client-closed|cancelled|invalid-argument|unauthenticated|authentication-failed|no-password-user|user-empty|invalid-auth-token)$/;
 const refusal = 'the user may not ask the members for their state: this version of etcd needs the role root';
 
-interface InspectedAnswer extends Answer {
+interface TimedAnswer extends Answer {
+  /** True if the member did not catch up within `catchUpMs`. */
+  readonly isBehind?: boolean;
+}
+
+interface InspectedAnswer extends TimedAnswer {
   readonly inspection: MemberInspection | undefined;
 }
 
@@ -62,7 +67,7 @@ export class StatusReader {
     // The read may fail before it is awaited.
     compacting.catch(() => undefined);
     const listFailure = await this.#listMembers(call, within);
-    const plain = await this.#answersOf(call);
+    const plain = await this.#answersOf(call, within);
     const isBehindProxy = call.isBehindProxy(this.#members);
     const asksForPeers = isBehindProxy && plain.length < this.#members.length;
     // A silent member may come back with another release.
@@ -113,16 +118,34 @@ export class StatusReader {
     }
   }
 
-  async #answersOf(call: RollCall): Promise<Answer[]> {
+  async #answersOf(call: RollCall, within: Limits): Promise<TimedAnswer[]> {
     const answers = await call.answersOf(this.#members);
-    const committed = answers.find(({ status }) => status.isLeader)?.status.raftIndex ?? 0n;
     // The latency of a first answer includes the connection and the login.
-    const isDoubtful = ({ status }: Answer): boolean =>
-      !this.#inspections.has(status.memberId) || committed - status.raftAppliedIndex >= doubtfulLag;
-    return await Promise.all(answers.map(async (answer) => (isDoubtful(answer) ? await call.askAgain(answer) : answer)));
+    const warm = await Promise.all(answers.map(async (one) => (this.#inspections.has(one.status.memberId) ? one : await call.askAgain(one))));
+    const applied = warm.map(({ status }) => status.raftAppliedIndex).sort((one, other) => Number(other - one));
+    const leading = warm.find(({ status }) => status.isLeader)?.status.raftAppliedIndex ?? 0n;
+    const median = applied[applied.length >> 1] ?? 0n;
+    const index = leading > median ? leading : median;
+    return await Promise.all(warm.map((answer) => this.#caughtUp(answer, { call, index, within })));
   }
 
-  async #inspected(answer: Answer, ageMaxMs: number, within: RequestOptions): Promise<InspectedAnswer> {
+  /** Asks a member until it has applied `index`. A count of entries says little: one may be minutes old, and a thousand a moment. */
+  async #caughtUp(first: Answer, { call, index, within }: { call: RollCall; index: bigint; within: Limits }): Promise<TimedAnswer> {
+    const { runtime } = this.#client;
+    const startedAt = runtime.monotonic();
+    let answer = first;
+    while (answer.status.raftAppliedIndex < index && complaintOf(answer) === null) {
+      const waitedMs = runtime.monotonic() - startedAt;
+      if (waitedMs >= within.deadlineMs || within.signal?.aborted === true) break;
+      await new Promise<void>((resolve) => later(runtime, Math.max(1, Math.min(waitedMs, catchUpMs - waitedMs)), resolve));
+      const isLast = runtime.monotonic() - startedAt >= catchUpMs;
+      answer = await call.askAgain(answer);
+      if (isLast) return { ...answer, isBehind: answer.status.raftAppliedIndex < index };
+    }
+    return answer;
+  }
+
+  async #inspected(answer: TimedAnswer, ageMaxMs: number, within: RequestOptions): Promise<InspectedAnswer> {
     const { runtime, maintenance } = this.#client;
     const known = this.#inspections.get(answer.status.memberId);
     const keptMs = isConclave(known?.inspection) ? Math.min(ageMaxMs, conclaveInspectionMs) : ageMaxMs;
@@ -204,7 +227,7 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
     isStarted,
     isReachable: answer !== undefined || isRefused,
     isConnected: asksForPeers && answer === undefined && isStarted ? isConnected(id, answers) : null,
-    error: status === undefined ? silence : status.leader === undefined ? 'it knows no leader' : null,
+    error: answer === undefined ? silence : complaintOf(answer),
     address: answer?.address ?? null,
     clientUrls,
     peerUrls,
@@ -224,6 +247,12 @@ function infoOf(member: Member, { answers, leader, call, asksForPeers }: Round):
     requests: requestsOf(inspection),
     certificateExpiresAt: ends?.sort()[0] ?? null,
   };
+}
+
+function complaintOf({ status, isBehind }: TimedAnswer): string | null {
+  if (status.leader === undefined) return 'it knows no leader';
+  if (status.errors.some((text) => text.startsWith('the disk '))) return 'its disk is too slow or hangs, so it sends clients to the others';
+  return isBehind === true ? `it did not catch up with the others within ${catchUpMs / 1_000} s` : null;
 }
 
 function isConclave(inspection: MemberInspection | undefined): boolean {

@@ -76,7 +76,7 @@ export interface ClusterStatus extends Listing {
   readonly isBehindProxy: boolean;
 }
 
-/** Lag from which a member counts as behind. */
+/** Lag from which a member counts as behind even without an error. It was given time to catch up before. */
 const lagMax = 1_000;
 
 export function majorityOf(members: readonly MemberInfo[]): number {

@@ -183,7 +183,8 @@ function memberFaults(member: MemberInfo, status: ClusterStatus): Fault[] {
     return [{ ...fault, code: 'member-cut-off', title: `The member ${name} is cut off from the leader, and falls behind`, cure }];
   }
   const cure = 'A member that has just started catches up by itself. If the lag stays, check its disk, its load and its network.';
-  const behind = [`${counted(member.lag ?? 0, 'entry', 'entries')} of the leader are not applied yet`];
+  const behind = member.error === null ? [] : evidence;
+  if ((member.lag ?? 0) > 0) behind.push(`it has yet to apply ${counted(member.lag ?? 0, 'entry', 'entries')} of the leader`);
   return [{ ...fault, code: 'member-behind', severity: 'warning', title: `The member ${name} is behind`, evidence: behind, cure }];
 }
 

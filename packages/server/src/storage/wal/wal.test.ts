@@ -147,6 +147,19 @@ describe('write-ahead log', () => {
     }
   });
 
+  test('flushes for a probe, which changes nothing in the log', async () => {
+    let flushes = 0;
+    const disk = new SimulatedDisk({ onOperation: ({ kind }) => kind === 'sync' && flushes++ });
+    const { wal } = await open(disk);
+    for (let index = 1; index <= 40; index++) {
+      await append(wal, { entries: entries(index, index, 1), hardState: hardState(1, 0) });
+      const before = flushes;
+      await new Promise<void>((resolve) => wal.probe(resolve));
+      expect(flushes).toBeGreaterThan(before);
+    }
+    expect((await reopen(disk)).recovered.entries).toEqual(entries(1, 40, 1));
+  });
+
   test('seals an idle log once, after 50 ms', async () => {
     const runtime = new VirtualRuntime();
     let flushes = 0;
