@@ -38,7 +38,9 @@ test.skipIf(binary === '')('etcdctl keeps its leases, locks and watches, and wri
   await client.put('switch', 'on');
   await eventually('all have begun', () => locks.every((count) => count('held') > 0) && watches.every((count) => count('PUT') > 0));
 
-  faultsOf(sick.name).set((['sync', 'write'] as const).flatMap((on) => ['/wal', '/state'].map((path) => ({ on, path, action: 'hang' as const }))));
+  faultsOf(sick.name).set(
+    (['sync', 'write'] as const).flatMap((on) => ['/wal', '/state'].map((path) => ({ on, path, action: 'hang' as const }))),
+  );
   const before = renewals('keepalived');
   await client.put('switch', 'off');
   await eventually('all watches have the change', () => watches.every((count) => count('off') > 0));

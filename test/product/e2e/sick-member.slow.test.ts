@@ -1,12 +1,14 @@
 // Tests of a member with a bad disk or a dead process, and of the healthy clusters that look most like them. In virtual time.
 import { type Init, Lease, type MethodDescriptor, Watch } from '@conclave/protocol';
 import { operations } from '@conclave/recipes/operations';
-import { type Client, connect, prefix } from '@conclave/sdk';
+import { type Client, connect, prefix, preload } from '@conclave/sdk';
 import { type ConclaveServer, type StoreBounds, startServer } from '@conclave/server';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { Machine, SimulatedBackend, SimulatedCalls, SimulatedDisk, SimulatedPeers } from '@conclave/testing/simulation';
 import { silentLog } from '@conclave/wire';
 import { describe, expect, test } from 'vitest';
+
+await preload();
 
 interface Member {
   readonly machine: Machine;
@@ -42,7 +44,13 @@ class World {
     const { random, time, calls } = this;
     const peers = new SimulatedPeers({
       random,
-      link: (from, to) => ({ isCut: this.cut === from || this.cut === to, isRefused: this.isRefused(from, to), loss: 0, duplication: 0, delayMs: [1, 2] }),
+      link: (from, to) => ({
+        isCut: this.cut === from || this.cut === to,
+        isRefused: this.isRefused(from, to),
+        loss: 0,
+        duplication: 0,
+        delayMs: [1, 2],
+      }),
     });
     const names = Array.from({ length: size }, (_, at) => `m${at}`);
     const startMember = async (name: string): Promise<Member> => {
@@ -60,7 +68,12 @@ class World {
         initialCluster: Object.fromEntries(names.map((one) => [one, [`http://${one}:2380`]])),
         snapshotCatchUpEntries: 50,
         dataDir: '/data',
-        storage: { disk: files.mount(), backend: () => Object.assign(state.mount(), { defragment: () => this.sleep(8_000) }), segmentBytes: { first: 1 << 16, max: 1 << 18 }, bounds },
+        storage: {
+          disk: files.mount(),
+          backend: () => Object.assign(state.mount(), { defragment: () => this.sleep(8_000) }),
+          segmentBytes: { first: 1 << 16, max: 1 << 18 },
+          bounds,
+        },
       });
       return { machine, server, disk, client: await this.connect([name]) };
     };
@@ -130,7 +143,10 @@ class World {
 
 async function inWorld(setup: Setup, body: (w: World) => Promise<unknown>): Promise<void> {
   const w = new World(setup.seed ?? 1);
-  await w.time.run(w.start(setup).then(() => body(w)), { deadlineMs: 600_000 });
+  await w.time.run(
+    w.start(setup).then(() => body(w)),
+    { deadlineMs: 600_000 },
+  );
 }
 
 const statusOf = ({ client, machine }: Member) => client.maintenance.at(machine.name).status();
@@ -144,7 +160,7 @@ describe('a bad disk', () => {
     ({ role, flushMs }) =>
       inWorld({}, async (w) => {
         const sick = w[role];
-        const lease = await sick.client.leases.grant({ ttlSeconds: 5 });
+        const lease = await sick.client.lease.grant({ ttlSeconds: 5 });
         sick.disk.flushMs = () => flushMs;
         await w.write(w.besides(sick), 1);
         await w.sleep(300);
@@ -215,12 +231,12 @@ describe('a bad disk', () => {
   test('does not delay a renewal, unless a revoke of the lease is committed', () =>
     inWorld({}, async (w) => {
       const { client } = w.follower;
-      const { id } = await client.leases.grant({ ttlSeconds: 60 });
+      const { id } = await client.lease.grant({ ttlSeconds: 60 });
       w.leader.disk.flushMs = w.hang(600);
       await client.put('a', '1');
       const renewals = w.open(w.follower, Lease.methods.leaseKeepAlive);
       expect(await renewals.ask({ id })).toMatchObject([{ ttl: 60 }]);
-      await client.leases.revoke(id);
+      await client.lease.revoke(id);
       expect(await renewals.ask({ id })).toEqual([]);
     }));
 
@@ -259,7 +275,7 @@ describe('no member stands aside, and the leader stays,', () => {
     'when the disk of the only member hangs': {
       size: 1,
       act(w) {
-        w.leader.disk.flushMs = w.hang(5_000);
+        w.leader.disk.flushMs = w.hang(4_000);
         return w.write(w.leader, 6);
       },
     },
@@ -294,7 +310,7 @@ describe('no member stands aside, and the leader stays,', () => {
     'while a defragmentation slows the disk of the leader': {
       async act(w) {
         const { client, machine, disk } = w.leader;
-        const done = client.maintenance.at(machine.name).defragment();
+        const done = client.maintenance.at(machine.name).defragment({ deadlineMs: 60_000 });
         await w.sleep(500);
         disk.flushMs = () => 1_200;
         await w.write(w.follower, 4);

@@ -121,7 +121,9 @@ export class StatusReader {
   async #answersOf(call: RollCall, within: Limits): Promise<TimedAnswer[]> {
     const answers = await call.answersOf(this.#members);
     // The latency of a first answer includes the connection and the login.
-    const warm = await Promise.all(answers.map(async (one) => (this.#inspections.has(one.status.memberId) ? one : await call.askAgain(one))));
+    const warm = await Promise.all(
+      answers.map(async (one) => (this.#inspections.has(one.status.memberId) ? one : await call.askAgain(one))),
+    );
     const applied = warm.map(({ status }) => status.raftAppliedIndex).sort((one, other) => Number(other - one));
     const leading = warm.find(({ status }) => status.isLeader)?.status.raftAppliedIndex ?? 0n;
     const median = applied[applied.length >> 1] ?? 0n;

@@ -47,7 +47,8 @@ export class QuickElection {
     const { id, raft } = this.#context;
     if (!this.#isOpen || term !== this.#term + 1) return false;
     if (lastLogIndex > raft.lastIndex || (lastLogIndex === raft.lastIndex && from < id)) return false;
-    raft.campaign();
+    // Among more than two survivors, several would campaign at once.
+    if (raft.confState.voters.length <= 3) raft.campaign();
     return raft.role === 'preCandidate';
   }
 

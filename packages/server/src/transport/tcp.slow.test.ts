@@ -28,6 +28,7 @@ interface TestMember {
   readonly logs: string[];
   /** Number of times that `member` was reported as unreachable. */
   lost(member: bigint): number;
+  readonly wasRefused: () => boolean;
 }
 
 interface MemberOptions {
@@ -63,6 +64,7 @@ async function startMember(id: bigint, options: MemberOptions = {}): Promise<Tes
     packets,
     logs,
     lost: (member) => events.filter((event) => event.kind === 'unreachable' && event.member === member).length,
+    wasRefused: () => events.some((event) => event.kind === 'unreachable' && event.isRefused === true),
   };
 }
 
@@ -238,7 +240,9 @@ describe('broken peer connection', () => {
     }
     const since = a.peers.connectedSince?.(2n) ?? Number.POSITIVE_INFINITY;
     expect(since).toBeLessThanOrEqual(performance.now());
+    expect(a.wasRefused()).toBe(false);
     await proxy.refuse();
+    await eventually('the refusal is reported', () => a.wasRefused());
     await eventually('no connection', () => a.peers.connectedSince?.(2n) === undefined);
     const before = a.lost(2n);
     await eventually('attempts that fail are told', () => a.lost(2n) > before + 4);
