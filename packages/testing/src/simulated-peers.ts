@@ -106,7 +106,7 @@ export class SimulatedPeers {
   #reportDeath(machine: Machine): void {
     const dead = this.#sides.get(machine) as Endpoint;
     for (const side of this.#sides.values()) {
-      if (!side.isOpen || !this.#areLinked(side, dead)) continue;
+      if (!side.isOpen || !side.members.includes(dead.self.id) || !this.#areLinked(side, dead)) continue;
       side.reportUnreachable(dead.self.id, 3 * this.#delay(this.#options.link(machine, side.machine)), true);
     }
   }
@@ -149,6 +149,8 @@ export class SimulatedPeers {
 class Endpoint implements Peers {
   readonly machine: Machine;
   readonly self: PeerIdentity;
+  /** The members to which it would hold a connection. */
+  members: readonly bigint[] = [];
   readonly #network: SimulatedPeers;
   readonly #process: unknown;
   #listener: ((event: PeerEvent) => void) | undefined;
@@ -183,8 +185,8 @@ class Endpoint implements Peers {
     this.#listener = listener;
   }
 
-  setMembers(): void {
-    // The packets contain the ids of the members.
+  setMembers(members: readonly { readonly id: bigint }[]): void {
+    this.members = members.map(({ id }) => id);
   }
 
   close(): Promise<void> {

@@ -1,7 +1,7 @@
-// Hangs the disk of a real member under etcd's Go client, and kills a real leader.
+// Hangs the disk of a real member under etcd's Go client.
 import { execFile, spawn } from 'node:child_process';
 import { promisify } from 'node:util';
-import { connect, prefix } from '@conclave/sdk';
+import { connect } from '@conclave/sdk';
 import { etcdBinary, eventually, launchCluster, ProcessFaults } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 
@@ -49,18 +49,7 @@ test.skipIf(binary === '')('etcdctl keeps its leases, locks and watches, and wri
   expect((await ask('/livez')).status).toBe(200);
   for (let count = 0; count < 10; count++) expect(await etcdctl('put', 'a', '1')).toBe('OK\n');
   await eventually('more than a TTL has passed', () => renewals('keepalived') > before + 4);
-  expect(await client.count(prefix('held/'))).toBe(locks.length);
+  expect((await etcdctl('get', 'held/', '--prefix', '--keys-only')).match(/held/g)).toHaveLength(locks.length);
   expect((await cluster.leader()).name).not.toBe(sick.name);
   faultsOf(sick.name).clear();
-});
-
-test('a killed leader is replaced without an election timeout', async () => {
-  await using cluster = await launchCluster({ kind: 'conclave', size: 3 });
-  const leader = await cluster.leader();
-  await using client = await connect({ endpoints: cluster.endpoints.filter((endpoint) => endpoint !== leader.endpoint) });
-  for (let n = 0; n < 100; n++) await client.put('a', '1');
-  const at = performance.now();
-  await cluster.kill(leader.name);
-  await client.put('a', '2');
-  console.log('KILL', performance.now() - at);
 });

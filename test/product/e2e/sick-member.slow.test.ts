@@ -94,7 +94,7 @@ class World {
     const ends: unknown[] = [];
     const onMessage = (message: Uint8Array): void => void responses.push(output.decode(message));
     const connection = this.calls.transportOf(machine)(member.machine.name);
-    const stream = connection.stream(path, {}, { onMessage, onEnd: (end) => void ends.push(end) });
+    const stream = connection.stream(path, { metadata: { hasleader: 'true' } }, { onMessage, onEnd: (end) => void ends.push(end) });
     const ask = async (request: Init<I>): Promise<O[]> => {
       stream.write(input.encode(request));
       await this.sleep(150);
@@ -263,6 +263,7 @@ describe('no member stands aside, and the leader stays,', () => {
   const calm: Record<string, Setup & { act(w: World): Promise<unknown> }> = {
     'when all disks are slow': { act: slow(() => 1_200) },
     'when the leader has the slowest of three slow disks': { act: slow((_, { server }) => (server.isLeader ? 1_200 : 500)) },
+    'when the flushes of the leader take 400 ms': { act: slow((_, { server }) => (server.isLeader ? 400 : 1)) },
     'when all disks vary': { act: slow(({ random }) => 200 + random.below(1_300)) },
     'when all disks are slow and have spikes': { act: slow(({ random }) => (random.chance(0.1) ? 1_500 : 300)) },
     'when quick disks have short spikes': { act: slow(({ random }) => (random.chance(0.05) ? 500 : 2)) },
@@ -363,4 +364,17 @@ test.for([3, 5].flatMap((size) => [1, 2, 3, 4].map((seed) => ({ size, seed }))))
       expect(await w.durationOf(calls)).toBeLessThan(100);
       expect(await w.term()).toBe(term + 1n);
     }),
+);
+
+test.for(['dies', 'hands over'])('a watch that requires a leader is accepted just after the leader %s', (how) =>
+  inWorld({}, async (w) => {
+    const { leader, follower } = w;
+    for (const { disk } of w.members) disk.flushMs = () => 80;
+    if (how === 'dies') leader.machine.kill();
+    else void leader.server.close();
+    await w.sleep(30);
+    expect((await statusOf(follower)).leader).toBeUndefined();
+    const watches = w.open(follower, Watch.methods.watch);
+    expect(await watches.ask({ createRequest: { key: Uint8Array.of(1) } })).toMatchObject([{ created: true }]);
+  }),
 );

@@ -14,7 +14,7 @@ export interface Caller extends Identity {
   readonly deadline: number;
 }
 
-type Barriers = Pick<Replica<Applied>, 'leader' | 'readBarrier' | 'standsAside'>;
+type Barriers = Pick<Replica<Applied>, 'expectsLeader' | 'readBarrier' | 'standsAside'>;
 
 /** Identifies the callers of this member, and checks their requests against the rules. */
 export class Access {
@@ -46,7 +46,7 @@ export class Access {
     const token = tokenOf(call);
     if (token !== undefined && this.tokens.identify(token) === undefined) await this.tokens.verify?.(token);
     let verdict = this.#judge(needs, call);
-    if (typeof verdict === 'string' && this.#replica.leader !== 0n) {
+    if (typeof verdict === 'string' && (this.#replica.expectsLeader || this.#replica.standsAside)) {
       // If the barrier fails, the state of this member decides.
       await new Promise((resolve) => this.#replica.readBarrier(resolve));
       // The users and roles here may be outdated, and a denial would be final.

@@ -9,7 +9,7 @@ export interface GuardedCall {
 
 export interface LeaderGuardOptions {
   readonly runtime: Runtime;
-  readonly replica: { readonly leader: bigint; readonly isLearner: boolean };
+  readonly replica: { readonly leader: bigint; readonly isLearner: boolean; readonly expectsLeader?: boolean };
   readonly electionTimeoutMs: number;
 }
 
@@ -32,6 +32,11 @@ export class LeaderGuard {
 
   get hasLeader(): boolean {
     return this.#options.replica.leader !== 0n;
+  }
+
+  /** Includes a quick change of leader: the old one's watches arrive just then, and etcd's Go client ends those that are refused. */
+  get expectsLeader(): boolean {
+    return this.hasLeader || this.#options.replica.expectsLeader === true;
   }
 
   get isLearner(): boolean {

@@ -33,14 +33,13 @@ export interface RouteOptions<I> {
   readonly onDenied?: (error: unknown, request: I) => void;
 }
 
-const { status, defragment, hash, hashKv, moveLeader, snapshot } = Maintenance.methods;
+const { status, hash, hashKv, moveLeader, snapshot } = Maintenance.methods;
 /**
  * Procedures that a member serves while it stands aside: those about itself, and renewals. The leader answers these, so a
  * client that knows no other member keeps its leases.
  */
 const servedAside: ReadonlySet<object> = new Set<object>([
   status,
-  defragment,
   hash,
   hashKv,
   moveLeader,
@@ -147,7 +146,7 @@ export class RouteBinder {
       throw badDisk('not-applied', isGoClient ? goRetryMessage : undefined);
     }
     if (this.#guard.isLearner && !learnerServes) throw refusalBeforeLog('not-supported-for-learner');
-    if (!this.#guard.hasLeader && wantsLeader(call)) throw refusalBeforeLog('no-leader');
+    if (!this.#guard.expectsLeader && wantsLeader(call)) throw refusalBeforeLog('no-leader');
   }
 }
 

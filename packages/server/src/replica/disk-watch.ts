@@ -149,7 +149,9 @@ export class DiskWatch<R> {
   #farAhead(): MemberId[] {
     const isCopying = this.#appends.isRestoring || this.#messaging.receiver?.isReceiving === true || this.#context.isCopying?.() === true;
     const excusedMs = isCopying ? this.#ms('recent') : 0;
-    const overLogMs = this.#logMs - this.#ms('log') - excusedMs;
+    // An append may wait for two flushes, each of which is tolerable.
+    const isFlushLong = this.#now - this.#flushedAt >= 2 * this.#ms('doubt');
+    const overLogMs = (isFlushLong ? this.#logMs : 0) - this.#ms('log') - excusedMs;
     const overDatabaseMs = this.#database.ms - this.#ms('database') - excusedMs;
     // Only a report that was asked for during this wait shows that the other disk did not stop with this one.
     return this.#reporting(

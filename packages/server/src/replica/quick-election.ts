@@ -45,7 +45,7 @@ export class QuickElection {
    */
   preempts({ from, term, lastLogIndex }: RequestVote): boolean {
     const { id, raft } = this.#context;
-    if (!this.#isOpen || term !== this.#term + 1) return false;
+    if (!this.isOpen || term !== this.#term + 1) return false;
     if (lastLogIndex > raft.lastIndex || (lastLogIndex === raft.lastIndex && from < id)) return false;
     // Among more than two survivors, several would campaign at once.
     if (raft.confState.voters.length <= 3) raft.campaign();
@@ -56,7 +56,8 @@ export class QuickElection {
     this.#timer?.cancel();
   }
 
-  get #isOpen(): boolean {
+  /** True from the death of the leader until a member campaigns in the next term, or the time is over. */
+  get isOpen(): boolean {
     const { runtime, raft } = this.#context;
     return raft.term === this.#term && raft.leader === noMember && runtime.monotonic() < this.#endsAt;
   }
@@ -66,7 +67,7 @@ export class QuickElection {
     const { runtime, raft, loop } = this.#context;
     this.#timer?.cancel();
     this.#timer = runtime.timer(delayMs, () => {
-      if (!this.#isOpen) return;
+      if (!this.isOpen) return;
       this.#campaignIn(roundMs, roundMs);
       loop.run(() => raft.campaign());
     });

@@ -93,6 +93,8 @@ export class Replica<R> {
   #changedAt = 0;
   /** Time for which this member knew the leader before the present one; 0 if it has known none since its start. */
   #lastLedMs = 0;
+  /** Instant until which the successor of a leader that has died or handed over is expected. */
+  #successorDueAt = Number.NEGATIVE_INFINITY;
   #lateHeartbeats = 0;
   #tickedAt = Number.POSITIVE_INFINITY;
   #stopped: Promise<void> | undefined;
@@ -174,6 +176,11 @@ export class Replica<R> {
   /** 0n without a known leader. */
   get leader(): MemberId {
     return this.#raft.leader;
+  }
+  /** True with a leader, and for an election timeout after it has died or handed over. */
+  get expectsLeader(): boolean {
+    // Within a turn, raft may have lost the leader before the replica knows.
+    return this.#softState.leader !== 0n || this.#context.runtime.monotonic() < this.#successorDueAt;
   }
   get role(): Role {
     return this.#raft.role;
@@ -465,6 +472,8 @@ export class Replica<R> {
     if (leader !== 0n) this.#leaderChanges++;
     if (before.leader !== 0n) this.#lastLedMs = runtime.monotonic() - this.#changedAt;
     this.#changedAt = runtime.monotonic();
+    if (before.leader !== 0n && (term > before.term || this.#election.isOpen))
+      this.#successorDueAt = this.#changedAt + this.#context.electionTimeoutMs;
     // Pending responses may come from a leader that was deposed before the request: repeat the requests.
     this.#reads.leaderChanged();
     this.#messaging.calls.leaderChanged();
