@@ -2,7 +2,7 @@
 import { generateKeyPairSync } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { Auth, type Init, type MethodDescriptor, Permission_Type } from '@conclave/protocol';
+import { Auth, type Init, type MethodDescriptor, Permission_Type, RangeRequest } from '@conclave/protocol';
 import { type ConnectOptions, connect, type Lease, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import {
@@ -100,7 +100,7 @@ class Administrator implements Disposable {
   }
 }
 
-/** Returns a transport that counts the requests by method. */
+/** Returns a transport that counts the requests by method. It drops the probes of watches, which would keep a simple token from expiring. */
 function countingTransport(): { readonly transport: Transport; count(method: string): number } {
   const inner = grpcTransport({ runtime: systemRuntime() });
   const paths: string[] = [];
@@ -111,7 +111,9 @@ function countingTransport(): { readonly transport: Transport; count(method: str
       const { unary, stream } = connection;
       return Object.assign(connection, {
         unary: (...call: Parameters<typeof unary>) => {
-          paths.push(call[0]);
+          const [path, request, { deadline }] = call;
+          if (path.endsWith('/Range') && RangeRequest.decode(request).keysOnly && deadline !== undefined) return { cancel() {} };
+          paths.push(path);
           return unary.apply(connection, call);
         },
         stream: (...call: Parameters<typeof stream>) => {
