@@ -22,7 +22,8 @@ export class Election {
    */
   get mayCampaign(): boolean {
     const { isVoter, log } = this.#member;
-    return isVoter && !this.standsAside && !log.isRestoring && !log.hasConfChange(log.appliedIndex, log.committedIndex);
+    if (this.standsAside) return false;
+    return isVoter && !log.isRestoring && !log.hasConfChange(log.appliedIndex, log.committedIndex);
   }
 
   /** Forgets the votes of the last campaign. */

@@ -161,6 +161,7 @@ class World {
       clusterId,
       memberId,
       replica: {
+        standsAside: false,
         leases: replica.leases,
         propose: (kind, body, options) => {
           const { outcome } = this;
