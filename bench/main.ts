@@ -5,7 +5,7 @@
 //   npm run bench -- cluster [--rounds 5] [--ms 1000] [--only put]     three members, requests to the leader and to a follower
 //   npm run bench -- server [--rounds 3] [--ms 3000] [--only put,get]  server load by h2load, and the SDK, in one table
 //   npm run bench -- keys [--before COMMIT]                            random keys beside the newest etcd; checks the floors. See keys/main.ts
-//   npm run bench -- fleet [--before COMMIT] [--clients 1000]          a fleet of SDK clients beside the newest etcd; checks the floors. See fleet/main.ts
+//   npm run bench -- fleet [--before COMMIT] [--clients 500]           a fleet of SDK clients beside the newest etcd; checks the floors. See fleet/main.ts
 //   npm run bench -- connections [--clients 10000]                     light clients that repeat what an SDK client sent. See fleet/main.ts
 //   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server

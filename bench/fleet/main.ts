@@ -1,7 +1,8 @@
 // `npm run bench -- fleet`: runs a fleet of SDK clients on three members over TLS, and exits with 1 if a floor is missed. Every 20
 // clients are a service, with a user, a password and a schedule. The subjects run one after the other. Needs Linux.
 //
-//   --clients 1000 --workers 2    size of the fleet, and number of its processes
+//   --clients 500 --workers 2     size of the fleet, and number of its processes. More clients need more cores, or the run measures
+//                                 their shared event loops. test/sim/fleet/crowd.slow.test.ts restarts 1,000 in virtual time
 //   --before ac16f633             also measures an earlier commit, servers and SDK, in the phases ticks and rest
 //   --etcd PATH                   default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that keys/build.sh builds
 //   --subjects ours,etcd          of before, ours, etcd
@@ -65,6 +66,7 @@ const floors: Readonly<Record<string, Goal>> = {
   'start: clients not up': none,
   'start: failed starts': none,
   [cpuAtRest]: { floor: 1 },
+  'rest: requests of a client in 10 s': { floor: 18, isAbsolute: true },
   'setting: reaches 99 %, ms': { floor: 1 },
   'leader: registrations lost in all rounds': none,
   'restart: registrations lost in all rounds': none,
@@ -95,7 +97,7 @@ export function benchConnections(given: Options): Promise<unknown> {
 
 function planOf(options: Options, phases: readonly PhaseName[]): Plan {
   return {
-    clients: positive(options, 'clients', 1_000),
+    clients: positive(options, 'clients', 500),
     processes: positive(options, 'workers', 2),
     rounds: positive(options, 'rounds', 5),
     ms: positive(options, 'ms', 20_000),

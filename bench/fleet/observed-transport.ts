@@ -1,3 +1,4 @@
+import { RangeRequest } from '@conclave/protocol';
 import type { Connection, Metadata, Transport } from '@conclave/wire';
 
 export interface Message {
@@ -24,7 +25,13 @@ let streams = 0;
 
 export function nameOf({ path, bytes }: Message): string {
   const method = path.slice(path.lastIndexOf('/') + 1);
+  if (method === 'Range' && isProbe(RangeRequest.decode(bytes))) return 'probe';
   return method === 'Watch' ? (watchMessages[bytes[0] ?? 0] ?? method) : method;
+}
+
+/** Recognises the periodic read with which a client proves that its views are fresh. */
+function isProbe({ limit, keysOnly, rangeEnd }: RangeRequest): boolean {
+  return limit === 1 && keysOnly && rangeEnd.length === 0;
 }
 
 /** Tells `onSent` of each connection, ping, call and message of a stream. The members' metrics would not survive a kill. */

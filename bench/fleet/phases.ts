@@ -34,7 +34,7 @@ interface Sample {
 const expiryMs = 10_000 + 2_000;
 const pollMs = 250;
 /** Names of what a client sends as time passes, whatever happens. */
-const periodic = new Set(['LeaseKeepAlive', 'ping', 'watch progress']);
+const periodic = new Set(['LeaseKeepAlive', 'ping', 'probe', 'watch progress']);
 
 /** Takes one fleet through the phases. A phase throws if the fleet is not whole within the limit. */
 export class Phases {

@@ -74,7 +74,10 @@ export interface ConnectOptions {
    * raised to 6000, because servers disconnect clients that ping more often. Pending calls are checked much sooner.
    */
   readonly keepaliveMs?: number | undefined;
-  /** Time the server has to answer a ping before the connection is dropped, in milliseconds. Default: 2000, at least 100. */
+  /**
+   * Time the server has to answer a ping before the connection is dropped, in milliseconds. Default: 2000, at least 100. Values from
+   * 2000 are raised to up to 10,000 while the whole store is slow.
+   */
   readonly keepaliveTimeoutMs?: number | undefined;
   /**
    * Makes `serializable` reads monotonic: a response older than the highest revision the client had seen when the read began is

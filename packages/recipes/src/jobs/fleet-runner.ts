@@ -12,7 +12,7 @@ import { JobStore, type Reading, unchanged } from './job-store.ts';
 import { type JobKeys, keysOf } from './layout.ts';
 import type { LocalJob } from './local-job.ts';
 import { Planner } from './planner.ts';
-import { Precedence } from './precedence.ts';
+import { busyMs, Precedence } from './precedence.ts';
 import { isoOf, type JobRun } from './run.ts';
 import { type Command, initialState, type Runner, type ScheduleIssue, type ScheduleState } from './runner.ts';
 import { activeRun, expectedAt, isFailing, overdueMs, runsOf, type StoredJob, storedJob } from './stored-job.ts';
@@ -295,17 +295,21 @@ export class FleetRunner implements Runner {
     const precedence = this.#precedence;
     const readLater = (isLong: boolean): (() => void) =>
       later(runtime, isLong ? precedence.longWaitMs() : precedence.waitMs(this.#planner.gapMs), () => void read(isLong));
+    let reads = 0;
     const read = async (isLast: boolean): Promise<void> => {
       // The events of the run are held back. A read by every process would compete with the renewals of the fleet.
       if (context?.isRecovering === true) {
         wait.cancel = readLater(false);
         return;
       }
+      const startedAt = runtime.monotonic();
       await this.#refresh();
       if (this.#wait !== wait) return;
-      wait.isOver = isLast || !precedence.isStoreBusy;
+      // The client's measurement follows the store only after a second slow answer.
+      const isUnclear = ++reads === 1 && runtime.monotonic() - startedAt >= busyMs;
+      wait.isOver = isLast || !(isUnclear || precedence.isStoreBusy);
       if (wait.isOver) this.#act(false);
-      else wait.cancel = readLater(true);
+      else wait.cancel = readLater(precedence.isStoreBusy);
     };
     const wait: Wait = { progress: progressOf(this.#stored, this.#keys), isOver: false, cancel: readLater(false) };
     return wait;

@@ -15,7 +15,7 @@ const claimPart = 0.8;
 /** Time for which a closing process tries to give up the first place. */
 const leaveMs = 250;
 /** Answer time from which the store is busy. The first process then cannot take the lock within the usual wait. */
-const busyMs = 250;
+export const busyMs = 250;
 /** Skew of the random waits towards the longest. Few processes then act early, in fleets of up to about 3,000 (e^8). */
 const steepness = 8;
 /** Bounds of the time after a failed run in which another process claims the first place. */

@@ -103,7 +103,6 @@ export class Balancer {
       onSuspicion: () => this.#select(),
       pace: this.pace,
       mayConnect: () => this.#mayConnect(),
-      isRecovering: () => this.recovery.isHoldingBack,
       hasChoice: () => this.#endpoints.length > 1,
       onProbe: (endpoint, done) =>
         this.#probe(endpoint, (tookMs) => {

@@ -28,8 +28,6 @@ export interface EndpointListener {
   onSuspicion(): void;
   /** Returns false if the next attempt to connect should be left out. */
   mayConnect(): boolean;
-  /** Returns whether the client has just returned from an outage, perhaps with a whole fleet. */
-  isRecovering(): boolean;
   /** Returns whether the client has other endpoints. */
   hasChoice(): boolean;
   /** Sends a request that only a healthy member can answer. */
@@ -99,8 +97,8 @@ export class Endpoint implements Peer {
     return this.#isClosed;
   }
 
-  get leastPingMs(): number {
-    return this.#listener.isRecovering() ? this.#listener.pace.timeoutMs : 0;
+  get timeoutMs(): number {
+    return this.#listener.pace.timeoutMs;
   }
 
   /** Counts the connections that became ready. */
@@ -309,7 +307,7 @@ export class Endpoint implements Peer {
   #beginAttempt(): void {
     this.#attempt = this.#listener.pace.begin({ leastMs: silentMs, mostMs: silentMs });
     // A slow attempt at a machine that answers waits in the queue of a crowded server.
-    const timeoutMs = this.#wasRefused ? waitMsMax : connectTimeoutMs;
+    const timeoutMs = this.#wasRefused ? waitMsMax : Math.max(connectTimeoutMs, Math.round(this.timeoutMs));
     const giveUp = (): void => this.#replace(`no connection within ${timeoutMs} ms${hostNames.describeDelay(this.address)}`);
     this.#connectTimer = patientTimer(this.#runtime, timeoutMs, giveUp, { background: true });
   }

@@ -1,5 +1,5 @@
 import type { Connection, ConnectionState, Runtime, Timer } from '@conclave/wire';
-import { slowMs } from './pace.ts';
+import { silentMs, slowMs } from './pace.ts';
 
 /** Minimum time between pings while the server sends nothing: etcd closes connections with pings less than 5 s apart. */
 const pingFloorMs = 6_000;
@@ -26,8 +26,8 @@ export interface Peer {
   readonly connection: Connection;
   readonly state: ConnectionState;
   readonly isClosed: boolean;
-  /** Least timeout of a ping. */
-  readonly leastPingMs: number;
+  /** The timeout of the client. */
+  readonly timeoutMs: number;
   /** Called when a ping is sent. */
   onPing(): void;
   /** Called when a ping is answered or has timed out, unless the connection was replaced before. */
@@ -145,7 +145,9 @@ export class Liveness {
     this.#heardSincePing = false;
     const pinged = this.#peer.connection;
     this.#peer.onPing();
-    const leastMs = this.#costly > 0 ? patientPingMs : this.#peer.leastPingMs;
+    // Clients that dropped their connections to a slow store would bury it in handshakes. An option below the default still holds.
+    const slowStoreMs = this.#settings.keepaliveTimeoutMs < silentMs ? 0 : this.#peer.timeoutMs;
+    const leastMs = this.#costly > 0 ? patientPingMs : slowStoreMs;
     pinged.ping(Math.max(leastMs, this.#settings.keepaliveTimeoutMs), (isAnswered) => this.#onPong(pinged, isAnswered));
   }
 

@@ -114,7 +114,7 @@ export class RenewalStream {
     if (this.#asked.size === 0) this.close();
   }
 
-  /** Bounds the timeout by the interval, so that a lease gets four to eight attempts, whatever was measured. */
+  /** Waits for at least a quarter of the interval, so that a lease gets eight attempts at most. */
   #timeSilence(): void {
     const { pace } = this.#engine.balancer;
     pace.end(this.#silence);
@@ -126,7 +126,7 @@ export class RenewalStream {
     const onOverdue = (): void => {
       if (!this.#isRetired) this.#listener.onOverdue?.();
     };
-    this.#silence = pace.begin({ leastMs: this.#intervalMs / 4, mostMs: this.#intervalMs / 2, onOverdue });
+    this.#silence = pace.begin({ leastMs: this.#intervalMs / 4, onOverdue });
   }
 
   #onBytes(bytes: Uint8Array): void {
