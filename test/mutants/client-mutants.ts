@@ -8,7 +8,7 @@ export const clientMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/sdk/src/call/unary-call.ts',
-        find: "return end.notProcessed || ((this.#procedure.isRepeatable || outcomeOf(end) === 'not-applied') && isTransient(end));",
+        find: "return end.notProcessed || ((this.#procedure.isRepeatable || this.#isCopied || outcomeOf(end) === 'not-applied') && isTransient(end));",
         replace: 'return end.notProcessed || isTransient(end);',
       },
     ],

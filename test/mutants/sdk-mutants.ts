@@ -95,7 +95,9 @@ export const sdkMutants: readonly Mutant[] = [
   {
     name: 'sdk-recovery-without-jitter',
     origin: 'planted: all clients of a fleet resume their work at the same moment after an outage',
-    edits: [{ file: 'packages/sdk/src/connection/recovery.ts', find: 'this.#runtime.random() * (Math.min(', replace: '(Math.min(' }],
+    edits: [
+      { file: 'packages/sdk/src/connection/recovery.ts', find: 'this.#runtime.random() * this.#spreadMs', replace: 'this.#spreadMs' },
+    ],
     finders: [{ file: 'packages/sdk/src/connection/recovery.test.ts', test: 'goes on after the random wait' }],
   },
   {
@@ -104,10 +106,34 @@ export const sdkMutants: readonly Mutant[] = [
     edits: [
       {
         file: 'packages/sdk/src/connection/recovery.ts',
-        find: "this.#timer?.cancel();\n    this.#stage = 'outage';",
+        find: "this.#enter('outage');",
         replace: "this.#stage = 'outage';",
       },
     ],
     finders: [{ file: 'packages/sdk/src/connection/recovery.test.ts', test: 'a second outage cancels the wait' }],
+  },
+  {
+    name: 'sdk-copied-write-not-applied',
+    origin: 'planted: a write counts as not applied while a copy of it may still arrive',
+    edits: [{ file: 'packages/sdk/src/call/unary-call.ts', find: '? inDoubt(last) :', replace: '? last :' }],
+    finders: [{ file: 'packages/sdk/src/connection/pace.test.ts', test: 'of which a copy was sent' }],
+  },
+  {
+    name: 'sdk-hedged-grant-leaks',
+    origin: 'planted: the later lease of a hedged grant stays in the store',
+    edits: [{ file: 'packages/sdk/src/lease/lease-client.ts', find: 'if (isGranted) this.#revokeInBackground(granted.id);', replace: '' }],
+    finders: [{ file: 'packages/sdk/src/connection/pace.test.ts', test: 'under another id' }],
+  },
+  {
+    name: 'sdk-own-stall-measured',
+    origin: 'planted: a blocked event loop counts as a slow store',
+    edits: [
+      {
+        file: 'packages/sdk/src/connection/pace.ts',
+        find: 'Math.min(this.#runtime.monotonic(), this.#stepEndsAt) - this.#stalledMs',
+        replace: 'this.#runtime.monotonic()',
+      },
+    ],
+    finders: [{ file: 'packages/sdk/src/connection/pace.test.ts', test: 'a stall of this process' }],
   },
 ];

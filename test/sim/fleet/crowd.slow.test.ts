@@ -57,7 +57,7 @@ test(`a fleet of ${size} with logins is quiet at rest, and loses no registration
     const client = await store.client({ credentials, log: false });
     clients.push(client);
     starts.push(startInstance(client, at));
-    await store.advance(10 * weight);
+    await store.advance(Math.ceil(10 * weight));
   }
   const fleet = await store.run(Promise.all(starts));
   capacity.costs = costs;
@@ -78,7 +78,8 @@ test(`a fleet of ${size} with logins is quiet at rest, and loses no registration
     for (let step = 0; step < 120 && fleet.some(({ value }) => value.limit !== downMs); step++) await store.advance(250);
     const settingMs = store.runtime.monotonic() - backAt;
     await store.advance(20_000);
-    if (process.env['CROWD'] !== undefined) console.log({ size, atRest, downMs, settingMs, longestWaitMs: capacity.longestWaitMs });
+    const figures = { size, atRest, downMs, settingMs, longestWaitMs: capacity.longestWaitMs };
+    if (process.env['CROWD'] !== undefined) process.stdout.write(`${JSON.stringify(figures)}\n`);
     expect(await registrations()).toEqual(before);
     expect(settingMs).toBeLessThan(30_000);
   }

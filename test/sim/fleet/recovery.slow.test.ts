@@ -1,5 +1,5 @@
 // Tests of what clients and members do first when everybody comes back at once.
-import { config, register, schedule } from '@conclave/recipes';
+import { config, lock, register, schedule } from '@conclave/recipes';
 import { type Client, type Middleware, prefix } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import { describe, expect, test } from 'vitest';
@@ -190,6 +190,22 @@ describe('after an outage, a client', () => {
     store.resume(client);
     await store.advance(12_000);
     expect(opened.get('Watch')! - opened.get('LeaseKeepAlive')!).toBeGreaterThanOrEqual(200);
+  });
+
+  test('watches its lock as soon as it renews it, also on a slow store', async () => {
+    await using store = await cluster({ size: 3, delayMs: [150, 150] });
+    const opened: [string, number][] = [];
+    const record: Middleware = (call, next) => {
+      if (call.kind === 'stream') call.onAttempt(() => opened.push([call.method, store.runtime.monotonic()]));
+      next();
+    };
+    const held = await store.run(lock(await store.client({ log: false, middleware: [record] }), 'export', { ttlSeconds: 60 }));
+    await store.advance(15_000);
+    await outage(store, 11_000);
+    await store.advance(12_000);
+    const { Watch, LeaseKeepAlive } = Object.fromEntries(opened);
+    expect(held.isHeld).toBe(true);
+    expect(Watch).toBe(LeaseKeepAlive);
   });
 
   test('connects to all members again', async () => {

@@ -3,7 +3,7 @@ import type { Engine } from '../connection/engine.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import type { Instant } from './instant.ts';
 import { type Lease, longTimerMs } from './lease.ts';
-import { RenewalStream } from './renewal-stream.ts';
+import { RenewalStream, repeatPart } from './renewal-stream.ts';
 
 /** Called for each renewal of a lost lease, and with undefined when no more can come. */
 export type OnRescue = (renewed: { readonly ttlSeconds: number; readonly provenAt: Instant } | undefined) => void;
@@ -18,7 +18,7 @@ interface Kept {
 /** Shortest interval while a lease moves to the common ticks, as a part of the usual one. It is also the time for a response. */
 const leastIntervalPart = 0.75;
 /** Number of attempts that fit into the life of a lease. */
-const formersMax = 8;
+const formersMax = 2 / repeatPart;
 
 /**
  * Renews all leases of a client over one stream, each after every third of its TTL. Whether a lease is still held is decided by
@@ -187,9 +187,10 @@ export class LeaseKeeper {
     this.#warn(kept.lease, 'no response to a renewal');
     // An earlier ping could cost a crowded member all its connections.
     for (const stream of silent) stream?.suspect();
+    const askedAt = this.#stream?.askedAt(id)?.monotonic ?? Number.POSITIVE_INFINITY;
     if (isRefused) this.#apart?.reopen();
-    // The timeout may not have come: this process stalls, or the member answers other renewals.
-    else if (silent[0] === this.#stream) this.#replaceStream();
+    // The timeout may not have come: the store is slow, this process stalls, or the member answers other renewals.
+    else if (this.#engine.runtime.monotonic() - askedAt >= repeatPart * this.#intervalMs(kept.lease)) this.#replaceStream();
     else this.#stream?.ask(id, this.#intervalMs(kept.lease));
   }
 

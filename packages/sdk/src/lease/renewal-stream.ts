@@ -7,6 +7,9 @@ import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, isRefusedStream } from '../errors/from-call-end.ts';
 import { type Instant, now } from './instant.ts';
 
+/** Least wait before a renewal is repeated, as a part of its interval. */
+export const repeatPart = 0.25;
+
 export interface RenewalListener {
   /** Called when a new stream is open. Unanswered renewals must be sent again. */
   onOpen(): void;
@@ -114,7 +117,6 @@ export class RenewalStream {
     if (this.#asked.size === 0) this.close();
   }
 
-  /** Waits for at least a quarter of the interval, so that a lease gets eight attempts at most. */
   #timeSilence(): void {
     const { pace } = this.#engine.balancer;
     pace.end(this.#silence);
@@ -126,7 +128,7 @@ export class RenewalStream {
     const onOverdue = (): void => {
       if (!this.#isRetired) this.#listener.onOverdue?.();
     };
-    this.#silence = pace.begin({ leastMs: this.#intervalMs / 4, onOverdue });
+    this.#silence = pace.begin({ leastMs: repeatPart * this.#intervalMs, onOverdue });
   }
 
   #onBytes(bytes: Uint8Array): void {

@@ -1,0 +1,97 @@
+import { LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeRequest, PutResponse } from '@conclave/protocol';
+import { put } from '@conclave/sdk';
+import { VirtualRuntime } from '@conclave/testing';
+import { Machine } from '@conclave/testing/simulation';
+import { type ScriptedCall, scriptedClient } from '@conclave/testkit';
+import { expect, test, vi } from 'vitest';
+import { Pace } from './pace.ts';
+
+const grant = (call: ScriptedCall): void => call.reply(LeaseGrantResponse.encode(LeaseGrantRequest.decode(call.request)));
+
+async function threeMembers() {
+  const scripted = await scriptedClient({ endpoints: 'a:1,b:2,c:3' });
+  await scripted.runtime.advance(10);
+  return scripted;
+}
+
+test.each([
+  [[1, 1, 1], 100],
+  [[1, 1, 2_000], 100],
+  [[1, 300, 300], 2_400],
+  [[3_000, 3_000], 10_000],
+])('answers after %j ms give a timeout of %i ms', async (answersMs, timeoutMs) => {
+  const time = new VirtualRuntime();
+  const pace = new Pace(time);
+  for (const ms of answersMs) {
+    const overlapping = [pace.begin(), pace.begin()];
+    await time.advance(ms);
+    for (const wait of overlapping) pace.measure(wait);
+  }
+  expect(pace.timeoutMs).toBe(timeoutMs);
+});
+
+test('a stall of this process is not measured, and makes no answer overdue', async () => {
+  const time = new VirtualRuntime();
+  const machine = new Machine(time, { name: 'app' });
+  const pace = new Pace(machine.boot());
+  const onOverdue = vi.fn();
+  const wait = pace.begin({ onOverdue });
+  machine.pause();
+  await time.advance(3_000);
+  machine.resume();
+  await time.advance(1);
+  expect(pace.measure(wait)).toBeLessThan(30);
+  expect(onOverdue).not.toHaveBeenCalled();
+});
+
+test('writes avoid a member after one overdue answer, quietly, and return once it answers a probe', async () => {
+  const { runtime, script, client } = await threeMembers();
+  client.put('k', '', { deadlineMs: 400 }).catch(() => undefined);
+  await runtime.advance(150);
+  const slow = script.calls[0]?.address;
+  script.onCall = (call) => call.reply(PutResponse.encode({}));
+  const used = async (): Promise<string[]> => {
+    for (let n = 0; n < 6; n++) await runtime.run(client.put('k', ''));
+    return script.calls.slice(-6).map(({ address }) => address);
+  };
+  expect(await used()).not.toContain(slow);
+  expect(client.state.state).toBe('ready');
+  await runtime.advance(1_000);
+  expect(await used()).toContain(slow);
+});
+
+test('a slow grant goes to a second member under another id, and the later lease is revoked', async () => {
+  const { runtime, script, client } = await threeMembers();
+  const granting = client.lease.grant({ ttlSeconds: 10 });
+  await runtime.advance(150);
+  const [first, second] = script.calls as [ScriptedCall, ScriptedCall];
+  const { id } = LeaseGrantRequest.decode(first.request);
+  expect(second.address).not.toBe(first.address);
+  grant(second);
+  expect((await runtime.run(granting)).id).not.toBe(id);
+  grant(first);
+  await runtime.advance(1);
+  expect(script.calls.slice(2).map(({ request }) => LeaseRevokeRequest.decode(request).id)).toEqual([id]);
+});
+
+test('a refused write of which a copy was sent has the outcome unknown', async () => {
+  const { runtime, script, client } = await threeMembers();
+  const options = { deadlineMs: 1_000, onCopy: vi.fn() };
+  const write = client.txn().then(put('k', '')).commit(options);
+  await runtime.advance(150);
+  expect(options.onCopy).toHaveBeenCalledOnce();
+  script.calls[0]?.end(7, { message: 'etcdserver: permission denied' });
+  await expect(runtime.run(write)).rejects.toMatchObject({ code: 'permission-denied', outcome: 'unknown' });
+});
+
+test('a lease survives when all members lose its renewals for 4 s', async () => {
+  const { runtime, script, client } = await threeMembers();
+  script.onCall = (call) => call.path.endsWith('Grant') && grant(call);
+  const lease = await runtime.run(client.lease.grant({ ttlSeconds: 10 }));
+  script.onStream = (stream) => {
+    stream.onWrite = () => runtime.monotonic() > 7_400 && stream.send(LeaseKeepAliveResponse.encode({ id: lease.id, ttl: 10 }));
+  };
+  await runtime.advance(12_000);
+  expect(lease.state).toBe('held');
+  expect(script.streams.filter(({ isCancelled }) => !isCancelled)).toHaveLength(1);
+});
