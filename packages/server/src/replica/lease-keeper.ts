@@ -245,7 +245,9 @@ export class LeaseKeeper implements LeaseListener {
     if (dueAt >= this.#timerDue) return;
     this.#timer?.cancel();
     this.#timerDue = dueAt;
-    const delay = Math.min(Math.max(0, dueAt - this.#options.runtime.monotonic()), maxTimerMs);
+    const leftMs = dueAt - this.#options.runtime.monotonic();
+    // A simulated clock does not advance by a rounding error, so the timer would repeat for ever.
+    const delay = leftMs > 0 ? Math.min(Math.max(1, leftMs), maxTimerMs) : 0;
     // In the background: the replica's ticker keeps the process alive.
     this.#timer = this.#options.runtime.timer(delay, () => this.#onTimer(), { background: true });
   }
