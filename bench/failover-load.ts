@@ -170,7 +170,7 @@ class Workload {
     const client = this.#clients[number % applications] as Client;
     const written = number % 5 === 0 ? client.put(`${this.#name}/data`, `${number}`, { once: true }).catch(this.#fail) : undefined;
     const startedAt = performance.now();
-    await lock(client, `${this.#name}/free-${number}`, () => undefined).catch(this.#fail);
+    await lock(client, `${this.#name}/free-${number}`, async () => undefined).catch(this.#fail);
     this.#round.lockMs = Math.max(this.#round.lockMs, performance.now() - startedAt);
     await written;
   }
@@ -186,4 +186,4 @@ class Workload {
 }
 
 const measured = await measure(...(JSON.parse(process.argv[2] ?? '') as Parameters<typeof measure>));
-process.send?.(measured, () => process.exit());
+process.send?.(measured, undefined, undefined, () => process.exit());

@@ -91,7 +91,7 @@ export class LivenessCheck implements RecipeCheck {
     const startedAt = time.monotonic();
     const key = `${random.pick(['free', 'ticks'])}/${this.#world.nextValue()}`;
     try {
-      if (key.startsWith('free')) await lock(client, key, () => undefined);
+      if (key.startsWith('free')) await lock(client, key, async () => undefined);
       else {
         await client.put(key, key, { once: true });
         this.#ticks.push({ at: time.monotonic(), key });
