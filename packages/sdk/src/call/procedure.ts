@@ -25,7 +25,7 @@ export interface Procedure<Request, Response, Context, Result> {
   readonly isAnonymous?: boolean;
   /** Whether a repeat costs the server so much that a late answer to a ping must not end the call. Default: false. */
   readonly isCostly?: boolean;
-  /** Called once in place of a hedge, if the copy must differ from the request. */
+  /** Called in place of a hedge, if the copy must differ from the request. */
   readonly hedge?: (context: Context, slow: Endpoint) => void;
   /** Called just before each attempt. A procedure that has this is hedged only through `hedge`. */
   readonly onSend?: (context: Context, endpoint: Endpoint) => void;

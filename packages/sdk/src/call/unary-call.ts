@@ -266,10 +266,12 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
    */
   onSlow(): void {
     const { isRepeatable, onSend, hedge, path } = this.#procedure;
-    const mayCopy = hedge === undefined ? (isRepeatable && onSend === undefined) || this.#onCopy !== undefined : !this.#isCopied;
+    const isSafeWrite = hedge !== undefined || this.#onCopy !== undefined || path === Lease.methods.leaseRevoke.path;
+    const mayCopy = isSafeWrite || (isRepeatable && onSend === undefined);
     if (this.#call === undefined || this.#isCancelled || !mayCopy) return;
-    this.#hedges ??= new Hedges(this);
-    const endpoint = this.#hedges.next(this.#host, this.#endpoint as Endpoint);
+    this.#hedges ??= new Hedges(this, this.#host.runtime.monotonic());
+    const untried = hedge !== undefined && this.#isCopied ? undefined : this.#hedges.next(this.#host, this.#endpoint as Endpoint);
+    const endpoint = untried ?? (isSafeWrite ? this.#hedges.again(this.#host) : undefined);
     if (endpoint === undefined) return;
     this.#isCopied = true;
     if (hedge !== undefined) {
@@ -341,7 +343,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     this.#host.balancer.pace.end(this.#timing);
     const first = { endpoint: this.#endpoint as Endpoint, call: this.#call as Call };
     this.#call = undefined;
-    for (const older of [first, ...others]) older.endpoint.doubt(true);
+    for (const older of [first, ...others]) if (older.endpoint !== endpoint) older.endpoint.doubt(true);
     this.#drop(first);
     this.#dropHedges();
     if (end.code === 0) this.#succeed(response as Uint8Array, endpoint);

@@ -214,3 +214,15 @@ test.each([
 ])('rejects the id %o with the options %o', (id, options) => {
   expect(() => scripted.client.txn().once(id, options)).toThrow(expect.objectContaining({ code: 'invalid-argument' }));
 });
+
+test.each(['grant', 'transaction'])('30 writes succeed although the members drop each %s during an election of 2 s', async (dropped) => {
+  const { onCall } = scripted.script;
+  const { client, runtime, script } = await scriptedClient({ endpoints: ['a:1', 'b:1', 'c:1'] });
+  const { path } = dropped === 'grant' ? LeaseService.methods.leaseGrant : KV.methods.txn;
+  onTxn = done;
+  script.onCall = (call) => {
+    if (call.path !== path || runtime.monotonic() > 2_000) onCall(call);
+  };
+  await runtime.run(Promise.all(Array.from({ length: 30 }, () => client.put('k', 'v', { once: true }))));
+  expect(runtime.monotonic()).toBeLessThan(3_500);
+});

@@ -115,6 +115,10 @@ export class LeaseRegistry implements LeaseHolder {
         if (--pending === 0) reject(error);
       };
       const hedge = (avoid: Endpoint): void => {
+        if (isGranted) {
+          engine.hedgeBudget.refund();
+          return;
+        }
         pending++;
         const rest = { signal: options.signal, deadlineMs: Math.max(0, deadline - engine.runtime.monotonic()), avoid };
         this.#grantId(ttlSeconds, rest, undefined).then((granted) => {
