@@ -31,7 +31,7 @@ async function play(seed: number): Promise<number[]> {
   store.pause(await store.leader());
   void client.get('key');
   for (const _ of members) client.put('settings/a', '').catch((error: unknown) => isConclaveError(error) && seen.add(error.outcome));
-  void lock(client, 'free', () => seen.add('locked'));
+  void lock(client, 'free', async () => seen.add('locked'));
   const frozen = await timesOf(saw('hedged'), saw('locked'), saw('unknown'), () => view.size > 0);
   await store.advance(15_000);
   expect(held.isHeld).toBe(true);

@@ -79,6 +79,8 @@ export class Balancer {
   #ready: readonly Endpoint[] = [];
   /** The same with the suspect ones, each once. */
   #usable: readonly Endpoint[] = [];
+  /** Pauses that share the probe in flight. A client may have thousands of sessions. */
+  readonly #probeWaiters: ((tookMs: number | undefined) => void)[] = [];
   #turn = 0;
   /** Endpoint of the streams. */
   #home: Endpoint | undefined;
@@ -196,7 +198,10 @@ export class Balancer {
     const ask = (): void => {
       const endpoint = this.pick();
       if (endpoint === undefined) onProbe();
-      else this.#probe(endpoint, onProbe);
+      else if (this.#probeWaiters.push(onProbe) === 1)
+        this.#probe(endpoint, (tookMs) => {
+          for (const waiter of this.#probeWaiters.splice(0)) waiter(tookMs);
+        });
     };
     onProbe();
     return {

@@ -244,7 +244,17 @@ export class SessionKeeper implements HoldHost {
     const { engine } = this;
     const { signal } = this.#life;
     // Sessions that returned at once to an overloaded store would keep it overloaded, and lose their leases again.
-    await pause(engine, engine.runtime.random() * Math.max(isRetry ? 0 : slowMs, engine.balancer.pace.spreadMs), signal);
+    const deadlineMs = engine.runtime.random() * Math.max(isRetry ? 0 : slowMs, engine.balancer.pace.spreadMs);
+    const untilQuick = (resolve: () => void): (() => void) => {
+      const probes = engine.balancer.untilQuick(slowMs, resolve);
+      const part = { close: resolve };
+      engine.parked.add(part);
+      return () => {
+        probes.cancel();
+        engine.parked.delete(part);
+      };
+    };
+    await waitUntil<void>(engine, { deadlineMs, signal }, untilQuick, () => undefined);
     const recovered = (resolve: () => void): (() => void) => engine.balancer.recovery.wait(resolve);
     if (engine.balancer.pick() !== undefined) await waitUntil<void>(engine, { signal }, recovered, () => undefined);
   }
