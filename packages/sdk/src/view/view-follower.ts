@@ -78,6 +78,7 @@ export class ViewFollower {
   #look: Closable | undefined;
   #retryTimer: Timer | undefined;
   #tickTimer: Timer | undefined;
+  #staleTimer: Timer | undefined;
   /** The view has every write that was acknowledged before this instant. */
   #provenAt = 0;
   /** Instant at which the stream last broke. Only a later proof ends the state `disconnected`. */
@@ -114,6 +115,7 @@ export class ViewFollower {
     this.#stopListening();
     this.#ignoreProofs();
     this.#tickTimer?.cancel();
+    this.#staleTimer?.cancel();
     this.#endStream();
   }
 
@@ -305,7 +307,7 @@ export class ViewFollower {
     if (this.#stream === undefined) return;
     this.#keep(proof);
     this.#useProofs();
-    if (this.#isCheckDue && (this.#stale !== undefined || this.#proofs.length === 1)) this.#prove();
+    if (this.#isCheckDue) this.#prove();
   }
 
   #keep(proof: Proof): void {
@@ -322,7 +324,9 @@ export class ViewFollower {
     }
     if (this.#stale === undefined || !this.#areStanding) return;
     const isSinceBreak = this.#stale !== 'disconnected' || this.#provenAt > this.#brokenAt;
-    if (isSinceBreak && this.#ageMs < this.#staleAfterMs) this.#setStale(undefined);
+    if (!isSinceBreak || this.#ageMs >= this.#staleAfterMs) return;
+    this.#setStale(undefined);
+    this.#checkAge();
   }
 
   get #areStanding(): boolean {
@@ -347,11 +351,21 @@ export class ViewFollower {
     const periodMs = this.#staleAfterMs / 3;
     this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => {
       this.#tick();
-      if (this.#stale === undefined && this.#ageMs > this.#staleAfterMs) this.#setStale('silent');
+      this.#checkAge();
       if (periodMs < probeMs && this.#stream !== undefined) this.#probe.ask(this.#stream);
       if (this.#isOrderGuessed && this.#isOrdered === false && this.#stream !== undefined) this.#askForOrder(this.#stream);
       else if (this.#isProofWanted) this.#prove();
     });
+  }
+
+  /** Makes the view stale when its proof expires, also between two ticks. */
+  #checkAge(): void {
+    this.#staleTimer?.cancel();
+    if (this.#stale !== undefined || this.#isClosed) return;
+    const leftMs = this.#staleAfterMs - this.#ageMs;
+    if (leftMs < 0) this.#setStale('silent');
+    else if (this.#ageMs >= checkPart * this.#staleAfterMs)
+      this.#staleTimer = this.#engine.runtime.timer(leftMs + 1, () => this.#checkAge(), { background: true });
   }
 
   #setStale(stale: StaleReason | undefined): void {
