@@ -102,7 +102,7 @@ export class LeaseRegistry implements LeaseHolder {
    */
   grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<Granted> {
     const engine = this.#engine;
-    return new Promise((resolve, reject) => {
+    return settledLater((resolve, reject) => {
       const deadline = engine.deadlineOf(options.deadlineMs);
       let pending = 1;
       let isGranted = false;
@@ -135,12 +135,17 @@ export class LeaseRegistry implements LeaseHolder {
     const id = randomLeaseId(this.#engine.runtime);
     this.#engine.balancer.usesLeases = true;
     try {
-      const ttl = await this.#request(
-        hedge === undefined ? grantProcedure : hedgedGrantProcedure,
-        { ttl: ttlSeconds, id },
-        attempt,
-        options,
-      );
+      const ttl = await new Promise<number>((resolve, reject) => {
+        // Leaves the stack of an error to `grantUnkept`, which knows the caller.
+        this.#engine.start(
+          hedge === undefined ? grantProcedure : hedgedGrantProcedure,
+          { ttl: ttlSeconds, id },
+          attempt,
+          options,
+          resolve,
+          reject,
+        );
+      });
       return { id, ttlSeconds: ttl, provenAt: attempt.lastSentAt };
     } catch (error) {
       // The id is random. If it exists, an earlier attempt of this grant succeeded and its response was lost. If it exists on the
