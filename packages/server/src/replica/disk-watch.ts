@@ -1,5 +1,4 @@
 import { type MemberId, noMember } from '@conclave/raft';
-import { quorum } from '../membership/reconfiguration.ts';
 import type { AppendQueue } from './append-queue.ts';
 import type { ReplicaContext } from './options.ts';
 import type { PeerMessaging } from './peer-messaging.ts';
@@ -96,7 +95,7 @@ export class DiskWatch<R> {
 
   tick(): void {
     this.#measure();
-    const needed = quorum(this.#context.raft.confState.voters.length);
+    const needed = Math.floor(this.#context.raft.confState.voters.length / 2) + 1;
     const isInDoubt = Math.max(this.#logMs, this.#database.ms) >= this.#ms('doubt');
     if (this.#asideSince === undefined) {
       if (isInDoubt && this.#farAhead().length >= needed) this.#asideSince = this.#now;
