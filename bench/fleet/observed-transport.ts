@@ -23,7 +23,7 @@ const watchMessages: Readonly<Record<number, string>> = { 10: 'watch', 18: 'watc
 
 let streams = 0;
 
-export function nameOf({ path, bytes }: Message): string {
+export function nameOf({ path, bytes }: Pick<Message, 'path' | 'bytes'>): string {
   const method = path.slice(path.lastIndexOf('/') + 1);
   if (method === 'Range' && isProbe(RangeRequest.decode(bytes))) return 'probe';
   return method === 'Watch' ? (watchMessages[bytes[0] ?? 0] ?? method) : method;

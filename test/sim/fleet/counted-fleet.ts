@@ -2,12 +2,13 @@ import { Lease, Watch } from '@conclave/protocol';
 import type { Client } from '@conclave/sdk';
 import { cluster, type TestCluster } from '@conclave/testing';
 import type { Connection } from '@conclave/wire';
-import { vi } from 'vitest';
+import { expect, vi } from 'vitest';
+import { nameOf } from '../../../bench/fleet/observed-transport.ts';
 import { SimulatedCalls } from '../../../packages/testing/src/simulated-calls.ts';
 
 /** Traffic between all clients and the store. */
 export interface Counts {
-  /** Unary calls and creations of watches. */
+  /** Unary calls other than probes, and creations of watches. */
   requests: number;
   /** Size of the responses to unary calls. */
   bytes: number;
@@ -15,9 +16,11 @@ export interface Counts {
   /** Size of the messages of watches. */
   eventBytes: number;
   renewals: number;
+  /** Periodic reads that prove watches fresh. Like renewals, they do not depend on what happens. */
+  probes: number;
 }
 
-const nothing: Counts = { requests: 0, bytes: 0, events: 0, eventBytes: 0, renewals: 0 };
+const nothing: Counts = { requests: 0, bytes: 0, events: 0, eventBytes: 0, renewals: 0, probes: 0 };
 /** Time within which the last consequences of an action have happened. */
 const settleMs = 3_000;
 /** Time within which a process that has joined older ones has looked for a dead predecessor. */
@@ -68,8 +71,11 @@ export class CountedFleet implements AsyncDisposable {
   async count(action: () => Promise<unknown>): Promise<Counts> {
     await this.cluster.advance(settleMs);
     this.#counts = { ...nothing };
+    const startedAt = this.cluster.runtime.monotonic();
     await action();
     await this.cluster.advance(settleMs);
+    const seconds = (this.cluster.runtime.monotonic() - startedAt) / 1_000;
+    expect(this.#counts.probes).toBeLessThanOrEqual(this.#clients.length * (0.7 * seconds + 3));
     return { ...this.#counts };
   }
 
@@ -83,10 +89,11 @@ export class CountedFleet implements AsyncDisposable {
     const unary = connection.unary.bind(connection);
     const stream = connection.stream.bind(connection);
     connection.unary = (path, request, options, done) => {
-      this.#counts.requests++;
-      this.onCall(path);
+      const isProbe = nameOf({ path, bytes: request }) === 'probe';
+      this.#counts[isProbe ? 'probes' : 'requests']++;
+      if (!isProbe) this.onCall(path);
       return unary(path, request, options, (end, response) => {
-        this.#counts.bytes += response?.length ?? 0;
+        if (!isProbe) this.#counts.bytes += response?.length ?? 0;
         if (this.queuedMs === 0) done(end, response);
         else this.cluster.runtime.timer(this.queuedMs, () => done(end, response));
       });

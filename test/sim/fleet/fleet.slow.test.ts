@@ -122,9 +122,10 @@ async function waitForTokens(fleet: CountedFleet, options: RateLimitOptions): Pr
   return per(counts, taken - before);
 }
 
-function per({ requests, bytes, events, eventBytes, renewals }: Counts, things: number): Counts {
+function per({ requests, bytes, events, eventBytes, renewals, probes }: Counts, things: number): Counts {
   return {
     requests: requests / things,
+    probes: probes / things,
     bytes: bytes / things,
     events: events / things,
     eventBytes: eventBytes / things,
@@ -345,3 +346,27 @@ test.each(cases.map((one) => [one.name, one] as const))(
   },
   proofSize(180_000, 1_800_000),
 );
+
+test.each([
+  [10, 6],
+  [100, 3],
+])('among %d clients, each probes %d times in 10 s, and its view stays synced', async (size, probes) => {
+  await using fleet = await CountedFleet.start(size);
+  const states = new Set<string>();
+  const counts = await fleet.cluster.run(
+    async () => {
+      await fleet.each(async (client) => {
+        await client.lease.grant({ ttlSeconds: 10 });
+        (await client.view('flag')).status().subscribe(({ state }) => states.add(state));
+      });
+      const writer = await fleet.client();
+      await fleet.cluster.advance(10_000);
+      return await fleet.count(async () => {
+        for (let second = 0; second < 27; second++) await Promise.all([writer.put('other', ''), fleet.cluster.advance(1_000)]);
+      });
+    },
+    { deadlineMs: 600_000 },
+  );
+  expect(counts.probes / size / 3).toBeCloseTo(probes, 0);
+  expect([...states]).toEqual(['synced']);
+});

@@ -9,6 +9,8 @@ export const waitMsMax = 10_000;
 export const slowMs = 500;
 /** Least wait before a step that is costly if the member was only busy, such as a further handshake. An election takes less. */
 export const silentMs = 2_000;
+/** Time for which a Conclave server with many clients holds renewals and probes, to confirm them together. */
+export const batchMs = 200;
 /** Shortest step of the clock. A stall of this process counts as one step. */
 const stepMsMin = timeoutMsMin / 4;
 
@@ -87,11 +89,15 @@ export class Pace {
     return this.#now() - wait.startedAt;
   }
 
-  /** As `end`, for a request that the store has answered. Requests that overlap give one sample. */
-  measure(wait: Wait | undefined): number {
+  /**
+   * As `end`, for a request that the store has answered. Requests that overlap give one sample.
+   *
+   * @param heldMs - time for which the server may have held the request on purpose. It does not raise the measurement.
+   */
+  measure(wait: Wait | undefined, heldMs = 0): number {
     const isSample = wait?.round === this.#round && wait.position >= 0;
     const tookMs = this.end(wait);
-    if (isSample) this.#samples[this.#round++ % this.#samples.length] = tookMs;
+    if (isSample) this.#samples[this.#round++ % this.#samples.length] = Math.max(tookMs - heldMs, Math.min(tookMs, this.answerMs));
     return tookMs;
   }
 

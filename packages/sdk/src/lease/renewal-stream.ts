@@ -2,7 +2,7 @@ import { LeaseKeepAliveRequest, LeaseKeepAliveResponse, Lease as LeaseService } 
 import type { CallEnd } from '@conclave/wire';
 import { PersistentStream } from '../call/persistent-stream.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { Wait } from '../connection/pace.ts';
+import { batchMs, type Wait } from '../connection/pace.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd, isRefusedStream } from '../errors/from-call-end.ts';
 import { type Instant, now } from './instant.ts';
@@ -144,7 +144,7 @@ export class RenewalStream {
     if (sentAt === undefined) return;
     this.#asked.delete(response.id);
     // Later answers of a batch have waited for longer than the silence before them.
-    if (!this.#hasAnswered) this.#engine.balancer.pace.measure(this.#silence);
+    if (!this.#hasAnswered) this.#engine.balancer.pace.measure(this.#silence, batchMs);
     this.#hasAnswered = true;
     this.#timeSilence();
     this.#engine.balancer.recovery.onRenewed();

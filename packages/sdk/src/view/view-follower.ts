@@ -8,7 +8,7 @@ import { type PinnedList, pinnedList } from '../kv/pinned-list.ts';
 import { Backoff } from '../timing/backoff.ts';
 import { Slices } from '../timing/slices.ts';
 import { askWhetherOrdered } from '../watch/progress-order.ts';
-import { type Proof, probeMs, QuorumProbe } from '../watch/quorum-probe.ts';
+import { type Proof, QuorumProbe } from '../watch/quorum-probe.ts';
 import { WatchStream, type WatchStreamOwner } from '../watch/watch-stream.ts';
 import { lookForChanges } from './progress-proof.ts';
 import { revisionOf, ViewPart } from './view-part.ts';
@@ -31,7 +31,7 @@ export interface FollowerSink {
   onFailure(error: ConclaveError): void;
 }
 
-/** Time for the answer to a progress request. etcd ignores the request while a watch is behind, and catches up every 100 ms. */
+/** Least time for the answer to a progress request. etcd ignores the request while a watch is behind, and catches up every 100 ms. */
 const answerMs = 80;
 /** Part of `staleAfterMs` after which a view that is behind the store checks its progress: at every other tick. */
 const checkPart = 0.6;
@@ -240,7 +240,7 @@ export class ViewFollower {
     if (this.#isOrdered) {
       this.#stream?.requestProgress();
       // The server may not answer.
-      const waitMs = answerMs + this.#backoff.next();
+      const waitMs = Math.max(answerMs, this.#engine.balancer.pace.spreadMs) + this.#backoff.next();
       this.#retryTimer = this.#engine.runtime.timer(waitMs, () => this.#askAgain(), { background: true });
       return;
     }
@@ -352,7 +352,7 @@ export class ViewFollower {
     this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => {
       this.#tick();
       this.#checkAge();
-      if (periodMs < probeMs && this.#stream !== undefined) this.#probe.ask(this.#stream);
+      if (periodMs < this.#probe.periodMs && this.#stream !== undefined) this.#probe.ask(this.#stream);
       if (this.#isOrderGuessed && this.#isOrdered === false && this.#stream !== undefined) this.#askForOrder(this.#stream);
       else if (this.#isProofWanted) this.#prove();
     });

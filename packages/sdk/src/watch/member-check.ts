@@ -1,6 +1,6 @@
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
-import type { Wait } from '../connection/pace.ts';
+import { batchMs, type Wait } from '../connection/pace.ts';
 
 /** Number of reads that other members must answer, one after the other, while the member answers none. */
 const witnessesMin = 3;
@@ -10,8 +10,10 @@ const pauseMsMin = 200;
 interface CheckOwner {
   /** Makes the check three times as patient, so that streams do not wander between members that are slow in turn. */
   readonly hasJustMoved: boolean;
+  /** Whether the last periodic probe has waited for a batch. */
+  readonly isBatched: boolean;
   /** Sends a linearizable read to one member. */
-  read(member: Endpoint, done: (isAnswered: boolean) => void): void;
+  read(member: Endpoint, mayBatch: boolean, done: (isAnswered: boolean) => void): void;
   onBehind(): void;
   onEnd(): void;
 }
@@ -39,11 +41,14 @@ export class MemberCheck {
   }
 
   /** Begins a round: asks the member unless its answer is still due, and another member after a pause. */
-  start(): void {
-    this.#pause = this.#balancer.pace.begin({ leastMs: pauseMsMin, onOverdue: () => this.#askWitness() });
+  start(mayBatch = false): void {
+    this.#pause = this.#balancer.pace.begin({
+      leastMs: pauseMsMin + (mayBatch && this.#owner.isBatched ? batchMs : 0),
+      onOverdue: () => this.#askWitness(),
+    });
     if (this.#isReading) return;
     this.#isReading = true;
-    this.#owner.read(this.#member, (isAnswered) => {
+    this.#owner.read(this.#member, mayBatch, (isAnswered) => {
       this.#isReading = false;
       if (isAnswered || !this.#isConnected) this.close();
     });
@@ -67,7 +72,7 @@ export class MemberCheck {
       return;
     }
     this.#balancer.pace.end(this.#pause);
-    this.#owner.read(witness, (isAnswered) => {
+    this.#owner.read(witness, false, (isAnswered) => {
       if (this.#isClosed) return;
       if (!isAnswered || !this.#isConnected) this.close();
       else if (--this.#witnessesLeft > 0) this.start();

@@ -2,7 +2,7 @@ import { type Init, KV, type RangeRequest } from '@conclave/protocol';
 import type { Metadata, Timer } from '@conclave/wire';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
-import { waitMsMax } from '../connection/pace.ts';
+import { batchMs, waitMsMax } from '../connection/pace.ts';
 import type { Header } from '../connection/timeline.ts';
 import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
 import { readRevision } from '../kv/read-range.ts';
@@ -10,8 +10,10 @@ import { anonymous } from '../login/token.ts';
 import { MemberCheck } from './member-check.ts';
 
 /** Half the period of the renewals of a default lease, so that every other probe shares their packet. */
-export const probeMs: number = 10_000 / 6;
+const probeMs = 10_000 / 6;
 const readMsMax = waitMsMax / 2;
+/** Metadata that lets a Conclave server with many clients batch a probe. It answers with this trailer if it has. */
+const batchField = 'conclave-batch';
 
 /** Statement of a quorum: no write that was acknowledged before `askedAt` has a higher revision. */
 export interface Proof {
@@ -44,6 +46,7 @@ export class QuorumProbe {
   #timer: Timer | undefined;
   #movedAt = Number.NEGATIVE_INFINITY;
   #isCalling = false;
+  #isBatched = false;
 
   static of(engine: Engine): QuorumProbe {
     const probe = QuorumProbe.#byEngine.get(engine) ?? new QuorumProbe(engine);
@@ -53,6 +56,11 @@ export class QuorumProbe {
 
   private constructor(engine: Engine) {
     this.#engine = engine;
+  }
+
+  /** Time between two probes. In a large fleet, every probe shares the packet of the renewals. */
+  get periodMs(): number {
+    return this.#isBatched ? 2 * probeMs : probeMs;
   }
 
   add(stream: ProbedStream): void {
@@ -75,7 +83,7 @@ export class QuorumProbe {
   }
 
   /** Probes the member of a stream now, unless that is under way. */
-  ask(stream: ProbedStream): void {
+  ask(stream: ProbedStream, isPeriodic = false): void {
     const { endpoint } = stream;
     if (endpoint === undefined || this.#checks.has(endpoint)) return;
     const key = stream.watchedKey;
@@ -83,7 +91,8 @@ export class QuorumProbe {
     const { runtime } = this.#engine;
     const check = new MemberCheck(this.#engine, endpoint, {
       hasJustMoved: runtime.monotonic() - this.#movedAt < waitMsMax,
-      read: (member, done) => this.#read(member, { stream, key }, done),
+      isBatched: this.#isBatched,
+      read: (member, mayBatch, done) => this.#read(member, { stream, key, mayBatch }, done),
       onBehind: () => {
         this.#movedAt = runtime.monotonic();
         endpoint.leave('it is behind the other members');
@@ -93,32 +102,39 @@ export class QuorumProbe {
       onEnd: () => void this.#checks.delete(endpoint),
     });
     this.#checks.set(endpoint, check);
-    check.start();
+    check.start(isPeriodic);
   }
 
   #schedule(): void {
-    this.#timer = this.#engine.ticks.next(probeMs, probeMs / 10, () => {
+    this.#timer = this.#engine.ticks.next(this.periodMs, probeMs / 10, () => {
       this.#schedule();
-      for (const stream of [...this.#streams]) this.ask(stream);
+      for (const stream of [...this.#streams]) this.ask(stream, true);
     });
   }
 
   /** Reads as a part of the stream: with its metadata, and unseen by middleware and metrics. */
-  #read(endpoint: Endpoint, { stream, key }: { stream: ProbedStream; key: Uint8Array }, done: (isAnswered: boolean) => void): void {
+  #read(
+    endpoint: Endpoint,
+    { stream, key, mayBatch }: { stream: ProbedStream; key: Uint8Array; mayBatch: boolean },
+    done: (isAnswered: boolean) => void,
+  ): void {
     const { runtime, timeline, authenticator, balancer } = this.#engine;
     const { path, input } = KV.methods.range;
     const request = { key, limit: 1, keysOnly: true };
     const askedAt = runtime.monotonic();
     const { seen } = timeline;
-    const options = { deadline: askedAt + readMsMax, metadata: stream.metadata((authenticator?.token ?? anonymous).call) };
+    const metadata = stream.metadata((authenticator?.token ?? anonymous).call);
+    const options = { deadline: askedAt + readMsMax, metadata: mayBatch ? { ...metadata, [batchField]: 'true' } : metadata };
     const wait = balancer.pace.begin();
     // No caller waits for the read, so a slow answer is no reason to give up the connection.
     endpoint.begin(false);
     endpoint.connection.unary(path, input.encode(request), options, (end, response) => {
       endpoint.end(false, isAnswer(end));
       const header = response && headerIn(response);
+      const isBatched = end.trailer(batchField) !== undefined;
+      if (mayBatch) this.#isBatched = isBatched;
       if (header === undefined) balancer.pace.end(wait);
-      else balancer.pace.measure(wait);
+      else balancer.pace.measure(wait, isBatched ? batchMs : 0);
       const isRefused = end.code !== 0 && isAnswer(end) && !isMemberAtFault(end);
       done(end.code === 0 || isRefused);
       if (isRefused) this.#readAsCall(stream, request);

@@ -59,18 +59,24 @@ export class KeepAlives {
   }
 
   #renew(id: bigint, peer: string): Promise<number> {
-    const { replica, runtime } = this.#member;
-    if (this.#streams < crowdedStreams) return replica.renewLease(id);
+    const { replica } = this.#member;
+    const renewed = this.nextBatch()?.then(() => replica.renewLease(id));
+    if (renewed === undefined) return replica.renewLease(id);
+    this.#latest = { peer, renewed };
+    return renewed;
+  }
+
+  /** Resolves when the next batch of renewals goes to the leader. Undefined if there are too few clients for batches. */
+  nextBatch(): Promise<void> | undefined {
+    if (this.#streams < crowdedStreams) return undefined;
     this.#gathered ??= new Promise((resolve) => {
-      runtime.timer(gatherMs, () => {
+      this.#member.runtime.timer(gatherMs, () => {
         this.#gathered = undefined;
         this.#latest = undefined;
         resolve();
       });
     });
-    const renewed = this.#gathered.then(() => replica.renewLease(id));
-    this.#latest = { peer, renewed };
-    return renewed;
+    return this.#gathered;
   }
 }
 

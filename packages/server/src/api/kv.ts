@@ -9,7 +9,7 @@ import {
   type RequestOp,
   type TxnRequest,
 } from '@conclave/protocol';
-import { isPromise, type StatusError } from '@conclave/wire';
+import { type CallContext, isPromise, type StatusError } from '@conclave/wire';
 import { checkDeleteRange, checkPut, checkRange, checkTxn, decodeTxn } from '../apply/check.ts';
 import { isReadOnlyTxn, isSerializableTxn } from '../apply/txn-plan.ts';
 import { EncodedResponse } from '../mvcc/encoded-response.ts';
@@ -20,6 +20,7 @@ import type { Admission } from './admission.ts';
 import { afterBarrier } from './after-barrier.ts';
 import { CallSlicer, type Cancellable } from './call-slicer.ts';
 import { headerAt } from './header.ts';
+import type { KeepAlives } from './keep-alive.ts';
 import type { ServedMember } from './member.ts';
 import { type Share, smallBytes } from './memory-budget.ts';
 import { propose } from './propose.ts';
@@ -31,14 +32,27 @@ import { isSorted, withinBudget } from './within-budget.ts';
 /** Size above which a denied txn is not validated, so that a caller without rights cannot block the member with it. */
 const maxDeniedTxnBytes = 16 * 1024;
 
+/**
+ * Metadata of the SDK's periodic probes, which may wait to share a round of heartbeats with the renewals of a large fleet. As a trailer,
+ * it says that the probe has waited.
+ */
+const batchField = 'conclave-batch';
+
 /** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
-export function kvRoutes(member: ServedMember, bind: RouteBinder, admission: Admission): ServiceRoutes<typeof KV> {
+export function kvRoutes(
+  member: ServedMember,
+  bind: RouteBinder,
+  { admission, keepAlives }: { admission: Admission; keepAlives: KeepAlives },
+): ServiceRoutes<typeof KV> {
   const { range, rangeStream, put, deleteRange, txn, compact } = KV.methods;
   const txnInput = { ...txn.input, decode: (bytes: Uint8Array) => decodeTxn(bytes, member.limits.maxTxnOps) };
-  const serveInTurn = (request: RangeRequest, caller: Caller, call: Cancellable): Uint8Array | Promise<Uint8Array> =>
-    request.rangeEnd.length === 0
-      ? serveRange(member, request, caller, call)
-      : admission.list(call, () => serveRange(member, request, caller, call));
+  const serveInTurn = (request: RangeRequest, caller: Caller, call: CallContext): Uint8Array | Promise<Uint8Array> => {
+    if (request.rangeEnd.length > 0) return admission.list(call, () => serveRange(member, request, caller, call));
+    const batch = request.keysOnly && call.metadata(batchField) !== undefined ? keepAlives.nextBatch() : undefined;
+    if (batch === undefined) return serveRange(member, request, caller, call);
+    call.setTrailer(batchField, 'true');
+    return batch.then(() => serveRange(member, request, caller, call));
+  };
   return {
     range: bind.unary(range, serveInTurn, {
       onDenied: (_error, request) => checkRange(request),

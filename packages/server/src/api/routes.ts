@@ -26,7 +26,7 @@ export function createRoutes(member: ServedMember): Routes {
   const admission = new Admission(member.runtime);
   const keepAlives = new KeepAlives(member);
   return new Map([
-    ...rows(KV, kvRoutes(member, bind, admission)),
+    ...rows(KV, kvRoutes(member, bind, { admission, keepAlives })),
     ...rows(Watch, watchRoutes(member, bind, { admission, keepAlives })),
     ...rows(Lease, leaseRoutes(member, bind, keepAlives)),
     ...rows(Cluster, clusterRoutes(member, bind)),
