@@ -23,7 +23,7 @@ const graceMs = 5_000;
 export function toLeadHealth(given: LeadHealthCheck | LeadHealthOptions): CheckSettings<LeadHealthCheck> {
   const settings = toCheckSettings<LeadHealthCheck>(given);
   if (typeof settings.check !== 'function')
-    throw invalidArgument('the health check of lead must be a function: a leader has no address at which a path could be requested');
+    throw invalidArgument('the health check of lead must be a function, or an object with a function as `check`');
   return settings;
 }
 
