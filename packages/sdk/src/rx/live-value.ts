@@ -21,6 +21,16 @@ interface Follower {
  * and never delivers an older value after a newer one when a subscriber sets it.
  *
  * @hidden
+ * @example
+ * ```ts
+ * const state = new LiveValue({ done: 0, total: 2 });
+ * state.subscribe(({ done }) => console.log(done));
+ * state.everyValue(client).subscribe(console.log);
+ * state.feed(client, ({ total }) => total).subscribe(console.log);
+ * state.update({ done: 1 });
+ * state.set({ done: 0, total: 5 });
+ * state.end();
+ * ```
  */
 export class LiveValue<T> {
   #value: T;

@@ -10,6 +10,12 @@ const pauseMsMax = 1_000;
  * Pauses between attempts: they double, with jitter from the runtime, so that a run in virtual time can be repeated.
  *
  * @hidden
+ * @example
+ * ```ts
+ * const backoff = new Backoff(client.runtime, 100, 1_000);
+ * console.log(backoff.next() <= 100, backoff.at(3) <= Backoff.ceilingMs(100, 1_000, 3)); // true true
+ * backoff.reset();
+ * ```
  */
 export class Backoff {
   readonly #runtime: Runtime;
