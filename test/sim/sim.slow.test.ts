@@ -13,6 +13,11 @@ describe('a simulated cluster under faults', () => {
     expect(result.answered).toBeGreaterThan(100);
   });
 
+  test('lets a member with a slow disk and small buffers catch up after minutes', { timeout: 600_000 }, async () => {
+    const { result } = await runSeed(420, { recipe: 'liveness' }, false);
+    expect(result.findings.map(showFinding)).toEqual([]);
+  });
+
   test('repeats the same events with the same seed, and other events with another seed', async () => {
     const limits = { ...short, faultyMs: 2_000, members: 3 };
     const { result } = await runSeed(9, limits, true);

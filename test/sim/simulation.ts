@@ -93,7 +93,8 @@ class Simulation {
       await this.#faultyPhase();
       this.#heal();
       const core = this.#world.members.filter((member) => !this.#outside.includes(member));
-      await this.#phase('recovery', () => this.#servesAt(core), recoveryMs);
+      // A member that was sick for minutes has more to catch up with.
+      await this.#phase('recovery', () => this.#servesAt(core), recoveryMs * Math.max(1, this.#plan.faultyMs / 90_000));
       await time.advance(2_000);
       if (this.#check?.recovered !== undefined) await time.run(this.#check.recovered(), { deadlineMs: checkMs });
       for (const client of this.#clients) client.stop();
