@@ -98,6 +98,20 @@ const correctedAfter030: readonly Difference[] = [
     test: 'reads the keys again if their revision is compacted between two pages',
     wrong: 'The watch began at the revision of its second read, and so skipped writes that followed the subscription.',
   },
+  ...all('A view took the progress of its own member for proof, although that member could be behind. It now asks a quorum.', [
+    ['packages/sdk/src/view/view.test.ts', 'becomes silent without confirmations from the server, and synced with the next one'],
+    ['packages/sdk/src/view/view.test.ts', 'stays disconnected after an interruption until the server confirms that nothing is missing'],
+    ['packages/sdk/src/view/view.test.ts', 'stops additional progress requests after a timeout'],
+  ]),
+  ...all('A client waited too long for a silent member. It now hedges and probes after a timeout that follows the store.', [
+    ['packages/sdk/src/connection/breaker.test.ts', 'sends a read to a third endpoint when the second is slow too'],
+    ['packages/sdk/src/connection/breaker.test.ts', 'hedges a tenth of the calls when all members are slow, after a reserve of twenty'],
+  ]),
+  {
+    file: 'packages/sdk/src/watch/watch.test.ts',
+    test: 'closes the stream with the last watch',
+    wrong: 'A client took its own stalls for a slow store. The test counts the background timer that detects them, which lasts 25 ms.',
+  },
 ];
 
 const ofPresenceIn030: readonly Difference[] = all(
@@ -120,7 +134,7 @@ export const differencesByRelease: Readonly<Record<string, readonly Difference[]
   '00a60365': [...correctedAfter030, ...ofPresenceIn030],
 };
 
-/** Titles of earlier tests that are not run, because they can fail on any release. Today's suite has them without that flaw. */
+/** Patterns of earlier tests that are not run, because their setup is not reliable. Today's suite has them without that flaw. */
 export const racing: readonly string[] = [
   // Expects a write to be stored before a command that was started at the same moment has read.
   'shows who is missing at a barrier, and refuses to remove one in use',
@@ -128,4 +142,7 @@ export const racing: readonly string[] = [
   'the first grant of a replaced coordinator changes nothing',
   // Calls module.register, which prints a warning on Node 26.
   'does not load the dependencies of other recipes',
+  // Wait for a simple token to expire beside a watch, whose probes can keep it in use. They still run with JWTs.
+  'with simple tokens.*asks the application for another when it expires',
+  'with simple tokens.*leases are kept while tokens expire',
 ];
