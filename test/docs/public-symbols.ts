@@ -39,7 +39,14 @@ export function entryPointsOf(folder: string): readonly EntryPoint[] {
 }
 
 /** Types that users implement or pass on, but never call. They need no example. */
-const implementedByUsers: ReadonlySet<string> = new Set(['FeedHost', 'FeedSink', 'FeedSource', 'HeldLease', 'LiveValueRules', 'MessageType']);
+const implementedByUsers: ReadonlySet<string> = new Set([
+  'FeedHost',
+  'FeedSink',
+  'FeedSource',
+  'HeldLease',
+  'LiveValueRules',
+  'MessageType',
+]);
 
 /** Returns the names that an entry point exports. */
 export function exportedNames(entryPoint: EntryPoint): readonly string[] {

@@ -134,7 +134,7 @@ export const differencesByRelease: Readonly<Record<string, readonly Difference[]
   '00a60365': [...correctedAfter030, ...ofPresenceIn030],
 };
 
-/** Patterns of earlier tests that are not run, because their setup is not reliable. Today's suite has them without that flaw. */
+/** Patterns of earlier tests that are not run, because they pass only in some runs or setups. Today's suite has adapted versions. */
 export const racing: readonly string[] = [
   // Expects a write to be stored before a command that was started at the same moment has read.
   'shows who is missing at a barrier, and refuses to remove one in use',
@@ -142,7 +142,7 @@ export const racing: readonly string[] = [
   'the first grant of a replaced coordinator changes nothing',
   // Calls module.register, which prints a warning on Node 26.
   'does not load the dependencies of other recipes',
-  // Wait for a simple token to expire beside a watch, whose probes can keep it in use. They still run with JWTs.
+  // Expect a simple token to expire during a watch. Since 0.3.0 was released, watches have gained probes, which can keep it valid.
   'with simple tokens.*asks the application for another when it expires',
   'with simple tokens.*leases are kept while tokens expire',
 ];
