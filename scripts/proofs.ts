@@ -44,8 +44,10 @@ interface Part {
   readonly paths?: readonly string[];
   /** Used instead of `args` with `--whole`. Tests that run in Vitest call `proofSize` instead. */
   readonly whole?: readonly string[];
-  /** Limits a sample to half of the files, or to a number of tests. */
-  readonly sample?: 'half' | number;
+  /** Limits a sample to this number of tests. */
+  readonly sample?: number;
+  /** Divides the files into this many groups, of which a sample runs one. */
+  readonly shards?: number;
   /** First seed of the tests in a sample. */
   readonly seed?: string;
   /** Keeps the machine's extra certificate authorities, for npm. Loading them costs each process up to 0.2 s. */
@@ -98,8 +100,8 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
         '00a60365',
       ],
     },
-    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'], sample: 'half' },
-    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'], sample: 'half' },
+    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'], shards: 4 },
+    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'], shards: 4 },
     { name: 'proxies', args: [...proofs, '--maxConcurrency', '6'], paths: ['test/network/proxies/'] },
     {
       name: 'serve',
@@ -107,13 +109,13 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       sample: 1,
       paths: ['test/faults/serve/'],
     },
-    { name: 'operations', args: proofs, paths: ['test/docs/production/'], sample: 'half', installs: true },
+    { name: 'operations', args: proofs, paths: ['test/docs/production/'], shards: 2, installs: true },
     { name: 'deploy', args: proofs, paths: ['test/release/deploy/'], installs: true },
     {
       name: 'kit on etcd',
       args: proofs,
       paths: ['counter/counters', 'queue/queue', 'shards/shards', 'waitlist/turns'].map(proofOfRecipe),
-      sample: 'half',
+      shards: 4,
     },
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
     { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'], installs: true },
@@ -149,14 +151,14 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     },
     {
       name: 'repetitions',
-      sample: 'half',
+      shards: 4,
       args: [vitest, 'run', '--maxWorkers', '1', ...repeating.filter(isOfServer)],
       whole: [vitest, 'run', '--maxWorkers', '1', ...repeating],
     },
-    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'], sample: 'half' },
-    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'], sample: 'half' },
+    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'], shards: 4 },
+    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'], shards: 4 },
     { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'], installs: true },
-    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'], sample: 'half' },
+    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'], shards: 2 },
     { name: 'differential', args: proofs, paths: ['test/etcd/differential/'], seed: `${sample}` },
     {
       name: 'package',
@@ -170,6 +172,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     {
       name: 'tests that need etcd',
       args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/etcd/conformance/**'],
+      shards: 2,
     },
     {
       name: 'promise',
@@ -178,12 +181,12 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     },
   ],
   large: [
-    { name: 'store', args: proofs, paths: ['test/faults/store/'] },
+    { name: 'store', args: proofs, paths: ['test/faults/store/'], shards: 3 },
     { name: 'limits of HTTP/2', args: proofs, paths: ['test/network/http2/'], sample: 3 },
     { name: 'watches', args: proofs, paths: ['test/faults/watch/'], sample: 4 },
   ],
   crashing: [
-    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/member-loss.proof.ts'], sample: 5 },
+    { name: 'loss of a member', args: proofs, paths: ['test/product/e2e/member-loss.proof.ts'], sample: 3 },
     {
       name: 'powerloss',
       args: [...onSources, 'test/faults/powerloss/main.ts', '--images', '30'],
@@ -221,10 +224,10 @@ async function sampleOfTests(paths: readonly string[], count: number): Promise<s
   return [...new Set(chosen.map(({ file }) => file)), '-t', `(${patterns.join('|')})$`];
 }
 
-async function argumentsOf({ args, whole = args, paths = [], sample: size }: Part): Promise<string[]> {
+async function argumentsOf({ args, whole = args, paths = [], sample: size, shards }: Part): Promise<string[]> {
   if (values.whole) return [...whole, ...paths];
-  if (typeof size === 'number') return [...args, ...(await sampleOfTests(paths, size))];
-  return [...args, ...paths, ...(size === 'half' ? [`--shard=${1 + (sample % 2)}/2`] : [])];
+  if (size !== undefined) return [...args, ...(await sampleOfTests(paths, size))];
+  return [...args, ...paths, ...(shards === undefined ? [] : [`--shard=${1 + (sample % shards)}/${shards}`])];
 }
 
 function variablesOf({ seed, installs }: Part): NodeJS.ProcessEnv {

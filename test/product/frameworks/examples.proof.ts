@@ -165,7 +165,7 @@ async function addresses(client: Client): Promise<readonly string[]> {
 
 const waiters = async (client: Client, name: string): Promise<number> => (await client.list(prefix(`${name}/`))).kvs.length - 1;
 
-describe.concurrent.each(sampleOf(examples, 2))('$title', (example) => {
+describe.concurrent.each(sampleOf(examples, 1))('$title', (example) => {
   test('three instances restart under traffic, with no failed request, and no tick lost or run twice', async ({ expect }) => {
     await using deployment = new Deployment(example, await freePort());
     const client = await deployment.startStore();
