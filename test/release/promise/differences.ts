@@ -128,10 +128,16 @@ const ofPresenceIn030: readonly Difference[] = all(
   ],
 );
 
+const ofLoginIn030: Difference = {
+  file: 'packages/sdk/src/connection/password-login.test.ts',
+  test: 'is repeated ever more seldom while working members keep timing out',
+  wrong: 'A login paused for up to two minutes after a stalled disk had recovered. Now it pauses that long only while probes are slow.',
+};
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differencesByRelease: Readonly<Record<string, readonly Difference[]>> = {
   ac16f633: [...correctedIn030, ...correctedAfter030],
-  '00a60365': [...correctedAfter030, ...ofPresenceIn030],
+  '00a60365': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030],
 };
 
 /** Patterns of earlier tests that are not run, because they pass only in some runs or setups. Today's suite has adapted versions. */
