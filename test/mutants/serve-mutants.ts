@@ -21,6 +21,24 @@ export const serveMutants: readonly Mutant[] = [
     finders: [served('wipe')],
   },
   {
+    name: 'serve-restores-with-a-fixed-bump',
+    origin: 'planted: a second restore hands out the fencing tokens of the first again',
+    edits: [{ file: 'packages/server/src/serve/restored-revision.ts', find: 'ofClock, halfway + bumpMin, ', replace: '' }],
+    finders: [{ file: 'packages/server/src/serve/restored-revision.test.ts' }],
+  },
+  {
+    name: 'serve-judges-backups-without-a-quorum',
+    origin: 'planted: a member that only lags takes its cluster to be behind the backups',
+    edits: [{ file: 'packages/server/src/serve/backup-check.ts', find: "if (!isConfirmed) return 'unknown';", replace: '' }],
+    finders: [{ file: 'packages/server/src/serve/backup-check.test.ts' }],
+  },
+  {
+    name: 'serve-deletes-the-latest-backup',
+    origin: 'planted: on a full disk, the latest backup makes room for one that may fail',
+    edits: [{ file: 'packages/server/src/serve/backup-room.ts', find: '!latest.includes(backup)', replace: 'true' }],
+    finders: [{ file: 'packages/server/src/serve/backup-room.test.ts' }],
+  },
+  {
     name: 'serve-founds-with-a-majority',
     origin: 'planted: two empty machines of three found a cluster while the third, which has the data, does not answer',
     edits: [

@@ -60,8 +60,11 @@ async function expectHandled(folder: string, fault: { begin(): void; end(): void
   await cluster.whole();
   await untilHealthy(machine);
   await machine.stop();
-  fault.begin();
   const backups = (): string[] => readdirSync(folder).filter((name) => name.endsWith('.db'));
+  // Leaves only the latest, which never makes room for a new one.
+  const latest = backups().sort().at(-1);
+  for (const name of readdirSync(folder)) if (name !== latest) rmSync(join(folder, name));
+  fault.begin();
   const before = backups();
   await machine.start();
   await cluster.whole();
@@ -82,6 +85,17 @@ describe.skipIf(process.platform !== 'linux' || process.getuid?.() !== 0)('a bac
       writeFileSync(ballast, Buffer.alloc((bavail - 1) * bsize));
     };
     await expectHandled(folder, { begin: fill, end: () => rmSync(ballast), message: 'is full. Free some space' });
+  });
+
+  test('that is too small for all backups keeps getting new ones', async ({ skip }) => {
+    const folder = mount(skip, () => ['-t', 'tmpfs', '-o', 'size=3m', 'tmpfs']);
+    await using cluster = clusterFor(folder);
+    await cluster.start(1);
+    const machine = cluster.machines[0]!;
+    await machine.call(KV.methods.put, { key: Buffer.from('a'), value: Buffer.alloc(2 ** 20) }, hangMs);
+    await eventually('it warns', () => machine.output.includes('CONCLAVE_BACKUPS_THINNED'), hangMs);
+    await untilHealthy(machine);
+    expect(machine.output).not.toContain('CONCLAVE_BACKUP_FAILED');
   });
 
   test('that is read-only is named with its cure', async ({ skip }) => {

@@ -1,8 +1,10 @@
 /** Bad input to `conclave serve`, and its verbs. The cases in which it keeps running are in serve.proof.ts. */
-import { chownSync, existsSync, lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { chownSync, existsSync, lstatSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { writeFile } from 'node:fs/promises';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
-import { startServer } from '@conclave/server';
+import { connect } from '@conclave/sdk';
+import { restoreBackup, startServer } from '@conclave/server';
 import { newSecret } from '@conclave/server/internal/secret';
 import { freePorts, ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
@@ -116,7 +118,7 @@ describe('serve restore', () => {
     await storeMember();
     const before = contentsOf(join(data, 'member-1'));
     const { stdout } = await verb('restore', '--yes', '--json');
-    expect(JSON.parse(stdout)).toMatchObject({ revision: 1_000_000_001 });
+    expect(JSON.parse(stdout).revision).toBeGreaterThan(1_000_000_000);
     expect(await stateFile().read()).toMatchObject({ generation: 2, predecessors: ['c1'] });
     expect(contentsOf(join(data, 'member-1'))).toEqual(before);
   });
@@ -147,6 +149,97 @@ describe('serve restore', () => {
     const before = await stateFile().read();
     expect((await verb('restore', join(folder, 'secret'), '--yes')).code).toBe(1);
     expect(await stateFile().read()).toEqual(before);
+  });
+});
+
+describe('serve restore from backups', () => {
+  const high = 4e15;
+
+  /** Saves a backup with two keys at revision 6 in `folder`, under a name with these facts. */
+  async function saveBackup(cluster: string, daysAgo: number, revision = 6): Promise<string> {
+    await using server = await startServer({ listen: address, log: false });
+    await using client = await connect({ endpoints: server.endpoints, log: false });
+    for (const key of 'abca') await client.put(key, '');
+    await client.delete('b');
+    const time = new Date(Date.now() - daysAgo * 86_400_000).toISOString().replaceAll(':', '-');
+    const path = join(folder, `conclave-${time}-${cluster.padStart(16, '0')}-r${revision}.db`);
+    await writeFile(path, client.maintenance.at(address).snapshot());
+    return path;
+  }
+
+  async function revisionAfter(...words: string[]): Promise<number> {
+    return JSON.parse((await verb('restore', ...words, '--yes', '--json')).stdout).revision;
+  }
+
+  test.each(['--dry-run', '--yes'])('describes its source with %s', async (flag) => {
+    await saveBackup('c1', 3);
+    const { stdout, stderr } = await verb('restore', folder, flag);
+    expect(stdout).toMatch(/cluster c1, and was written 3d.* ago.*2 keys at revision 6.*Logins return/s);
+    expect(stderr).not.toContain('warning');
+    expect(existsSync(data)).toBe(flag === '--yes');
+  });
+
+  test('describes a data dir without changing it, and warns that it has no keys', async () => {
+    await storeMember();
+    const before = contentsOf(data);
+    const { stdout, stderr } = await verb('restore', '--dry-run', '--json');
+    expect(JSON.parse(stdout).content).toMatchObject({ clusterId: expect.any(String), revision: 1, keys: 0 });
+    expect(stderr).toContain('the source has no keys');
+    expect(contentsOf(data)).toEqual(before);
+  });
+
+  test.each(['a member', 'a reset'])('asks for a file if another cluster has the latest backup, in a data dir with %s', async (kind) => {
+    await storeMember();
+    if (kind === 'a reset') await verb('reset', '--yes');
+    const own = await saveBackup('c1', 2);
+    await saveBackup('d', 1);
+    const before = contentsOf(data);
+    expect(await verb('restore', folder, '--yes')).toMatchObject({ code: 2, stderr: expect.stringContaining(`"conclave serve restore ${own}"`) });
+    expect(contentsOf(data)).toEqual(before);
+    expect((await verb('restore', own, '--yes')).code).toBe(0);
+  });
+
+  test('names the other clusters of the folder, unless the latest backup is of its own', async () => {
+    await saveBackup('d', 2);
+    await saveBackup('c1', 1);
+    expect((await verb('restore', folder, '--yes')).stderr).toContain('backups of other clusters (d)');
+    expect(await verb('restore', folder, '--yes')).toMatchObject({ code: 0, stderr: '' });
+  });
+
+  test('takes no older backup in the place of a compressed one', async () => {
+    await saveBackup('c1', 2);
+    const latest = await saveBackup('c1', 1);
+    renameSync(latest, `${latest}.gz`);
+    expect((await verb('restore', folder, '--yes')).stderr).toContain(`${latest}.gz, was renamed or compressed. Unpack it`);
+  });
+
+  test('goes above a restore on a disk that is lost', async () => {
+    const file = await saveBackup('c1', 1);
+    const first = await revisionAfter(file);
+    rmSync(data, { recursive: true });
+    expect(await revisionAfter(file)).toBeGreaterThan(first);
+  });
+
+  test('goes above the other backups of the folder', async () => {
+    await saveBackup('d', 1, high);
+    expect(await revisionAfter(await saveBackup('c1', 2))).toBe(high + 1e9);
+  });
+
+  test('goes above data that was set aside, and passes over damaged data', async () => {
+    const file = await saveBackup('c1', 1);
+    await storeMember();
+    writeFileSync(join(data, 'member-1/member/state/data.mdb'), Buffer.alloc(16_384, 1));
+    await restoreBackup(file, { dataDir: join(data, 'member-2'), bumpRevision: high });
+    expect(await revisionAfter(file)).toBe(high + 6 + 1e9);
+  });
+
+  test('takes an explicit bump as it is, and goes above it after a reset and the loss of that data', async () => {
+    const file = await saveBackup('c1', 1);
+    expect(await revisionAfter(file, '--bump-revision', `${9e14}`)).toBe(9e14 + 6);
+    expect(await revisionAfter(file, '--bump-revision', '0')).toBe(6);
+    await verb('reset', '--yes');
+    rmSync(join(data, 'member-1'), { recursive: true });
+    expect(await revisionAfter(file)).toBeGreaterThan(9e14 + 6);
   });
 });
 

@@ -1,7 +1,8 @@
+import type { SourceFacts } from '@conclave/server/internal/serve';
 import { type Command, confirmOptions, type Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
-import { size } from '../output/text.ts';
+import { count, duration, size } from '../output/text.ts';
 import { parseDuration } from '../values.ts';
 
 const dataDirOption: Parameters = { '--data-dir <folder>': { help: 'Folder of the data of this machine. Required', parse: parsePath } };
@@ -20,7 +21,7 @@ interface ServeInput {
 /** The default quota of the database. */
 const quotaBytes = 2 * 2 ** 30;
 
-const restore: Command<{ source?: string; dataDir?: string; bumpRevision: number }> = {
+const restore: Command<{ source?: string; dataDir?: string; bumpRevision?: number }> = {
   name: 'restore',
   summary: 'Make a new cluster from a backup, or from the data of this machine',
   details: [
@@ -35,26 +36,31 @@ const restore: Command<{ source?: string; dataDir?: string; bumpRevision: number
   options: {
     ...dataDirOption,
     '--bump-revision <count>': {
-      help: 'Number to add to the revision, so that fencing tokens stay above those of lost writes',
-      default: '1000000000',
+      help: 'Number to add to the revision. Default: enough to keep fencing tokens above all earlier ones, and at least 1000000000',
       parse: parseBump,
     },
     ...confirmOptions,
   },
   async run({ source: given, bumpRevision, ...input }, cli) {
     const dataDir = dataDirOf(input);
-    const { findSource, restore: restoreFrom } = await import('@conclave/server/internal/serve');
-    const source = await findSource(given ?? dataDir).catch(refuse);
+    const { describeSource, findSource, restore: restoreFrom } = await import('@conclave/server/internal/serve');
+    const source = await findSource(given ?? dataDir, dataDir).catch(refuse);
+    const facts = await describeSource(source, dataDir);
+    for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
+    if (facts.keys === 0) cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster');
+    const fields = { source: source.path, content: facts };
     const plan = [
       `This makes a new cluster from ${source.path}, with this machine as its only member.`,
+      ...contentOf(facts),
       'Stop serve on all other machines first. Acknowledged writes that this source lacks are lost.',
     ];
-    if (!(await cli.confirm('Restore?', plan, { source: source.path }))) return;
+    if (!(await cli.confirm('Restore?', plan, fields))) return;
     const { clusterId, revision, neededQuotaBytes, predecessors } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
-    cli.show(
-      { source: source.path, clusterId, revision },
+    cli.show({ ...fields, clusterId, revision }, [
+      // With --yes, nobody has seen the plan.
+      cli.options.yes === true && [`The source is ${source.path}.`, ...contentOf(facts)],
       `Restored cluster ${clusterId} at revision ${revision}. Now start serve on all machines.`,
-    );
+    ]);
     if (predecessors.length === 0)
       cli.terminal.warn(
         'the source does not name its cluster, so old members will not stop by themselves. ' +
@@ -66,6 +72,16 @@ const restore: Command<{ source?: string; dataDir?: string; bumpRevision: number
       );
   },
 };
+
+function contentOf({ clusterId, writtenAt, revision, keys, problem }: SourceFacts): readonly string[] {
+  const cluster = clusterId === null ? 'a cluster that it does not name' : `cluster ${clusterId}`;
+  const age = writtenAt === null ? '' : `, and was written ${duration(Math.max(0, Date.now() - Date.parse(writtenAt)))} ago (${writtenAt})`;
+  return [
+    `It is from ${cluster}${age}.`,
+    keys === null ? `It cannot be read now: ${problem}.` : `It has ${count(keys, 'key')} at revision ${revision}.`,
+    'Logins return to that time: URLs that were issued since then fail, and those that were retired since then work again.',
+  ];
+}
 
 const reset: Command<{ dataDir?: string; backupDir?: string }> = {
   name: 'reset',
@@ -82,7 +98,10 @@ const reset: Command<{ dataDir?: string; backupDir?: string }> = {
   },
   async run(input, cli) {
     const dataDir = dataDirOf(input);
-    const plan = `This machine gives up its member and its data, which stays in ${dataDir}. A cluster needs a majority that keeps theirs.`;
+    const plan = [
+      `This machine gives up its member and its data, which stays in ${dataDir}. A cluster needs a majority that keeps theirs.`,
+      'After a reset of all machines, an empty cluster begins: without keys and logins, and with fencing tokens from 1.',
+    ];
     if (!(await cli.confirm('Reset it?', plan, { dataDir }))) return;
     const { reset: resetMachine } = await import('@conclave/server/internal/serve');
     const folder = await resetMachine(dataDir, input.backupDir).catch(refuse);
@@ -131,7 +150,7 @@ export const serve: Command<ServeInput> = {
 function secretFileOf({ options, terminal }: Context): string {
   const file = options.secretFile ?? terminal.host.env['CONCLAVE_SECRET_FILE'];
   if (file) return file;
-  throw new Failure('usage', 'serve needs --secret-file', 'Make one with "conclave secret > cluster.secret", and copy it to each machine.');
+  throw new Failure('usage', 'serve needs --secret-file', 'Name the file of the cluster. For a new one, run "conclave secret >> cluster.secret", and copy the file to each machine.');
 }
 
 function dataDirOf({ dataDir }: { readonly dataDir?: string }): string {

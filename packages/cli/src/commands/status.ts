@@ -81,9 +81,10 @@ function view(cluster: ClusterStatus, cli: Context): View {
 
 function machinesView(machines: readonly MachineInfo[]): View {
   const rows = machines.map((machine) => [machine.address, stateOf(machine), machine.release, backupOf(machine)]);
-  const remarks = machines.flatMap(({ address, state, message, backup }) => [
+  const remarks = machines.flatMap(({ address, state, message, backup, warnings = [] }) => [
     ...(state === 'serving' ? [] : [paragraph([tinted('warn', `${address}: `), message])]),
     ...(backup === null || backup.failure === null ? [] : [paragraph([tinted('bad', `${address}: `), backup.failure])]),
+    ...warnings.map((warning) => paragraph([tinted('warn', `${address}: `), warning.message])),
   ]);
   return ['', table(['MACHINE', 'STATE', 'RELEASE', 'BACKUP'], rows), remarks.length > 0 && '', remarks];
 }

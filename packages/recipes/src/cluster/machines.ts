@@ -24,6 +24,8 @@ export interface MachineInfo {
     /** Cause and cure, if the last attempt or its `--backup-command` failed. */
     readonly failure: string | null;
   } | null;
+  /** Faults that do not keep it from serving, each with cause and cure. The codes are the doctor's. Missing if there are none. */
+  readonly warnings?: readonly { readonly code: string; readonly message: string }[];
 }
 
 /** The page `/serve` of a machine, with the machine's entry if that is known. */
@@ -97,7 +99,16 @@ function machinesIn(page: string | undefined): MachineInfo[] {
     const name = textOf(address);
     if (name === null) return [];
     const reason = textOf(message) ?? textOf(problem) ?? '';
-    return [{ address: name, release: textOf(release), state: textOf(state), message: reason, backup: backupOf(backup) }];
+    const warnings = warningsOf(Object(report).warnings);
+    return [{ address: name, release: textOf(release), state: textOf(state), message: reason, backup: backupOf(backup), ...(warnings.length > 0 && { warnings }) }];
+  });
+}
+
+function warningsOf(given: unknown): NonNullable<MachineInfo['warnings']> {
+  return (Array.isArray(given) ? given : []).flatMap((warning: unknown) => {
+    const code = textOf(Object(warning).code);
+    const message = textOf(Object(warning).message);
+    return code === null || message === null ? [] : [{ code, message }];
   });
 }
 

@@ -36,6 +36,12 @@ test.for([
   expect(faultsOf(entries).map(({ code }) => code)).toEqual(codes);
 });
 
+test('the doctor makes one finding of a warning that all machines give', () => {
+  const warnings = [{ code: 'secret-replaced', message: 'it is new. Put it back' }, { code: 1 }];
+  const entries = ['a', 'b'].map((address) => ({ address, report: { ...entry(address).report, warnings } }));
+  expect(faultsOf(entries)).toMatchObject([{ code: 'secret-replaced', evidence: ['a, b: it is new.'], cure: 'Put it back' }]);
+});
+
 test('the doctor shows the release of each member, the work of the machines and the age of the latest backup', () => {
   const members = healthy.members.map((member, at) => ({ ...member, name: 'abc'[at]!, release: at === 0 ? '0.4.0' : '0.3.0' }));
   const backup = { ...goodBackup, latestAt: Date.parse(healthy.checkedAt) - 5 * 60_000 };

@@ -13,6 +13,7 @@ export function serveFaults({ machines = [], members, isSynced }: ClusterStatus)
   return [
     ...machines.filter((machine) => machine.state !== null || !isReported(machine)).flatMap(stateFaults),
     ...machines.flatMap(backupFaults),
+    ...warningFaults(machines),
     ...missingBackupFaults(machines.filter(isServing)),
     ...(machines.length > 0 ? sizeFaults(members) : []),
   ];
@@ -82,6 +83,24 @@ function backupFaults({ address, backup }: MachineInfo): Fault[] {
   if (!backup.isLate) return [];
   const cure = 'A backup needs a leader. If there is one, check whether the backup folder hangs, or is too slow for --backup-interval.';
   return [{ ...fault, code: 'backup-late', title: `The backup on ${address} is late`, evidence: [latest], cure }];
+}
+
+const warningTitles: ReadonlyMap<string, string> = new Map([
+  ['secret-replaced', 'A new secret has replaced all others'],
+  ['behind-backups', 'The cluster has gone back behind its own backups'],
+  ['backups-thinned', 'Backups are deleted early for lack of space'],
+  ['backups-renamed', 'Renamed backups are not thinned out'],
+]);
+
+/** Makes one finding of a warning that several machines give. */
+function warningFaults(machines: readonly MachineInfo[]): Fault[] {
+  const all = machines.flatMap(({ address, warnings = [] }) => warnings.map((one) => ({ ...one, address })));
+  return [...new Map(all.map((one) => [one.message, one.code]))].map(([message, code]) => {
+    const [cause = '', ...cure] = message.split(/(?<=\.) (?=[A-Z])/);
+    const addresses = all.filter((one) => one.message === message).map(({ address }) => address);
+    const title = warningTitles.get(code) ?? 'A machine has a warning';
+    return { ...warning, code, subject: null, title, evidence: [`${addresses.join(', ')}: ${cause}`], cure: cure.join(' ') };
+  });
 }
 
 function missingBackupFaults(serving: readonly MachineInfo[]): Fault[] {

@@ -3,7 +3,7 @@ import { KnownOptions, type Runtime, systemRuntime } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import { BackupError } from '../backup/backup-error.ts';
 import { withBackupFile } from '../backup/backup-file.ts';
-import { EtcdDatabase } from '../backup/etcd-database.ts';
+import { type DatabaseSummary, EtcdDatabase } from '../backup/etcd-database.ts';
 import { exportState } from '../backup/export-state.ts';
 import { importState } from '../backup/import-state.ts';
 import { copyDataDir, createDataDir, isDataDir } from '../backup/new-data-dir.ts';
@@ -96,25 +96,44 @@ export async function verifyBackup(file: string, options: VerifyOptions = {}): P
  */
 export async function restoreBackup(source: string, options: RestoreOptions): Promise<RestoredMember> {
   restoreOptions.warn(options);
-  const { runtime = systemRuntime(), skipHashCheck = false, bumpRevision = 0 } = options;
+  const { bumpRevision = 0 } = options;
   if (!options.dataDir) throw new TypeError('restoreBackup needs the option dataDir');
   checkPath('dataDir', options.dataDir);
   checkPath('the source of restoreBackup', source);
   if (!Number.isSafeInteger(bumpRevision) || bumpRevision < 0) throw new TypeError('bumpRevision must be a whole number of at least 0');
+  return await restoreWithBump(source, options, () => bumpRevision);
+}
+
+/** Restores with a bump that depends on the revision of the source. */
+export async function restoreWithBump(source: string, options: RestoreOptions, bumpOf: NewMember['bumpOf']): Promise<RestoredMember> {
+  const { runtime = systemRuntime(), skipHashCheck = false } = options;
   const founders = foundersOf(firstStartOf(options));
+  return await createDataDir(options.dataDir, ({ dataDir, scratchDir }) =>
+    withSource(source, { runtime, skipHashCheck, scratchDir }, (database) => writeMember(database, { runtime, dataDir, founders, bumpOf })),
+  );
+}
+
+/** Keeps a backup open during `use`, or a copy of a data dir, which it makes in `scratchDir`. Only a data dir knows its cluster. */
+export async function withSource<T>(
+  source: string,
+  { runtime, skipHashCheck, scratchDir }: { readonly runtime: Runtime; readonly skipHashCheck: boolean; readonly scratchDir: string },
+  use: (database: EtcdDatabase, clusterId?: bigint) => Promise<T>,
+): Promise<T> {
   const slicer = new CallSlicer(runtime, { isCancelled: false });
-  return await createDataDir(options.dataDir, async ({ dataDir, scratchDir }) => {
-    const write = (database: EtcdDatabase): Promise<RestoredMember> => writeMember(database, { runtime, dataDir, founders, bumpRevision });
-    if (!isDataDir(source)) return withBackupFile(source, { skipHashCheck, slicer }, ({ database }) => write(database));
-    await copyDataDir(source, scratchDir);
-    const founder = () => Promise.reject(new BackupError('backup-foreign', `${source} has no data: no member has ever run in it`));
-    return withStorage({ runtime, dataDir: scratchDir, founder }, async ({ store, recovered }) => {
-      const member = new StoppedMember(store);
-      // Also beyond the commit index: a write may be acknowledged before that index is stored.
-      for (const entry of recovered.entries) await member.apply(entry);
-      return write(new EtcdDatabase(source, exportState(store, slicer)));
-    });
+  if (!isDataDir(source)) return withBackupFile(source, { skipHashCheck, slicer }, ({ database }) => use(database));
+  await copyDataDir(source, scratchDir);
+  const founder = () => Promise.reject(new BackupError('backup-foreign', `${source} has no data: no member has ever run in it`));
+  return withStorage({ runtime, dataDir: scratchDir, founder }, async ({ store, recovered, identity }) => {
+    const member = new StoppedMember(store);
+    // Also beyond the commit index: a write may be acknowledged before that index is stored.
+    for (const entry of recovered.entries) await member.apply(entry);
+    return use(new EtcdDatabase(source, exportState(store, slicer)), identity.clusterId);
   });
+}
+
+/** Returns the revision that the store had. */
+export function revisionOf({ lastRevision, compactRevision }: DatabaseSummary): number {
+  return Math.max(1, lastRevision, compactRevision);
 }
 
 /** The restored state counts as a snapshot at the start of the log, so a member that joins later receives it as one. */
@@ -127,7 +146,7 @@ const start = { index: 1, term: 1 } as const;
 const restoredVersion = { version: '0.1.0', entryVersion: 4 } as const;
 
 /** A bump leaves half of all revisions for later writes. */
-const bumpedRevisionMax = 2 ** 52;
+export const bumpedRevisionMax = 2 ** 52;
 
 const mib = 2 ** 20;
 
@@ -135,12 +154,13 @@ interface NewMember {
   readonly runtime: Runtime;
   readonly dataDir: string;
   readonly founders: Founders;
-  readonly bumpRevision: number;
+  readonly bumpOf: (revision: number) => number;
 }
 
-async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders, bumpRevision }: NewMember): Promise<RestoredMember> {
+async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders, bumpOf }: NewMember): Promise<RestoredMember> {
   const summary = await database.check();
-  const revision = Math.max(1, summary.lastRevision, summary.compactRevision) + bumpRevision;
+  const bumpRevision = bumpOf(revisionOf(summary));
+  const revision = revisionOf(summary) + bumpRevision;
   if (bumpRevision > 0 && revision > bumpedRevisionMax) {
     throw new TypeError(`a bump of ${bumpRevision} raises the revision above ${bumpedRevisionMax}: choose a smaller one`);
   }

@@ -36,11 +36,24 @@ describe('a list of peers', () => {
     expect(parsePeers('c, a\r\n# the third\r\nb,')).toEqual(['a', 'b', 'c']);
   });
 
+  test.each(['a b', '10.0.0.1 10.0.0.2', '10.0.0.1, b', '10.0.0.1\nb', '10.0.0.1:3000 b:3000', '1a 2.example', '10.000.0.001,10.0.100.20.'])(
+    '%j has two machines',
+    (text) => expect(parsePeers(text)).toHaveLength(2),
+  );
+
   test.each([
     [' , ', /is empty/],
     ['a,b,A:2379', /has a twice/],
     ['a,a:2381', /share ports/],
     ['a b c d e f g h i j', /at most 9/],
+    ['# ours\n10.0.0.1\tm1\n10.0.0.2 m2', /^line 2 .*"10.0.0.1 m1".*hosts file/],
+    ['fe80::1 m1 m1.internal', /^line 1 .*hosts file/],
+    ['a\r\nm1 10.0.0.1,', /^line 2 .*hosts file/],
+    ['a\n\nm1 2379', /^line 3 .*"m1 2379".*a port follows a colon/],
+    ['192.168.001.010', /^line 1 .*leading zeros/],
+    ['10.0.1:3000', /four numbers/],
+    ['0x0a.0.0.1', /four numbers/],
+    ['a,user:password@b', /^line 1 of the list of peers: an entry is not/],
   ])('%j is refused', (text, message) => {
     expect(() => parsePeers(text)).toThrow(message);
   });

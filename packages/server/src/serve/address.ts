@@ -23,10 +23,22 @@ export function parseAddress(text: string): string {
   const port = Number(digits);
   const host = name !== undefined && URL.canParse(`https://${name}`) ? new URL(`https://${name}`).hostname : undefined;
   if (host === undefined || host === '0.0.0.0' || host === '[::]' || port < 1 || port > 65_535 - portOffsets.status) {
-    const shown = text.length > 60 || text.includes('@') ? 'an entry' : JSON.stringify(text);
-    throw new TypeError(`${shown} is not the address of a machine: write its name or IP address, as in a.example or 10.0.0.1:2379`);
+    throw notAnAddress(text);
   }
+  // A URL reads 2379 as 0.0.9.75, and 010 as 8.
+  if (isIP(host) === 4 && host !== name?.replace(/\b0+(?=\d)/g, ''))
+    throw notAnAddress(text, '. An IP address has four numbers without leading zeros, and a port follows a colon');
   return port === defaultPort ? host : `${host}:${port}`;
+}
+
+function notAnAddress(text: string, hint = ''): TypeError {
+  const cure = `write its name or IP address, as in a.example or 10.0.0.1:2379${hint}`;
+  return new TypeError(`${quoted(text) ?? 'an entry'} is not the address of a machine: ${cure}`);
+}
+
+/** Returns undefined for a text that may hold a password or a secret. */
+function quoted(text: string): string | undefined {
+  return text.length > 60 || text.includes('@') ? undefined : JSON.stringify(text);
 }
 
 /**
@@ -35,8 +47,8 @@ export function parseAddress(text: string): string {
  * @throws TypeError
  */
 export function parsePeers(text: string): readonly string[] {
-  const entries = text.replace(/#.*/g, '').match(/[^\s,]+/g) ?? [];
-  const peers = entries.map(parseAddress).sort();
+  const lines = text.replace(/#.*/g, '').split(/\r\n?|\n/);
+  const peers = lines.flatMap((line, at) => parseLine(line.trim().replace(/\s+/g, ' '), at + 1)).sort();
   if (peers.length === 0) throw new TypeError('the list of peers is empty: name every machine, as in a.example,b.example,c.example');
   if (peers.length > peersMax) throw new TypeError(`the list of peers has ${peers.length} entries: a cluster has at most ${peersMax}`);
   for (const [at, one] of peers.entries()) {
@@ -45,6 +57,26 @@ export function parsePeers(text: string): readonly string[] {
     if (clash !== undefined) throw new TypeError(`${one} and ${clash} share ports: each entry takes its port and the two above it`);
   }
   return peers;
+}
+
+function parseLine(line: string, number: number): readonly string[] {
+  try {
+    return line.split(',').flatMap((part) => {
+      const words = part.match(/\S+/g) ?? [];
+      const addresses = words.map(parseAddress);
+      if (!isHostsLine(words)) return addresses;
+      throw new TypeError('it looks like a line of a hosts file. Keep either the name or the address, and put commas between machines');
+    });
+  } catch (cause) {
+    const shown = quoted(line);
+    throw new TypeError(`line ${number} of the list of peers${shown === undefined ? '' : `, ${shown}`}: ${messageWithCauses(cause)}`);
+  }
+}
+
+/** Matches an IP address that is followed by names, or follows a single name. */
+function isHostsLine(words: readonly string[]): boolean {
+  const kinds = words.map((word) => (isIP(word) !== 0 ? 'ip' : word.includes(':') ? 'entry' : 'name'));
+  return /^(ip( name)+|name ip)$/.test(kinds.join(' '));
 }
 
 function sharePorts(one: string, other: string): boolean {

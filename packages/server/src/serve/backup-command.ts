@@ -1,6 +1,7 @@
 import { spawn } from 'node:child_process';
 import type { Runtime } from '@conclave/wire';
 import { durationText } from '../duration.ts';
+import { shellWord } from './shell-word.ts';
 
 interface CommandOptions {
   readonly runtime: Runtime;
@@ -28,7 +29,6 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
     stdio: ['ignore', 'pipe', 'pipe'],
     env: { ...inherited, CONCLAVE_BACKUP_FILE: file },
   });
-  const word = /^[\w@%+=:,./-]+$/.test(file) ? file : `'${file.replaceAll("'", `'\\''`)}'`;
   let output = '';
   for (const pipe of [child.stdout, child.stderr]) {
     pipe?.setEncoding('utf8').on('data', (text: string) => {
@@ -51,7 +51,7 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
           { code: 'CONCLAVE_BACKUP_COMMAND_OUTPUT', file },
           `--backup-command exited with 0, but check its copy, because a pipe succeeds if its last program does. Its error output ends with: ${errorOutput.trim()}`,
         );
-      const cure = `See its output in the log, or try it by hand with CONCLAVE_BACKUP_FILE=${word}`;
+      const cure = `See its output in the log, or try it by hand with CONCLAVE_BACKUP_FILE=${shellWord(file)}`;
       const cause = new Error(output.trim() === '' ? 'it printed nothing' : `its output ends with: ${output.trim()}`);
       if (problem === undefined) resolve();
       else reject(new Error(`--backup-command ${problem}. ${cure}`, { cause }));

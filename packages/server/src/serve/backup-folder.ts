@@ -1,5 +1,5 @@
 import { randomUUID } from 'node:crypto';
-import { mkdir, open, readdir, rename, rm, writeFile } from 'node:fs/promises';
+import { mkdir, open, readdir, rename, rm, stat, statfs, writeFile } from 'node:fs/promises';
 import { join, resolve } from 'node:path';
 import { withBackupFile } from '../backup/backup-file.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
@@ -24,6 +24,8 @@ export interface WorkFile extends Omit<StoredBackup, 'revision'> {
 export interface FolderContents {
   /** Oldest first. Within a cluster the revision decides, because a clock may have been wrong. */
   readonly backups: readonly StoredBackup[];
+  /** Backups that exist only under a longer name, as after `gzip`, in the same order. They are never read or removed. */
+  readonly renamed: readonly StoredBackup[];
   /** Backups that a member is writing, or left behind in a crash. */
   readonly partials: readonly WorkFile[];
   /** Empty files. Each says that `--backup-command` has not succeeded yet for the backup with the same time. */
@@ -37,8 +39,22 @@ export interface NewBackup extends Omit<WorkFile, 'path'> {
   readonly isPending: boolean;
 }
 
+/** The space on the disk of the folder. */
+export interface FolderRoom {
+  readonly freeBytes: number;
+  readonly totalBytes: number;
+  /** The data dir is on the same file system. */
+  readonly hasData: boolean;
+  /** Bytes of each backup, by its path. */
+  readonly sizes: ReadonlyMap<string, number>;
+}
+
+/** A write has met the end of the disk, or of a quota. */
+export class FullFolderError extends Error {}
+
 /** The folder of `--backup-dir`. Every call rejects with cause and cure. */
 export interface BackupFolder {
+  readonly path: string;
   /** Creates the folder for its owner alone if it is missing, and tries to write in it. */
   check(): Promise<void>;
   /** Lists the files by their names. A missing folder has none. */
@@ -47,9 +63,13 @@ export interface BackupFolder {
   store(backup: NewBackup): Promise<StoredBackup>;
   /** Removes files. Another member may have removed them already. */
   remove(paths: readonly string[]): Promise<void>;
+  /** Returns undefined if the file system does not tell. */
+  room(dataDir: string): Promise<FolderRoom | undefined>;
 }
 
-const stemPattern = /^conclave-(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3}Z)-([0-9a-f]{16})-(.+)$/;
+const stemPattern = /^(.*?)conclave-(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3}Z)-([0-9a-f]{16})-(.+)$/;
+/** Matches the end of a backup's name with any extension, other than those of checksums, signatures and notes. */
+const renamedPattern = /^r(\d{1,16})(?!\d|.*\.(?:md5|sha\d*|b2)(?:sum)?$|.*\.(?:sig|minisig|txt|json|log|done|ok)$)/;
 /** Bytes after which a file is flushed. Many dirty pages at once would delay the flushes of a log on the same disk. */
 const flushBytes = 4 * 2 ** 20;
 const dayMs = 86_400_000;
@@ -58,10 +78,12 @@ const kept = { latest: 24, days: 7, weeks: 4 } as const;
 /** Uses the folder from this process, which hangs if the folder does. A process with a member takes a `BackupProcess` instead. */
 export function backupFolderAt(path: string): BackupFolder {
   return {
+    path,
     check: () => checkFolder(path),
     list: () => listFolder(path),
     store: (backup) => storeBackup(path, backup),
     remove: (paths) => removeFiles(path, paths),
+    room: (dataDir) => measureRoom(path, dataDir),
   };
 }
 
@@ -81,25 +103,55 @@ async function listFolder(folder: string): Promise<FolderContents> {
     if (codeOf(cause) === 'ENOENT') return [];
     throw folderError(folder, cause);
   });
+  const own = names.filter((name) => stemPattern.exec(name)?.[1] === '');
   const workFiles = (pattern: RegExp): WorkFile[] =>
-    filesOf(folder, names, pattern).map(({ ending, ...file }) => ({ ...file, memberId: BigInt(`0x${ending}`) }));
+    filesOf(folder, own, pattern).map(({ ending, ...file }) => ({ ...file, memberId: BigInt(`0x${ending}`) }));
+  const backups = backupsOf(folder, own, /^r(\d{1,16})\.db$/);
+  const stemOf = ({ clusterId, at }: StoredBackup): string => `${clusterId} ${at}`;
+  const present = new Set(backups.map(stemOf));
   return {
-    backups: backupsOf(folder, names),
+    backups,
+    renamed: backupsOf(folder, names, renamedPattern).filter((backup) => !present.has(stemOf(backup))),
     partials: workFiles(/^([0-9a-f]{16})\.partial$/),
     pending: workFiles(/^([0-9a-f]{16})\.pending$/),
   };
 }
 
-function backupsOf(folder: string, names: readonly string[]): readonly StoredBackup[] {
-  const byTime = filesOf(folder, names, /^r(\d{1,16})\.db$/)
-    .map(({ ending, ...file }) => ({ ...file, revision: Number(ending) }))
-    .sort((a, b) => a.at - b.at);
-  const byRevision = byTime.toSorted((a, b) => a.revision - b.revision);
+function backupsOf(folder: string, names: readonly string[], pattern: RegExp): readonly StoredBackup[] {
+  return inOrder(filesOf(folder, names, pattern).map(({ ending, ...file }) => ({ ...file, revision: Number(ending) })));
+}
+
+/** Returns the backups with the renamed ones, oldest first. */
+export function allBackupsOf({ backups, renamed }: FolderContents): readonly StoredBackup[] {
+  return inOrder([...backups, ...renamed]);
+}
+
+/** Returns the backup of a cluster with the highest revision. It may be renamed. */
+export function latestBackupOf(contents: FolderContents, clusterId: bigint): StoredBackup | undefined {
+  return allBackupsOf(contents).findLast((backup) => backup.clusterId === clusterId);
+}
+
+/** Returns the ids of the clusters that the folder proves to have existed. */
+export function clustersOf({ backups, renamed }: FolderContents): readonly string[] {
+  return [...new Set([...backups, ...renamed].map(({ clusterId }) => clusterId.toString(16)))];
+}
+
+function inOrder(backups: readonly StoredBackup[]): readonly StoredBackup[] {
+  const byTime = backups.toSorted((a, b) => a.at - b.at);
+  const stacks = new Map(byTime.map(({ clusterId }): [bigint, StoredBackup[]] => [clusterId, []]));
+  for (const backup of byTime.toSorted((a, b) => a.revision - b.revision).reverse()) stacks.get(backup.clusterId)?.push(backup);
   // Each cluster keeps its places in the order of time, and fills them in the order of revisions.
-  return byTime.flatMap(({ clusterId }) => {
-    const next = byRevision.findIndex((backup) => backup.clusterId === clusterId);
-    return byRevision.splice(next, 1);
-  });
+  return byTime.flatMap(({ clusterId }) => stacks.get(clusterId)?.pop() ?? []);
+}
+
+async function measureRoom(folder: string, dataDir: string): Promise<FolderRoom | undefined> {
+  // A write reports a folder that cannot be used.
+  const [disk, own, data] = await Promise.all([statfs(folder), stat(folder), stat(dataDir)]).catch(() => []);
+  if (disk === undefined || disk.blocks === 0) return undefined;
+  const sizes = new Map<string, number>();
+  // Another member may have removed a file meanwhile.
+  for (const { path } of (await listFolder(folder)).backups) sizes.set(path, (await stat(path).catch(() => undefined))?.size ?? 0);
+  return { freeBytes: disk.bavail * disk.bsize, totalBytes: disk.blocks * disk.bsize, hasData: own?.dev === data?.dev, sizes };
 }
 
 async function storeBackup(folder: string, { clusterId, memberId, at, blobs, slicer, isPending }: NewBackup): Promise<StoredBackup> {
@@ -135,25 +187,26 @@ async function removeFiles(folder: string, paths: readonly string[]): Promise<vo
  *
  * @param backups - of one cluster, oldest first
  */
-export function surplusOf(backups: readonly StoredBackup[]): readonly StoredBackup[] {
+export function surplusOf(backups: readonly StoredBackup[], latest: number = kept.latest): readonly StoredBackup[] {
+  // The two orders differ if a clock was wrong, or if the data has gone back in time. The names do not tell which.
+  const needed = new Set([backups, backups.toSorted((a, b) => a.at - b.at)].flatMap((order) => neededOf(order, latest)));
+  return backups.filter((backup) => !needed.has(backup));
+}
+
+function neededOf(backups: readonly StoredBackup[], latest: number): readonly StoredBackup[] {
   const lastOfEach = (periodOf: (at: number) => number): StoredBackup[] => [
     ...new Map(backups.map((backup) => [periodOf(backup.at), backup])).values(),
   ];
   const dayOf = (at: number): number => Math.floor(at / dayMs);
   // 1970 began on a Thursday, and a week begins on Monday.
   const weekOf = (at: number): number => Math.floor((dayOf(at) + 3) / 7);
-  const needed = new Set([
-    ...backups.slice(-kept.latest),
-    ...lastOfEach(dayOf).slice(-kept.days),
-    ...lastOfEach(weekOf).slice(-kept.weeks),
-  ]);
-  return backups.filter((backup) => !needed.has(backup));
+  return [...backups.slice(-latest), ...lastOfEach(dayOf).slice(-kept.days), ...lastOfEach(weekOf).slice(-kept.weeks)];
 }
 
 /** Lists the files whose names have our stem and this ending. `ending` is the pattern's group. */
 function filesOf(folder: string, names: readonly string[], endingPattern: RegExp): (Omit<StoredBackup, 'revision'> & { ending: string })[] {
   return names.flatMap((name) => {
-    const [, hour, minute, second, cluster, rest = ''] = stemPattern.exec(name) ?? [];
+    const [, , hour, minute, second, cluster, rest = ''] = stemPattern.exec(name) ?? [];
     const ending = endingPattern.exec(rest)?.[1];
     const at = Date.parse(`${hour}:${minute}:${second}`);
     if (ending === undefined || Number.isNaN(at)) return [];
@@ -179,7 +232,8 @@ async function writeFlushed(path: string, blobs: AsyncIterable<Uint8Array> | Ite
 }
 
 function folderError(folder: string, cause: unknown): Error {
-  return new Error(`the backup folder ${folder} ${problemOf(cause)}, or choose another --backup-dir`, { cause });
+  const Kind = isFullDisk(cause) ? FullFolderError : Error;
+  return new Kind(`the backup folder ${folder} ${problemOf(cause)}, or choose another --backup-dir`, { cause });
 }
 
 function problemOf(error: unknown): string {

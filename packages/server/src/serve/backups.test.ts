@@ -1,4 +1,4 @@
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { PutRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
@@ -8,7 +8,7 @@ import { startCluster } from '../member/cluster.ts';
 import { Listeners } from '../member/listeners.ts';
 import { verifyBackup } from '../member/restore.ts';
 import { runBackupCommand } from './backup-command.ts';
-import { backupFolderAt, surplusOf } from './backup-folder.ts';
+import { type BackupFolder, backupFolderAt, clustersOf, FullFolderError, surplusOf } from './backup-folder.ts';
 import { Backups, type BackupsOptions } from './backups.ts';
 
 const intervalMs = 4_000;
@@ -45,7 +45,7 @@ async function start(size = 1) {
     await runtime.run(cluster.close());
   });
   const backUp = (options: Partial<BackupsOptions> = {}): Backups => {
-    const backups = new Backups({ runtime, member, folder: backupFolderAt(folder), intervalMs, ...options });
+    const backups = new Backups({ runtime, member, folder: backupFolderAt(folder), dataDir: folder, intervalMs, ...options });
     all.push(backups);
     return backups;
   };
@@ -174,7 +174,72 @@ describe('the schedule', () => {
   });
 });
 
+describe('the warnings', () => {
+  test('stay empty beside copies and checksums of backups', async () => {
+    const { folder, runtime, member, backUp } = await start();
+    writeFileSync(`${plant(folder, { clusterId: member.clusterId, revision: 1 })}.gz`, '');
+    writeFileSync(join(folder, `${stemOf(member.clusterId, 1)}-r12.db.sha256`), '');
+    plant(folder, { revision: 99 });
+    const backups = backUp();
+    await runtime.advance(intervalMs);
+    expect(backups.warnings).toEqual([]);
+  });
+
+  test('name renamed backups until they are moved away, and none is deleted', async () => {
+    const { folder, runtime, member, backUp } = await start();
+    const paths = Array.from({ length: 30 }, (_, at) => plant(folder, { clusterId: member.clusterId, at }));
+    for (const path of paths) renameSync(path, `${path}.gz`);
+    using warn = vi.spyOn(runtime.log, 'warn');
+    const backups = backUp();
+    await runtime.advance(intervalMs);
+    expect(backups.warnings).toMatchObject([{ code: 'backups-renamed' }]);
+    expect(warn).toHaveBeenCalledExactlyOnceWith({ code: 'CONCLAVE_BACKUPS_RENAMED' }, expect.any(String));
+    for (const path of paths) rmSync(`${path}.gz`);
+    await runtime.advance(intervalMs);
+    expect(backups.warnings).toEqual([]);
+  });
+
+  test('name backups that are ahead of the cluster, whose new ones are kept beside them', async () => {
+    const { folder, runtime, member, backUp } = await start();
+    for (let at = 0; at < 24; at++) plant(folder, { clusterId: member.clusterId, at, revision: 99 });
+    const backups = backUp();
+    await runtime.advance(2.5 * intervalMs);
+    expect(backups.warnings).toMatchObject([{ code: 'behind-backups' }]);
+    expect(await listBackups(folder)).toHaveLength(24 + 3);
+  });
+
+  test.each(['disk', 'quota'])('name a %s with room for three backups, where new ones replace the oldest', async (limit) => {
+    const { folder, runtime, member, backUp } = await start();
+    const planted = [0, 1, 2].map((at) => plant(folder, { clusterId: member.clusterId, at }));
+    const real = backupFolderAt(folder);
+    let places = 3;
+    const free = (): number => places - readdirSync(folder).length;
+    const sizes = new Map(planted.map((path) => [path, 1e6]));
+    const small: BackupFolder = {
+      ...real,
+      room: async () => (limit === 'disk' ? { freeBytes: free() * 1e6, totalBytes: 3e6, hasData: false, sizes } : undefined),
+      store: (backup) => (limit === 'disk' || free() > 0 ? real.store(backup) : Promise.reject(new FullFolderError('full'))),
+    };
+    const backups = backUp({ folder: small });
+    await runtime.advance(0.75 * intervalMs);
+    expect(planted.filter(existsSync)).toEqual(planted.slice(1));
+    expect(await listBackups(folder)).toHaveLength(3);
+    expect(backups.warnings).toMatchObject([{ code: 'backups-thinned' }]);
+    places = 100;
+    await runtime.advance(2 * intervalMs);
+    expect(backups.warnings).toEqual([]);
+  });
+});
+
 describe('the folder', () => {
+  test.each(['%.db.gz', '%.db.zst.age', '%.zip', 'm1-%.db'])('proves that a cluster existed with a backup named %s', async (name) => {
+    const folder = scratch();
+    writeFileSync(join(folder, name.replace('%', `${stemOf(7n, 0)}-r12`)), '');
+    const contents = await backupFolderAt(folder).list();
+    expect(contents).toMatchObject({ backups: [], renamed: [{ revision: 12 }] });
+    expect(clustersOf(contents)).toEqual(['7']);
+  });
+
   test('keeps the latest 24 backups, 7 daily and 4 weekly ones', () => {
     let backups: { path: string; clusterId: bigint; at: number; revision: number }[] = [];
     for (let at = Date.parse('2026-01-01T00:00Z'); at <= Date.parse('2026-02-13T23:00Z'); at += hourMs) {

@@ -3,16 +3,20 @@ import { withBuckets } from '../api/backup-calls.ts';
 import { CallSlicer } from '../api/call-slicer.ts';
 import type { ServedMember } from '../api/member.ts';
 import { backupBlobs } from '../backup/backup-file.ts';
+import type { Buckets } from '../backup/bolt-format.ts';
 import { boltImage } from '../backup/bolt-writer.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { runBackupCommand } from './backup-command.ts';
-import { type BackupFolder, type FolderContents, type StoredBackup, surplusOf, type WorkFile } from './backup-folder.ts';
-import type { BackupState } from './report.ts';
+import { type BackupFolder, type FolderContents, FullFolderError, latestBackupOf, type StoredBackup, surplusOf, type WorkFile } from './backup-folder.ts';
+import { expendableOf, planRoom, reserveOf } from './backup-room.ts';
+import type { BackupState, Warning } from './report.ts';
 
 export interface BackupsOptions {
   readonly runtime: Runtime;
   readonly member: ServedMember;
   readonly folder: BackupFolder;
+  /** Backups leave a reserve on the disk of this folder. */
+  readonly dataDir: string;
   readonly intervalMs: number;
   /** Runs in the shell after each backup, with its path in `CONCLAVE_BACKUP_FILE`. */
   readonly command?: string | undefined;
@@ -30,6 +34,14 @@ const skewMs = 5 * 60_000;
 const writingMs = 10 * 60_000;
 /** Time for which a stop waits for a folder that hangs. */
 const stopWaitMs = 5_000;
+/** Bytes that a backup needs beside its pages: for its checksum, its name and the blocks of the file system. */
+const overheadBytes = 16 * 1024;
+
+const logCodes = {
+  'backups-thinned': 'CONCLAVE_BACKUPS_THINNED',
+  'backups-renamed': 'CONCLAVE_BACKUPS_RENAMED',
+  'behind-backups': 'CONCLAVE_BEHIND_BACKUPS',
+} as const;
 
 /** Keeps a recent backup of the cluster in a folder, which other members may share. Starts at once. */
 export class Backups {
@@ -49,6 +61,8 @@ export class Backups {
   /** Set until the files that are no longer needed are removed. */
   #isUntidy = false;
   readonly #failures = new Map<'folder' | 'command', string>();
+  readonly #warnings = new Map<keyof typeof logCodes, string>();
+  #thinnedAt = Number.NEGATIVE_INFINITY;
 
   constructor(options: BackupsOptions) {
     this.#options = options;
@@ -69,6 +83,10 @@ export class Backups {
     };
   }
 
+  get warnings(): readonly Warning[] {
+    return [...this.#warnings].map(([code, message]) => ({ code, message }));
+  }
+
   /** Abandons a backup or a command that is under way. Resolves once the member's state is no longer read. */
   stop(): Promise<void> {
     this.#call.isCancelled = true;
@@ -82,6 +100,7 @@ export class Backups {
     const longestMs = Math.min(lookMs, intervalMs / 2);
     let nextAt = Number.POSITIVE_INFINITY;
     try {
+      await this.#survey();
       const pauseMs = await this.#backUpIfDue();
       nextAt = runtime.monotonic() + pauseMs;
     } catch (error) {
@@ -94,6 +113,75 @@ export class Backups {
       this.#turn = this.#takeTurn();
     };
     this.#timer = runtime.timer(Math.max(1, Math.min(longestMs, nextAt - runtime.monotonic())), next, { background: true });
+  }
+
+  /** Warns of renamed backups and of those that are ahead of the cluster, and keeps the reserve while the data grows. */
+  async #survey(): Promise<void> {
+    const { runtime, member, intervalMs } = this.#options;
+    const contents = await this.#held(this.#list());
+    const renamed = contents.renamed.at(-1);
+    this.#warn(
+      'backups-renamed',
+      renamed &&
+        `backups that were renamed or compressed, such as ${renamed.path}, are never thinned out, and must be unpacked for a restore. ` +
+          'Move them to another folder, and let --backup-command write its copies there',
+    );
+    const latest = latestBackupOf(contents, member.clusterId);
+    const isAhead = (): boolean => latest !== undefined && latest.revision > member.mvcc.revision;
+    // This warning stays: tokens have been repeated, also when the revision has passed that of the backup.
+    if (isAhead() && (await this.#catchUp()) && isAhead()) this.#warn('behind-backups', 
+      `the data has gone back in time: it was behind the cluster's own backup ${latest?.path}, so fencing tokens repeat. ` +
+      'Stop serve on all machines. With their --data-dir, run "conclave serve restore" on one, and "conclave serve reset" on the ' +
+      'others. To return to that backup, and lose the writes since the data went back, name its file in the restore');
+    if (runtime.monotonic() - this.#thinnedAt > 2 * intervalMs) this.#warn('backups-thinned', undefined);
+    await this.#held(this.#makeRoom());
+  }
+
+  /**
+   * Removes backups early if the disk is short of space.
+   *
+   * @param buckets - content of the backup that is about to be written
+   * @throws if that does not fit
+   */
+  async #makeRoom(buckets?: Buckets): Promise<void> {
+    const { member, folder, dataDir } = this.#options;
+    const { signal } = this.#stopping;
+    const room = await folder.room(dataDir);
+    // A stop may have closed the state while the folder hung.
+    signal.throwIfAborted();
+    const databaseBytes = member.databaseSize().inUse;
+    // Saves a pass over the data, because no backup is that much larger than the database.
+    if (room === undefined || room.freeBytes > reserveOf(room, databaseBytes) + 4 * databaseBytes + 2 ** 25) return;
+    const backupBytes = buckets === undefined ? 0 : (await boltImage(buckets)).totalBytes + overheadBytes;
+    const { removals, fits } = planRoom(room, await this.#expendable(), { databaseBytes, backupBytes });
+    await this.#thin(removals);
+    if (fits || buckets === undefined) return;
+    const reason = room.hasData ? ': the data on the same disk needs the rest' : '';
+    throw new Error(`the backup folder ${folder.path} is full. Free some space, or choose another --backup-dir${reason}`);
+  }
+
+  async #expendable(): Promise<readonly StoredBackup[]> {
+    const { backups, pending } = await this.#list();
+    return expendableOf(backups).filter(({ path, at }) => path !== this.#own?.backup.path && !pending.some((file) => file.at === at));
+  }
+
+  async #thin(backups: readonly StoredBackup[]): Promise<void> {
+    if (backups.length === 0) return;
+    const { runtime, folder } = this.#options;
+    await folder.remove(backups.map(({ path }) => path));
+    this.#thinnedAt = runtime.monotonic();
+    this.#warn(
+      'backups-thinned',
+      `the disk of the backup folder ${folder.path} is short of space, so older backups are deleted early, but never the latest. ` +
+        'Free some space, or choose a --backup-dir on another disk',
+    );
+  }
+
+  /** Sets or ends a warning, and logs its beginning. */
+  #warn(code: keyof typeof logCodes, message: string | undefined): void {
+    if (message === undefined) return void this.#warnings.delete(code);
+    if (!this.#warnings.has(code)) this.#options.runtime.log.warn({ code: logCodes[code] }, message);
+    this.#warnings.set(code, message);
   }
 
   /** Returns the milliseconds until there may be something to do. */
@@ -129,7 +217,11 @@ export class Backups {
     if (this.#latest?.at !== latest?.at) return 0;
     const leftovers = partials.filter((partial) => !ofOthers.includes(partial));
     await this.#held(folder.remove(leftovers.map(({ path }) => path)));
-    await this.#backUp();
+    await this.#backUp().catch(async (error: unknown) => {
+      // The free space does not show a quota. The next attempt gets the room of one backup.
+      if (error instanceof FullFolderError) await this.#held(this.#expendable().then((backups) => this.#thin(backups.slice(0, 1))));
+      throw error;
+    });
     this.#failures.delete('folder');
     return intervalMs - (runtime.monotonic() - now);
   }
@@ -183,7 +275,8 @@ export class Backups {
     const { signal } = this.#stopping;
     const startedAt = runtime.monotonic();
     const at = Math.floor(runtime.wall());
-    const backup = await withBuckets(member, this.#call, (buckets) => {
+    const backup = await withBuckets(member, this.#call, async (buckets) => {
+      await this.#held(this.#makeRoom(buckets));
       // Measures only once the file exists, because the file tells other members that a backup is under way.
       async function* blobs(): AsyncGenerator<Uint8Array> {
         // A stop may have closed the view while a write hung.
@@ -194,7 +287,7 @@ export class Backups {
         }
       }
       const slicer = new CallSlicer(runtime, this.#call);
-      return this.#held(folder.store({ clusterId, memberId, at, blobs: blobs(), slicer, isPending: command !== undefined }));
+      return await this.#held(folder.store({ clusterId, memberId, at, blobs: blobs(), slicer, isPending: command !== undefined }));
     });
     this.#own = { backup, startedAt };
     this.#latest = { at, startedAt, isOwn: true };
@@ -212,6 +305,7 @@ export class Backups {
     const surplus = surplusOf(backups.filter((backup) => !this.#isFromFuture(backup))).filter(({ path }) => path !== own?.path);
     const settled = pending.filter((file) => !this.#isOfOther(file) && (this.#uncarried === undefined || file.at !== own?.at));
     await this.#held(this.#options.folder.remove([...settled, ...surplus].map(({ path }) => path)));
+    await this.#held(this.#makeRoom());
     this.#isUntidy = false;
   }
 
@@ -231,9 +325,9 @@ export class Backups {
   /** Lists the files of this cluster. */
   async #list(): Promise<FolderContents> {
     const { folder, member } = this.#options;
-    const { backups, partials, pending } = await folder.list();
+    const { backups, renamed, partials, pending } = await folder.list();
     const isOurs = ({ clusterId }: Pick<StoredBackup, 'clusterId'>): boolean => clusterId === member.clusterId;
-    return { backups: backups.filter(isOurs), partials: partials.filter(isOurs), pending: pending.filter(isOurs) };
+    return { backups: backups.filter(isOurs), renamed: renamed.filter(isOurs), partials: partials.filter(isOurs), pending: pending.filter(isOurs) };
   }
 
   /** Returns false for the work of this member, and of one that was removed. */

@@ -9,6 +9,7 @@ import { hasCode } from '../bind.ts';
 import { lockFolder } from '../storage/data-dir.ts';
 import { NodeDisk } from '../storage/node-disk.ts';
 import { StorageError } from '../storage/storage-error.ts';
+import { shellWord } from './shell-word.ts';
 import { isMemberFolder, StateFile, stateFileName } from './state-file.ts';
 
 /** Returns the state file of a data dir, which need not exist. Only its holder may write: see {@link ownDataDir}. */
@@ -34,7 +35,7 @@ export async function checkDataDir(path: string): Promise<void> {
   });
   if (names.includes(stateFileName) || names.some(isMemberFolder)) return;
   if (names.includes('FORMAT')) {
-    const cure = `To move its data to serve, run "conclave serve restore ${path} --bump-revision 0" with a new --data-dir`;
+    const cure = `To move its data to serve, run "conclave serve restore ${shellWord(path)} --bump-revision 0" with a new --data-dir`;
     throw new StorageError('format-unknown', `${path} is a data dir of conclave-server. ${cure}`);
   }
   if (names.includes('member') || names.includes('wal')) {
@@ -87,7 +88,7 @@ async function handOver(dataDir: string, created: string | undefined): Promise<v
     if ((await lstat(path)).uid !== 0) continue;
     // Unlike a walk by paths, chown follows no link that the owner puts in the place of a folder meanwhile.
     await promisify(execFile)('chown', ['-hR', `${uid}:${gid}`, path]).catch((cause: unknown) => {
-      const cure = `Run "chown -R ${uid}:${gid} ${created ?? dataDir}" before you start serve`;
+      const cure = `Run "chown -R ${uid}:${gid} ${shellWord(created ?? dataDir)}" before you start serve`;
       throw new StorageError('data-dir-unusable', `${path} belongs to root, and could not be given to its user. ${cure}`, { cause });
     });
   }

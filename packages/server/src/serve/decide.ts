@@ -4,6 +4,7 @@ import { type FoundingConfig, foundersOf } from '../membership/founders.ts';
 import { memberIdOf } from '../membership/ids.ts';
 import { quorum } from '../membership/reconfiguration.ts';
 import { portOf, urlOf } from './address.ts';
+import { behindBackupOf } from './backup-check.ts';
 import type { Activity, Answer, EmptyReport, ListedMember, MemberReport, Note, Report } from './report.ts';
 import type { FoundingRecord, ServeState, StoredMember } from './state-file.ts';
 
@@ -62,7 +63,8 @@ function decideWhenEmpty(seen: Observation): Decision {
   const { clusterId } = first.member;
   const stranger = members.find(({ member }) => member.clusterId !== clusterId);
   if (stranger !== undefined) {
-    return stopped(`${first.address} and ${stranger.address} are members of different clusters. Mend the list, or run ${reset} on one`);
+    const cure = `Mend the list, or run ${reset} on the machines of the cluster that you do not want`;
+    return stopped(`${first.address} and ${stranger.address} are members of different clusters. ${cure}`);
   }
   const founders = members.find(({ member }) => isFoundedBy(member, state.founds))?.member.founders;
   const { formerCluster } = state;
@@ -166,6 +168,7 @@ function decideAsMember(seen: Observation, member: StoredMember): Decision {
       : withoutLeader(seen, fellows);
     return { activity: { ...activity, message: `${damage}; ${activity.message}` } };
   }
+  if (member.behind !== undefined) return stopped(behindBackupOf(member.behind));
   return leaveFailedFounding(seen, member, fellows) ?? decideWhileRunning(seen, fellows, note);
 }
 

@@ -1,5 +1,6 @@
 /** Reads the report of another machine, which may run a later release. */
-import type { Activity, BackupState, EmptyReport, ListedMember, MemberReport, Note, Notes, Report } from './report.ts';
+import type { Activity, BackupState, EmptyReport, ListedMember, MemberReport, Note, Notes, Report, Warning } from './report.ts';
+import type { KnownBackup } from './state-file.ts';
 
 /** Returns a value in the form that this release knows. `path` names it in an error. */
 type Parser<T> = (value: unknown, path: string) => T;
@@ -75,6 +76,8 @@ const empty = shape<EmptyReport>({
   joins: optional(id),
 });
 
+const knownBackup = shape<KnownBackup>({ path: text, revision: number });
+
 const member = shape<MemberReport>({
   clusterId: id,
   id,
@@ -86,6 +89,8 @@ const member = shape<MemberReport>({
   refuses: listOf(id),
   // An unknown stage counts as running, so that no other member begins.
   defragmentation: optional((value) => (value === 'due' ? 'due' : 'running')),
+  latestBackup: optional(knownBackup),
+  behind: optional(knownBackup),
 });
 
 const report = shape<Report>({
@@ -96,6 +101,7 @@ const report = shape<Report>({
   // The state of another machine is only shown, so an unknown one is passed on.
   activity: shape<Activity>({ state: text as Parser<Activity['state']>, message: text }),
   backup: optional(shape<BackupState>({ latestAt: optional(number), intervalMs: number, isLate: flag, failure: optional(text) })),
+  warnings: optional(listOf(shape<Warning>({ code: text, message: text }))),
   predecessors: listOf(id),
   empty: optional(empty),
   member: optional(member),

@@ -1,14 +1,17 @@
 /** The ways out of a cluster that cannot heal: `serve restore` and `serve reset`. Both work on a stopped machine. */
 import { randomBytes } from 'node:crypto';
-import { stat } from 'node:fs/promises';
-import { dirname, resolve } from 'node:path';
+import { mkdtemp, readdir, rm, stat, symlink } from 'node:fs/promises';
+import { join, resolve } from 'node:path';
 import { loggingRuntime, systemRuntime } from '@conclave/wire';
-import { isDataDir } from '../backup/new-data-dir.ts';
-import { restoreBackup } from '../member/restore.ts';
+import { restoreWithBump } from '../member/restore.ts';
+import { currentRevision } from '../mvcc/mvcc.ts';
+import { LmdbBackend } from '../storage/backend/lmdb.ts';
+import { checkLmdb } from '../storage/backend/lmdb-check.ts';
 import { urlOf } from './address.ts';
-import { backupFolderAt, type StoredBackup } from './backup-folder.ts';
+import { backupFolderAt, clustersOf } from './backup-folder.ts';
 import { changeDataDir, checkDataDir, stateFileIn } from './data-dir.ts';
-import type { ServeState } from './state-file.ts';
+import { restoredRevisionOf } from './restored-revision.ts';
+import { isMemberFolder, type ServeState } from './state-file.ts';
 
 const runtime = loggingRuntime(systemRuntime(), false);
 
@@ -17,47 +20,15 @@ export interface RestoreSource {
   readonly path: string;
   /** Clusters that the restored one replaces, as far as the source tells. */
   readonly clusters: readonly string[];
-}
-
-/**
- * Finds the data to restore. Changes nothing.
- *
- * @param given - a backup, a folder of backups, or a data dir of `serve` or `conclave-server`
- * @throws TypeError if there is none
- */
-export async function findSource(given: string): Promise<RestoreSource> {
-  const path = resolve(given);
-  const found = await stat(path).catch((error: Error) => {
-    throw new TypeError(`cannot read ${given}: ${error.message}. Name a backup, a folder of backups, or a data dir`);
-  });
-  if (!found.isDirectory()) {
-    // The folder of a readable file may be closed to this user.
-    const neighbours = await listBackups(dirname(path)).catch(() => []);
-    return { path, clusters: neighbours.some((backup) => backup.path === path) ? clustersOf(neighbours) : [] };
-  }
-  if (isDataDir(path)) return { path, clusters: clustersIn(await stateFileIn(dirname(path), runtime).read()) };
-  const stateFile = stateFileIn(path, runtime);
-  const state = await stateFile.read();
-  if (state?.member?.isLearner === true)
-    throw new TypeError(`the member in ${given} was still catching up, and may lack data. Restore on another machine, or from a backup`);
-  if (state?.member?.hasLog === true) return { path: stateFile.folderOf(state), clusters: clustersIn(state) };
-  const isStateLost = state === undefined || state.formerCluster === '';
-  const last = stateFile.folderOf({ generation: await stateFile.lastGeneration() });
-  if (isStateLost && isDataDir(last)) return { path: last, clusters: [] };
-  const backups = await listBackups(path);
-  const latest = backups.at(-1);
-  if (latest !== undefined) return { path: latest.path, clusters: clustersOf(backups) };
-  const aside = isDataDir(last) ? `. To use the data that was set aside here, name ${last}` : '';
-  throw new TypeError(
-    `${given} has neither a member nor backups. Name a backup or their folder, or restore on a machine that has its data${aside}`,
-  );
+  /** Highest revision of the backups in its folder. */
+  readonly highestRevision?: number;
 }
 
 /** Makes this machine the only member of a new cluster. Its data so far stays in its folder. */
 export async function restore(
   dataDir: string,
   source: RestoreSource,
-  bumpRevision: number,
+  bumpRevision: number | undefined,
 ): Promise<{
   readonly clusterId: string;
   readonly revision: number;
@@ -71,10 +42,12 @@ export async function restore(
     const empty = await stateFile.emptied({ generation: before?.generation ?? 0, damagedAt: [], predecessors });
     // Serve gives a member that is alone the address that it is started with.
     const peerUrls = [urlOf('localhost', 'peer')];
-    const options = { runtime, dataDir: stateFile.folderOf(empty), peerUrls, clusterToken: randomBytes(16).toString('hex'), bumpRevision };
-    const { clusterId, memberId, revision, neededQuotaBytes } = await restoreBackup(source.path, options);
+    const options = { runtime, dataDir: stateFile.folderOf(empty), peerUrls, clusterToken: randomBytes(16).toString('hex') };
+    const known = [source.highestRevision ?? 0, before?.restoredRevision ?? 0, ...(bumpRevision === undefined ? await revisionsIn(dataDir) : [])];
+    const bumpOf = (own: number): number => bumpRevision ?? restoredRevisionOf(Math.max(own, ...known), runtime.wall()) - own;
+    const { clusterId, memberId, revision, neededQuotaBytes } = await restoreWithBump(source.path, options, bumpOf);
     const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), hasLog: true };
-    await stateFile.write({ ...empty, member });
+    await stateFile.write({ ...empty, member, restoredRevision: Math.max(revision, before?.restoredRevision ?? 0) });
     return { clusterId: member.clusterId, revision, neededQuotaBytes, predecessors };
   });
 }
@@ -87,26 +60,45 @@ export async function reset(dataDir: string, backupDir: string | undefined): Pro
   await stat(folder).catch((error: Error) => {
     throw new TypeError(`cannot read ${flag} ${folder}: ${error.message}. Name the folder that serve is started with`);
   });
-  const backups = backupDir === undefined ? [] : await listBackups(backupDir);
+  const backedUp = backupDir === undefined ? [] : clustersOf(await backupFolderAt(backupDir).list());
   return await changeDataDir(dataDir, async () => {
     const stateFile = stateFileIn(dataDir, runtime);
     const before = await stateFile.read();
-    const abandoned = [...new Set([...clustersIn(before), ...clustersOf(backups)])];
-    await stateFile.write(await stateFile.emptied({ generation: before?.generation ?? 0, damagedAt: [], predecessors: [], abandoned }));
+    const abandoned = [...new Set([...clustersIn(before), ...backedUp.toReversed()])];
+    const empty = await stateFile.emptied({ generation: before?.generation ?? 0, damagedAt: [], predecessors: [], abandoned });
+    await stateFile.write({ ...empty, ...(before?.restoredRevision !== undefined && { restoredRevision: before.restoredRevision }) });
     return before?.member && stateFile.folderOf(before);
   });
 }
 
-async function listBackups(folder: string): Promise<readonly StoredBackup[]> {
-  return (await backupFolderAt(folder).list()).backups;
+/** Returns the revisions of the members' folders, also of those that were set aside. The bump covers the rest of their logs. */
+async function revisionsIn(dataDir: string): Promise<readonly number[]> {
+  const revisions: number[] = [];
+  for (const name of (await readdir(dataDir)).filter(isMemberFolder)) {
+    // The engine writes its lock file beside the link, so the member's folder stays unchanged.
+    const path = await mkdtemp(join(dataDir, '.revision-'));
+    try {
+      const file = resolve(dataDir, name, 'member', 'state', 'data.mdb');
+      if ((await stat(file)).size === 0) continue;
+      await symlink(file, join(path, 'data.mdb'));
+      await checkLmdb(path);
+      const backend = new LmdbBackend({ path, runtime });
+      try {
+        revisions.push(currentRevision(backend));
+      } finally {
+        await backend.close();
+      }
+    } catch {
+      // Damage is a usual reason for a restore. The clock and the other records stand in for this folder.
+    } finally {
+      await rm(path, { recursive: true, force: true });
+    }
+  }
+  return revisions;
 }
 
-function clustersIn(state: ServeState | undefined): readonly string[] {
-  return [...(state?.predecessors ?? []), ...(state?.abandoned ?? []), state?.formerCluster ?? '', state?.member?.clusterId ?? ''].filter(
-    (id) => id !== '',
-  );
-}
-
-export function clustersOf(backups: readonly { readonly clusterId: bigint }[]): readonly string[] {
-  return [...new Set(backups.map(({ clusterId }) => clusterId.toString(16)))];
+/** Returns the clusters that a data dir knows of, the present one first. */
+export function clustersIn(state: ServeState | undefined): readonly string[] {
+  const ids = [state?.member?.clusterId ?? '', state?.formerCluster ?? '', ...(state?.abandoned ?? []), ...(state?.predecessors ?? [])];
+  return ids.filter((id) => id !== '');
 }

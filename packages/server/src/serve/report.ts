@@ -1,4 +1,4 @@
-import type { FoundingRecord } from './state-file.ts';
+import type { FoundingRecord, KnownBackup } from './state-file.ts';
 
 /**
  * The report that `serve` on each machine gives the others. It is JSON, and ids are hexadecimal. Neighbouring releases read each
@@ -15,6 +15,8 @@ export interface Report {
   readonly activity: Activity;
   /** Missing without `--backup-dir`. */
   readonly backup?: BackupState;
+  /** Missing if there are none. */
+  readonly warnings?: readonly Warning[];
   /** Clusters that a restore has replaced. */
   readonly predecessors: readonly string[];
   /** A machine that has halted reports neither this nor `member`. */
@@ -53,6 +55,10 @@ export interface MemberReport {
   /** Members that it ignores, because their disks went back in time. */
   readonly refuses: readonly string[];
   readonly defragmentation?: 'due' | 'running';
+  /** Backup of its cluster with the highest revision that its folder had at the start. */
+  readonly latestBackup?: KnownBackup;
+  /** Backup behind which a quorum has confirmed the cluster to be. */
+  readonly behind?: KnownBackup;
 }
 
 export interface ListedMember {
@@ -91,6 +97,13 @@ export interface Activity {
   readonly message: string;
 }
 
+/** A fault that does not keep the machine from serving. The doctor makes a finding of it. The message is shown without a login. */
+export interface Warning {
+  readonly code: string;
+  /** A sentence with the cause, followed by the cure. */
+  readonly message: string;
+}
+
 /** The backups of this cluster in a member's folder. */
 export interface BackupState {
   /** Time of the latest one, in milliseconds since 1970. Missing before the first. */
@@ -104,6 +117,6 @@ export interface BackupState {
 
 /** All machines as one of them sees them, itself included. */
 export type Overview = readonly ({ readonly address: string } & (
-  | { readonly report: Pick<Report, 'release' | 'activity' | 'backup'> }
+  | { readonly report: Pick<Report, 'release' | 'activity' | 'backup' | 'warnings'> }
   | { readonly problem: string }
 ))[];

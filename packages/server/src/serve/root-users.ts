@@ -4,11 +4,20 @@ import type { Caller } from '../api/route.ts';
 import { type ChangeName, type ChangeRequests, encodeAuthChange } from '../auth/auth-changes.ts';
 import { root } from '../auth/auth-table.ts';
 import type { RunningMember } from '../member/running-member.ts';
+import type { Warning } from './report.ts';
 import type { Secret } from './secret.ts';
 
 const userOfSecret = /^root-([\da-f]{12})$/;
+/** Begins the name of a user without password or role, which records that a secret was replaced without a time in which both counted. */
+const markStart = 'replaced-secret-';
 /** Entries of the server itself have no user, and pass every check. */
 export const serverItself: Caller = { user: '', authRevision: 0, deadline: Number.POSITIVE_INFINITY };
+
+interface User {
+  readonly name: string;
+  /** Revision of authentication at which it got its password. */
+  readonly since: number;
+}
 
 /** Returns whether authentication is on, and the holder of one of these secrets can log in. */
 export function isSecured({ applier: { auth } }: RunningMember, secrets: readonly Secret[]): boolean {
@@ -25,9 +34,19 @@ export async function keepRootUsers(member: RunningMember, secrets: readonly Sec
   const { auth } = member.applier;
   const change = <Name extends ChangeName>(name: Name, request: ChangeRequests[Name]): Promise<unknown> =>
     propose(member, 'authChange', encodeAuthChange(name, request), serverItself);
-  for (const name of [...auth.users.keys()]) {
-    const id = userOfSecret.exec(name)?.[1];
-    if (id !== undefined && !accepted.includes(id)) await change('userDelete', { name });
+  const known = [...auth.users.keys()].flatMap((name) => userOfSecret.exec(name)?.[1] ?? []);
+  const dropped = known.filter((id) => !accepted.includes(id));
+  const returnedSince = Math.min(...accepted.flatMap((id) => auth.users.get(markStart + id)?.since ?? []));
+  if (dropped.length > 0 && dropped.length === known.length && !Number.isFinite(returnedSince)) {
+    for (const name of dropped.map((id) => markStart + id).filter((mark) => !auth.users.has(mark)))
+      await change('userAdd', Auth.methods.userAdd.input.create({ name, options: { noPassword: true } }));
+    for (const { message } of secretWarnings(member)) member.runtime.log.warn({ code: 'CONCLAVE_SECRET_REPLACED' }, message);
+  }
+  for (const id of dropped) await change('userDelete', { name: `root-${id}` });
+  for (const { name, since } of marksOf(member)) {
+    const logins = loginsOf(member);
+    const areNewer = logins.every((login) => login.since >= since);
+    if (since >= returnedSince || (logins.length > 0 && areNewer)) await change('userDelete', { name });
   }
   // Authentication cannot be enabled without a user that is called root.
   for (const { user, password } of [{ user: root, password: undefined }, ...secrets]) {
@@ -42,4 +61,32 @@ export async function keepRootUsers(member: RunningMember, secrets: readonly Sec
     await Promise.all(changes);
   }
   if (!auth.isEnabled) await change('authEnable', {});
+}
+
+/** Returns a warning for each secret that was replaced at once, until it is back or all logins are newer. */
+export function secretWarnings(member: RunningMember): readonly Warning[] {
+  return marksOf(member).map((mark) => {
+    const older = loginsOf(member).filter(({ since }) => since < mark.since);
+    const message =
+      `a new secret has replaced all others, so URLs and files with the old pin can no longer connect (logins from before: ${older.length}). ` +
+      'Put the old secret file back on every machine. Or give each name a new URL with "conclave access rotate NAME", and then ' +
+      `with --finish. If nothing depends on the old secret, run "conclave users remove ${mark.name}"`;
+    return { code: 'secret-replaced', message };
+  });
+}
+
+function marksOf(member: RunningMember): readonly User[] {
+  return usersOf(member, isMark);
+}
+
+function loginsOf(member: RunningMember): readonly User[] {
+  return usersOf(member, (name) => name !== root && !userOfSecret.test(name) && !isMark(name));
+}
+
+function usersOf({ applier: { auth } }: RunningMember, matches: (name: string) => boolean): readonly User[] {
+  return [...auth.users].flatMap(([name, { since }]) => (matches(name) ? [{ name, since }] : []));
+}
+
+function isMark(name: string): boolean {
+  return name.startsWith(markStart) && /^[\da-f]{12}$/.test(name.slice(markStart.length));
 }

@@ -65,6 +65,8 @@ test.each([
   ['the newer first', `${newer}\n${older}\n`],
   ['a byte-order mark, CRLF and blank lines', `\ufeff\r\n ${older} \r\n\r\n${newer}\r\n`],
   ['UTF-16', Buffer.from(`\ufeff${older}\r\n${newer}\r\n`, 'utf16le')],
+  ['comments', `# production, don't share\n${older} # old\n#${newSecret(0)}\n${newer}`],
+  ['quotes', `"${older}"\n'${newer}'\n`],
   ['duplicates', `${older}\n${newer}\n${older}\n`],
   ['no line break between them', `${older}${newer}\n`],
 ])('reads two secrets, oldest first, from a file with %s', (_, content) => {
@@ -76,6 +78,8 @@ test.each([
   ['it is empty: write a secret', () => write('\n')],
   ['text that is no secret', () => write(older.slice(16))],
   ['cut or changed: copy the file again', () => write(older.slice(0, -1))],
+  ['line 2 holds text that is no secret. Remove that text, or move it', () => write(`\nSECRET=${older}`)],
+  ['its secret is part of a comment', () => write(`# production${older}`)],
   ['it holds 3 secrets', () => write(`${older}\n${newer}\n${newSecret(0)}`)],
   ['no such file or directory. Copy the file', () => join(dir.path, 'missing.secret')],
   ['not a regular file', () => dir.path],
@@ -85,6 +89,7 @@ test.each([
 ])('refuses a file without showing a secret: %s', (reason, pathOf) => {
   const refusal = refusalOf(pathOf());
   expect(refusal).toContain(reason);
+  expect(refusal).not.toContain('conclave secret > ');
   expect(refusal).not.toContain(older.slice(20, 40));
 });
 
@@ -106,4 +111,18 @@ test('follows the file, and keeps the last good secrets with one warning', () =>
 
   writeFileSync(path, newer);
   expect(secrets().map(({ id }) => id)).toEqual([idOf(newer)]);
+});
+
+test.each([
+  ['warns once if a secret replaces all others, and not when the old one is put back', [`${newer}\n`, older], ['CONCLAVE_SECRET_REPLACED']],
+  ['is silent if a secret is replaced in steps', [`${older}\n${newer}`, newer], []],
+])('%s', (_, contents, codes) => {
+  const log = newLog();
+  const path = write(older);
+  const secrets = openSecretFile(log, path);
+  for (const content of contents) {
+    writeFileSync(path, content);
+    secrets();
+  }
+  expect(log.warn.mock.calls.map(([{ code }]) => code)).toEqual(codes);
 });

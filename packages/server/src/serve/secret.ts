@@ -15,6 +15,9 @@ const checksumBytes = 4;
 /** The number of points on the curve P-256. */
 const curveOrder = 0xffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551n;
 
+/** Appends, so that the command destroys no secret in a file that was named by mistake. */
+const missingCure = 'write a secret with "conclave secret >> FILE" only for a new cluster. Otherwise copy the file from one of its machines';
+
 /** Returns the text of a new secret: a prefix, and base64url of 256 random bits, the time of creation and a checksum. */
 export function newSecret(wallMs: number): string {
   const time = Buffer.alloc(timeBytes);
@@ -44,7 +47,7 @@ export class Secret {
 
   /** @throws TypeError unless the text comes from {@link newSecret}. The message does not quote it. */
   constructor(text: string) {
-    if (!text.startsWith(prefix)) throw new TypeError('it holds text that is no secret: write one with "conclave secret > FILE"');
+    if (!text.startsWith(prefix)) throw new TypeError('it holds text that is no secret');
     const keyAndTime = Buffer.from(text.slice(prefix.length), 'base64url').subarray(0, keyBytes + timeBytes);
     if (keyAndTime.length < keyBytes + timeBytes || textOf(keyAndTime) !== text)
       throw new TypeError('a secret in it is cut or changed: copy the file again from a machine that has it');
@@ -91,8 +94,19 @@ export class Secret {
 export function openSecretFile(log: Logger, path: string): () => readonly Secret[] {
   checkReadable(path);
   let current: readonly Secret[] = [];
+  /** The last secrets that were replaced all at once. Their return is the cure, and no cause for a warning. */
+  let replaced: readonly Secret[] = [];
   const parse = (file: Buffer): readonly Secret[] => {
     const secrets = parseSecrets(file);
+    const isKept = ({ id }: Secret): boolean => secrets.some((secret) => secret.id === id);
+    if (replaced.some(isKept)) replaced = [];
+    else if (current.length > 0 && !current.some(isKept)) {
+      replaced = current;
+      log.warn(
+        { code: 'CONCLAVE_SECRET_REPLACED' },
+        `a new secret has replaced all others in ${path}, so machines and URLs with an old one can no longer connect. If that was a mistake, put the old file back`,
+      );
+    }
     if (secrets.map(({ id }) => id).join() !== current.map(({ id }) => id).join()) current = secrets;
     return current;
   };
@@ -109,16 +123,25 @@ function checkReadable(path: string): void {
     const cure =
       code === 'EACCES'
         ? 'Let this user read it'
-        : 'Copy the file from a machine of the cluster, or for a new cluster write one with "conclave secret > FILE"';
+        : 'Copy the file from a machine of the cluster, or for a new cluster write one with "conclave secret >> FILE"';
     throw new TypeError(`cannot use --secret-file ${path}: ${getSystemErrorMap().get(errno)?.[1] ?? code}. ${cure}`, { cause });
   }
 }
 
 function parseSecrets(file: Buffer): readonly Secret[] {
   // Appending to a file without a final line break puts two secrets on one line.
-  const texts = decodeText(file).replaceAll(prefix, ` ${prefix}`).match(/\S+/g) ?? [];
-  const secrets = [...new Set(texts)].map((text) => new Secret(text));
-  if (secrets.length === 0) throw new Error('it is empty: write a secret with "conclave secret > FILE"');
+  const lines = decodeText(file).replace(/#.*/g, '').replaceAll(prefix, ` ${prefix}`).split('\n');
+  const words = lines.map((line): readonly string[] => line.match(/[^\s"'`‘’“”]+/g) ?? []);
+  const texts = words.flat();
+  const stray = words.findIndex((line) => line.some((word) => !word.startsWith(prefix)));
+  const secrets = [...new Set(texts.filter((text) => text.startsWith(prefix)))].map((text) => new Secret(text));
+  if (stray >= 0) {
+    const cure = secrets.length > 0 ? 'or move it to a line that begins with #. Keep the secret' : `and ${missingCure}`;
+    throw new Error(`line ${stray + 1} holds text that is no secret. Remove that text, ${cure}`);
+  }
+  if (secrets.length === 0 && decodeText(file).includes(prefix))
+    throw new Error('its secret is part of a comment: move it to a line of its own, without #');
+  if (secrets.length === 0) throw new Error(`it is empty: ${missingCure}`);
   if (secrets.length > 2)
     throw new Error(`it holds ${secrets.length} secrets: keep the one in use, and at most one more that is to replace it`);
   return secrets.sort((a, b) => a.createdAt - b.createdAt || (a.id < b.id ? -1 : 1));

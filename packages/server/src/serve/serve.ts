@@ -15,19 +15,20 @@ import { checkLmdb } from '../storage/backend/lmdb-check.ts';
 import { MemberTls } from '../tls/member-tls.ts';
 import { reloaded } from '../tls/reloaded.ts';
 import { findOwnAddress, hostOf, isLoopback, type PortName, parseAddress, parsePeers, portOf, urlOf } from './address.ts';
-import type { BackupFolder } from './backup-folder.ts';
+import { type BackupFolder, clustersOf, latestBackupOf } from './backup-folder.ts';
 import { BackupProcess, HangingFolderError } from './backup-process/backup-process.ts';
 import { Backups } from './backups.ts';
 import { memberCertificates } from './certificates.ts';
 import { checkDataDir, ownDataDir, stateFileIn } from './data-dir.ts';
-import { clustersOf } from './recovery.ts';
 import { openSecretFile } from './secret.ts';
+import { shellWord } from './shell-word.ts';
 import type { ServeState } from './state-file.ts';
 import { StatusPort } from './status-port.ts';
 import { type Host, Supervisor } from './supervisor.ts';
 
 export { urlOf } from './address.ts';
-export { findSource, reset, restore } from './recovery.ts';
+export { reset, restore } from './recovery.ts';
+export { describeSource, findSource, type SourceFacts } from './restore-source.ts';
 export type { Activity, BackupState, Overview } from './report.ts';
 
 /** The options of the command. */
@@ -121,7 +122,8 @@ async function prepare(options: ServeOptions, { settings, runtime, folder }: Par
       // A machine that has left the list stays a member until a command removes it.
       peers: () => withEntry(listed?.() ?? [], address),
       ask: (other) => port.ask(other),
-      backedUpClusters: async () => (folder === undefined ? [] : clustersOf((await folder.list()).backups)),
+      backedUpClusters: async () => (folder === undefined ? [] : clustersOf(await folder.list())),
+      latestBackup: async (clusterId) => folder && latestBackupOf(await folder.list(), clusterId),
       serverOptions: (path) => ({ ...settings, dataDir: path, listen: listenUrl('client'), listenPeers: listenUrl('peer') }),
       supervision: {
         certificates,
@@ -132,7 +134,7 @@ async function prepare(options: ServeOptions, { settings, runtime, folder }: Par
         }),
       },
       startBackups: (member) =>
-        folder && new Backups({ runtime, member, folder, intervalMs: options.backupIntervalMs, command: options.backupCommand }),
+        folder && new Backups({ runtime, member, folder, dataDir, intervalMs: options.backupIntervalMs, command: options.backupCommand }),
     };
     const supervisor: Supervisor = new Supervisor(machine, await stateFile.open());
     port.supervisor = supervisor;
@@ -174,7 +176,9 @@ async function ownAddress(options: ServeOptions, peers: readonly string[] | unde
   if (stored === undefined || stored === address) return address;
   throw new TypeError(
     `${options.dataDir} has the data of the member ${stored}, but this machine is ${address}. ` +
-      'Give each machine its own data dir, or set this data aside with "conclave serve reset"',
+      'Check --data-dir and --advertise. If most machines have new addresses, stop serve on all, and run "conclave serve restore" on ' +
+      'the one whose --dry-run shows the highest revision, and "conclave serve reset" on the others. If the cluster still serves ' +
+      `without this machine, run only the reset, here, and "conclave members remove ${shellWord(stored)}" if no machine has that address any more`,
   );
 }
 
@@ -211,7 +215,7 @@ async function checkBackups(folder: BackupFolder, state: ServeState | undefined,
   if (state?.member !== undefined || state?.formerCluster !== undefined) return void folder.check().catch(warn);
   await folder.check().catch(async (error: unknown) => {
     const contents = error instanceof HangingFolderError ? 'unknown' : await folder.list().catch(() => undefined);
-    if (contents !== 'unknown' && !contents?.backups.length) throw error;
+    if (contents !== 'unknown' && (contents === undefined || clustersOf(contents).length === 0)) throw error;
     warn(error);
   });
 }

@@ -23,6 +23,8 @@ export interface ServeState {
   readonly predecessors: readonly string[];
   /** Clusters that a reset has given up. They may still run, but no longer keep another from being founded. */
   readonly abandoned?: readonly string[];
+  /** Highest revision at which a restore in this data dir has begun. It outlasts that data. */
+  readonly restoredRevision?: number;
   /** Times at which damaged data was set aside, in milliseconds since 1970. */
   readonly damagedAt: readonly number[];
   /** Reason why this machine takes no part until `serve reset`. */
@@ -40,6 +42,13 @@ export interface StoredMember {
   readonly address?: string;
   /** Missing if the member has joined, or was restored. */
   readonly founders?: FoundingRecord;
+  /** Set if the cluster has started behind this backup of its own. Stored, because leases that expire raise the revision. */
+  readonly behind?: KnownBackup | undefined;
+}
+
+export interface KnownBackup {
+  readonly path: string;
+  readonly revision: number;
 }
 
 export const stateFileName = 'serve.json';

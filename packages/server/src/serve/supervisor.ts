@@ -11,14 +11,15 @@ import { defaultSettings } from '../settings.ts';
 import { StorageError } from '../storage/storage-error.ts';
 import { conclaveVersion } from '../version.ts';
 import { urlOf } from './address.ts';
+import { checkAgainstBackups } from './backup-check.ts';
 import type { Backups } from './backups.ts';
 import { type Decision, decide, foundingConfigOf, reportsIn, type Step } from './decide.ts';
 import { dayMs, idOf, LocalMember, suspectHealings } from './local-member.ts';
 import { reportServe } from './metrics.ts';
 import { type Answer, anotherSecret, type EmptyReport, type Overview, type Report } from './report.ts';
-import { isSecured, keepRootUsers } from './root-users.ts';
+import { isSecured, keepRootUsers, secretWarnings } from './root-users.ts';
 import type { Secret } from './secret.ts';
-import type { ServeState, StateFile, StoredMember } from './state-file.ts';
+import type { KnownBackup, ServeState, StateFile, StoredMember } from './state-file.ts';
 
 /** The machine that `serve` runs on: a real one, or one of the simulation. */
 export interface Host {
@@ -32,10 +33,12 @@ export interface Host {
   ask(address: string): Promise<Answer>;
   /** Returns the ids of the clusters that the backup folder has backups of. */
   backedUpClusters(): Promise<readonly string[]>;
+  /** Returns the backup of this cluster with the highest revision. */
+  latestBackup?(clusterId: bigint): Promise<KnownBackup | undefined>;
   /** Returns the options for the member with its data in this folder: how it listens and stores, and its settings. */
   serverOptions(dataDir: string): ServerOptions;
   readonly supervision: Pick<Supervision, 'certificates' | 'tokenKeys' | 'checkState'>;
-  startBackups(member: RunningMember): Pick<Backups, 'state' | 'stop'> | undefined;
+  startBackups(member: RunningMember): Pick<Backups, 'state' | 'warnings' | 'stop'> | undefined;
 }
 
 /** Milliseconds between rounds: while this machine serves or needs a person, and while it is on its way. */
@@ -51,6 +54,9 @@ interface Run {
   readonly local: LocalMember;
   /** Lets the member open its port for clients. */
   readonly admit: () => void;
+  /** Revision of the data when it was opened. */
+  readonly firstRevision: number;
+  hasPassedBackups?: boolean;
   isServing: boolean;
   backups?: ReturnType<Host['startBackups']>;
   failure?: unknown;
@@ -68,6 +74,7 @@ export class Supervisor {
   /** Clusters that the backup folder has backups of, or the reason why that is not known. */
   #backups: Pick<EmptyReport, 'knownClusters' | 'obstacle'> = { knownClusters: [], obstacle: 'has not read its backup folder yet' };
   #backupsRead: Promise<void> | undefined;
+  #latestBackup: { readonly clusterId: string; readonly backup: KnownBackup } | undefined;
   #run: Run | undefined;
   #damage: string | undefined;
   #isRemoved = false;
@@ -113,21 +120,24 @@ export class Supervisor {
         empty: { diskId, ...this.#backups, knownClusters, abandons: abandoned, ...(founds && { founds }), ...this.#decision.intention },
       };
     }
-    const { clusterId, id, founders, isLearner = false } = member;
+    const { clusterId, id, founders, isLearner = false, behind } = member;
+    const backups = { ...(this.#latestBackup?.clusterId === clusterId && { latestBackup: this.#latestBackup.backup }), ...(behind && { behind }) };
+    const warnings = run?.isServing === true ? [...secretWarnings(run.member), ...(run.backups?.warnings ?? [])] : [];
     const progress = run?.local.report() ?? { hasLeader: false, members: [], refuses: [] };
     return {
       ...common,
-      member: { clusterId, id, ...(founders && { founders }), isLearner, isDamaged: this.#damage !== undefined, ...progress },
+      member: { clusterId, id, ...(founders && { founders }), isLearner, isDamaged: this.#damage !== undefined, ...progress, ...backups },
       ...(notes && { notes }),
       ...(backup && { backup }),
+      ...(warnings.length > 0 && { warnings }),
     };
   }
 
   overview(): Overview {
     return [...this.#withOwn(this.#answers)].map(([address, answer]) => {
       if ('problem' in answer) return { address, problem: answer.problem };
-      const { release, activity, backup } = answer;
-      return { address, report: { release, activity, ...(backup && { backup }) } };
+      const { release, activity, backup, warnings } = answer;
+      return { address, report: { release, activity, ...(backup && { backup }), ...(warnings && { warnings }) } };
     });
   }
 
@@ -308,11 +318,29 @@ export class Supervisor {
     const isVoter = member.memberTable.get(member.memberId)?.isLearner === false;
     const stored = this.#state.member;
     if (isVoter && stored?.isLearner === true) await this.#save({ ...this.#state, member: { ...stored, isLearner: false } });
-    if (isVoter && isSecured(member, secrets)) run.admit();
+    if (isVoter && isSecured(member, secrets) && (await this.#passesBackups(run, reports))) run.admit();
     return hasChanged;
   }
 
+  async #passesBackups(run: Run, reports: readonly Report[]): Promise<boolean> {
+    const stored = this.#state.member;
+    if (run.hasPassedBackups === true || stored === undefined) return true;
+    const result = await checkAgainstBackups({ member: run.member, firstRevision: run.firstRevision, behind: stored.behind }, reports);
+    if (result === 'unknown') return false;
+    const behind = result === 'passed' ? undefined : result;
+    if (behind !== stored.behind) await this.#save({ ...this.#state, member: { ...stored, behind } });
+    run.hasPassedBackups = result === 'passed';
+    return run.hasPassedBackups;
+  }
+
+  async #readLatestBackup({ clusterId }: StoredMember): Promise<void> {
+    // The backups report a folder that cannot be read.
+    const backup = await this.#host.latestBackup?.(idOf(clusterId)).catch(() => undefined);
+    this.#latestBackup = backup && { clusterId, backup: { path: backup.path, revision: backup.revision } };
+  }
+
   async #start(stored: StoredMember): Promise<void> {
+    const backupRead = this.#readLatestBackup(stored);
     const options = this.#serverOptions(stored);
     let admit = (): void => undefined;
     const admitted = new Promise<void>((resolve) => {
@@ -328,7 +356,7 @@ export class Supervisor {
       return await this.#onFailure(error, isError(error) && error.name === 'InvariantError');
     }
     const local = new LocalMember(member, options.electionMs ?? defaultSettings.electionMs);
-    const run: Run = { server, member, local, admit, isServing: false };
+    const run: Run = { server, member, local, admit, firstRevision: member.mvcc.revision, isServing: false };
     this.#run = run;
     const serve = async (): Promise<never> => {
       await server.serve();
@@ -341,6 +369,7 @@ export class Supervisor {
       run.failure = error;
       this.#wake();
     });
+    await this.#briefly(backupRead);
   }
 
   #serverOptions({ founders, hasLog }: StoredMember): ServerOptions {

@@ -3,7 +3,7 @@ import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { isError, type Runtime } from '@conclave/wire';
 import { durationText } from '../../duration.ts';
-import type { BackupFolder, FolderContents, NewBackup, StoredBackup } from '../backup-folder.ts';
+import { type BackupFolder, type FolderContents, type FolderRoom, FullFolderError, type NewBackup, type StoredBackup } from '../backup-folder.ts';
 import type { Call, Continuation, Reply } from './messages.ts';
 
 /** Milliseconds without progress after which the folder counts as hanging. A step of a backup may flush or read the whole file. */
@@ -18,8 +18,8 @@ export class HangingFolderError extends Error {}
  * a thread of the pool that the log needs, and the process could no longer exit.
  */
 export class BackupProcess implements BackupFolder {
+  readonly path: string;
   readonly #runtime: Runtime;
-  readonly #path: string;
   #child: ChildProcess | undefined;
   /** Set while a process that was killed has not ended. No other starts meanwhile, because it would hang too. */
   #hang: HangingFolderError | undefined;
@@ -28,7 +28,7 @@ export class BackupProcess implements BackupFolder {
 
   constructor(runtime: Runtime, path: string) {
     this.#runtime = runtime;
-    this.#path = path;
+    this.path = path;
   }
 
   check(): Promise<void> {
@@ -41,6 +41,10 @@ export class BackupProcess implements BackupFolder {
 
   remove(paths: readonly string[]): Promise<void> {
     return this.#inTurn(() => this.#call({ kind: 'remove', paths }));
+  }
+
+  room(dataDir: string): Promise<FolderRoom | undefined> {
+    return this.#inTurn(() => this.#call({ kind: 'room', dataDir }));
   }
 
   store({ blobs, slicer, ...backup }: NewBackup): Promise<StoredBackup> {
@@ -86,7 +90,7 @@ export class BackupProcess implements BackupFolder {
     if (this.#child?.connected === true) return this.#child;
     // This path works from both `src` and `dist`.
     const root = join(createRequire(import.meta.url).resolve('@conclave/server/package.json'), '..');
-    const child = fork(join(root, 'dist', 'serve', 'backup-process', 'main.js'), [this.#path], {
+    const child = fork(join(root, 'dist', 'serve', 'backup-process', 'main.js'), [this.path], {
       // Options such as an inspector are meant for this process. Yarn's Plug'n'Play needs NODE_OPTIONS, so that stays.
       execArgv: [],
       serialization: 'advanced',
@@ -113,13 +117,13 @@ export class BackupProcess implements BackupFolder {
       };
       const fail = ({ message: reason }: Pick<Error, 'message'>): void =>
         end(
-          new Error(`the process for the backup folder ${this.#path} has failed (${reason}). Check the memory and limits of this machine`),
+          new Error(`the process for the backup folder ${this.path} has failed (${reason}). Check the memory and limits of this machine`),
         );
       const onExit = (code: number | null, signal: string | null): void =>
         this.#isClosed ? end(closedError()) : fail({ message: `it ended with ${signal ?? code}` });
       const timer = this.#runtime.timer(limitMs, () => {
         const problem = `has not answered for ${durationText(limitMs)}. Check its mount and its server`;
-        const error = new HangingFolderError(`the backup folder ${this.#path} ${problem}, or choose another --backup-dir`);
+        const error = new HangingFolderError(`the backup folder ${this.path} ${problem}, or choose another --backup-dir`);
         if (child.kill('SIGKILL')) this.#hang = error;
         end(error);
       });
@@ -135,7 +139,10 @@ function closedError(): Error {
 }
 
 function resultOf<T>(reply: Reply): T {
-  if (reply.kind === 'failed') throw new Error(reply.message, reply.cause === undefined ? {} : { cause: new Error(reply.cause) });
+  if (reply.kind === 'failed') {
+    const Kind = reply.isFull ? FullFolderError : Error;
+    throw new Kind(reply.message, reply.cause === undefined ? {} : { cause: new Error(reply.cause) });
+  }
   if (reply.kind !== 'done') throw new Error(`the process for the backup folder has answered ${reply.kind} out of turn`);
   return reply.result as T;
 }

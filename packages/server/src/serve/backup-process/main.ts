@@ -2,7 +2,7 @@
 import { once } from 'node:events';
 import { messageWithCauses } from '../../message-with-causes.ts';
 import type { Slicer } from '../../mvcc/slicer.ts';
-import { backupFolderAt } from '../backup-folder.ts';
+import { backupFolderAt, FullFolderError } from '../backup-folder.ts';
 import type { Call, Continuation, Reply } from './messages.ts';
 
 /** Pages that are verified between two signs of life. */
@@ -32,6 +32,7 @@ const slicer: Slicer = {
 
 function perform(call: Call): Promise<unknown> {
   if (call.kind === 'store') return folder.store({ ...call.backup, blobs: blobs(), slicer });
+  if (call.kind === 'room') return folder.room(call.dataDir);
   return call.kind === 'remove' ? folder.remove(call.paths) : folder[call.kind]();
 }
 
@@ -39,10 +40,11 @@ async function serveCalls(): Promise<never> {
   for (let reply: Reply | undefined; ; ) {
     reply = await perform(await exchange<Call>(reply)).then(
       (result): Reply => ({ kind: 'done', result }),
-      ({ message, cause }: Error): Reply => ({
+      (error: Error): Reply => ({
         kind: 'failed',
-        message,
-        cause: cause === undefined ? undefined : messageWithCauses(cause),
+        message: error.message,
+        cause: error.cause === undefined ? undefined : messageWithCauses(error.cause),
+        isFull: error instanceof FullFolderError,
       }),
     );
   }

@@ -3,6 +3,7 @@ import type { BackupFolder, NewBackup } from '../backup-folder.ts';
 
 export type Call =
   | { readonly kind: 'check' | 'list' }
+  | { readonly kind: 'room'; readonly dataDir: string }
   | { readonly kind: 'remove'; readonly paths: Parameters<BackupFolder['remove']>[0] }
   | { readonly kind: 'store'; readonly backup: Omit<NewBackup, 'blobs' | 'slicer'> };
 
@@ -12,4 +13,4 @@ export type Continuation = { readonly kind: 'blob'; readonly bytes: Uint8Array |
 export type Reply =
   | { readonly kind: 'blob-wanted' | 'busy' }
   | { readonly kind: 'done'; readonly result: unknown }
-  | { readonly kind: 'failed'; readonly message: string; readonly cause: string | undefined };
+  | { readonly kind: 'failed'; readonly message: string; readonly cause: string | undefined; readonly isFull: boolean };

@@ -1,0 +1,51 @@
+/** Decides which backups go early, because their disk is short of space. */
+import { type FolderRoom, type StoredBackup, surplusOf } from './backup-folder.ts';
+
+const mib = 2 ** 20;
+
+/** Returns the bytes that backups leave to the data: for the log, for growth, and for the copy that a defragmentation makes. */
+export function reserveOf({ hasData, totalBytes }: FolderRoom, databaseBytes: number): number {
+  return hasData ? Math.min(256 * mib + 2 * databaseBytes, totalBytes / 2) : 0;
+}
+
+/**
+ * Returns all backups but the latest, in the order in which they are given up: the last of a day or week goes after the others.
+ *
+ * @param backups - of one cluster, oldest first
+ */
+export function expendableOf(backups: readonly StoredBackup[]): readonly StoredBackup[] {
+  const latest = [backups.at(-1), backups.toSorted((a, b) => a.at - b.at).at(-1)];
+  return [...new Set([...surplusOf(backups, 1), ...backups])].filter((backup) => !latest.includes(backup));
+}
+
+interface Need {
+  readonly databaseBytes: number;
+  /** Size of the backup that is about to be written; 0 without one. */
+  readonly backupBytes: number;
+}
+
+/** Returns the backups to remove, and whether the new one fits then. */
+export function planRoom(
+  room: FolderRoom,
+  expendable: readonly StoredBackup[],
+  { databaseBytes, backupBytes }: Need,
+): { readonly removals: readonly StoredBackup[]; readonly fits: boolean } {
+  const sizeOf = ({ path }: StoredBackup): number => room.sizes.get(path) ?? 0;
+  const reserve = reserveOf(room, databaseBytes);
+  // A new backup may borrow most of the reserve, because the one before can go afterwards.
+  const floor = reserve / 8;
+  let free = room.freeBytes - backupBytes;
+  let left = expendable.reduce((sum, backup) => sum + sizeOf(backup), 0);
+  const fits = free + left >= floor;
+  const removals: StoredBackup[] = [];
+  if (!fits && backupBytes > 0) return { removals, fits };
+  for (const backup of expendable) {
+    // Small backups stay if something else fills the disk: their space would not help.
+    const helps = left > reserve / 16 || (fits && free < floor);
+    if (free >= reserve || !helps) break;
+    removals.push(backup);
+    free += sizeOf(backup);
+    left -= sizeOf(backup);
+  }
+  return { removals, fits };
+}

@@ -1,0 +1,20 @@
+import { bumpedRevisionMax } from '../member/restore.ts';
+
+const bumpMin = 1_000_000_000;
+/** The clock counts revisions from this time on, faster than any cluster writes. */
+const epochMs = Date.UTC(2020, 0);
+const revisionsPerMs = 1_000;
+/** Leaves room for further restores after one on a clock that was far ahead. A right clock gets here in 2153. */
+const clockRevisionMax = bumpedRevisionMax - 2 ** 48;
+
+/**
+ * Returns the revision at which `serve restore` begins by default. See DESIGN.md for the reasons.
+ *
+ * @param highest - the highest revision in the source, the data dir and the backup folder
+ */
+export function restoredRevisionOf(highest: number, wallMs: number): number {
+  const ofClock = Math.min(Math.floor(wallMs - epochMs) * revisionsPerMs, clockRevisionMax);
+  // Makes the result grow with the time also for a source that is less than a billion behind the clock.
+  const halfway = Math.floor((highest + ofClock) / 2);
+  return Math.max(ofClock, halfway + bumpMin, highest + bumpMin);
+}
