@@ -227,7 +227,8 @@ describe.each(lines)('backups and etcd %s', (line) => {
   test('a bumped revision carries over in both directions', async () => {
     await using first = await startOurs(newPath());
     await first.call(methods.put, { key: Buffer.from('a') });
-    await using bumped = await restoreInOurs(await save(first), { bumpRevision: 1000 });
+    // `serve restore` makes revisions of this size.
+    await using bumped = await restoreInOurs(await save(first), { bumpRevision: 4e15 });
     const file = await save(bumped);
     await using same = await restoreInEtcd(file);
     expect(await same.content()).toEqual(await bumped.content());
@@ -235,7 +236,7 @@ describe.each(lines)('backups and etcd %s', (line) => {
     const flags = line === '3.4' ? [] : ['--bump-revision=500', '--mark-compacted'];
     await using etcd = await restoreInEtcd(file, ...flags);
     await using last = await restoreInOurs(await save(etcd));
-    const revision = flags.length === 0 ? 1002 : 1502;
+    const revision = 4e15 + (flags.length === 0 ? 2 : 502);
     expect([await last.revision(), (await last.hashKv()).compactRevision]).toEqual([revision, revision]);
     expect((await last.call(methods.range, allKeys())).kvs.map(shown)).toEqual(['(a 2 2 1  0)']);
   });

@@ -20,7 +20,7 @@ async function start() {
     client,
     async backUp() {
       await server.close();
-      await restoreBackup(live, { dataDir: restored, bumpRevision: 1_000 });
+      await restoreBackup(live, { dataDir: restored, bumpRevision: 4e15 });
       server = await serve(live);
     },
     async restore() {

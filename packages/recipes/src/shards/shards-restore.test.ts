@@ -24,7 +24,7 @@ test('a grant that a restore brings back starts no body, so tokens keep rising',
     });
     await bodies(1);
     await server.close();
-    await restoreBackup(live, { dataDir: restored, bumpRevision: 1_000 });
+    await restoreBackup(live, { dataDir: restored, bumpRevision: 4e15 });
     server = await start(live);
     const [grant] = (await client.list(prefix('conclave/shards/1/tenants/grants/'))).kvs;
     await client.delete(grant?.key ?? '');

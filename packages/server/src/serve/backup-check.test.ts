@@ -1,4 +1,5 @@
-import { StatusCode, StatusError } from '@conclave/wire';
+import { StatusCode } from '@conclave/protocol';
+import { StatusError } from '@conclave/wire';
 import { expect, test } from 'vitest';
 import { checkAgainstBackups, type Start } from './backup-check.ts';
 import type { Activity, MemberReport, Report } from './report.ts';
