@@ -8,7 +8,7 @@ import { KV } from '@conclave/protocol';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { newSecret } from '@conclave/server/internal/secret';
-import { eventually, ScratchDir, ServeCluster, type ServeMachine } from '@conclave/testkit';
+import { etcdBinary, eventually, launchEtcd, ScratchDir, ServeCluster, type ServeMachine } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { command } from './command.ts';
 import { damageState, memberFolderOf } from './damage.ts';
@@ -241,6 +241,20 @@ describe.concurrent('the advice of serve keeps the data', () => {
       await client.put(key, 'kept');
     }
     await command(...advised(await refusalOf(old), 'serve restore'), '--data-dir', machine.dataDir, '--yes');
+    await machine.start([]);
+    await expectKept(cluster, 2, [machine]);
+  });
+
+  test.skipIf(etcdBinary('3.5', 'etcd') === undefined)('when the data dir is that of etcd', async () => {
+    await using cluster = new ServeCluster();
+    const [old, machine] = (await cluster.add(2)) as [ServeMachine, ServeMachine];
+    await using etcd = await launchEtcd({ version: '3.5', flags: ['--data-dir', old.dataDir] });
+    const atEtcd = ['--url', `http://${etcd.address}`, '--timeout', '2m'];
+    await command('put', 'orders', 'kept', ...atEtcd);
+    const message = await refusalOf(old);
+    const file = `${old.dataDir}.db`;
+    await command(...advised(message, 'backup'), file, ...atEtcd);
+    await command(...advised(message, 'serve restore'), file, '--data-dir', machine.dataDir, '--yes');
     await machine.start([]);
     await expectKept(cluster, 2, [machine]);
   });

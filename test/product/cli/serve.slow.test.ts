@@ -1,17 +1,30 @@
 /** Bad input to `conclave serve`, and its verbs. The cases in which it keeps running are in serve.proof.ts. */
-import { chownSync, existsSync, lstatSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { execFile } from 'node:child_process';
+import {
+  chmodSync,
+  chownSync,
+  existsSync,
+  lstatSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
+import { promisify } from 'node:util';
 import { connect } from '@conclave/sdk';
 import { restoreBackup, startServer } from '@conclave/server';
-import { newSecret } from '@conclave/server/internal/secret';
+import { newSecret, openSecretFile } from '@conclave/server/internal/secret';
 import { freePorts, ScratchDir } from '@conclave/testkit';
-import { systemRuntime } from '@conclave/wire';
-import { beforeEach, describe, expect, onTestFinished, test } from 'vitest';
+import { silentLog, systemRuntime } from '@conclave/wire';
+import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { ownDataDir, stateFileIn } from '../../../packages/server/src/serve/data-dir.ts';
 import type { StoredMember } from '../../../packages/server/src/serve/state-file.ts';
-import { type Ended, inProcess } from './conclave.ts';
+import { type Ended, inProcess, shell } from './conclave.ts';
 
 let folder: string;
 let data: string;
@@ -76,6 +89,17 @@ describe('serve', () => {
     expect(stderr).toContain('conclave secret');
     expect(stderr).not.toContain('horse');
     expect(existsSync(data)).toBe(false);
+  });
+
+  test.each(['missing', 'empty'])('advises a command that mends a secret file that is %s, and destroys no secret', async (kind) => {
+    const file = join(folder, 'secret');
+    rmSync(file);
+    if (kind === 'empty') writeFileSync(file, '');
+    const advice = /"(conclave secret .*?)FILE"/.exec((await serve()).stderr)?.[1];
+    for (const count of [1, 2]) {
+      await shell(`${advice}'${file}'`);
+      expect(openSecretFile(silentLog, file)()).toHaveLength(count);
+    }
   });
 
   test.each([0, 1, 2])('names the port that is in use, %i above its own', async (offset) => {
@@ -194,7 +218,10 @@ describe('serve restore from backups', () => {
     const own = await saveBackup('c1', 2);
     await saveBackup('d', 1);
     const before = contentsOf(data);
-    expect(await verb('restore', folder, '--yes')).toMatchObject({ code: 2, stderr: expect.stringContaining(`"conclave serve restore ${own}"`) });
+    expect(await verb('restore', folder, '--yes')).toMatchObject({
+      code: 2,
+      stderr: expect.stringContaining(`"conclave serve restore ${own}"`),
+    });
     expect(contentsOf(data)).toEqual(before);
     expect((await verb('restore', own, '--yes')).code).toBe(0);
   });
@@ -277,6 +304,29 @@ describe.runIf(process.getuid?.() === 0)('as root', () => {
     chownSync(data, 1234, 5678);
     expect((await verb(name, '--yes')).code).toBe(0);
     expect(ownersBelow(data)).toEqual(['1234:5678']);
+  });
+
+  test('serve restore advises a command that gives the files away, if it cannot', async () => {
+    data = join(folder, 'the data');
+    await storeMember();
+    chownSync(data, 1234, 5678);
+    vi.stubEnv('PATH', folder);
+    const { stderr } = await verb('restore', '--yes').finally(() => vi.unstubAllEnvs());
+    expect((await shell(/"(chown .*?)"/.exec(stderr)?.[1] ?? 'false')).code).toBe(0);
+    expect(ownersBelow(data)).toEqual(['1234:5678']);
+    expect(await stateFile().read()).toMatchObject({ generation: 2, member: { hasLog: true } });
+  });
+
+  test('serve reset advises a user who may not read the data dir to take it over', async () => {
+    await storeMember();
+    for (const path of [folder, data]) chmodSync(path, 0o755);
+    const resetAsUser = (): Promise<unknown> => {
+      const script = `const { reset } = await import('@conclave/server/internal/serve'); process.setuid(1234); await reset(process.argv[1]);`;
+      return promisify(execFile)(process.execPath, ['--input-type=module', '-e', script, data]);
+    };
+    await expect(resetAsUser()).rejects.toThrow(`give ${data} to this user with "chown -R"`);
+    await shell(`chown -R 1234 '${data}'`);
+    await resetAsUser();
   });
 
   test('serve restore gives a new data dir to the owner of the folder above, also if it fails', async () => {

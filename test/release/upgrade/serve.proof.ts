@@ -76,3 +76,28 @@ test(`a cluster of ${commit} is upgraded and restored, and the URL and role of i
   tokens.push(await workAs(url));
   expect(tokens).toEqual(tokens.toSorted((one, other) => Number(one - other)));
 });
+
+test(`the record of a replaced secret does not disturb ${commit}`, async ({ skip }) => {
+  const earlier = (await buildCommand(commit)) ?? skip(`the checkout lacks ${commit}`);
+  await using cluster = new ServeCluster();
+  await cluster.start(1);
+  const machine = cluster.machines[0]!;
+  const restart = async (script: string | undefined, secret: string): Promise<void> => {
+    await machine.stop();
+    machine.script = script;
+    machine.writeSecrets([secret]);
+    await machine.start();
+    await cluster.whole();
+  };
+  const asRoot = ['--secret-file', machine.secretFile, '--url', machine.address, '--timeout', '2m'];
+  const url = (await command('access', 'add', 'cart', ...asRoot)).trim();
+  await restart(undefined, (await command('secret')).trim());
+  await restart(earlier, cluster.secret);
+  for (const run of [command, commandOf(earlier)]) {
+    expect(await run('users', ...asRoot)).toContain('replaced-secret-');
+    expect(await run('access', 'list', ...asRoot)).not.toContain('replaced-secret-');
+  }
+  await command('put', 'cart/a', '1', '--url', url, '--timeout', '2m');
+  await restart(undefined, cluster.secret);
+  await eventually('the record is gone', async () => !(await command('users', ...asRoot)).includes('replaced-secret-'), patienceMs);
+});

@@ -150,7 +150,11 @@ export const serve: Command<ServeInput> = {
 function secretFileOf({ options, terminal }: Context): string {
   const file = options.secretFile ?? terminal.host.env['CONCLAVE_SECRET_FILE'];
   if (file) return file;
-  throw new Failure('usage', 'serve needs --secret-file', 'Name the file of the cluster. For a new one, run "conclave secret >> cluster.secret", and copy the file to each machine.');
+  throw new Failure(
+    'usage',
+    'serve needs --secret-file',
+    'Name the file of the cluster. For a new one, run "conclave secret >> cluster.secret", and copy the file to each machine.',
+  );
 }
 
 function dataDirOf({ dataDir }: { readonly dataDir?: string }): string {

@@ -100,7 +100,16 @@ function machinesIn(page: string | undefined): MachineInfo[] {
     if (name === null) return [];
     const reason = textOf(message) ?? textOf(problem) ?? '';
     const warnings = warningsOf(Object(report).warnings);
-    return [{ address: name, release: textOf(release), state: textOf(state), message: reason, backup: backupOf(backup), ...(warnings.length > 0 && { warnings }) }];
+    return [
+      {
+        address: name,
+        release: textOf(release),
+        state: textOf(state),
+        message: reason,
+        backup: backupOf(backup),
+        ...(warnings.length > 0 && { warnings }),
+      },
+    ];
   });
 }
 

@@ -146,7 +146,7 @@ const start = { index: 1, term: 1 } as const;
 const restoredVersion = { version: '0.1.0', entryVersion: 4 } as const;
 
 /** A bump leaves half of all revisions for later writes. */
-export const bumpedRevisionMax = 2 ** 52;
+export const bumpedRevisionMax: number = 2 ** 52;
 
 const mib = 2 ** 20;
 

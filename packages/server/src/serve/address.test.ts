@@ -1,5 +1,5 @@
 import { systemRuntime } from '@conclave/wire';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { addressAt, findOwnAddress, type Network, parseAddress, parsePeers, urlOf } from './address.ts';
 
 const zone: Readonly<Record<string, string>> = { 'a.example': '192.0.2.1', 'b.example': '192.0.2.2', 'own-name': '127.0.1.1' };
@@ -36,19 +36,38 @@ describe('a list of peers', () => {
     expect(parsePeers('c, a\r\n# the third\r\nb,')).toEqual(['a', 'b', 'c']);
   });
 
-  test.each(['a b', '10.0.0.1 10.0.0.2', '10.0.0.1, b', '10.0.0.1\nb', '10.0.0.1:3000 b:3000', '1a 2.example', '10.000.0.001,10.0.100.20.'])(
-    '%j has two machines',
-    (text) => expect(parsePeers(text)).toHaveLength(2),
-  );
+  test.each([
+    'a b',
+    '10.0.0.1 10.0.0.2',
+    '10.0.0.1, b',
+    '10.0.0.1\nb',
+    '10.0.0.1:3000 b:3000',
+    '1a 2.example',
+    '10.000.0.001,10.0.100.20.',
+  ])('%j has two machines', (text) => expect(parsePeers(text)).toHaveLength(2));
+
+  test.each([
+    ['10.0.0.1 b c', 3, []],
+    ['10.0.0.1\tb\tc\nd e', 5, []],
+    ['10.0.0.1 a.example b.example', 3, []],
+    ['10.0.0.1,b', 2, []],
+    ['a\n10.0.0.1 b', 3, [expect.stringMatching(/^line 2 .*"10.0.0.1 b".*two machines/)]],
+  ])('%j has %i machines, and only a pair of address and name causes a warning', (text, count, messages) => {
+    const warn = vi.fn();
+    expect(parsePeers(text, { warn })).toHaveLength(count);
+    expect(warn.mock.calls.map(([, message]) => message)).toEqual(messages);
+  });
 
   test.each([
     [' , ', /is empty/],
     ['a,b,A:2379', /has a twice/],
     ['a,a:2381', /share ports/],
     ['a b c d e f g h i j', /at most 9/],
-    ['# ours\n10.0.0.1\tm1\n10.0.0.2 m2', /^line 2 .*"10.0.0.1 m1".*hosts file/],
+    ['# ours\n10.0.0.1 m1\n10.0.0.2 m2', /^line 2 .*"10.0.0.1 m1".*hosts file/],
     ['fe80::1 m1 m1.internal', /^line 1 .*hosts file/],
-    ['a\r\nm1 10.0.0.1,', /^line 2 .*hosts file/],
+    ['10.0.0.1\tm1', /^line 1 .*hosts file/],
+    ['127.0.0.1 localhost', /^line 1 .*hosts file/],
+    ['a\r\nm1 10.0.0.1, m2 10.0.0.2', /^line 2 .*hosts file/],
     ['a\n\nm1 2379', /^line 3 .*"m1 2379".*a port follows a colon/],
     ['192.168.001.010', /^line 1 .*leading zeros/],
     ['10.0.1:3000', /four numbers/],

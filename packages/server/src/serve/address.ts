@@ -2,7 +2,7 @@
 
 import { isIP } from 'node:net';
 import { networkInterfaces } from 'node:os';
-import { hostNames, type Runtime, systemRuntime } from '@conclave/wire';
+import { hostNames, type Logger, type Runtime, systemRuntime } from '@conclave/wire';
 import { messageWithCauses } from '../message-with-causes.ts';
 
 const defaultPort = 2379;
@@ -46,9 +46,11 @@ function quoted(text: string): string | undefined {
  *
  * @throws TypeError
  */
-export function parsePeers(text: string): readonly string[] {
-  const lines = text.replace(/#.*/g, '').split(/\r\n?|\n/);
-  const peers = lines.flatMap((line, at) => parseLine(line.trim().replace(/\s+/g, ' '), at + 1)).sort();
+export function parsePeers(text: string, log?: Pick<Logger, 'warn'>): readonly string[] {
+  const texts = text.replace(/#.*/g, '').split(/\r\n?|\n/);
+  const lines = texts.map((line, at) => ({ text: line.trim(), number: at + 1 }));
+  const peers = lines.flatMap(parseLine).sort();
+  checkHostsLines(lines, log);
   if (peers.length === 0) throw new TypeError('the list of peers is empty: name every machine, as in a.example,b.example,c.example');
   if (peers.length > peersMax) throw new TypeError(`the list of peers has ${peers.length} entries: a cluster has at most ${peersMax}`);
   for (const [at, one] of peers.entries()) {
@@ -59,22 +61,41 @@ export function parsePeers(text: string): readonly string[] {
   return peers;
 }
 
-function parseLine(line: string, number: number): readonly string[] {
+interface Line {
+  readonly text: string;
+  readonly number: number;
+}
+
+function placeOf({ text, number }: Line): string {
+  const shown = quoted(text.replace(/\s+/g, ' '));
+  return `line ${number} of the list of peers${shown === undefined ? '' : `, ${shown}`}`;
+}
+
+function parseLine(line: Line): readonly string[] {
   try {
-    return line.split(',').flatMap((part) => {
-      const words = part.match(/\S+/g) ?? [];
-      const addresses = words.map(parseAddress);
-      if (!isHostsLine(words)) return addresses;
-      throw new TypeError('it looks like a line of a hosts file. Keep either the name or the address, and put commas between machines');
-    });
-  } catch (cause) {
-    const shown = quoted(line);
-    throw new TypeError(`line ${number} of the list of peers${shown === undefined ? '' : `, ${shown}`}: ${messageWithCauses(cause)}`);
+    return (line.text.match(/[^\s,]+/g) ?? []).map(parseAddress);
+  } catch (error) {
+    throw new TypeError(`${placeOf(line)}: ${messageWithCauses(error)}`);
   }
 }
 
+/** Refuses lines that are clearly from a hosts file. A single IP address with names may also be a list of machines. */
+function checkHostsLines(lines: readonly Line[], log: Pick<Logger, 'warn'> | undefined): void {
+  const parts = lines.flatMap((line) => line.text.split(',').map((part) => ({ line, words: part.trim().toLowerCase().split(/\s+/) })));
+  const [first, second] = parts.filter(({ words }) => hasHostsForm(words));
+  if (first === undefined) return;
+  const { line, words } = first;
+  const cure = 'Keep either the name or the address of a machine, and put commas between machines';
+  const hasAlias = words.some((word) => words.some((other) => other.startsWith(`${word}.`)));
+  const isLocalhost = words.includes('localhost') && (words.includes('127.0.0.1') || words.includes('::1'));
+  const isPair = words.length === 2;
+  if (second !== undefined || hasAlias || isLocalhost || (isPair && line.text.includes('\t')))
+    throw new TypeError(`${placeOf(line)}: it looks like a line of a hosts file. ${cure}`);
+  if (isPair) log?.warn({ code: 'CONCLAVE_PEERS_AMBIGUOUS' }, `${placeOf(line)}: the name and the address count as two machines. ${cure}`);
+}
+
 /** Matches an IP address that is followed by names, or follows a single name. */
-function isHostsLine(words: readonly string[]): boolean {
+function hasHostsForm(words: readonly string[]): boolean {
   const kinds = words.map((word) => (isIP(word) !== 0 ? 'ip' : word.includes(':') ? 'entry' : 'name'));
   return /^(ip( name)+|name ip)$/.test(kinds.join(' '));
 }

@@ -24,7 +24,8 @@ export async function checkAgainstBackups(start: Start, reports: readonly Report
   const { clusterId, mvcc, replica } = start.member;
   const fellows = reports.filter(({ member }) => member?.clusterId === clusterId.toString(16));
   if (fellows.some(({ activity }) => activity.state === 'serving' || activity.state === 'defragmenting')) return 'passed';
-  const proof = start.behind ?? fellows.flatMap(({ member }) => member?.behind ?? []).find(({ revision }) => revision > start.firstRevision);
+  const proof =
+    start.behind ?? fellows.flatMap(({ member }) => member?.behind ?? []).find(({ revision }) => revision > start.firstRevision);
   if (proof !== undefined) return proof;
   const [latest] = fellows.flatMap(({ member }) => member?.latestBackup ?? []).sort((a, b) => b.revision - a.revision);
   if (latest === undefined || latest.revision <= mvcc.revision) return 'passed';

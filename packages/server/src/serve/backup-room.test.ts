@@ -7,7 +7,12 @@ const backups = [1, 2, 3, 25, 26, 27].map((hour) => ({ path: `${hour}`, clusterI
 
 test.each([
   ['keeps all beside enough space', { hasData: true, free: 400, each: 100, next: 100 }, [], true],
-  ['leaves a reserve to the data, and keeps the last of a day longest', { hasData: true, free: 100, each: 100, next: 100 }, [1, 2, 25], true],
+  [
+    'leaves a reserve to the data, and keeps the last of a day longest',
+    { hasData: true, free: 100, each: 100, next: 100 },
+    [1, 2, 25],
+    true,
+  ],
   ['gives way to data that grows between two backups', { hasData: true, free: 200, each: 100, next: 0 }, [1], true],
   ['needs no reserve on another disk', { hasData: false, free: 100, each: 100, next: 100 }, [], true],
   ['makes room on a full volume', { hasData: false, free: 0, each: 100, next: 150 }, [1, 2], true],

@@ -7,7 +7,15 @@ import type { Buckets } from '../backup/bolt-format.ts';
 import { boltImage } from '../backup/bolt-writer.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { runBackupCommand } from './backup-command.ts';
-import { type BackupFolder, type FolderContents, FullFolderError, latestBackupOf, type StoredBackup, surplusOf, type WorkFile } from './backup-folder.ts';
+import {
+  type BackupFolder,
+  type FolderContents,
+  FullFolderError,
+  latestBackupOf,
+  type StoredBackup,
+  surplusOf,
+  type WorkFile,
+} from './backup-folder.ts';
 import { expendableOf, planRoom, reserveOf } from './backup-room.ts';
 import type { BackupState, Warning } from './report.ts';
 
@@ -129,10 +137,14 @@ export class Backups {
     const latest = latestBackupOf(contents, member.clusterId);
     const isAhead = (): boolean => latest !== undefined && latest.revision > member.mvcc.revision;
     // This warning stays: tokens have been repeated, also when the revision has passed that of the backup.
-    if (isAhead() && (await this.#catchUp()) && isAhead()) this.#warn('behind-backups', 
-      `the data has gone back in time: it was behind the cluster's own backup ${latest?.path}, so fencing tokens repeat. ` +
-      'Stop serve on all machines. With their --data-dir, run "conclave serve restore" on one, and "conclave serve reset" on the ' +
-      'others. To return to that backup, and lose the writes since the data went back, name its file in the restore');
+    if (isAhead() && (await this.#catchUp()) && isAhead()) {
+      this.#warn(
+        'behind-backups',
+        `the data has gone back in time: it was behind the cluster's own backup ${latest?.path}, so fencing tokens repeat. ` +
+          'Stop serve on all machines. With their --data-dir, run "conclave serve restore" on one, and "conclave serve reset" on the ' +
+          'others. To return to that backup, and lose the writes since the data went back, name its file in the restore',
+      );
+    }
     if (runtime.monotonic() - this.#thinnedAt > 2 * intervalMs) this.#warn('backups-thinned', undefined);
     await this.#held(this.#makeRoom());
   }
@@ -327,7 +339,12 @@ export class Backups {
     const { folder, member } = this.#options;
     const { backups, renamed, partials, pending } = await folder.list();
     const isOurs = ({ clusterId }: Pick<StoredBackup, 'clusterId'>): boolean => clusterId === member.clusterId;
-    return { backups: backups.filter(isOurs), renamed: renamed.filter(isOurs), partials: partials.filter(isOurs), pending: pending.filter(isOurs) };
+    return {
+      backups: backups.filter(isOurs),
+      renamed: renamed.filter(isOurs),
+      partials: partials.filter(isOurs),
+      pending: pending.filter(isOurs),
+    };
   }
 
   /** Returns false for the work of this member, and of one that was removed. */

@@ -43,7 +43,11 @@ export async function restore(
     // Serve gives a member that is alone the address that it is started with.
     const peerUrls = [urlOf('localhost', 'peer')];
     const options = { runtime, dataDir: stateFile.folderOf(empty), peerUrls, clusterToken: randomBytes(16).toString('hex') };
-    const known = [source.highestRevision ?? 0, before?.restoredRevision ?? 0, ...(bumpRevision === undefined ? await revisionsIn(dataDir) : [])];
+    const known = [
+      source.highestRevision ?? 0,
+      before?.restoredRevision ?? 0,
+      ...(bumpRevision === undefined ? await revisionsIn(dataDir) : []),
+    ];
     const bumpOf = (own: number): number => bumpRevision ?? restoredRevisionOf(Math.max(own, ...known), runtime.wall()) - own;
     const { clusterId, memberId, revision, neededQuotaBytes } = await restoreWithBump(source.path, options, bumpOf);
     const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), hasLog: true };

@@ -47,7 +47,9 @@ export async function findSource(given: string, dataDir: string): Promise<FoundS
   });
   if (!found.isDirectory()) {
     // The folder of a readable file may be closed to this user.
-    const neighbours = await backupFolderAt(dirname(path)).list().catch(() => undefined);
+    const neighbours = await backupFolderAt(dirname(path))
+      .list()
+      .catch(() => undefined);
     return neighbours === undefined ? { path, clusters: [] } : fileAmong(neighbours, path);
   }
   if (isDataDir(path)) return { path, clusters: clustersIn(await stateFileIn(dirname(path), runtime).read()) };
@@ -73,7 +75,12 @@ function fileAmong(contents: FolderContents, path: string): FoundSource {
   const all = allBackupsOf(contents);
   const backup = all.find((one) => one.path === path);
   const highestRevision = all.reduce((highest, { revision }) => Math.max(highest, revision), 0);
-  return { path, backup, highestRevision, clusters: backup === undefined ? [] : [...new Set([clusterOf(backup), ...clustersOf(contents)])] };
+  return {
+    path,
+    backup,
+    highestRevision,
+    clusters: backup === undefined ? [] : [...new Set([clusterOf(backup), ...clustersOf(contents)])],
+  };
 }
 
 /** Takes the latest backup of a folder, unless the state of the data dir speaks against it. */
@@ -91,11 +98,15 @@ function chooseBackup(contents: FolderContents, state: ServeState | undefined): 
     );
   }
   if (contents.renamed.includes(latest))
-    throw new TypeError(`the latest backup, ${latest.path}, was renamed or compressed. Unpack it there, or name a file instead of the folder`);
+    throw new TypeError(
+      `the latest backup, ${latest.path}, was renamed or compressed. Unpack it there, or name a file instead of the folder`,
+    );
   const others = clustersOf(contents).filter((id) => id !== clusterOf(latest));
   const later = all.findLast(({ clusterId, at }) => clusterId === latest.clusterId && at > latest.at);
   const doubts = [
-    own === undefined && others.length > 0 && `the folder also has backups of other clusters (${others.join(', ')}). To take one, name its file`,
+    own === undefined &&
+      others.length > 0 &&
+      `the folder also has backups of other clusters (${others.join(', ')}). To take one, name its file`,
     own === undefined && clustersIn(state).length > 0 && 'the backup is of another cluster than this data dir has had',
     later !== undefined && `${later.path} has a later time, but a lower revision: a clock or the data has gone back. To take it, name it`,
   ];
@@ -108,7 +119,13 @@ function clusterOf({ clusterId }: StoredBackup): string {
 
 /** Reads the whole source. Never rejects: the plan names a problem, and the restore then fails with it. */
 export async function describeSource({ path, backup }: FoundSource, dataDir: string): Promise<SourceFacts> {
-  let facts: SourceFacts = { clusterId: backup === undefined ? null : clusterOf(backup), writtenAt: null, revision: null, keys: null, problem: null };
+  let facts: SourceFacts = {
+    clusterId: backup === undefined ? null : clusterOf(backup),
+    writtenAt: null,
+    revision: null,
+    keys: null,
+    problem: null,
+  };
   let scratchDir = '';
   try {
     facts = { ...facts, writtenAt: new Date(backup?.at ?? (await lastWriteTo(path))).toISOString() };

@@ -37,12 +37,13 @@ export async function keepRootUsers(member: RunningMember, secrets: readonly Sec
   const known = [...auth.users.keys()].flatMap((name) => userOfSecret.exec(name)?.[1] ?? []);
   const dropped = known.filter((id) => !accepted.includes(id));
   const returnedSince = Math.min(...accepted.flatMap((id) => auth.users.get(markStart + id)?.since ?? []));
-  if (dropped.length > 0 && dropped.length === known.length && !Number.isFinite(returnedSince)) {
+  const isReplaced = dropped.length > 0 && dropped.length === known.length && !Number.isFinite(returnedSince);
+  if (isReplaced) {
     for (const name of dropped.map((id) => markStart + id).filter((mark) => !auth.users.has(mark)))
       await change('userAdd', Auth.methods.userAdd.input.create({ name, options: { noPassword: true } }));
-    for (const { message } of secretWarnings(member)) member.runtime.log.warn({ code: 'CONCLAVE_SECRET_REPLACED' }, message);
   }
   for (const id of dropped) await change('userDelete', { name: `root-${id}` });
+  if (isReplaced) for (const { message } of secretWarnings(member)) member.runtime.log.warn({ code: 'CONCLAVE_SECRET_REPLACED' }, message);
   for (const { name, since } of marksOf(member)) {
     const logins = loginsOf(member);
     const areNewer = logins.every((login) => login.since >= since);
@@ -65,12 +66,15 @@ export async function keepRootUsers(member: RunningMember, secrets: readonly Sec
 
 /** Returns a warning for each secret that was replaced at once, until it is back or all logins are newer. */
 export function secretWarnings(member: RunningMember): readonly Warning[] {
-  return marksOf(member).map((mark) => {
+  // A leader of 0.3.0 leaves the mark when the secret returns.
+  const marks = marksOf(member).filter(({ name }) => !member.applier.auth.users.has(name.replace(markStart, 'root-')));
+  return marks.map((mark) => {
     const older = loginsOf(member).filter(({ since }) => since < mark.since);
     const message =
       `a new secret has replaced all others, so URLs and files with the old pin can no longer connect (logins from before: ${older.length}). ` +
-      'Put the old secret file back on every machine. Or give each name a new URL with "conclave access rotate NAME", and then ' +
-      `with --finish. If nothing depends on the old secret, run "conclave users remove ${mark.name}"`;
+      'If that was a mistake, put the old secret file back on every machine. Otherwise give each name a new URL with ' +
+      '"conclave access rotate NAME", and then with --finish. ' +
+      `If nothing depends on the old secret, run "conclave users remove ${mark.name}"`;
     return { code: 'secret-replaced', message };
   });
 }

@@ -16,7 +16,8 @@ const checksumBytes = 4;
 const curveOrder = 0xffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551n;
 
 /** Appends, so that the command destroys no secret in a file that was named by mistake. */
-const missingCure = 'write a secret with "conclave secret >> FILE" only for a new cluster. Otherwise copy the file from one of its machines';
+const missingCure =
+  'write a secret with "conclave secret >> FILE" only for a new cluster. Otherwise copy the file from one of its machines';
 
 /** Returns the text of a new secret: a prefix, and base64url of 256 random bits, the time of creation and a checksum. */
 export function newSecret(wallMs: number): string {

@@ -28,8 +28,8 @@ import { type Host, Supervisor } from './supervisor.ts';
 
 export { urlOf } from './address.ts';
 export { reset, restore } from './recovery.ts';
-export { describeSource, findSource, type SourceFacts } from './restore-source.ts';
 export type { Activity, BackupState, Overview } from './report.ts';
+export { describeSource, findSource, type SourceFacts } from './restore-source.ts';
 
 /** The options of the command. */
 export interface ServeOptions {
@@ -152,10 +152,10 @@ async function prepare(options: ServeOptions, { settings, runtime, folder }: Par
 /** Returns a function that yields the current list; undefined without one. */
 function openPeers({ peers, peersFile }: ServeOptions, { log }: Runtime): (() => readonly string[]) | undefined {
   if (peersFile !== undefined) {
-    const parse = (bytes: Buffer): readonly string[] => parsePeers(decodeText(bytes));
+    const parse = (bytes: Buffer): readonly string[] => parsePeers(decodeText(bytes), log);
     return reloaded(log, [{ flag: 'peers-file', path: peersFile }], { parse, subject: 'list of peers', code: 'CONCLAVE_PEERS_KEPT' });
   }
-  const list = peers === undefined ? undefined : parsePeers(peers);
+  const list = peers === undefined ? undefined : parsePeers(peers, log);
   return list && (() => list);
 }
 

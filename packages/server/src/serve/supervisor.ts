@@ -121,7 +121,10 @@ export class Supervisor {
       };
     }
     const { clusterId, id, founders, isLearner = false, behind } = member;
-    const backups = { ...(this.#latestBackup?.clusterId === clusterId && { latestBackup: this.#latestBackup.backup }), ...(behind && { behind }) };
+    const backups = {
+      ...(this.#latestBackup?.clusterId === clusterId && { latestBackup: this.#latestBackup.backup }),
+      ...(behind && { behind }),
+    };
     const warnings = run?.isServing === true ? [...secretWarnings(run.member), ...(run.backups?.warnings ?? [])] : [];
     const progress = run?.local.report() ?? { hasLeader: false, members: [], refuses: [] };
     return {

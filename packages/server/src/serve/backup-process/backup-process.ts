@@ -3,7 +3,14 @@ import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { isError, type Runtime } from '@conclave/wire';
 import { durationText } from '../../duration.ts';
-import { type BackupFolder, type FolderContents, type FolderRoom, FullFolderError, type NewBackup, type StoredBackup } from '../backup-folder.ts';
+import {
+  type BackupFolder,
+  type FolderContents,
+  type FolderRoom,
+  FullFolderError,
+  type NewBackup,
+  type StoredBackup,
+} from '../backup-folder.ts';
 import type { Call, Continuation, Reply } from './messages.ts';
 
 /** Milliseconds without progress after which the folder counts as hanging. A step of a backup may flush or read the whole file. */
