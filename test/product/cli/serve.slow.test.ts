@@ -198,7 +198,7 @@ describe('serve restore from backups', () => {
   test.each(['--dry-run', '--yes'])('describes its source with %s', async (flag) => {
     await saveBackup('c1', 3);
     const { stdout, stderr } = await verb('restore', folder, flag);
-    expect(stdout).toMatch(/cluster c1, and was written 3d.* ago.*2 keys at revision 6.*Logins return/s);
+    expect(stdout).toMatch(/cluster c1, and was written at .*\(3d.* ago.*2 keys at revision 6.*Logins return/s);
     expect(stderr).not.toContain('warning');
     expect(existsSync(data)).toBe(flag === '--yes');
   });

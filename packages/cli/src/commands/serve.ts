@@ -2,7 +2,8 @@ import type { SourceFacts } from '@conclave/server/internal/serve';
 import { type Command, confirmOptions, type Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
-import { count, duration, size } from '../output/text.ts';
+import { line, type View } from '../output/layout.ts';
+import { count, moment, size } from '../output/text.ts';
 import { parseDuration } from '../values.ts';
 
 const dataDirOption: Parameters = { '--data-dir <folder>': { help: 'Folder of the data of this machine. Required', parse: parsePath } };
@@ -73,11 +74,10 @@ const restore: Command<{ source?: string; dataDir?: string; bumpRevision?: numbe
   },
 };
 
-function contentOf({ clusterId, writtenAt, revision, keys, problem }: SourceFacts): readonly string[] {
+function contentOf({ clusterId, writtenAt, revision, keys, problem }: SourceFacts): readonly View[] {
   const cluster = clusterId === null ? 'a cluster that it does not name' : `cluster ${clusterId}`;
-  const age = writtenAt === null ? '' : `, and was written ${duration(Math.max(0, Date.now() - Date.parse(writtenAt)))} ago (${writtenAt})`;
   return [
-    `It is from ${cluster}${age}.`,
+    line([`It is from ${cluster}`, writtenAt === null ? '' : [', and was written at ', moment(writtenAt)], '.']),
     keys === null ? `It cannot be read now: ${problem}.` : `It has ${count(keys, 'key')} at revision ${revision}.`,
     'Logins return to that time: URLs that were issued since then fail, and those that were retired since then work again.',
   ];
