@@ -16,9 +16,9 @@ import { damageState, memberFolderOf } from './damage.ts';
 const hangMs = 300_000;
 const key = Buffer.from('orders');
 
-/** Returns the words of the command in a message that begins with `verb`. */
+/** Returns the words of the command in a message that has this verb. The doctor puts its own connection options first. */
 function advised(message: string, verb: string): readonly string[] {
-  const line = new RegExp(`"conclave (${verb}[^"]*)"`).exec(message)?.[1];
+  const line = new RegExp(`"conclave ((?:--[^"]* )?${verb}[^"]*)"`).exec(message)?.[1];
   assert(line, `"${verb}" is not advised in: ${message}`);
   return (line.match(/'[^']*'|\S+/g) ?? []).map((word) => word.replaceAll("'", ''));
 }
@@ -192,11 +192,11 @@ describe.concurrent('the advice of serve keeps the data', () => {
     const cure = await eventually('the doctor warns', () => cureOf(machine, 'secret-replaced'), hangMs);
     expect(machine.output).toContain('CONCLAVE_SECRET_REPLACED');
     if (way === 'the old file') machine.writeSecrets([cluster.secret]);
-    else if (way === 'a dismissal') await asRoot(machine, ...advised(cure, 'users remove'), '--yes');
+    else if (way === 'a dismissal') await command(...advised(cure, 'users remove'), '--yes', '--timeout', '2m');
     else {
-      const rotate = advised(cure.replace('NAME', 'cart'), 'access rotate');
-      url = await asRoot(machine, ...rotate);
-      await asRoot(machine, ...rotate, '--finish', '--yes');
+      const rotate = [...advised(cure.replace('NAME', 'cart'), 'access rotate'), '--timeout', '2m'];
+      url = await command(...rotate);
+      await command(...rotate, '--finish', '--yes');
     }
     await expectKept(cluster, revision);
     await eventually('the finding ends', async () => (await cureOf(machine, 'secret-replaced')) === undefined, hangMs);
