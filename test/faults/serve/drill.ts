@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
+import { KV, Lease } from '@conclave/protocol';
 import { type Lock, lock } from '@conclave/recipes';
 import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { eventually, proofSize, ScratchDir, ServeCluster, type ServeClusterOptions, type ServeMachine } from '@conclave/testkit';
@@ -94,6 +95,7 @@ export class Drill implements AsyncDisposable {
   /** Starts the load on the running cluster, and waits until it makes changes through every member. */
   async startLoad(options: WorkloadOptions = {}): Promise<void> {
     await this.#prepareStore();
+    await this.#endAbandonedLock();
     const initial = await storeNow(this.machine(1));
     this.tls.pin = this.machine(1).root.tls.pin;
     const transport = grpcTransport({ runtime: systemRuntime(), tls: this.tls });
@@ -118,6 +120,17 @@ export class Drill implements AsyncDisposable {
     }
     await workload.changesThrough(this.cluster.endpoints);
     await workload.changes(20);
+  }
+
+  /** Revokes the held lock that a restore has brought back, because its lease may last longer than `storeNow` waits. */
+  async #endAbandonedLock(): Promise<void> {
+    if (this.#load === undefined) return;
+    const key = Buffer.from(this.#load.held.key);
+    await eventually('the abandoned lock is gone', async () => {
+      const kvs = (await this.machine(1).call(KV.methods.range, { key })).response?.kvs;
+      for (const { lease } of kvs ?? []) await this.machine(1).call(Lease.methods.leaseRevoke, { id: lease });
+      return kvs?.length === 0;
+    });
   }
 
   async #prepareStore(): Promise<void> {
