@@ -216,6 +216,7 @@ export class Context {
     const { address, where, options, user, password } = connection;
     this.address = address;
     this.namespace = options.namespace;
+    if (connection.warning !== undefined) this.terminal.warn(connection.warning);
     if (env['ETCDCTL_INSECURE_SKIP_TLS_VERIFY'] === 'true')
       this.terminal.warn(
         'ETCDCTL_INSECURE_SKIP_TLS_VERIFY is ignored, because certificates are always checked. Pass a self-signed one as --cacert',
@@ -224,7 +225,10 @@ export class Context {
     const login = user === undefined ? {} : { credentials: { username: user, password: password ?? (await this.#passwordOf(user)) } };
     const { secrets, options: ofSecrets } = await openSecrets(connection);
     this.secrets = secrets;
-    const all = { identity: { application: 'conclave' }, signal: this.signal, ...options, ...ofSecrets, ...login, ...more };
+    // A line end that a URL has encoded is meant, and the SDK does not warn about bytes.
+    const { namespace = '' } = options;
+    const meant = this.options.namespace === undefined && /[\r\n]/.test(namespace) && { namespace: Buffer.from(namespace) };
+    const all = { identity: { application: 'conclave' }, signal: this.signal, ...options, ...meant, ...ofSecrets, ...login, ...more };
     const { connect } = await import('@conclave/sdk');
     return await (where === undefined ? connect(all) : connect(where, all)).catch((error: unknown) => {
       throw distrustIn(Object(error).details?.endpoints ?? [], connection) ?? refusedSecret(error, connection) ?? error;
