@@ -262,14 +262,21 @@ class Direction {
 
 const chunksReadAhead = 1000;
 
+/**
+ * The kernel's table of sockets, which takes about 10 ms to read. Connections that wait to be accepted share one reading. Otherwise, on
+ * a busy machine, members give up and connect again faster than the proxy accepts.
+ */
+let sockets = { rows: [] as readonly string[], validUntil: 0 };
+const timeWait = '06';
+
 /** Returns the inode of the local TCP socket bound to `local` and connected to `remote`. */
 function inodeOf(local: number, remote: number): string | undefined {
   const hex = (port: number): string => port.toString(16).toUpperCase().padStart(4, '0');
   const ends = `0100007F:${hex(local)} 0100007F:${hex(remote)}`;
-  const line = readFileSync('/proc/net/tcp', 'utf8')
-    .split('\n')
-    .find((row) => row.includes(ends));
-  return line?.trim().split(/\s+/)[9];
+  const find = (): string | undefined => sockets.rows.find((row) => row.includes(ends) && !row.includes(`${ends} ${timeWait}`));
+  if (performance.now() > sockets.validUntil || find() === undefined)
+    sockets = { rows: readFileSync('/proc/net/tcp', 'utf8').split('\n'), validUntil: performance.now() + 500 };
+  return find()?.trim().split(/\s+/)[9];
 }
 
 function holdsSocket(pid: number, inode: string): boolean {

@@ -21,19 +21,24 @@ export const indexWork: Scenario = {
     const crossings = new Crossings();
     const downgrade = (action: number): Promise<unknown> =>
       cluster.call(Maintenance.methods.downgrade, { action, version: '3.7.0-format1' });
-    const killAfter = async (victim: ClusterMember, msMax: number): Promise<void> => {
+    /** Returns whether the member had format 1 when it was killed. */
+    const killAfter = async (victim: ClusterMember, msMax: number): Promise<boolean> => {
       await lasts(Math.random() * msMax);
       await victim.kill();
       await checkStoredIndex(victim.dataDir, crossings);
+      const isConverted = hasFormat(victim, 1);
       await victim.restart();
       await workload.changesThrough(cluster.endpoints);
+      return isConverted;
     };
+    // The time of a conversion depends on the machine and its load, so the kills search for it.
+    let conversionMs = 30;
     for (let round = 0; round < rounds || crossings.missing(indexStages).length > 0; round++) {
       if (round === rounds + roundsMax) throw new Error(`invalid: no kill met ${crossings.missing(indexStages).join(' or ')}`);
       const victim = (await leaderAndRest(cluster)).rest[0]!;
       if (round < rounds || crossings.missing(['conversion to 1', 'conversion to 2']).length > 0) {
         await downgrade(Action.ENABLE);
-        await killAfter(victim, 30);
+        conversionMs *= (await killAfter(victim, conversionMs)) ? 0.25 : 4;
         await untilFormat(victim, 1);
         await downgrade(Action.CANCEL);
         await untilFormat(victim, 2);
@@ -46,10 +51,13 @@ export const indexWork: Scenario = {
   },
 };
 
+function hasFormat({ dataDir }: ClusterMember, format: number): boolean {
+  return readFileSync(join(dataDir, 'FORMAT'), 'utf8').includes(`format ${format}`);
+}
+
 /** Waits until the file FORMAT names a format. It rises just before a conversion, and falls just after one. */
-async function untilFormat({ name, dataDir }: ClusterMember, format: number): Promise<void> {
-  const isThere = (): boolean => readFileSync(join(dataDir, 'FORMAT'), 'utf8').includes(`format ${format}`);
-  await eventually(`${name} has format ${format}`, isThere, 60_000);
+async function untilFormat(member: ClusterMember, format: number): Promise<void> {
+  await eventually(`${member.name} has format ${format}`, () => hasFormat(member, format), 60_000);
 }
 
 /** Waits until a member removes compacted versions. */
