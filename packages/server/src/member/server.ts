@@ -11,7 +11,7 @@ import { checkUrl } from '../membership/member-url.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { refusal } from '../refusal.ts';
 import { drainMs, type MemberSettings } from '../settings.ts';
-import type { Fatal } from '../storage/contract.ts';
+import type { Fatal, LocalMemory } from '../storage/contract.ts';
 import { type IssuedTls, MemberTls } from '../tls/member-tls.ts';
 import { tcpPeerNetwork } from '../transport/tcp.ts';
 import { conclaveVersion } from '../version.ts';
@@ -89,9 +89,7 @@ export interface Supervision {
   /** Returns the ids of a member that has no log. */
   firstIdentity(): Promise<MemberIdentity>;
   /** Called when the log is durable. The member sends nothing until this resolves. */
-  onLogOpened(identity: MemberIdentity): Promise<void>;
-  /** The member opens its port for clients when this resolves. */
-  readonly admitted: Promise<void>;
+  onLogOpened(identity: MemberIdentity, lastIndex: number, memory: LocalMemory): Promise<void>;
   readonly checkState?: MemberStorageOptions['checkState'];
   readonly certificates?: IssuedTls;
   readonly tokenKeys?: (clusterId: bigint) => TokenKeys;
@@ -119,6 +117,7 @@ export class EmbeddedServer implements ConclaveServer {
   #storage: MemberStorage | undefined;
   #member: RunningMember | undefined;
   #listeners: Listeners | undefined;
+  #portClosings = 0;
   #clientUrls: readonly string[] = [];
   #closed: Promise<void> | undefined;
 
@@ -181,7 +180,23 @@ export class EmbeddedServer implements ConclaveServer {
     return await Promise.race([this.#ended, this.#startMember(this.#tls)]);
   }
 
-  /** Resolves once the member serves clients. */
+  /** Resolves once a supervised member has reached a quorum and has published itself. Call it before `serve`. */
+  async prepare(): Promise<void> {
+    // Authentication needs the cluster version, which needs the publications of all members.
+    this.#clientUrls = this.#options.advertise ?? [];
+    await this.#readable(this.#member!);
+    await this.#publish(this.#member!);
+  }
+
+  /** Stops serving clients at once, until the next `serve`. The member stays part of the cluster. */
+  closePort(): void {
+    this.#portClosings += 1;
+    for (const end of this.#member?.waitingCalls ?? []) end(refusal('server-stopped'));
+    this.#listeners?.destroy();
+    this.#listeners = undefined;
+  }
+
+  /** Resolves once the member serves clients, or `closePort` has prevented that. */
   serve(): Promise<void> {
     return Promise.race([this.#ended, this.#serve(this.#member!)]);
   }
@@ -192,13 +207,7 @@ export class EmbeddedServer implements ConclaveServer {
   }
 
   async #serve(member: RunningMember): Promise<void> {
-    if (this.#supervision !== undefined) {
-      // Authentication needs the cluster version, which needs the publications of all members.
-      this.#clientUrls = this.#options.advertise ?? [];
-      await this.#readable(member);
-      await this.#publish(member);
-      await Promise.race([this.#ended, this.#supervision.admitted]);
-    }
+    const closings = this.#portClosings;
     const listeners = await Listeners.open({
       member,
       settings: this.#settings,
@@ -208,11 +217,13 @@ export class EmbeddedServer implements ConclaveServer {
       metricsUrls: urlsOf(this.#options.listenMetrics).map(parseListenUrl),
       servePages: this.#supervision?.pages,
     });
+    if (closings !== this.#portClosings) return listeners.destroy();
     this.#listeners = listeners;
     // The member may have failed, or have been removed or closed, while they opened.
     if (this.#hasFailed || this.#closed !== undefined) listeners.destroy();
     await this.#readable(member);
     if (this.#settings.initialCorruptCheck) await member.checkBeforeServing();
+    if (closings !== this.#portClosings) return;
     listeners.serve(this.#network, this.name);
     this.#clientUrls = this.#advertised(listeners);
     if (this.#supervision === undefined) await this.#publish(member);
@@ -240,7 +251,8 @@ export class EmbeddedServer implements ConclaveServer {
     this.#storage = storage;
     await tls.selfSign(ports.disk === undefined ? dataDir : undefined);
     const recovered = await recoverOrFound(storage, firstStart);
-    await this.#supervision?.onLogOpened(storage.identity);
+    const lastIndex = Math.max(recovered.entries.at(-1)?.index ?? 0, storage.store.durableIndex);
+    await this.#supervision?.onLogOpened(storage.identity, lastIndex, storage.memory);
     const removed = new MemberRemovedError(storage.identity.memberId);
     const onRemoved = (): void => void runtime.timer(removedGraceMs, () => this.#fail(removed), { background: true });
     const { name, peerUrls } = firstStart;

@@ -61,6 +61,12 @@ export class PeerGuard {
     return this.#peers.get(member)?.isRefused ?? false;
   }
 
+  /** Returns the mark of a member; undefined if no packet of it has arrived since this member started. */
+  markOf(member: MemberId): PeerMark | undefined {
+    const peer = this.#peers.get(member);
+    return peer && { incarnation: peer.incarnation, index: peer.index };
+  }
+
   /** Returns the ticks since the last packet that was admitted; infinite if there was none since this member started. */
   silentTicks(member: MemberId): number {
     return this.#ticks - (this.#peers.get(member)?.lastValidTick ?? Number.NEGATIVE_INFINITY);

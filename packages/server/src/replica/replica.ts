@@ -13,7 +13,7 @@ import type { MembershipKind, RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
 import { encodeCheckpoint } from '../lease/checkpoint.ts';
 import { badDisk, refusal, refusalBeforeLog } from '../refusal.ts';
-import type { RecoveredLog } from '../storage/contract.ts';
+import type { PeerMark, RecoveredLog } from '../storage/contract.ts';
 import type { PeerMethod } from '../transport/packet.ts';
 import { AppendQueue } from './append-queue.ts';
 import { Applying } from './applying.ts';
@@ -215,9 +215,13 @@ export class Replica<R> {
     return this.#raft.status().progress;
   }
   /** Returns for how long another member has been silent, and whether it is ignored because its disk went back in time. */
-  contactWith(member: MemberId): { readonly silentMs: number; readonly isRefused: boolean } {
+  contactWith(member: MemberId): { readonly silentMs: number; readonly isRefused: boolean; readonly mark: PeerMark | undefined } {
     const { guard } = this.#messaging;
-    return { silentMs: guard.silentTicks(member) * (this.#context.tickMs ?? 100), isRefused: guard.isRefused(member) };
+    return {
+      silentMs: guard.silentTicks(member) * (this.#context.tickMs ?? 100),
+      isRefused: guard.isRefused(member),
+      mark: guard.markOf(member),
+    };
   }
   status(): Status {
     return this.#raft.status();

@@ -14,7 +14,7 @@ import { isMemberFolder, StateFile, stateFileName } from './state-file.ts';
 
 /** Returns the state file of a data dir, which need not exist. Only its holder may write: see {@link ownDataDir}. */
 export function stateFileIn(dataDir: string, runtime: Runtime): StateFile {
-  return new StateFile(new NodeDisk({ runtime, flush: 'inline' }), resolve(dataDir), () => randomBytes(16).toString('hex'));
+  return new StateFile(new NodeDisk({ runtime, flush: 'pool' }), resolve(dataDir), () => randomBytes(16).toString('hex'));
 }
 
 /**

@@ -5,8 +5,19 @@ import { memberIdOf } from '../membership/ids.ts';
 import { quorum } from '../membership/reconfiguration.ts';
 import { portOf, urlOf } from './address.ts';
 import { behindBackupOf } from './backup-check.ts';
-import type { Activity, Answer, EmptyReport, ListedMember, MemberReport, Note, Report } from './report.ts';
-import type { FoundingRecord, ServeState, StoredMember } from './state-file.ts';
+import type { MemberRecord } from './member-record.ts';
+import {
+  type Activity,
+  type Answer,
+  type EmptyReport,
+  isStarting,
+  type ListedMember,
+  type MemberReport,
+  type Note,
+  type Report,
+} from './report.ts';
+import { judgeRivals, outgrownBy, withWaysOut } from './rivals.ts';
+import type { Concession, FoundingRecord, ServeState, StoredMember } from './state-file.ts';
 
 /** Everything that a machine knows after one round of questions. */
 export interface Observation {
@@ -22,21 +33,32 @@ export interface Observation {
   readonly isServing: boolean;
   /** Index of the last entry in the member's log. Undefined while the member does not run. */
   readonly lastIndex: number | undefined;
+  /** The member does not run, and nothing is known against its data. */
+  readonly canStart?: boolean;
+  /** The machine has waited long enough for others that are starting. */
+  readonly hasLingered?: boolean;
+  /** Report of another process that answers at this machine's address. */
+  readonly namesake?: Report | undefined;
+  readonly record?: Pick<MemberRecord, 'isOld' | 'outvotedBy' | 'hasWrittenAlone'> | undefined;
+  readonly wasRemoved?: (id: string) => boolean;
 }
 
 export type Step =
-  /** Stores the member, and starts it unless it runs. */
+  /** Stores the member and its predecessors. */
   | { readonly kind: 'become'; readonly member: StoredMember; readonly predecessors: readonly string[] }
   /** Stops the member, and leaves its data and its id behind. `joins` is the cluster to join, if that is not the member's own. */
   | { readonly kind: 'renew'; readonly isDamaged: boolean; readonly joins?: string }
   /** Stores the token of a founding record, and so withdraws from the one before. */
   | { readonly kind: 'agree'; readonly founds: string }
-  | { readonly kind: 'yield' }
-  | { readonly kind: 'defragment' };
+  /** Halts the machine. It keeps its data and its id. */
+  | { readonly kind: 'yield'; readonly concession?: Concession }
+  | { readonly kind: 'start' | 'resume' | 'defragment' };
 
 export interface Decision {
   readonly activity: Activity;
   readonly step?: Step;
+  /** Keeps a closed port closed. With `all`, the member does not change the cluster either. */
+  readonly holds?: 'port' | 'all';
   /** Intention that an empty machine reports to the others. */
   readonly intention?: Pick<EmptyReport, 'joins'>;
 }
@@ -49,16 +71,31 @@ const lostMajorityCure =
   'any one, and start them again. Acknowledged writes may be lost';
 
 export function decide(seen: Observation): Decision {
-  const { halt, member } = seen.state;
+  const { halt, member, concession } = seen.state;
   if (halt === 'suspect') return stopped(`its disk is suspect: the data was damaged three times in a day. Replace it, or run ${reset}`);
+  if (concession !== undefined) return decideAfterConceding(seen, concession);
   if (halt === 'superseded') return stopped(`a restore has replaced its cluster. To join the new one, run ${reset} here`);
   return member === undefined ? decideWhenEmpty(seen) : decideAsMember(seen, member);
+}
+
+/** Ends the halt only when a person has taken the rival away. Its absence, or the loss of its disk, is not enough. */
+function decideAfterConceding({ peers, answers, state }: Observation, { message, address, clusterId = '' }: Concession): Decision {
+  const reports = reportsIn(answers);
+  const isGivenUp =
+    reports.length === answers.size &&
+    reports.every((report) => [undefined, state.member?.clusterId].includes((report.claim ?? report.member)?.clusterId)) &&
+    reports.some((report) => report.address === address && report.empty?.abandons?.includes(clusterId));
+  if (address === undefined || (peers.includes(address) && !isGivenUp)) return stopped(message);
+  return { ...starting('starting'), step: { kind: 'resume' } };
 }
 
 function decideWhenEmpty(seen: Observation): Decision {
   const { address, state } = seen;
   const members = liveMembers(seen);
   const [first] = members;
+  const restored = reportsIn(seen.answers).find(({ claim, member }) => claim !== undefined && member === undefined);
+  if (restored !== undefined && !members.some(({ member }) => member.hasLeader))
+    return starting(`waiting for ${restored.address} to start`);
   if (first === undefined) return decideFounding(seen);
   const { clusterId } = first.member;
   const stranger = members.find(({ member }) => member.clusterId !== clusterId);
@@ -149,13 +186,60 @@ function at(address: string, id: string): (member: ListedMember) => boolean {
 }
 
 function decideAsMember(seen: Observation, member: StoredMember): Decision {
-  const { address, peers, state, damage } = seen;
-  const all = reportsIn(seen.answers).filter(isOfMember);
-  if (all.some(({ predecessors }) => predecessors.includes(member.clusterId)))
-    return { ...stopped('a restore has replaced its cluster'), step: { kind: 'yield' } };
-  if (member.address === undefined && peers.length > 1)
+  const { address, peers, state, wasRemoved = () => false } = seen;
+  const reports = reportsIn(seen.answers);
+  // Leaves out clones, and old disks of removed members, whose lists and leaders do not count.
+  const fellows = reports
+    .filter(isOfMember)
+    .filter((report) => report.member.clusterId === member.clusterId)
+    .filter((report) => (report.member.id === member.id ? report.address === address : !wasRemoved(report.member.id)));
+  const verdict = judgeRivals(address, reports, wasRemoved);
+  if (verdict?.kind === 'yield') return giveWay(verdict.concession);
+  if (verdict?.kind === 'outlive') {
+    const message = 'a listed machine was restored while this cluster served clients, so this cluster goes on';
+    return become('waiting', message, member, [...state.predecessors, verdict.clusterId]);
+  }
+  const concession = asCopy(seen, member, fellows);
+  if (concession !== undefined) return giveWay(concession);
+  if (verdict?.kind === 'wait') return { ...waiting(verdict.message), holds: 'all' };
+  const delay = seen.hasLingered === true || seen.isServing ? undefined : (verdict?.message ?? starterIn(seen, fellows));
+  if (member.address === undefined && peers.length > 1) {
+    // The address publishes a restore.
+    if (delay !== undefined && !fellows.some((report) => report.address === address)) return starting(delay);
     return become('starting', 'preparing for other members', { ...member, address }, state.predecessors);
-  const fellows = all.filter((report) => report.member.clusterId === member.clusterId);
+  }
+  const decision = decideAmongFellows(seen, member, fellows);
+  const isRefused = fellows.some((report) => report.member.refuses.includes(member.id));
+  return delay !== undefined || isRefused ? { ...decision, holds: 'port' } : decision;
+}
+
+/** Names a machine that is about to report, unless the cluster serves without it. */
+function starterIn({ answers }: Observation, fellows: readonly OfMember[]): string | undefined {
+  const starter = [...answers].find(([, answer]) => 'problem' in answer && answer.problem === isStarting);
+  return starter === undefined || fellows.some(({ activity }) => activity.state === 'serving')
+    ? undefined
+    : `waiting for ${starter[0]} to start`;
+}
+
+/** Halts a copy that runs under the name of its original, and an old copy whose own writes healing would set aside. */
+function asCopy(
+  { address, namesake, record, damage, isRemoved }: Observation,
+  member: StoredMember,
+  fellows: readonly OfMember[],
+): Concession | undefined {
+  if ((namesake?.claim ?? namesake?.member)?.id === member.id) {
+    const cure = `Stop serve here, give this machine its own address, and run ${reset} with its --data-dir`;
+    return { message: `${address} leads to another machine with the same id as this member, so this disk is a clone. ${cure}` };
+  }
+  const leader = fellows.find((report) => report.address !== address && report.notes !== undefined);
+  if (record?.hasWrittenAlone !== true || leader === undefined || (damage === undefined && !isRemoved)) return undefined;
+  return { message: withWaysOut(outgrownBy(leader.address), leader.address) };
+}
+
+function decideAmongFellows(seen: Observation, member: StoredMember, fellows: readonly OfMember[]): Decision {
+  const { address, damage, record } = seen;
+  if (record !== undefined && record.outvotedBy.length > 0) return stopped(lostMajorityOf(record.outvotedBy));
+  if (seen.canStart === true) return { ...starting('starting'), step: { kind: 'start' } };
   const note = noteAbout(member.id, address, fellows)?.note;
   if (note?.verdict === 'renew' || seen.isRemoved) {
     const step = { kind: 'renew', isDamaged: damage !== undefined || note?.cause === 'damaged' } as const;
@@ -204,13 +288,18 @@ function decideWhileRunning(seen: Observation, fellows: readonly OfMember[], not
     const cure = `Mend the list, or run ${reset} on the machines of the cluster that you do not want`;
     return waiting(`serving clients, but ${stranger.address} is a member of another cluster, so clients may see two stores. ${cure}`);
   }
+  const clone = liveMembers(seen).find(({ address, member }) => member.id === own.id && address !== seen.address);
+  if (clone !== undefined) {
+    const cure = `Stop serve there, and run ${reset} with its --data-dir`;
+    return waiting(`serving clients, but ${clone.address} has a clone of this disk, so clients may see two stores. ${cure}`);
+  }
   return { activity: { state: 'serving', message: ['serving clients', ...problemsIn(seen, own.clusterId)].join('; ') } };
 }
 
 /** Tells whether a leader may still come. Only the answers of the machines can prove that a majority is lost. */
 function withoutLeader(seen: Observation, fellows: readonly OfMember[]): Decision {
   const lists = fellows.map(({ member }) => member.members.filter(({ isLearner }) => !isLearner));
-  const voters = lists.find((list) => list.length > 0) ?? [];
+  const voters = lists.find((list) => list.length > 0) ?? votersBesideOldDisks(seen, fellows);
   const isLost = ({ id, address }: Pick<ListedMember, 'id' | 'address'>): boolean => {
     const answer = seen.answers.get(address);
     if (answer === undefined || 'problem' in answer) return false;
@@ -236,6 +325,17 @@ function withoutLeader(seen: Observation, fellows: readonly OfMember[]): Decisio
   return { activity: { state: seen.isServing ? 'waiting' : 'starting', message } };
 }
 
+/** Returns the voters while old disks keep all members from running: those that their witness knows, or else the listed machines. */
+function votersBesideOldDisks(
+  { peers, record }: Observation,
+  fellows: readonly OfMember[],
+): readonly Pick<ListedMember, 'id' | 'address'>[] {
+  const witness = fellows.find(({ member }) => member.refuses.length > 0);
+  if (witness !== undefined) return [{ id: witness.member.id, address: witness.address }, ...(witness.member.marks ?? [])];
+  if (record?.isOld !== true) return [];
+  return peers.map((address) => ({ address, id: fellows.find((report) => report.address === address)?.member.id ?? '' }));
+}
+
 /** Returns the message for a cluster that cannot heal without the data of these machines. */
 export function lostMajorityOf(addresses: readonly string[]): string {
   return `the cluster has lost its majority: ${addresses.join(', ')} no longer have usable data. ${lostMajorityCure}`;
@@ -259,7 +359,8 @@ function noteAbout(id: string, address: string, members: readonly OfMember[]): {
 /** Returns the reports of members, without those whose cluster has been replaced. */
 function liveMembers({ answers }: Observation): readonly OfMember[] {
   const all = reportsIn(answers).filter(isOfMember);
-  return all.filter(({ member }) => !all.some(({ predecessors }) => predecessors.includes(member.clusterId)));
+  const replaces = (later: OfMember, earlier: OfMember): boolean => later.predecessors.includes(earlier.member.clusterId);
+  return all.filter((one) => !all.some((other) => replaces(other, one) && !replaces(one, other)));
 }
 
 export function reportsIn(answers: ReadonlyMap<string, Answer>): readonly Report[] {
@@ -303,6 +404,17 @@ const spent: Decision = {
 
 function become(state: Activity['state'], message: string, member: StoredMember, predecessors: readonly string[]): Decision {
   return { activity: { state, message }, step: { kind: 'become', member, predecessors } };
+}
+
+function giveWay(concession: Concession | undefined): Decision {
+  return {
+    ...stopped(concession?.message ?? 'a restore has replaced its cluster'),
+    step: { kind: 'yield', ...(concession && { concession }) },
+  };
+}
+
+function starting(message: string): Decision {
+  return { activity: { state: 'starting', message } };
 }
 
 function waiting(message: string): Decision {

@@ -121,11 +121,13 @@ function ruleOnMember(view: Leadership, { member }: Report): Ruling | undefined 
   return { note: { id, verdict: 'renew', cause: 'damaged', message: damage } };
 }
 
-function damageOf({ corrupt, reports, clusterId }: Leadership, { id }: LedMember): string | undefined {
+function damageOf({ corrupt, reports, clusterId }: Leadership, { id, address }: LedMember): string | undefined {
   const fellows = reports.flatMap(({ member }) => (member?.clusterId === clusterId ? [member] : []));
   if (corrupt.includes(id)) return 'its data differs from that of the other members';
   if (fellows.some(({ refuses }) => refuses.includes(id))) return 'its disk is older than what it has acknowledged';
-  return fellows.some((member) => member.id === id && member.isDamaged) ? 'it needs new data' : undefined;
+  // A clone has the same id at another address.
+  const own = reports.find((report) => report.address === address)?.member;
+  return own?.id === id && own.isDamaged ? 'it needs new data' : undefined;
 }
 
 /** Returns why the members must not change now. `leaving` is the member that would be replaced. */

@@ -10,6 +10,7 @@ import {
 import { afterBarrier } from '../api/after-barrier.ts';
 import { propose, proposeMembership } from '../api/propose.ts';
 import type { RunningMember } from '../member/running-member.ts';
+import { quorum } from '../membership/reconfiguration.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { addressAt, urlOf } from './address.ts';
 import { type Change, type LedMember, lead } from './lead.ts';
@@ -59,10 +60,32 @@ export class LocalMember {
     }));
   }
 
+  get voters(): readonly ListedMember[] {
+    return this.members.filter(({ isLearner }) => !isLearner);
+  }
+
+  get revision(): number {
+    return this.#member.mvcc.revision;
+  }
+
+  get lastIndex(): number {
+    return this.#member.replica.status().lastIndex;
+  }
+
+  /** Milliseconds since it has heard a majority of the voters. Undefined if that is too long ago for a working cluster. */
+  get majorityAgeMs(): number | undefined {
+    const ages = this.voters.map(({ id }) => (idOf(id) === this.#member.memberId ? 0 : this.contactWith(id).silentMs));
+    return ages.filter((ms) => ms < 1.5 * this.#electionMs).sort((a, b) => a - b)[quorum(ages.length) - 1];
+  }
+
+  contactWith(id: string): ReturnType<RunningMember['replica']['contactWith']> {
+    return this.#member.replica.contactWith(idOf(id));
+  }
+
   report(): Pick<MemberReport, 'hasLeader' | 'members' | 'refuses' | 'defragmentation'> {
     const { replica } = this.#member;
     const { members } = this;
-    const refuses = members.filter(({ id }) => replica.contactWith(idOf(id)).isRefused).map(({ id }) => id);
+    const refuses = members.filter(({ id }) => this.contactWith(id).isRefused).map(({ id }) => id);
     const defragmentation = this.#defragmentation();
     return { hasLeader: replica.leader !== 0n, members, refuses, ...(defragmentation !== undefined && { defragmentation }) };
   }

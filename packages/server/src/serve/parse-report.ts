@@ -1,6 +1,6 @@
 /** Reads the report of another machine, which may run a later release. */
-import type { Activity, BackupState, EmptyReport, ListedMember, MemberReport, Note, Notes, Report, Warning } from './report.ts';
-import type { KnownBackup } from './state-file.ts';
+import type { Activity, BackupState, Claim, EmptyReport, ListedMember, MemberReport, Note, Notes, Report, Warning } from './report.ts';
+import type { KnownBackup, Mark, Start } from './state-file.ts';
 
 /** Returns a value in the form that this release knows. `path` names it in an error. */
 type Parser<T> = (value: unknown, path: string) => T;
@@ -87,10 +87,25 @@ const member = shape<MemberReport>({
   hasLeader: flag,
   members: listOf(shape<ListedMember>({ id, address: text, isLearner: flag, hasStarted: flag })),
   refuses: listOf(id),
+  starts: optional(listOf(shape<Start>({ processId: text, incarnation: number, index: number }))),
+  marks: optional(listOf(shape<Mark>({ id, address: text, processId: optional(text), incarnation: number, index: number }))),
   // An unknown stage counts as running, so that no other member begins.
   defragmentation: optional((value) => (value === 'due' ? 'due' : 'running')),
   latestBackup: optional(knownBackup),
   behind: optional(knownBackup),
+});
+
+const claim = shape<Claim>({
+  clusterId: id,
+  id,
+  replaces: listOf(id),
+  restoredAt: optional(number),
+  isUnused: flag,
+  isWorking: flag,
+  hasWrites: flag,
+  servedAt: optional(number),
+  pause: optional(shape<NonNullable<Claim['pause']>>({ from: number, to: number })),
+  revision: optional(number),
 });
 
 const report = shape<Report>({
@@ -103,6 +118,10 @@ const report = shape<Report>({
   backup: optional(shape<BackupState>({ latestAt: optional(number), intervalMs: number, isLate: flag, failure: optional(text) })),
   warnings: optional(listOf(shape<Warning>({ code: text, message: text }))),
   predecessors: listOf(id),
+  processId: optional(text),
+  clock: optional(number),
+  claim: optional(claim),
+  replacedCluster: optional(id),
   empty: optional(empty),
   member: optional(member),
   notes: optional(notes),

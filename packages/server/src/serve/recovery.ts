@@ -50,7 +50,7 @@ export async function restore(
     ];
     const bumpOf = (own: number): number => bumpRevision ?? restoredRevisionOf(Math.max(own, ...known), runtime.wall()) - own;
     const { clusterId, memberId, revision, neededQuotaBytes } = await restoreWithBump(source.path, options, bumpOf);
-    const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), hasLog: true };
+    const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), hasLog: true, restoredAt: runtime.wall() };
     await stateFile.write({ ...empty, member, restoredRevision: Math.max(revision, before?.restoredRevision ?? 0) });
     return { clusterId: member.clusterId, revision, neededQuotaBytes, predecessors };
   });

@@ -1,4 +1,4 @@
-import type { FoundingRecord, KnownBackup } from './state-file.ts';
+import type { FoundingRecord, KnownBackup, Mark, Start } from './state-file.ts';
 
 /**
  * The report that `serve` on each machine gives the others. It is JSON, and ids are hexadecimal. Neighbouring releases read each
@@ -19,11 +19,39 @@ export interface Report {
   readonly warnings?: readonly Warning[];
   /** Clusters that a restore has replaced. */
   readonly predecessors: readonly string[];
-  /** A machine that has halted reports neither this nor `member`. */
+  /** Random, and new for each process. Release 0.3.0 reports neither this nor the next three. */
+  readonly processId?: string;
+  /** Time of the report, in milliseconds since 1970. */
+  readonly clock?: number;
+  readonly claim?: Claim;
+  /** Its cluster, if it has halted because a restore has replaced that. */
+  readonly replacedCluster?: string;
+  /** A machine that has halted reports neither this nor `member`, and so does a restored one until it has asked the others. */
   readonly empty?: EmptyReport;
   readonly member?: MemberReport;
   /** Decisions of the leader, by the address of the machine. Only the leader has them. */
   readonly notes?: Notes;
+}
+
+/** The store that a machine serves, or wants to serve. Times are by its own clock, until `questions.ts` converts them. */
+export interface Claim {
+  readonly clusterId: string;
+  readonly id: string;
+  /** Its predecessors, also before it publishes them. */
+  readonly replaces: readonly string[];
+  readonly restoredAt?: number;
+  /** Set for a restore that has never served. */
+  readonly isUnused: boolean;
+  /** Its port is open, and it hears a majority. */
+  readonly isWorking: boolean;
+  /** Last time at which it was working. */
+  readonly servedAt?: number;
+  /** The revision has risen since its port was opened. */
+  readonly hasWrites: boolean;
+  /** Its last time out of service, for an hour after that. */
+  readonly pause?: { readonly from: number; readonly to: number };
+  /** Missing until a quorum has confirmed it. */
+  readonly revision?: number;
 }
 
 /** A machine without a member. */
@@ -54,6 +82,10 @@ export interface MemberReport {
   readonly members: readonly ListedMember[];
   /** Members that it ignores, because their disks went back in time. */
   readonly refuses: readonly string[];
+  /** Its latest starts. Empty until it has opened its data. Release 0.3.0 reports neither this nor `marks`. */
+  readonly starts?: readonly Start[];
+  /** Marks of the other voters. */
+  readonly marks?: readonly Mark[];
   readonly defragmentation?: 'due' | 'running';
   /** Backup of its cluster with the highest revision that its folder had at the start. */
   readonly latestBackup?: KnownBackup;
@@ -87,11 +119,12 @@ export interface Note {
 /** The report of a machine, or the reason why there is none, as the rest of a sentence that begins with its address. */
 export type Answer = Report | { readonly problem: string };
 
+export const isStarting = 'is starting';
 export const anotherSecret = 'has another secret: copy the same secret file to every machine';
 
 /** The current work of `serve`, for people and metrics. */
 export interface Activity {
-  /** `waiting` ends by itself once the others are there. `stopped` needs a person. */
+  /** `waiting` ends by itself once the others are there. `stopped` needs a person, and serves no client. */
   readonly state: 'starting' | 'waiting' | 'founding' | 'joining' | 'healing' | 'serving' | 'defragmenting' | 'stopped';
   /** A sentence that names the cause, and the cure if there is one. */
   readonly message: string;

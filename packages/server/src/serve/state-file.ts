@@ -29,6 +29,16 @@ export interface ServeState {
   readonly damagedAt: readonly number[];
   /** Reason why this machine takes no part until `serve reset`. */
   readonly halt?: 'suspect' | 'superseded';
+  /** Cause of `superseded`, unless that is a restore. Release 0.3.0 ignores it, and stays halted too. */
+  readonly concession?: Concession;
+}
+
+/** The reason why a machine has given way to other data. */
+export interface Concession {
+  readonly message: string;
+  /** The halt ends if this machine leaves the list of peers, or if a reset there gives up `clusterId`. */
+  readonly address?: string;
+  readonly clusterId?: string;
 }
 
 export interface StoredMember {
@@ -44,6 +54,39 @@ export interface StoredMember {
   readonly founders?: FoundingRecord;
   /** Set if the cluster has started behind this backup of its own. Stored, because leases that expire raise the revision. */
   readonly behind?: KnownBackup | undefined;
+  /** Time of the restore that has made this member, in milliseconds since 1970. */
+  readonly restoredAt?: number;
+  readonly history?: History;
+}
+
+/** The evidence against old disks and mistaken restores. */
+export interface History {
+  readonly starts?: readonly Start[];
+  /** Marks of the other voters. */
+  readonly marks?: readonly Mark[];
+  /** Mark of this member that its data does not reach. */
+  readonly missed?: Mark;
+  /** Ids of members with old disks that are a majority. This member does not run, because they could overwrite its data. */
+  readonly outvotedBy?: readonly string[];
+  /** Time at which it has last been seen to serve in a majority, in milliseconds since 1970. */
+  readonly servedAt?: number;
+}
+
+/** A start of a member. */
+export interface Start {
+  readonly processId: string;
+  readonly incarnation: number;
+  /** End of its log at that time. */
+  readonly index: number;
+}
+
+/** Proof of how far a member has come: in this start, it had the committed entries up to `index`. */
+export interface Mark {
+  readonly id: string;
+  readonly address: string;
+  readonly processId?: string;
+  readonly incarnation: number;
+  readonly index: number;
 }
 
 export interface KnownBackup {

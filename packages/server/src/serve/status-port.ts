@@ -11,7 +11,7 @@ import { messageWithCauses } from '../message-with-causes.ts';
 import type { Credentials } from '../tls/credentials.ts';
 import { hostOf, portOf } from './address.ts';
 import { parseReport } from './parse-report.ts';
-import { type Answer, anotherSecret } from './report.ts';
+import { type Answer, anotherSecret, isStarting } from './report.ts';
 import type { Supervisor } from './supervisor.ts';
 
 const connectionsMax = 256;
@@ -112,7 +112,7 @@ export class StatusPort {
 export function answerOf(address: string, body: string): Answer {
   try {
     const sent: unknown = JSON.parse(body);
-    if (sent === null) return { problem: 'is starting' };
+    if (sent === null) return { problem: isStarting };
     const report = parseReport(sent);
     return report.address === address ? report : { problem: `leads to the machine ${report.address}: give each its own entry` };
   } catch (error) {

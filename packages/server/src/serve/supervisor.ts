@@ -1,4 +1,4 @@
-import { isError, type Runtime, StatusError, type Timer } from '@conclave/wire';
+import { isError, StatusError, type Timer } from '@conclave/wire';
 import { hasCode } from '../bind.ts';
 import type { RunningMember } from '../member/running-member.ts';
 import { EmbeddedServer, MemberRemovedError, type Supervision } from '../member/server.ts';
@@ -13,24 +13,22 @@ import { conclaveVersion } from '../version.ts';
 import { urlOf } from './address.ts';
 import { checkAgainstBackups } from './backup-check.ts';
 import type { Backups } from './backups.ts';
-import { type Decision, decide, foundingConfigOf, reportsIn, type Step } from './decide.ts';
+import { type Decision, decide, foundingConfigOf, type Observation, reportsIn, type Step } from './decide.ts';
 import { dayMs, idOf, LocalMember, suspectHealings } from './local-member.ts';
+import { MemberRecord } from './member-record.ts';
 import { reportServe } from './metrics.ts';
-import { type Answer, anotherSecret, type EmptyReport, type Overview, type Report } from './report.ts';
+import { type Asker, Questions, within } from './questions.ts';
+import type { Answer, Claim, EmptyReport, Overview, Report } from './report.ts';
 import { isSecured, keepRootUsers, secretWarnings } from './root-users.ts';
 import type { Secret } from './secret.ts';
 import type { KnownBackup, ServeState, StateFile, StoredMember } from './state-file.ts';
 
 /** The machine that `serve` runs on: a real one, or one of the simulation. */
-export interface Host {
-  readonly runtime: Runtime;
+export interface Host extends Asker {
   readonly address: string;
   readonly stateFile: StateFile;
-  /** Return the current list of peers, and the current secrets. */
+  /** Returns the current list of peers. */
   peers(): readonly string[];
-  secrets(): readonly Secret[];
-  /** Asks another machine for its report. Resolves within a few seconds, and never rejects. */
-  ask(address: string): Promise<Answer>;
   /** Returns the ids of the clusters that the backup folder has backups of. */
   backedUpClusters(): Promise<readonly string[]>;
   /** Returns the backup of this cluster with the highest revision. */
@@ -44,20 +42,27 @@ export interface Host {
 /** Milliseconds between rounds: while this machine serves or needs a person, and while it is on its way. */
 const calmRoundMs = 1_000;
 const busyRoundMs = 250;
-/** Milliseconds for which a round waits for the backup folder. */
-const backupFolderMs = 2_000;
+/** Milliseconds for which a round waits for the backup folder, or for a write that it can do without. Both may hang. */
+const briefMs = 2_000;
+/** Milliseconds for which a machine that could serve waits for others that are starting. */
+const lingerMs = 4_000;
+
+const oldDisk = 'its disk is older than what it has acknowledged';
 
 /** A member in this process, from the opening of its data on. */
 interface Run {
   readonly server: EmbeddedServer;
   readonly member: RunningMember;
   readonly local: LocalMember;
-  /** Lets the member open its port for clients. */
-  readonly admit: () => void;
   /** Revision of the data when it was opened. */
   readonly firstRevision: number;
   hasPassedBackups?: boolean;
-  isServing: boolean;
+  /** The leader's work, until it has ended. */
+  leading?: Promise<boolean> | undefined;
+  /** Instant at which it had reached a quorum, and had read the backup folder. */
+  readyAt?: number;
+  /** Set from the decision to open the port for clients, until it is closed. */
+  port?: { isOpen: boolean } | undefined;
   backups?: ReturnType<Host['startBackups']>;
   failure?: unknown;
 }
@@ -68,7 +73,15 @@ export class Supervisor {
   readonly failed: Promise<never>;
   readonly #host: Host;
   readonly #retries: RetryLog;
+  readonly #questions: Questions;
+  readonly #processId: string;
+  readonly #startedAt: number;
   #state: ServeState;
+  /** The last write of the state, until it has ended. Never rejects. */
+  #saving: Promise<void> | undefined;
+  /** Undefined while the machine is empty. */
+  #record: MemberRecord | undefined;
+  #namesake: Report | undefined;
   #decision: Decision = { activity: { state: 'starting', message: 'starting' } };
   #answers: ReadonlyMap<string, Answer> = new Map();
   /** Clusters that the backup folder has backups of, or the reason why that is not known. */
@@ -79,13 +92,18 @@ export class Supervisor {
   #damage: string | undefined;
   #isRemoved = false;
   #isClosed = false;
-  #wake: () => void = () => undefined;
+  #isWoken = false;
+  #endPause: () => void = () => undefined;
   readonly #ended: Promise<void>;
 
   /** @param state - the result of `stateFile.open()` */
   constructor(host: Host, state: ServeState) {
     this.#host = host;
     this.#state = state;
+    this.#record = state.member && new MemberRecord(host.runtime, host.address, state.member);
+    this.#questions = new Questions(host);
+    this.#processId = host.runtime.random().toString(16).slice(2);
+    this.#startedAt = host.runtime.monotonic();
     this.#retries = new RetryLog(host.runtime, 'could not change the cluster; retrying');
     this.#ended = Promise.resolve().then(() => this.#loop());
     this.failed = this.#ended.then(() => new Promise<never>(() => undefined));
@@ -96,11 +114,15 @@ export class Supervisor {
     return this.#run?.server;
   }
 
+  get #intactRun(): Run | undefined {
+    return this.#run?.failure === undefined ? this.#run : undefined;
+  }
+
   /** Returns the current report for the other machines. */
   report(): Report {
     const { address } = this.#host;
-    const { member, halt, predecessors, diskId, formerCluster, abandoned = [], founds } = this.#state;
-    const run = this.#run?.failure === undefined ? this.#run : undefined;
+    const { member, halt, concession, predecessors, diskId, formerCluster, abandoned = [], founds } = this.#state;
+    const run = this.#intactRun;
     const notes = run?.local.notes;
     const backup = run?.backups?.state;
     const secrets = this.#host.secrets().map(({ id }) => id);
@@ -111,8 +133,11 @@ export class Supervisor {
       secrets,
       activity: this.#decision.activity,
       predecessors,
+      processId: this.#processId,
+      clock: this.#host.runtime.wall(),
     };
-    if (halt !== undefined) return common;
+    if (concession !== undefined) return { ...common, predecessors: [] };
+    if (halt !== undefined) return { ...common, ...(member && { replacedCluster: member.clusterId }) };
     if (member === undefined) {
       const knownClusters = [...(formerCluster === undefined ? [] : [formerCluster]), ...this.#backups.knownClusters];
       return {
@@ -120,19 +145,39 @@ export class Supervisor {
         empty: { diskId, ...this.#backups, knownClusters, abandons: abandoned, ...(founds && { founds }), ...this.#decision.intention },
       };
     }
+    const claim = this.#claimOf(member);
+    // Release 0.3.0 halts as soon as it sees a member that names its cluster as a predecessor.
+    if (claim.isUnused && member.address === undefined && common.peers.length > 1) return { ...common, predecessors: [], claim };
     const { clusterId, id, founders, isLearner = false, behind } = member;
     const backups = {
       ...(this.#latestBackup?.clusterId === clusterId && { latestBackup: this.#latestBackup.backup }),
       ...(behind && { behind }),
     };
-    const warnings = run?.isServing === true ? [...secretWarnings(run.member), ...(run.backups?.warnings ?? [])] : [];
-    const progress = run?.local.report() ?? { hasLeader: false, members: [], refuses: [] };
+    const warnings = run?.port?.isOpen === true ? [...secretWarnings(run.member), ...(run.backups?.warnings ?? [])] : [];
+    const progress = { hasLeader: false, members: [], ...this.#record!.report(), ...run?.local.report() };
     return {
       ...common,
+      claim,
       member: { clusterId, id, ...(founders && { founders }), isLearner, isDamaged: this.#damage !== undefined, ...progress, ...backups },
       ...(notes && { notes }),
       ...(backup && { backup }),
       ...(warnings.length > 0 && { warnings }),
+    };
+  }
+
+  #claimOf({ clusterId, id, founders, address, restoredAt }: StoredMember): Claim {
+    const run = this.#intactRun;
+    const service = this.#record!.service(run?.port && run.local);
+    // Release 0.3.0 stores no time of a restore.
+    const isRestored = restoredAt !== undefined || (founders === undefined && address === undefined);
+    return {
+      clusterId,
+      id,
+      replaces: this.#state.predecessors,
+      ...(restoredAt !== undefined && { restoredAt }),
+      isUnused: isRestored && service.servedAt === undefined,
+      ...service,
+      ...(run?.readyAt !== undefined && { revision: run.local.revision }),
     };
   }
 
@@ -165,10 +210,12 @@ export class Supervisor {
     await this.#stop();
     await this.#ended;
     await this.#stop();
+    await this.#briefly(this.#saveHistory());
   }
 
   async #loop(): Promise<void> {
     while (!this.#isClosed) {
+      this.#isWoken = false;
       const hasActed = await this.#round();
       const isCalm = ['serving', 'defragmenting', 'stopped', 'waiting'].includes(this.#decision.activity.state);
       const isLeading = Object.keys(this.#run?.local.notes ?? {}).length > 0;
@@ -176,11 +223,16 @@ export class Supervisor {
     }
   }
 
+  #wake(): void {
+    this.#isWoken = true;
+    this.#endPause();
+  }
+
   #pause(ms: number): Promise<void> {
-    if (this.#isClosed || this.#run?.failure !== undefined) return Promise.resolve();
+    if (this.#isWoken || this.#run?.failure !== undefined) return Promise.resolve();
     return new Promise((resolve) => {
       const timer: Timer = this.#host.runtime.timer(ms, resolve);
-      this.#wake = () => {
+      this.#endPause = () => {
         timer.cancel();
         resolve();
       };
@@ -189,25 +241,54 @@ export class Supervisor {
 
   /** Returns true if it has changed something, so that the next round is due at once. */
   async #round(): Promise<boolean> {
-    const { member, halt } = this.#state;
     if (this.#run?.failure !== undefined) await this.#onFailure(this.#run.failure);
-    const mayRun = halt === undefined && this.#damage === undefined && !this.#isRemoved;
-    if (member !== undefined && mayRun && this.#run === undefined) await this.#start(member);
-    if (member === undefined) await this.#briefly(this.#readBackups());
+    if (this.#state.member === undefined) await this.#briefly(this.#readBackups());
     const peers = this.#host.peers();
-    this.#answers = await this.#askAll(peers);
+    await this.#askAll(peers);
+    if (!this.#isClosed) await this.#keepRecord();
     if (this.#isClosed) return false;
-    const { address } = this.#host;
-    const answers = this.#withOwn(this.#answers);
-    const isServing = this.#run?.isServing ?? false;
-    const lastIndex = this.#run?.member.replica.status().lastIndex;
-    this.#adopt(
-      decide({ address, peers, state: this.#state, answers, damage: this.#damage, isRemoved: this.#isRemoved, isServing, lastIndex }),
-    );
-    const { step } = this.#decision;
-    if (step === undefined) return await this.#tend(reportsIn(answers));
+    const seen = this.#observe(peers);
+    this.#adopt(decide(seen));
+    const { step, holds } = this.#decision;
+    if (step === undefined) return holds !== 'all' && (await this.#tend(reportsIn(seen.answers)));
     await this.#take(step);
     return true;
+  }
+
+  #observe(peers: readonly string[]): Observation {
+    const { address, runtime } = this.#host;
+    const run = this.#run;
+    const now = runtime.monotonic();
+    return {
+      address,
+      peers,
+      state: this.#state,
+      answers: this.#withOwn(this.#answers),
+      damage: this.#damage,
+      isRemoved: this.#isRemoved,
+      isServing: run?.port?.isOpen ?? false,
+      lastIndex: run?.local.lastIndex,
+      canStart: run === undefined && this.#damage === undefined && !this.#isRemoved,
+      hasLingered: now - (run === undefined ? this.#startedAt : (run.readyAt ?? now)) >= lingerMs,
+      namesake: this.#namesake,
+      record: this.#record,
+      wasRemoved: (id) => run?.member.memberTable.isRemoved(idOf(id)) ?? false,
+    };
+  }
+
+  /** Stops the member if its disk is old, or if old disks could outvote it. */
+  async #keepRecord(): Promise<void> {
+    const record = this.#record;
+    if (record === undefined) return;
+    const reports = reportsIn(this.#answers);
+    record.onRound(this.#intactRun?.local, reports, this.#decision.activity.state === 'stopped');
+    if (record.isOld) this.#damage ??= oldDisk;
+    if (!record.mayRun && this.#run !== undefined) {
+      this.#closePort();
+      await Promise.all([this.#briefly(this.#saveHistory()), this.#stopForGood()]);
+    }
+    const isDue = record.isAheadOf(this.#state.member?.history ?? {}, reports.length < this.#answers.size);
+    if (isDue && this.#saving === undefined) void this.#saveHistory();
   }
 
   #readBackups(): Promise<void> {
@@ -224,28 +305,23 @@ export class Supervisor {
     return this.#backupsRead;
   }
 
-  /** Waits for work in the backup folder, but not for long: a network drive may hang. */
-  async #briefly(work: Promise<void> | undefined): Promise<void> {
-    let timer: Timer | undefined;
-    const deadline = new Promise<void>((resolve) => {
-      timer = this.#host.runtime.timer(backupFolderMs, resolve);
-    });
-    await Promise.race([work, deadline]).finally(() => timer?.cancel());
+  #briefly<T>(work: Promise<T> | undefined): Promise<T | undefined> {
+    return within(this.#host.runtime, briefMs, work);
   }
 
   /** Asks the listed machines, and the members that this one or the others know of. */
-  async #askAll(peers: readonly string[]): Promise<ReadonlyMap<string, Answer>> {
-    const members = this.#run?.local.members ?? reportsIn(this.#answers).flatMap(({ member }) => member?.members ?? []);
-    const others = new Set([...peers, ...(members.length > 1 ? members.map(({ address }) => address) : [])]);
-    others.delete(this.#host.address);
-    return new Map(await Promise.all([...others].map(async (address) => [address, await this.#ask(address)] as const)));
-  }
-
-  async #ask(address: string): Promise<Answer> {
-    const answer = await this.#host.ask(address);
-    // A connection outlives the secret with which it was made.
-    const isTrusted = 'problem' in answer || this.#host.secrets().some(({ id }) => answer.secrets.includes(id));
-    return isTrusted ? answer : { problem: anotherSecret };
+  async #askAll(peers: readonly string[]): Promise<void> {
+    const { address } = this.#host;
+    const run = this.#run;
+    const members = run?.local.members ?? reportsIn(this.#answers).flatMap(({ member }) => member?.members ?? []);
+    const asked = new Set([...peers, ...(members.length > 1 ? members.map((member) => member.address) : [])]);
+    // A clone that has kept the address of its original finds that one only there.
+    const mayBeClone = peers.length > 1 && this.#state.member?.hasLog === true && (run === undefined || members.length === 1);
+    if (!mayBeClone) asked.delete(address);
+    const answers = await this.#questions.askAll(asked, this.#state.member !== undefined && this.#decision.activity.state !== 'serving');
+    this.#namesake = reportsIn(answers).find((report) => report.address === address && report.processId !== this.#processId);
+    answers.delete(address);
+    this.#answers = answers;
   }
 
   #withOwn(answers: ReadonlyMap<string, Answer>): ReadonlyMap<string, Answer> {
@@ -257,6 +333,7 @@ export class Supervisor {
     const { state, message } = decision.activity;
     const before = this.#decision.activity;
     this.#decision = decision;
+    if (state === 'stopped') this.#closePort();
     if (state === before.state && message === before.message) return;
     if (state === 'stopped') log.error({ code: 'CONCLAVE_SERVE_STOPPED', state }, message);
     else log[state === 'waiting' || state === 'healing' ? 'warn' : 'info']({ state }, message);
@@ -266,24 +343,25 @@ export class Supervisor {
     const { stateFile, runtime } = this.#host;
     switch (step.kind) {
       case 'become':
-        return await this.#save({ ...this.#state, member: step.member, predecessors: step.predecessors, abandoned: [] });
+        return await this.#save((state) => ({ ...state, member: step.member, predecessors: step.predecessors, abandoned: [] }));
+      case 'start':
+        return await this.#start(this.#state.member!, this.#record!);
       case 'agree':
-        return await this.#save({ ...this.#state, founds: step.founds });
+        return await this.#save((state) => ({ ...state, founds: step.founds }));
       case 'yield':
-        await this.#save({ ...this.#state, halt: 'superseded' });
-        return await this.#stop();
+        await this.#save((state) => ({ ...state, halt: 'superseded', ...(step.concession && { concession: step.concession }) }));
+        return await this.#stopForGood();
+      case 'resume':
+        return await this.#save(({ halt: _halt, concession: _concession, ...state }) => state);
       case 'defragment':
         return this.#run?.local.defragment();
       case 'renew': {
-        await this.#stop().catch((error: unknown) => {
-          // The last commit may meet damage, in data that is set aside anyway.
-          if (!showsDamage(error)) throw error;
-        });
+        await this.#stopForGood();
         const old = this.#state;
         const now = runtime.wall();
         const damagedAt = [...old.damagedAt.filter((at) => now - at < dayMs), ...(step.isDamaged ? [now] : [])];
         const emptied = await stateFile.emptied({ ...old, damagedAt, ...(damagedAt.length >= suspectHealings && { halt: 'suspect' }) });
-        await this.#save({ ...emptied, ...(step.joins !== undefined && { formerCluster: step.joins }) });
+        await this.#save(() => ({ ...emptied, ...(step.joins !== undefined && { formerCluster: step.joins }) }));
         this.#damage = undefined;
         this.#isRemoved = false;
         if (old.member !== undefined)
@@ -295,34 +373,78 @@ export class Supervisor {
     }
   }
 
-  async #save(state: ServeState): Promise<void> {
-    await this.#host.stateFile.write(state);
-    this.#state = state;
+  /** Changes the state, after the writes before. */
+  #save(change: (state: ServeState) => ServeState): Promise<void> {
+    const { runtime, address, stateFile } = this.#host;
+    const saved = Promise.resolve(this.#saving).then(async () => {
+      const state = change(this.#state);
+      await stateFile.write(state);
+      if (state.member?.id !== this.#state.member?.id) this.#record = state.member && new MemberRecord(runtime, address, state.member);
+      this.#state = state;
+    });
+    const end = (): void => {
+      if (this.#saving === saving) this.#saving = undefined;
+    };
+    const saving: Promise<void> = saved.then(end, end);
+    this.#saving = saving;
+    return saved;
+  }
+
+  #saveMember(change: Partial<StoredMember>): Promise<void> {
+    return this.#save((state) => ({ ...state, ...(state.member && { member: { ...state.member, ...change } }) }));
+  }
+
+  /** Never rejects: the member reports a full or failing disk, and may outlast it. */
+  async #saveHistory(): Promise<void> {
+    if (this.#record === undefined) return;
+    await this.#saveMember({ history: this.#record.history }).catch((error: unknown) =>
+      this.#host.runtime.log.debug({ error: messageWithCauses(error) }, 'could not write serve.json'),
+    );
   }
 
   /** Does the leader's work, and lets the member serve once it votes and authentication is on. */
   async #tend(reports: readonly Report[]): Promise<boolean> {
-    const run = this.#run;
-    if (run === undefined || run.failure !== undefined) return false;
+    const run = this.#intactRun;
+    if (run === undefined) return false;
+    const { activity, holds } = this.#decision;
+    // The decision has weighed only a member that was ready.
+    const mayOpen = run.readyAt !== undefined && holds === undefined && activity.state !== 'stopped';
     const { member, local } = run;
     const secrets = this.#host.secrets();
-    let hasChanged = false;
+    // A clone must not take in other machines before it has met its original.
+    const mayChange = mayOpen || run.port !== undefined || local.voters.length > 1 || activity.state === 'stopped';
+    run.leading ??= this.#lead(run, reports, mayChange).finally(() => {
+      run.leading = undefined;
+    });
+    // Without a quorum, the work waits for many seconds, in which the next round may have to close the port.
+    const hasChanged = await this.#briefly(run.leading);
+    if (hasChanged === undefined) return true;
+    const isVoter = member.memberTable.get(member.memberId)?.isLearner === false;
+    if (isVoter && this.#state.member?.isLearner === true) await this.#saveMember({ isLearner: false });
+    // A stop behind the backups ends when a fellow serves.
+    const isDue = (mayOpen || this.#state.member?.behind !== undefined) && isVoter && isSecured(member, secrets);
+    const hasPassed = isDue && (await this.#passesBackups(run, reports));
+    if (mayOpen && hasPassed && run === this.#intactRun && run.port === undefined) this.#watch(run, this.#openPort(run));
+    return hasChanged;
+  }
+
+  /** Returns whether it has changed the members. Never rejects. */
+  async #lead(run: Run, reports: readonly Report[], mayChange: boolean): Promise<boolean> {
+    const { member, local } = run;
+    const secrets = this.#host.secrets();
     try {
-      hasChanged = await local.lead(this.#host.address, reports);
+      const hasChanged = mayChange && (await local.lead(this.#host.address, reports));
       if (member.replica.isLeader && member.applier.allows('authChange')) {
         const accepted = [...secrets.map(({ id }) => id), ...reports.flatMap((report) => report.secrets)];
         await keepRootUsers(member, secrets, accepted);
       }
       this.#retries.reset();
+      return hasChanged;
     } catch (error) {
-      if (!(error instanceof StatusError)) throw error;
-      if (!this.#isClosed) this.#retries.failed(error);
+      if (!(error instanceof StatusError)) run.failure ??= error;
+      else if (run === this.#run) this.#retries.failed(error);
+      return false;
     }
-    const isVoter = member.memberTable.get(member.memberId)?.isLearner === false;
-    const stored = this.#state.member;
-    if (isVoter && stored?.isLearner === true) await this.#save({ ...this.#state, member: { ...stored, isLearner: false } });
-    if (isVoter && isSecured(member, secrets) && (await this.#passesBackups(run, reports))) run.admit();
-    return hasChanged;
   }
 
   async #passesBackups(run: Run, reports: readonly Report[]): Promise<boolean> {
@@ -331,7 +453,7 @@ export class Supervisor {
     const result = await checkAgainstBackups({ member: run.member, firstRevision: run.firstRevision, behind: stored.behind }, reports);
     if (result === 'unknown') return false;
     const behind = result === 'passed' ? undefined : result;
-    if (behind !== stored.behind) await this.#save({ ...this.#state, member: { ...stored, behind } });
+    if (behind !== stored.behind) await this.#saveMember({ behind });
     run.hasPassedBackups = result === 'passed';
     return run.hasPassedBackups;
   }
@@ -342,37 +464,57 @@ export class Supervisor {
     this.#latestBackup = backup && { clusterId, backup: { path: backup.path, revision: backup.revision } };
   }
 
-  async #start(stored: StoredMember): Promise<void> {
+  async #openPort(run: Run): Promise<void> {
+    const port = { isOpen: false };
+    run.port = port;
+    this.#record?.onPortOpened(run.local);
+    // A restore that has served must not look unused after a crash.
+    await this.#briefly(this.#saveHistory());
+    if (run.port === port && this.#run === run) await run.server.serve();
+    if (run.port !== port || this.#run !== run) return;
+    run.backups ??= this.#host.startBackups(run.member);
+    port.isOpen = true;
+  }
+
+  #closePort(): void {
+    const run = this.#intactRun;
+    if (run?.port === undefined) return;
+    run.port = undefined;
+    run.server.closePort();
+  }
+
+  async #start(stored: StoredMember, record: MemberRecord): Promise<void> {
     const backupRead = this.#readLatestBackup(stored);
     const options = this.#serverOptions(stored);
-    let admit = (): void => undefined;
-    const admitted = new Promise<void>((resolve) => {
-      admit = resolve;
-    });
-    const server = new EmbeddedServer(options, { ...this.#host.supervision, ...this.#identityRules(stored), admitted, pages: this });
+    const server = new EmbeddedServer(options, { ...this.#host.supervision, ...this.#identityRules(stored, record), pages: this });
     let member: RunningMember;
     try {
       member = await server.open();
     } catch (error) {
       await server.abandon();
+      if (!record.mayRun) return;
       // At this point, an invariant is broken only if the log and the applied state do not belong together.
       return await this.#onFailure(error, isError(error) && error.name === 'InvariantError');
     }
     const local = new LocalMember(member, options.electionMs ?? defaultSettings.electionMs);
-    const run: Run = { server, member, local, admit, firstRevision: member.mvcc.revision, isServing: false };
+    const run: Run = { server, member, local, firstRevision: member.mvcc.revision };
     this.#run = run;
-    const serve = async (): Promise<never> => {
-      await server.serve();
-      if (this.#run === run) run.backups = this.#host.startBackups(member);
-      run.isServing = true;
-      this.#wake();
-      return await server.failed;
-    };
-    serve().catch((error: unknown) => {
-      run.failure = error;
-      this.#wake();
-    });
-    await this.#briefly(backupRead);
+    this.#watch(run, this.#prepare(run, backupRead));
+    this.#watch(run, server.failed);
+  }
+
+  async #prepare(run: Run, backupRead: Promise<void>): Promise<void> {
+    await Promise.all([run.server.prepare(), this.#briefly(backupRead)]);
+    run.readyAt = this.#host.runtime.monotonic();
+  }
+
+  /** Begins the next round when work of the member ends, and notes its failure. */
+  #watch(run: Run, work: Promise<void>): void {
+    void work
+      .catch((error: unknown) => {
+        run.failure ??= error;
+      })
+      .then(() => this.#wake());
   }
 
   #serverOptions({ founders, hasLog }: StoredMember): ServerOptions {
@@ -387,7 +529,7 @@ export class Supervisor {
   }
 
   /** Creates the log of a member at most once: with a second one, it could vote twice in a term. */
-  #identityRules(stored: StoredMember): Pick<Supervision, 'firstIdentity' | 'onLogOpened'> {
+  #identityRules(stored: StoredMember, record: MemberRecord): Pick<Supervision, 'firstIdentity' | 'onLogOpened'> {
     const folder = this.#host.stateFile.folderOf(this.#state);
     const identity: MemberIdentity = { clusterId: idOf(stored.clusterId), memberId: idOf(stored.id) };
     return {
@@ -395,10 +537,13 @@ export class Supervisor {
         if (!stored.hasLog) return Promise.resolve(identity);
         return Promise.reject(new StorageError('wal-missing', `the log of the member is missing from ${folder}`));
       },
-      onLogOpened: async ({ clusterId, memberId }) => {
+      onLogOpened: async ({ clusterId, memberId }, index, memory) => {
         if (clusterId !== identity.clusterId || memberId !== identity.memberId)
           throw new StorageError('wal-identity-mismatch', `${folder} has the data of another member. Put back its own, or move it away`);
-        if (!stored.hasLog) await this.#save({ ...this.#state, member: { ...stored, hasLog: true } });
+        record.onLogOpened({ processId: this.#processId, incarnation: memory.incarnation, index }, memory, reportsIn(this.#answers));
+        if (record.isOld) this.#damage = oldDisk;
+        await this.#saveMember({ hasLog: true, history: record.history });
+        if (!record.mayRun) throw new Error('old disks keep the member from running');
       },
     };
   }
@@ -407,8 +552,19 @@ export class Supervisor {
   async #onFailure(error: unknown, isDamage: boolean = false): Promise<void> {
     if (error instanceof MemberRemovedError) this.#isRemoved = true;
     else if (isDamage || showsDamage(error)) this.#damage = `its data is damaged: ${messageWithCauses(error)}`;
-    else throw error;
+    else {
+      // Old disks that have caught up can break an invariant of Raft. The marks show them at the next start.
+      await this.#briefly(this.#saveHistory());
+      throw error;
+    }
     await this.#stop();
+  }
+
+  async #stopForGood(): Promise<void> {
+    await this.#stop().catch((error: unknown) => {
+      // The last commit may meet damage. A later start, or a restore, finds it again.
+      if (!showsDamage(error)) throw error;
+    });
   }
 
   async #stop(): Promise<void> {

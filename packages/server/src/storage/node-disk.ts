@@ -12,8 +12,9 @@ import { FlushWorker } from './flush-worker.ts';
  *   thread hops.
  * - `worker`: a separate thread, for members that must hear their peers during a slow flush. It is never a thread of libuv's
  *   pool, where a few queued password hashes would delay a flush by a second.
+ * - `pool`: a thread of libuv's pool, for rare writes that no request waits for.
  */
-export type FlushMode = 'inline' | 'worker';
+export type FlushMode = 'inline' | 'worker' | 'pool';
 
 export interface NodeDiskOptions {
   readonly flush: FlushMode;
@@ -93,6 +94,10 @@ export class NodeDisk implements Disk {
   }
 
   #flush(fd: number, { offset, bytes, isBusy }: Write, done: DiskCallback): void {
+    if (this.#mode === 'pool') {
+      flushInPool(fd, offset, bytes).then(() => done(undefined), done);
+      return;
+    }
     const startedAt = this.#runtime.monotonic();
     if (this.#mode === 'worker' || isBusy === true || startedAt < this.#slowUntil) {
       this.#worker ??= new FlushWorker();
@@ -178,6 +183,13 @@ function flushInline(fd: number, offset: number, bytes: Uint8Array): Error | und
   } catch (error) {
     return isError(error) ? error : new Error(String(error));
   }
+}
+
+async function flushInPool(fd: number, offset: number, bytes: Uint8Array): Promise<void> {
+  const write = promisify(fs.write);
+  let written = 0;
+  while (written < bytes.length) written += (await write(fd, bytes, written, bytes.length - written, offset + written)).bytesWritten;
+  await promisify(fs.fdatasync)(fd);
 }
 
 /**

@@ -1,0 +1,232 @@
+/** Decides which store goes on when the listed machines have more than one. See DESIGN.md for the reasons. */
+import type { Claim, Report } from './report.ts';
+import type { Concession } from './state-file.ts';
+
+export type Verdict =
+  /** Halts this machine. Without a concession, a restore has replaced its cluster. */
+  | { readonly kind: 'yield'; readonly concession?: Concession }
+  /** Records a restore as replaced, because it would not give way by itself. */
+  | { readonly kind: 'outlive'; readonly clusterId: string }
+  /** Keeps the port closed: `wait` for as long as it takes, and `linger` for a few seconds. */
+  | { readonly kind: 'wait' | 'linger'; readonly message: string };
+
+/** A machine with data. */
+interface Party extends Claim {
+  readonly address: string;
+  readonly report: Report;
+  readonly voters: number;
+  /** Only the port is missing for it to serve. */
+  readonly isReady: boolean;
+}
+
+/** A party, and all machines that have the same store. */
+interface Side extends Party {
+  readonly parties: readonly Party[];
+}
+
+const urgency: readonly Verdict['kind'][] = ['yield', 'outlive', 'wait', 'linger'];
+
+/**
+ * Returns undefined if nothing keeps the machine at `address` from serving.
+ *
+ * @param wasRemoved - tells whether its member knows an id as removed
+ */
+export function judgeRivals(address: string, reports: readonly Report[], wasRemoved: (id: string) => boolean): Verdict | undefined {
+  const parties = reports.flatMap((report) => partyOf(report) ?? []);
+  const sides = parties.map((party) => sideOf(party, parties));
+  const own = sides.find((side) => side.address === address);
+  if (own === undefined) return undefined;
+  // An old copy of a single machine needs no votes, so it would revive a cluster whose other members have halted.
+  const isReplaced = reports.some(({ replacedCluster }) => replacedCluster === own.clusterId);
+  if (isReplaced && own.isReady && own.voters === 1 && !own.isWorking) return { kind: 'yield' };
+  const judge = (other: Side): Verdict | undefined => {
+    if (other.clusterId !== own.clusterId) return judgeStranger(own, other);
+    return other.id === own.id ? judgeClone(own, other) : judgeFellow(own, other, wasRemoved);
+  };
+  const verdicts = sides.flatMap((other) => (other === own ? [] : (judge(other) ?? [])));
+  const due = own.isWorking ? verdicts.filter((verdict) => !('message' in verdict)) : verdicts;
+  return due.toSorted((a, b) => urgency.indexOf(a.kind) - urgency.indexOf(b.kind))[0];
+}
+
+function partyOf(report: Report): Party | undefined {
+  const { address, member, claim, predecessors } = report;
+  const common = { address, report, voters: member?.members.filter(({ isLearner }) => !isLearner).length ?? 0 };
+  if (claim !== undefined) return { ...claim, ...common, isReady: claim.revision !== undefined };
+  if (member === undefined) return undefined;
+  // Release 0.3.0 makes no claim, and serves whenever it has a leader.
+  const { clusterId, id, hasLeader } = member;
+  return {
+    ...common,
+    clusterId,
+    id,
+    replaces: predecessors,
+    isUnused: false,
+    isWorking: hasLeader,
+    hasWrites: hasLeader,
+    isReady: hasLeader,
+  };
+}
+
+function sideOf(party: Party, all: readonly Party[]): Side {
+  const lists = ({ report }: Party): boolean =>
+    report.member?.members.some(({ id, address }) => id === party.id && address === party.address) === true;
+  const parties = all.filter((one) => one === party || (one.clusterId === party.clusterId && one.id !== party.id && lists(one)));
+  const working = parties.filter(({ isWorking }) => isWorking);
+  return {
+    ...party,
+    parties,
+    isUnused: party.isUnused && party.voters <= 1 && working.length === 0,
+    isWorking: working.length > 0,
+    hasWrites: working.some(({ hasWrites }) => hasWrites),
+    voters: Math.max(...parties.map(({ voters }) => voters)),
+  };
+}
+
+/** Judges another member of the same cluster. */
+function judgeFellow(own: Side, other: Side, wasRemoved: (id: string) => boolean): Verdict | undefined {
+  const known = own.report.member?.members ?? [];
+  const isAlone = own.isReady && known.every(({ id, isLearner }) => isLearner || id === own.id);
+  const isVoter = other.report.member?.members.some(({ id, isLearner }) => id === other.id && !isLearner) === true;
+  // A leader with a slow disk may apply a promotion after the learner has.
+  const mayLag = own.report.claim?.isWorking === true;
+  const hasPromoted = known.some(({ id, isLearner }) => id === other.id && (mayLag || !isLearner)) || wasRemoved(other.id);
+  if (isAlone && isVoter && !hasPromoted) return concede(own, other, outgrownBy(other.address));
+  // Old disks of members that have been replaced since can still elect a leader among themselves.
+  const isUnheardOf = isVoter && !hasPromoted && !own.parties.some(({ id }) => id === other.id);
+  if (isUnheardOf && own.isReady && own.report.member?.hasLeader === true)
+    return { kind: 'wait', message: `${outgrownBy(other.address)}. See the log of ${other.address}` };
+  // The other may still find that this disk is old, or that the cluster is behind its backups.
+  const isUndecided = !other.isReady && other.report.member?.isDamaged === false && other.report.member.isLearner !== true;
+  return isUndecided || other.isWorking ? linger(other) : undefined;
+}
+
+function judgeClone(own: Side, other: Side): Verdict | undefined {
+  const cause = `${other.address} has the same id as this member, so one disk is a clone of the other`;
+  if (!own.isReady) return undefined;
+  if (!other.isReady && other.voters <= 1 && own.voters <= 1)
+    return { kind: 'wait', message: `${cause}; waiting until it has read its data` };
+  const rank = (side: Side): Rank => [side.voters > 1, side.isWorking, side.hasWrites, side.hasWrites ? 0 : (side.revision ?? 0)];
+  return settle(own, other, compare(rank(own), rank(other)), cause);
+}
+
+function judgeStranger(own: Side, other: Side): Verdict | undefined {
+  if (succeeds(other, own)) return judgeSuccessor(own, other);
+  const isSuccessor = succeeds(own, other);
+  if ((own.isUnused || (isSuccessor && other.isWorking && haveOneList(own, other))) && hasOutlasted(other, own))
+    return concede(own, other, `this machine was restored, but the cluster of ${other.address} has served clients since`);
+  if (!own.isUnused && !haveOneList(own, other)) return undefined;
+  if (isSuccessor || (own.isUnused && !other.isUnused)) return awaitYielding(own, other);
+  if (other.report.member?.isDamaged === true) return undefined;
+  if (own.isUnused) {
+    const lead = compare([isPublished(own)], [isPublished(other)]);
+    return settle(own, other, lead, `${other.address} was restored too, but a cluster is restored on only one machine`);
+  }
+  if (!own.isReady) return undefined;
+  const cause = `${other.address} is a member of another cluster`;
+  if (other.isUnused) return isPublished(other) && !hasOutlasted(own, other) ? concede(own, other, cause) : waitFor(other);
+  if (!areRivals(own, other)) return restoredAtOf(other) === undefined || hasOutlasted(own, other) ? undefined : concede(own, other, cause);
+  const servedAt = ({ parties }: Side): number => Math.max(...parties.map((party) => party.servedAt ?? 0));
+  const rank = (side: Side): Rank => [side.isWorking ? side.voters : 0, side.isWorking ? side.hasWrites : servedAt(side)];
+  const lead = compare(rank(own), rank(other));
+  return other.isReady || lead < 0 ? settle(own, other, lead, cause) : linger(other);
+}
+
+function judgeSuccessor(own: Side, other: Side): Verdict | undefined {
+  if (!isPublished(other)) return linger(other);
+  if (!own.isWorking || !hasOutlasted(own, other)) return { kind: 'yield' };
+  return canYield(other, own) ? undefined : { kind: 'outlive', clusterId: other.clusterId };
+}
+
+/** Returns whether a cluster has served after a restore. It does not count if the restore fell into its pause, and replaces it. */
+function hasOutlasted(cluster: Side, restored: Side): boolean {
+  // An old copy from the time when the cluster was smaller must not stop its successor.
+  if (restored.isWorking && restored.voters > cluster.voters) return false;
+  const at = restoredAtOf(restored);
+  if (at === undefined) return cluster.isWorking;
+  return cluster.parties.some(({ isWorking, servedAt = 0, pause }) => {
+    const wasStopped = pause !== undefined && pause.from < at && at < pause.to && succeeds(restored, cluster);
+    return (isWorking || servedAt > at) && !wasStopped;
+  });
+}
+
+/** Lets the side with the lead go on, and in a tie the one with the lowest address. */
+function settle(own: Side, other: Side, lead: number, cause: string): Verdict | undefined {
+  if (!canYield(other, own)) return own.isWorking && lead > 0 ? undefined : concede(own, other, cause);
+  const lowestOf = ({ parties }: Side): string => parties.map(({ address }) => address).sort()[0]!;
+  return lead > 0 || (lead === 0 && lowestOf(own) < lowestOf(other)) ? waitFor(other) : concede(own, other, cause);
+}
+
+/** Lets a restore publish itself, because the other yields only then. */
+function awaitYielding(own: Side, other: Side): Verdict | undefined {
+  if (!isPublished(own)) return undefined;
+  return other.isWorking ? waitFor(other) : linger(other);
+}
+
+function concede(own: Side, other: Side, cause: string): Verdict {
+  // The tokens of a clone, or of an earlier restore, are below those that the other has issued.
+  const mayFollow = own.clusterId !== other.clusterId && (restoredAtOf(other) ?? 0) <= (restoredAtOf(own) ?? 0);
+  const concession = {
+    message: withWaysOut(cause, other.address),
+    ...(own.report.peers.includes(other.address) && { address: other.address }),
+    ...(mayFollow && { clusterId: other.clusterId }),
+  };
+  return { kind: 'yield', concession };
+}
+
+export function outgrownBy(address: string): string {
+  return `its disk is a clone or an old copy, from before ${address} joined the cluster`;
+}
+
+/** Returns the message of a machine that has given way to the store at `address`. */
+export function withWaysOut(cause: string, address: string): string {
+  return (
+    `${cause}. This machine keeps its data. To join ${address}, stop serve here and run "conclave serve reset". To go on with this ` +
+    `data instead, and lose the writes of ${address}, stop serve on all machines, and run "conclave serve restore" here and ` +
+    '"conclave serve reset" on the others. Give each command the --data-dir of serve, and start serve again'
+  );
+}
+
+function waitFor({ address }: Side): Verdict {
+  return { kind: 'wait', message: `waiting until ${address}, which has another store, gives way. If this lasts, stop serve there` };
+}
+
+function linger({ address }: Side): Verdict {
+  return { kind: 'linger', message: `waiting for ${address} to start` };
+}
+
+function succeeds(later: Party, earlier: Party): boolean {
+  return later.replaces.includes(earlier.clusterId) && !earlier.replaces.includes(later.clusterId);
+}
+
+function restoredAtOf({ parties }: Side): number | undefined {
+  return parties.find(({ restoredAt }) => restoredAt !== undefined)?.restoredAt;
+}
+
+function isPublished({ report }: Party): boolean {
+  return report.member !== undefined;
+}
+
+/** Returns whether both clusters are restores, or claim one machine. Between others, only a person can tell which is wanted. */
+function areRivals(one: Side, other: Side): boolean {
+  const isRestored = (side: Side): boolean => restoredAtOf(side) !== undefined || side.replaces.length > 0;
+  const machinesOf = ({ parties }: Side): readonly string[] =>
+    parties.flatMap(({ address, voters, report }) => (voters > 1 ? report.member!.members.map((member) => member.address) : address));
+  return (isRestored(one) && isRestored(other)) || machinesOf(one).some((address) => machinesOf(other).includes(address));
+}
+
+/** Returns whether two machines are meant to be one cluster. A wrong entry in a list must not stop a cluster that has served. */
+function haveOneList(one: Party, other: Party): boolean {
+  return one.report.peers.join() === other.report.peers.join();
+}
+
+/** Returns whether a machine asks its rival, and knows these rules. */
+function canYield({ report }: Party, rival: Party): boolean {
+  return report.claim !== undefined && report.peers.includes(rival.address);
+}
+
+/** Criteria, the weightiest first. */
+type Rank = readonly (boolean | number)[];
+
+function compare(a: Rank, b: Rank): number {
+  return a.map((value, at) => Number(value) - Number(b[at])).find((difference) => difference !== 0) ?? 0;
+}
