@@ -143,6 +143,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [...onSources, 'test/sim/main.ts', '--serve', ...seeds(8, 1_000)],
       whole: [...onSources, 'test/sim/main.ts', '--serve', '--seeds', '1000', '--jobs', '2'],
     },
+    {
+      name: 'sim of mistakes',
+      args: [...onSources, 'test/sim/main.ts', '--serve', '--recipe', 'mistakes', ...seeds(2, 300)],
+      whole: [...onSources, 'test/sim/main.ts', '--serve', '--recipe', 'mistakes', '--seeds', '300', '--jobs', '2'],
+    },
     { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'], seed: firstSeed(30, 3_000) },
     {
       name: 'mutants',

@@ -1,11 +1,13 @@
 import { type ServeFault, serveFaults } from '../sim/serve/plan.ts';
-import { type Finder, type Mutant, simulated } from './mutant.ts';
+import { type Finder, type Mutant, simulated, simulatedWith } from './mutant.ts';
 
 /** Simulation of `conclave serve` on three machines, with only these faults. It ends at the first seed that fails. */
 function served(...faults: readonly ServeFault[]): Finder {
   const without = serveFaults.filter((kind) => !faults.includes(kind));
   return { ...simulated(100), environment: { SERVE_WITHOUT: without.join() } };
 }
+
+const mistaken = simulatedWith('mistakes', 60);
 
 const decide = 'packages/server/src/serve/decide.ts';
 
@@ -56,5 +58,23 @@ export const serveMutants: readonly Mutant[] = [
     origin: 'planted: the leader lets a member give up its data while another is absent',
     edits: [{ file: 'packages/server/src/serve/lead.ts', find: 'healthy.length < quorum(voters.length)', replace: 'false' }],
     finders: [served('alarm', 'absence')],
+  },
+  {
+    name: 'serve-answers-while-stopped',
+    origin: 'release 0.3.0: a machine that says stopped keeps its port for clients open',
+    edits: [{ file: 'packages/server/src/serve/supervisor.ts', find: "if (state === 'stopped') this.#closePort();", replace: '' }],
+    finders: [mistaken],
+  },
+  {
+    name: 'serve-ignores-its-clone',
+    origin: 'release 0.3.0: each clone of a single machine serves its own store',
+    edits: [{ file: 'packages/server/src/serve/rivals.ts', find: '? judgeClone(own, other)', replace: '? undefined' }],
+    finders: [mistaken],
+  },
+  {
+    name: 'serve-yields-to-any-restore',
+    origin: 'release 0.3.0: a restore on one machine halts a working majority',
+    edits: [{ file: 'packages/server/src/serve/rivals.ts', find: '(isWorking || servedAt > at) && !wasStopped', replace: 'false' }],
+    finders: [mistaken],
   },
 ];

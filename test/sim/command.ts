@@ -5,6 +5,7 @@
 //   --seed N            runs one seed and prints all findings
 //   --recipe A,B        uses these recipes of the kit, or `all`, in place of locks and elections; each runs all seeds
 //   --serve             runs `conclave serve` on each machine, and also takes its disks
+//   --serve --recipe mistakes   lets an operator clone disks, roll them back, restore and reset, in place of the faults
 //   --jobs N            number of processes, default 1
 //   --keep-going        continues after a failed seed
 //   --no-shrink         does not reduce the first failure to a smaller run
@@ -52,7 +53,7 @@ function numberOf(flag: string): number {
 }
 
 function limitsOf(): PlanLimits {
-  const kinds = faultsOf({ isServe: flags.serve });
+  const kinds = faultsOf({ isServe: flags.serve, ...(flags.recipe !== undefined && { recipe: flags.recipe }) });
   const without = flags.without.split(',').filter((word) => word !== '');
   for (const kind of without) if (!kinds.includes(kind)) throw new TypeError(`unknown kind of fault: ${kind}. Kinds: ${kinds.join(', ')}`);
   return {
@@ -79,7 +80,9 @@ function speed(simulatedMs: number, cpuMs: number): string {
 }
 
 async function one(seed: number, limits: PlanLimits): Promise<boolean> {
-  out(`seed ${seed}@${commit()}: ${JSON.stringify((flags.serve ? drawServePlan : drawPlan)(seed, limits))}`);
+  out(
+    `seed ${seed}@${commit()}: ${JSON.stringify(limits.recipe === 'mistakes' ? limits : (flags.serve ? drawServePlan : drawPlan)(seed, limits))}`,
+  );
   if (flags.verbose || flags.history !== undefined) {
     const onHistory = (history: History): void => {
       if (flags.history !== undefined) writeFileSync(flags.history, [...historyLines(history)].join('\n'));
@@ -158,6 +161,7 @@ function beWorker(limits: PlanLimits): void {
 /** Returns the crossings without which a run is invalid. Few seeds, or a reduced plan, may miss any. */
 function wantedCrossings(seeds: number, { recipe, isServe, ...reductions }: PlanLimits): readonly string[] {
   if (seeds < 20 || Object.keys(reductions).length > 0) return [];
+  if (recipe === 'mistakes') return ['restored', 'followed advice', 'whole again'];
   if (isServe === true) return seeds < 1_000 ? [] : wantedOfServe;
   if (recipe === 'format-changes') return ['crash with conversion to 1', 'crash with conversion to 2'];
   if (recipe !== undefined) return [];
@@ -197,7 +201,7 @@ async function many(limits: PlanLimits): Promise<boolean> {
   else await inWorkers(jobs, options);
   const hours = (simulatedMs / 3_600_000).toFixed(1);
   out(
-    `${flags.serve ? 'serve' : (limits.recipe ?? 'locks and elections')}, ${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
+    `${limits.recipe ?? (flags.serve ? 'serve' : 'locks and elections')}, ${seeds} seeds from ${from}@${commit()}: ${failed.length} failed; ${hours} simulated hours, ${operations} operations, ${speed(simulatedMs, cpuMs)}`,
   );
   if (ofThree.cpuMs > 0) out(`clusters of three: ${speed(ofThree.simulatedMs, ofThree.cpuMs)}`);
   out(`${flags.serve || limits.recipe === 'liveness' ? 'reached' : 'unfinished work on the index'}: ${crossings}`);

@@ -1,4 +1,5 @@
 import { drawPlan, optionalFaults, type PlanLimits } from './plan.ts';
+import { mistakeKinds, simulateMistakes } from './serve/mistakes.ts';
 import { drawServePlan, serveFaults } from './serve/plan.ts';
 import { simulateServe } from './serve/simulation.ts';
 import { type RunOptions, type RunResult, simulate } from './simulation.ts';
@@ -52,11 +53,13 @@ export async function runSeeds(options: SeedsOptions): Promise<SeedsResult> {
 }
 
 /** Returns the kinds of faults that a run can leave out. */
-export function faultsOf({ isServe }: PlanLimits): readonly string[] {
+export function faultsOf({ isServe, recipe }: PlanLimits): readonly string[] {
+  if (recipe === 'mistakes') return mistakeKinds;
   return isServe === true ? serveFaults : optionalFaults;
 }
 
 export function simulateSeed(seed: number, limits: PlanLimits, options: RunOptions = {}): Promise<RunResult> {
+  if (limits.recipe === 'mistakes') return simulateMistakes(seed, limits, options);
   return limits.isServe === true ? simulateServe(drawServePlan(seed, limits), options) : simulate(drawPlan(seed, limits), options);
 }
 

@@ -70,7 +70,7 @@ export class SimulatedPeers {
     const { random, link, onSend } = this.#options;
     if (!from.isOpen) return;
     onSend?.(packet, from.machine);
-    const to = this.#sideOf(packet.to, from.self.clusterId);
+    const to = this.#sideOf(packet.to, from);
     // No process listens there. The connection is refused, which the sender notices.
     if (to === undefined) {
       const last = [...this.#sides.values()].find(({ self }) => self.id === packet.to);
@@ -122,11 +122,15 @@ export class SimulatedPeers {
     return Math.round(drawn / quantumMs) * quantumMs;
   }
 
-  #sideOf(member: bigint, clusterId: bigint): Endpoint | undefined {
+  /** Among clones with one id, prefers the machine that the sender's URL for that id names. */
+  #sideOf(member: bigint, { self }: Endpoint): Endpoint | undefined {
+    let found: Endpoint | undefined;
     for (const side of this.#sides.values()) {
-      if (side.isOpen && side.self.id === member && side.self.clusterId === clusterId) return side;
+      if (!side.isOpen || side.self.id !== member || side.self.clusterId !== self.clusterId) continue;
+      const urls = found && self.describe().members.find(({ id }) => id === member)?.peerUrls;
+      if (found === undefined || urls?.some((url) => url.includes(`//${side.machine.name}:`))) found = side;
     }
-    return undefined;
+    return found;
   }
 
   #describe(asking: Machine, peerUrls: readonly string[]): Promise<ClusterDescription> {

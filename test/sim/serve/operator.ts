@@ -36,7 +36,7 @@ export class Operator {
       for (const [at, size] of plan.sizes.entries()) {
         if (at > 0) await this.#pause(plan.faultyMs / plan.sizes.length);
         const peers = addresses.slice(0, size);
-        for (const address of this.#shuffled(peers)) {
+        for (const address of shuffled(peers, this.#random)) {
           const setup = this.#world.sites.find((site) => site.address === address)?.setup;
           if (setup === undefined) this.#world.add({ address, peers, secrets: [oldSecret] }, this.#random.below(1_000));
           else setup.peers = peers;
@@ -50,7 +50,7 @@ export class Operator {
 
   async #changeSecret(onNewSecret: () => void): Promise<void> {
     const give = async (secrets: readonly Secret[]): Promise<void> => {
-      for (const { setup } of this.#shuffled(this.#world.originals)) {
+      for (const { setup } of shuffled(this.#world.originals, this.#random)) {
         await this.#pause(8_000);
         setup.secrets = secrets;
       }
@@ -100,13 +100,13 @@ export class Operator {
   /** Checks that a machine refuses a read without a login, also after an attempt to turn authentication off. */
   async tryWithoutLogin(site: Site): Promise<void> {
     if (this.#random.chance(0.1)) await this.#command(Auth.methods.authDisable, {});
-    const answer = await this.#call(site, KV.methods.range, { key: Buffer.from('k0'), serializable: true });
+    const answer = await this.call(site, KV.methods.range, { key: Buffer.from('k0'), serializable: true });
     if ('ok' in answer) this.#world.findings.add('open-cluster', `${site.machine.name} has answered a read without a login`);
     else if (answer.error === 'user-empty') this.#world.reached.add('refused a read without a login');
   }
 
   async logIn(site: Site, { user, password }: Secret): Promise<string | undefined> {
-    const answer = await this.#call(site, Auth.methods.authenticate, { name: user, password });
+    const answer = await this.call(site, Auth.methods.authenticate, { name: user, password });
     return 'ok' in answer ? answer.ok.token : undefined;
   }
 
@@ -118,10 +118,10 @@ export class Operator {
     const serving = this.#world.sites.filter(({ activity }) => activity?.state === 'serving');
     const site = serving.length === 0 ? undefined : this.#random.pick(serving);
     const token = site && (await this.logIn(site, this.secret));
-    return site === undefined || token === undefined ? { error: 'no login' } : await this.#call(site, method, request, token);
+    return site === undefined || token === undefined ? { error: 'no login' } : await this.call(site, method, request, token);
   }
 
-  async #call<In extends object, Out extends object>(
+  async call<In extends object, Out extends object>(
     { machine }: Site,
     method: MethodDescriptor<In, Out, false, false>,
     request: Init<In>,
@@ -144,9 +144,9 @@ export class Operator {
   #pause(mostMs: number): Promise<void> {
     return this.#world.sleep(this.#random.below(this.#world.isFaulty ? mostMs : 500));
   }
+}
 
-  #shuffled<T>(items: readonly T[]): readonly T[] {
-    const keyed = items.map((item) => ({ item, key: this.#random.next() }));
-    return keyed.sort((a, b) => a.key - b.key).map(({ item }) => item);
-  }
+export function shuffled<T>(items: readonly T[], random: Random): readonly T[] {
+  const keyed = items.map((item) => ({ item, key: random.next() }));
+  return keyed.sort((a, b) => a.key - b.key).map(({ item }) => item);
 }

@@ -40,6 +40,8 @@ export interface ServePlan {
   /** Lets faults take the disks of a majority. Otherwise they try to spare one. */
   readonly isRuthless: boolean;
   readonly hasBackups: boolean;
+  /** An operator's mistakes take the place of the faults, and the auditor that of the checks, which assume one cluster. */
+  readonly hasMistakes?: boolean;
   readonly changesSecret: boolean;
   readonly network: { readonly loss: number; readonly duplication: number; readonly delayMs: readonly [number, number] };
   /** Longest time that a question for a report, or its answer, is under way. */

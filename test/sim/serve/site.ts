@@ -1,6 +1,7 @@
 import type { Random } from '@conclave/testing';
 import { type DiskOperation, Machine } from '@conclave/testing/simulation';
 import type { Runtime } from '@conclave/wire';
+import { currentRevision } from '../../../packages/server/src/mvcc/mvcc.ts';
 import type { Activity } from '../../../packages/server/src/serve/report.ts';
 import type { Secret } from '../../../packages/server/src/serve/secret.ts';
 import { type ServeState, StateFile, type StoredMember } from '../../../packages/server/src/serve/state-file.ts';
@@ -29,6 +30,11 @@ export class Site {
   volume: Volume;
   /** Undefined until the process has opened `serve.json`. */
   supervisor: Supervisor | undefined;
+  isPortOpen = false;
+  /** Instants of its last start, and of the end of its last isolation. */
+  startedAt = 0;
+  reachableSince = 0;
+  #insertedAt = 0;
   readonly #world: ServeWorld;
   readonly #random: Random;
   #restartAt = 0;
@@ -63,6 +69,29 @@ export class Site {
     return this.supervisor?.report().activity;
   }
 
+  /** True if `serve` refuses to start, because the disk is of a member with another address. */
+  get isMisplaced(): boolean {
+    return (this.member?.address ?? this.address) !== this.address;
+  }
+
+  /** Returns whether it still has the member that it had under this disk id at that instant, with its data. */
+  keeps(diskId: string | undefined, at: number): boolean {
+    return this.volume.state?.diskId === diskId && this.#insertedAt < at;
+  }
+
+  /** Replaces the disk by a copy of an image. The machine must be off. */
+  insert(image: Volume): void {
+    this.volume = image.copy(this.emptyVolume());
+    this.#insertedAt = this.#world.time.monotonic();
+  }
+
+  /** Runs a command while `serve` is stopped. */
+  async command<T>(work: (host: Host) => Promise<T>): Promise<T> {
+    const result = await work(this.#hostIn(this.machine.boot()));
+    this.crash('process', Number.POSITIVE_INFINITY);
+    return result;
+  }
+
   emptyVolume(): Volume {
     return new Volume({
       machine: this.machine,
@@ -74,7 +103,8 @@ export class Site {
 
   /** Starts `serve`, unless it runs. */
   start(): void {
-    if (this.machine.isUp) return;
+    if (this.machine.isUp || this.isMisplaced) return;
+    this.startedAt = this.#world.time.monotonic();
     const runtime = this.machine.boot();
     const run = async (): Promise<never> => {
       const host = this.#hostIn(runtime);
@@ -90,6 +120,7 @@ export class Site {
   crash(kind: 'process' | 'power', downMs: number): void {
     const { time } = this.#world;
     this.supervisor = undefined;
+    this.isPortOpen = false;
     this.machine.kill();
     this.volume.crash(kind);
     this.#restartAt = time.monotonic() + downMs;
@@ -119,6 +150,15 @@ export class Site {
     if (kind === 'rename' && path.endsWith('/wal.tmp')) this.#world.onLogCreated(this);
   }
 
+  #backUp(runtime: Runtime, clusterId: string): void {
+    const { plan, backups, backupFiles } = this.#world;
+    backups.add(clusterId);
+    if (!plan.hasMistakes || this.member?.clusterId !== clusterId) return;
+    const rows = this.isLeader && this.isPortOpen ? this.volume.copy().rows : undefined;
+    if (rows !== undefined) backupFiles.push({ clusterId, revision: currentRevision(rows), rows });
+    runtime.timer(10_000, () => this.#backUp(runtime, clusterId));
+  }
+
   #hostIn(runtime: Runtime): Host {
     const { plan, calls, peers, backups } = this.#world;
     const { machine, setup, volume } = this;
@@ -126,7 +166,7 @@ export class Site {
     const stateFile = new StateFile(disk, dataDir, () => Buffer.from(this.#random.bytes(16)).toString('hex'));
     const write = stateFile.write.bind(stateFile);
     stateFile.write = async (state: ServeState): Promise<void> => {
-      this.#world.checks.beforeWrite(this, state);
+      if (!plan.hasMistakes) this.#world.checks.beforeWrite(this, state);
       volume.isWriting = true;
       await write(state);
       volume.isWriting = false;
@@ -136,8 +176,13 @@ export class Site {
     const network = calls.networkOf(machine);
     const serve: typeof network.serve = (_, routes) => {
       const server = network.serve(machine.name, routes);
+      this.isPortOpen = true;
       this.#world.onPortOpened(this);
-      return server;
+      const close: typeof server.close = (graceMs, reason) => {
+        if (machine.process === runtime) this.isPortOpen = false;
+        return server.close(graceMs, reason);
+      };
+      return { ...server, close };
     };
     return {
       runtime,
@@ -147,6 +192,10 @@ export class Site {
       secrets: () => setup.secrets,
       ask: (address) => this.#world.ask(this, address),
       backedUpClusters: () => Promise.resolve([...backups]),
+      latestBackup: (clusterId) => {
+        const file = this.#world.latestBackup(clusterId.toString(16));
+        return Promise.resolve(file && { path: '/backup.db', revision: file.revision });
+      },
       serverOptions: (folder) => ({
         dataDir: folder,
         network: { ...network, serve },
@@ -160,7 +209,7 @@ export class Site {
       // Without keys the tokens are simple ones, which need no real time.
       supervision: {},
       startBackups: ({ clusterId }) => {
-        if (plan.hasBackups) runtime.timer(2_000, () => backups.add(clusterId.toString(16)));
+        if (plan.hasBackups) runtime.timer(2_000, () => this.#backUp(runtime, clusterId.toString(16)));
         return undefined;
       },
     };

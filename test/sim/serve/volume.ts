@@ -50,6 +50,11 @@ export class Volume {
     return this.#backends.get(this.folder)?.committed;
   }
 
+  /** Applied states in all folders, also in those that were set aside. */
+  get allRows(): readonly Rows[] {
+    return [...this.#backends.values()].map(({ committed }) => committed);
+  }
+
   /** True if the folder of the current member has a log. */
   get hasLog(): boolean {
     return this.disk.names(dataDir).includes(basename(this.folder)) && this.disk.names(this.folder).includes('wal');
@@ -75,9 +80,8 @@ export class Volume {
     else this.disk.cutPower(this.#options.random);
   }
 
-  /** Returns an image of this instant, as a snapshot of a virtual machine does. */
-  copy(): Volume {
-    const copy = new Volume(this.#options);
+  /** Returns an image of this instant, as a snapshot of a virtual machine does. `copy` is an empty volume of any machine. */
+  copy(copy: Volume = new Volume(this.#options)): Volume {
     copy.disk = this.disk;
     copy.#edit(() => []);
     copy.state = this.state;

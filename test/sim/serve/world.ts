@@ -23,6 +23,12 @@ export type Step = (typeof steps)[number];
 /** The members' packets, and the machines' reports. */
 export type Port = 'peer' | 'status';
 
+interface BackupFile {
+  readonly clusterId: string;
+  readonly revision: number;
+  readonly rows: Rows;
+}
+
 /** Machines, networks and recorders of one run of `conclave serve`. */
 export class ServeWorld {
   readonly plan: ServePlan;
@@ -38,10 +44,13 @@ export class ServeWorld {
   readonly operator: Operator;
   /** The backup folder, which all machines share: the ids of the clusters that it has backups of. */
   readonly backups = new Set<string>();
+  /** The backups themselves, if the operator may restore them. */
+  readonly backupFiles: BackupFile[] = [];
   /** Machines that have been set up and not given up, twins included. */
   sites: readonly Site[] = [];
   isFaulty = true;
   onStep: (site: Site, step: Step) => void = () => undefined;
+  onPortOpened: (site: Site) => void = (site) => void this.operator.tryWithoutLogin(site);
   readonly #random: Random;
   readonly #byMachine = new Map<Machine, Site>();
   /** Number of faults that block each way. */
@@ -56,7 +65,9 @@ export class ServeWorld {
     this.peers = new SimulatedPeers({
       random: randomOf(plan.seed, 'peers'),
       link: (from, to) => this.#link('peer', from, to),
-      onSend: (packet, from) => this.checks.onPacket(this.#siteOn(from), packet),
+      onSend: (packet, from) => {
+        if (!plan.hasMistakes) this.checks.onPacket(this.#siteOn(from), packet);
+      },
       onArrival: (bytes, from, to) => {
         // Salts and tokens are not drawn from the seed, so only the lengths repeat.
         this.trace.note(bytes.length, this.time.monotonic());
@@ -129,18 +140,19 @@ export class ServeWorld {
   }
 
   onLogCreated(site: Site): void {
-    this.checks.onLogCreated(site);
+    if (!this.plan.hasMistakes) this.checks.onLogCreated(site);
     this.onStep(site, 'a new log');
   }
 
   onCommit(site: Site, rows: Rows): void {
+    if (this.plan.hasMistakes) return;
     const before = this.truth.clusterOf(site)?.members;
     const after = this.truth.readRows(site, rows);
     if (before !== undefined && after !== undefined) this.checks.onMembers(site, before, after);
   }
 
-  onPortOpened(site: Site): void {
-    void this.operator.tryWithoutLogin(site);
+  latestBackup(clusterId: string): BackupFile | undefined {
+    return this.backupFiles.filter((file) => file.clusterId === clusterId).sort((a, b) => b.revision - a.revision)[0];
   }
 
   #siteOn(machine: Machine): Site {

@@ -1,0 +1,274 @@
+import { describe, expect, test } from 'vitest';
+import { dayMs } from '../../../packages/server/src/serve/local-member.ts';
+import { MistakeRun } from './mistakes.ts';
+import type { Site } from './site.ts';
+
+type Three = readonly [Site, Site, Site];
+
+/** Runs a story on three machines without backups, under the eyes of the auditor. */
+function story(tell: (run: MistakeRun, sites: Three) => Promise<void>): Promise<void> {
+  const run = new MistakeRun(1, { members: 3, hasBackups: false });
+  return run.perform(() => tell(run, run.world.sites as Three));
+}
+
+async function startWhole(run: MistakeRun, sites: readonly Site[] = run.world.sites): Promise<void> {
+  await run.start(sites, 1);
+  expect(await run.settle()).toBe(true);
+}
+
+/** Starts machines, and returns the states of all a little later. */
+async function statesAfterStart(run: MistakeRun, sites: readonly Site[]): Promise<string> {
+  await run.start(sites, 1);
+  await run.world.sleep(8_000);
+  return run.world.sites.map(({ activity }) => activity?.state ?? 'off').join(' ');
+}
+
+describe('two of three disks that return to a snapshot', () => {
+  /** Leaves the machines `off` switched off. Returns the true disk of the first. */
+  async function rollBack(run: MistakeRun, [a, b]: Three, off: readonly Site[], hasRestarted = false): Promise<Site['volume']> {
+    await startWhole(run);
+    const images = [a, b].map(({ volume }) => volume.copy());
+    if (hasRestarted) await run.stop([a, b]);
+    await startWhole(run);
+    await run.world.sleep(5_000);
+    await run.stop(off);
+    const { volume } = a;
+    for (const [at, site] of [a, b].entries()) site.insert(images[at]!);
+    return volume;
+  }
+
+  test('stay stopped without their witness, and its data can be restored', () =>
+    story(async (run, [a, b, c]) => {
+      await rollBack(run, [a, b, c], [a, b]);
+      expect(await statesAfterStart(run, [a, b])).toBe('stopped stopped stopped');
+      await run.stop([a, b, c]);
+      expect(await statesAfterStart(run, [a, b])).toBe('stopped stopped off');
+      await run.stop([a, b]);
+      expect(await statesAfterStart(run, [c])).toBe('off off stopped');
+      await run.start([a, b]);
+      await run.followAdvice();
+      expect(run.world.reached.counts).not.toHaveProperty(['lost writes as a plan had said']);
+    }));
+
+  test.each([1, 2, 3])('serve nobody, although %d members have been replaced since', (count) =>
+    story(async (run, [a, b, c]) => {
+      await startWhole(run);
+      const images = [a, b].map(({ volume }) => volume.copy());
+      for (const site of [a, b, c].slice(0, count)) {
+        await run.reset([site]);
+        await startWhole(run);
+      }
+      await run.world.sleep(5_000);
+      await run.stop([a, b]);
+      for (const [at, site] of [a, b].entries()) site.insert(images[at]!);
+      expect(await statesAfterStart(run, [a, b])).not.toContain('serving');
+      await run.followAdvice();
+      expect(run.world.reached.counts).not.toHaveProperty(['lost writes as a plan had said']);
+    }),
+  );
+
+  test('serve again when one gets its true data back', () =>
+    story(async (run, [a, b, c]) => {
+      const volume = await rollBack(run, [a, b, c], [a, b, c]);
+      expect(await statesAfterStart(run, [a, b, c])).toBe('stopped stopped stopped');
+      await run.stop([a]);
+      a.insert(volume);
+      await startWhole(run, [a]);
+      expect(run.auditor.isForked).toBe(false);
+    }));
+
+  test.each([false, true])('stop when the third returns after they have caught up (restarted after the snapshot: %s)', (hasRestarted) =>
+    story(async (run, [a, b, c]) => {
+      await rollBack(run, [a, b, c], [a, b, c], hasRestarted);
+      await run.start([a, b]);
+      await run.world.sleep(25_000);
+      expect(await statesAfterStart(run, [c])).toBe('stopped stopped stopped');
+      expect(c.activity?.message).toMatch(/(a, b|b, a) no longer have usable data/);
+    }),
+  );
+});
+
+test('a survivor closes its port while it says stopped, and opens it when the lost disks return', () =>
+  story(async (run, [a, b, c]) => {
+    await startWhole(run);
+    await run.stop([a, b]);
+    const volumes = [a.volume, b.volume];
+    for (const site of [a, b]) site.insert(site.emptyVolume());
+    expect(await statesAfterStart(run, [a, b])).toBe('stopped stopped stopped');
+    expect(c.isPortOpen).toBe(false);
+    await run.stop([a, b]);
+    for (const [at, site] of [a, b].entries()) site.insert(volumes[at]!);
+    await startWhole(run);
+  }));
+
+describe('a single machine that gets a list of three', () => {
+  /** Lets `first` serve alone, and clones its disk `ageMs` before it stops. */
+  async function clone(run: MistakeRun, first: Site, clones: readonly Site[], ageMs = 0): Promise<void> {
+    const { peers } = first.setup;
+    first.setup.peers = [first.address];
+    first.start();
+    await run.world.sleep(3_000);
+    if (ageMs === 0) await run.stop([first]);
+    for (const site of clones) site.insert(first.volume);
+    await run.world.sleep(ageMs);
+    await run.stop([first]);
+    first.setup.peers = peers;
+  }
+
+  test('serves within three seconds while the others are silent', () =>
+    story(async (run, [a, b, c]) => {
+      await clone(run, a, []);
+      run.isolate(a, 10_000);
+      await run.start([a, b, c], 1);
+      await run.world.sleep(3_000);
+      expect(a.isPortOpen).toBe(true);
+    }));
+
+  test('goes on at the lowest address among equal clones, and the others stay stopped without it', () =>
+    story(async (run, [a, b, c]) => {
+      await clone(run, c, [a, b]);
+      expect(await statesAfterStart(run, [a, b, c])).toBe('serving stopped stopped');
+      await run.stop([a, b, c]);
+      expect(await statesAfterStart(run, [b, c])).toBe('off stopped stopped');
+      await run.reset([b, c]);
+      await startWhole(run);
+    }));
+
+  test('goes on beside clones that lack its last writes', () =>
+    story(async (run, [a, b, c]) => {
+      await clone(run, c, [a, b], 2_000);
+      expect(await statesAfterStart(run, [a, b, c])).toBe('stopped stopped serving');
+    }));
+
+  test('keeps the writes that an old copy of its disk has accepted, when that meets the grown cluster', () =>
+    story(async (run, [a]) => {
+      await clone(run, a, []);
+      const image = a.volume.copy();
+      await startWhole(run);
+      await run.stop([a]);
+      a.insert(image);
+      run.isolate(a, 9_000);
+      expect(await statesAfterStart(run, [a])).toBe('serving serving serving');
+      expect(await statesAfterStart(run, [])).toBe('stopped serving serving');
+      expect(a.member?.id).toBe(image.state?.member?.id);
+    }));
+
+  test('does not come back from an old copy beside members that a restore has replaced', () =>
+    story(async (run, [a]) => {
+      await clone(run, a, []);
+      const image = a.volume.copy();
+      await startWhole(run);
+      await run.recover(a, run.dataOf(a), []);
+      expect(await statesAfterStart(run, [])).toBe('serving stopped stopped');
+      await run.stop([a]);
+      a.insert(image);
+      expect(await statesAfterStart(run, [a])).toBe('stopped stopped stopped');
+    }));
+
+  test('sets no data aside when it meets a clone that has accepted writes too', () =>
+    story(async (run, [a, b]) => {
+      await clone(run, a, [b]);
+      run.isolate(b, 9_000);
+      expect(await statesAfterStart(run, [a, b])).toBe('serving serving off');
+      expect(await statesAfterStart(run, [])).toBe('serving stopped off');
+      expect(b.member?.id).toBe(a.member?.id);
+    }));
+});
+
+describe('a restore', () => {
+  async function restoreOn(run: MistakeRun, sites: readonly Site[], off: readonly Site[]): Promise<void> {
+    await startWhole(run);
+    await run.stop(off);
+    for (const site of sites) await run.restore(site, run.dataOf(site));
+    await run.world.sleep(2_000);
+  }
+
+  test('on every machine goes on at the lowest address', () =>
+    story(async (run, all) => {
+      await restoreOn(run, all, all);
+      expect(await statesAfterStart(run, all)).toBe('serving stopped stopped');
+      await run.reset(all.slice(1));
+      await startWhole(run);
+    }));
+
+  test('on every machine goes on where it serves first', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [a, b, c], [a, b, c]);
+      run.auditor.isIdle = true;
+      await statesAfterStart(run, [c]);
+      expect(await statesAfterStart(run, [a, b])).toBe('stopped stopped serving');
+    }));
+
+  test.each<[string, (run: MistakeRun, sites: Three) => Promise<void>]>([
+    ['a reset there', (run, [, , c]) => run.reset([c])],
+    ['a second restore', (run, [a, b, c]) => run.recover(c, run.dataOf(c), [a, b])],
+  ])('stops beside a working majority and publishes no predecessor, until %s', (_, wayOut) =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [c]);
+      c.start();
+      for (let ms = 0; ms < 100; ms++, await run.world.sleep(1)) expect(c.supervisor?.report().predecessors ?? []).toEqual([]);
+      expect(await statesAfterStart(run, [])).toBe('serving serving stopped');
+      await wayOut(run, [a, b, c]);
+      await startWhole(run);
+    }),
+  );
+
+  test('stops beside a majority that has served after it, although all start together', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [c]);
+      await run.world.sleep(6_000);
+      for (const site of [a, b]) site.crash('power', Number.POSITIVE_INFINITY);
+      expect(await statesAfterStart(run, [a, b, c])).toBe('serving serving stopped');
+    }));
+
+  test('stops when it meets a majority that it could not reach at first', () =>
+    story(async (run, [, , c]) => {
+      await restoreOn(run, [c], [c]);
+      run.isolate(c, 9_000);
+      expect(await statesAfterStart(run, [c])).toBe('serving serving serving');
+      expect(await statesAfterStart(run, [])).toBe('serving serving stopped');
+    }));
+
+  test('goes on once the majority to which it gave way is reset', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [c]);
+      await statesAfterStart(run, [c]);
+      const { id } = c.member!;
+      await run.reset([a, b]);
+      await startWhole(run);
+      expect(c.member?.id).toBe(id);
+    }));
+
+  test.each([-dayMs, dayMs])('stops beside a working majority, although its clock is then set by %d ms', (ms) =>
+    story(async (run, [, , c]) => {
+      await restoreOn(run, [c], [c]);
+      c.machine.stepWall(ms);
+      expect(await statesAfterStart(run, [c])).toBe('serving serving stopped');
+    }),
+  );
+
+  test('replaces a cluster that was stopped for it, although that starts first', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [a, b, c]);
+      expect(await statesAfterStart(run, [a, b])).toBe('serving serving off');
+      expect(await statesAfterStart(run, [c])).toBe('stopped stopped serving');
+    }));
+
+  test('stops beside a cluster that was stopped for it, but resumed an hour ago', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [a, b, c]);
+      run.auditor.isIdle = true;
+      await statesAfterStart(run, [a, b]);
+      // Paused machines cost the simulation no time.
+      for (const { machine } of [a, b]) machine.pause();
+      await run.world.sleep(3_600_000);
+      for (const { machine } of [a, b]) machine.resume();
+      expect(await statesAfterStart(run, [c])).toBe('serving serving stopped');
+    }));
+
+  test('replaces a survivor that has kept running without its majority', () =>
+    story(async (run, [, b, c]) => {
+      await restoreOn(run, [c], [b, c]);
+      expect(await statesAfterStart(run, [c])).toBe('stopped off serving');
+    }));
+});
