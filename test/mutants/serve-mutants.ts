@@ -57,7 +57,7 @@ export const serveMutants: readonly Mutant[] = [
     name: 'serve-heals-without-a-majority',
     origin: 'planted: the leader lets a member give up its data while another is absent',
     edits: [{ file: 'packages/server/src/serve/lead.ts', find: 'healthy.length < quorum(voters.length)', replace: 'false' }],
-    finders: [served('alarm', 'absence')],
+    finders: [{ file: 'test/sim/serve/serve.slow.test.ts' }],
   },
   {
     name: 'serve-answers-while-stopped',

@@ -56,6 +56,17 @@ describe('simulated machines that run serve', () => {
     expect(site.activity).toEqual({ state, message: expect.stringMatching(message) });
   });
 
+  test('keep the data of a member that the alarm names, until an absent one has returned', async () => {
+    const run = await startThree();
+    const [named, absent] = run.world.sites.filter(({ isLeader }) => !isLeader) as [Site, Site];
+    const { id } = named.member!;
+    absent.crash('power', 25_000);
+    await run.advance(15_000);
+    run.world.truth.struck.add(id);
+    void run.world.operator.raiseAlarm(id);
+    expect(await run.advance(60_000, () => named.member?.id !== id && run.isWhole)).toBe(true);
+  });
+
   test('heal a member whose old disk gets a heartbeat before the leader has refused it', async () => {
     const run = await startThree();
     const site = followerOf(run);
