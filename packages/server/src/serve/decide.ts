@@ -5,7 +5,6 @@ import { memberIdOf } from '../membership/ids.ts';
 import { quorum } from '../membership/reconfiguration.ts';
 import { portOf, urlOf } from './address.ts';
 import { behindBackupOf } from './backup-check.ts';
-import type { MemberRecord } from './member-record.ts';
 import {
   type Activity,
   type Answer,
@@ -39,7 +38,8 @@ export interface Observation {
   readonly hasLingered?: boolean;
   /** Report of another process that answers at this machine's address. */
   readonly namesake?: Report | undefined;
-  readonly record?: Pick<MemberRecord, 'isOld' | 'outvotedBy' | 'hasWrittenAlone'> | undefined;
+  /** Evidence from the `MemberRecord`. */
+  readonly record?: { readonly isOld: boolean; readonly outvotedBy: readonly string[]; readonly hasWrittenAlone: boolean } | undefined;
   readonly wasRemoved?: (id: string) => boolean;
 }
 
