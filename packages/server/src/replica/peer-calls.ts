@@ -1,7 +1,7 @@
 import { findWireError, StatusCode, type WireErrorKey, wireErrors } from '@conclave/protocol';
 import type { MemberId } from '@conclave/raft';
 import { StatusError } from '@conclave/wire';
-import { refusal } from '../refusal.ts';
+import { badDiskMessage, refusal } from '../refusal.ts';
 import type { PeerAnswer, PeerCall, PeerMethod } from '../transport/packet.ts';
 import type { ReplicaContext } from './options.ts';
 
@@ -88,6 +88,8 @@ export class PeerCalls {
   #nameOf(error: unknown, method: PeerMethod): string {
     const known = error instanceof StatusError ? findWireError(error.code, error.message) : undefined;
     if (known !== undefined) return known.key;
+    // The caller's own disk is well, and members up to 0.3.0 know only etcd's errors.
+    if (error instanceof StatusError && error.message === badDiskMessage) return 'request-timeout' satisfies WireErrorKey;
     this.#context.runtime.log.error({ method, error: String(error) }, 'a call of another member failed');
     return String(error);
   }

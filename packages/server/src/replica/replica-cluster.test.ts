@@ -2,6 +2,7 @@ import { LeaseGrantRequest } from '@conclave/protocol';
 import { StatusError } from '@conclave/wire';
 import { describe, expect, it } from 'vitest';
 import { type Member, ReplicaCluster } from '../../test/replica-cluster.ts';
+import { badDisk } from '../refusal.ts';
 
 /** `state` is the result or the error of the promise, or 'pending'. */
 function track<T>(promise: Promise<T>): { state: T | StatusError | 'pending' } {
@@ -535,6 +536,14 @@ describe('calls between members', () => {
     const promotion = track(caller.call(2n, 'memberPromote', body));
     await cluster.runtime.advance(10);
     expect(promotion.state).toEqual(etcdError('can only promote a learner member which is in sync with leader'));
+  });
+
+  it('fail as a timeout when the called member has a bad disk', async () => {
+    const cluster = await ReplicaCluster.started();
+    cluster.member(2n).replica.onCall('memberPromote', () => Promise.reject(badDisk('not-applied')));
+    const promotion = track(cluster.member(1n).replica.call(2n, 'memberPromote', body));
+    await cluster.runtime.advance(10);
+    expect(promotion.state).toEqual(etcdError('request timed out'));
   });
 
   it('are handled once when they arrive twice', async () => {
