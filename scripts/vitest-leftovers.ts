@@ -1,5 +1,5 @@
-// Silences the clients that a test file leaves open. Files share a process, so such a client would warn of its stopped server
-// 30 s later, while a test of another file collects warnings.
+// Silences the clients of a test file when it ends. Files share a process, so a client would warn of its stopped server, or of a
+// function that never ends, 30 s later, while a test of another file collects warnings.
 import { afterAll } from 'vitest';
 import { Engine } from '../packages/sdk/src/connection/engine.ts';
 
@@ -13,5 +13,5 @@ Engine.prototype.warnOfOutages = function (this: Engine): void {
 
 afterAll(() => {
   Engine.prototype.warnOfOutages = warnOfOutages;
-  for (const { isClosed, runtime } of engines.splice(0)) if (!isClosed) Object.assign(runtime.log, { warn() {}, error() {} });
+  for (const { runtime } of engines.splice(0)) Object.assign(runtime.log, { warn() {}, error() {} });
 });
