@@ -1,13 +1,13 @@
 // `npm run bench -- keys`: compares the server with etcd on random keys, through etcd's Go client, and exits with 1 if a floor is
 // missed. Needs Linux, Go, and a machine on which nothing else runs: the disk's counters include all processes.
 //
-//   --before 825d2c1           also measures an earlier commit
+//   --before 00a60365          also measures an earlier commit; puts, gets, ranges and locks must keep 0.9 of its rates
 //   --etcd PATH                default: $ETCD_BIN_DIR/3.7/etcd if it exists, or else the etcd that build.sh builds
 //   --subjects ours,etcd       of ours, before, etcd
 //   --scenes large,small       of large (1,000,000 keys), small (10,000), three (three members, 100,000)
-//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, replace, memory, rest, start
+//   --rows puts,gets           of puts, paced, compaction, compacting, gets, ranges, space, locks, replace, memory, rest, start, embedded
 //   --scale 0.05               multiplies the numbers of keys and puts; the puts then no longer fill whole cycles
-//   --rounds 7 --ms 1000       number and length of the short turns: gets and replace. Ranges take 3, warm-ups 4, `paced` 15, `rest` 60
+//   --rounds 7 --ms 1000       number and length of the short turns: gets, locks, replace. Ranges take 3, warm-ups 4, `paced` 15, `rest` 60
 //   --passes 1                 number of the long turns: puts, paced, compaction, compacting, start
 //   --node-flags=--cpu-prof    Node's flags for this checkout's server, separated by spaces
 //   --dir .cache/bench         folder for the data dirs, on the disk to measure
@@ -52,9 +52,12 @@ const cyclePuts = 150_000;
 /** A range needs more than 500 keys. */
 const keysMin = 1_000;
 
+const keptRate: Goal = { floorOfBefore: 0.9, isMinimum: true };
+const keptTime: Goal = { floorOfBefore: 1.1 };
+
 function putGoals(mode: string): Plan['goals'] {
   return {
-    [`puts a second${mode}`]: { floor: 1.1, aim: 1.5, isMinimum: true },
+    [`puts a second${mode}`]: { ...keptRate, floor: 1.1, aim: 1.5 },
     [`CPU µs a put${mode}`]: { floor: 0.65, aim: 0.5 },
     [`disk bytes a put${mode}`]: { floor: 3_000, aim: 1_600, isAbsolute: true },
     [`disk requests a put${mode}`]: { floor: 0.4, aim: 0.15, isAbsolute: true },
@@ -66,27 +69,37 @@ const plans: Readonly<Record<'large' | 'small' | 'three', Plan>> = {
     members: 1,
     keys: 1_000_000,
     cycles: 3,
-    rows: rowNames.filter((row) => row !== 'rest'),
+    rows: rowNames.filter((row) => row !== 'rest' && row !== 'embedded'),
     goals: {
       ...putGoals(''),
       ...putGoals(', compacting'),
       'p99 of 1,000 paced puts a second, ms': { floor: 1.2, aim: 0.8 },
       'CPU µs a removed version': { floor: 2, aim: 1 },
-      'gets a second': { floor: 2, aim: 3, isMinimum: true },
-      'ranges of 500 a second': { floor: 1, aim: 1.3, isMinimum: true },
+      'gets a second': { ...keptRate, floor: 2, aim: 3 },
+      'ranges of 500 a second': { ...keptRate, floor: 1, aim: 1.3 },
+      'locks a second': keptRate,
       'space in use after compaction, MB': { floor: 1.25, aim: 1 },
       'file after defragmentation, MB': { floor: 1.25, aim: 1 },
       'read and replace 2 KB, a second': { floor: 1.2, aim: 1.5, isMinimum: true },
       'peak anonymous memory, MB': { floor: 1 },
-      'first answer after SIGKILL, ms': { floor: 3_000, isAbsolute: true },
+      'first answer after SIGKILL, ms': { floor: 1 },
     },
   },
   small: {
     members: 1,
     keys: 10_000,
     cycles: 1,
-    rows: ['compacting', 'gets', 'memory', 'rest'],
-    goals: { 'anonymous memory at rest, MB': { aim: 80, isAbsolute: true } },
+    rows: ['puts', 'compacting', 'gets', 'ranges', 'locks', 'memory', 'rest', 'embedded'],
+    goals: {
+      'puts a second': keptRate,
+      'puts a second, compacting': keptRate,
+      'gets a second': keptRate,
+      'ranges of 500 a second': keptRate,
+      'locks a second': keptRate,
+      'start of an empty embedded server in memory, ms': keptTime,
+      'start of an empty embedded server on disk, ms': keptTime,
+      'anonymous memory at rest, MB': { aim: 80, isAbsolute: true },
+    },
   },
   three: {
     members: 3,
@@ -115,7 +128,9 @@ export async function benchKeys(options: Options): Promise<unknown> {
     .map((name) => ({ ...plans[name], rows: plans[name].rows.filter((row) => asked.includes(row)) }))
     .filter(({ rows }) => rows.some((row) => row !== 'memory' && row !== 'rest'));
   if (scenes.length === 0)
-    refuse('the scenes have none of these rows. The scene large has all but rest; memory and rest need another row as their load');
+    refuse(
+      'the scenes have none of these rows. The scene large has all but rest and embedded; memory and rest need another row as their load',
+    );
   const subjects = subjectsOf(options);
   const load = buildGo('load');
   mkdirSync(dir, { recursive: true });

@@ -1,4 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
+import { embeddedStart } from './embedded-start.ts';
 import type { Cost, Order, Store } from './store.ts';
 
 export const rowNames = [
@@ -9,10 +10,12 @@ export const rowNames = [
   'gets',
   'ranges',
   'space',
+  'locks',
   'replace',
   'memory',
   'rest',
   'start',
+  'embedded',
 ] as const;
 
 export type RowName = (typeof rowNames)[number];
@@ -42,7 +45,7 @@ const restTurns = 60;
 /** Lets etcd commit its last batch, which it does every 100 ms. */
 const pauseMs = 150;
 
-/** Measures the rows of a scene. Their order matters: `replace` adds data, and `start` ends the processes. */
+/** Measures the rows of a scene. Their order matters: `locks` and `replace` add data, and `start` ends the processes. */
 export async function measure(scene: Scene): Promise<void> {
   const has = (row: RowName): boolean => scene.rows.includes(row);
   if (has('puts') || has('paced') || has('compaction')) await inLongTurns(scene, (store) => putsThenCompaction(scene, store));
@@ -50,6 +53,10 @@ export async function measure(scene: Scene): Promise<void> {
   if (has('gets')) await inShortTurns(scene, 'get', 'gets a second');
   if (has('ranges')) await inShortTurns(scene, 'range', 'ranges of 500 a second', rangeTurns);
   if (has('space')) for (const store of scene.stores) await space(scene, store);
+  if (has('locks')) {
+    await inShortTurns(scene, 'lock', 'locks a second');
+    await Promise.all(scene.stores.map((store) => store.settle()));
+  }
   if (has('replace')) {
     for (const store of scene.stores) await store.perform({ action: 'fill-objects' });
     // The code for each batch of events runs too seldom to be optimised within the usual warm-up.
@@ -63,6 +70,7 @@ export async function measure(scene: Scene): Promise<void> {
     for (const store of scene.stores) scene.record(store, { 'anonymous memory at rest, MB': store.memoryBytes / 1e6 });
   }
   if (has('start')) await inLongTurns(scene, (store) => start(scene, store));
+  if (has('embedded')) for (let round = 0; round < scene.rounds; round++) for (const store of scene.stores) embedded(scene, store);
 }
 
 /** A pause would let a server do its deferred work unmeasured, so each subject has the machine until it is quiet again. */
@@ -140,6 +148,13 @@ async function space(scene: Scene, store: Store): Promise<void> {
     'space in use after compaction, MB': compacted.inUseBytes / 1e6,
     'file after defragmentation, MB': defragmented.fileBytes / 1e6,
   });
+}
+
+function embedded(scene: Scene, store: Store): void {
+  const { library } = store.subject;
+  if (library === undefined) return;
+  for (const place of ['in memory', 'on disk'] as const)
+    scene.record(store, { [`start of an empty embedded server ${place}, ms`]: embeddedStart(library, place) });
 }
 
 async function start(scene: Scene, store: Store): Promise<void> {

@@ -19,6 +19,7 @@ export interface Order {
     | 'paced'
     | 'get'
     | 'range'
+    | 'lock'
     | 'replace'
     | 'compact'
     | 'defragment'

@@ -7,6 +7,8 @@ import { etcdBinary, serverScript } from '@conclave/testkit';
 export interface Subject {
   readonly name: string;
   readonly command: readonly string[];
+  /** Path of the module that exports `startServer`. */
+  readonly library?: string;
   /** Time without writes after which the server has begun all work that it deferred. */
   readonly idleMs: number;
 }
@@ -14,6 +16,7 @@ export interface Subject {
 const root = resolve(import.meta.dirname, '../..');
 export const cacheDir: string = join(root, '.cache', 'bench');
 const ourIdleMs = 6_000;
+const libraryPath = 'packages/server/dist/index.js';
 
 /** Returns the path of a Go program of this folder, after building it if it is outdated. */
 export function buildGo(program: 'etcd' | 'load'): string {
@@ -21,7 +24,7 @@ export function buildGo(program: 'etcd' | 'load'): string {
 }
 
 export function ourSubject(nodeFlags: readonly string[]): Subject {
-  return { name: 'ours', command: [process.execPath, ...nodeFlags, serverScript()], idleMs: ourIdleMs };
+  return { name: 'ours', command: [process.execPath, ...nodeFlags, serverScript()], library: join(root, libraryPath), idleMs: ourIdleMs };
 }
 
 export function etcdSubject(path: string | undefined): Subject {
@@ -47,7 +50,12 @@ export function earlierSubject(commit: string): Subject {
     execFileSync(process.execPath, [join(tree, 'scripts', 'build.mjs')], { stdio: 'inherit' });
     writeFileSync(stamp, '');
   }
-  return { name: hash, command: [process.execPath, join(tree, 'packages/server/bin/conclave-server.js')], idleMs: ourIdleMs };
+  return {
+    name: hash,
+    command: [process.execPath, join(tree, 'packages/server/bin/conclave-server.js')],
+    library: join(tree, libraryPath),
+    idleMs: ourIdleMs,
+  };
 }
 
 function output(program: string, ...args: string[]): string {

@@ -4,6 +4,8 @@ import { median, spread } from '../figures.ts';
 export interface Goal {
   readonly floor?: number;
   readonly aim?: number;
+  /** Limit for our figure divided by that of the earlier commit. */
+  readonly floorOfBefore?: number;
   readonly isMinimum?: boolean;
   readonly isAbsolute?: boolean;
 }
@@ -20,10 +22,12 @@ export class Table {
   readonly rows: Row[] = [];
   readonly #subjects: readonly string[];
   readonly #peer: string | undefined;
+  readonly #before: string | undefined;
 
   constructor(subjects: readonly string[]) {
     this.#subjects = subjects;
     this.#peer = subjects.find((name) => name.startsWith('etcd'));
+    this.#before = subjects.includes('ours') ? subjects.find((name) => name !== 'ours' && name !== this.#peer) : undefined;
   }
 
   add(subject: string, title: string, { value, goal }: { readonly value: number; readonly goal: Goal | undefined }): void {
@@ -33,27 +37,28 @@ export class Table {
   }
 
   get hasMissedFloor(): boolean {
-    return this.rows.some((row) => ['MISSED', 'NOT MEASURED'].includes(this.#verdict(row)));
+    return this.rows.some((row) => ['MISSED', 'NOT MEASURED'].includes(this.#verdict(row)) || this.#besideBefore(row).includes('MISSED'));
   }
 
   toString(): string {
     const peer = this.#peer;
     const compared = peer === undefined ? [] : this.#subjects.filter((name) => name !== peer);
     const head = ['', ...this.#subjects, ...compared.map((name) => `${name} / etcd`), 'floor', 'aim', 'result'];
+    if (this.#before !== undefined) head.push(`ours / ${this.#before}`, 'floor', 'result');
     const body = this.rows.map((row) => {
       const { title, goal, rounds } = row;
       const theirs = rounds[peer ?? ''] ?? [];
-      const ratio = (own: readonly number[]): string => (own.length > 1 ? spread(own, theirs) : (median(own) / median(theirs)).toFixed(2));
       const limit = (value: number | undefined): string =>
         value === undefined ? '' : `${goal?.isMinimum ? '≥' : '≤'} ${value}${goal?.isAbsolute ? '' : 'x'}`;
       const figures = this.#subjects.map((name) => shown(median(rounds[name] ?? [])));
       return [
         title,
         ...figures,
-        ...compared.map((name) => ratio(rounds[name] ?? []).replace(/^NaN.*/, '')),
+        ...compared.map((name) => shownRatio(rounds[name] ?? [], theirs)),
         limit(goal?.floor),
         limit(goal?.aim),
         this.#verdict(row),
+        ...this.#besideBefore(row),
       ];
     });
     const widths = head.map((_, at) => Math.max(3, ...[head, ...body].map((cells) => cells[at]?.length ?? 0)));
@@ -61,15 +66,35 @@ export class Table {
     return [head, widths.map((width) => '-'.repeat(width)), ...body].map(line).join('\n');
   }
 
+  /** Returns the cells that compare us with the earlier commit: ratio, floor and result. */
+  #besideBefore({ goal, rounds }: Row): readonly string[] {
+    if (this.#before === undefined) return [];
+    const ours = rounds['ours'] ?? [];
+    const before = rounds[this.#before] ?? [];
+    if (goal?.floorOfBefore === undefined) return [shownRatio(ours, before), '', ''];
+    const { floorOfBefore, isMinimum } = goal;
+    const value = medianRatio(ours, before);
+    const isReached = isMinimum ? value >= floorOfBefore : value <= floorOfBefore;
+    return [shownRatio(ours, before), `${isMinimum ? '≥' : '≤'} ${floorOfBefore}x`, isReached ? 'floor' : 'MISSED'];
+  }
+
   #verdict({ goal, rounds }: Row): string {
     const ours = rounds['ours'];
     const theirs = rounds[this.#peer ?? ''];
     if (goal === undefined || ours === undefined || (theirs === undefined && !goal.isAbsolute)) return '';
-    const value = median(goal.isAbsolute ? ours : ours.map((one, at) => one / (theirs?.[at] ?? Number.NaN)));
+    const value = goal.isAbsolute ? median(ours) : medianRatio(ours, theirs ?? []);
     if (Number.isNaN(value)) return 'NOT MEASURED';
     const reaches = (limit: number | undefined): boolean => limit !== undefined && (goal.isMinimum ? value >= limit : value <= limit);
     return reaches(goal.aim) ? 'aim' : goal.floor === undefined ? '' : reaches(goal.floor) ? 'floor' : 'MISSED';
   }
+}
+
+function medianRatio(own: readonly number[], theirs: readonly number[]): number {
+  return median(own.map((one, at) => one / (theirs[at] ?? Number.NaN)));
+}
+
+function shownRatio(own: readonly number[], theirs: readonly number[]): string {
+  return (own.length > 1 ? spread(own, theirs) : medianRatio(own, theirs).toFixed(2)).replace(/^NaN.*/, '');
 }
 
 function shown(value: number): string {

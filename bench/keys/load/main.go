@@ -29,6 +29,7 @@ const (
 	objectPrefix = "/registry/nodes/"
 	objectBytes  = 2048
 	objects      = 6400
+	holderBytes  = 96
 	inFlight     = 64
 	putsPerTxn   = 128
 	rangeKeys    = 500
@@ -116,6 +117,8 @@ func perform(ctx context.Context, o order) (outcome, error) {
 			_, err := read(ctx, rangeKeys, name(keyPrefix, ids[from]), clientv3.WithRange(name(keyPrefix, ids[from+rangeKeys])))
 			return err
 		})
+	case "lock":
+		return locks(ctx, o)
 	case "replace":
 		return replace(ctx, o)
 	case "compact":
@@ -258,6 +261,39 @@ func paced(ctx context.Context, o order) (outcome, error) {
 	err := group.Wait()
 	slices.Sort(took)
 	return outcome{Calls: int64(len(took)), Seconds: time.Since(start).Seconds(), P99Ms: took[len(took)*99/100].Seconds() * 1000}, err
+}
+
+// Takes and releases free locks with the two transactions of our recipe, which also reuses its lease. The names lie among the keys.
+func locks(ctx context.Context, o order) (outcome, error) {
+	var leases [inFlight]clientv3.LeaseID
+	for at := range leases {
+		lease, err := client.Grant(ctx, int64(deadline.Seconds()))
+		if err != nil {
+			return outcome{}, err
+		}
+		leases[at] = lease.ID
+		defer client.Revoke(ctx, lease.ID)
+	}
+	return drive(ctx, o, func(ctx context.Context, worker, _ int64) error {
+		queue := fmt.Sprintf("%s-%d/", randomKey(), worker)
+		key := fmt.Sprintf("%s%x", queue, leases[worker])
+		createdAt := func(revision int64) clientv3.Cmp { return clientv3.Compare(clientv3.CreateRevision(key), "=", revision) }
+		enter := clientv3.OpPut(key, randomValue(holderBytes), clientv3.WithLease(leases[worker]))
+		youngestFirst := clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortDescend)
+		places := clientv3.OpGet(queue, clientv3.WithPrefix(), youngestFirst, clientv3.WithLimit(3))
+		taken, err := client.Txn(ctx).If(createdAt(0)).Then(enter, places).Else(clientv3.OpGet(key)).Commit()
+		if err != nil {
+			return err
+		}
+		if !taken.Succeeded || len(taken.Responses[1].GetResponseRange().Kvs) != 1 {
+			return fmt.Errorf("the lock %s is not free", queue)
+		}
+		released, err := client.Txn(ctx).If(createdAt(taken.Header.Revision)).Then(clientv3.OpDelete(key)).Commit()
+		if err == nil && !released.Succeeded {
+			err = fmt.Errorf("the lock %s was lost", queue)
+		}
+		return err
+	})
 }
 
 // Each worker has its own objects, so no comparison fails. The time ends when all watchers have all events.
