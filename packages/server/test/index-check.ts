@@ -1,5 +1,6 @@
 import { RangeRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
+import { checkIndex as ownCheck } from '../src/mvcc/check-index.ts';
 import { Compaction } from '../src/mvcc/compaction.ts';
 import { storedWatermark, type Tables } from '../src/mvcc/deferred-rows.ts';
 import { isPointer } from '../src/mvcc/head-row.ts';
@@ -49,6 +50,8 @@ export function stagesOf(state: Tables): IndexStage[] {
  */
 export function checkIndex(state: Tables): void {
   if (restorationUnderWay(state) !== undefined) return;
+  // A member's own check must raise no false alarm.
+  for (const _ of ownCheck(state));
   const fatal = (cause: Error): never => {
     throw cause;
   };

@@ -6,6 +6,7 @@ import { describe, expect, it } from 'vitest';
 import type { Changes, Row, ScanOptions, Table } from '../storage/backend/backend.ts';
 import { BufferedStore } from '../storage/backend/buffered-store.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
+import { checkIndex } from './check-index.ts';
 import { survives } from './compaction.ts';
 import { storedWatermark } from './deferred-rows.ts';
 import { type DataFormat, storedFormat } from './format-converter.ts';
@@ -144,6 +145,7 @@ describe('format 2, beside a member in format 1', () => {
       else if (step.work === 'compact') mvcc.compactStep(1 + (step.times % 4));
       else if (step.work === 'write') mvcc.index.writeDeferred();
       else mvcc.index.convert(mvcc.isCompacted);
+      for (const _ of checkIndex(member.store));
     }
   }
 

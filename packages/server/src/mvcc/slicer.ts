@@ -12,3 +12,8 @@ export interface Slicer {
    */
   nextSlice(): Promise<void>;
 }
+
+/** Takes all steps of some work, and pauses as the slicer demands. */
+export async function inSlices(steps: Iterable<void>, slicer: Slicer): Promise<void> {
+  for (const _ of steps) if (slicer.isSpent()) await slicer.nextSlice();
+}
