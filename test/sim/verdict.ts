@@ -1,5 +1,5 @@
 import { checkHashes, checkHistory, type HashSample, type History, type Operation, type TxnOperation } from '@conclave/testkit';
-import { durableIndexKey } from '../../packages/server/src/storage/backend/buffered-store.ts';
+import { durableIndexKey } from '../../packages/server/src/storage/backend/backend.ts';
 import { surveyLog } from '../../packages/server/src/storage/wal/recovery.ts';
 import type { Admin } from './admin.ts';
 import type { Member } from './member.ts';

@@ -1,4 +1,5 @@
 import type { Row } from '../storage/backend/backend.ts';
+import { allocate } from '../storage/backend/slab.ts';
 import type { Store } from '../storage/backend/store.ts';
 import type { Checkpoint } from './checkpoint.ts';
 
@@ -217,13 +218,13 @@ function numberAt(row: Uint8Array, position: number): number {
 }
 
 function idBytes(id: bigint): Uint8Array {
-  const bytes = new Uint8Array(idSize);
+  const bytes = allocate(idSize);
   view(bytes).setBigInt64(0, id);
   return bytes;
 }
 
 function rowKey(id: bigint, key: Uint8Array): Uint8Array {
-  const bytes = new Uint8Array(idSize + key.length);
+  const bytes = allocate(idSize + key.length);
   view(bytes).setBigInt64(0, id);
   bytes.set(key, idSize);
   return bytes;

@@ -4,11 +4,13 @@ import type { Runtime } from '@conclave/wire';
 import { storedTerm } from '../apply/apply.ts';
 import { formatAt } from '../apply/entry.ts';
 import { confStateFrom, lowestId, storedClusterVersion } from '../membership/member-table.ts';
+import { checkIndex } from '../mvcc/check-index.ts';
 import { Compaction } from '../mvcc/compaction.ts';
 import { type DataFormat, storedFormat } from '../mvcc/format-converter.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import type { Backend, Changes } from '../storage/backend/backend.ts';
 import { BufferedStore, defaultBounds, durableIndexOf, type StoreBounds } from '../storage/backend/buffered-store.ts';
+import { Inventory } from '../storage/backend/inventory.ts';
 import { MemoryBackend } from '../storage/backend/memory.ts';
 import { ShrinkableBackend } from '../storage/backend/shrinkable-backend.ts';
 import type { Fatal, LocalMemory, Log, RecoveredLog, Snapshots } from '../storage/contract.ts';
@@ -139,14 +141,25 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
     if (options.checkState !== undefined) await options.checkState(place.statePath);
     const room = new DiskRoom(runtime, path);
     const onShortage: ShortageListener = (shortage) => room.report('state', shortage);
-    const backend = openBackend(options, () => new ShrinkableBackend({ path: place.statePath, runtime, onShortage }));
+    const inventory = ports.disk === undefined ? await inTurns(runtime, Inventory.read(join(place.statePath, 'data.mdb'))) : undefined;
+    const backend = openBackend(options, () => new ShrinkableBackend({ path: place.statePath, runtime, onShortage }, inventory));
     opened = backend;
+    // The first commit writes sums, which vouch for the rows from then on.
+    if (inventory?.lacksSums && restorationUnderWay(backend) === undefined) await inTurns(runtime, checkIndex(backend));
     const member = await openInPlace({ ...options, fatal }, place, backend, room);
     opened = member;
     return { ...member, close };
   } catch (error) {
     await close();
     throw error;
+  }
+}
+
+/** Takes one step in each turn of the event loop, so that an application that embeds the server keeps running. */
+async function inTurns<T>(runtime: Runtime, steps: Iterator<unknown, T>): Promise<T> {
+  for (let step = steps.next(); ; step = steps.next()) {
+    if (step.done) return step.value;
+    await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
   }
 }
 

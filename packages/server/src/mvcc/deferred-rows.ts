@@ -1,4 +1,4 @@
-import type { Row, ScanOptions, Table } from '../storage/backend/backend.ts';
+import { type Row, type ScanOptions, type Table, watermarkKey } from '../storage/backend/backend.ts';
 import { compareBytes, successor } from '../storage/backend/bytes.ts';
 import { type LayerRow, mergeLayers } from '../storage/backend/merge-layers.ts';
 import { PackedRows } from '../storage/backend/packed-rows.ts';
@@ -22,7 +22,6 @@ interface Sweep extends Span {
   weight: number;
 }
 
-const watermarkRow = new TextEncoder().encode('indexedRevision');
 const lowestKey = new Uint8Array(0);
 /** Rows that a sweep writes for each change, as a multiple of the deferred rows divided by the bound. Above 2, it ends in time. */
 const pace = 2.5;
@@ -35,7 +34,7 @@ const partRows = 32;
 
 /** Returns the watermark of a state; undefined in format 1, which defers nothing. */
 export function storedWatermark(state: Pick<Tables, 'get'>): number | undefined {
-  const row = state.get('meta', watermarkRow);
+  const row = state.get('meta', watermarkKey);
   return row && readLogKey(row).main;
 }
 
@@ -151,13 +150,13 @@ export class DeferredRows implements Tables {
 
   storeWatermark(revision: number): void {
     this.#watermark = revision;
-    this.#store.put('meta', watermarkRow, logKey(revision, 0));
+    this.#store.put('meta', watermarkKey, logKey(revision, 0));
   }
 
   /** Writes all rows and removes the watermark. Nothing may be deferred afterwards. */
   end(): void {
     while (!this.isEmpty) this.write(Number.POSITIVE_INFINITY);
-    this.#store.delete('meta', watermarkRow);
+    this.#store.delete('meta', watermarkKey);
   }
 
   /** Writes the first rows of a span, and returns true if these were all. */

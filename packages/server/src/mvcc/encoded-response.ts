@@ -1,7 +1,7 @@
 import { ResponseHeader } from '@conclave/protocol';
+import { allocate } from '../storage/backend/slab.ts';
 import type { KvSink, RangeResult } from './range-read.ts';
 import { encodeKvs, encodeTail } from './range-response.ts';
-import { allocate } from './slab.ts';
 import type { Slicer } from './slicer.ts';
 import { putVarint, varintSize } from './varint.ts';
 

@@ -1,4 +1,3 @@
-import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { type DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { encodePointer, type Head, isPointer, readHead } from './head-row.ts';
@@ -55,15 +54,13 @@ export class FormatConverter {
     const store = this.#store;
     const rows: { key: Uint8Array; head: Head }[] = [];
     let next: Uint8Array | undefined;
-    let last = from;
     let passed = 0;
     let bytes = 0;
     for (const { key, value } of store.scan('head', from, undefined)) {
-      if ((passed++ >= this.#stepRows / 4 || bytes >= stepBytes) && !continuesBucket(last, key)) {
+      if (passed++ >= this.#stepRows / 4 || bytes >= stepBytes) {
         next = new Uint8Array(key);
         break;
       }
-      last = key;
       // A deferred change replaces the row anyway, and counts on the row of `past` that the stored version has.
       if (isPointer(value) === (format === 2) || deferred.heads.get(key) !== undefined) continue;
       const head = readHead(value);

@@ -6,8 +6,8 @@
  *   version, and last the lease (8 bytes) if there is one. So a write needs nothing from `log`.
  */
 
+import { allocate } from '../storage/backend/slab.ts';
 import { fieldsOf, leaseOf } from './key-value.ts';
-import { allocate } from './slab.ts';
 import { putVarint, varintSize } from './varint.ts';
 
 /** The live version of a key. */

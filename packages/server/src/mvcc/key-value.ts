@@ -6,7 +6,7 @@
  * createRevision and a version of at least 1, so the field after the key distinguishes the two.
  */
 
-import { allocate } from './slab.ts';
+import { allocate } from '../storage/backend/slab.ts';
 import { putVarint, varintSize } from './varint.ts';
 
 const keyTag = 0x0a;

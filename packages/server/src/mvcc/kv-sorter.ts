@@ -1,6 +1,6 @@
 import { compareBytes, type RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import { allocate } from '../storage/backend/slab.ts';
 import { fieldsOf, valueIn, withoutValueAndLease } from './key-value.ts';
-import { allocate } from './slab.ts';
 
 const firstBlockBytes = 256;
 const blockBytesMax = 1024 * 1024;

@@ -693,16 +693,3 @@ describe('mvcc keys and values', () => {
     expect(read({ revision: mvcc.revision })).toMatchObject([{ key: 'key', value: 'value' }]);
   });
 });
-
-it('deletes a bucket of long keys in one batch, because each scan into it would read all of it', () => {
-  const txn = mvcc.begin();
-  for (const start of ['a', 'b']) for (let at = 0; at < 200; at++) txn.put(bytes(start.repeat(2000) + at), bytes(''), 0n);
-  let scans = 0;
-  const scan = store.scanWithDeleted.bind(store);
-  store.scanWithDeleted = (...range) => {
-    scans++;
-    return scan(...range);
-  };
-  expect(txn.deleteRange(bytes('a'), bytes('c'))).toBe(400);
-  expect(scans).toBe(2);
-});

@@ -1,6 +1,5 @@
 import { Event_EventType, type HashKVResponse, type RangeRequest } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
-import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { Compaction } from './compaction.ts';
 import { eventOf, type KvEvent, type RevisionEvents } from './event.ts';
@@ -147,17 +146,17 @@ export class Mvcc {
   *countUpTo(start: Uint8Array, end: Uint8Array | undefined, limit: number): Steps<number> {
     let count = 0;
     for (let from: Uint8Array | undefined = start; ; yield) {
-      let last: Uint8Array | undefined;
+      let hasMoved = false;
       const rows = this.index.heads({ start: from, end, reverse: false, keysOnly: true });
       from = undefined;
       for (const { key, value } of rows) {
-        if (this.pace.isSpent && last !== undefined && !continuesBucket(last, key)) {
+        if (this.pace.isSpent && hasMoved) {
           from = new Uint8Array(key);
           break;
         }
         if (value !== undefined && ++count >= limit) break;
         this.pace.spend(readWork);
-        last = key;
+        hasMoved = true;
       }
       if (from === undefined) return count;
     }

@@ -1,6 +1,6 @@
 import { ResponseHeader } from '@conclave/protocol';
+import { allocate } from '../storage/backend/slab.ts';
 import type { RangeResult } from './range-read.ts';
-import { allocate } from './slab.ts';
 import { putVarint, varintSize } from './varint.ts';
 
 const headerTag = 0x0a;

@@ -1,5 +1,4 @@
 import { Event_EventType, KeyRange, type RangeRequest } from '@conclave/protocol';
-import { continuesBucket } from '../storage/backend/long-keys.ts';
 import type { KvEvent, RevisionEvents } from './event.ts';
 import { type Head, readHead } from './head-row.ts';
 import type { KeyIndex } from './key-index.ts';
@@ -123,14 +122,12 @@ export class WriteTxn {
       return { keys: head === undefined ? [] : [{ key: range.key, head }] };
     }
     const keys: LiveKey[] = [];
-    let last = from;
     let bytes = 0;
     let rows = 0;
     for (const { key, value } of this.#index.heads({ start: from, end: range.end, reverse: false, keysOnly: false })) {
-      if ((bytes >= batchBytes || rows++ >= this.#pace.rows) && !continuesBucket(last, key)) return { keys, next: new Uint8Array(key) };
+      if (bytes >= batchBytes || rows++ >= this.#pace.rows) return { keys, next: new Uint8Array(key) };
       if (value === undefined) this.#pace.spend(readWork);
       else keys.push({ key, head: readHead(value) });
-      last = key;
       bytes += key.length + (value?.length ?? 0);
     }
     return { keys };

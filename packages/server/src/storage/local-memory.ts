@@ -1,4 +1,4 @@
-import type { Backend } from './backend/backend.ts';
+import { type Backend, incarnationKey } from './backend/backend.ts';
 import type { Store } from './backend/store.ts';
 import type { LocalMemory, PeerMark } from './contract.ts';
 
@@ -9,11 +9,11 @@ import type { LocalMemory, PeerMark } from './contract.ts';
  * @returns the number of this start, from 1.
  */
 export async function countStart(backend: Backend): Promise<number> {
-  const stored = backend.get('local', incarnationRow);
+  const stored = backend.get('local', incarnationKey);
   const incarnation = (stored === undefined ? 0 : readNumber(stored, 0)) + 1;
   const value = new Uint8Array(8);
   writeNumber(value, 0, incarnation);
-  await backend.commit({ rows: [{ table: 'local', key: incarnationRow, value }] });
+  await backend.commit({ rows: [{ table: 'local', key: incarnationKey, value }] });
   return incarnation;
 }
 
@@ -43,7 +43,6 @@ export class StoredLocalMemory implements LocalMemory {
   }
 }
 
-const incarnationRow = new TextEncoder().encode('incarnation');
 const peerPrefix = new TextEncoder().encode('peer');
 
 function peerRow(id: bigint): Uint8Array {

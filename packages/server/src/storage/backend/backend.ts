@@ -40,6 +40,11 @@ export interface Backend {
    * @param keys - keys of `keyBytes` each, one after the other
    */
   getMany?(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined;
+  /**
+   * Reads some rows from `start` on from the disk, and throws if they are damaged. Returns the key to continue from, or undefined at
+   * the end of the table.
+   */
+  scrub?(table: Table, start: Uint8Array): Uint8Array | undefined;
   /** Returns a view of the state that is committed now. Later commits do not appear in it. */
   view(): BackendView;
   /** Returns the size of the file in bytes, and how many of them hold live data. Both are above zero. */
@@ -68,7 +73,7 @@ export interface ScanOptions {
   readonly reverse?: boolean;
   readonly limit?: number;
   /**
-   * Returns keys only: values may be empty, and are not checked. Counting this way costs a quarter of reading. Default: false.
+   * Returns keys only: values may be empty, and the disk is not read. Default: false.
    */
   readonly keysOnly?: boolean;
 }
@@ -122,6 +127,16 @@ export type Table = 'log' | 'head' | 'past' | 'leases' | 'leaseKeys' | 'meta' | 
  * @hidden
  */
 export const tables: readonly Table[] = ['log', 'head', 'past', 'leases', 'leaseKeys', 'meta', 'members', 'local'];
+
+/**
+ * The row of table `meta` that holds the index of the last flushed entry: 8 bytes, big endian. The store writes it in the same
+ * transaction as the data of that entry, so the two always match. The only other writer is `snapshot/restore.ts`.
+ */
+export const durableIndexKey: Uint8Array = new TextEncoder().encode('durableIndex');
+/** The row of table `meta` that holds the watermark of the index of keys. Format 1 has none. */
+export const watermarkKey: Uint8Array = new TextEncoder().encode('indexedRevision');
+/** The row of table `local` that holds the number of starts: 8 bytes, big endian. */
+export const incarnationKey: Uint8Array = new TextEncoder().encode('incarnation');
 
 /** Rejects the empty key. Every engine does this, because LMDB has to. */
 export function checkKey(table: Table, key: Uint8Array): void {

@@ -8,6 +8,7 @@ import {
   type BackendView,
   type Change,
   type Changes,
+  durableIndexKey,
   type Row,
   type RowCount,
   type ScanOptions,
@@ -18,12 +19,6 @@ import { type LayerRow, merge, mergeLayers } from './merge-layers.ts';
 import { OrderedRows } from './ordered-rows.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
 import type { Store } from './store.ts';
-
-/**
- * The row of table `meta` that holds the index of the last flushed entry: 8 bytes, big endian. The store writes it in the same
- * transaction as the data of that entry, so the two always match. The only other writer is `snapshot/restore.ts`.
- */
-export const durableIndexKey: Uint8Array = new TextEncoder().encode('durableIndex');
 
 export interface BufferedStoreOptions {
   readonly backend: Backend;
@@ -286,6 +281,20 @@ export class BufferedStore implements Store {
       await this.#backend.defragment?.();
     } catch (error) {
       this.#readFailed(isError(error) && error.cause instanceof StateCorruptionError ? error.cause : error);
+    }
+  }
+
+  /** Reads all rows from the disk, in steps of about a millisecond that may be far apart. Damage ends the member. */
+  *scrub(): Generator<undefined, void, undefined> {
+    for (const table of tables) {
+      for (let start: Uint8Array | undefined = Uint8Array.of(0); start !== undefined && !this.#isClosed && !this.#isFailed; ) {
+        try {
+          start = this.#backend.scrub?.(table, start);
+        } catch (error) {
+          this.#readFailed(error);
+        }
+        if (start !== undefined) yield;
+      }
     }
   }
 

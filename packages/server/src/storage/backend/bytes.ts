@@ -1,8 +1,10 @@
+import { crc32 } from 'node:zlib';
+
 /** Compares byte strings in the order of every table: unsigned bytes from the front, and a prefix before the longer string. */
 export function compareBytes(a: Uint8Array, b: Uint8Array): number {
   const length = Math.min(a.length, b.length);
   // A call into native code costs more than it saves for keys of ordinary length.
-  if (length > nativeCompareMin) return Buffer.compare(a, b);
+  if (length > loopBytesMax) return Buffer.compare(a, b);
   for (let i = 0; i < length; i++) {
     const difference = a[i]! - b[i]!;
     if (difference !== 0) return difference;
@@ -10,17 +12,7 @@ export function compareBytes(a: Uint8Array, b: Uint8Array): number {
   return a.length - b.length;
 }
 
-const nativeCompareMin = 64;
-
-/** Returns the smallest byte string above everything that starts with `prefix`, or undefined if all bytes of `prefix` are 255. */
-export function endOfPrefix(prefix: Uint8Array): Uint8Array | undefined {
-  let length = prefix.length;
-  while (length > 0 && prefix[length - 1] === 0xff) length--;
-  if (length === 0) return undefined;
-  const end = prefix.slice(0, length);
-  end[length - 1]!++;
-  return end;
-}
+const loopBytesMax = 64;
 
 /** Returns the smallest byte string above `key`. */
 export function successor(key: Uint8Array): Uint8Array {
@@ -31,8 +23,14 @@ export function successor(key: Uint8Array): Uint8Array {
 
 /** Returns a key as latin1 text, with one code unit per byte. Such texts have the order of their keys. */
 export function textOf(key: Uint8Array): string {
-  return Buffer.prototype.latin1Slice.call(key, 0, key.length);
+  const { length } = key;
+  if (length > loopBytesMax) return Buffer.prototype.latin1Slice.call(key, 0, length);
+  // A short array may lie in V8's heap. Newer versions of Node move it out for a native call, which costs more than this copy.
+  for (let at = 0; at < length; at++) scratch[at] = key[at]!;
+  return Buffer.prototype.latin1Slice.call(scratch, 0, length);
 }
+
+const scratch = Buffer.allocUnsafeSlow(loopBytesMax);
 
 /** Reverses {@link textOf}. */
 export function bytesOfText(text: string): Uint8Array {
@@ -40,3 +38,18 @@ export function bytesOfText(text: string): Uint8Array {
   for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
   return bytes;
 }
+
+/** Reads 4 bytes, little endian, as a signed number. */
+export function readInt32(bytes: Uint8Array, at: number): number {
+  return bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
+}
+
+/** Returns zlib's CRC-32 as a signed number. */
+export function checksumOf(bytes: Uint8Array): number {
+  if (bytes.length > loopBytesMax) return crc32(bytes) | 0;
+  let sum = -1;
+  for (let at = 0; at < bytes.length; at++) sum = crcTable[(sum ^ bytes[at]!) & 0xff]! ^ (sum >>> 8);
+  return ~sum;
+}
+
+const crcTable = Int32Array.from({ length: 256 }, (_, byte) => ~crc32(Uint8Array.of(byte), 0xffffffff));

@@ -38,6 +38,7 @@ afterEach(() => rmSync(path, { recursive: true }));
 
 const openBackend = (mapBytes = 1 << 20): LmdbBackend => new LmdbBackend({ path, runtime: systemRuntime(), mapBytes });
 const fileOf = (): string => join(path, 'data.mdb');
+const overwrite = (bytes: Uint8Array): void => writeFileSync(fileOf(), bytes, { flag: 'r+' });
 const emptyKey = new Uint8Array(0);
 
 function key(number: number): Uint8Array {
@@ -57,10 +58,10 @@ async function fill(changes: Change[]): Promise<void> {
 }
 
 test('reads many values on the thread of the writer, and leaves out those that are missing, damaged or too much', async () => {
-  await fill([...rowsOf(2, 100), { table: 'head', key: key(3), value: Buffer.from('to be damaged') }]);
+  await fill([...rowsOf(2, 100), { table: 'head', key: key(3), value: Buffer.from('to be damaged'.padEnd(100)) }]);
   const file = readFileSync(fileOf());
-  writeFileSync(fileOf(), file.fill(0, file.indexOf('to be damaged'), file.indexOf('to be damaged') + 1));
   const backend = openBackend();
+  overwrite(file.fill(0, file.indexOf('to be damaged'), file.indexOf('to be damaged') + 1));
   const read = (...numbers: number[]) => backend.getMany('head', Uint8Array.from(Buffer.concat(numbers.map(key))), 8);
   const committed = backend.commit({ rows: [{ table: 'head', key: key(4), value: new Uint8Array(300_000) }] });
   expect(read(0)).toBeUndefined();
@@ -120,7 +121,7 @@ describe('damaged LMDB file', () => {
     await backend.close();
   });
 
-  test.each([10, 100_000])('detects a changed byte in a stored value of %i bytes in every read', async (size) => {
+  test.each([25, 100_000])('detects a changed byte in a stored value of %i bytes in every read', async (size) => {
     const marked = Buffer.alloc(size, 'unmistakable');
     await fill([
       ...rowsOf(10, 50),
@@ -129,13 +130,14 @@ describe('damaged LMDB file', () => {
     ]);
     const file = readFileSync(fileOf());
     for (let at = file.indexOf(marked); at >= 0; at = file.indexOf(marked, at + 1)) file[at + (size >> 1)]! ^= 0x01;
-    writeFileSync(fileOf(), file);
     const backend = openBackend();
+    overwrite(file);
     expectCorrupt(() => backend.get('log', key(1)));
     expectCorrupt(() => backend.get('log', new Uint8Array(3000)));
     expectCorrupt(() => [...backend.scan('log', emptyKey, undefined)]);
     expect(backend.get('head', key(1))).toHaveLength(50);
     await backend.close();
+    expectCorrupt(() => openBackend());
   });
 });
 
@@ -232,7 +234,6 @@ test('keeps nothing of a commit that the engine refuses, and closes even if the 
   for (let page = 2 * 4096; page < file.length; page += 4096) {
     if (file.subarray(page, page + 4096).includes('unmistakable')) file.fill(0, page + 8, page + 40);
   }
-  writeFileSync(fileOf(), file);
   let hasExited = false;
   const onWorker = (message: unknown): void => {
     (message as { worker: Worker }).worker.once('exit', () => {
@@ -241,9 +242,9 @@ test('keeps nothing of a commit that the engine refuses, and closes even if the 
   };
   subscribe('worker_threads', onWorker);
   const backend = openBackend();
+  overwrite(file);
   const refused = backend.commit({ rows: [...rowsOf(10, 10), { table: 'log', key: key(500), value: key(0) }] }).catch(inspect);
-  // The reason comes from the writer's reply or from its exit, whichever is first.
-  expect(await refused).toMatch(/MDB_CORRUPTED|Commit failed/);
+  expect(await refused).toMatch(/StateCorruptionError: .* table log has an invalid page/);
   expect(backend.count('head')).toBe(0);
   unsubscribe('worker_threads', onWorker);
   await eventually('the writer is gone', () => hasExited);
@@ -281,15 +282,30 @@ test('keeps nothing of a commit that fails while its rows are listed for the eng
   await backend.close();
 });
 
-test('refuses a commit during an unfinished scan, and accepts it after the scan was returned', async () => {
+test('refuses to continue a scan after a commit, instead of taking the new rows for damage', async () => {
   const backend = openBackend();
-  await backend.commit({ rows: rowsOf(10, 10) });
+  await backend.commit({ rows: rowsOf(10, 100) });
   const scan: Iterator<Row> = backend.scan('head', emptyKey, undefined)[Symbol.iterator]();
   scan.next();
-  await expect(backend.commit({ rows: [] })).rejects.toThrow('a scan of head');
-  scan.return?.();
-  for (const _ of backend.scan('head', emptyKey, undefined)) break;
+  await backend.commit({ rows: rowsOf(10, 200) });
+  expect(() => scan.next()).toThrow('a read of head was continued');
+  await backend.close();
+});
+
+test('reads the earlier rows until a commit has resolved, also in a view that opens meanwhile', async () => {
+  await fill(rowsOf(1, 100));
+  const backend = openBackend();
+  const headers = (): Buffer => readFileSync(fileOf()).subarray(0, 8192);
   await backend.commit({ rows: [] });
+  const before = headers();
+  const committed = backend.commit({ rows: rowsOf(1, 200) });
+  // Blocks, so that the writer's reply cannot arrive.
+  while (headers().equals(before)) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+  const view = backend.view();
+  expect(backend.get('head', key(0))).toHaveLength(100);
+  await committed;
+  expect(view.get('head', key(0))).toHaveLength(100);
+  expect(backend.get('head', key(0))).toHaveLength(200);
   await backend.close();
 });
 

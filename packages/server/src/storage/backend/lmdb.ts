@@ -1,13 +1,13 @@
 import { closeSync, existsSync, fsyncSync, mkdirSync, openSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { Worker } from 'node:worker_threads';
-import type { Runtime, Timer } from '@conclave/wire';
-import { type DatabaseOptions, open, type RootDatabase, type RootDatabaseOptions } from 'lmdb';
+import { describeError, type Runtime, type Timer } from '@conclave/wire';
+import { open, type RootDatabase, type RootDatabaseOptions } from 'lmdb';
 import { isFullDisk, roomRetryMs, type ShortageListener } from '../disk-room.ts';
 import { type Backend, type BackendView, type Changes, type Row, type RowCount, type ScanOptions, type Table, tables } from './backend.ts';
 import { ChunkPacker } from './chunk-packer.ts';
-import { checkLmdbHeader } from './lmdb-header.ts';
-import { checkedValue, copied, LmdbTable, readingLmdb } from './lmdb-table.ts';
+import { Inventory } from './inventory.ts';
+import { LmdbCommit, type LmdbStore, type LmdbTables, readingLmdb } from './lmdb-commit.ts';
 import { type WriterData, type WriterReply, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { type Digest, filedKey, sha256 } from './long-keys.ts';
 
@@ -29,7 +29,7 @@ export interface LmdbBackendOptions {
  * The applied state in LMDB: one environment, one named database per table, keys and values as bytes.
  *
  * This thread only reads. It packs commits in slices; a separate thread writes each commit in one durable transaction
- * (`lmdb-writer.ts`). Every stored value carries its CRC-32, which every read checks.
+ * (`lmdb-writer.ts`). Every read is checked against an inventory of the rows in memory.
  */
 export class LmdbBackend implements Backend {
   readonly #path: string;
@@ -38,7 +38,9 @@ export class LmdbBackend implements Backend {
   readonly #digest: Digest;
   readonly #options: RootDatabaseOptions;
   readonly #root: RootDatabase<Buffer, Uint8Array>;
-  readonly #tables = new Map<Table, LmdbTable>();
+  readonly #tables: LmdbTables;
+  /** The last commit that has resolved. */
+  #committed: LmdbCommit;
   readonly #views = new Set<BackendView>();
   readonly #onShortage: ShortageListener;
   #onViewsClosed: (() => void) | undefined;
@@ -49,7 +51,7 @@ export class LmdbBackend implements Backend {
   #writerExit: Promise<unknown> = Promise.resolve();
   #pending: PendingCommit | undefined;
   /** Reads that the writer has yet to answer, oldest first. */
-  readonly #reads: ((values: readonly (Uint8Array | undefined)[]) => void)[] = [];
+  readonly #reads: PendingRead[] = [];
   /** Number of those that it has yet to look up. It is shared, because answers wait while this thread is busy. */
   readonly #backlog = new Int32Array(new SharedArrayBuffer(4));
   /** Resolves when no commit is in progress. */
@@ -59,33 +61,44 @@ export class LmdbBackend implements Backend {
   /** The size as measured since the last commit. */
   #size: { readonly total: number; readonly inUse: number } | undefined;
 
-  /** @throws StateCorruptionError ('state-corrupt') when the file exists but cannot be a database of this kind. */
-  constructor(options: LmdbBackendOptions) {
+  /**
+   * @param inventory - the rows of the file. By default they are read now, without a pause.
+   * @throws StateCorruptionError ('state-corrupt') when the file is damaged.
+   */
+  constructor(options: LmdbBackendOptions, inventory: Inventory = readInventory(options)) {
     this.#path = options.path;
     this.#file = join(options.path, 'data.mdb');
     this.#runtime = options.runtime;
     this.#digest = options.digest ?? sha256;
     this.#onShortage = options.onShortage ?? (() => undefined);
     this.#options = { ...environment, mapSize: options.mapBytes ?? 1 << 30 };
-    checkLmdbHeader(this.#file);
     const isNew = !existsSync(this.#file);
     mkdirSync(this.#path, { recursive: true, mode: 0o700 });
     this.#root = readingLmdb(() => open<Buffer, Uint8Array>(this.#path, this.#options));
-    this.#openTables();
+    this.#tables = this.#openTables();
+    this.#committed = this.#lastCommit(inventory);
     // The engine syncs the file but not the folder that holds its name. Without this, a power cut could remove the whole file.
     if (isNew) for (const folder of [this.#path, dirname(this.#path)]) syncFolder(folder);
   }
 
+  get inventory(): Inventory {
+    return this.#committed.inventory;
+  }
+
   get(table: Table, key: Uint8Array): Uint8Array | undefined {
-    return this.#table(table).get(key);
+    return this.#committed.get(table, key);
   }
 
   scan(table: Table, start: Uint8Array, end: Uint8Array | undefined, options: ScanOptions = {}): Iterable<Row> {
-    return this.#table(table).scan(start, end, options);
+    return this.#committed.scan(table, start, end, options);
   }
 
-  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined {
-    return this.#table(table).count(start, end, limit);
+  countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount {
+    return this.inventory.catalogs[table].count(start, end, limit);
+  }
+
+  scrub(table: Table, start: Uint8Array): Uint8Array | undefined {
+    return this.#committed.scrub(table, start);
   }
 
   /** Uses the writer, but not during a commit, in which it may wait for the disk. */
@@ -96,18 +109,19 @@ export class LmdbBackend implements Backend {
     writer.ref();
     Atomics.add(this.#backlog, 0, 1);
     writer.postMessage({ kind: 'read', table: tables.indexOf(table), keys, keyBytes } satisfies WriterRequest);
-    return new Promise((resolve) => this.#reads.push(resolve));
+    return new Promise((resolve) => this.#reads.push({ table, keys, resolve }));
   }
 
   count(table: Table): number {
-    return this.#table(table).stats().rows;
+    return this.inventory.catalogs[table].size;
   }
 
   async commit(changes: Changes): Promise<void> {
     this.#checkIdle();
     const writer = this.#startedWriter();
+    const { next, rows } = this.inventory.after(changes);
     const done = new Promise<void>((resolve, reject) => {
-      this.#pending = { resolve, reject };
+      this.#pending = { next, resolve, reject };
     });
     this.#idle = done.catch(() => {
       // The caller of `commit` receives the error. Here only the end matters.
@@ -115,8 +129,14 @@ export class LmdbBackend implements Backend {
     // An idle writer does not keep the process alive; a writer with a commit does.
     writer.ref();
     if (changes.isReplacement) writer.postMessage({ kind: 'clear' } satisfies WriterRequest);
-    this.#sendChunks(writer, new ChunkPacker(changes.rows, (key) => filedKey(key, this.#digest)));
-    await done;
+    this.#sendChunks(writer, new ChunkPacker(rows, (key) => filedKey(key, this.#digest)));
+    try {
+      await done;
+    } catch (error) {
+      // The engine does not say whether a damaged page has made it give up. Reading the file throws if there is one.
+      if (/MDB_|Commit failed/.test(describeError(error))) readInventory({ path: this.#path, digest: this.#digest });
+      throw error;
+    }
   }
 
   waitForRoom(mayWait: boolean): void {
@@ -125,21 +145,21 @@ export class LmdbBackend implements Backend {
   }
 
   view(): BackendView {
-    const transaction = this.#root.useReadTransaction();
-    const within = new Map(Array.from(this.#tables, ([name, table]) => [name, table.in(transaction)]));
+    const commit = this.#committed;
+    commit.retain();
     let isOpen = true;
-    const table = (name: Table): LmdbTable => {
+    const viewed = (): LmdbCommit => {
       if (!isOpen) throw new Error('the view is closed');
-      return within.get(name)!;
+      return commit;
     };
     const view: BackendView = {
-      get: (name, key) => table(name).get(key),
-      scan: (name, start, end, options = {}) => table(name).scan(start, end, options),
+      get: (table, key) => viewed().get(table, key),
+      scan: (table, start, end, options) => viewed().scan(table, start, end, options),
       close: () => {
         if (!isOpen) return;
         isOpen = false;
         this.#views.delete(view);
-        transaction.done();
+        commit.release();
         if (!this.hasViews) this.#onViewsClosed?.();
       },
     };
@@ -182,23 +202,24 @@ export class LmdbBackend implements Backend {
     await this.#idle;
     this.#roomTimer?.cancel();
     await this.#stopWriter();
+    this.#committed.release();
     await this.#root.close();
   }
 
-  #openTables(): void {
+  #openTables(): LmdbTables {
     try {
-      for (const name of tables) {
-        const store = readingLmdb(() => this.#root.openDB<Uint8Array | undefined, Uint8Array>({ name, ...reading }));
-        this.#tables.set(name, new LmdbTable(`${this.#file}: table ${name}`, store, this.#digest));
-      }
+      const stores = readingLmdb(() => tables.map((name) => [name, this.#root.openDB({ name, ...encodings })]));
+      return { file: this.#file, stores: Object.fromEntries(stores) as Record<Table, LmdbStore>, digest: this.#digest };
     } catch (error) {
       void this.#root.close();
       throw error;
     }
   }
 
-  #table(table: Table): LmdbTable {
-    return this.#tables.get(table)!;
+  /** Holds the commit that is the last now. The engine would show the next one before this thread has learnt of it. */
+  #lastCommit(inventory: Inventory): LmdbCommit {
+    this.#root.resetReadTxn();
+    return new LmdbCommit(this.#tables, inventory, this.#root.useReadTransaction());
   }
 
   #checkIdle(): void {
@@ -206,10 +227,6 @@ export class LmdbBackend implements Backend {
     // The content of the file is unknown after a failed commit: the kernel may have dropped pages that it could not write.
     if (this.#failure !== undefined) throw new Error('an earlier commit has failed', { cause: this.#failure });
     if (this.#pending !== undefined) throw new Error('a commit is already in progress');
-    for (const [name, table] of this.#tables) {
-      if (table.openScans > 0)
-        throw new Error(`a scan of ${name} was neither consumed nor returned: it would pin all pages that are freed from now on`);
-    }
   }
 
   /**
@@ -248,20 +265,27 @@ export class LmdbBackend implements Backend {
   #lostWriter(error: Error): void {
     this.#settle(error);
     this.#failure ??= error;
-    for (const resolve of this.#reads.splice(0)) resolve([]);
+    for (const { resolve } of this.#reads.splice(0)) resolve([]);
   }
 
-  #onValues(bytes: ArrayBuffer, ends: Int32Array): void {
+  #onValues({ bytes, ends, checksums }: Extract<WriterReply, { kind: 'values' }>): void {
+    const read = this.#reads.shift();
+    if (read === undefined) return;
+    const catalog = this.inventory.catalogs[read.table];
+    const key = new Uint8Array(read.keys.length / ends.length);
     const values: (Uint8Array | undefined)[] = [];
-    for (let row = 0, start = 0; row < ends.length; start = ends[row++]!)
-      values.push(ends[row] === start ? undefined : new Uint8Array(bytes, start, ends[row]! - start));
-    this.#reads.shift()?.(values);
+    for (let row = 0, start = 0; row < ends.length; start = ends[row++]!) {
+      for (let at = 0; at < key.length; at++) key[at] = read.keys[row * key.length + at]!;
+      const isExpected = ends[row] !== start && catalog.get(key) === checksums[row];
+      values.push(isExpected ? new Uint8Array(bytes, start, ends[row]! - start) : undefined);
+    }
+    read.resolve(values);
     if (this.#reads.length === 0 && this.#pending === undefined && !this.#isClosed) this.#writer?.unref();
   }
 
   #onReply(reply: WriterReply): void {
     if (reply.kind === 'values') {
-      this.#onValues(reply.bytes, reply.ends);
+      this.#onValues(reply);
       return;
     }
     if (reply.kind !== 'room') {
@@ -289,10 +313,13 @@ export class LmdbBackend implements Backend {
     if (!isFullDisk(error)) this.#failure = error;
     this.#writer?.unref();
     this.#size = undefined;
-    // Reads of this turn may have begun before the commit, but reads from now on must see it.
-    this.#root.resetReadTxn();
-    if (error === undefined) pending.resolve();
-    else pending.reject(error);
+    if (error !== undefined) {
+      pending.reject(error);
+      return;
+    }
+    this.#committed.release();
+    this.#committed = this.#lastCommit(pending.next);
+    pending.resolve();
   }
 
   async #stopWriter(): Promise<void> {
@@ -305,8 +332,9 @@ export class LmdbBackend implements Backend {
 
   #measure(): { readonly total: number; readonly inUse: number } {
     const { pageSize, free } = this.#root.getStats() as EnvironmentStats;
-    const freeListBytes = (free.treeBranchPageCount + free.treeLeafPageCount + free.overflowPages) * pageSize;
-    const trees = [freeListBytes, ...Array.from(this.#tables.values(), (table) => table.stats().bytes)];
+    const trees = [free, ...tables.map((table) => this.#tables.stores[table].getStats() as PageCounts)].map(
+      (tree) => (tree.treeBranchPageCount + tree.treeLeafPageCount + tree.overflowPages) * pageSize,
+    );
     // No compaction frees the first page of a tree. Together, those pages would fill a small quota for good.
     const bytes = trees.reduce((sum, treeBytes) => sum + Math.max(0, treeBytes - pageSize), headerPages * pageSize);
     const file = this.#file;
@@ -333,24 +361,10 @@ export function createUnflushed(path: string): Promise<void> {
 
 const encodings = { keyEncoding: 'binary', encoding: 'binary' } as const;
 
-const encoder = {
-  encode(): never {
-    throw new Error('this thread does not write');
-  },
-  decode: checkedValue,
-};
-
-/** Stores keys as the encoding `binary` does, which would create a buffer for each key that it reads. */
-const keyEncoder = {
-  writeKey(key: Uint8Array, target: Uint8Array, start: number): number {
-    target.set(key, start);
-    return start + key.length;
-  },
-  readKey: copied,
-};
-
-/** The engine's types omit its option `encoder`. */
-const reading: DatabaseOptions = { encoding: 'binary', encoder, keyEncoder } as DatabaseOptions;
+function readInventory({ path, digest }: Pick<LmdbBackendOptions, 'path' | 'digest'>): Inventory {
+  const steps = Inventory.read(join(path, 'data.mdb'), digest);
+  for (let step = steps.next(); ; step = steps.next()) if (step.done) return step.value;
+}
 
 /**
  * Rows are never written with other options. `overlappingSync` would resolve commits before they are durable, and
@@ -378,7 +392,14 @@ const headerPages = 2;
 /** Number of reads that may wait for the writer, and so delay a commit. This thread does further reads itself. */
 const backlogMax = 6;
 
+interface PendingRead {
+  readonly table: Table;
+  readonly keys: Uint8Array;
+  readonly resolve: (values: readonly (Uint8Array | undefined)[]) => void;
+}
+
 interface PendingCommit {
+  readonly next: Inventory;
   readonly resolve: () => void;
   readonly reject: (error: Error) => void;
 }

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { compareBytes, endOfPrefix } from './bytes.ts';
+import { compareBytes } from './bytes.ts';
 import { OrderedRows } from './ordered-rows.ts';
 
 const key = fc.uint8Array({ maxLength: 4 }).map((bytes) => bytes.map((byte) => [0, 1, 127, 128, 254, 255][byte % 6]!));
@@ -11,17 +11,6 @@ describe('byte order', () => {
       fc.property(fc.uint8Array({ maxLength: 80 }), fc.uint8Array({ maxLength: 80 }), fc.nat(80), (a, b, shared) => {
         const left = Uint8Array.of(...a.slice(0, shared), ...b);
         expect(Math.sign(compareBytes(a, left))).toBe(Buffer.compare(a, left));
-      }),
-    );
-  });
-
-  test('returns from endOfPrefix the end of exactly the keys with that prefix', () => {
-    fc.assert(
-      fc.property(key, key, (prefix, other) => {
-        const end = endOfPrefix(prefix);
-        const starts = Buffer.from(other).subarray(0, prefix.length).equals(prefix);
-        const isWithin = compareBytes(other, prefix) >= 0 && (end === undefined || compareBytes(other, end) < 0);
-        expect(isWithin).toBe(starts);
       }),
     );
   });

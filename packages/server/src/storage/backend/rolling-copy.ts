@@ -1,6 +1,5 @@
 import { type Backend, type Change, type Changes, tables } from './backend.ts';
 import { compareBytes } from './bytes.ts';
-import { continuesBucket } from './long-keys.ts';
 
 /**
  * Produces the commits that copy a backend while it changes. A cursor moves through the tables in key order. Rows ahead of it are
@@ -76,7 +75,7 @@ export class RollingCopy {
     const rows: Change[] = [];
     let bytes = 0;
     for (const { key, value } of this.#source.scan(table, this.#key, undefined)) {
-      if (bytes >= maxBytes && !continuesBucket(rows.at(-1)!.key, key)) {
+      if (bytes >= maxBytes) {
         this.#key = key;
         return rows;
       }

@@ -130,15 +130,14 @@ describe('defragmentation', () => {
 
   test('ends the member at a damaged value, instead of copying it with a new checksum', async () => {
     const backend = openBackend();
-    await backend.commit({ rows: rowsOf(1, Buffer.from('precious')) });
-    await backend.close();
+    await backend.commit({ rows: rowsOf(1, Buffer.from('precious'.padEnd(100))) });
     const bytes = readFileSync(join(path, 'data.mdb'));
     bytes[bytes.indexOf('precious')]! ^= 1;
-    writeFileSync(join(path, 'data.mdb'), bytes);
+    writeFileSync(join(path, 'data.mdb'), bytes, { flag: 'r+' });
     const fatal = (cause: Error): never => {
       throw new Error(`fatal: ${cause.message}`);
     };
-    const store = new BufferedStore({ backend: openBackend(), runtime, fatal });
+    const store = new BufferedStore({ backend, runtime, fatal });
     await expect(store.defragment()).rejects.toThrow(/^fatal: .* does not match its checksum/);
     await store.close();
   });

@@ -3,6 +3,7 @@ import { type FileHandle, open, rename, rm, statfs, truncate } from 'node:fs/pro
 import { join } from 'node:path';
 import { syncFile } from '../node-disk.ts';
 import type { Backend, BackendView, Changes, Row, RowCount, ScanOptions, Table } from './backend.ts';
+import type { Inventory } from './inventory.ts';
 import { createUnflushed, LmdbBackend, type LmdbBackendOptions, syncFolder } from './lmdb.ts';
 import { RollingCopy } from './rolling-copy.ts';
 
@@ -42,11 +43,11 @@ export class ShrinkableBackend implements Backend {
   #isClosed = false;
 
   /** Removes the copy that a crash has left. @throws as the constructor of {@link LmdbBackend} */
-  constructor(options: ShrinkableBackendOptions) {
+  constructor(options: ShrinkableBackendOptions, inventory?: Inventory) {
     this.#options = options;
     this.#copyPath = join(options.path, 'defragment');
     rmSync(this.#copyPath, { recursive: true, force: true });
-    this.#current = this.#open();
+    this.#current = this.#open(inventory);
     // A process that was killed right after the rename has not made the name durable.
     syncFolder(options.path);
   }
@@ -65,6 +66,10 @@ export class ShrinkableBackend implements Backend {
 
   getMany(table: Table, keys: Uint8Array, keyBytes: number): ReturnType<LmdbBackend['getMany']> {
     return this.#current.getMany(table, keys, keyBytes);
+  }
+
+  scrub(table: Table, start: Uint8Array): Uint8Array | undefined {
+    return this.#current.scrub(table, start);
   }
 
   count(table: Table): number {
@@ -110,16 +115,14 @@ export class ShrinkableBackend implements Backend {
     await Promise.all([this.#current.close(), ...this.#retired.values()]);
   }
 
-  #open(): LmdbBackend {
-    const backend = new LmdbBackend({
-      ...this.#options,
-      onShortage: (shortage) => {
-        this.#shortage = shortage;
-        // The commit that has the turn may be waiting for the space that the copy takes.
-        if (shortage !== undefined) this.#interrupt(shortage);
-        this.#options.onShortage?.(shortage);
-      },
-    });
+  #open(inventory: Inventory | undefined): LmdbBackend {
+    const onShortage = (shortage: Error | undefined): void => {
+      this.#shortage = shortage;
+      // The commit that has the turn may be waiting for the space that the copy takes.
+      if (shortage !== undefined) this.#interrupt(shortage);
+      this.#options.onShortage?.(shortage);
+    };
+    const backend = new LmdbBackend({ ...this.#options, onShortage }, inventory);
     backend.waitForRoom(this.#mayWait);
     return backend;
   }
@@ -166,6 +169,7 @@ export class ShrinkableBackend implements Backend {
 
   async #switchTo(target: LmdbBackend): Promise<void> {
     const { path } = this.#options;
+    target.inventory.check(this.#current.inventory.sums, this.#copyPath);
     const { pagesEnd } = target;
     await target.close();
     // Cuts off the space that was reserved for further steps.
@@ -180,7 +184,7 @@ export class ShrinkableBackend implements Backend {
       // The old environment stays open for its views, and two cannot share a table of readers.
       await rename(join(this.#copyPath, 'lock.mdb'), join(path, 'lock.mdb'));
       await sync(path);
-      this.#current = this.#open();
+      this.#current = this.#open(target.inventory);
     } catch (cause) {
       // After EIO it is unknown which file has the name.
       if (isRenamed || (cause as NodeJS.ErrnoException).code === 'EIO') {

@@ -6,3 +6,8 @@ export class StateCorruptionError extends Error {
   override readonly name: string = 'StateCorruptionError';
   readonly code = 'state-corrupt' as const;
 }
+
+export function damagedRow(file: string, table: string, key: Uint8Array, finding = 'does not match its checksum'): StateCorruptionError {
+  const shown = Buffer.from(key.subarray(0, 64)).toString('hex');
+  return new StateCorruptionError(`${file}: table ${table}: the value of key ${shown} (${key.length} bytes, hex) ${finding}`);
+}

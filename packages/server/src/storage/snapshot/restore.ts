@@ -1,6 +1,6 @@
 import { isError } from '@conclave/wire';
-import type { Backend, Change, Changes } from '../backend/backend.ts';
-import { durableIndexKey, durableIndexOf, encodeIndex } from '../backend/buffered-store.ts';
+import { type Backend, type Change, type Changes, durableIndexKey } from '../backend/backend.ts';
+import { durableIndexOf, encodeIndex } from '../backend/buffered-store.ts';
 import { SnapshotCorruptionError } from '../storage-error.ts';
 import type { StateSummary } from './snapshot-format.ts';
 import type { SnapshotPoint, SnapshotStorage } from './snapshot-storage.ts';

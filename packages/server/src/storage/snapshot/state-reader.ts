@@ -1,8 +1,7 @@
 import { createHash } from 'node:crypto';
 import type { SnapshotMeta } from '@conclave/raft';
 import type { Runtime } from '@conclave/wire';
-import type { BackendView } from '../backend/backend.ts';
-import { durableIndexKey } from '../backend/buffered-store.ts';
+import { type BackendView, durableIndexKey } from '../backend/backend.ts';
 import { compareBytes } from '../backend/bytes.ts';
 import type { SnapshotReader } from '../contract.ts';
 import { headerChunk, RowsChunk, type SnapshotHeader, type SnapshotTable, snapshotTables, trailerChunk } from './snapshot-format.ts';

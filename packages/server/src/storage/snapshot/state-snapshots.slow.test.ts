@@ -240,13 +240,14 @@ describe('reading a snapshot', () => {
     const stored = readFileSync(file);
     const value = stored.indexOf('w'.repeat(15_000));
     stored[value + 7_000] = 0;
-    writeFileSync(file, stored);
+    const backend = openLmdb();
+    writeFileSync(file, stored, { flag: 'r+' });
     const failures: Error[] = [];
     const fatal = (cause: Error): never => {
       failures.push(cause);
       throw cause;
     };
-    const store = new BufferedStore({ backend: openLmdb(), runtime: systemRuntime(), fatal });
+    const store = new BufferedStore({ backend, runtime: systemRuntime(), fatal });
     const view = store.committed();
     const read = (): unknown => tables.map((table) => [...view.scan(table, new Uint8Array(0), undefined)]);
     expect(read).toThrow(/data\.mdb: table log: the value of key [0-9a-f]{32} \(16 bytes, hex\) does not match its checksum/);

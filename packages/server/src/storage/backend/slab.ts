@@ -1,5 +1,5 @@
-// A separate buffer for a small KeyValue costs more than its bytes, both when it is created and at every garbage
-// collection. So small KeyValues share slabs. A slab lives as long as any KeyValue in it; its small size bounds the memory
+// A separate buffer for a small row costs more than its bytes, both when it is created and at every garbage
+// collection. So small rows share slabs. A slab lives as long as any row in it; its small size bounds the memory
 // that one long-lived row can keep alive.
 const slabBytes = 8192;
 const sharedBytesMax = 1024;

@@ -1,0 +1,229 @@
+import { readInt32 } from './bytes.ts';
+import { allocate } from './slab.ts';
+
+/** A short value itself, or the CRC-32 of a longer one as a signed number. */
+export type Content = Uint8Array | number;
+
+export interface CatalogRow {
+  readonly key: Uint8Array;
+  readonly content: Content;
+}
+
+/**
+ * Some dozen adjacent rows of a catalog, packed into bytes. A key leaves out all leading bytes that it shares with the key before:
+ *
+ *     length of the value (1) · shared bytes (1) · further bytes (1) · those bytes · value or checksum
+ *
+ * If either number of bytes is 255 or more, the second byte is 255, and both follow it with 4 bytes each.
+ */
+export class CatalogRun {
+  /** The catalog that may change this run. Others must copy it first. */
+  readonly owner: symbol;
+  count = 0;
+  usedBytes = 0;
+  #data: Uint8Array;
+
+  constructor(owner: symbol, capacity: number) {
+    this.owner = owner;
+    this.#data = new Uint8Array(capacity);
+  }
+
+  get firstKey(): Uint8Array {
+    decode(this.#data, 0);
+    return this.#data.subarray(row.keyAt, row.contentAt);
+  }
+
+  copy(owner: symbol, spareBytes: number): CatalogRun {
+    const copy = new CatalogRun(owner, this.usedBytes + spareBytes);
+    copy.#data.set(this.#data.subarray(0, this.usedBytes));
+    copy.count = this.count;
+    copy.usedBytes = this.usedBytes;
+    return copy;
+  }
+
+  /** Returns the content of a row. A value is a view, which is valid until the run changes. */
+  get(key: Uint8Array): Content | undefined {
+    return this.seek(key) ? this.found() : undefined;
+  }
+
+  /** Returns the number of rows below `key`. */
+  rank(key: Uint8Array): number {
+    this.seek(key);
+    return place.rank;
+  }
+
+  /** Returns at most `limit` rows from `start` on. */
+  rows(start: Uint8Array, limit: number): CatalogRow[] {
+    const data = this.#data;
+    const rows: CatalogRow[] = [];
+    this.seek(start);
+    let previous = start;
+    for (let { at } = place; at < this.usedBytes && rows.length < limit; at = row.end) {
+      decode(data, at);
+      const { shared, keyAt, contentAt } = row;
+      const key = allocate(shared + contentAt - keyAt);
+      copyBytes(previous, 0, shared, key, 0);
+      copyBytes(data, keyAt, contentAt, key, shared);
+      rows.push({ key, content: this.found() });
+      previous = key;
+    }
+    return rows;
+  }
+
+  /** Adds a row behind the last one, whose key is `previous`. */
+  append(key: Uint8Array, content: Content, previous: Uint8Array): void {
+    const most = this.count === 0 ? 0 : Math.min(key.length, previous.length);
+    let shared = 0;
+    while (shared < most && key[shared] === previous[shared]) shared++;
+    const at = this.usedBytes;
+    this.#resize(at, at, rowBytes(key, shared, content));
+    writeRow(this.#data, at, key, shared, content);
+    this.count++;
+  }
+
+  /** Finds the first row that is not below `key`, and returns true if it has that key. The methods below must follow at once. */
+  seek(key: Uint8Array): boolean {
+    const data = this.#data;
+    let matched = 0;
+    let common = 0;
+    let isFound = false;
+    let at = 0;
+    let rank = 0;
+    for (; at < this.usedBytes; at = row.end, rank++) {
+      decode(data, at);
+      // This row has the byte that put the one before it below the key.
+      if (row.shared > matched) continue;
+      common = row.shared;
+      if (common < matched) break;
+      let next = row.keyAt;
+      for (; next < row.contentAt && common < key.length && data[next] === key[common]; next++) common++;
+      isFound = next === row.contentAt && common === key.length;
+      if (common === key.length || (next < row.contentAt && data[next]! > key[common]!)) break;
+      matched = common;
+    }
+    place.at = at;
+    place.rank = rank;
+    place.sharedBefore = matched;
+    place.sharedAfter = common;
+    return isFound;
+  }
+
+  /** Returns the content of the row that was found. */
+  found(): Content {
+    const data = this.#data;
+    return row.kind === checksumKind ? readInt32(data, row.contentAt) : data.subarray(row.contentAt, row.end);
+  }
+
+  /** Adds the key that was not found. */
+  insert(key: Uint8Array, content: Content): void {
+    const { at, sharedBefore, sharedAfter } = place;
+    const size = rowBytes(key, sharedBefore, content);
+    if (at === this.usedBytes) {
+      this.#resize(at, at, size);
+    } else {
+      // The next row may share more with the new key than with the one before.
+      const keptAt = row.keyAt + sharedAfter - row.shared;
+      const further = row.contentAt - keptAt;
+      this.#resize(at, keptAt, size + headerBytes(sharedAfter, further));
+      writeHeader(this.#data, at + size, row.kind, sharedAfter, further);
+    }
+    writeRow(this.#data, at, key, sharedBefore, content);
+    this.count++;
+  }
+
+  /** Replaces the content of the key that was found. */
+  replace(key: Uint8Array, content: Content): void {
+    this.#resize(place.at, row.end, rowBytes(key, row.shared, content));
+    writeRow(this.#data, place.at, key, row.shared, content);
+  }
+
+  /** Removes the key that was found. */
+  remove(key: Uint8Array): void {
+    const { at } = place;
+    const { shared, end } = row;
+    this.count--;
+    if (end < this.usedBytes) decode(this.#data, end);
+    if (row.shared <= shared) {
+      this.#resize(at, end, 0);
+      return;
+    }
+    // The next row takes over the bytes that only the removed one had.
+    const taken = row.shared - shared;
+    const further = taken + row.contentAt - row.keyAt;
+    this.#resize(at, row.keyAt, headerBytes(shared, further) + taken);
+    copyBytes(key, shared, row.shared, this.#data, writeHeader(this.#data, at, row.kind, shared, further));
+  }
+
+  /** Replaces the bytes from `start` to `end` by room for `size` others. */
+  #resize(start: number, end: number, size: number): void {
+    const growth = size - (end - start);
+    const used = this.usedBytes;
+    if (used + growth > this.#data.length) {
+      const grown = new Uint8Array(used + growth + (used >> 1));
+      grown.set(this.#data);
+      this.#data = grown;
+    }
+    if (growth !== 0 && end < used) this.#data.copyWithin(end + growth, end, used);
+    this.usedBytes += growth;
+  }
+}
+
+/** Stands in place of the length of a value. */
+const checksumKind = 0xff;
+const wideMark = 0xff;
+/** Bytes up to which a loop copies faster than a call into native code. */
+const loopBytesMax = 64;
+
+// Results of `decode` and `seek`, which run too often to create objects.
+const row = { kind: 0, shared: 0, keyAt: 0, contentAt: 0, end: 0 };
+const place = { at: 0, rank: 0, sharedBefore: 0, sharedAfter: 0 };
+
+function decode(data: Uint8Array, at: number): void {
+  const kind = data[at]!;
+  const isWide = data[at + 1] === wideMark;
+  row.kind = kind;
+  row.shared = isWide ? readInt32(data, at + 2) : data[at + 1]!;
+  row.keyAt = at + (isWide ? 10 : 3);
+  row.contentAt = row.keyAt + (isWide ? readInt32(data, at + 6) : data[at + 2]!);
+  row.end = row.contentAt + (kind === checksumKind ? 4 : kind);
+}
+
+function headerBytes(shared: number, further: number): number {
+  return shared < wideMark && further < wideMark ? 3 : 10;
+}
+
+function rowBytes(key: Uint8Array, shared: number, content: Content): number {
+  const further = key.length - shared;
+  return headerBytes(shared, further) + further + (typeof content === 'number' ? 4 : content.length);
+}
+
+/** Returns the end of the header. */
+function writeHeader(data: Uint8Array, at: number, kind: number, shared: number, further: number): number {
+  data[at] = kind;
+  if (headerBytes(shared, further) === 3) {
+    data[at + 1] = shared;
+    data[at + 2] = further;
+    return at + 3;
+  }
+  data[at + 1] = wideMark;
+  writeInt32(data, at + 2, shared);
+  writeInt32(data, at + 6, further);
+  return at + 10;
+}
+
+function writeRow(data: Uint8Array, at: number, key: Uint8Array, shared: number, content: Content): void {
+  const further = key.length - shared;
+  const keyAt = writeHeader(data, at, typeof content === 'number' ? checksumKind : content.length, shared, further);
+  copyBytes(key, shared, key.length, data, keyAt);
+  if (typeof content === 'number') writeInt32(data, keyAt + further, content);
+  else copyBytes(content, 0, content.length, data, keyAt + further);
+}
+
+function copyBytes(source: Uint8Array, start: number, end: number, target: Uint8Array, at: number): void {
+  if (end - start > loopBytesMax) target.set(source.subarray(start, end), at);
+  else for (let from = start, to = at; from < end; ) target[to++] = source[from++]!;
+}
+
+function writeInt32(data: Uint8Array, at: number, value: number): void {
+  for (let byte = 0; byte < 4; byte++) data[at + byte] = value >> (8 * byte);
+}

@@ -1,0 +1,72 @@
+import { Random } from '@conclave/testing';
+import { expect, test } from 'vitest';
+import { bytesOfText, textOf } from './bytes.ts';
+import { Catalog, contentOf } from './catalog.ts';
+import type { Content } from './catalog-run.ts';
+
+type Model = Map<string, Content>;
+
+const shown = (content: Content | undefined): string => (typeof content === 'object' ? `[${content.join()}]` : `${content}`);
+
+function expectSame(catalog: Catalog, model: Model, newKey: () => string): void {
+  const keys = [...model.keys()].sort();
+  const ranges: [string, string | undefined][] = [
+    ['', undefined],
+    [newKey(), undefined],
+    [newKey(), newKey()],
+    [newKey(), newKey()],
+  ];
+  for (const [low, high] of ranges) {
+    const start = bytesOfText(low);
+    const end = high === undefined ? undefined : bytesOfText(high);
+    const within = keys.filter((key) => key >= low && (high === undefined || key < high));
+    const expected = within.map((key) => key + shown(model.get(key)));
+    const scanned = (reverse: boolean) => [...catalog.scan(start, end, reverse)].flat().map((row) => textOf(row.key) + shown(row.content));
+    expect(scanned(false).join()).toBe(expected.join());
+    expect(scanned(true).join()).toBe(expected.reverse().join());
+    const { count, next } = catalog.count(start, end, 100);
+    expect(count).toBe(Math.min(100, within.length));
+    expect(next && textOf(next)).toBe(within[100]);
+  }
+  const asked = Array.from({ length: 100 }, newKey);
+  expect(asked.map((key) => shown(catalog.get(bytesOfText(key))))).toEqual(asked.map((key) => shown(model.get(key))));
+  expect(catalog.size).toBe(model.size);
+}
+
+function loaded(model: Model): Catalog {
+  const catalog = new Catalog();
+  const keys = [...model.keys()].sort();
+  for (const [at, key] of keys.entries()) catalog.append(bytesOfText(key), model.get(key)!, bytesOfText(keys[at - 1] ?? ''));
+  return catalog;
+}
+
+test.for([
+  { name: 'keys that are prefixes of others', parts: ['\0', 'a', '\xff'], length: 7, changes: 1_000 },
+  { name: 'long keys', parts: ['a', 'b', 'a'.repeat(253), 'b'.repeat(3_000)], length: 5, changes: 200 },
+  { name: 'enough keys for several groups', parts: [...'0123456789abcdefghij'], length: 8, changes: 14_000 },
+])('agrees with a sorted map, and leaves earlier forks unchanged: $name', ({ parts, length, changes }) => {
+  const random = new Random(changes);
+  const newKey = (): string => Array.from({ length: 1 + random.below(length) }, () => parts[random.below(parts.length)]).join('');
+  let catalog = new Catalog();
+  const model: Model = new Map();
+  const set = (key: string, content: Content | undefined): void => {
+    catalog.set(bytesOfText(key), content);
+    if (content === undefined) model.delete(key);
+    else model.set(key, content);
+  };
+  for (const [round, deletedShare] of [0, 0.1, 0.9, 1, 0.5].entries()) {
+    const before = { catalog: round === 2 ? loaded(model) : catalog, model: new Map(model) };
+    catalog = before.catalog.fork();
+    for (let n = 0; n < changes; n++) set(newKey(), random.chance(0.1) ? undefined : contentOf(new Uint8Array(random.below(40)).fill(n)));
+    for (const key of model.keys()) if (random.chance(deletedShare)) set(key, undefined);
+    expectSame(before.catalog, before.model, newKey);
+    expect(catalog.sum).toBe(loaded(model).sum);
+  }
+  expectSame(catalog, model, newKey);
+});
+
+test('computes the sum that data dirs have stored', () => {
+  const catalog = new Catalog();
+  for (const length of [0, 24, 25, 100]) catalog.set(new Uint8Array(length + 1).fill(1), contentOf(new Uint8Array(length).fill(2)));
+  expect(catalog.sum).toMatchInlineSnapshot(`-2040158944`);
+});
