@@ -137,6 +137,10 @@ const tasks = {
     ensureBuilt();
     script('test/faults/powerloss/main.ts', args);
   },
+  damage: () => {
+    ensureBuilt();
+    script('test/faults/damage/main.ts', args);
+  },
   upgrade: () => {
     ensureBuilt();
     script('test/release/upgrade/main.ts', args);

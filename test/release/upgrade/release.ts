@@ -31,6 +31,16 @@ export async function buildRelease(commit: string): Promise<Release | undefined>
   return { name: commit, script, entryVersion };
 }
 
+/** Builds the module of a commit that exports `startServer`, and returns its path. Returns undefined if the checkout lacks the commit. */
+export async function buildLibrary(commit: string): Promise<string | undefined> {
+  const dir = unpack(commit, 'library');
+  if (dir === undefined) return undefined;
+  const outfile = join(dir, 'server.mjs');
+  await bundle({ entryPoints: [join(dir, 'tree/packages/server/src/index.ts')], outfile });
+  rmSync(join(dir, 'tree'), { recursive: true });
+  return outfile;
+}
+
 /** Builds the command `conclave` of a commit that has `serve`, and returns its path. Returns undefined if the checkout lacks the commit. */
 export async function buildCommand(commit: string): Promise<string | undefined> {
   const dir = unpack(commit, 'command');
