@@ -254,15 +254,26 @@ describe('a restore', () => {
       expect(await statesAfterStart(run, [c])).toBe('stopped stopped serving');
     }));
 
-  test('stops beside a cluster that was stopped for it, but resumed an hour ago', () =>
+  test('replaces a cluster that was stopped for it, although that has restarted twice, an hour ago', () =>
     story(async (run, [a, b, c]) => {
       await restoreOn(run, [c], [a, b, c]);
       run.auditor.isIdle = true;
       await statesAfterStart(run, [a, b]);
+      await run.stop([a, b]);
+      expect(await statesAfterStart(run, [a, b])).toBe('serving serving off');
       // Paused machines cost the simulation no time.
       for (const { machine } of [a, b]) machine.pause();
       await run.world.sleep(3_600_000);
       for (const { machine } of [a, b]) machine.resume();
+      expect(await statesAfterStart(run, [c])).toBe('stopped stopped serving');
+    }));
+
+  test('stops beside a cluster that has served through it, and has restarted since', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [c]);
+      await run.world.sleep(2_000);
+      await run.stop([a, b]);
+      await statesAfterStart(run, [a, b]);
       expect(await statesAfterStart(run, [c])).toBe('serving serving stopped');
     }));
 

@@ -3,14 +3,14 @@ import type { LocalMemory } from '../storage/contract.ts';
 import { idOf, type LocalMember } from './local-member.ts';
 import { isOlderThan, Witness, withStart } from './old-disks.ts';
 import type { Claim, MemberReport, Report } from './report.ts';
-import type { History, Mark, Start, StoredMember } from './state-file.ts';
+import type { History, Mark, Pause, Start, StoredMember } from './state-file.ts';
 
 /** Milliseconds between writes of `servedAt` while a listed machine does not answer, and so may be being restored. */
 const stampMs = 5_000;
 /** Milliseconds after a start until a refusal is about this start, and not the one before. */
 const refusalMs = 3_000;
-/** Milliseconds after its start for which a cluster yields to a restore that was made while it was stopped. */
-const yieldingMs = 3_600_000;
+/** Number of its latest pauses that a member remembers. */
+const pausesMax = 16;
 
 /** Keeps the {@link History} of this machine's member up to date. The supervisor stores it. */
 export class MemberRecord {
@@ -25,6 +25,8 @@ export class MemberRecord {
   #missed: Mark | undefined;
   #outvotedBy: readonly string[] | undefined;
   #servedAt: number | undefined;
+  /** Pauses before the one that `#resumed` has ended. */
+  #earlierPauses: readonly Pause[];
   /** Instant at which the port was opened, the revision then, and the end of the service before. */
   #resumed: { readonly at: number; readonly revision: number; readonly servedAt: number | undefined } | undefined;
 
@@ -36,16 +38,27 @@ export class MemberRecord {
     this.#missed = history.missed;
     this.#outvotedBy = history.outvotedBy;
     this.#servedAt = history.servedAt === undefined ? undefined : Math.min(history.servedAt, runtime.wall());
+    // After the clock was set back, a pause must not cover a later restore.
+    this.#earlierPauses = history.pauses?.filter(({ to }) => to <= runtime.wall()) ?? [];
   }
 
   get history(): History {
     return {
       starts: this.#starts,
       marks: this.#witness.marks,
+      pauses: this.#pauses,
       ...(this.#missed && { missed: this.#missed }),
       ...(this.#outvotedBy && { outvotedBy: this.#outvotedBy }),
       ...(this.#servedAt !== undefined && { servedAt: this.#servedAt }),
     };
+  }
+
+  get #pauses(): readonly Pause[] {
+    const { at = 0, servedAt: from } = this.#resumed ?? {};
+    const to = this.#runtime.wall() - (this.#runtime.monotonic() - at);
+    return from === undefined
+      ? this.#earlierPauses
+      : [...this.#earlierPauses.filter((pause) => pause.to <= to), { from, to }].slice(-pausesMax);
   }
 
   /** True if the data, as this process has found it, lacks something that the member has acknowledged. */
@@ -69,22 +82,21 @@ export class MemberRecord {
   }
 
   /** @param serving - the member, while its port is open */
-  service(serving: LocalMember | undefined): Pick<Claim, 'isWorking' | 'hasWrites' | 'servedAt' | 'pause'> {
+  service(serving: LocalMember | undefined): Pick<Claim, 'isWorking' | 'hasWrites' | 'servedAt' | 'pauses'> {
     const ageMs = serving?.majorityAgeMs;
     if (ageMs !== undefined) this.#servedAt = this.#runtime.wall() - ageMs;
-    const { at = 0, revision, servedAt: from } = this.#resumed ?? {};
-    const hasWrites = serving !== undefined && serving.revision !== revision;
+    const hasWrites = serving !== undefined && serving.revision !== this.#resumed?.revision;
     if (serving !== undefined) this.hasWrittenAlone = hasWrites && serving.voters.length === 1;
-    const openMs = this.#runtime.monotonic() - at;
     return {
       isWorking: ageMs !== undefined,
       hasWrites,
       ...(this.#servedAt !== undefined && { servedAt: this.#servedAt }),
-      ...(from !== undefined && openMs < yieldingMs && { pause: { from, to: this.#runtime.wall() - openMs } }),
+      pauses: this.#pauses,
     };
   }
 
   onPortOpened({ revision }: LocalMember): void {
+    this.#earlierPauses = this.#pauses;
     this.#resumed = { at: this.#runtime.monotonic(), revision, servedAt: this.#servedAt };
     this.#servedAt = this.#runtime.wall();
   }

@@ -1,6 +1,6 @@
 /** Reads the report of another machine, which may run a later release. */
 import type { Activity, BackupState, Claim, EmptyReport, ListedMember, MemberReport, Note, Notes, Report, Warning } from './report.ts';
-import type { KnownBackup, Mark, Start } from './state-file.ts';
+import type { KnownBackup, Mark, Pause, Start } from './state-file.ts';
 
 /** Returns a value in the form that this release knows. `path` names it in an error. */
 type Parser<T> = (value: unknown, path: string) => T;
@@ -104,7 +104,7 @@ const claim = shape<Claim>({
   isWorking: flag,
   hasWrites: flag,
   servedAt: optional(number),
-  pause: optional(shape<NonNullable<Claim['pause']>>({ from: number, to: number })),
+  pauses: optional(listOf(shape<Pause>({ from: number, to: number }))),
   revision: optional(number),
 });
 

@@ -61,12 +61,12 @@ export class Questions {
 
 /** Converts the times of a claim to this machine's clock. */
 function shifted(claim: Claim, ms: number): Claim {
-  const { restoredAt, servedAt, pause } = claim;
+  const { restoredAt, servedAt, pauses } = claim;
   return {
     ...claim,
     ...(restoredAt !== undefined && { restoredAt: restoredAt + ms }),
     ...(servedAt !== undefined && { servedAt: servedAt + ms }),
-    ...(pause !== undefined && { pause: { from: pause.from + ms, to: pause.to + ms } }),
+    ...(pauses !== undefined && { pauses: pauses.map(({ from, to }) => ({ from: from + ms, to: to + ms })) }),
   };
 }
 

@@ -1,4 +1,4 @@
-import type { FoundingRecord, KnownBackup, Mark, Start } from './state-file.ts';
+import type { FoundingRecord, KnownBackup, Mark, Pause, Start } from './state-file.ts';
 
 /**
  * The report that `serve` on each machine gives the others. It is JSON, and ids are hexadecimal. Neighbouring releases read each
@@ -48,8 +48,8 @@ export interface Claim {
   readonly servedAt?: number;
   /** The revision has risen since its port was opened. */
   readonly hasWrites: boolean;
-  /** Its last time out of service, for an hour after that. */
-  readonly pause?: { readonly from: number; readonly to: number };
+  /** Its latest times out of service. */
+  readonly pauses?: readonly Pause[];
   /** Missing until a quorum has confirmed it. */
   readonly revision?: number;
 }

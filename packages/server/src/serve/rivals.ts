@@ -137,14 +137,14 @@ function judgeSuccessor(own: Side, other: Side): Verdict | undefined {
   return canYield(other, own) ? undefined : { kind: 'outlive', clusterId: other.clusterId };
 }
 
-/** Returns whether a cluster has served after a restore. It does not count if the restore fell into its pause, and replaces it. */
+/** Returns whether a cluster has served after a restore. It does not count if the restore fell into a pause, and replaces it. */
 function hasOutlasted(cluster: Side, restored: Side): boolean {
   // An old copy from the time when the cluster was smaller must not stop its successor.
   if (restored.isWorking && restored.voters > cluster.voters) return false;
   const at = restoredAtOf(restored);
   if (at === undefined) return cluster.isWorking;
-  return cluster.parties.some(({ isWorking, servedAt = 0, pause }) => {
-    const wasStopped = pause !== undefined && pause.from < at && at < pause.to && succeeds(restored, cluster);
+  return cluster.parties.some(({ isWorking, servedAt = 0, pauses = [] }) => {
+    const wasStopped = pauses.some(({ from, to }) => from < at && at < to) && succeeds(restored, cluster);
     return (isWorking || servedAt > at) && !wasStopped;
   });
 }

@@ -70,6 +70,14 @@ export interface History {
   readonly outvotedBy?: readonly string[];
   /** Time at which it has last been seen to serve in a majority, in milliseconds since 1970. */
   readonly servedAt?: number;
+  /** Its latest times out of service. It yields to a restore that was made in one of them. */
+  readonly pauses?: readonly Pause[];
+}
+
+/** A time out of service, in milliseconds since 1970. */
+export interface Pause {
+  readonly from: number;
+  readonly to: number;
 }
 
 /** A start of a member. */
