@@ -39,6 +39,26 @@ describe('simulated machines that run serve', () => {
     expect([...order].map(({ isLeader }) => isLeader)).toEqual([false, false, true]);
   });
 
+  test('warn once if the history cannot be stored, go on serving, and store it later', async () => {
+    const run = await startThree();
+    const site = followerOf(run);
+    const { write } = StateFile.prototype;
+    const warn = vi.spyOn(site.machine.logOf(site.machine.process!), 'warn');
+    let isFull = true;
+    using _write = vi.spyOn(StateFile.prototype, 'write').mockImplementation(function (this: StateFile, state) {
+      const isAtOpening = state.member?.history?.pauses?.length === 1;
+      return isFull && isAtOpening ? Promise.reject(new Error('no space left')) : write.call(this, state);
+    });
+    site.crash('process', 10);
+    await run.advance(15_000, () => false);
+    expect(site.activity?.state).toBe('serving');
+    expect(warn.mock.calls.filter(([fields]) => 'code' in fields)).toEqual([
+      [{ code: 'CONCLAVE_UPKEEP_FAILING' }, expect.stringMatching(/could not write serve.json.*no space left/)],
+    ]);
+    isFull = false;
+    expect(await run.advance(5_000, () => site.member?.history?.pauses?.length === 1)).toBe(true);
+  });
+
   test.each([
     { hoursApart: 11, state: 'stopped', message: /its disk is suspect/ },
     { hoursApart: 13, state: 'serving', message: /serving clients/ },

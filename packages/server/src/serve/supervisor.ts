@@ -79,6 +79,8 @@ export class Supervisor {
   #state: ServeState;
   /** The last write of the state, until it has ended. Never rejects. */
   #saving: Promise<void> | undefined;
+  /** Set from a failed write of the history until one succeeds. */
+  #isHistoryUnsaved = false;
   /** Undefined while the machine is empty. */
   #record: MemberRecord | undefined;
   #namesake: Report | undefined;
@@ -288,7 +290,7 @@ export class Supervisor {
       await Promise.all([this.#briefly(this.#saveHistory()), this.#stopForGood()]);
     }
     const isDue = record.isAheadOf(this.#state.member?.history ?? {}, reports.length < this.#answers.size);
-    if (isDue && this.#saving === undefined) void this.#saveHistory();
+    if ((isDue || this.#isHistoryUnsaved) && this.#saving === undefined) void this.#saveHistory();
   }
 
   #readBackups(): Promise<void> {
@@ -394,12 +396,20 @@ export class Supervisor {
     return this.#save((state) => ({ ...state, ...(state.member && { member: { ...state.member, ...change } }) }));
   }
 
-  /** Never rejects: the member reports a full or failing disk, and may outlast it. */
+  /** Never rejects, because the member may outlast a full disk. The next round repeats a write that has failed. */
   async #saveHistory(): Promise<void> {
     if (this.#record === undefined) return;
-    await this.#saveMember({ history: this.#record.history }).catch((error: unknown) =>
-      this.#host.runtime.log.debug({ error: messageWithCauses(error) }, 'could not write serve.json'),
-    );
+    const { runtime, stateFile } = this.#host;
+    try {
+      await this.#saveMember({ history: this.#record.history });
+      this.#isHistoryUnsaved = false;
+    } catch (error) {
+      const message =
+        `could not write serve.json in ${stateFile.dataDir}: ${messageWithCauses(error)}. After a restart, this machine may not ` +
+        'recognise an old disk or a mistaken restore. Check the disk, its free space and the permissions';
+      if (!this.#isHistoryUnsaved) runtime.log.warn({ code: 'CONCLAVE_UPKEEP_FAILING' }, message);
+      this.#isHistoryUnsaved = true;
+    }
   }
 
   /** Does the leader's work, and lets the member serve once it votes and authentication is on. */
@@ -459,8 +469,11 @@ export class Supervisor {
   }
 
   async #readLatestBackup({ clusterId }: StoredMember): Promise<void> {
-    // The backups report a folder that cannot be read.
-    const backup = await this.#host.latestBackup?.(idOf(clusterId)).catch(() => undefined);
+    const backup = await this.#host.latestBackup?.(idOf(clusterId)).catch((error: unknown) => {
+      const message = `this machine starts without checking that its data is not behind its backups: ${messageWithCauses(error)}`;
+      if (!this.#isClosed) this.#host.runtime.log.warn({ code: 'CONCLAVE_BACKUP_FAILED' }, message);
+      return undefined;
+    });
     this.#latestBackup = backup && { clusterId, backup: { path: backup.path, revision: backup.revision } };
   }
 
