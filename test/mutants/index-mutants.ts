@@ -176,4 +176,22 @@ export const indexMutants: readonly Mutant[] = [
     edits: [server('mvcc/hot-selection', 'rankOf(one) - rankOf(other));', 'rankOf(one) - rankOf(other) || -1);')],
     finders: [unit('mvcc/hot-ranges.slow', 'equals a scan')],
   },
+  {
+    name: 'index-check-misses-a-hidden-key',
+    origin: 'the check takes any change that the index lacks for a compacted one, so a held lock looks free',
+    edits: [server('mvcc/check-index', 'main < this.#compacted && isTombstone(kv) &&', 'main < this.#compacted &&')],
+    finders: [unit('mvcc/check-index.slow', 'finds each hidden')],
+  },
+  {
+    name: 'index-check-fails-half-a-batch',
+    origin: 'the check takes an unfinished compaction for damage, and stops a good member',
+    edits: [server('mvcc/check-index', 'replacedAt <= this.#compacted) return;', 'replacedAt < this.#compacted) return;')],
+    finders: [unit('mvcc/check-index.slow', 'passes every commit')],
+  },
+  {
+    name: 'comparison-skips-a-member-behind',
+    origin: 'Conclave 0.3.0: a member that has lost a revision counts as lagging, for ever',
+    edits: [server('upkeep/corruption-check', 'return Math.min(revision, mvcc.revision);', 'return revision;')],
+    finders: [unit('member/damage', 'one revision behind')],
+  },
 ];

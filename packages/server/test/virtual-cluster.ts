@@ -37,9 +37,13 @@ export class VirtualCluster {
     return { dataDir: '/data', storage: { disk: kept.disk.mount(), backend: () => kept.backend } };
   }
 
+  backendOf(name: string): MemoryBackend {
+    return this.#disks.get(name)!.backend;
+  }
+
   /** Changes the last byte in the member's history. */
   async rot(name: string): Promise<void> {
-    const { backend } = this.#disks.get(name)!;
+    const backend = this.backendOf(name);
     const [last] = backend.scan('log', new Uint8Array(0), undefined, { reverse: true, limit: 1 });
     const value = new Uint8Array(last!.value);
     value[value.length - 1]! ^= 1;

@@ -1,6 +1,7 @@
 import { statfsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Runtime } from '@conclave/wire';
+import { CallSlicer } from '../api/call-slicer.ts';
 import { storedTerm } from '../apply/apply.ts';
 import { formatAt } from '../apply/entry.ts';
 import { confStateFrom, lowestId, storedClusterVersion } from '../membership/member-table.ts';
@@ -8,6 +9,7 @@ import { checkIndex } from '../mvcc/check-index.ts';
 import { Compaction } from '../mvcc/compaction.ts';
 import { type DataFormat, storedFormat } from '../mvcc/format-converter.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
+import { inSlices } from '../mvcc/slicer.ts';
 import type { Backend, Changes } from '../storage/backend/backend.ts';
 import { BufferedStore, defaultBounds, durableIndexOf, type StoreBounds } from '../storage/backend/buffered-store.ts';
 import { Inventory } from '../storage/backend/inventory.ts';
@@ -155,12 +157,9 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
   }
 }
 
-/** Takes one step in each turn of the event loop, so that an application that embeds the server keeps running. */
-async function inTurns<T>(runtime: Runtime, steps: Iterator<unknown, T>): Promise<T> {
-  for (let step = steps.next(); ; step = steps.next()) {
-    if (step.done) return step.value;
-    await new Promise<void>((resolve) => runtime.endOfTurn(resolve));
-  }
+/** Spreads steps over turns of the event loop, so that an application that embeds the server keeps running. */
+function inTurns<T>(runtime: Runtime, steps: Iterator<unknown, T>): Promise<T> {
+  return inSlices(steps, new CallSlicer(runtime, { isCancelled: false }));
 }
 
 async function openInPlace(options: MemberStorageOptions, place: Place, backend: Backend, room: DiskRoom): Promise<MemberStorage> {
@@ -221,11 +220,12 @@ function checkRestorable({ index, from }: Restoration, snapshot: RecoveredWal['s
 }
 
 function snapshotRules(
-  { ports }: MemberStorageOptions,
+  { ports, runtime }: MemberStorageOptions,
   formatMark: FormatMark,
-): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'beforeSend' | 'beforeInstall'> {
+): Pick<StateSnapshotsOptions, 'summarize' | 'batchBytes' | 'beforeSend' | 'beforeInstall' | 'checkRows'> {
   return {
     summarize,
+    checkRows: (state) => inTurns(runtime, checkIndex(state)),
     // As many as apply commits at a time.
     batchBytes: ports.bounds?.flushBytes ?? defaultBounds.flushBytes,
     beforeSend(state) {

@@ -32,6 +32,7 @@ import { HistoryTrimmer } from '../upkeep/history-trimmer.ts';
 import { Indexer } from '../upkeep/indexer.ts';
 import { InheritedHistory } from '../upkeep/inherited-history.ts';
 import { LimitPublisher } from '../upkeep/limit-publisher.ts';
+import { Scrubber } from '../upkeep/scrubber.ts';
 import { SpaceKeeper } from '../upkeep/space-keeper.ts';
 import { VersionKeeper } from '../upkeep/version-keeper.ts';
 import { Watchdog } from '../upkeep/watchdog.ts';
@@ -44,7 +45,7 @@ export interface RunningMember extends MeasuredMember {
   readonly indexer: Indexer;
   /** Background jobs, started with the member. */
   readonly jobs: readonly { stop(): void }[];
-  /** Compares the data with the other members. Rejects if another member has different data at the same revision. */
+  /** Compares the data with the other members. Rejects if it differs, and no majority has this member's. */
   checkBeforeServing(): Promise<void>;
   /** Closes the connections to the other members. */
   closePeers(): Promise<void>;
@@ -84,7 +85,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   const isAtQuota = (): boolean => quotaBytes > 0 && usedBytes() >= quotaBytes;
   const isConnected = (id: bigint): boolean => connectedSince(peers, id) !== undefined;
   const { memberId, clusterId } = identity;
-  const mvcc = new Mvcc(store);
+  const mvcc = new Mvcc(store, fatal);
   const leases = new LeaseTable(store);
   const members = new MemberTable(store);
   const maxResponseBytes = responseBytesOf(settings);
@@ -156,7 +157,9 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
   indexer.start({ hurryCompaction: () => compactor.hurry(), defragment: () => defragmenter.run() });
-  const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, intervalMs: settings.corruptCheckMs });
+  const scrubber = new Scrubber({ runtime, store, fatal, alarms: applier.alarms });
+  const intervalMs = settings.corruptCheckMs;
+  const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, scrubber, intervalMs });
   const versionKeeper = new VersionKeeper({ runtime, members, store, formatKeeper, replica });
   const budgetBytes = options.isInMemory ? Math.min(quotaBytes, heapShare * getHeapStatistics().heap_size_limit) : quotaBytes;
   const startTrimmer = (): HistoryTrimmer => {
@@ -170,6 +173,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     indexer,
     compactor,
     defragmenter,
+    scrubber,
     corruptionCheck,
     new AutoCompactor({ runtime, settings, mvcc, replica }),
     new LimitPublisher({ runtime, memberId, maxDeleteKeys: settings.maxDeleteKeys, usedBytes, applier, replica }),

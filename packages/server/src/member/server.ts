@@ -2,6 +2,7 @@ import { type HttpRequest, type Loopback, loopback, type Runtime, type Transport
 import { parseListenUrl, withBoundPort } from '../api/listener-url.ts';
 import { entryVersion as currentEntryVersion } from '../apply/entry.ts';
 import { recoverOrFound } from '../apply/founding.ts';
+import { hasCode } from '../bind.ts';
 import type { Answer } from '../http/answer.ts';
 import type { ServePages } from '../http/http-server.ts';
 import type { TokenKeys } from '../login/tokens.ts';
@@ -11,6 +12,7 @@ import { checkUrl } from '../membership/member-url.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { refusal } from '../refusal.ts';
 import { drainMs, type MemberSettings } from '../settings.ts';
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Fatal, LocalMemory } from '../storage/contract.ts';
 import { type IssuedTls, MemberTls } from '../tls/member-tls.ts';
 import { tcpPeerNetwork } from '../transport/tcp.ts';
@@ -67,9 +69,11 @@ export async function startServer(options: ServerOptions = {}): Promise<Conclave
     return server;
   } catch (error) {
     await server.abandon();
-    throw error;
+    throw error instanceof StateCorruptionError ? new StateCorruptionError(`${error.message}. ${damageCure}`, { cause: error }) : error;
   }
 }
+
+const damageCure = 'Check the disk, and replace the member. If it is the only one, restore a backup';
 
 /** Thrown when the cluster has removed this member. Its data directory is useless from then on. */
 export class MemberRemovedError extends Error {
@@ -346,6 +350,8 @@ export class EmbeddedServer implements ConclaveServer {
     const coded = (code: string): object => (this.#hasStarted ? { ...fields, code } : fields);
     if (err instanceof MemberRemovedError) {
       log.warn(coded('CONCLAVE_MEMBER_REMOVED'), 'the member was removed and stops. To add it again, give it an empty data dir');
+    } else if ([err, err.cause].some((error) => hasCode(error, 'state-corrupt', 'snapshot-corrupt'))) {
+      log.error(coded('CONCLAVE_MEMBER_FAILED'), `the member has failed and stops, because its data is damaged. ${damageCure}`);
     } else {
       log.error(coded('CONCLAVE_MEMBER_FAILED'), 'the member has failed and stops. Remove the cause, and restart the process');
     }

@@ -1,4 +1,5 @@
 import type { Row } from '../storage/backend/backend.ts';
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { CompactionBatch, compactionStepBytes } from './compaction-batch.ts';
 import type { Tables } from './deferred-rows.ts';
@@ -162,7 +163,8 @@ export class Compaction {
   #subAt(prefix: Uint8Array, main: number, version: number): number {
     const limit = version === 1 ? 1 : 2;
     const [newest, older] = this.#store.scan('past', pastAt(prefix, main), pastAfter(prefix), { limit });
-    if (newest === undefined || pastMainOf(newest.key) !== main) throw new Error(`table past has no row for revision ${main} of table log`);
+    if (newest === undefined || pastMainOf(newest.key) !== main)
+      throw new StateCorruptionError(`table past has no row for revision ${main} of table log`);
     if (older !== undefined) {
       this.removedVersions++;
       this.#store.delete('log', logKey(pastMainOf(older.key), pastSubOf(older.value)));

@@ -1,3 +1,4 @@
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Store } from '../storage/backend/store.ts';
 import { type DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { encodePointer, type Head, isPointer, readHead } from './head-row.ts';
@@ -85,7 +86,7 @@ export class FormatConverter {
   #storePointer(key: Uint8Array, head: Head): void {
     const row = pastKey(key, head.main);
     const past = this.#store.get('past', row);
-    if (past === undefined) throw new Error(`table past has no row for revision ${head.main} of table head`);
+    if (past === undefined) throw new StateCorruptionError(`table past has no row for revision ${head.main} of table head`);
     this.#storeHead(key, encodePointer({ ...head, sub: pastSubOf(past) }));
     this.#store.delete('past', row);
   }

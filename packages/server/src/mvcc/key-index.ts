@@ -1,14 +1,16 @@
 import type { BackendView, RowCount } from '../storage/backend/backend.ts';
 import { bytesOfText, compareBytes } from '../storage/backend/bytes.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Store } from '../storage/backend/store.ts';
+import type { Fatal } from '../storage/contract.ts';
 import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { type DataFormat, FormatConverter } from './format-converter.ts';
 import { encodePointer, type Head, isNewPointer, isPointer, readHead, storedPointer } from './head-row.ts';
 import { type HotKey, HotRanges } from './hot-ranges.ts';
 import { isTombstone, keyOf } from './key-value.ts';
 import { logKey, type Position, pastKey, pastValue, readLogKey } from './row.ts';
-import { type KeyScan, kvOf, scanAt, type Version, versionAt } from './versions.ts';
+import { type KeyScan, kvOf, scanAt, versionAt } from './versions.ts';
 
 /** A put or a deletion, as a row of `log`. */
 export interface KeyChange extends Position {
@@ -40,6 +42,7 @@ export class KeyIndex {
   /** Rows that a step of background work handles. */
   readonly stepRows: number;
   readonly #store: Store;
+  readonly #fatal: Fatal | undefined;
   readonly #hot: HotRanges;
   /** Undefined in format 1. */
   #deferred: DeferredRows | undefined;
@@ -49,8 +52,9 @@ export class KeyIndex {
   #addedRows = 0;
 
   /** Opens the index of a store. After a crash, this reads the rows of `log` above the watermark. */
-  constructor(store: Store) {
+  constructor(store: Store, fatal?: Fatal) {
     this.#store = store;
+    this.#fatal = fatal;
     this.stepRows = Math.ceil(store.bounds.deferredChanges / 512);
     this.#hot = new HotRanges({
       bytesMax: store.bounds.cachedBytesMax ?? 40 << 20,
@@ -101,6 +105,12 @@ export class KeyIndex {
 
   // ---- reads ------------------------------------------------------------------------------------------------------------------
 
+  /** Throws the error of a read. Ends the member first if the read has met a contradiction between the tables. */
+  readFailed(error: unknown): never {
+    if (error instanceof StateCorruptionError) this.#fatal?.(error);
+    throw error;
+  }
+
   /** Ranges that are kept in memory. Undefined while a snapshot replaces the rows, so that a read fails as any other does. */
   get hot(): HotRanges | undefined {
     return this.#store.isReadable ? this.#hot : undefined;
@@ -118,7 +128,9 @@ export class KeyIndex {
   /** Returns the KeyValue of a key in a hot range. @param revision - one at which it was live, and which can still be read */
   kvOf(live: HotKey, revision: number): Uint8Array {
     if (live.kv !== undefined) return live.kv;
-    const kv = kvOf(this.#store, live.sub < 0 ? (versionAt(this.tables, bytesOfText(live.text), revision) as Version) : live);
+    const version = live.sub < 0 ? versionAt(this.tables, bytesOfText(live.text), revision) : live;
+    if (version === undefined) throw new StateCorruptionError(`the index of keys has lost the version of revision ${live.main}`);
+    const kv = kvOf(this.#store, version);
     this.#hot.keep(live, kv);
     return kv;
   }

@@ -7,6 +7,7 @@
  */
 
 import { allocate } from '../storage/backend/slab.ts';
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import { putVarint, varintSize } from './varint.ts';
 
 const keyTag = 0x0a;
@@ -170,7 +171,7 @@ class Cursor {
 }
 
 function corrupt(what: string): Error {
-  return new Error(`corrupt KeyValue in storage: ${what}`);
+  return new StateCorruptionError(`corrupt KeyValue in storage: ${what}`);
 }
 
 function putNumber(bytes: Uint8Array, at: number, tag: number, value: number): number {

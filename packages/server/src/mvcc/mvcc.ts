@@ -1,6 +1,7 @@
 import { Event_EventType, type HashKVResponse, type RangeRequest } from '@conclave/protocol';
 import { refusal } from '../refusal.ts';
 import type { Store } from '../storage/backend/store.ts';
+import type { Fatal } from '../storage/contract.ts';
 import { Compaction } from './compaction.ts';
 import { eventOf, type KvEvent, type RevisionEvents } from './event.ts';
 import { type HashKind, HashRead } from './hash-read.ts';
@@ -65,12 +66,16 @@ export class Mvcc {
   readonly #replacedListeners = new Set<(before: number) => void>();
   #hasPublishedPart = false;
 
-  /** Opens the history in the store. After a crash, it reads the latest changes again; otherwise a few rows. */
-  constructor(store: Store) {
+  /**
+   * Opens the history in the store. After a crash, it reads the latest changes again; otherwise a few rows.
+   *
+   * @param fatal - called when a read finds that the tables contradict each other
+   */
+  constructor(store: Store, fatal?: Fatal) {
     this.#store = store;
     const compacted = Compaction.storedRevision(store);
     this.#revisions = new Revisions(currentRevision(store), compacted);
-    this.index = new KeyIndex(store);
+    this.index = new KeyIndex(store, fatal);
     this.pace = new Pace(this.index.stepRows);
     this.#compaction = new Compaction(store, this.#revisions, this.index);
   }
@@ -164,7 +169,11 @@ export class Mvcc {
 
   /** Returns the live KeyValue of a key in wire form, a view of storage; undefined if there is none. Sees the writes of an open txn. */
   get(key: Uint8Array): Uint8Array | undefined {
-    return this.index.get(key);
+    try {
+      return this.index.get(key);
+    } catch (error) {
+      return this.index.readFailed(error);
+    }
   }
 
   /**
@@ -212,6 +221,14 @@ export class Mvcc {
    * event.
    */
   eventsFrom(startRevision: number, bounds: CatchUpBounds): readonly RevisionEvents[] {
+    try {
+      return this.#eventsFrom(startRevision, bounds);
+    } catch (error) {
+      return this.index.readFailed(error);
+    }
+  }
+
+  #eventsFrom(startRevision: number, bounds: CatchUpBounds): readonly RevisionEvents[] {
     if (startRevision < this.#revisions.compacted) throw refusal('compacted');
     const groups: { revision: number; events: KvEvent[]; nextSub?: number }[] = [];
     const partEvents = bounds.fromSub === undefined ? Number.POSITIVE_INFINITY : this.pace.rows;
@@ -243,8 +260,12 @@ export class Mvcc {
    */
   kvAt(key: Uint8Array, revision: number, known?: Version): Uint8Array | undefined {
     if (revision < 1 || revision < this.#revisions.compacted) return undefined;
-    const version = known ?? versionAt(this.index.tables, key, revision);
-    return version && kvOf(this.#store, version);
+    try {
+      const version = known ?? versionAt(this.index.tables, key, revision);
+      return version && kvOf(this.#store, version);
+    } catch (error) {
+      return this.index.readFailed(error);
+    }
   }
 
   // ---- writes, for apply only -------------------------------------------------------------------------------------------------

@@ -133,6 +133,14 @@ export class RangeRead {
    * Continues reading. Returns true at the end of the range, and false when the slice is spent or `room` KeyValues are collected.
    */
   step(slicer?: Pick<Slicer, 'isSpent'>, room?: number): boolean {
+    try {
+      return this.#step(slicer, room);
+    } catch (error) {
+      return this.#index.readFailed(error);
+    }
+  }
+
+  #step(slicer: Pick<Slicer, 'isSpent'> | undefined, room: number | undefined): boolean {
     this.#revisions.checkEpoch(this.#epoch);
     if (this.#range === undefined) return this.#readKey();
     if (this.#range.isEmpty()) return true;

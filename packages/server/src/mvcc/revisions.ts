@@ -1,4 +1,5 @@
 import { refusal } from '../refusal.ts';
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 
 /** The compact revision when nothing was ever compacted. As in etcd, this allows one compaction at revision 0. */
 export const neverCompacted = -1;
@@ -118,5 +119,5 @@ export class Revisions {
 }
 
 function checkBounds(current: number, compacted: number): void {
-  if (compacted > current) throw new Error(`compacted at ${compacted}, beyond the current revision ${current}`);
+  if (compacted > current) throw new StateCorruptionError(`compacted at ${compacted}, beyond the current revision ${current}`);
 }

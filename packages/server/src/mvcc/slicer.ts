@@ -14,6 +14,9 @@ export interface Slicer {
 }
 
 /** Takes all steps of some work, and pauses as the slicer demands. */
-export async function inSlices(steps: Iterable<void>, slicer: Slicer): Promise<void> {
-  for (const _ of steps) if (slicer.isSpent()) await slicer.nextSlice();
+export async function inSlices<T>(steps: Iterator<unknown, T>, slicer: Slicer): Promise<T> {
+  for (let step = steps.next(); ; step = steps.next()) {
+    if (step.done) return step.value;
+    if (slicer.isSpent()) await slicer.nextSlice();
+  }
 }

@@ -6,6 +6,7 @@
 import type { Row } from '../storage/backend/backend.ts';
 import { compareBytes } from '../storage/backend/bytes.ts';
 import type { LayerRow } from '../storage/backend/merge-layers.ts';
+import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
 import type { Tables } from './deferred-rows.ts';
 import { readHead } from './head-row.ts';
 import { isTombstone, keyOf } from './key-value.ts';
@@ -48,7 +49,7 @@ const noBytes = new Uint8Array(0);
 /** Returns the KeyValue of a version, a view of storage. */
 export function kvOf(tables: Pick<Tables, 'get'>, { main, sub, kv }: Version): Uint8Array {
   const found = kv ?? tables.get('log', logKey(main, sub, wantedRow));
-  if (found === undefined) throw new Error(`table log has no row at revision ${main}, which the index of keys refers to`);
+  if (found === undefined) throw new StateCorruptionError(`table log has no row at revision ${main}, which the index of keys refers to`);
   return found;
 }
 

@@ -7,8 +7,24 @@ import { CorruptionCheck } from './corruption-check.ts';
 
 type Handler = (body: Uint8Array, from: bigint) => Promise<Uint8Array>;
 
+interface Differences {
+  readonly compactRevisions?: readonly number[];
+  readonly entryVersions?: readonly number[];
+  /** Members of 0.3.0, which cannot check themselves. */
+  readonly old?: readonly bigint[];
+  /** Member that reaches revision 5 only at a read barrier. */
+  readonly lagging?: bigint;
+  /** Member that stops after a check of 20 s. */
+  readonly damaged?: bigint;
+}
+
 /** Creates the members 1, 2, … with these hashes of their data. Member 1 leads. undefined: the member does not answer. */
-function cluster(hashes: readonly (number | undefined)[], compactRevisions: readonly number[] = [], entryVersions: readonly number[] = []) {
+function cluster(
+  hashes: readonly (number | undefined)[],
+  { compactRevisions = [], entryVersions = [], old = [], lagging, damaged }: Differences = {},
+) {
+  const checked: bigint[] = [];
+  let stopped: bigint | undefined;
   const runtime = new VirtualRuntime();
   const raised: bigint[] = [];
   const handlers = new Map<string, Handler>();
@@ -16,13 +32,24 @@ function cluster(hashes: readonly (number | undefined)[], compactRevisions: read
   const list = hashes.map((_, at) => ({ id: BigInt(at + 1) }));
   const checks = hashes.map((hash, at) => {
     const memberId = BigInt(at + 1);
+    let current = memberId === lagging ? 4 : 5;
+    const check = async (): Promise<boolean> => {
+      checked.push(memberId);
+      if (memberId !== damaged) return true;
+      await new Promise<void>((resolve) => runtime.timer(20_000, resolve));
+      stopped = memberId;
+      return false;
+    };
     return new CorruptionCheck({
+      scrubber: { check },
       runtime,
       memberId,
       intervalMs: 1000,
       members: { list: () => list as never, clusterVersion: { version: '0.1.0', entryVersion: entryVersions[at] ?? 3 } },
       mvcc: {
-        revision: 5,
+        get revision() {
+          return current;
+        },
         hashKv: (revision, _slicer, kind) => {
           kinds.push(kind);
           return Promise.resolve({ hash: hash ?? 0, hashRevision: revision, compactRevision: compactRevisions[at] ?? -1 });
@@ -31,10 +58,19 @@ function cluster(hashes: readonly (number | undefined)[], compactRevisions: read
       applier: { alarms: { list: () => raised.map((id) => ({ memberId: id, alarm: AlarmType.CORRUPT })) } as never },
       replica: {
         isLeader: at === 0,
+        readBarrier(done) {
+          current = 5;
+          done(undefined);
+        },
         onCall: (method, handler) => handlers.set(`${memberId} ${method}`, handler),
         call: (member, method, body) => {
-          if (hashes[Number(member) - 1] === undefined) return Promise.reject(new StatusError(14, 'etcdserver: request timed out'));
-          expect(HashKVRequest.decode(body).revision).toBe(5);
+          if (hashes[Number(member) - 1] === undefined || member === stopped)
+            return Promise.reject(new StatusError(14, 'etcdserver: request timed out'));
+          const { revision } = HashKVRequest.decode(body);
+          if (old.includes(member))
+            return Promise.resolve(
+              HashKVResponse.encode({ hash: hashes[Number(member) - 1]!, hashRevision: revision, compactRevision: -1 }),
+            );
           return handlers.get(`${member} ${method}`)?.(body, memberId) ?? Promise.resolve(HashKVResponse.encode({}));
         },
         propose: (_kind, body): Promise<Applied> => {
@@ -44,11 +80,15 @@ function cluster(hashes: readonly (number | undefined)[], compactRevisions: read
       },
     });
   });
-  return { runtime, raised, checks, kinds };
+  return { runtime, raised, checks, kinds, checked };
 }
 
 it('raises no alarm for members that agree, do not answer, or have compacted another revision', async () => {
-  for (const { runtime, raised } of [cluster([7, 7, 7]), cluster([7, undefined, undefined]), cluster([7, 8, 7], [-1, 3, -1])]) {
+  for (const { runtime, raised } of [
+    cluster([7, 7, 7]),
+    cluster([7, undefined, undefined]),
+    cluster([7, 8, 7], { compactRevisions: [-1, 3, -1] }),
+  ]) {
     await runtime.advance(3500);
     expect(raised).toEqual([]);
   }
@@ -71,7 +111,7 @@ it('raises one alarm for the member that differs from the majority, even if it l
 
 it('raises an alarm without a member if there is no majority', async () => {
   const { runtime, raised } = cluster([7, 8, undefined]);
-  await runtime.advance(4500);
+  await runtime.advance(5500);
   expect(raised).toEqual([0n]);
 });
 
@@ -81,19 +121,43 @@ it('waits for a member that lags behind, if its answer decides who is wrong', as
   hashes[2] = undefined;
   await runtime.advance(2500);
   hashes[2] = 8;
-  await runtime.advance(1000);
+  await runtime.advance(2000);
   expect(raised).toEqual([1n]);
 });
 
-it('rejects the check before serving if a peer has different data', async () => {
-  const { checks } = cluster([7, 7, 8]);
-  await expect(checks[2]?.checkBeforeServing()).rejects.toThrow('member 3 found data inconsistency with peer 1');
+it.each([1n, 2n])('starts no check because member %d has not applied the last entry yet', async (lagging) => {
+  const { runtime, raised, checked } = cluster([7, 7, 7], { lagging });
+  await runtime.advance(5000);
+  expect(checked).toEqual([]);
+  expect(raised).toEqual([]);
+});
+
+it('waits for a long check, and raises no alarm if the member that differs stops', async () => {
+  const { runtime, raised, checked } = cluster([7, 8, undefined], { damaged: 2n });
+  await runtime.advance(60_000);
+  expect(checked).toEqual([1n, 2n]);
+  expect(raised).toEqual([]);
+});
+
+it.each([
+  { hashes: [7, 7, 8], suspect: 3n },
+  { hashes: [7, 8, 8], suspect: 0n },
+])('names a member of 0.3.0, but lets none outvote a member that has passed its check: $hashes', async ({ hashes, suspect }) => {
+  const { runtime, raised } = cluster(hashes, { old: [2n, 3n] });
+  await runtime.advance(3500);
+  expect(raised).toEqual([suspect]);
+});
+
+it('rejects the check before serving if a peer has different data, unless the majority agrees with this member', async () => {
+  const { runtime, checks } = cluster([7, 7, 8]);
+  await expect(runtime.run(checks[2]!.checkBeforeServing())).rejects.toThrow('member 3 found data inconsistency with peer 1');
+  await runtime.run(checks[1]!.checkBeforeServing());
   const { checks: sound } = cluster([7, undefined, 7]);
   await sound[2]?.checkBeforeServing();
 });
 
 it("compares etcd's hash from cluster version 3 on, as far as the asking member knows", async () => {
-  const { checks, kinds } = cluster([7, 7, 7], [], [2, 3, 2]);
+  const { checks, kinds } = cluster([7, 7, 7], { entryVersions: [2, 3, 2] });
   await checks[0]?.compare();
   expect(kinds.splice(0)).toEqual(['stored', 'stored', 'stored']);
   await checks[1]?.compare();

@@ -5,8 +5,10 @@ import type { Applied, Applier } from '../apply/apply.ts';
 import type { MemberTable } from '../membership/member-table.ts';
 import type { HashKind } from '../mvcc/hash-read.ts';
 import type { Mvcc } from '../mvcc/mvcc.ts';
+import { refusal } from '../refusal.ts';
 import type { Replica } from '../replica/replica.ts';
 import { RetryLog } from '../retry-log.ts';
+import type { Scrubber } from './scrubber.ts';
 
 export interface CorruptionCheckOptions {
   readonly runtime: Runtime;
@@ -14,7 +16,8 @@ export interface CorruptionCheckOptions {
   readonly members: Pick<MemberTable, 'list' | 'clusterVersion'>;
   readonly mvcc: Pick<Mvcc, 'revision' | 'hashKv'>;
   readonly applier: Pick<Applier, 'alarms'>;
-  readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose' | 'call' | 'onCall'>;
+  readonly replica: Pick<Replica<Applied>, 'isLeader' | 'propose' | 'call' | 'onCall' | 'readBarrier'>;
+  readonly scrubber: Pick<Scrubber, 'check'>;
   /** Milliseconds between comparisons; 0: none. */
   readonly intervalMs: number;
 }
@@ -27,42 +30,50 @@ const etcdHashSince = 3;
 /** Further questions to the members that have not answered, while the answers differ and have no majority. */
 const repeatsMax = 3;
 const repeatMs = 1_000;
-
-/** Hash of a member's data at a revision. At the same revision and compaction, it is equal on all members. */
-interface DataHash {
-  readonly hash: number;
-  readonly compactRevision: number;
-}
+/** Times that a member is asked for the result of its own check, which takes seconds for each million keys. */
+const pollsMax = 300;
 
 /**
- * Compares the data of the members. The leader requests the hash of all members at one revision, and raises the alarm CORRUPT for
- * those that differ from the majority. From then on the cluster refuses writes until an operator clears the alarm. Ignores
- * members that do not answer or have not reached the revision.
+ * Questions about a member's own check take the place of the revision, and its verdict that of `hashRevision`. Releases up to 0.3.0 would
+ * drop the connection at a new method. For a negative revision they hash nothing, and return it.
+ */
+const questions = { begin: -1, poll: -2 } as const;
+const verdicts = { unchecked: -1, running: 0, passed: 1 } as const;
+
+/** Hash of a member's data. At the same revision and compaction, it is equal on all members. The header has the current revision. */
+type DataHash = HashKVResponse;
+
+/**
+ * Compares the data of the members. The leader requests the hash of all members at one revision. If they differ, each checks its own
+ * data, and stops if that is damaged. If the others still differ, the leader raises the alarm CORRUPT for those that differ from the
+ * majority. From then on the cluster refuses writes until an operator clears the alarm. Ignores members that do not answer.
  */
 export class CorruptionCheck {
   readonly #options: CorruptionCheckOptions;
   readonly #retries: RetryLog;
   #timer: Timer | undefined;
-  #isStopped = false;
+  readonly #call = { isCancelled: false };
+  /** Result of the last check of this member's data that a comparison has asked for. */
+  #verdict: number = verdicts.unchecked;
 
   constructor(options: CorruptionCheckOptions) {
     this.#options = options;
     this.#retries = new RetryLog(options.runtime, 'could not compare the members');
     for (const kind of ['stored', 'etcd'] as const) {
       options.replica.onCall(peerMethods[kind], async (body) =>
-        HashKVResponse.encode(await this.#hash(HashKVRequest.decode(body).revision, kind)),
+        HashKVResponse.encode(await this.#answer(HashKVRequest.decode(body).revision, kind)),
       );
     }
     if (options.intervalMs > 0) this.#arm();
   }
 
   stop(): void {
-    this.#isStopped = true;
+    this.#call.isCancelled = true;
     this.#timer?.cancel();
   }
 
   #arm(): void {
-    if (this.#isStopped) return;
+    if (this.#call.isCancelled) return;
     const { runtime, replica, intervalMs } = this.#options;
     this.#timer = runtime.timer(
       intervalMs,
@@ -72,7 +83,9 @@ export class CorruptionCheck {
           void this.compare()
             .then(
               () => this.#retries.reset(),
-              (error: unknown) => this.#retries.failed(error),
+              (error: unknown) => {
+                if (!this.#call.isCancelled) this.#retries.failed(error);
+              },
             )
             .finally(() => this.#arm());
       },
@@ -82,26 +95,16 @@ export class CorruptionCheck {
 
   /** Compares the members that answer, and raises the alarm for those that differ. Returns their ids. */
   async compare(): Promise<readonly bigint[]> {
-    const { runtime, members, mvcc } = this.#options;
-    const { revision } = mvcc;
-    const kind = this.#kind;
-    const hashes = await this.#ask(revision, kind);
-    const size = members.list().length;
-    // A member that lags behind can tell which of the others is wrong, once it has reached the revision.
-    for (let repeat = 0; repeat < repeatsMax && hashes.size < size && suspectsAmong(hashes, size).includes(0n); repeat++) {
-      await new Promise<void>((resolve) => runtime.timer(repeatMs, resolve, { background: true }));
-      if (this.#isStopped) return [];
-      await this.#askOthers(hashes, revision, kind);
-    }
-    const suspects = suspectsAmong(hashes, size);
+    const { suspects } = await this.#findSuspects();
     for (const memberId of suspects) await this.#alarm(memberId);
     return suspects;
   }
 
-  /** Compares this member with the others at its current revision. Rejects if another member has different data. */
+  /** Compares this member with the others. Rejects if another member has different data, unless a majority has that of this one. */
   async checkBeforeServing(): Promise<void> {
-    const { memberId, mvcc } = this.#options;
-    const hashes = await this.#ask(mvcc.revision, this.#kind);
+    const { memberId } = this.#options;
+    const { suspects, hashes } = await this.#findSuspects();
+    if (!suspects.includes(memberId) && !suspects.includes(0n)) return;
     const own = hashes.get(memberId);
     for (const [peer, hash] of hashes) {
       if (own === undefined || areEqual(own, hash)) continue;
@@ -109,37 +112,120 @@ export class CorruptionCheck {
     }
   }
 
+  async #findSuspects(): Promise<{ readonly suspects: readonly bigint[]; readonly hashes: ReadonlyMap<bigint, DataHash> }> {
+    const size = this.#options.members.list().length;
+    const hashes = await this.#collect(size);
+    if (suspectsAmong(hashes, size).length === 0) return { suspects: [], hashes };
+    const passed: bigint[] = [];
+    await Promise.all(
+      [...hashes.keys()].map(async (id) => {
+        const verdict = await this.#verdictOf(id);
+        if (verdict === undefined) hashes.delete(id);
+        if (verdict === verdicts.passed) passed.push(id);
+      }),
+    );
+    if (this.#call.isCancelled) throw refusal('server-stopped');
+    const suspects = suspectsAmong(hashes, size);
+    // Members that cannot check themselves may have copied their damage from each other.
+    const isOutvoted = passed.length > 0 && passed.every((id) => suspects.includes(id));
+    return { suspects: isOutvoted ? [0n] : suspects, hashes };
+  }
+
+  /** Returns the hashes at the current revision, or at that of a member which is ahead although it has applied no more entries. */
+  async #collect(size: number): Promise<Map<bigint, DataHash>> {
+    const kind = this.#kind;
+    let { revision } = this.#options.mvcc;
+    let hashes = await this.#ask(revision, kind);
+    const highest = Math.max(...Array.from(hashes.values(), ({ header }) => header?.revision ?? 0));
+    // Without a quorum, this member may merely lag.
+    if ((await this.#reach(highest).catch(() => highest)) < highest) {
+      revision = highest;
+      hashes = await this.#ask(revision, kind);
+    }
+    // A member that lags behind can tell which of the others is wrong, once it has reached the revision.
+    for (let repeat = 0; repeat < repeatsMax && hashes.size < size && suspectsAmong(hashes, size).includes(0n); repeat++) {
+      await this.#pause();
+      if (this.#call.isCancelled) break;
+      await this.#askOthers(hashes, revision, kind);
+    }
+    return hashes;
+  }
+
+  /** Lets a member check its own data. Returns undefined if it no longer answers, as after damage. */
+  async #verdictOf(id: bigint): Promise<number | undefined> {
+    let question: number = questions.begin;
+    for (let poll = 0, silences = 0; silences <= repeatsMax && !this.#call.isCancelled; poll++) {
+      const answer = await (id === this.#options.memberId ? this.#answer(question, 'stored') : this.#askOther(id, question, 'stored'));
+      if (answer !== undefined && (answer.hashRevision !== verdicts.running || poll >= pollsMax)) return answer.hashRevision;
+      if (answer !== undefined) question = questions.poll;
+      silences = answer === undefined ? silences + 1 : 0;
+      await this.#pause();
+    }
+    return undefined;
+  }
+
+  #pause(): Promise<void> {
+    return new Promise((resolve) => this.#options.runtime.timer(repeatMs, resolve, { background: true }));
+  }
+
   get #kind(): HashKind {
     return (this.#options.members.clusterVersion?.entryVersion ?? 0) >= etcdHashSince ? 'etcd' : 'stored';
   }
 
   async #ask(revision: number, kind: HashKind): Promise<Map<bigint, DataHash>> {
-    const hashes = new Map<bigint, DataHash>([[this.#options.memberId, await this.#hash(revision, kind)]]);
+    const hashes = new Map<bigint, DataHash>([[this.#options.memberId, await this.#answer(revision, kind)]]);
     await this.#askOthers(hashes, revision, kind);
     return hashes;
   }
 
   /** Adds the hashes of the members that are missing. */
   async #askOthers(hashes: Map<bigint, DataHash>, revision: number, kind: HashKind): Promise<void> {
-    const { members, memberId, runtime } = this.#options;
+    const { members, memberId } = this.#options;
     const own = hashes.get(memberId);
     const others = members.list().filter(({ id }) => !hashes.has(id));
     await Promise.all(
       others.map(async ({ id }) => {
-        try {
-          const hash = HashKVResponse.decode(await this.#options.replica.call(id, peerMethods[kind], HashKVRequest.encode({ revision })));
-          // After different compactions, equal data has different hashes.
-          if (hash.compactRevision === own?.compactRevision) hashes.set(id, hash);
-        } catch (error) {
-          if (!(error instanceof StatusError)) throw error;
-          runtime.log.debug({ member: id.toString(16), error: error.message }, 'could not compare a member');
-        }
+        const hash = await this.#askOther(id, revision, kind);
+        if (hash === undefined) return;
+        // After different compactions, equal data has different hashes.
+        if (hash.compactRevision === own?.compactRevision || hash.hashRevision !== own?.hashRevision) hashes.set(id, hash);
       }),
     );
   }
 
-  #hash(revision: number, kind: HashKind): Promise<Pick<HashKVResponse, 'hash' | 'compactRevision' | 'hashRevision'>> {
-    return this.#options.mvcc.hashKv(revision, new CallSlicer(this.#options.runtime, { isCancelled: this.#isStopped }), kind);
+  async #askOther(id: bigint, revision: number, kind: HashKind): Promise<DataHash | undefined> {
+    const { replica, runtime } = this.#options;
+    try {
+      return HashKVResponse.decode(await replica.call(id, peerMethods[kind], HashKVRequest.encode({ revision })));
+    } catch (error) {
+      if (!(error instanceof StatusError)) throw error;
+      runtime.log.debug({ member: id.toString(16), error: error.message }, 'could not compare a member');
+      return undefined;
+    }
+  }
+
+  /** Answers with the hash at a lower revision if the entries that led the caller to `revision` have left this member below it. */
+  async #answer(revision: number, kind: HashKind): Promise<DataHash> {
+    const { mvcc, runtime } = this.#options;
+    if (revision === questions.begin) void this.#checkOwn();
+    if (revision < 0) return HashKVResponse.create({ hashRevision: this.#verdict });
+    const reached = revision <= mvcc.revision ? revision : await this.#reach(revision);
+    const hash = await mvcc.hashKv(reached, new CallSlicer(runtime, this.#call), kind);
+    return HashKVResponse.create({ ...hash, header: { revision: mvcc.revision } });
+  }
+
+  async #checkOwn(): Promise<void> {
+    this.#verdict = verdicts.running;
+    this.#verdict = (await this.#options.scrubber.check()) ? verdicts.passed : verdicts.unchecked;
+  }
+
+  /** Returns a revision that another member has had, or the own one if that is still lower when all committed entries are applied. */
+  async #reach(revision: number): Promise<number> {
+    const { mvcc, replica } = this.#options;
+    if (revision <= mvcc.revision) return revision;
+    const error = await new Promise((resolve) => replica.readBarrier(resolve));
+    if (error !== undefined) throw error;
+    return Math.min(revision, mvcc.revision);
   }
 
   async #alarm(memberId: bigint): Promise<void> {
@@ -171,5 +257,5 @@ function suspectsAmong(hashes: ReadonlyMap<bigint, DataHash>, size: number): big
 }
 
 function areEqual(a: DataHash, b: DataHash): boolean {
-  return a.hash === b.hash && a.compactRevision === b.compactRevision;
+  return a.hash === b.hash && a.compactRevision === b.compactRevision && a.hashRevision === b.hashRevision;
 }

@@ -1,4 +1,5 @@
 import type { Runtime } from '@conclave/wire';
+import { StateCorruptionError } from '../../storage/backend/state-corruption-error.ts';
 import type { RevisionEvents } from '../event.ts';
 import { deliver } from './delivery.ts';
 import { EncodedEvent } from './event-encoding.ts';
@@ -109,7 +110,12 @@ export class CatchUp {
     const { runtime } = this.#options;
     const slice = (): void => {
       this.#isScheduled = false;
-      this.#slice();
+      try {
+        this.#slice();
+      } catch (error) {
+        // The source has ended the member. Thrown from here, the error would also end the process that embeds it.
+        if (!(error instanceof StateCorruptionError)) throw error;
+      }
     };
     const restMs = this.#restsUntil - runtime.monotonic();
     if (restMs > 0) runtime.timer(restMs, slice, { background: true });

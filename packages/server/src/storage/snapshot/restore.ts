@@ -1,6 +1,7 @@
 import { isError } from '@conclave/wire';
 import { type Backend, type Change, type Changes, durableIndexKey } from '../backend/backend.ts';
 import { durableIndexOf, encodeIndex } from '../backend/buffered-store.ts';
+import { StateCorruptionError } from '../backend/state-corruption-error.ts';
 import { SnapshotCorruptionError } from '../storage-error.ts';
 import type { StateSummary } from './snapshot-format.ts';
 import type { SnapshotPoint, SnapshotStorage } from './snapshot-storage.ts';
@@ -19,6 +20,8 @@ export interface RestoreOptions {
   readonly summarize: Summarize;
   /** Called with the snapshot's table `meta` before anything is changed. */
   readonly beforeInstall: (meta: Pick<Backend, 'get'>) => Promise<void>;
+  /** Rejects with a StateCorruptionError if the new rows contradict each other. Senders up to 0.3.0 pass their damage on. */
+  readonly checkRows: (state: Pick<Backend, 'get' | 'scan'>) => Promise<void>;
   /** Rows are committed whenever this many bytes have accumulated. */
   readonly batchBytes: number;
 }
@@ -48,6 +51,11 @@ export async function restoreState(options: RestoreOptions): Promise<void> {
   if (!isSame(summarize(backend), header)) {
     throw new SnapshotCorruptionError(storage.describe(point), 0, point.index, 'its rows do not match its header');
   }
+  await options.checkRows(backend).catch((error: unknown) => {
+    if (!(error instanceof StateCorruptionError)) throw error;
+    const reason = `${error.message}. The leader that sent it may be damaged: upgrade that one first, so that it checks its data`;
+    throw new SnapshotCorruptionError(storage.describe(point), 0, point.index, reason);
+  });
   await commit({
     rows: [
       { table: 'meta', key: restorationKey, value: undefined },

@@ -53,10 +53,10 @@ class Member implements AsyncDisposable {
   }
 
   /** Keeps snapshots in files if there is a disk, otherwise in memory. Tests write to the log themselves. */
-  static async open(backend: Backend, disk?: SimulatedDisk): Promise<Member> {
+  static async open(backend: Backend, disk?: SimulatedDisk, runtime = systemRuntime()): Promise<Member> {
     const failures: Error[] = [];
     const storage = await openMemberStorage({
-      runtime: systemRuntime(),
+      runtime,
       fatal: (cause) => {
         failures.push(cause);
         throw cause;
@@ -408,7 +408,7 @@ describe('several snapshots at once', () => {
         const disk = new SimulatedDisk({ runtime, latencyMs: () => 1 });
         await runtime.run(
           (async () => {
-            await using receiver = await Member.open(new MemoryBackend(), disk);
+            await using receiver = await Member.open(new MemoryBackend(), disk, runtime);
             const first = await receive(receiver, reader, chunks);
             const ended = first[end]();
             const second = await receiver.snapshots.receive(reader.snapshot, id);

@@ -7,7 +7,7 @@ import { type RestoreOptions, restoreState, type Summarize } from './restore.ts'
 import type { SnapshotPoint, SnapshotStorage, StoredSnapshotWriter } from './snapshot-storage.ts';
 import { StateReader } from './state-reader.ts';
 
-export interface StateSnapshotsOptions extends Pick<RestoreOptions, 'beforeInstall'> {
+export interface StateSnapshotsOptions extends Pick<RestoreOptions, 'beforeInstall' | 'checkRows'> {
   readonly runtime: Runtime;
   readonly clusterId: bigint;
   readonly store: BufferedStore;
