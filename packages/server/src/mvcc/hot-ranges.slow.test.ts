@@ -26,11 +26,18 @@ class CountingBackend extends MemoryBackend {
     return super.get(table, key);
   }
 
-  /** Leaves out every third value, as the writer's thread may. */
+  /** Returns the next row instead, as a damaged disk may. */
+  peek(table: Table, key: Uint8Array): Uint8Array | undefined {
+    return [...super.scan(table, key, undefined, { limit: 2 })][1]?.value;
+  }
+
+  /** Leaves out every third value, as the writer's thread may, and mixes up every fifth. */
   async getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<(Uint8Array | undefined)[]> {
     this.fetches++;
     return Array.from({ length: keys.length / keyBytes }, (_, at) =>
-      at % 3 === 2 ? undefined : super.get(table, keys.subarray(at * keyBytes, (at + 1) * keyBytes)),
+      at % 3 === 2
+        ? undefined
+        : (at % 5 === 4 ? this.peek : super.get).call(this, table, keys.subarray(at * keyBytes, (at + 1) * keyBytes)),
     );
   }
 

@@ -8,7 +8,7 @@ import { DeferredRows, storedWatermark, type Tables } from './deferred-rows.ts';
 import { type DataFormat, FormatConverter } from './format-converter.ts';
 import { encodePointer, type Head, isNewPointer, isPointer, readHead, storedPointer } from './head-row.ts';
 import { type HotKey, HotRanges } from './hot-ranges.ts';
-import { isTombstone, keyOf } from './key-value.ts';
+import { isPutOf, isTombstone, keyOf } from './key-value.ts';
 import { logKey, type Position, pastKey, pastValue, readLogKey } from './row.ts';
 import { type KeyScan, kvOf, scanAt, versionAt } from './versions.ts';
 
@@ -22,6 +22,12 @@ export interface KeyChange extends Position {
   readonly lease: bigint;
 }
 
+export interface KeyVersion extends Position {
+  readonly key: Uint8Array;
+}
+
+/** Reused for each read of `log`. */
+const wantedRow = logKey(0, 0);
 const lowestKey = new Uint8Array(0);
 const noBytes = new Uint8Array(0);
 /** Bytes of a key, and of a KeyValue, that weigh as much as a small change: in memory, and in the time of a start. */
@@ -141,10 +147,17 @@ export class KeyIndex {
    */
   fetch(versions: readonly Position[]): Promise<readonly (Uint8Array | undefined)[]> | undefined {
     if (versions.length < this.stepRows / 4 || versions.some(({ sub }) => sub < 0)) return undefined;
-    const row = logKey(0, 0);
+    const row = wantedRow;
     const keys = new Uint8Array(versions.length * row.length);
     for (const [at, { main, sub }] of versions.entries()) keys.set(logKey(main, sub, row), at * row.length);
     return this.#store.getCommitted('log', keys, row.length);
+  }
+
+  /** Returns the KeyValue of a key in a range. @param fetched - the result of {@link fetch}, which a damaged disk may have mixed up */
+  kvIn(version: KeyVersion, fetched: Uint8Array | undefined): Uint8Array {
+    const { key, main, sub } = version;
+    const kv = fetched ?? this.#store.peek('log', logKey(main, sub, wantedRow));
+    return kv !== undefined && isPutOf(kv, key, main) ? kv : kvOf(this.#store, version);
   }
 
   head(key: Uint8Array): Head | undefined {

@@ -98,6 +98,19 @@ export function isTombstone(bytes: Uint8Array): boolean {
   return bytes[cursor.at + length] !== createTag;
 }
 
+/** Returns true if the bytes are the KeyValue that a revision has put under a key. They may be anything, such as a row of another table. */
+export function isPutOf(bytes: Uint8Array, key: Uint8Array, revision: number): boolean {
+  try {
+    const { keyStart, keyEnd, modRevision, version } = fieldsOf(bytes);
+    if (modRevision !== revision || version === 0 || keyEnd - keyStart !== key.length) return false;
+    for (let at = 0; at < key.length; at++) if (bytes[keyStart + at] !== key[at]) return false;
+    return true;
+  } catch {
+    // The bytes are no KeyValue.
+    return false;
+  }
+}
+
 export function createRevisionOf(bytes: Uint8Array): number {
   return fieldsOf(bytes).createRevision;
 }

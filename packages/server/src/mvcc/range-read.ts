@@ -3,13 +3,13 @@ import { successor } from '../storage/backend/bytes.ts';
 import { readHead } from './head-row.ts';
 import type { HotKey } from './hot-ranges.ts';
 import { canSelect, hasFilter, passesFilter, select } from './hot-selection.ts';
-import type { KeyIndex } from './key-index.ts';
+import type { KeyIndex, KeyVersion } from './key-index.ts';
 import { fieldsOf, keyOf, withoutValue, withoutValueAndLease } from './key-value.ts';
 import { KvSorter } from './kv-sorter.ts';
 import type { Revisions } from './revisions.ts';
 import type { Slicer } from './slicer.ts';
 import { type Pace, readWork, type Steps } from './steps.ts';
-import { kvOf, type Version, versionAt } from './versions.ts';
+import { kvOf, versionAt } from './versions.ts';
 
 /** The result of a range read. */
 export interface RangeResult {
@@ -100,7 +100,7 @@ export class RangeRead {
   /** The sorted KeyValues that are not collected yet. Set once the range is scanned. */
   #sorted: Iterator<Uint8Array, undefined> | undefined;
   /** Versions of the response whose KeyValues are collected from the position `#next` on. */
-  #selected: readonly HotKey[] | Version[] = [];
+  #selected: readonly HotKey[] | KeyVersion[] = [];
   #next = 0;
   /** KeyValues of `#selected`, as far as another thread has found them. Undefined until that was tried. */
   #fetched: readonly (Uint8Array | undefined)[] | undefined;
@@ -210,7 +210,8 @@ export class RangeRead {
     while (this.#next < selected.length) {
       if (pause.isOver) return false;
       const version = selected[this.#next]!;
-      const kv = this.#fetched[this.#next++] ?? ('text' in version ? index.kvOf(version, this.revision) : kvOf(index.tables, version));
+      const fetched = this.#fetched[this.#next++];
+      const kv = 'text' in version ? index.kvOf(version, this.revision) : index.kvIn(version, fetched);
       if (this.#scannedBytes !== undefined) this.#scannedBytes += kv.length;
       this.#collect(kv);
       pause.isDue(kv.length);
@@ -345,7 +346,9 @@ export class RangeRead {
   /** Takes a key by its row of `head`, and leaves its value for later. */
   #select(key: Uint8Array, row: Uint8Array): void {
     this.#count++;
-    (this.#selected as Version[]).push(readHead(row));
+    const { main, sub } = readHead(row);
+    // The key is only compared, so it needs no copy.
+    (this.#selected as KeyVersion[]).push({ key, main, sub });
     if (--this.#wanted === 0) this.#lastWanted = new Uint8Array(key);
   }
 

@@ -35,7 +35,12 @@ export interface Backend {
    */
   waitForRoom?(mayWait: boolean): void;
   /**
-   * Reads values on another thread, and never rejects. It may leave out any of them. Returns undefined if that thread is busy.
+   * Reads the value of a short key in half the time of {@link get}. The value is whole, but on a damaged disk it may be missing or
+   * belong to another row. Only for values that say which row they belong to.
+   */
+  peek?(table: Table, key: Uint8Array): Uint8Array | undefined;
+  /**
+   * Like {@link peek}, for many values and on another thread. Never rejects. Returns undefined if that thread is busy.
    *
    * @param keys - keys of `keyBytes` each, one after the other
    */

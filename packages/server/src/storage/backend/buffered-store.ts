@@ -154,6 +154,14 @@ export class BufferedStore implements Store {
     }
   }
 
+  peek(table: Table, key: Uint8Array): Uint8Array | undefined {
+    try {
+      return this.#backend.peek?.(table, key);
+    } catch (error) {
+      return this.#readFailed(error);
+    }
+  }
+
   getCommitted(table: Table, keys: Uint8Array, keyBytes: number): ReturnType<Store['getCommitted']> {
     return this.#backend.getMany?.(table, keys, keyBytes);
   }

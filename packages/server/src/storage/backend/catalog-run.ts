@@ -87,10 +87,13 @@ export class CatalogRun {
     let matched = 0;
     let common = 0;
     let isFound = false;
-    let at = 0;
-    let rank = 0;
-    for (; at < this.usedBytes; at = row.end, rank++) {
-      decode(data, at);
+    place.rank = 0;
+    for (
+      place.at = 0;
+      skipLower(data, this.usedBytes, matched, matched < key.length ? key[matched]! : 0);
+      place.rank++, place.at = row.end
+    ) {
+      decode(data, place.at);
       // This row has the byte that put the one before it below the key.
       if (row.shared > matched) continue;
       common = row.shared;
@@ -101,8 +104,6 @@ export class CatalogRun {
       if (common === key.length || (next < row.contentAt && data[next]! > key[common]!)) break;
       matched = common;
     }
-    place.at = at;
-    place.rank = rank;
     place.sharedBefore = matched;
     place.sharedAfter = common;
     return isFound;
@@ -186,6 +187,25 @@ function decode(data: Uint8Array, at: number): void {
   row.keyAt = at + (isWide ? 10 : 3);
   row.contentAt = row.keyAt + (isWide ? readInt32(data, at + 6) : data[at + 2]!);
   row.end = row.contentAt + (kind === checksumKind ? 4 : kind);
+}
+
+/**
+ * Moves `place` past the rows whose first bytes show that they are below a key. Returns false at the end of the run.
+ *
+ * @param matched - bytes that the key shares with the row before
+ * @param nextByte - the key's byte after those
+ */
+function skipLower(data: Uint8Array, end: number, matched: number, nextByte: number): boolean {
+  let { at, rank } = place;
+  for (; at < end; rank++) {
+    const shared = data[at + 1]!;
+    if (shared === wideMark || shared < matched || (shared === matched && data[at + 3]! >= nextByte)) break;
+    const kind = data[at]!;
+    at += 3 + data[at + 2]! + (kind === checksumKind ? 4 : kind);
+  }
+  place.at = at;
+  place.rank = rank;
+  return at < end;
 }
 
 function headerBytes(shared: number, further: number): number {

@@ -47,9 +47,8 @@ export class Catalog {
 
   get(key: Uint8Array): Content | undefined {
     if (this.size === 0) return undefined;
-    const text = textOf(key);
-    const group = this.#root.children[childOf(this.#root, text)]!;
-    return group.children[childOf(group, text)]!.get(key);
+    const group = this.#root.children[childOf(this.#root, key)]!;
+    return group.children[childOf(group, key)]!.get(key);
   }
 
   /** Returns the rows with `start <= key < end`, some at a time. */
@@ -100,11 +99,10 @@ export class Catalog {
       if (content !== undefined) this.append(key, content, lowestKey);
       return;
     }
-    const text = textOf(key);
-    const groupAt = childOf(root, text);
+    const groupAt = childOf(root, key);
     const group = this.#owned(root.children[groupAt]!);
     root.children[groupAt] = group;
-    this.#setIn(group, childOf(group, text), key, content);
+    this.#setIn(group, childOf(group, key), key, content);
     if (group.children.length === 0) removeChild(root, groupAt);
     if (group.children.length <= groupRunsMax) return;
     const upper = { owner: this.#owner, bounds: group.bounds.splice(groupRunsMax / 2), children: group.children.splice(groupRunsMax / 2) };
@@ -165,10 +163,8 @@ export class Catalog {
     end: Uint8Array | undefined,
     reverse: boolean,
   ): Generator<{ run: CatalogRun; from: Uint8Array; count: number }> {
-    const low = textOf(start);
-    const high = end && textOf(end);
-    for (const group of childrenBetween(this.#root, low, high, reverse)) {
-      for (const { child: run, isFirst, isLast } of childrenBetween(group.child, low, high, reverse)) {
+    for (const group of childrenBetween(this.#root, start, end, reverse)) {
+      for (const { child: run, isFirst, isLast } of childrenBetween(group.child, start, end, reverse)) {
         const from = isFirst ? start : lowestKey;
         const count = (isLast && end !== undefined ? run.rank(end) : run.count) - run.rank(from);
         if (count > 0) yield { run, from, count };
@@ -205,21 +201,33 @@ function packed(rows: readonly CatalogRow[], run: CatalogRun): CatalogRun {
 }
 
 /** Returns the position of the child that has the key or would receive it. */
-function childOf({ bounds }: Branch<unknown>, text: string): number {
+function childOf({ bounds }: Branch<unknown>, key: Uint8Array): number {
   let low = 0;
   let high = bounds.length - 1;
+  // All bounds in between begin with the bytes that the key shares with both ends.
+  let sharedLow = 0;
+  let sharedHigh = 0;
   while (low < high) {
     const middle = (low + high + 1) >> 1;
-    if (bounds[middle]! <= text) low = middle;
-    else high = middle - 1;
+    const bound = bounds[middle]!;
+    const most = Math.min(bound.length, key.length);
+    let at = Math.min(sharedLow, sharedHigh);
+    while (at < most && bound.charCodeAt(at) === key[at]) at++;
+    if (at < most ? bound.charCodeAt(at) < key[at]! : at === bound.length) {
+      low = middle;
+      sharedLow = at;
+    } else {
+      high = middle - 1;
+      sharedHigh = at;
+    }
   }
   return low;
 }
 
 function* childrenBetween<Child>(
   branch: Branch<Child>,
-  low: string,
-  high: string | undefined,
+  low: Uint8Array,
+  high: Uint8Array | undefined,
   reverse: boolean,
 ): Generator<{ child: Child; isFirst: boolean; isLast: boolean }> {
   if (branch.children.length === 0) return;

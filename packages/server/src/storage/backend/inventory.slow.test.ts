@@ -159,11 +159,9 @@ test.for([
 ])('fails every read and every copy of a row that $name', async ({ change }) => {
   const backend = new ShrinkableBackend({ path, runtime });
   const key = Uint8Array.from(Buffer.from('event 1234'));
-  await backend.commit({ rows: [] });
   change();
   expect(() => backend.get('log', key)).toThrow(damage());
   expect(() => [...backend.view().scan('log', Uint8Array.of(0), undefined)]).toThrow(damage());
-  expect(await backend.getMany('log', key, key.length)).toEqual([undefined]);
   await expect(backend.defragment()).rejects.toMatchObject({ cause: damage() });
   await backend.close();
 });

@@ -95,7 +95,7 @@ export class LmdbCommit {
 
   #read(table: Table, key: Uint8Array, expected: Content): Uint8Array {
     const checksum = typeof expected === 'number' ? expected : checksumOf(expected);
-    const value = isLong(key) ? this.#long(table, key, checksum) : this.#stored(table, key, checksum);
+    const value = isLong(key) ? this.#long(table, key, checksum) : this.stored(table, key, checksum);
     if (value === undefined) throw damagedRow(this.#tables.file, table, key, 'is missing');
     return value;
   }
@@ -104,15 +104,15 @@ export class LmdbCommit {
     const filed = filedKey(key, this.#tables.digest);
     for (let slot = 0; slot <= 0xff; slot++) {
       filed[filedKeyBytes - 1] = slot;
-      const stored = this.#stored(table, filed, undefined);
+      const stored = this.stored(table, filed, undefined);
       const row = stored && unfile(stored);
       if (row !== undefined && compareBytes(row.key, key) === 0 && checksumOf(row.value) === checksum) return row.value;
     }
     return undefined;
   }
 
-  /** Returns the data under a stored key, without its checksum. */
-  #stored(table: Table, key: Uint8Array, expected: number | undefined): Uint8Array | undefined {
+  /** Returns the data under a stored key, without its checksum. @param expected - the checksum, if it is known */
+  stored(table: Table, key: Uint8Array, expected: number | undefined): Uint8Array | undefined {
     // The engine would read a later commit, whose rows would look damaged.
     if (this.#users === 0) throw new Error(`a read of ${table} was continued after its commit was replaced or closed`);
     let stored: Buffer | undefined;

@@ -46,8 +46,8 @@ interface Shortage {
 
 export type WriterReply =
   | { readonly kind: 'committed' }
-  /** Answers a read with the values one after the other, and the end and the checksum of each. A value that it has left out is empty. */
-  | { readonly kind: 'values'; readonly bytes: ArrayBuffer; readonly ends: Int32Array; readonly checksums: Int32Array }
+  /** Answers a read with the values one after the other, and the end of each. A value that it has left out is empty. */
+  | { readonly kind: 'values'; readonly bytes: ArrayBuffer; readonly ends: Int32Array }
   | { readonly kind: 'failed'; readonly error: string; readonly code?: string }
   /**
    * Reports that there is less space than there should be, or, with undefined, that there is enough
@@ -109,11 +109,10 @@ export function writerProgram(): void {
       return reader.views[length];
     },
 
-    /** Leaves out what is missing or beyond the scratch space. The main thread reads that itself, and judges the checksums. */
+    /** Leaves out what is missing, damaged or beyond the scratch space. The main thread reads that itself, and reports any damage. */
     read(table: number, keys: Uint8Array, keyBytes: number): void {
       const { scratch } = reader;
       const ends = new Int32Array(keys.length / keyBytes);
-      const checksums = new Int32Array(ends.length);
       const key = new Uint8Array(keyBytes);
       let used = 0;
       let row = 0;
@@ -124,9 +123,10 @@ export function writerProgram(): void {
           if (stored !== undefined && used + stored.length > scratch.length) break;
           if (stored !== undefined && stored.length > 4) {
             const value = reader.valueOf(stored);
-            checksums[row] = crc32(value);
-            scratch.set(value, used);
-            used += value.length;
+            if ((crc32(value) | 0) === (stored[0]! | (stored[1]! << 8) | (stored[2]! << 16) | (stored[3]! << 24))) {
+              scratch.set(value, used);
+              used += value.length;
+            }
           }
           ends[row] = used;
         }
@@ -137,7 +137,7 @@ export function writerProgram(): void {
       root.resetReadTxn();
       Atomics.sub(data.backlog, 0, 1);
       const bytes = scratch.buffer.slice(0, used);
-      parentPort!.postMessage({ kind: 'values', bytes, ends: ends.fill(used, row), checksums } satisfies WriterReply, [bytes]);
+      parentPort!.postMessage({ kind: 'values', bytes, ends: ends.fill(used, row) } satisfies WriterReply, [bytes]);
     },
   };
 

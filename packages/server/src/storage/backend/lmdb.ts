@@ -29,7 +29,7 @@ export interface LmdbBackendOptions {
  * The applied state in LMDB: one environment, one named database per table, keys and values as bytes.
  *
  * This thread only reads. It packs commits in slices; a separate thread writes each commit in one durable transaction
- * (`lmdb-writer.ts`). Every read is checked against an inventory of the rows in memory.
+ * (`lmdb-writer.ts`). Reads are checked against an inventory of the rows in memory.
  */
 export class LmdbBackend implements Backend {
   readonly #path: string;
@@ -51,7 +51,7 @@ export class LmdbBackend implements Backend {
   #writerExit: Promise<unknown> = Promise.resolve();
   #pending: PendingCommit | undefined;
   /** Reads that the writer has yet to answer, oldest first. */
-  readonly #reads: PendingRead[] = [];
+  readonly #reads: ((values: readonly (Uint8Array | undefined)[]) => void)[] = [];
   /** Number of those that it has yet to look up. It is shared, because answers wait while this thread is busy. */
   readonly #backlog = new Int32Array(new SharedArrayBuffer(4));
   /** Resolves when no commit is in progress. */
@@ -101,6 +101,10 @@ export class LmdbBackend implements Backend {
     return this.#committed.scrub(table, start);
   }
 
+  peek(table: Table, key: Uint8Array): Uint8Array | undefined {
+    return this.#committed.stored(table, key, undefined);
+  }
+
   /** Uses the writer, but not during a commit, in which it may wait for the disk. */
   getMany(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined {
     const writer = this.#writer;
@@ -109,7 +113,7 @@ export class LmdbBackend implements Backend {
     writer.ref();
     Atomics.add(this.#backlog, 0, 1);
     writer.postMessage({ kind: 'read', table: tables.indexOf(table), keys, keyBytes } satisfies WriterRequest);
-    return new Promise((resolve) => this.#reads.push({ table, keys, resolve }));
+    return new Promise((resolve) => this.#reads.push(resolve));
   }
 
   count(table: Table): number {
@@ -265,27 +269,20 @@ export class LmdbBackend implements Backend {
   #lostWriter(error: Error): void {
     this.#settle(error);
     this.#failure ??= error;
-    for (const { resolve } of this.#reads.splice(0)) resolve([]);
+    for (const resolve of this.#reads.splice(0)) resolve([]);
   }
 
-  #onValues({ bytes, ends, checksums }: Extract<WriterReply, { kind: 'values' }>): void {
-    const read = this.#reads.shift();
-    if (read === undefined) return;
-    const catalog = this.inventory.catalogs[read.table];
-    const key = new Uint8Array(read.keys.length / ends.length);
+  #onValues(bytes: ArrayBuffer, ends: Int32Array): void {
     const values: (Uint8Array | undefined)[] = [];
-    for (let row = 0, start = 0; row < ends.length; start = ends[row++]!) {
-      for (let at = 0; at < key.length; at++) key[at] = read.keys[row * key.length + at]!;
-      const isExpected = ends[row] !== start && catalog.get(key) === checksums[row];
-      values.push(isExpected ? new Uint8Array(bytes, start, ends[row]! - start) : undefined);
-    }
-    read.resolve(values);
+    for (let row = 0, start = 0; row < ends.length; start = ends[row++]!)
+      values.push(ends[row] === start ? undefined : new Uint8Array(bytes, start, ends[row]! - start));
+    this.#reads.shift()?.(values);
     if (this.#reads.length === 0 && this.#pending === undefined && !this.#isClosed) this.#writer?.unref();
   }
 
   #onReply(reply: WriterReply): void {
     if (reply.kind === 'values') {
-      this.#onValues(reply);
+      this.#onValues(reply.bytes, reply.ends);
       return;
     }
     if (reply.kind !== 'room') {
@@ -391,12 +388,6 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
 const headerPages = 2;
 /** Number of reads that may wait for the writer, and so delay a commit. This thread does further reads itself. */
 const backlogMax = 6;
-
-interface PendingRead {
-  readonly table: Table;
-  readonly keys: Uint8Array;
-  readonly resolve: (values: readonly (Uint8Array | undefined)[]) => void;
-}
 
 interface PendingCommit {
   readonly next: Inventory;

@@ -64,6 +64,10 @@ export class ShrinkableBackend implements Backend {
     return this.#current.countRange(table, start, end, limit);
   }
 
+  peek(table: Table, key: Uint8Array): Uint8Array | undefined {
+    return this.#current.peek(table, key);
+  }
+
   getMany(table: Table, keys: Uint8Array, keyBytes: number): ReturnType<LmdbBackend['getMany']> {
     return this.#current.getMany(table, keys, keyBytes);
   }

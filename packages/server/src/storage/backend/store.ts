@@ -23,7 +23,9 @@ export interface Store {
   scanWithDeleted(table: Table, start: Uint8Array, end: Uint8Array | undefined, options?: ScanOptions): Iterable<LayerRow>;
   /** Like `Backend.countRange`, over the merged layers. The count may be above or below `limit`. */
   countRange(table: Table, start: Uint8Array, end: Uint8Array | undefined, limit: number): RowCount | undefined;
-  /** Like `Backend.getMany`, for rows that never change: it does not see the layers in memory. */
+  /** Like `Backend.peek`, for rows that never change: it does not see the layers in memory. */
+  peek(table: Table, key: Uint8Array): Uint8Array | undefined;
+  /** Like `Backend.getMany`, for the same rows. */
   getCommitted(table: Table, keys: Uint8Array, keyBytes: number): Promise<readonly (Uint8Array | undefined)[]> | undefined;
   /** Returns the number of committed rows. */
   countCommitted(table: Table): number;
