@@ -43,13 +43,14 @@ describe('simulated machines that run serve', () => {
     const run = await startThree();
     const site = followerOf(run);
     const { write } = StateFile.prototype;
-    const warn = vi.spyOn(site.machine.logOf(site.machine.process!), 'warn');
     let isFull = true;
     using _write = vi.spyOn(StateFile.prototype, 'write').mockImplementation(function (this: StateFile, state) {
       const isAtOpening = state.member?.history?.pauses?.length === 1;
       return isFull && isAtOpening ? Promise.reject(new Error('no space left')) : write.call(this, state);
     });
-    site.crash('process', 10);
+    site.crash('process', 0);
+    site.start();
+    const warn = vi.spyOn(site.machine.process!.log, 'warn');
     await run.advance(15_000, () => false);
     expect(site.activity?.state).toBe('serving');
     expect(warn.mock.calls.filter(([fields]) => 'code' in fields)).toEqual([
