@@ -1,12 +1,14 @@
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
+import { Random } from '@conclave/testing';
 import { ScratchDir } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { open } from 'lmdb';
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest';
 import { type Change, durableIndexKey, incarnationKey, type Table, watermarkKey } from './backend.ts';
 import { BufferedStore, encodeIndex } from './buffered-store.ts';
+import { Inventory } from './inventory.ts';
 import { environment, LmdbBackend } from './lmdb.ts';
 import { checkLmdb } from './lmdb-check.ts';
 import { ShrinkableBackend } from './shrinkable-backend.ts';
@@ -166,12 +168,49 @@ test.for([
   await backend.close();
 });
 
-test('finds a damaged list of free pages in another process', async () => {
+/** Changes the root page of the list of free pages. */
+function spoilFreeList(change: (page: Buffer) => void): void {
   const file = readFileSync(join(path, 'data.mdb'));
   const pageBytes = file.readUInt32LE(48);
   const header = file.readUInt32LE(152) > file.readUInt32LE(pageBytes + 152) ? 0 : pageBytes;
   const root = file.readUInt32LE(header + 88);
-  writeFileSync(join(path, 'data.mdb'), file.fill(0, root * pageBytes, (root + 1) * pageBytes));
+  change(file.subarray(root * pageBytes, (root + 1) * pageBytes));
+  writeFileSync(join(path, 'data.mdb'), file);
+}
+
+const firstList = (page: Buffer): number => 24 + page.readUInt16LE(24) + 16;
+
+test.for<[string, (page: Buffer) => void, RegExp]>([
+  ['is of a future transaction', (page) => page.writeUInt8(1, 12), /newer than the last commit/],
+  ['is longer than its row', (page) => page.writeUInt32LE(1 << 28, firstList(page)), /invalid row/],
+  ['names a page beyond the end', (page) => page.writeBigUInt64LE(1n << 40n, firstList(page) + 8), /invalid page/],
+  ['names a page in use', (page) => page.writeBigUInt64LE(20n, firstList(page) + 8), /page 20 that is listed as free/],
+])('refuses to open a file whose list of free pages %s', ([, change, message]) => {
+  spoilFreeList(change);
+  expect(() => new LmdbBackend({ path, runtime })).toThrow(damage(message));
+});
+
+test('finds no damage after any commit of a random history with views, replacements and restarts', async () => {
+  const random = new Random(Number(process.env['SEED'] ?? 1));
+  let backend = new LmdbBackend({ path, runtime });
+  for (let round = 0; round < 40; round++) {
+    const deletedShare = random.pick([0, 0.3, 1]);
+    const value = () => (random.chance(deletedShare) ? undefined : 'v'.repeat(random.below(random.pick([30, 300, 3_000, 30_000]))));
+    const change = () => row(random.pick<Table>(['log', 'past']), `${random.below(1_000)}`, value());
+    await backend.commit({ rows: Array.from({ length: random.pick([1, 30, 1_000]) }, change), isReplacement: random.chance(0.03) });
+    expect(() => [...Inventory.read(join(path, 'data.mdb'))]).not.toThrow();
+    if (random.chance(0.1)) backend.view();
+    if (random.chance(0.2)) backend.closeViews();
+    if (random.chance(0.05)) backend = await backend.close().then(() => new LmdbBackend({ path, runtime }));
+  }
+  await backend.close();
+});
+
+test('finds a header with which the engine cannot open the file, in another process', async () => {
+  // Sets the flag of an encrypted file, in both headers.
+  const file = readFileSync(join(path, 'data.mdb'));
+  for (const header of [0, file.readUInt32LE(48)]) file[header + 53]! ^= 0x20;
+  writeFileSync(join(path, 'data.mdb'), file);
   await expect(checkLmdb(path)).rejects.toEqual(damage());
   await expect(checkLmdb(path, AbortSignal.abort())).resolves.toBeUndefined();
 });

@@ -21,8 +21,8 @@ const damageExitCode = 4;
 const crashSignals: readonly unknown[] = ['SIGSEGV', 'SIGBUS', 'SIGABRT', 'SIGFPE', 'SIGILL', 'SIGTRAP'];
 
 /**
- * Checks the list of free pages, which only writes read: begins a write and drops it. Does so in another process, because the engine
- * may end the process that meets a damaged page.
+ * Opens a database, begins a write and drops it. Does so in another process, because the engine may end the process for damage
+ * that {@link LmdbFile} cannot judge, such as the flags in a header.
  *
  * Passes a database that does not exist yet, and leaves other obstacles, such as missing permissions, to whoever opens it next.
  *

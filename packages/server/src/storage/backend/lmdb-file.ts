@@ -1,6 +1,6 @@
 import { closeSync, openSync, readSync, statSync } from 'node:fs';
 import { type Table, tables } from './backend.ts';
-import { compareBytes, textOf } from './bytes.ts';
+import { compareBytes, readInt32, textOf } from './bytes.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
 
 /** Called with each row as it is stored. The bytes never change. */
@@ -28,6 +28,8 @@ export class LmdbFile {
   readonly #header: Header;
   /** Descriptions of the tables' trees, by name. */
   readonly #trees = new Map<string, Uint8Array>();
+  /** 1 for each page that the engine may overwrite. */
+  readonly #isFree: Uint8Array;
   #bytesSincePause = 0;
 
   /** Returns undefined for a missing or empty file, which becomes a new store. */
@@ -48,6 +50,8 @@ export class LmdbFile {
     this.#handle = handle;
     this.#header = newestHeader(path, handle);
     checkLength(path, size, this.#header);
+    this.#isFree = new Uint8Array(Number(this.#header.lastPage) + 1);
+    Array.from(this.#tree(this.#header.freePages, { name: freeList, visit: (_, list) => this.#markFree(list), nodeFlags: 0 }));
     const addTree: Visit = (name, tree) => this.#trees.set(textOf(name).replace(/\0$/, ''), tree);
     Array.from(this.#tree(this.#header.tables, { name: 'the list of tables', visit: addTree, nodeFlags: treeNode }));
     // A crash during the first start leaves only some of the tables. The engine would take a damaged name for that case.
@@ -85,12 +89,13 @@ export class LmdbFile {
     const walk: Walk = { name, visit, nodeFlags, rows: 0, lastKey: new Uint8Array(0), isLastOfBranch: false };
     const depth = read16(tree, 6);
     const isEmpty = tree.subarray(40).every((byte) => byte === 0xff);
-    if (tree.length !== treeBytes || read16(tree, 4) !== 0 || depth > depthMax) this.#fail(walk, 'has an invalid description');
+    if (tree.length !== treeBytes || (name !== freeList && read16(tree, 4) !== 0) || depth > depthMax)
+      this.#fail(walk, 'has an invalid description');
     if (!isEmpty) yield* this.#page(walk, read64(tree, 40), depth);
     if (walk.rows !== read64(tree, 32)) this.#fail(walk, `has ${walk.rows} rows instead of ${read64(tree, 32)}`);
   }
 
-  /** A page has its number, its kind at offset 18, and the bounds of its free space at 20 and 22. The offsets of its nodes follow. */
+  /** A page has its number, its transaction, its kind (at 18) and the bounds of its free space (20, 22). Offsets of nodes follow. */
   *#page(walk: Walk, number: number, depth: number): Generator<undefined, void, undefined> {
     const page = this.#read(walk, number, this.#header.pageBytes);
     const lower = read16(page, 20);
@@ -124,6 +129,18 @@ export class LmdbFile {
     }
   }
 
+  /** A list has its length, and numbers of 8 bytes: a page, 0 for none, or minus the length of a run that begins at the next page. */
+  #markFree(list: Uint8Array): void {
+    const last = 8 * read64(list, 0);
+    if (last + 8 > list.length) this.#fail({ name: freeList }, 'has an invalid row');
+    for (let at = 8, count = 1; at <= last; at += 8) {
+      const entry = read32(list, at) + readInt32(list, at + 4) * 2 ** 32;
+      if (entry === 1 || (entry > 0 && entry + count > this.#isFree.length)) this.#fail({ name: freeList }, `has an invalid page ${entry}`);
+      if (entry > 0) this.#isFree.fill(1, entry, entry + count);
+      count = Math.max(1, -entry);
+    }
+  }
+
   #node(walk: Walk, page: Uint8Array, slot: number): number {
     const offset = read16(page, pageHeaderBytes + slot);
     const node = pageHeaderBytes + offset;
@@ -133,6 +150,7 @@ export class LmdbFile {
   }
 
   #passKey(walk: Walk, key: Uint8Array, isOfBranch: boolean): void {
+    if (walk.name === freeList) return;
     const order = compareBytes(walk.lastKey, key);
     if (order > 0 || (order === 0 && !walk.isLastOfBranch)) this.#fail(walk, 'has keys that are out of order');
     walk.lastKey = key;
@@ -141,20 +159,26 @@ export class LmdbFile {
 
   /** Reads bytes from the start of a page. */
   #read(walk: Walk, number: number, length: number): Uint8Array {
-    const { pageBytes, lastPage } = this.#header;
+    const { pageBytes, lastPage, transaction } = this.#header;
     if (number * pageBytes + length > (Number(lastPage) + 1) * pageBytes) this.#fail(walk, 'reaches beyond the last page');
     const bytes = new Uint8Array(Buffer.allocUnsafeSlow(length).buffer);
     const isWhole = readSync(this.#handle, bytes, 0, length, number * pageBytes) === length;
     if (!isWhole || read64(bytes, 0) !== number) this.#fail(walk, `has an invalid page ${number}`);
+    // The engine would take such a page for one that it may write in place, and crash.
+    if (read64(bytes, 8) > transaction) this.#fail(walk, `has a page ${number} that is newer than the last commit`);
+    if (this.#isFree.subarray(number, number + Math.ceil(length / pageBytes)).includes(1))
+      this.#fail(walk, `has a page ${number} that is listed as free`);
     this.#bytesSincePause += length;
     return bytes;
   }
 
-  #fail({ name }: Walk, finding: string): never {
+  #fail({ name }: Pick<Walk, 'name'>, finding: string): never {
     throw new StateCorruptionError(`${this.path}: ${name} ${finding}`);
   }
 }
 
+/** Name of the tree whose keys are numbers in the machine's order, and whose flags are those of the file. */
+const freeList = 'the list of free pages';
 const stepBytes = 1 << 20;
 const pageHeaderBytes = 24;
 const nodeHeaderBytes = 8;
@@ -176,8 +200,9 @@ function keyAt(page: Uint8Array, node: number): Uint8Array {
 interface Header {
   readonly pageBytes: number;
   readonly roots: readonly bigint[];
-  /** Description of the tree that lists the tables. */
+  /** Descriptions of the trees that list the tables and the free pages. */
   readonly tables: Uint8Array;
+  readonly freePages: Uint8Array;
   readonly lastPage: bigint;
   readonly transaction: bigint;
 }
@@ -221,6 +246,7 @@ function readHeader(file: string, handle: number, offset: number): Header {
     pageBytes: bytes.readUInt32LE(48),
     roots: [bytes.readBigUInt64LE(88), bytes.readBigUInt64LE(136)],
     tables: bytes.subarray(96, 96 + treeBytes),
+    freePages: bytes.subarray(48, 48 + treeBytes),
     lastPage: bytes.readBigUInt64LE(144),
     transaction: bytes.readBigUInt64LE(152),
   };
