@@ -25,8 +25,8 @@ export interface Case {
   readonly settledRevision: number;
   /** Content of the store before the history began. Default: empty, at revision 1. */
   readonly initial?: NonNullable<Parameters<typeof checkHistory>[1]>['initial'];
-  /** Allows members to have failed by themselves. */
-  readonly mayEnd?: boolean | undefined;
+  /** Allows all members, or the one with this name, to have failed by themselves. */
+  readonly mayEnd?: boolean | string | undefined;
 }
 
 const shownMax = 10;
@@ -42,7 +42,7 @@ export async function judge({ name, cluster, history, settledRevision, initial, 
   if (findings.length > 0)
     problems.push(`${findings.length} findings; history written to ${keep(`${name}.jsonl`, [...historyLines(history)].join('\n'))}`);
   for (const member of cluster.members) {
-    const last = mayEnd ? undefined : wordsOfFailure.exec(member.output)?.[0];
+    const last = mayEnd === true || mayEnd === member.name ? undefined : wordsOfFailure.exec(member.output)?.[0];
     if (last !== undefined) problems.push(`${member.name} logged: ${last.slice(0, 1000)}`);
   }
   return problems;

@@ -3,7 +3,8 @@ import assert from 'node:assert/strict';
 import { closeSync, openSync, readdirSync, readFileSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ServeMachine } from '@conclave/testkit';
-import { coldText } from './drill.ts';
+import { lmdbPages } from '../damage/pages.ts';
+import { coldText, heldLock } from './drill.ts';
 
 /** Returns the folder of the newest member of a machine. */
 export function memberFolderOf({ dataDir }: ServeMachine): string {
@@ -72,6 +73,13 @@ function firstNodesOf(bytes: Buffer, flags: number): readonly number[] {
   return pagesOf(bytes, flags).map((start) => start + nodesOffset + bytes.readUInt16LE(start + nodesOffset));
 }
 
+/** Returns the offset of the last letter of the held lock's name in the index. With another letter there, the keys keep their order. */
+function heldLockIn(bytes: Buffer): readonly number[] {
+  const leaves = lmdbPages(bytes).filter(({ table, kind }) => table === 'head' && kind === 'leaf');
+  const offsets = offsetsOf(bytes, heldLock).filter((at) => leaves.some((page) => at >= page.at && at < page.at + page.bytes));
+  return offsets.map((at) => at + heldLock.length - 1);
+}
+
 /** Places in the file of the state, with the bits to flip there. */
 const placesInState = {
   header: { mask: 0x10, choose: () => [magicOffset] },
@@ -80,6 +88,7 @@ const placesInState = {
   'offsets of rows': { mask: 0x40, choose: (bytes) => pagesOf(bytes, leaf).map((start) => start + nodesOffset + 1) },
   'sizes of rows': { mask: 0x40, choose: (bytes) => firstNodesOf(bytes, leaf).map((node) => node + 3) },
   'links between pages': { mask: 0x04, choose: (bytes) => firstNodesOf(bytes, branch) },
+  'index entry of a held lock': { mask: 0x01, choose: heldLockIn },
 } satisfies Record<string, { readonly mask: number; readonly choose: (bytes: Buffer) => readonly number[] }>;
 
 export type PlaceInState = keyof typeof placesInState;

@@ -6,7 +6,7 @@ import { type Client, connect, prefix, put } from '@conclave/sdk';
 import { eventually, proofSize, ScratchDir, ServeCluster, type ServeClusterOptions, type ServeMachine } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
-import { compareMembers, judge, keepLogs } from '../nemesis/judge.ts';
+import { judge, keepLogs } from '../nemesis/judge.ts';
 import { Workload, type WorkloadOptions } from '../nemesis/workload.ts';
 import { storeNow } from '../soak/store-now.ts';
 
@@ -14,6 +14,8 @@ import { storeNow } from '../soak/store-now.ts';
 export const service = { username: 'service', password: 'the password of the service' };
 /** Text in the values of keys that the load never changes. */
 export const coldText = 'a value that stays';
+/** Name of the lock that is held throughout. */
+export const heldLock = 'lock/held';
 /** The sample must pass on a machine that stalls for a long time. The long form has the default of `lock`. */
 const patientTtlSeconds = 120;
 const heldTtlSeconds = proofSize(patientTtlSeconds, 10);
@@ -111,7 +113,7 @@ export class Drill implements AsyncDisposable {
       await workload.start(this.cluster.endpoints);
       const client = await workload.client();
       const held = await eventually('a lock is held', () =>
-        lock(client, 'lock/held', { ttlSeconds: this.#heldTtlSeconds }).catch(() => undefined),
+        lock(client, heldLock, { ttlSeconds: this.#heldTtlSeconds }).catch(() => undefined),
       );
       this.#load = { workload, initial, held };
     } catch (error) {
@@ -159,9 +161,9 @@ export class Drill implements AsyncDisposable {
   /**
    * Ends the load. Checks its history, the lock, and that all members have the same data.
    *
-   * @param scope - `the outcome` leaves out the history, and allows a process to have ended with a failure
+   * @param damaged - machine whose process may have ended with a failure
    */
-  async judge(scope: 'everything' | 'the outcome' = 'everything'): Promise<void> {
+  async judge(damaged?: ServeMachine): Promise<void> {
     await this.recovered();
     const { workload, initial, held } = this.#loaded;
     {
@@ -170,8 +172,7 @@ export class Drill implements AsyncDisposable {
     }
     const { history, settledRevision } = await workload.finish();
     const cluster = { members: this.cluster.machines };
-    if (scope === 'the outcome') assert.deepEqual(await compareMembers(cluster), []);
-    else assert.deepEqual(await judge({ name: this.name, cluster, history, settledRevision, initial }), []);
+    assert.deepEqual(await judge({ name: this.name, cluster, history, settledRevision, initial, mayEnd: damaged?.name }), []);
     assert(history.holds.length > 0, 'invalid: no contender has held the lock');
     assert(
       history.operations.some(({ request, outcome }) => request.type === 'leaseRevoke' && outcome.status === 'ok'),

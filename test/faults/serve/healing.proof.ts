@@ -15,11 +15,13 @@ const restartsMax = 2;
 
 /**
  * Applies a fault, and waits until the machine has a new member in a whole cluster. Starts a process that ends again, as systemd
- * would. Returns the folder of the old member.
+ * would. Checks that the other machines keep their members. Returns the folder of the old member.
  */
 async function heals(drill: Drill, machine: ServeMachine, fault: (folder: string) => Promise<void> | void): Promise<string> {
   const oldId = await eventually('the member tells its id', () => machine.id());
   const folder = memberFolderOf(machine);
+  const others = drill.cluster.machines.filter((other) => other !== machine);
+  const otherFolders = others.map(memberFolderOf);
   await fault(folder);
   if (!machine.isRunning) await machine.start();
   let restarts = 0;
@@ -33,6 +35,7 @@ async function heals(drill: Drill, machine: ServeMachine, fault: (folder: string
   };
   await eventually(`${machine.name} has a new member`, isReplaced, 300_000);
   await drill.recovered();
+  expect(others.map(memberFolderOf)).toEqual(otherFolders);
   return folder;
 }
 
@@ -77,7 +80,7 @@ describe.concurrent('a member heals', () => {
 
   const places: readonly PlaceInState[] = ['header', 'values', 'kinds of pages', 'offsets of rows', 'sizes of rows', 'links between pages'];
 
-  test.for(places)('after bits flip in the %s of its state while it is stopped', (place) =>
+  test.for<PlaceInState>([...places, 'index entry of a held lock'])('after bits flip in the %s of its state while it is stopped', (place) =>
     runDrill(`damaged ${place} stopped`, {}, async (drill) => {
       await drill.start(3);
       const follower = await drill.follower();
@@ -98,8 +101,8 @@ describe.concurrent('a member heals', () => {
         // Only a start reads this part of the header.
         if (place === 'header') await leader.kill();
       });
-      // Pages have no checksums, so a member that reads a damaged one may end, or give wrong answers until it is found out.
-      await drill.judge(place === 'header' || place === 'values' ? 'everything' : 'the outcome');
+      // The engine may end a process that reads a damaged page.
+      await drill.judge(place === 'header' || place === 'values' ? undefined : leader);
     }),
   );
 
