@@ -4,6 +4,7 @@ import { type Client, connect, isConclaveError, prefix, put } from '@conclave/sd
 import { launchServer, proofSize, type RunningProcess, within } from '@conclave/testkit';
 import { describe, expect, it } from 'vitest';
 import { Crossings, indexStages } from '../../../packages/server/test/index-check.ts';
+import { checkNoAlarm } from '../damage/false-alarm.ts';
 import { checkStoredIndex, smallBounds } from './stored-index.ts';
 
 const rounds = proofSize(25, 200);
@@ -41,6 +42,7 @@ describe('a server that is killed under load', () => {
       // Kills the server during writes, after a different number of acknowledgements in each round.
       const quota = 20 + ((round * 37) % 180);
       while (ledgers.reduce((sum, { acknowledged }, at) => sum + acknowledged - (before[at] ?? 0), 0) < quota) {
+        checkNoAlarm(server.output.slice(-4_000));
         await new Promise((resolve) => setImmediate(resolve));
       }
       if (round % 5 === 4) await defragmentUntil(server, client, moments[round % moments.length]!);
@@ -48,6 +50,7 @@ describe('a server that is killed under load', () => {
       await server.kill();
       await client.close();
       await Promise.all(load);
+      checkNoAlarm(server.output);
       await checkStoredIndex(server.dataDir, crossings);
       const startedAt = performance.now();
       await server.restart();

@@ -17,7 +17,7 @@ export class AnswerKey {
   /** Returns a finding unless the reply is right at one of the stages. */
   judge({ question, lines, isWhole }: Reply, stages: readonly number[]): Finding | undefined {
     if (lines.includes(lockIsFree)) return { verdict: 'held lock looked free', question, detail: question };
-    let detail = '';
+    const differences: string[] = [];
     for (const stage of stages) {
       const name = `${question} after ${stage} writes`;
       if (this.isLearning && !this.#answers.has(name)) this.#answers.set(name, lines);
@@ -25,9 +25,9 @@ export class AnswerKey {
       const compared = isWhole ? [...lines, undefined] : lines;
       const at = compared.findIndex((line, number) => line !== right[number]);
       if (at < 0) return undefined;
-      detail = `${name}: ${shown(lines[at])} instead of ${shown(right[at])}`;
+      differences.push(`${name}: ${shown(lines[at])} instead of ${shown(right[at])}`);
     }
-    return { verdict: 'wrong', question, detail };
+    return { verdict: 'wrong', question, detail: differences.join('; or ') };
   }
 }
 

@@ -1,8 +1,5 @@
 import assert from 'node:assert/strict';
 
-/** Flags that let a member check its data within a short life. */
-export const oftenChecked: readonly string[] = ['--corrupt-check-time=500ms'];
-
 /** Checks the log of members whose disks were not damaged. A proof that kills and restarts them would otherwise miss such an end. */
 export function checkNoAlarm(output: string): void {
   const line = output.split('\n').find((one) => /state-corrupt|raising the alarm CORRUPT/.test(one));

@@ -75,6 +75,7 @@ async function damage(column: Column, setup: Setup, seed: number): Promise<void>
   const isOurs = column.name === 'ours';
   if (trials === 1 || isAtLeast(verdict, isOurs ? 'other error' : 'held lock looked free'))
     say(`${column.name}, seed ${seed}: ${verdict}: ${detail}\n    ${story.join(', ')}`);
+  if (trials === 1 && findings.length > 1) for (const finding of findings) say(`    ${finding.verdict}: ${finding.detail}`);
   if (isOurs && isAtLeast(verdict, 'hung')) process.exitCode = 1;
 }
 

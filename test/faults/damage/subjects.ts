@@ -174,6 +174,8 @@ export class Etcd implements Subject {
   }
 }
 
+/** Shortens the start of threads, from Node 22 on. */
+const compileCache = join(import.meta.dirname, '../../../.cache/damage');
 const live = new Set<ChildProcess>();
 
 process.on('exit', () => {
@@ -189,7 +191,10 @@ class Child {
 
   constructor(command: readonly string[]) {
     const limited = 'ulimit -c 0 && ulimit -f 524288 && exec "$@"';
-    this.process = spawn('/bin/sh', ['-c', limited, 'sh', ...command], { env: {}, stdio: ['ignore', 'ignore', 'pipe', 'ipc'] });
+    this.process = spawn('/bin/sh', ['-c', limited, 'sh', ...command], {
+      env: { NODE_COMPILE_CACHE: compileCache },
+      stdio: ['ignore', 'ignore', 'pipe', 'ipc'],
+    });
     live.add(this.process);
     this.process.stderr?.on('data', (chunk) => (this.output = `${this.output}${chunk}`.slice(-100_000)));
     this.ended = once(this.process, 'close').then(([code, signal]) => {

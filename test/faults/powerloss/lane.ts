@@ -2,6 +2,7 @@ import { DowngradeRequest_DowngradeAction as Action, KV, Maintenance, StatusCode
 import { type RawClient, within } from '@conclave/testkit';
 import type { Crossings } from '../../../packages/server/test/index-check.ts';
 import { checkStoredIndex } from '../crash/stored-index.ts';
+import { checkNoAlarm } from '../damage/false-alarm.ts';
 import type { CrashDisk, ImageStore } from './crash-disk.ts';
 import { type Bounds, Ledger } from './ledger.ts';
 import { RecycledSegments, type Subject } from './subject.ts';
@@ -218,6 +219,7 @@ export class Lane implements AsyncDisposable {
       let found = bounds;
       for (const client of clients) found = await this.#ledger.check(client, found);
       await this.#subject.checkMembersAgree();
+      checkNoAlarm(this.#subject.output);
       return found;
     } finally {
       for (const { connection } of clients) connection.close();

@@ -27,6 +27,8 @@ export interface Subject extends AsyncDisposable {
   /** Waits until all members hold the same data. @throws after a timeout */
   checkMembersAgree(): Promise<void>;
   readonly dataDirs: readonly string[];
+  /** Output of all members, across their restarts. */
+  readonly output: string;
   /** Last output of each member. */
   readonly lastOutput: string;
 }
@@ -52,6 +54,10 @@ export class LoneServer implements Subject {
   }
 
   readonly hasInstalled = false;
+
+  get output(): string {
+    return this.#server?.output ?? '';
+  }
 
   get lastOutput(): string {
     return lastOf(this.#server?.output);
@@ -102,7 +108,17 @@ export class Cluster implements Subject {
       dataDir: join(dir, name),
       environment,
     });
-    this.#cluster = await launchCluster({ kind: 'conclave', size: this.#size, ...times, flags: shortLog, member });
+    this.#cluster = await launchCluster({
+      kind: 'conclave',
+      size: this.#size,
+      ...times,
+      flags: [...shortLog, '--corrupt-check-time=500ms'],
+      member,
+    });
+  }
+
+  get output(): string {
+    return (this.#cluster?.members ?? []).map(({ output }) => output).join('\n');
   }
 
   get lastOutput(): string {

@@ -2,6 +2,7 @@
 // open files.
 import { parseArgs } from 'node:util';
 import { launchCluster, type ProcessCluster } from '@conclave/testkit';
+import { checkNoAlarm } from '../damage/false-alarm.ts';
 import { judge, keepLogs } from '../nemesis/judge.ts';
 import { recovered, shownError, warmUp } from '../nemesis/run.ts';
 import { Workload } from '../nemesis/workload.ts';
@@ -42,7 +43,7 @@ for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => pr
 async function main(): Promise<boolean> {
   using faults = new MixedFaults(electionMs);
   const member = (name: string): { environment: Readonly<Record<string, string>> } => ({ environment: faults.environment(name) });
-  const flags = ['--snapshot-count', '2000', '--snapshot-catchup-entries', '1000'];
+  const flags = ['--snapshot-count', '2000', '--snapshot-catchup-entries', '1000', '--corrupt-check-time', '10s'];
   await using cluster = await launchCluster({ kind: 'conclave', size: 3, electionMs, hasLinks: true, flags, member });
   const steady = cluster.members.slice(0, 2);
   const memories = new Map(steady.map(({ name, pid }) => [name, new MemoryWatch(pid)]));
@@ -85,6 +86,7 @@ async function runSegment(
     const until = Math.min(performance.now() + segmentMs, endAt);
     do {
       await faults.strike(cluster);
+      for (const { output } of cluster.members) checkNoAlarm(output);
       await workload.changesThrough(cluster.endpoints);
       await new Promise((resolve) => setTimeout(resolve, calmMs));
     } while (performance.now() < until);

@@ -18,6 +18,7 @@ import {
   ScratchDir,
   serverScript,
 } from '@conclave/testkit';
+import { checkNoAlarm } from '../../faults/damage/false-alarm.ts';
 import { Load } from './load.ts';
 import { buildRelease, entryVersionIn, type Release } from './release.ts';
 
@@ -139,6 +140,53 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
   await ok(call(Maintenance.methods.alarm, { ...alarm, action: AlarmRequest_AlarmAction.DEACTIVATE }));
   await ok(call(KV.methods.put, { key: keys[0]!, lease: id }));
   say(old, `after a ${end}, its data opens with equal keys, history, leases, members and alarms${isRecent ? ', and returns' : ''}`);
+}
+
+/**
+ * Hands one data dir back and forth, with writes and compactions under both releases. The old one leaves the sums of the tables as
+ * they are, which this checkout must not take for damage.
+ */
+async function alternate(old: Release): Promise<void> {
+  let release = old;
+  await using alone = await launchCluster({ kind: 'conclave', size: 1, member: () => ({ script: () => release.script }) });
+  const member = alone.members[0]!;
+  const call: ClusterMember['call'] = (method, request) => member.call(method, request, patienceMs);
+  const work = async (): Promise<void> => {
+    const { id: lease, header } = await ok(call(Lease.methods.leaseGrant, { ttl: 3600 }));
+    const { revision } = header!;
+    const keys = Array.from({ length: 100 }, (_, at) => Buffer.from(`key/${100 + revision + at}`));
+    const success = keys.map((key, at) => ({ requestPut: { key, value: Buffer.alloc(at, revision), lease } }));
+    await ok(call(KV.methods.txn, { success }));
+    await ok(call(KV.methods.deleteRange, { key: keys[10]!, rangeEnd: keys[30]! }));
+    await ok(call(KV.methods.compact, { revision: revision + 1, physical: true }));
+    await ok(call(KV.methods.txn, { success: success.slice(20, 50) }));
+    await ok(call(KV.methods.compact, { revision: revision + 2 }));
+  };
+  const content = async (): Promise<unknown[]> => [(await ok(call(KV.methods.range, allKeys()))).kvs, await backupOf(member)];
+  const handTo = async (next: Release, end: 'stop' | 'kill'): Promise<void> => {
+    const before = await content();
+    await member[end]();
+    if (next.entryVersion < release.entryVersion) assert.match(await run(current, 'downgrade', member.dataDir), /^0 /);
+    release = next;
+    await member.restart();
+    assert.deepEqual(await content(), before);
+  };
+  const defragment = () => work().then(() => ok(call(Maintenance.methods.defragment, {})));
+  const rest = () => Promise.resolve();
+  await work();
+  await handTo(current, 'stop');
+  for (const end of isSample ? (['kill'] as const) : (['kill', 'stop'] as const)) {
+    for (const visit of isSample ? [work] : [work, defragment, rest]) {
+      await work();
+      await handTo(old, end);
+      await visit();
+      await handTo(current, end);
+    }
+  }
+  await work();
+  await handTo(current, 'stop');
+  checkNoAlarm(member.output);
+  say(old, 'its data went back and forth, with writes and compactions between, without a false alarm');
 }
 
 /** A cluster of three whose members change their releases under load. */
@@ -278,7 +326,15 @@ async function upgradeCluster(old: Release, third: Release): Promise<void> {
       await rollout.compareUnder(b);
       await rollout.checkWrites();
       say(old, 'three members downgraded again');
+    } else {
+      await rollout.replaceBySnapshot(b, old, a);
+      await rollout.compareUnder(b);
     }
+    await rollout.replace(b, current, 'kill');
+    await rollout.compareUnder(b);
+    await rollout.checkWrites();
+    for (const { output } of cluster.members) checkNoAlarm(output);
+    say(old, 'a downgraded member was upgraded again without a false alarm');
   } catch (error) {
     for (const { name, output } of cluster.members) say(old, `--- ${name}, ${releases.get(name)?.name}\n${output.slice(-2000)}`);
     throw error;
@@ -295,6 +351,7 @@ async function prove(commits: string): Promise<void> {
   }
   if (!isSample) await openData(old, 'stop');
   await openData(old, 'kill');
+  if (isSample ? commits === latest : old.entryVersion >= 3) await alternate(old);
   if (!isSample || commits === neighbours) await upgradeCluster(old, third ?? old);
 }
 
