@@ -51,16 +51,20 @@ export async function restoreState(options: RestoreOptions): Promise<void> {
   if (!isSame(summarize(backend), header)) {
     throw new SnapshotCorruptionError(storage.describe(point), 0, point.index, 'its rows do not match its header');
   }
-  await options.checkRows(backend).catch((error: unknown) => {
-    if (!(error instanceof StateCorruptionError)) throw error;
-    const reason = `${error.message}. The leader that sent it may be damaged: upgrade that one first, so that it checks its data`;
-    throw new SnapshotCorruptionError(storage.describe(point), 0, point.index, reason);
-  });
+  if (header.isChecked !== true) await checkSender(options);
   await commit({
     rows: [
       { table: 'meta', key: restorationKey, value: undefined },
       { table: 'meta', key: durableIndexKey, value: encodeIndex(point.index) },
     ],
+  });
+}
+
+async function checkSender({ checkRows, backend, storage, point }: RestoreOptions): Promise<void> {
+  await checkRows(backend).catch((error: unknown) => {
+    if (!(error instanceof StateCorruptionError)) throw error;
+    const reason = `${error.message}. The leader that sent it may be damaged: upgrade that one first, so that it checks its data`;
+    throw new SnapshotCorruptionError(storage.describe(point), 0, point.index, reason);
   });
 }
 

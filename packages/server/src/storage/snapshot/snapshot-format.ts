@@ -28,6 +28,8 @@ export interface StateSummary extends SnapshotMeta {
 
 export interface SnapshotHeader extends StateSummary {
   readonly clusterId: bigint;
+  /** Set if the sender's backend checks each row that it reads. Releases up to 0.3.0 ignore the field, and never send it. */
+  readonly isChecked?: true;
 }
 
 export interface SnapshotTrailer {
@@ -167,6 +169,7 @@ function decodeHeader(body: Buffer): SnapshotHeader {
     confState: { voters: idsIn(fields['voters']), learners: idsIn(fields['learners']) },
     revision: numberIn(fields['revision']),
     compactRevision: numberIn(fields['compactRevision']),
+    ...(fields['isChecked'] === true && { isChecked: true }),
   };
 }
 

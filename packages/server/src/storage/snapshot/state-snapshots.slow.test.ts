@@ -5,7 +5,7 @@ import { CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, T
 import { VirtualRuntime } from '@conclave/testing';
 import { SimulatedDisk } from '@conclave/testing/simulation';
 import { systemRuntime } from '@conclave/wire';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { Applier } from '../../apply/apply.ts';
 import type { RequestKind } from '../../apply/entry.ts';
 import { LeaseTable } from '../../lease/lease-table.ts';
@@ -394,6 +394,20 @@ test('the next start completes a restoration that was interrupted in LMDB', asyn
     expect([second.applier.appliedIndex, second.mvcc.revision]).toEqual([snapshot.index, sender.mvcc.revision]);
   }
   expect(stops).toBeGreaterThan(2);
+});
+
+test.each([
+  { engine: 'LmdbBackend', readsIndex: false },
+  { engine: 'MemoryBackend', readsIndex: true },
+])('a receiver checks the index only if the sender has no sums: $engine', async ({ engine, readsIndex }) => {
+  await using sender = await Member.open(engines[engine]!());
+  await using receiver = await Member.open(new MemoryBackend());
+  fill(sender);
+  const reader = await sender.snapshots.open();
+  await (await receive(receiver, reader, await chunksOf(reader))).finish();
+  const scan = vi.spyOn(receiver.backend, 'scan');
+  await receiver.snapshots.restore(reader.snapshot);
+  expect(scan.mock.calls.some(([table]) => table === 'past')).toBe(readsIndex);
 });
 
 describe('several snapshots at once', () => {

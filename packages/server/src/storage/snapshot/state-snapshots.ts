@@ -38,12 +38,12 @@ export class StateSnapshots implements Snapshots {
 
   /** Makes everything applied so far durable first, so that the snapshot includes it. */
   async open(): Promise<SnapshotReader> {
-    const { store, runtime, clusterId } = this.#options;
+    const { store, backend, runtime, clusterId } = this.#options;
     await store.flush();
     const view = store.committed();
     try {
       this.#options.beforeSend(view);
-      const header = { ...this.#summaryOf(view), clusterId };
+      const header = { ...this.#summaryOf(view), clusterId, ...(backend.scrub !== undefined && { isChecked: true as const }) };
       return new StateReader({ view, header, runtime, id: Math.floor(runtime.random() * 2 ** 32) });
     } catch (error) {
       view.close();
