@@ -108,10 +108,20 @@ test.for([
   { place: 'a key', text: 'lock 1234', offset: 0, message: /out of order/ },
   { place: 'a key that keeps its place', text: 'lock 1234/a', offset: 10, message: /rows of table head are not those/ },
   { place: 'the name of a table', text: 'head\0', offset: 3, message: /table head is missing/ },
+  { place: 'the number of pages of a table', text: 'head\0', offset: 24, message: /count more pages/ },
   { place: 'the size of a row', text: 'lock 1234', offset: -6, message: /invalid row/ },
 ])('refuses to open a file with a flipped bit in $place', ({ text, offset, message }) => {
   flip(text, offset);
   expect(() => new LmdbBackend({ path, runtime })).toThrow(damage(message));
+});
+
+test('fails the commit that would report a damaged size', async () => {
+  const backend = new LmdbBackend({ path, runtime });
+  const { inUse } = backend.size();
+  flip('head\0', 24);
+  await expect(backend.commit({ rows: [] })).rejects.toEqual(damage(/count more pages/));
+  expect(backend.size().inUse).toBe(inUse);
+  await backend.close();
 });
 
 const lostWrites = [

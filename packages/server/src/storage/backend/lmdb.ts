@@ -10,6 +10,7 @@ import { Inventory } from './inventory.ts';
 import { LmdbCommit, type LmdbStore, type LmdbTables, readingLmdb } from './lmdb-commit.ts';
 import { type WriterData, type WriterReply, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { type Digest, filedKey, sha256 } from './long-keys.ts';
+import { StateCorruptionError } from './state-corruption-error.ts';
 
 export interface LmdbBackendOptions {
   /** The folder of the database; created if missing. */
@@ -58,8 +59,7 @@ export class LmdbBackend implements Backend {
   #idle: Promise<void> = Promise.resolve();
   #failure: Error | undefined;
   #isClosed = false;
-  /** The size as measured since the last commit. */
-  #size: { readonly total: number; readonly inUse: number } | undefined;
+  #size: { readonly total: number; readonly inUse: number } = { total: 0, inUse: 0 };
 
   /**
    * @param inventory - the rows of the file. By default they are read now, without a pause.
@@ -75,8 +75,13 @@ export class LmdbBackend implements Backend {
     const isNew = !existsSync(this.#file);
     mkdirSync(this.#path, { recursive: true, mode: 0o700 });
     this.#root = readingLmdb(() => open<Buffer, Uint8Array>(this.#path, this.#options));
-    this.#tables = this.#openTables();
-    this.#committed = this.#lastCommit(inventory);
+    try {
+      this.#tables = this.#openTables();
+      this.#committed = this.#lastCommit(inventory);
+    } catch (error) {
+      void this.#root.close();
+      throw error;
+    }
     // The engine syncs the file but not the folder that holds its name. Without this, a power cut could remove the whole file.
     if (isNew) for (const folder of [this.#path, dirname(this.#path)]) syncFolder(folder);
   }
@@ -194,7 +199,6 @@ export class LmdbBackend implements Backend {
   }
 
   size(): { readonly total: number; readonly inUse: number } {
-    this.#size ??= this.#measure();
     return this.#size;
   }
 
@@ -211,18 +215,14 @@ export class LmdbBackend implements Backend {
   }
 
   #openTables(): LmdbTables {
-    try {
-      const stores = readingLmdb(() => tables.map((name) => [name, this.#root.openDB({ name, ...encodings })]));
-      return { file: this.#file, stores: Object.fromEntries(stores) as Record<Table, LmdbStore>, digest: this.#digest };
-    } catch (error) {
-      void this.#root.close();
-      throw error;
-    }
+    const stores = readingLmdb(() => tables.map((name) => [name, this.#root.openDB({ name, ...encodings })]));
+    return { file: this.#file, stores: Object.fromEntries(stores) as Record<Table, LmdbStore>, digest: this.#digest };
   }
 
-  /** Holds the commit that is the last now. The engine would show the next one before this thread has learnt of it. */
+  /** Measures and holds the commit that is the last now. The engine would show the next one before this thread has learnt of it. */
   #lastCommit(inventory: Inventory): LmdbCommit {
     this.#root.resetReadTxn();
+    this.#size = readingLmdb(() => this.#measure());
     return new LmdbCommit(this.#tables, inventory, this.#root.useReadTransaction());
   }
 
@@ -286,7 +286,7 @@ export class LmdbBackend implements Backend {
       return;
     }
     if (reply.kind !== 'room') {
-      this.#settle(reply.kind === 'failed' ? errorOf(reply) : undefined);
+      this.#settle(reply.kind === 'failed' ? errorOf(reply) : this.#advance());
       return;
     }
     this.#onShortage(reply.shortage && errorOf(reply.shortage));
@@ -302,6 +302,19 @@ export class LmdbBackend implements Backend {
     this.#roomTimer = this.#runtime.timer(roomRetryMs, check, { background: true });
   }
 
+  /** Moves the reads to the commit that has become durable. Returns the error if it cannot be read. */
+  #advance(): Error | undefined {
+    const previous = this.#committed;
+    if (this.#pending === undefined) return undefined;
+    try {
+      this.#committed = this.#lastCommit(this.#pending.next);
+    } catch (error) {
+      return error as Error;
+    }
+    previous.release();
+    return undefined;
+  }
+
   #settle(error: Error | undefined): void {
     const pending = this.#pending;
     if (pending === undefined) return;
@@ -309,14 +322,8 @@ export class LmdbBackend implements Backend {
     // A commit that finds the disk full was never begun, so later ones may follow.
     if (!isFullDisk(error)) this.#failure = error;
     this.#writer?.unref();
-    this.#size = undefined;
-    if (error !== undefined) {
-      pending.reject(error);
-      return;
-    }
-    this.#committed.release();
-    this.#committed = this.#lastCommit(pending.next);
-    pending.resolve();
+    if (error === undefined) pending.resolve();
+    else pending.reject(error);
   }
 
   async #stopWriter(): Promise<void> {
@@ -328,13 +335,15 @@ export class LmdbBackend implements Backend {
   }
 
   #measure(): { readonly total: number; readonly inUse: number } {
-    const { pageSize, free } = this.#root.getStats() as EnvironmentStats;
+    const { pageSize, lastPageNumber, free } = this.#root.getStats() as EnvironmentStats;
     const trees = [free, ...tables.map((table) => this.#tables.stores[table].getStats() as PageCounts)].map(
       (tree) => (tree.treeBranchPageCount + tree.treeLeafPageCount + tree.overflowPages) * pageSize,
     );
     // No compaction frees the first page of a tree. Together, those pages would fill a small quota for good.
     const bytes = trees.reduce((sum, treeBytes) => sum + Math.max(0, treeBytes - pageSize), headerPages * pageSize);
     const file = this.#file;
+    // A damaged count would raise the alarm NOSPACE, and have the history of the whole cluster compacted.
+    if (bytes > (lastPageNumber + 1) * pageSize) throw new StateCorruptionError(`${file}: its tables count more pages than it has`);
     // Every put needs `inUse`; the size of the file is read on request only.
     return {
       get total() {
