@@ -7,7 +7,7 @@ export const keys: readonly Buffer[] = Array.from({ length: 240 }, (_, at) =>
   Buffer.from(`shop/${at % 4}/orders/${at}`.padEnd(at === 7 ? 2_100 : 0, '.')),
 );
 export const locks: readonly string[] = Array.from({ length: 60 }, (_, at) => `shop/${at % 4}/locks/report-${at}/`);
-export const holderLeases: readonly bigint[] = [0xa1n, 0xa2n, 0xa3n, 0xa4n];
+const holderLeases: readonly bigint[] = [0xa1n, 0xa2n, 0xa3n, 0xa4n];
 /** Holds some of {@link keys}. */
 export const sessionLease = 0xb1n;
 export const rivalLease = 0xc1n;

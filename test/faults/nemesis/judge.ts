@@ -55,7 +55,7 @@ export function keepLogs(name: string, cluster: Judged): string {
 }
 
 /** Checks that the members hold the same data. Waits for followers, which apply an entry after the leader has committed it. */
-export async function compareMembers(cluster: Judged): Promise<Finding[]> {
+async function compareMembers(cluster: Judged): Promise<Finding[]> {
   let samples: readonly HashSample[] = [];
   const areEqual = async (): Promise<boolean> => {
     samples = (await Promise.all(cluster.members.map(hashOf))).flatMap((sample) => sample ?? []);
