@@ -148,6 +148,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [...onSources, 'test/sim/main.ts', '--serve', '--recipe', 'mistakes', ...seeds(2, 300)],
       whole: [...onSources, 'test/sim/main.ts', '--serve', '--recipe', 'mistakes', '--seeds', '300', '--jobs', '2'],
     },
+    {
+      name: 'damage',
+      args: [...onSources, 'test/faults/damage/main.ts', '--subjects=ours', '--jobs=1', '--trials=25', `--from=${firstSeed(25, 2_000)}`],
+      whole: [...onSources, 'test/faults/damage/main.ts'],
+    },
     { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'], seed: firstSeed(30, 3_000) },
     {
       name: 'mutants',
