@@ -128,7 +128,7 @@ export class KeyIndex {
     if (live === null) return undefined;
     if (live !== undefined) return this.kvOf(live, live.main);
     const head = this.#storedHead(key);
-    return head && kvOf(this.#store, head);
+    return head && (head.kv ?? this.kvAt({ key, main: head.main, sub: head.sub }));
   }
 
   /** Returns the KeyValue of a key in a hot range. @param revision - one at which it was live, and which can still be read */
@@ -153,8 +153,8 @@ export class KeyIndex {
     return this.#store.getCommitted('log', keys, row.length);
   }
 
-  /** Returns the KeyValue of a key in a range. @param fetched - the result of {@link fetch}, which a damaged disk may have mixed up */
-  kvIn(version: KeyVersion, fetched: Uint8Array | undefined): Uint8Array {
+  /** Returns the KeyValue of a version. @param fetched - the result of {@link fetch}, which a damaged disk may have mixed up */
+  kvAt(version: KeyVersion, fetched?: Uint8Array): Uint8Array {
     const { key, main, sub } = version;
     const kv = fetched ?? this.#store.peek('log', logKey(main, sub, wantedRow));
     return kv !== undefined && isPutOf(kv, key, main) ? kv : kvOf(this.#store, version);

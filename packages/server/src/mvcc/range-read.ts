@@ -211,7 +211,7 @@ export class RangeRead {
       if (pause.isOver) return false;
       const version = selected[this.#next]!;
       const fetched = this.#fetched[this.#next++];
-      const kv = 'text' in version ? index.kvOf(version, this.revision) : index.kvIn(version, fetched);
+      const kv = 'text' in version ? index.kvOf(version, this.revision) : index.kvAt(version, fetched);
       if (this.#scannedBytes !== undefined) this.#scannedBytes += kv.length;
       this.#collect(kv);
       pause.isDue(kv.length);

@@ -223,7 +223,7 @@ export class CorruptionCheck {
   async #reach(revision: number): Promise<number> {
     const { mvcc, replica } = this.#options;
     if (revision <= mvcc.revision) return revision;
-    const error = await new Promise((resolve) => replica.readBarrier(resolve));
+    const error = await new Promise<Error | undefined>((resolve) => replica.readBarrier(resolve));
     if (error !== undefined) throw error;
     return Math.min(revision, mvcc.revision);
   }

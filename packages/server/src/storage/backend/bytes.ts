@@ -14,6 +14,14 @@ export function compareBytes(a: Uint8Array, b: Uint8Array): number {
 
 const loopBytesMax = 64;
 
+/** Returns the number of leading bytes that are equal in both. */
+export function sharedBytes(a: Uint8Array, b: Uint8Array): number {
+  const most = Math.min(a.length, b.length);
+  let at = 0;
+  while (at < most && a[at] === b[at]) at++;
+  return at;
+}
+
 /** Returns the smallest byte string above `key`. */
 export function successor(key: Uint8Array): Uint8Array {
   const next = new Uint8Array(key.length + 1);

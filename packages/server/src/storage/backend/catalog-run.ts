@@ -1,4 +1,4 @@
-import { readInt32 } from './bytes.ts';
+import { readInt32, sharedBytes } from './bytes.ts';
 import { allocate } from './slab.ts';
 
 /** A short value itself, or the CRC-32 of a longer one as a signed number. */
@@ -10,7 +10,7 @@ export interface CatalogRow {
 }
 
 /**
- * Some dozen adjacent rows of a catalog, packed into bytes. A key leaves out all leading bytes that it shares with the key before:
+ * Adjacent rows of a catalog, packed into bytes. A key leaves out all leading bytes that it shares with the key before:
  *
  *     length of the value (1) · shared bytes (1) · further bytes (1) · those bytes · value or checksum
  *
@@ -72,13 +72,28 @@ export class CatalogRun {
 
   /** Adds a row behind the last one, whose key is `previous`. */
   append(key: Uint8Array, content: Content, previous: Uint8Array): void {
-    const most = this.count === 0 ? 0 : Math.min(key.length, previous.length);
-    let shared = 0;
-    while (shared < most && key[shared] === previous[shared]) shared++;
+    const shared = this.count === 0 ? 0 : sharedBytes(key, previous);
     const at = this.usedBytes;
     this.#resize(at, at, rowBytes(key, shared, content));
     writeRow(this.#data, at, key, shared, content);
     this.count++;
+  }
+
+  /** Moves the upper half of the rows to a new run. */
+  split(): CatalogRun {
+    const kept = this.count >> 1;
+    const { key, content } = this.rows(new Uint8Array(0), kept + 1)[kept]!;
+    this.seek(key);
+    const rest = this.#data.subarray(row.end, this.usedBytes);
+    const size = rowBytes(key, 0, content);
+    const upper = new CatalogRun(this.owner, size + Math.ceil(1.5 * rest.length));
+    writeRow(upper.#data, 0, key, 0, content);
+    upper.#data.set(rest, size);
+    upper.count = this.count - kept;
+    upper.usedBytes = size + rest.length;
+    this.count = kept;
+    this.usedBytes = place.at;
+    return upper;
   }
 
   /** Finds the first row that is not below `key`, and returns true if it has that key. The methods below must follow at once. */

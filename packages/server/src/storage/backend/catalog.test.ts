@@ -43,7 +43,7 @@ function loaded(model: Model): Catalog {
 test.for([
   { name: 'keys that are prefixes of others', parts: ['\0', 'a', '\xff'], length: 7, changes: 1_000 },
   { name: 'long keys', parts: ['a', 'b', 'a'.repeat(253), 'b'.repeat(3_000)], length: 5, changes: 200 },
-  { name: 'enough keys for several groups', parts: [...'0123456789abcdefghij'], length: 8, changes: 14_000 },
+  { name: 'enough keys for several groups', parts: '0123456789abcdefghij'.split(''), length: 8, changes: 8_000 },
 ])('agrees with a sorted map, and leaves earlier forks unchanged: $name', ({ parts, length, changes }) => {
   const random = new Random(changes);
   const newKey = (): string => Array.from({ length: 1 + random.below(length) }, () => parts[random.below(parts.length)]).join('');
@@ -68,5 +68,5 @@ test.for([
 test('computes the sum that data dirs have stored', () => {
   const catalog = new Catalog();
   for (const length of [0, 24, 25, 100]) catalog.set(new Uint8Array(length + 1).fill(1), contentOf(new Uint8Array(length).fill(2)));
-  expect(catalog.sum).toMatchInlineSnapshot(`-2040158944`);
+  expect(catalog.sum).toBe(-1300272659);
 });

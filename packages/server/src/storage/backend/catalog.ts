@@ -1,5 +1,6 @@
 import type { RowCount } from './backend.ts';
-import { checksumOf, successor, textOf } from './bytes.ts';
+import { checksumOf, readInt32, successor } from './bytes.ts';
+import { CatalogBranch } from './catalog-branch.ts';
 import { type CatalogRow, CatalogRun, type Content } from './catalog-run.ts';
 
 /** Length up to which a value is kept in memory. It covers the rows of `head` and `past`. The stored sums depend on it. */
@@ -9,16 +10,9 @@ export function contentOf(value: Uint8Array): Content {
   return value.length <= shortValueBytesMax ? value : checksumOf(value);
 }
 
-/** Children in key order. `bounds` has the lowest key that belongs to each, as text; the first is ignored. */
-interface Branch<Child> {
-  readonly owner: symbol;
-  readonly bounds: string[];
-  readonly children: Child[];
-}
+type Group = CatalogBranch<CatalogRun>;
 
-type Group = Branch<CatalogRun>;
-
-const runRowsMax = 64;
+const runRowsMax = 32;
 /** Bytes above which a run is split, unless its keys are so long that they gain from sharing a run. */
 const runBytesMax = 8192;
 const groupRunsMax = 256;
@@ -34,7 +28,7 @@ export class Catalog {
   sum = 0;
   readonly #owner = Symbol();
   /** Invariant: no group and no run is empty. */
-  #root: Branch<Group> = { owner: this.#owner, bounds: [], children: [] };
+  #root: CatalogBranch<Group> = new CatalogBranch(this.#owner);
 
   /** Returns a catalog with the same rows. This one must not change afterwards. */
   fork(): Catalog {
@@ -47,8 +41,8 @@ export class Catalog {
 
   get(key: Uint8Array): Content | undefined {
     if (this.size === 0) return undefined;
-    const group = this.#root.children[childOf(this.#root, key)]!;
-    return group.children[childOf(group, key)]!.get(key);
+    const group = this.#root.children[this.#root.find(key)]!;
+    return group.children[group.find(key)]!.get(key);
   }
 
   /** Returns the rows with `start <= key < end`, some at a time. */
@@ -79,13 +73,12 @@ export class Catalog {
     let group = root.children.at(-1);
     let run = group?.children.at(-1);
     if (run === undefined || isFull(run)) {
-      const text = textOf(key);
       if (group === undefined || group.children.length >= groupRunsMax) {
-        group = { owner: this.#owner, bounds: [], children: [] };
-        insertChild(root, root.children.length, text, group);
+        group = new CatalogBranch(this.#owner);
+        root.insert(root.children.length, key, group);
       }
       run = this.#runLike(run);
-      insertChild(group, group.children.length, text, run);
+      group.insert(group.children.length, key, run);
     }
     run.append(key, content, previous);
     this.#tally(key, content, 1);
@@ -93,20 +86,20 @@ export class Catalog {
 
   /** Adds or replaces a row, or deletes it if there is no content. Copies the bytes. */
   set(key: Uint8Array, content: Content | undefined): void {
-    this.#root = this.#owned(this.#root);
+    this.#root = this.#root.ownedBy(this.#owner);
     const root = this.#root;
     if (this.size === 0) {
       if (content !== undefined) this.append(key, content, lowestKey);
       return;
     }
-    const groupAt = childOf(root, key);
-    const group = this.#owned(root.children[groupAt]!);
+    const groupAt = root.find(key);
+    const group = root.children[groupAt]!.ownedBy(this.#owner);
     root.children[groupAt] = group;
-    this.#setIn(group, childOf(group, key), key, content);
-    if (group.children.length === 0) removeChild(root, groupAt);
+    this.#setIn(group, group.find(key), key, content);
+    if (group.children.length === 0) root.remove(groupAt);
     if (group.children.length <= groupRunsMax) return;
-    const upper = { owner: this.#owner, bounds: group.bounds.splice(groupRunsMax / 2), children: group.children.splice(groupRunsMax / 2) };
-    insertChild(root, groupAt + 1, upper.bounds[0]!, upper);
+    const { bound, upper } = group.split();
+    root.insert(groupAt + 1, bound, upper);
   }
 
   #setIn(group: Group, at: number, key: Uint8Array, content: Content | undefined): void {
@@ -118,7 +111,7 @@ export class Catalog {
     if (isFound) this.#tally(key, run.found(), -1);
     if (content === undefined) {
       if (isFound) run.remove(key);
-      if (run.count === 0) removeChild(group, at);
+      if (run.count === 0) group.remove(at);
       else if (!this.#join(group, at - 1)) this.#join(group, at);
       return;
     }
@@ -134,14 +127,14 @@ export class Catalog {
     const rank = run.rank(added.key);
     // Rows that arrive in ascending order leave full runs behind.
     if (rank === run.count && run === this.#root.children.at(-1)!.children.at(-1)) {
-      insertChild(group, at + 1, textOf(added.key), packed([added], this.#runLike(run)));
+      group.insert(at + 1, added.key, packed([added], this.#runLike(run)));
       return;
     }
-    const rows = run.rows(lowestKey, run.count).toSpliced(rank, 0, added);
-    const upper = rows.splice(rows.length >> 1);
-    const capacity = (3 * run.usedBytes) >> 2;
-    group.children[at] = packed(rows, new CatalogRun(this.#owner, capacity));
-    insertChild(group, at + 1, textOf(upper[0]!.key), packed(upper, new CatalogRun(this.#owner, capacity)));
+    const upper = run.split();
+    group.insert(at + 1, upper.firstKey, upper);
+    const target = rank > run.count ? upper : run;
+    target.seek(added.key);
+    target.insert(added.key, added.content);
   }
 
   /** Joins a run with the next if both are small, because compaction leaves few rows in each. */
@@ -153,7 +146,7 @@ export class Catalog {
     if (lower.count + upper.count > runRowsMax / 2 || bytes > runBytesMax) return false;
     const rows = [...lower.rows(lowestKey, lower.count), ...upper.rows(lowestKey, upper.count)];
     group.children[at] = packed(rows, new CatalogRun(this.#owner, bytes));
-    removeChild(group, at + 1);
+    group.remove(at + 1);
     return true;
   }
 
@@ -163,8 +156,8 @@ export class Catalog {
     end: Uint8Array | undefined,
     reverse: boolean,
   ): Generator<{ run: CatalogRun; from: Uint8Array; count: number }> {
-    for (const group of childrenBetween(this.#root, start, end, reverse)) {
-      for (const { child: run, isFirst, isLast } of childrenBetween(group.child, start, end, reverse)) {
+    for (const group of this.#root.between(start, end, reverse)) {
+      for (const { child: run, isFirst, isLast } of group.child.between(start, end, reverse)) {
         const from = isFirst ? start : lowestKey;
         const count = (isLast && end !== undefined ? run.rank(end) : run.count) - run.rank(from);
         if (count > 0) yield { run, from, count };
@@ -175,10 +168,6 @@ export class Catalog {
   /** Returns an empty run with room for as much as the one before it holds. */
   #runLike(before: CatalogRun | undefined): CatalogRun {
     return new CatalogRun(this.#owner, Math.min(runBytesMax, before?.usedBytes ?? 0) + 96);
-  }
-
-  #owned<Child>(branch: Branch<Child>): Branch<Child> {
-    return branch.owner === this.#owner ? branch : { owner: this.#owner, bounds: branch.bounds.slice(), children: branch.children.slice() };
   }
 
   #tally(key: Uint8Array, content: Content, sign: 1 | -1): void {
@@ -200,64 +189,22 @@ function packed(rows: readonly CatalogRow[], run: CatalogRun): CatalogRun {
   return run;
 }
 
-/** Returns the position of the child that has the key or would receive it. */
-function childOf({ bounds }: Branch<unknown>, key: Uint8Array): number {
-  let low = 0;
-  let high = bounds.length - 1;
-  // All bounds in between begin with the bytes that the key shares with both ends.
-  let sharedLow = 0;
-  let sharedHigh = 0;
-  while (low < high) {
-    const middle = (low + high + 1) >> 1;
-    const bound = bounds[middle]!;
-    const most = Math.min(bound.length, key.length);
-    let at = Math.min(sharedLow, sharedHigh);
-    while (at < most && bound.charCodeAt(at) === key[at]) at++;
-    if (at < most ? bound.charCodeAt(at) < key[at]! : at === bound.length) {
-      low = middle;
-      sharedLow = at;
-    } else {
-      high = middle - 1;
-      sharedHigh = at;
-    }
-  }
-  return low;
-}
-
-function* childrenBetween<Child>(
-  branch: Branch<Child>,
-  low: Uint8Array,
-  high: Uint8Array | undefined,
-  reverse: boolean,
-): Generator<{ child: Child; isFirst: boolean; isLast: boolean }> {
-  if (branch.children.length === 0) return;
-  const first = childOf(branch, low);
-  const last = high === undefined ? branch.children.length - 1 : childOf(branch, high);
-  for (let step = 0; step <= last - first; step++) {
-    const at = reverse ? last - step : first + step;
-    yield { child: branch.children[at]!, isFirst: at === first, isLast: at === last };
-  }
-}
-
-function insertChild<Child>(branch: Branch<Child>, at: number, bound: string, child: Child): void {
-  branch.bounds.splice(at, 0, bound);
-  branch.children.splice(at, 0, child);
-}
-
-function removeChild(branch: Branch<unknown>, at: number): void {
-  branch.bounds.splice(at, 1);
-  branch.children.splice(at, 1);
-}
-
 /** Hashes a row. Sums of this hash are stored, so it must never change. */
 function hashOf(key: Uint8Array, content: Content): number {
-  const ofKey = mixed(checksumOf(key));
-  return mixed(typeof content === 'number' ? ofKey ^ content : ~ofKey ^ checksumOf(content));
+  const ofKey = withBytes(0, key);
+  return mixed(typeof content === 'number' ? mixed(~ofKey ^ content) : withBytes(ofKey, content));
 }
 
-/** Spreads each bit over all others, without mapping two numbers to one. A CRC alone is linear, so changes could cancel in a sum. */
+function withBytes(seed: number, bytes: Uint8Array): number {
+  let hash = mixed(seed ^ bytes.length);
+  let at = 0;
+  for (; at + 4 <= bytes.length; at += 4) hash = mixed(hash ^ readInt32(bytes, at));
+  for (; at < bytes.length; at++) hash = mixed(hash ^ bytes[at]!);
+  return hash;
+}
+
+/** Spreads each bit over the others. It never maps two numbers to one, so a single flipped bit always changes a hash. */
 function mixed(value: number): number {
-  const once = Math.imul(value ^ (value >>> 16), 0x9e3779b1);
-  const twice = Math.imul(once ^ (once >>> 15), 0x9e3779b1);
-  return twice ^ (twice >>> 16);
+  const product = Math.imul(value ^ (value >>> 16), 0x9e3779b1);
+  return product ^ (product >>> 15);
 }

@@ -1,20 +1,25 @@
 import { type Change, checkKey, type Table, tables } from './backend.ts';
-import { checksumBytes, deleteFlag, longFlag, rowHeaderBytes } from './lmdb-writer.ts';
+import { checksumBytes, checksumFlag, deleteFlag, longFlag, rowHeaderBytes } from './lmdb-writer.ts';
 import { filedKeyBytes, isLong } from './long-keys.ts';
+
+export interface PackedChange extends Change {
+  /** The CRC-32 of the value, if it is known already. */
+  readonly checksum?: number | undefined;
+}
 
 /**
  * Packs changes into chunks for the writer thread, in the format described in `lmdb-writer.ts`. Each call packs one chunk:
  * packing costs about 0.7 µs a row, so a whole commit at once would block the event loop.
  */
 export class ChunkPacker {
-  readonly #changes: Iterator<Change>;
+  readonly #changes: Iterator<PackedChange>;
   readonly #file: (key: Uint8Array) => Uint8Array;
-  #next: IteratorResult<Change> | undefined;
+  #next: IteratorResult<PackedChange> | undefined;
   #bytes = new Uint8Array(chunkBytesMax);
   #view = new DataView(this.#bytes.buffer);
 
   /** @param file - returns the stored form of a long key */
-  constructor(changes: Iterable<Change>, file: (key: Uint8Array) => Uint8Array) {
+  constructor(changes: Iterable<PackedChange>, file: (key: Uint8Array) => Uint8Array) {
     this.#changes = changes[Symbol.iterator]();
     this.#file = file;
   }
@@ -28,7 +33,7 @@ export class ChunkPacker {
     let at = 0;
     this.#next ??= this.#changes.next();
     for (let rows = 0; !this.#next.done && rows < chunkRowsMax; rows++) {
-      const change: Change = this.#next.value;
+      const change: PackedChange = this.#next.value;
       checkKey(change.table, change.key);
       const size = packedSizeMax(change);
       if (at + size > this.#bytes.length) {
@@ -42,14 +47,15 @@ export class ChunkPacker {
     return this.#bytes.buffer.slice(0, at);
   }
 
-  #pack({ table, key, value }: Change, start: number): number {
+  #pack({ table, key, value, checksum }: PackedChange, start: number): number {
     const bytes = this.#bytes;
     const long = isLong(key);
     const storedKey = long ? this.#file(key) : key;
     bytes[start] = tableNumbers[table];
-    bytes[start + 1] = (value === undefined ? deleteFlag : 0) | (long ? longFlag : 0);
+    bytes[start + 1] = (value === undefined ? deleteFlag : 0) | (long ? longFlag : checksum === undefined ? 0 : checksumFlag);
     this.#view.setUint16(start + 2, storedKey.length, true);
     const stored = copy(storedKey, bytes, start + rowHeaderBytes);
+    this.#view.setInt32(stored, checksum ?? 0, true);
     let end = stored + checksumBytes;
     if (long) {
       this.#view.setUint32(end, key.length, true);

@@ -2,6 +2,7 @@ import { type Change, type Changes, durableIndexKey, incarnationKey, type Table,
 import { checksumOf, compareBytes, readInt32 } from './bytes.ts';
 import { Catalog, contentOf, shortValueBytesMax } from './catalog.ts';
 import type { CatalogRow } from './catalog-run.ts';
+import type { PackedChange } from './chunk-packer.ts';
 import { LmdbFile } from './lmdb-file.ts';
 import { checksumBytes } from './lmdb-writer.ts';
 import { type Digest, filedKey, isFiled, sha256, unfile } from './long-keys.ts';
@@ -65,15 +66,16 @@ export class Inventory {
   }
 
   /** Returns the inventory after a commit, and the rows to write for it. The inventory is complete when they are consumed. */
-  after({ rows, isReplacement }: Changes): { readonly next: Inventory; readonly rows: Iterable<Change> } {
+  after({ rows, isReplacement }: Changes): { readonly next: Inventory; readonly rows: Iterable<PackedChange> } {
     const next = new Inventory((table) => (isReplacement && table !== 'local' ? new Catalog() : this.catalogs[table].fork()));
     return { next, rows: next.#recorded(rows) };
   }
 
-  *#recorded(rows: Iterable<Change>): Generator<Change, undefined> {
-    for (const row of rows) {
-      this.catalogs[row.table].set(row.key, row.value && contentOf(row.value));
-      yield row;
+  *#recorded(rows: Iterable<Change>): Generator<PackedChange, undefined> {
+    for (const { table, key, value } of rows) {
+      const content = value && contentOf(value);
+      this.catalogs[table].set(key, content);
+      yield { table, key, value, checksum: typeof content === 'number' ? content : undefined };
     }
     yield { table: 'local', key: sumsKey, value: this.sums };
   }

@@ -65,8 +65,10 @@ export const rowHeaderBytes = 8;
 export const checksumBytes = 4;
 export const deleteFlag = 1;
 export const longFlag = 2;
+/** Marks a row whose checksum is filled in. */
+export const checksumFlag = 8;
 
-// The program below repeats these four numbers, because it can refer to nothing outside itself.
+// The program below repeats these numbers, because it can refer to nothing outside itself.
 
 /**
  * The program of the writer thread. It is passed as source text (`Worker` with `eval`), so that it runs the same way
