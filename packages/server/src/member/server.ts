@@ -69,7 +69,7 @@ export async function startServer(options: ServerOptions = {}): Promise<Conclave
     return server;
   } catch (error) {
     await server.abandon();
-    throw error instanceof StateCorruptionError ? new StateCorruptionError(`${error.message}. ${damageCure}`, { cause: error }) : error;
+    throw error instanceof StateCorruptionError ? new StateCorruptionError(`${error.message}. ${damageCure}`) : error;
   }
 }
 

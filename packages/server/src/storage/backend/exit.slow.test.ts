@@ -14,7 +14,7 @@ register();
 const { LmdbBackend } = await import(${JSON.stringify(new URL('./lmdb.ts', import.meta.url).href)});
 
 async function beginCommit(path) {
-  const backend = new LmdbBackend({ path, runtime: { endOfTurn: setImmediate } });
+  const backend = new LmdbBackend({ path, runtime: { endOfTurn: setImmediate, timer: () => ({ cancel() {} }) } });
   const row = (n) => ({ table: 'head', key: Buffer.from(String(n * 7919 % 100_003)), value: Buffer.alloc(50) });
   await backend.commit({ rows: [row(0)] });
   await new Promise((handedOver) => {

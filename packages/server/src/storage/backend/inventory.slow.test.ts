@@ -124,6 +124,21 @@ test('fails the commit that would report a damaged size', async () => {
   await backend.close();
 });
 
+test.for([true, false])('fails an overdue commit only if a page is damaged: %s', async (isDamaged) => {
+  const timers: (() => void)[] = [];
+  const timer = (_ms: number, callback: () => void) => {
+    timers.push(callback);
+    return { cancel: () => undefined };
+  };
+  const backend = new LmdbBackend({ path, runtime: { ...runtime, timer } });
+  // Changes the number of pages of the large value, which begins with its checksum and the length of its key.
+  if (isDamaged) flip('\x40\x1f\0\0long', -5);
+  const committed = backend.commit({ rows: [] }).catch((error: unknown) => error);
+  timers[0]!();
+  expect(await committed).toEqual(isDamaged ? damage(/table head has an invalid page/) : undefined);
+  await backend.close();
+});
+
 const lostWrites = [
   { name: 'a missing row', change: row('head', 'lock 1234/a') },
   { name: 'a row that was deleted', change: row('leases', 'revoked', '10') },

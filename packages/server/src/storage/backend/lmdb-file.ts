@@ -19,7 +19,7 @@ interface Walk {
 }
 
 /**
- * Reads the last commit of an LMDB file (data version 2) that nothing writes to. The engine trusts its pages, and ends the process
+ * Reads the last commit of an LMDB file (data version 2) while no further one ends. The engine trusts its pages, and ends the process
  * on some damaged ones. This reader checks them, and throws StateCorruptionError ('state-corrupt').
  */
 export class LmdbFile {
@@ -124,9 +124,16 @@ export class LmdbFile {
       if (!isValid) this.#fail(walk, `has an invalid row in page ${read64(page, 0)}`);
       this.#passKey(walk, key, false);
       walk.rows++;
-      if (flags === 0) walk.visit(key, page.subarray(at, at + size));
-      else walk.visit(key, this.#read(walk, read64(page, at), pageHeaderBytes + size).subarray(pageHeaderBytes));
+      walk.visit(key, flags === 0 ? page.subarray(at, at + size) : this.#largeValue(walk, page.subarray(at), size));
     }
+  }
+
+  /** @param reference - the first page, a transaction and the number of pages. The first page repeats that number at offset 20. */
+  #largeValue(walk: Walk, reference: Uint8Array, size: number): Uint8Array {
+    const number = read64(reference, 0);
+    const pages = this.#read(walk, number, pageHeaderBytes + size);
+    if (read32(pages, 20) !== read64(reference, 16)) this.#fail(walk, `has an invalid page ${number}`);
+    return pages.subarray(pageHeaderBytes);
   }
 
   /** A list has its length, and numbers of 8 bytes: a page, 0 for none, or minus the length of a run that begins at the next page. */
@@ -174,6 +181,17 @@ export class LmdbFile {
 
   #fail({ name }: Pick<Walk, 'name'>, finding: string): never {
     throw new StateCorruptionError(`${this.path}: ${name} ${finding}`);
+  }
+}
+
+/** Checks the trees of a file, but not their rows. Yields now and then. */
+export function* checkPages(path: string): Generator<undefined, void, undefined> {
+  const file = LmdbFile.open(path);
+  if (file === undefined) return;
+  try {
+    for (const table of tables) yield* file.rows(table, () => undefined);
+  } finally {
+    file.close();
   }
 }
 

@@ -8,6 +8,7 @@ import { type Backend, type BackendView, type Changes, type Row, type RowCount, 
 import { ChunkPacker } from './chunk-packer.ts';
 import { Inventory } from './inventory.ts';
 import { LmdbCommit, type LmdbStore, type LmdbTables, readingLmdb } from './lmdb-commit.ts';
+import { checkPages } from './lmdb-file.ts';
 import { type WriterData, type WriterReply, type WriterRequest, writerProgram } from './lmdb-writer.ts';
 import { type Digest, filedKey, sha256 } from './long-keys.ts';
 import { StateCorruptionError } from './state-corruption-error.ts';
@@ -59,6 +60,8 @@ export class LmdbBackend implements Backend {
   #idle: Promise<void> = Promise.resolve();
   #failure: Error | undefined;
   #isClosed = false;
+  /** Set if the engine is still at work on a damaged page. It cannot be interrupted, so `close` leaves it behind. */
+  #isStuck = false;
   #size: { readonly total: number; readonly inUse: number } = { total: 0, inUse: 0 };
 
   /**
@@ -139,12 +142,15 @@ export class LmdbBackend implements Backend {
     writer.ref();
     if (changes.isReplacement) writer.postMessage({ kind: 'clear' } satisfies WriterRequest);
     this.#sendChunks(writer, new ChunkPacker(rows, (key) => filedKey(key, this.#digest)));
+    const overdue = this.#runtime.timer(overdueMs, () => void this.#failIfDamaged(), { background: true });
     try {
       await done;
     } catch (error) {
       // The engine does not say whether a damaged page has made it give up. Reading the file throws if there is one.
       if (/MDB_|Commit failed/.test(describeError(error))) readInventory({ path: this.#path, digest: this.#digest });
       throw error;
+    } finally {
+      overdue.cancel();
     }
   }
 
@@ -209,6 +215,7 @@ export class LmdbBackend implements Backend {
     this.waitForRoom(false);
     await this.#idle;
     this.#roomTimer?.cancel();
+    if (this.#isStuck) return;
     await this.#stopWriter();
     this.#committed.release();
     await this.#root.close();
@@ -224,6 +231,23 @@ export class LmdbBackend implements Backend {
     this.#root.resetReadTxn();
     this.#size = readingLmdb(() => this.#measure());
     return new LmdbCommit(this.#tables, inventory, this.#root.useReadTransaction());
+  }
+
+  /** Called when a commit is overdue. A damaged number of pages can keep the engine busy for many minutes. */
+  async #failIfDamaged(): Promise<void> {
+    const pending = this.#pending;
+    try {
+      for (const _ of checkPages(this.#file)) {
+        await new Promise<void>((resolve) => this.#runtime.endOfTurn(resolve));
+        // Later commits overwrite the pages of this one.
+        if (this.#pending !== pending) return;
+      }
+    } catch (error) {
+      // A disk that is slow, full or failing is reported elsewhere.
+      if (!(error instanceof StateCorruptionError)) return;
+      this.#isStuck = true;
+      this.#settle(error);
+    }
   }
 
   #checkIdle(): void {
@@ -395,6 +419,7 @@ export const environment: RootDatabaseOptions & Readonly<Record<string, unknown>
 };
 
 const headerPages = 2;
+const overdueMs = 15_000;
 /** Number of reads that may wait for the writer, and so delay a commit. This thread does further reads itself. */
 const backlogMax = 6;
 
