@@ -162,9 +162,10 @@ let slab: ArrayBufferLike = new ArrayBuffer(0);
 let slabUsed = slabBytes + 1;
 
 /**
- * Error codes of the engine for a damaged file: page not found, wrong page type, not an LMDB file, wrong version of the format.
+ * Error codes of the engine for a damaged file: page not found, wrong page type, not an LMDB file, wrong version of the format,
+ * branches in a circle.
  */
-const corruptCodes: readonly unknown[] = [-30797, -30796, -30793, -30794];
+const corruptCodes: readonly unknown[] = [-30797, -30796, -30793, -30794, -30787];
 
 /** Runs a call into the engine, and turns its errors about damaged pages into StateCorruptionError. */
 export function readingLmdb<T>(read: () => T): T {
