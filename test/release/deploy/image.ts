@@ -21,7 +21,9 @@ export async function buildImage(dir: string): Promise<Image> {
   writeFileSync(`${root}/etc/passwd`, 'node:x:1000:1000::/home/node:/bin/sh\n');
 
   await run('npm', 'pack', '--silent', '--pack-destination', dir);
-  const steps = [`install -D ${instructions('COPY')}`, ...instructions('RUN')].join('\n').replaceAll(' /', ` ${root}/`);
+  // apt-get would change this machine. test/release/guest builds the whole image.
+  const commands = instructions('RUN').filter((command) => !command.includes('apt-get'));
+  const steps = [`install -D ${instructions('COPY')}`, ...commands].join('\n').replaceAll(' /', ` ${root}/`);
   await run('bash', '-ec', `cd ${dir}\nexport npm_config_prefer_offline=true npm_config_audit=false\n${steps}`);
   const variables = instructions('ENV').map((line) => line.replace('$PATH', basePath).split('='));
   return { root, env: Object.fromEntries(variables) };
