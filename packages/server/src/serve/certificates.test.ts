@@ -174,3 +174,25 @@ test.each([
 ])('refuses flags that contradict issued certificates: %s', (message, settings) => {
   expect(() => member([older], settings)).toThrow(message);
 });
+
+const pod = 'store-0.store.shop.svc';
+const leafOf = (side: 'client' | 'peer', name: string) => new X509Certificate(member([older], {}, [name]).issued[side]().cert);
+
+test.each([pod, `${pod}.cluster.local`, 'store-0.store', 'store', 'store.shop', 'store.shop.svc', 'store-client.shop.svc.cluster.local'])(
+  'shows the clients of a pod a certificate for %s',
+  (name) => {
+    expect(leafOf('client', pod).checkHost(name)).toBe(name);
+  },
+);
+
+test('takes the domain of Kubernetes from the name of a pod that has one', () => {
+  expect(leafOf('client', `${pod}.example`).checkHost('store.shop.svc.example')).toBeDefined();
+});
+
+test.each([
+  ['peer', pod],
+  ['client', 'm1.store.shop.example'],
+  ['client', 'm1.store.shop.svcs'],
+] as const)('adds no name to the %s certificate of %s', (side, name) => {
+  expect(leafOf(side, name).subjectAltName).toBe(`DNS:${name}`);
+});

@@ -44,7 +44,7 @@ function issue({ side, hosts }: MemberCertificateOptions, secrets: readonly Auth
   if (chain.length === 0 || hosts.length === 0) throw new Error('a certificate of a member needs a secret and a host');
   const { cert, key } = issueCertificate({
     commonName: 'Conclave member',
-    hosts,
+    hosts: side === 'client' ? [...new Set([...hosts, ...hosts.flatMap(namesInKubernetes)])] : hosts,
     // The clock of the other end may be behind.
     notBefore: new Date(now - dayMs),
     notAfter: new Date(now + 7 * dayMs),
@@ -56,6 +56,18 @@ function issue({ side, hosts }: MemberCertificateOptions, secrets: readonly Auth
     key,
     ca: secrets.map((secret) => authorityOf(secret, side).certificate).join(''),
   };
+}
+
+/**
+ * Returns the names under which clients reach the pod POD.SERVICE.NAMESPACE.svc, and none for another host: those of the pod, of its
+ * service, and of the chart's service for clients, in each length that a pod's resolver completes.
+ */
+function namesInKubernetes(host: string): string[] {
+  const match = /^([^.]+)\.([^.]+)\.([^.]+)\.svc(\..+)?$/.exec(host);
+  if (match === null) return [];
+  const [, pod, service, namespace, domain = '.cluster.local'] = match;
+  const endings = ['', `.${namespace}`, `.${namespace}.svc`, `.${namespace}.svc${domain}`];
+  return [`${pod}.${service}`, service, `${service}-client`].flatMap((name) => endings.map((ending) => `${name}${ending}`));
 }
 
 /**
