@@ -1,4 +1,5 @@
 # Alert rules for Prometheus. docs/guides/observability.md has the scrape configuration, with the job names that they expect.
+# Helm reads only files inside a chart, so deploy/helm/alerts.yaml is a copy of deploy/alerts.yaml.
 groups:
   - name: conclave-dashboard
     rules:
@@ -58,6 +59,35 @@ groups:
         annotations:
           summary: At least half of the members of {{ $labels.job }} do not answer.
           description: Without a majority, the cluster takes no writes. Start the members again.
+
+      # A target that discovery drops has no `up` at all. Unlike absent(), this is silent if no member was ever scraped.
+      - alert: ConclaveMembersGone
+        expr: max by (job) (max_over_time(up{job=~".*etcd.*"}[1d])) == 1 unless on (job) up{job=~".*etcd.*"}
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: All members of {{ $labels.job }} have vanished from the targets of Prometheus.
+          description: Check their pods or machines. This alert ends after a day, even if they stay away.
+
+      # A machine whose member does not run answers scrapes, but has no etcd_server_has_leader.
+      - alert: ConclaveClusterNotServing
+        expr: max by (job) (conclave_serve_state{state=~"serving|defragmenting"}) == 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: No member of {{ $labels.job }} serves.
+          description: conclave status shows the cause and the cure. If the data is lost, restore a backup.
+
+      # With its backups lost too, conclave serve begins an empty cluster, which looks healthy.
+      - alert: ConclaveDataLost
+        expr: >-
+          max by (job) (etcd_debugging_mvcc_current_revision and on (job, instance) etcd_server_has_leader == 1)
+          < max by (job) (max_over_time(etcd_debugging_mvcc_current_revision[1d] offset 2m))
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: The revision of {{ $labels.job }} has fallen, so the cluster has lost writes or has begun empty.
+          description: Fencing tokens can repeat. Restore a backup, unless you meant to begin again. This alert ends within a day.
 
       - alert: ConclaveNoLeader
         expr: etcd_server_has_leader == 0

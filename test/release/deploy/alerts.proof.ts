@@ -31,7 +31,7 @@ function promtool(words: readonly string[], input = ''): void {
 /** Returns the metrics in the rules of a group that a page lacks. Prometheus itself adds `up`. */
 function missingIn(page: string, group: string): string[] {
   const expressions = groups.find(({ name }) => name === group)?.rules.map(({ expr }) => expr) ?? [];
-  const bare = expressions.join(' ').replace(/\{.*?\}|\[.*?\]|\b(by|on) \(.*?\)|\w+\(|\b(max|avg|and|or|up)\b/g, ' ');
+  const bare = expressions.join(' ').replace(/\{.*?\}|\[.*?\]|\b(by|on) \(.*?\)|\w+\(|\b(max|avg|and|or|unless|offset \w+|up)\b/g, ' ');
   const names = bare.match(/[a-z]\w+/g) ?? [];
   expect(names.length).toBeGreaterThan(4);
   return names.filter((name) => !new RegExp(`^${name}[{ ]`, 'm').test(page));
@@ -44,7 +44,9 @@ const critical = `${board},area="services",code="service-down",severity="critica
 const warning = `${board},area="queues",code="dead-letters",severity="warning",subject="mails"`;
 const storeUp = { [`conclave_store_up{${board}}`]: '1x20' };
 const storeDown = { [`conclave_store_up{${board}}`]: '0x20' };
-const members = (...values: string[]) => Object.fromEntries(values.map((one, at) => [`up{${member('abc'.charAt(at))}}`, one]));
+const ofMembers = (metric: string, values: readonly string[], labels = '') =>
+  Object.fromEntries(values.map((one, at) => [`${metric}{${member('abc'.charAt(at))}${labels}}`, one]));
+const members = (...values: string[]) => ofMembers('up', values);
 const flushes = (fast: number) => ({
   [`etcd_disk_wal_fsync_duration_seconds_bucket{${a},le="0.128"}`]: `0+${fast}x20`,
   [`etcd_disk_wal_fsync_duration_seconds_bucket{${a},le="0.512"}`]: '0+1000x20',
@@ -58,6 +60,12 @@ const backups = (failing: string, late: string) => ({
   [`conclave_serve_backup_failing{${a}}`]: failing,
   [`conclave_serve_backup_late{${a}}`]: late,
 });
+const serving = (...values: string[]) => ofMembers('conclave_serve_state', values, ',state="serving"');
+const revisions = (...values: string[]) => ({
+  ...ofMembers('etcd_debugging_mvcc_current_revision', values),
+  ...ofMembers('etcd_server_has_leader', ['1x20', '1x20', '0x20']),
+});
+const outage = ['job="etcd",severity="critical"'];
 
 const cases: readonly Case[] = [
   ['ConclaveDashboardDown', 'refused', { [`up{${board}}`]: '0x20' }, [`${board},severity="critical"`]],
@@ -84,6 +92,18 @@ const cases: readonly Case[] = [
   ['ConclaveMemberDown', 'down and restarting', members('0x20', '1x18 0 0', '1x20'), [`${a},severity="warning"`]],
   ['ConclaveMajorityDown', 'two of three', members('0x20', '0x20', '1x20'), ['job="etcd",severity="critical"']],
   ['ConclaveMajorityDown', 'one of three', members('0x20', '1x20', '1x20'), []],
+  ['ConclaveMembersGone', 'all', members('1x5 stale', '1x5 stale'), outage],
+  ['ConclaveMembersGone', 'beside another cluster', { ...members('1x5 stale'), 'up{job="kube-etcd"}': '1x20' }, outage],
+  ['ConclaveMembersGone', 'replaced', members('1x5 stale', '_x7 1x13'), []],
+  ['ConclaveMembersGone', 'restarting', members('1x18 stale'), []],
+  ['ConclaveMembersGone', 'never scraped', {}, []],
+  ['ConclaveClusterNotServing', 'all stopped', serving('1x9 0x10', '1x9 0x10', '1x9 0x10'), outage],
+  ['ConclaveClusterNotServing', 'one heals', serving('0x20', '1x20', '1x20'), []],
+  ['ConclaveClusterNotServing', 'restarting', serving('1x18 0 0'), []],
+  ['ConclaveDataLost', 'begun empty', revisions('900x9 1+1x10', '900x9 1+1x10'), outage],
+  ['ConclaveDataLost', 'one heals', revisions('900x9 1x10', '900x20'), []],
+  ['ConclaveDataLost', 'restored', revisions('900x5 1x5 1000000900x8'), []],
+  ['ConclaveDataLost', 'a survivor that is behind', revisions('900x9 stale', '900x9 stale', '890x20'), []],
   ['ConclaveNoLeader', 'lasting', { [`etcd_server_has_leader{${a}}`]: '1x17 0 0 0' }, [`${a},severity="critical"`]],
   ['ConclaveNoLeader', 'an election', { [`etcd_server_has_leader{${a}}`]: '1x19 0' }, []],
   ['ConclaveLeaderUnstable', 'often', { [`etcd_server_leader_changes_seen_total{${a}}`]: '0+1x20' }, ['job="etcd",severity="warning"']],
@@ -137,6 +157,10 @@ test('the alert rules are valid, and each fires for its fault only', () => {
   using dir = new ScratchDir('alerts');
   writeFileSync(join(dir.path, 'tests.json'), JSON.stringify({ rule_files: [file], tests }));
   promtool(['test', 'rules', join(dir.path, 'tests.json')]);
+});
+
+test('the chart has a copy of the alert rules', () => {
+  expect(readFileSync('deploy/helm/alerts.yaml', 'utf8'), 'run: cp deploy/alerts.yaml deploy/helm').toBe(readFileSync(file, 'utf8'));
 });
 
 test('the scrape configuration of the guide is valid', () => {
