@@ -3,7 +3,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ .Release.Name }}-peers
-  labels: {{- include "conclave.labels" . | nindent 4 }}
+  {{- include "conclave.metadata" (dict "root" .) | nindent 2 }}
 data:
   peers: |
     {{- range until (int .Values.replicas) }}

@@ -12,7 +12,13 @@ import { installTools, run, tool } from './tools.ts';
 
 test('the files to deploy pass only options that the command has', async () => {
   const help = (await conclave(['serve', '--help'])).stdout + (await conclave(['ui', '--help'])).stdout;
-  const files = ['compose.yaml', 'conclave-serve.service', 'helm/values.yaml', 'helm/templates/stateful-set.yaml'];
+  const files = [
+    'compose.yaml',
+    'conclave-serve.service',
+    'helm/values.yaml',
+    'helm/templates/_member.tpl',
+    'helm/templates/dashboard.yaml',
+  ];
   const options = files.flatMap((file) => readFileSync(`deploy/${file}`, 'utf8').match(/--[a-z][a-z-]+/g) ?? []);
   expect(options).toContain('--peers-file');
   expect(options.filter((option) => !help.includes(`${option} `))).toEqual([]);
