@@ -22,6 +22,9 @@ export const sectionsWithoutSystemd: Readonly<Record<string, string>> = {
   'Restore from a surviving member': 'backups',
 };
 
+/** Sections of the backups guide that test/release/deploy/bucket.proof.ts runs. */
+export const sectionsWithBucket: readonly string[] = ['Encrypt them', 'Restore from the bucket'];
+
 /** Single blocks by their beginning, with the test that runs them or the reason why none does. */
 export const singleBlocks: readonly ({ readonly begins: string } & ({ readonly test: string } | { readonly reason: string }))[] = [
   { begins: 'export PATH="$PWD/node_modules/.bin', test: 'test/product/cli/guide-commands.proof.ts' },

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { connect } from '@conclave/sdk';
 import { BlockChecklist, etcdBinary, eventually, freePort, launchEtcd, launchServer, ScratchDir, serverScript } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
-import { sectionsWithoutSystemd, shellBlocks } from '../../docs/shell-blocks.ts';
+import { sectionsWithBucket, sectionsWithoutSystemd, shellBlocks } from '../../docs/shell-blocks.ts';
 import { shell } from './conclave.ts';
 import { isAlive } from './processes.ts';
 
@@ -24,7 +24,8 @@ conclave-server() {
 async function guide(name: string, env: Record<string, string> = {}) {
   const dir = new ScratchDir(name);
   const ports: Record<string, number> = { 2379: await freePort(), 2380: await freePort() };
-  const blocks = new BlockChecklist(shellBlocks.filter(({ topic, section }) => topic === name || sectionsWithoutSystemd[section] === name));
+  const all = shellBlocks.filter(({ topic, section }) => topic === name || sectionsWithoutSystemd[section] === name);
+  const blocks = new BlockChecklist(all.filter(({ section }) => !sectionsWithBucket.includes(section)));
   const read = (file: string): string => (existsSync(join(dir.path, file)) ? readFileSync(join(dir.path, file), 'utf8') : '');
   const localized = (text: string): string =>
     text

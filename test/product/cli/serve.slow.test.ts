@@ -15,12 +15,14 @@ import {
 import { writeFile } from 'node:fs/promises';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
+import { buffer } from 'node:stream/consumers';
 import { promisify } from 'node:util';
 import { connect } from '@conclave/sdk';
 import { restoreBackup, startServer } from '@conclave/server';
 import { newSecret, openSecretFile } from '@conclave/server/internal/secret';
 import { freePorts, ScratchDir } from '@conclave/testkit';
 import { silentLog, systemRuntime } from '@conclave/wire';
+import { Encrypter, generateHybridIdentity, generateIdentity, identityToRecipient } from 'age-encryption';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { ownDataDir, stateFileIn } from '../../../packages/server/src/serve/data-dir.ts';
 import type { StoredMember } from '../../../packages/server/src/serve/state-file.ts';
@@ -71,6 +73,7 @@ describe('serve', () => {
     [['--peers-file', '/missing/peers'], /--peers-file \/missing\/peers/],
     [['--peers', '127.0.0.2', '--peers-file', 'peers'], /not both/],
     [['--backup-command', 'true'], /needs --backup-dir/],
+    [['--backup-recipient', 'age1'], /needs --backup-dir/],
     [['--backup-interval', '1ms'], /between 1s and 7d/],
     [['--', '--initial-cluster', 'a=http://a:1'], /serve sets --initial-cluster itself/],
     [['--', '--peer-auto-tls'], /serve sets --peer-auto-tls itself/],
@@ -347,4 +350,99 @@ test.each(['restore', 'reset'])('serve %s changes nothing without an answer, or 
   onTestFinished(() => lock.close());
   expect((await verb(name, '--yes')).stderr).toContain('stop "conclave serve" on this machine first');
   expect(await stateFile().read()).toEqual(before);
+});
+
+describe('an encrypted backup', async () => {
+  const identity = await generateIdentity();
+  const hybrid = await generateHybridIdentity();
+  const stranger = await generateIdentity();
+  const recipient = await identityToRecipient(identity);
+  const name = 'conclave-2026-01-01T00-00-00.000Z-00000000000000c1-r2.db.age';
+
+  /** Writes a backup of several chunks of age, and returns its folder. */
+  async function save(change = (bytes: Buffer): Buffer => bytes): Promise<string> {
+    await using server = await startServer({ listen: address, log: false });
+    await using client = await connect({ endpoints: server.endpoints, log: false });
+    await client.put('a', 'x'.repeat(200_000));
+    const encrypter = new Encrypter();
+    encrypter.addRecipient(recipient);
+    encrypter.addRecipient(await identityToRecipient(hybrid));
+    const bytes = await encrypter.encrypt(await buffer(client.maintenance.at(address).snapshot()));
+    mkdirSync(join(folder, 'backups'));
+    writeFileSync(join(folder, 'backups', name), change(Buffer.from(bytes)));
+    return join(folder, 'backups');
+  }
+
+  function restoreWith(source: string, identities: string | Buffer): Promise<Ended> {
+    writeFileSync(join(folder, 'identity'), identities);
+    return verb('restore', source, '--identity-file', join(folder, 'identity'), '--yes');
+  }
+
+  test.each([
+    ['is empty', ''],
+    ['is a private key', identity],
+    ['is mistyped', recipient.slice(0, -1)],
+    ['is an SSH key', 'ssh-ed25519 AAAA'],
+    ['key 2 of --backup-recipient is not a key', `${recipient},keys.txt`],
+  ])('is refused at the start with "%s"', async (message, key) => {
+    const { code, stderr } = await serve('--backup-dir', join(folder, 'backups'), '--backup-recipient', key);
+    expect(stderr).toContain(message);
+    expect(stderr.toUpperCase()).not.toContain(identity);
+    expect(code).toBe(2);
+    expect(readdirSync(folder)).toEqual(['secret']);
+  });
+
+  test.each([
+    ['comments and several keys', `# public key: age1\n${stranger}\n\n${identity}\n`],
+    ['UTF-16 and CRLF', Buffer.from(`\ufeff# created\r\n${identity}\r\n`, 'utf16le')],
+    ['lower case and spaces', ` ${identity.toLowerCase()} `],
+    ['a post-quantum key', hybrid],
+  ])('is restored with an identity file that has %s', async (_, identities) => {
+    const source = await save();
+    expect(await restoreWith(source, identities)).toMatchObject({ code: 0, stdout: expect.stringMatching(/1 key at revision 2/) });
+    expect(readdirSync(source)).toEqual([name]);
+    expect(readdirSync(data).sort()).toEqual(['LOCK', 'member-1', 'serve.json']);
+  });
+
+  test.each([
+    ['no key in --identity-file opens', stranger],
+    ['is a public key', recipient],
+    ['line 2 of --identity-file is not a valid private key', `#\n${identity.slice(0, -1)}`],
+    ['has no key', '# nothing'],
+    ['is itself encrypted', '-----BEGIN AGE ENCRYPTED FILE-----'],
+    ['is itself encrypted', Buffer.from('age-encryption.org/v1\n\xff\xfe', 'latin1')],
+  ])('is refused with "%s", and no data dir is made', async (message, identities) => {
+    const { code, stderr } = await restoreWith(await save(), identities);
+    expect(stderr).toContain(message);
+    expect(stderr).not.toContain(identity.slice(20, 40));
+    expect(code).not.toBe(0);
+    expect(existsSync(data)).toBe(false);
+  });
+
+  test.each<[string, (bytes: Buffer) => Buffer]>([
+    ['is cut in its header', (bytes) => bytes.subarray(0, 60)],
+    ['is cut after a chunk', (bytes) => bytes.subarray(0, bytes.indexOf('\n--- ') + 49 + 16 + 65_552)],
+    ['lacks its last byte', (bytes) => bytes.subarray(0, -1)],
+    ['has a flipped bit', (bytes) => bytes.fill(bytes[100_000]! ^ 1, 100_000, 100_001)],
+  ])('that %s is refused, and the data stays', async (_, change) => {
+    await storeMember();
+    const before = contentsOf(data);
+    expect(await restoreWith(await save(change), identity)).toMatchObject({
+      code: 1,
+      stderr: expect.stringMatching(/cut short or changed/),
+    });
+    expect(contentsOf(data)).toEqual(before);
+  });
+
+  test('is named as such without an identity', async () => {
+    const source = join(await save(), name);
+    expect(await verb('restore', source, '--dry-run')).toMatchObject({ code: 2, stderr: expect.stringMatching(/Pass --identity-file/) });
+    await expect(restoreBackup(source, { dataDir: data })).rejects.toThrow(/is encrypted: decrypt it first/);
+  });
+
+  test('does not make the command quote a key that was given in place of its file', async () => {
+    const { stderr } = await verb('restore', folder, '--identity-file', identity);
+    expect(stderr).toContain('takes the name of a file');
+    expect(stderr).not.toContain(identity);
+  });
 });

@@ -1,4 +1,4 @@
-import type { SourceFacts } from '@conclave/server/internal/serve';
+import type { FoundSource, SourceFacts } from '@conclave/server/internal/serve';
 import { type Command, confirmOptions, type Parameters } from '../command.ts';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
@@ -17,12 +17,13 @@ interface ServeInput {
   readonly backupDir?: string;
   readonly backupInterval: number;
   readonly backupCommand?: string;
+  readonly backupRecipient?: readonly string[];
 }
 
 /** The default quota of the database. */
 const quotaBytes = 2 * 2 ** 30;
 
-const restore: Command<{ source?: string; dataDir?: string; bumpRevision?: number }> = {
+const restore: Command<{ source?: string; dataDir?: string; identityFile?: string; bumpRevision?: number }> = {
   name: 'restore',
   summary: 'Make a new cluster from a backup, or from the data of this machine',
   details: [
@@ -36,43 +37,63 @@ const restore: Command<{ source?: string; dataDir?: string; bumpRevision?: numbe
   arguments: { '[source]': { help: 'Backup, folder of backups, or data dir of a stopped member. Default: --data-dir', parse: parsePath } },
   options: {
     ...dataDirOption,
+    '--identity-file <file>': {
+      help: 'File with the private key of age for an encrypted backup, or - for standard input',
+      parse: parsePath,
+    },
     '--bump-revision <count>': {
       help: 'Number to add to the revision. Default: enough to keep fencing tokens above all earlier ones, and at least 1000000000',
       parse: parseBump,
     },
     ...confirmOptions,
   },
-  async run({ source: given, bumpRevision, ...input }, cli) {
+  async run({ source: given, identityFile, bumpRevision, ...input }, cli) {
     const dataDir = dataDirOf(input);
-    const { describeSource, findSource, restore: restoreFrom } = await import('@conclave/server/internal/serve');
-    const source = await findSource(given ?? dataDir, dataDir).catch(refuse);
-    const facts = await describeSource(source, dataDir);
-    for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
-    if (facts.keys === 0) cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster');
-    const fields = { source: source.path, content: facts };
-    const plan = [
-      `This makes a new cluster from ${source.path}, with this machine as its only member.`,
-      ...contentOf(facts),
-      'Stop serve on all other machines first. Acknowledged writes that this source lacks are lost.',
-    ];
-    if (!(await cli.confirm('Restore?', plan, fields))) return;
-    const { clusterId, revision, neededQuotaBytes, predecessors } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
-    cli.show({ ...fields, clusterId, revision }, [
-      // With --yes, nobody has seen the plan.
-      cli.options.yes === true && [`The source is ${source.path}.`, ...contentOf(facts)],
-      `Restored cluster ${clusterId} at revision ${revision}. Now start serve on all machines.`,
-    ]);
-    if (predecessors.length === 0)
-      cli.terminal.warn(
-        'the source does not name its cluster, so old members will not stop by themselves. ' +
-          'Keep them off, and run "conclave serve reset" on each machine that has run serve before',
-      );
-    if (neededQuotaBytes > quotaBytes)
-      cli.terminal.warn(
-        `the data needs ${size(neededQuotaBytes)}: end the line of serve with -- --quota-backend-bytes ${neededQuotaBytes}`,
-      );
+    const { decryptSource, findSource } = await import('@conclave/server/internal/serve');
+    const identities = identityFile === undefined ? undefined : await readIdentities(identityFile, cli);
+    const found = await findSource(given ?? dataDir, dataDir).catch(refuse);
+    const source = await decryptSource(found, dataDir, identities).catch(refuse);
+    await confirmAndRestore(source, { dataDir, bumpRevision }, cli).finally(() => source.plain?.close());
   },
 };
+
+async function confirmAndRestore(
+  source: FoundSource,
+  { dataDir, bumpRevision }: { dataDir: string; bumpRevision: number | undefined },
+  cli: Context,
+): Promise<void> {
+  const { describeSource, restore: restoreFrom } = await import('@conclave/server/internal/serve');
+  const facts = await describeSource(source, dataDir);
+  for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
+  if (facts.keys === 0) cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster');
+  const fields = { source: source.path, content: facts };
+  const plan = [
+    `This makes a new cluster from ${source.path}, with this machine as its only member.`,
+    ...contentOf(facts),
+    'Stop serve on all other machines first. Acknowledged writes that this source lacks are lost.',
+  ];
+  if (!(await cli.confirm('Restore?', plan, fields))) return;
+  const { clusterId, revision, neededQuotaBytes, predecessors } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
+  cli.show({ ...fields, clusterId, revision }, [
+    // With --yes, nobody has seen the plan.
+    cli.options.yes === true && [`The source is ${source.path}.`, ...contentOf(facts)],
+    `Restored cluster ${clusterId} at revision ${revision}. Now start serve on all machines.`,
+  ]);
+  if (predecessors.length === 0)
+    cli.terminal.warn(
+      'the source does not name its cluster, so old members will not stop by themselves. ' +
+        'Keep them off, and run "conclave serve reset" on each machine that has run serve before',
+    );
+  if (neededQuotaBytes > quotaBytes)
+    cli.terminal.warn(`the data needs ${size(neededQuotaBytes)}: end the line of serve with -- --quota-backend-bytes ${neededQuotaBytes}`);
+}
+
+async function readIdentities(file: string, cli: Context): Promise<Buffer> {
+  // The error about a missing file would quote the key.
+  if (/AGE-SECRET-KEY-(PQ-)?1\w{20}/i.test(file))
+    throw new Failure('usage', '--identity-file takes the name of a file, not the key. Pass - to read the key from standard input');
+  return await cli.readBytes(file);
+}
 
 function contentOf({ clusterId, writtenAt, revision, keys, problem }: SourceFacts): readonly View[] {
   const cluster = clusterId === null ? 'a cluster that it does not name' : `cluster ${clusterId}`;
@@ -129,14 +150,17 @@ export const serve: Command<ServeInput> = {
     '--backup-dir <folder>': { help: 'Folder for backups, best on another machine. Default: no backups', parse: parsePath },
     '--backup-interval <duration>': { help: 'Time between backups', default: '1h', parse: parseInterval },
     '--backup-command <command>': 'Shell command to run after each backup, which is in $CONCLAVE_BACKUP_FILE',
+    '--backup-recipient <key>': { help: 'Public key of age to encrypt the backups to. Default: no encryption', isRepeatable: true },
   },
   verbs: [restore, reset],
   ownsSignals: true,
-  async run({ flags = [], backupInterval, ...input }, cli) {
-    const options = { ...input, flags, backupIntervalMs: backupInterval, dataDir: dataDirOf(input), secretFile: secretFileOf(cli) };
+  async run({ flags = [], backupInterval: backupIntervalMs, backupRecipient: backupRecipients, ...input }, cli) {
+    const options = { ...input, flags, backupIntervalMs, backupRecipients, dataDir: dataDirOf(input), secretFile: secretFileOf(cli) };
     if (input.peers !== undefined && input.peersFile !== undefined) throw new Failure('usage', 'pass --peers or --peers-file, not both');
     if (input.backupCommand !== undefined && input.backupDir === undefined)
       throw new Failure('usage', '--backup-command needs --backup-dir, where the backups are written first');
+    if (backupRecipients !== undefined && input.backupDir === undefined)
+      throw new Failure('usage', '--backup-recipient needs --backup-dir, where the encrypted backups are written');
     const { url, endpoints, namespace, user, cacert, cert, key } = cli.options;
     if ([url, endpoints, namespace, user, cacert, cert, key].some((option) => option !== undefined))
       throw new Failure('usage', 'serve takes no options to connect: name the machines with --peers, and certificates with -- --cert-file');

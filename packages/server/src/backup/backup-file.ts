@@ -18,6 +18,9 @@ export interface BackupFile {
   readonly totalBytes: number;
 }
 
+/** The path of a backup, or an open file with its plain text. The path then only names it in messages, and the file stays open. */
+export type BackupSource = string | { readonly path: string; readonly plain: FileHandle };
+
 /** Yields the bytes of a backup file: the pages of the database in blobs of up to {@link blobBytes}, and then their SHA-256 by itself. */
 export async function* backupBlobs(pages: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const checksum = createHash('sha256');
@@ -36,18 +39,18 @@ export async function* backupBlobs(pages: AsyncIterable<Uint8Array>): AsyncGener
  * @throws BackupError
  */
 export async function withBackupFile<T>(
-  path: string,
+  source: BackupSource,
   { skipHashCheck, slicer }: { readonly skipHashCheck: boolean; readonly slicer: Slicer },
   use: (file: BackupFile) => Promise<T>,
 ): Promise<T> {
-  const handle = await openFile(path);
+  const { path, plain: handle } = typeof source === 'string' ? { path: source, plain: await openFile(source) } : source;
   try {
     const { size } = await handle.stat();
     const reader = new BoltReader({ path, fd: handle.fd, size }, slicer);
     if (!skipHashCheck) await compareChecksum(path, handle, size);
     return await use({ database: new EtcdDatabase(path, await reader.buckets()), totalBytes: reader.totalBytes });
   } finally {
-    await handle.close();
+    if (typeof source === 'string') await handle.close();
   }
 }
 

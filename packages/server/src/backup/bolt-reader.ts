@@ -155,6 +155,9 @@ interface BufferRow extends Row {
 /** First bytes of the compressed formats in which backups are often kept, in hex. */
 const compressions = { gzip: '1f8b', zip: '504b0304', zstd: '28b52ffd', xz: 'fd377a58', bzip2: '425a68' } as const;
 
+/** First bytes of a file that age has encrypted. */
+export const ageSignature = 'age-encryption.org/';
+
 /** Explains a file that has no valid meta page, by its first bytes. */
 function unrecognized(path: string, start: Buffer): BackupError {
   if (start.length === 0) return damaged(path, 'it is empty');
@@ -163,6 +166,8 @@ function unrecognized(path: string, start: Buffer): BackupError {
   const foreign = (reason: string): BackupError => new BackupError('backup-foreign', `${path} ${reason}`);
   if (order === 'big')
     return foreign('was written on a big-endian machine: copy the keys with "conclave export" and "conclave import" instead');
+  if ([ageSignature, '-----BEGIN AGE'].some((signature) => start.toString('latin1').startsWith(signature)))
+    return foreign('is encrypted: decrypt it first, with "age --decrypt --identity IDENTITY_FILE"');
   const [compression] = Object.entries(compressions).find(([, signature]) => start.toString('hex').startsWith(signature)) ?? [];
   if (compression !== undefined) return foreign(`is compressed with ${compression}: unpack it first`);
   return foreign('is not a backup: expected a file from "conclave backup", or a snapshot or member/snap/db of etcd');

@@ -2,7 +2,7 @@ import { noMember } from '@conclave/raft';
 import { KnownOptions, type Runtime, systemRuntime } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
 import { BackupError } from '../backup/backup-error.ts';
-import { withBackupFile } from '../backup/backup-file.ts';
+import { type BackupSource, withBackupFile } from '../backup/backup-file.ts';
 import { type DatabaseSummary, EtcdDatabase } from '../backup/etcd-database.ts';
 import { exportState } from '../backup/export-state.ts';
 import { importState } from '../backup/import-state.ts';
@@ -106,7 +106,7 @@ export async function restoreBackup(source: string, options: RestoreOptions): Pr
 }
 
 /** Restores with a bump that depends on the revision of the source. */
-export async function restoreWithBump(source: string, options: RestoreOptions, bumpOf: NewMember['bumpOf']): Promise<RestoredMember> {
+export async function restoreWithBump(source: BackupSource, options: RestoreOptions, bumpOf: NewMember['bumpOf']): Promise<RestoredMember> {
   const { runtime = systemRuntime(), skipHashCheck = false } = options;
   const founders = foundersOf(firstStartOf(options));
   return await createDataDir(options.dataDir, ({ dataDir, scratchDir }) =>
@@ -116,12 +116,13 @@ export async function restoreWithBump(source: string, options: RestoreOptions, b
 
 /** Keeps a backup open during `use`, or a copy of a data dir, which it makes in `scratchDir`. Only a data dir knows its cluster. */
 export async function withSource<T>(
-  source: string,
+  source: BackupSource,
   { runtime, skipHashCheck, scratchDir }: { readonly runtime: Runtime; readonly skipHashCheck: boolean; readonly scratchDir: string },
   use: (database: EtcdDatabase, clusterId?: bigint) => Promise<T>,
 ): Promise<T> {
   const slicer = new CallSlicer(runtime, { isCancelled: false });
-  if (!isDataDir(source)) return withBackupFile(source, { skipHashCheck, slicer }, ({ database }) => use(database));
+  if (typeof source !== 'string' || !isDataDir(source))
+    return withBackupFile(source, { skipHashCheck, slicer }, ({ database }) => use(database));
   await copyDataDir(source, scratchDir);
   const founder = () => Promise.reject(new BackupError('backup-foreign', `${source} has no data: no member has ever run in it`));
   let isOpen = false;

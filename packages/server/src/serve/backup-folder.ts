@@ -1,13 +1,15 @@
-import { randomUUID } from 'node:crypto';
-import { mkdir, open, readdir, rename, rm, stat, statfs, writeFile } from 'node:fs/promises';
+import { createHash, randomUUID } from 'node:crypto';
+import { createReadStream } from 'node:fs';
+import { type FileHandle, mkdir, open, readdir, rename, rm, stat, statfs, writeFile } from 'node:fs/promises';
 import { join, resolve } from 'node:path';
-import { withBackupFile } from '../backup/backup-file.ts';
+import { type BackupSource, withBackupFile } from '../backup/backup-file.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import type { Slicer } from '../mvcc/slicer.ts';
 import { isFullDisk } from '../storage/disk-room.ts';
 import { syncDirectory, syncFile } from '../storage/node-disk.ts';
+import { encrypted, openUnnamedFile } from './backup-encryption.ts';
 
-/** A backup of `serve`, as its name describes it: `conclave-2026-03-01T14-00-00.000Z-<cluster id>-r<revision>.db`. */
+/** A backup of `serve`, as its name describes it: `conclave-2026-03-01T14-00-00.000Z-<cluster id>-r<revision>.db`, or `.db.age`. */
 export interface StoredBackup {
   readonly path: string;
   readonly clusterId: bigint;
@@ -37,6 +39,14 @@ export interface NewBackup extends Omit<WorkFile, 'path'> {
   readonly slicer: Slicer;
   /** Leaves a file `.pending` beside the backup. */
   readonly isPending: boolean;
+  readonly encryption?: Encryption | undefined;
+}
+
+interface Encryption {
+  /** Public keys of age. */
+  readonly recipients: readonly string[];
+  /** The plain text is verified on the disk of this folder. */
+  readonly dataDir: string;
 }
 
 /** The space on the disk of the folder. */
@@ -51,6 +61,9 @@ export interface FolderRoom {
 
 /** A write has met the end of the disk, or of a quota. */
 export class FullFolderError extends Error {}
+
+/** A failure of the data's disk, for which the backup folder is not to blame. */
+class DataDiskError extends Error {}
 
 /** The folder of `--backup-dir`. Every call rejects with cause and cure. */
 export interface BackupFolder {
@@ -92,7 +105,7 @@ async function checkFolder(path: string): Promise<void> {
   try {
     await mkdir(path, { recursive: true, mode: 0o700 });
     await readdir(path);
-    await writeFlushed(probe, [Buffer.alloc(64 * 1024, 1)]).finally(() => rm(probe, { force: true }));
+    await createFile(probe, (file) => writeFlushed(file, [Buffer.alloc(64 * 1024, 1)])).finally(() => rm(probe, { force: true }));
   } catch (cause) {
     throw folderError(path, cause);
   }
@@ -106,7 +119,10 @@ async function listFolder(folder: string): Promise<FolderContents> {
   const own = names.filter((name) => stemPattern.exec(name)?.[1] === '');
   const workFiles = (pattern: RegExp): WorkFile[] =>
     filesOf(folder, own, pattern).map(({ ending, ...file }) => ({ ...file, memberId: BigInt(`0x${ending}`) }));
-  const backups = backupsOf(folder, own, /^r(\d{1,16})\.db$/);
+  // A backup counts once if its encrypted copy lies beside it.
+  const copies = new Set(own.map((name) => `${name}.age`));
+  const originals = own.filter((name) => !copies.has(name));
+  const backups = backupsOf(folder, originals, /^r(\d{1,16})\.db(?:\.age)?$/);
   const stemOf = ({ clusterId, at }: StoredBackup): string => `${clusterId} ${at}`;
   const present = new Set(backups.map(stemOf));
   return {
@@ -119,6 +135,10 @@ async function listFolder(folder: string): Promise<FolderContents> {
 
 function backupsOf(folder: string, names: readonly string[], pattern: RegExp): readonly StoredBackup[] {
   return inOrder(filesOf(folder, names, pattern).map(({ ending, ...file }) => ({ ...file, revision: Number(ending) })));
+}
+
+export function isEncrypted({ path }: StoredBackup): boolean {
+  return path.endsWith('.db.age');
 }
 
 /** Returns the backups with the renamed ones, oldest first. */
@@ -154,23 +174,66 @@ async function measureRoom(folder: string, dataDir: string): Promise<FolderRoom 
   return { freeBytes: disk.bavail * disk.bsize, totalBytes: disk.blocks * disk.bsize, hasData: own?.dev === data?.dev, sizes };
 }
 
-async function storeBackup(folder: string, { clusterId, memberId, at, blobs, slicer, isPending }: NewBackup): Promise<StoredBackup> {
+async function storeBackup(folder: string, backup: NewBackup): Promise<StoredBackup> {
+  const { clusterId, memberId, at, isPending, encryption } = backup;
   const stem = resolve(folder, `conclave-${new Date(at).toISOString().replaceAll(':', '-')}-${hex(clusterId)}`);
   const partial = `${stem}-${hex(memberId)}.partial`;
   try {
-    await writeFlushed(partial, blobs);
-    const { lastRevision } = await withBackupFile(partial, { skipHashCheck: false, slicer }, ({ database }) => database.check());
-    const path = `${stem}-r${lastRevision}.db`;
+    const revision = await (encryption ? writeEncrypted(partial, backup, encryption) : writePlain(partial, backup));
+    const path = `${stem}-r${revision}.db${encryption ? '.age' : ''}`;
     // First, so that no crash leaves a backup that seems to be carried away.
     if (isPending) await writeFile(`${stem}-${hex(memberId)}.pending`, '', { flag: 'wx', mode: 0o600 });
     await rename(partial, path);
     await syncDirectory(folder);
-    return { path, clusterId, at, revision: lastRevision };
+    return { path, clusterId, at, revision };
   } catch (cause) {
     // The first error says more, and the next attempt removes the file.
     await rm(partial, { force: true }).catch(() => undefined);
-    throw folderError(folder, cause);
+    throw cause instanceof DataDiskError ? cause : folderError(folder, cause);
   }
+}
+
+/** Writes a backup, verifies it, and returns its revision. */
+async function writePlain(path: string, { blobs, slicer }: NewBackup): Promise<number> {
+  await createFile(path, (file) => writeFlushed(file, blobs));
+  return await verifiedRevisionOf(path, slicer);
+}
+
+/** Verifies a backup on the data's disk, writes it encrypted, and returns its revision. */
+async function writeEncrypted(path: string, { blobs, slicer }: NewBackup, { recipients, dataDir }: Encryption): Promise<number> {
+  const blameDataDisk = (cause: unknown): never => {
+    const problem = `cannot verify the backup in ${dataDir} before it is encrypted (${messageWithCauses(cause)})`;
+    throw new DataDiskError(`${problem}. Check that disk and its free space`, { cause });
+  };
+  const written = createHash('sha256');
+  async function* chunksOf(plain: FileHandle): AsyncGenerator<Uint8Array> {
+    for await (const chunk of encrypted(plain, recipients)) {
+      written.update(chunk);
+      yield chunk;
+      if (slicer.isSpent()) await slicer.nextSlice();
+    }
+  }
+  // The file comes first, because it tells other members that a backup is under way.
+  const revision = await createFile(path, async (file) => {
+    const plain = await openUnnamedFile(dataDir).catch(blameDataDisk);
+    try {
+      await writeFlushed(plain, blobs).catch(blameDataDisk);
+      const verified = await verifiedRevisionOf({ path: 'the copy', plain }, slicer).catch(blameDataDisk);
+      await writeFlushed(file, chunksOf(plain));
+      return verified;
+    } finally {
+      await plain.close();
+    }
+  });
+  // A member cannot decrypt the file, but it can compare the bytes.
+  const stored = createHash('sha256');
+  for await (const chunk of createReadStream(path)) stored.update(chunk);
+  if (!stored.digest().equals(written.digest())) throw new Error(`${path} does not have the bytes that were written`);
+  return revision;
+}
+
+function verifiedRevisionOf(source: BackupSource, slicer: Slicer): Promise<number> {
+  return withBackupFile(source, { skipHashCheck: false, slicer }, async ({ database }) => (await database.check()).lastRevision);
 }
 
 async function removeFiles(folder: string, paths: readonly string[]): Promise<void> {
@@ -214,21 +277,21 @@ function filesOf(folder: string, names: readonly string[], endingPattern: RegExp
   });
 }
 
-async function writeFlushed(path: string, blobs: AsyncIterable<Uint8Array> | Iterable<Uint8Array>): Promise<void> {
+async function createFile<T>(path: string, write: (file: FileHandle) => Promise<T>): Promise<T> {
   const file = await open(path, 'wx', 0o600);
-  try {
-    let dirtyBytes = 0;
-    for await (const blob of blobs) {
-      for (let at = 0; at < blob.length; ) at += (await file.write(blob, at)).bytesWritten;
-      dirtyBytes += blob.length;
-      if (dirtyBytes < flushBytes) continue;
-      await syncFile(file);
-      dirtyBytes = 0;
-    }
+  return await write(file).finally(() => file.close());
+}
+
+async function writeFlushed(file: FileHandle, blobs: AsyncIterable<Uint8Array> | Iterable<Uint8Array>): Promise<void> {
+  let dirtyBytes = 0;
+  for await (const blob of blobs) {
+    for (let at = 0; at < blob.length; ) at += (await file.write(blob, at)).bytesWritten;
+    dirtyBytes += blob.length;
+    if (dirtyBytes < flushBytes) continue;
     await syncFile(file);
-  } finally {
-    await file.close();
+    dirtyBytes = 0;
   }
+  await syncFile(file);
 }
 
 function folderError(folder: string, cause: unknown): Error {

@@ -1,10 +1,13 @@
 /** Decides which backups go early, because their disk is short of space. */
+import { statfs } from 'node:fs/promises';
 import { type FolderRoom, type StoredBackup, surplusOf } from './backup-folder.ts';
 
 const mib = 2 ** 20;
+/** Share of the reserve that a new backup must leave. It may borrow the rest, because the one before can go afterwards. */
+const floorShare = 1 / 8;
 
 /** Returns the bytes that backups leave to the data: for the log, for growth, and for the copy that a defragmentation makes. */
-export function reserveOf({ hasData, totalBytes }: FolderRoom, databaseBytes: number): number {
+export function reserveOf({ hasData, totalBytes }: Pick<FolderRoom, 'hasData' | 'totalBytes'>, databaseBytes: number): number {
   return hasData ? Math.min(256 * mib + 2 * databaseBytes, totalBytes / 2) : 0;
 }
 
@@ -24,6 +27,14 @@ interface Need {
   readonly backupBytes: number;
 }
 
+/** Rejects if the plain copy of a backup that is to be encrypted would take space that the data needs. */
+export async function checkRoomToVerify(dataDir: string, { databaseBytes, backupBytes }: Need): Promise<void> {
+  const { bavail, blocks, bsize } = await statfs(dataDir);
+  const needed = backupBytes + reserveOf({ hasData: true, totalBytes: blocks * bsize }, databaseBytes) * floorShare;
+  if (blocks === 0 || bavail * bsize >= needed) return;
+  throw new Error(`the disk of ${dataDir} needs ${Math.ceil(needed / mib)} MiB to verify a backup before it is encrypted. Free some space`);
+}
+
 /** Returns the backups to remove, and whether the new one fits then. */
 export function planRoom(
   room: FolderRoom,
@@ -32,8 +43,7 @@ export function planRoom(
 ): { readonly removals: readonly StoredBackup[]; readonly fits: boolean } {
   const sizeOf = ({ path }: StoredBackup): number => room.sizes.get(path) ?? 0;
   const reserve = reserveOf(room, databaseBytes);
-  // A new backup may borrow most of the reserve, because the one before can go afterwards.
-  const floor = reserve / 8;
+  const floor = reserve * floorShare;
   let free = room.freeBytes - backupBytes;
   let left = expendable.reduce((sum, backup) => sum + sizeOf(backup), 0);
   const fits = free + left >= floor;

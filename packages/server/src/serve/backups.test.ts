@@ -3,6 +3,7 @@ import { basename, join } from 'node:path';
 import { PutRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { eventually, ScratchDir } from '@conclave/testkit';
+import { Decrypter, generateIdentity, identityToRecipient } from 'age-encryption';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { startCluster } from '../member/cluster.ts';
 import { Listeners } from '../member/listeners.ts';
@@ -388,5 +389,90 @@ describe.runIf(process.platform !== 'win32')('the command', () => {
     const interrupted = runBackupCommand('sleep 600', options);
     stopping.abort();
     await expect(interrupted).rejects.toThrow('was interrupted');
+  });
+});
+
+describe('encryption', async () => {
+  const identities = [await generateIdentity(), await generateIdentity()];
+  const recipients = await Promise.all(identities.map(identityToRecipient));
+  const slicer = { isSpent: () => false, nextSlice: () => Promise.resolve() };
+
+  /** Plants 30 backups of one day, of which every second one is encrypted. */
+  function plantMixed(folder: string, clusterId: bigint): string[] {
+    return Array.from({ length: 30 }, (_, at) => {
+      const path = plant(folder, { clusterId, at });
+      if (at % 2 === 0) return path;
+      renameSync(path, `${path}.age`);
+      return `${path}.age`;
+    });
+  }
+
+  test('makes a backup that each identity opens, at once although a plain one is recent', async () => {
+    const { folder, runtime, member, backUp, put } = await start();
+    const dataDir = scratch();
+    plant(folder, { clusterId: member.clusterId, at: Math.floor(runtime.wall()) - 1, revision: 1 });
+    await put();
+    const backups = backUp({ recipients, dataDir });
+    await runtime.advance(intervalMs / 2);
+    const [, backup, ...further] = await listBackups(folder);
+    expect(backup?.path).toMatch(/-r2\.db\.age$/);
+    expect(further).toEqual([]);
+    expect(backups.warnings).toEqual([]);
+    expect(readdirSync(dataDir)).toEqual([]);
+    for (const identity of identities) {
+      const decrypter = new Decrypter();
+      decrypter.addIdentity(identity);
+      writeFileSync(join(dataDir, 'plain'), await decrypter.decrypt(readFileSync(backup!.path)));
+      expect(await verifyBackup(join(dataDir, 'plain'))).toMatchObject({ revision: 2 });
+    }
+  });
+
+  test('writes no byte to the folder before the backup is verified, and keeps none that is invalid', async () => {
+    const folder = scratch();
+    let sizes: number[] = [];
+    async function* blobs(): AsyncGenerator<Uint8Array> {
+      yield await Promise.resolve(Buffer.from('not a backup'));
+      sizes = readdirSync(folder).map((name) => statSync(join(folder, name)).size);
+    }
+    const encryption = { recipients, dataDir: folder };
+    const stored = backupFolderAt(folder).store({
+      clusterId: 7n,
+      memberId: 1n,
+      at: 0,
+      blobs: blobs(),
+      slicer,
+      isPending: true,
+      encryption,
+    });
+    await expect(stored).rejects.toThrow(/^cannot verify the backup in .* is not a backup/);
+    expect(sizes).toEqual([0]);
+    expect(readdirSync(folder)).toEqual([]);
+  });
+
+  test('thins out plain and encrypted backups together', async () => {
+    const { folder, runtime, member, backUp } = await start();
+    const planted = plantMixed(folder, member.clusterId);
+    backUp({ recipients });
+    await runtime.advance(intervalMs / 2);
+    expect(planted.filter(existsSync)).toEqual(planted.slice(-23));
+  });
+
+  test('that is off leaves the encrypted copies of a command alone, and warns', async () => {
+    const { folder, runtime, member, backUp } = await start();
+    const planted = plantMixed(folder, member.clusterId);
+    const backups = backUp();
+    await runtime.advance(intervalMs / 2);
+    expect(planted.filter(existsSync)).toEqual(planted);
+    expect(backups.warnings).toEqual([{ code: 'backups-renamed', message: expect.stringMatching(/--backup-recipient/) }]);
+  });
+
+  test('lists a backup once beside its decrypted copy, and alone as the proof of a cluster', async () => {
+    const folder = scratch();
+    const path = plant(folder, { revision: 9 });
+    writeFileSync(`${path}.age`, '');
+    expect(await listBackups(folder)).toMatchObject([{ path }]);
+    rmSync(path);
+    expect(await listBackups(folder)).toMatchObject([{ path: `${path}.age`, revision: 9 }]);
+    expect(clustersOf(await backupFolderAt(folder).list())).toEqual(['7']);
   });
 });

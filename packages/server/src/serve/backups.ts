@@ -11,12 +11,13 @@ import {
   type BackupFolder,
   type FolderContents,
   FullFolderError,
+  isEncrypted,
   latestBackupOf,
   type StoredBackup,
   surplusOf,
   type WorkFile,
 } from './backup-folder.ts';
-import { expendableOf, planRoom, reserveOf } from './backup-room.ts';
+import { checkRoomToVerify, expendableOf, planRoom, reserveOf } from './backup-room.ts';
 import type { BackupState, Warning } from './report.ts';
 import { missingBumpOf } from './restored-revision.ts';
 
@@ -29,6 +30,8 @@ export interface BackupsOptions {
   readonly intervalMs: number;
   /** Runs in the shell after each backup, with its path in `CONCLAVE_BACKUP_FILE`. */
   readonly command?: string | undefined;
+  /** Public keys of age, to which the backups are encrypted. */
+  readonly recipients?: readonly string[] | undefined;
 }
 
 /** Longest time between two looks at the folder, and so between two attempts. */
@@ -45,6 +48,8 @@ const writingMs = 10 * 60_000;
 const stopWaitMs = 5_000;
 /** Bytes that a backup needs beside its pages: for its checksum, its name and the blocks of the file system. */
 const overheadBytes = 16 * 1024;
+/** Encryption adds 16 bytes to each 64 KiB. */
+const encryptedRatio = 1 + 1 / 4096;
 
 const logCodes = {
   'backups-thinned': 'CONCLAVE_BACKUPS_THINNED',
@@ -135,7 +140,8 @@ export class Backups {
       'backups-renamed',
       renamed &&
         `backups that were renamed or compressed, such as ${renamed.path}, are never thinned out, and must be unpacked for a restore. ` +
-          'Move them to another folder, and let --backup-command write its copies there',
+          'Move them to another folder, and let --backup-command write its copies there' +
+          (isEncrypted(renamed) ? '. If other members encrypt their backups, give this one --backup-recipient too' : ''),
     );
     const latest = latestBackupOf(contents, member.clusterId);
     const isAhead = (): boolean => latest !== undefined && latest.revision > member.mvcc.revision;
@@ -173,7 +179,7 @@ export class Backups {
    * @throws if that does not fit
    */
   async #makeRoom(buckets?: Buckets): Promise<void> {
-    const { member, folder, dataDir } = this.#options;
+    const { member, folder, dataDir, recipients } = this.#options;
     const { signal } = this.#stopping;
     const room = await folder.room(dataDir);
     // A stop may have closed the state while the folder hung.
@@ -181,7 +187,9 @@ export class Backups {
     const databaseBytes = member.databaseSize().inUse;
     // Saves a pass over the data, because no backup is that much larger than the database.
     if (room === undefined || room.freeBytes > reserveOf(room, databaseBytes) + 4 * databaseBytes + 2 ** 25) return;
-    const backupBytes = buckets === undefined ? 0 : (await boltImage(buckets)).totalBytes + overheadBytes;
+    // The plain copy of an encrypted backup lies on the data's disk meanwhile.
+    const copies = recipients === undefined ? 1 : encryptedRatio + Number(room.hasData);
+    const backupBytes = buckets === undefined ? 0 : copies * (await boltImage(buckets)).totalBytes + overheadBytes;
     const { removals, fits } = planRoom(room, await this.#expendable(), { databaseBytes, backupBytes });
     await this.#thin(removals);
     if (fits || buckets === undefined) return;
@@ -256,8 +264,10 @@ export class Backups {
   }
 
   async #findLatest(): Promise<void> {
-    const { runtime, command } = this.#options;
-    const { backups, pending } = await this.#list();
+    const { runtime, command, recipients } = this.#options;
+    const { backups: all, pending } = await this.#list();
+    // A plain backup from before neither delays the first encrypted one, nor goes to the command.
+    const backups = recipients === undefined ? all : all.filter(isEncrypted);
     if (this.#own === undefined) this.#resume(backups.at(-1), pending);
     const own = this.#own;
     // A backup that was dated ahead becomes recent as time passes. Its revision shows that it is not.
@@ -299,7 +309,7 @@ export class Backups {
   }
 
   async #backUp(): Promise<void> {
-    const { runtime, member, folder, command } = this.#options;
+    const { runtime, member, folder, command, recipients, dataDir } = this.#options;
     const { clusterId, memberId } = member;
     const { signal } = this.#stopping;
     const startedAt = runtime.monotonic();
@@ -310,13 +320,18 @@ export class Backups {
       async function* blobs(): AsyncGenerator<Uint8Array> {
         // A stop may have closed the view while a write hung.
         signal.throwIfAborted();
-        for await (const blob of backupBlobs((await boltImage(buckets)).pages)) {
+        const { pages, totalBytes } = await boltImage(buckets);
+        if (recipients) await checkRoomToVerify(dataDir, { databaseBytes: member.databaseSize().inUse, backupBytes: totalBytes });
+        signal.throwIfAborted();
+        for await (const blob of backupBlobs(pages)) {
           yield blob;
           signal.throwIfAborted();
         }
       }
       const slicer = new CallSlicer(runtime, this.#call);
-      return await this.#held(folder.store({ clusterId, memberId, at, blobs: blobs(), slicer, isPending: command !== undefined }));
+      const encryption = recipients && { recipients, dataDir };
+      const isPending = command !== undefined;
+      return await this.#held(folder.store({ clusterId, memberId, at, blobs: blobs(), slicer, isPending, encryption }));
     });
     this.#own = { backup, startedAt };
     this.#latest = { at, startedAt, isOwn: true };
@@ -357,11 +372,13 @@ export class Backups {
   }
 
   #ownIn({ backups, renamed, partials, pending }: FolderContents): FolderContents {
-    const { member } = this.#options;
+    const { member, recipients } = this.#options;
+    // Without recipients, an encrypted file may be a copy that the user's command has made, and must not be deleted.
+    const isCopy = (backup: StoredBackup): boolean => recipients === undefined && isEncrypted(backup);
     const isOurs = ({ clusterId }: Pick<StoredBackup, 'clusterId'>): boolean => clusterId === member.clusterId;
     return {
-      backups: backups.filter(isOurs),
-      renamed: renamed.filter(isOurs),
+      backups: backups.filter((backup) => isOurs(backup) && !isCopy(backup)),
+      renamed: [...renamed, ...backups.filter(isCopy)].filter(isOurs),
       partials: partials.filter(isOurs),
       pending: pending.filter(isOurs),
     };

@@ -75,7 +75,7 @@ export async function changeDataDir<T>(given: string, change: () => Promise<T>):
 }
 
 /** Returns the topmost folder of a path that does not exist. */
-function firstMissingOf(path: string): string | undefined {
+export function firstMissingOf(path: string): string | undefined {
   return existsSync(path) || dirname(path) === path ? undefined : (firstMissingOf(dirname(path)) ?? path);
 }
 

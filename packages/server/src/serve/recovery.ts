@@ -1,6 +1,6 @@
 /** The ways out of a cluster that cannot heal: `serve restore` and `serve reset`. Both work on a stopped machine. */
 import { randomBytes } from 'node:crypto';
-import { mkdtemp, readdir, rm, stat, symlink } from 'node:fs/promises';
+import { type FileHandle, mkdtemp, readdir, rm, stat, symlink } from 'node:fs/promises';
 import { join, resolve } from 'node:path';
 import { loggingRuntime, systemRuntime } from '@conclave/wire';
 import { restoreWithBump } from '../member/restore.ts';
@@ -18,6 +18,8 @@ const runtime = loggingRuntime(systemRuntime(), false);
 export interface RestoreSource {
   /** A backup, or the data dir of a member. */
   readonly path: string;
+  /** Decrypted content of an encrypted backup. */
+  readonly plain?: FileHandle;
   /** Clusters that the restored one replaces, as far as the source tells. */
   readonly clusters: readonly string[];
   /** Highest revision of the backups in its folder. */
@@ -49,7 +51,8 @@ export async function restore(
       ...(bumpRevision === undefined ? await revisionsIn(dataDir) : []),
     ];
     const bumpOf = (own: number): number => bumpRevision ?? restoredRevisionOf(Math.max(own, ...known), runtime.wall()) - own;
-    const { clusterId, memberId, revision, neededQuotaBytes } = await restoreWithBump(source.path, options, bumpOf);
+    const { path, plain } = source;
+    const { clusterId, memberId, revision, neededQuotaBytes } = await restoreWithBump(plain ? { path, plain } : path, options, bumpOf);
     const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), hasLog: true, restoredAt: runtime.wall() };
     await stateFile.write({ ...empty, member, restoredRevision: Math.max(revision, before?.restoredRevision ?? 0) });
     return { clusterId: member.clusterId, revision, neededQuotaBytes, predecessors };

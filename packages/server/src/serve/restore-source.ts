@@ -1,6 +1,6 @@
 /** Finds and describes the data for `serve restore`. Changes no data. */
 import { hash } from 'node:crypto';
-import { mkdtemp, readdir, rm, stat } from 'node:fs/promises';
+import { mkdtemp, readdir, rm, stat, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
 import { loggingRuntime, systemRuntime } from '@conclave/wire';
@@ -8,8 +8,10 @@ import type { EtcdDatabase } from '../backup/etcd-database.ts';
 import { isDataDir } from '../backup/new-data-dir.ts';
 import { revisionOf, withSource } from '../member/restore.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
+import { isFullDisk } from '../storage/disk-room.ts';
+import { decrypted, isEncryptedFile, openUnnamedFile } from './backup-encryption.ts';
 import { allBackupsOf, backupFolderAt, clustersOf, type FolderContents, type StoredBackup } from './backup-folder.ts';
-import { checkDataDir, stateFileIn } from './data-dir.ts';
+import { checkDataDir, firstMissingOf, stateFileIn } from './data-dir.ts';
 import { clustersIn, type RestoreSource } from './recovery.ts';
 import { shellWord } from './shell-word.ts';
 import type { ServeState } from './state-file.ts';
@@ -117,8 +119,33 @@ function clusterOf({ clusterId }: StoredBackup): string {
   return clusterId.toString(16);
 }
 
+/**
+ * Decrypts a source, if it is encrypted, to an unnamed file on the disk of the data dir. The caller closes `plain`.
+ *
+ * @param identities - content of `--identity-file`
+ * @throws TypeError for missing or invalid identities; BackupError
+ */
+export async function decryptSource(source: FoundSource, dataDir: string, identities: Buffer | undefined): Promise<FoundSource> {
+  // The plan explains a source that cannot be read.
+  if (!(await isEncryptedFile(source.path).catch(() => false))) return source;
+  if (identities === undefined)
+    throw new TypeError(`${source.path} is encrypted. Pass --identity-file with the file that age-keygen wrote`);
+  const missing = firstMissingOf(resolve(dataDir));
+  const folder = missing === undefined ? dataDir : dirname(missing);
+  const plain = await openUnnamedFile(folder).catch((error: Error) => {
+    throw new TypeError(`cannot decrypt the backup in ${folder}: ${error.message}. Name a --data-dir that this user may write`);
+  });
+  try {
+    await writeFile(plain, decrypted(source.path, identities));
+    return { ...source, plain };
+  } catch (cause) {
+    await plain.close();
+    throw isFullDisk(cause) ? new Error(`the disk of ${folder} has no room for the decrypted backup. Free some space`, { cause }) : cause;
+  }
+}
+
 /** Reads the whole source. Never rejects: the plan names a problem, and the restore then fails with it. */
-export async function describeSource({ path, backup }: FoundSource, dataDir: string): Promise<SourceFacts> {
+export async function describeSource({ path, plain, backup }: FoundSource, dataDir: string): Promise<SourceFacts> {
   let facts: SourceFacts = {
     clusterId: backup === undefined ? null : clusterOf(backup),
     writtenAt: null,
@@ -131,7 +158,7 @@ export async function describeSource({ path, backup }: FoundSource, dataDir: str
     facts = { ...facts, writtenAt: new Date(backup?.at ?? (await lastWriteTo(path))).toISOString() };
     // The data dir comes first, because the restore needs room for the same copy there.
     if (isDataDir(path)) scratchDir = await mkdtemp(join(dataDir, '.plan-')).catch(() => mkdtemp(join(tmpdir(), 'conclave-plan-')));
-    return await withSource(path, { runtime, skipHashCheck: false, scratchDir }, async (database, clusterId) => ({
+    return await withSource(plain ? { path, plain } : path, { runtime, skipHashCheck: false, scratchDir }, async (database, clusterId) => ({
       ...facts,
       ...(clusterId !== undefined && { clusterId: clusterId.toString(16) }),
       revision: revisionOf(await database.check()),

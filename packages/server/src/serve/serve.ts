@@ -15,6 +15,7 @@ import { checkLmdb } from '../storage/backend/lmdb-check.ts';
 import { MemberTls } from '../tls/member-tls.ts';
 import { reloaded } from '../tls/reloaded.ts';
 import { findOwnAddress, hostOf, isLoopback, type PortName, parseAddress, parsePeers, portOf, urlOf } from './address.ts';
+import { parseRecipients } from './backup-encryption.ts';
 import { type BackupFolder, clustersOf, latestBackupOf } from './backup-folder.ts';
 import { BackupProcess, HangingFolderError } from './backup-process/backup-process.ts';
 import { Backups } from './backups.ts';
@@ -29,7 +30,7 @@ import { type Host, Supervisor } from './supervisor.ts';
 export { urlOf } from './address.ts';
 export { reset, restore } from './recovery.ts';
 export type { Activity, BackupState, Overview } from './report.ts';
-export { describeSource, findSource, type SourceFacts } from './restore-source.ts';
+export { decryptSource, describeSource, type FoundSource, findSource, type SourceFacts } from './restore-source.ts';
 
 /** The options of the command. */
 export interface ServeOptions {
@@ -41,6 +42,7 @@ export interface ServeOptions {
   readonly backupDir?: string | undefined;
   readonly backupIntervalMs: number;
   readonly backupCommand?: string | undefined;
+  readonly backupRecipients?: readonly string[] | undefined;
   /** Flags of `conclave-server`. */
   readonly flags: readonly string[];
 }
@@ -91,7 +93,8 @@ interface Parts {
 
 /** Checks all input, and takes the data dir and the third port. Returns the function that begins the rounds. */
 async function prepare(options: ServeOptions, { settings, runtime, folder }: Parts) {
-  const { dataDir } = options;
+  const { dataDir, backupIntervalMs: intervalMs, backupCommand: command } = options;
+  const recipients = options.backupRecipients && (await parseRecipients(options.backupRecipients));
   const secrets = openSecretFile(runtime.log, options.secretFile);
   const listed = openPeers(options, runtime);
   await checkDataDir(dataDir);
@@ -133,8 +136,7 @@ async function prepare(options: ServeOptions, { settings, runtime, folder }: Par
           verifying: secrets().map((secret) => secret.tokenKey(clusterId)),
         }),
       },
-      startBackups: (member) =>
-        folder && new Backups({ runtime, member, folder, dataDir, intervalMs: options.backupIntervalMs, command: options.backupCommand }),
+      startBackups: (member) => folder && new Backups({ runtime, member, folder, dataDir, intervalMs, command, recipients }),
     };
     const supervisor: Supervisor = new Supervisor(machine, await stateFile.open());
     port.supervisor = supervisor;

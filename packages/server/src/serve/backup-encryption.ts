@@ -1,0 +1,129 @@
+/** Encrypts and decrypts backups with age. The library is loaded on first use. No message quotes a key, which may be private. */
+import { randomUUID } from 'node:crypto';
+import { createReadStream } from 'node:fs';
+import { type FileHandle, open, rm, stat } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { Decrypter, Encrypter } from 'age-encryption';
+import { BackupError, damaged } from '../backup/backup-error.ts';
+import { ageSignature } from '../backup/bolt-reader.ts';
+import { decodeText } from '../decode-text.ts';
+
+/**
+ * Returns the public keys in the values of `--backup-recipient`.
+ *
+ * @throws TypeError
+ */
+export async function parseRecipients(values: readonly string[]): Promise<readonly string[]> {
+  const keys = values.flatMap((value) => value.toLowerCase().match(/[^\s,]+/g) ?? ['']);
+  for (const [at, key] of keys.entries()) {
+    try {
+      // Some invalid keys fail only in use.
+      await (await encrypterFor([key])).encrypt('');
+    } catch {
+      const subject = keys.length === 1 ? '--backup-recipient' : `key ${at + 1} of --backup-recipient`;
+      throw new TypeError(`${subject} ${mistakeIn(key)}. Pass the public key age1… that "age-keygen -y IDENTITY_FILE" prints`);
+    }
+  }
+  return [...new Set(keys)];
+}
+
+function mistakeIn(key: string): string {
+  if (key === '') return 'is empty';
+  if (key.startsWith('age-secret-key-')) return 'is a private key, which members must not have';
+  if (key.startsWith('ssh-')) return 'is an SSH key, which is not supported';
+  return key.startsWith('age1') ? 'is mistyped or incomplete, or needs a plugin of age' : 'is not a key of age';
+}
+
+async function encrypterFor(recipients: readonly string[]): Promise<Encrypter> {
+  const encrypter = new (await import('age-encryption')).Encrypter();
+  for (const recipient of recipients) encrypter.addRecipient(recipient);
+  return encrypter;
+}
+
+/** Opens a file without a name on the disk of a folder, so that not even a crash leaves plain text behind. */
+export async function openUnnamedFile(folder: string): Promise<FileHandle> {
+  const path = join(folder, `.conclave-${randomUUID()}`);
+  const file = await open(path, 'wx+', 0o600);
+  await rm(path).catch(async (error: unknown) => {
+    await file.close();
+    throw error;
+  });
+  return file;
+}
+
+/** Yields the encrypted content of a file. */
+export async function* encrypted(file: FileHandle, recipients: readonly string[]): AsyncGenerator<Uint8Array> {
+  yield* await (await encrypterFor(recipients)).encrypt(streamOf(file));
+}
+
+/** Returns true if a path names a file of age, whatever its extension is. */
+export async function isEncryptedFile(path: string): Promise<boolean> {
+  if (!(await stat(path)).isFile()) return false;
+  return (await createReadStream(path, { end: ageSignature.length - 1, encoding: 'latin1' }).toArray()).join('') === ageSignature;
+}
+
+/**
+ * Yields the decrypted content of a file. It is known to be complete only at the end.
+ *
+ * @param identities - content of an identity file
+ * @throws TypeError for invalid identities; BackupError
+ */
+export async function* decrypted(path: string, identities: Buffer): AsyncGenerator<Uint8Array> {
+  const decrypter = await decrypterFor(identities);
+  // The library asks this identity last, so only if no other has matched.
+  decrypter.addIdentity({
+    unwrapFileKey() {
+      const cure = 'Pass the identity of a --backup-recipient from the time of the backup. If you did, the file is damaged';
+      throw new BackupError('backup-unreadable', `no key in --identity-file opens ${path}. ${cure}`);
+    },
+  });
+  const file = await open(path);
+  try {
+    yield* await decrypter.decrypt(streamOf(file));
+  } catch (cause) {
+    if (cause instanceof BackupError) throw cause;
+    const { syscall, message } = cause as NodeJS.ErrnoException;
+    if (syscall !== undefined) throw new BackupError('backup-unreadable', `cannot read ${path}: ${message}`, { cause });
+    throw damaged(path, 'it was cut short or changed after it was encrypted');
+  } finally {
+    await file.close();
+  }
+}
+
+async function decrypterFor(identities: Buffer): Promise<Decrypter> {
+  const cure = 'Name the file that age-keygen wrote, with a line AGE-SECRET-KEY-…';
+  if (identities.indexOf(ageSignature) === 0 || identities.includes('-----BEGIN AGE'))
+    throw new TypeError('--identity-file is itself encrypted. Unlock it with "age --decrypt" first');
+  let text: string;
+  try {
+    text = decodeText(identities);
+  } catch {
+    throw new TypeError(`--identity-file is not text in UTF-8 or UTF-16. ${cure}`);
+  }
+  const lines = text.split('\n').map((line) => line.replace(/#.*/, '').trim().toUpperCase());
+  if (lines.every((line) => line === '')) throw new TypeError(`--identity-file has no key. ${cure}`);
+  const decrypter = new (await import('age-encryption')).Decrypter();
+  for (const [at, line] of lines.entries()) {
+    try {
+      if (line !== '') decrypter.addIdentity(line);
+    } catch {
+      const subject = `line ${at + 1} of --identity-file`;
+      if (line.startsWith('AGE-PLUGIN-')) throw new TypeError(`${subject} needs a plugin. Decrypt the backup with "age --decrypt" first`);
+      throw new TypeError(`${subject} is ${line.startsWith('AGE1') ? 'a public key' : 'not a valid private key of age'}. ${cure}`);
+    }
+  }
+  return decrypter;
+}
+
+/** Reads a file from its start, on demand. `Readable.toWeb` would read far ahead, because it counts chunks as bytes. */
+function streamOf(file: FileHandle): ReadableStream<Uint8Array> {
+  let position = 0;
+  return new ReadableStream({
+    async pull(controller) {
+      const { buffer, bytesRead } = await file.read({ buffer: Buffer.allocUnsafe(256 * 1024), position });
+      position += bytesRead;
+      if (bytesRead === 0) controller.close();
+      else controller.enqueue(buffer.subarray(0, bytesRead));
+    },
+  });
+}
