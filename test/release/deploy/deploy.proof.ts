@@ -1,13 +1,15 @@
 // Runs the commands, variables and probes of the Compose file and the chart, as their user and with their host names. Needs root
 // on Linux, and downloads its tools, so only `npm run ci:proofs -- deploy --whole` runs more than the first test.
-import { chownSync, copyFileSync, cpSync, existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
-import { proofSize, ScratchDir } from '@conclave/testkit';
+import { chownSync, copyFileSync, cpSync, existsSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
+import { blocksOf, proofSize, ScratchDir } from '@conclave/testkit';
+import { generateIdentity, identityToRecipient } from 'age-encryption';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { conclave } from '../../product/cli/conclave.ts';
 import { buildImage, type Image } from './image.ts';
 import { type Kubernetes, startKubernetes } from './kubernetes.ts';
+import { manualPage, printedCommand } from './manual.ts';
 import { type Container, Network } from './network.ts';
-import { type Pod, podsOf, type StatefulSet } from './pods.ts';
+import { type Pod, podOf, podsOf, type StatefulSet } from './pods.ts';
 import { installTools, run, tool } from './tools.ts';
 
 test('the files to deploy pass only options that the command has', async () => {
@@ -51,6 +53,7 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     await installTools();
     dir = new ScratchDir('deploy');
     image = await buildImage(dir.path);
+    copyFileSync(tool('rclone'), `${image.root}/node/rclone`);
   }, 1_200_000);
 
   afterAll(() => dir?.[Symbol.dispose]());
@@ -66,6 +69,12 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     const service = { host: 'cart', command: [], user: '1000:1000', isReadOnly: true, mounts: [] };
     return {
       network,
+      async start(pods: readonly Pod[]): Promise<void> {
+        for (const pod of pods) network.start(pod);
+        for (const { host, probes } of pods)
+          for (const { port, path } of probes) await vi.waitFor(() => network.get(host, port, path), patiently);
+      },
+      stop: (pods: readonly Pod[]) => Promise.all(pods.map(({ host }) => network.stop(host))),
       asService: (url: string, ...args: string[]) =>
         network.exec({ ...service, env: { CONCLAVE_URL: url } }, 'conclave', '--timeout', '60s', ...args),
       untilVoters: (member: Container, count: number) =>
@@ -143,14 +152,18 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     await kubernetes.request(`${objects}/secrets`, { metadata: { name: 'conclave' }, stringData });
   }
 
+  /** Each of `values` is an assignment, or the absolute path of a file. */
   async function installChart(kubernetes: Kubernetes, ...values: string[]): Promise<StatefulSet> {
-    const settings = ['image=registry.example/conclave:0.3.0', ...values].flatMap((value) => ['--set', value]);
+    const settings = ['image=registry.example/conclave:0.3.0', ...values].flatMap((value) => [
+      value.startsWith('/') ? '--values' : '--set',
+      value,
+    ]);
     await kubernetes.helm('upgrade', '--install', 'conclave', 'deploy/helm', '--namespace', namespace, ...settings);
     return await kubernetes.request(`/apis/apps/v1/namespaces/${namespace}/statefulsets/conclave`);
   }
 
   test('the API server accepts the chart, and its pods at the restricted security level', async () => {
-    const kubernetes = await startKubernetes();
+    await using kubernetes = await startKubernetes();
     await prepareNamespace(kubernetes);
     const admit = ({ spec }: StatefulSet, changes: object = {}) => {
       const claims = spec.volumeClaimTemplates.map(({ metadata: { name } }) => ({ name, persistentVolumeClaim: { claimName: name } }));
@@ -167,16 +180,10 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
   });
 
   test('the chart forms a cluster, grows to five, survives new addresses, and is restored while idle', async () => {
-    const kubernetes = await startKubernetes();
+    await using kubernetes = await startKubernetes();
     await prepareNamespace(kubernetes);
-    const { network, asService, untilVoters } = await openNetwork();
+    const { network, asService, untilVoters, start, stop } = await openNetwork();
     const podsWith = async (...values: string[]) => podsOf(await installChart(kubernetes, ...values), kubernetes, `${dir.path}/pods`);
-    const start = async (pods: readonly Pod[]): Promise<void> => {
-      for (const pod of pods) network.start(pod);
-      for (const { host, probes } of pods)
-        for (const { port, path } of probes) await vi.waitFor(() => network.get(host, port, path), patiently);
-    };
-    const stop = (pods: readonly Pod[]) => Promise.all(pods.map(({ host }) => network.stop(host)));
 
     const three = await podsWith();
     for (const { host } of three) await network.addHost(host);
@@ -213,6 +220,92 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
     await stop(idle);
     await start(five);
     await untilVoters(first, 5);
+    expect(await asService(url, 'get', 'cart/items')).toBe('3');
+  });
+
+  /** Returns the part of a printed `kubectl exec` that runs in the pod. */
+  const inPod = (part: string): string => printedCommand(part).replace(/.*? -- /, '');
+
+  test('the dashboard of the chart takes logins and scrapes without the secret, and a removed member is not ready', async () => {
+    await using kubernetes = await startKubernetes();
+    await prepareNamespace(kubernetes);
+    const { network, asService, untilVoters, start } = await openNetwork();
+    const set = await installChart(kubernetes, 'dashboard.enabled=true', 'dashboard.hosts={ops.example}', 'user=1000680000');
+    const pods = await podsOf(set, kubernetes, `${dir.path}/with-dashboard`);
+    for (const host of [...pods.map((pod) => pod.host), 'dashboard']) await network.addHost(host);
+    await start(pods);
+    const first = pods[0]!;
+    await untilVoters(first, 3);
+    const url = await network.exec(first, 'sh', '-c', inPod('access add dashboard'));
+    await kubernetes.shell(`${printedCommand('generic conclave-dashboard').replace('URL', url)} --namespace ${namespace}`);
+    const deployment = `/apis/apps/v1/namespaces/${namespace}/deployments/conclave-dashboard`;
+    const dashboard = await podOf(await kubernetes.request(deployment), kubernetes, 'dashboard');
+    await start([dashboard]);
+
+    const ada = await network.exec(first, 'conclave', 'access', 'add', 'ada', '--operator');
+    const logIn = (password = '') =>
+      network.get('dashboard', 2390, '/?route=login', '--header', 'Host: ops.example', '--json', JSON.stringify({ name: 'ada', password }));
+    expect(await logIn(/ada:(.*)@/.exec(ada)?.[1])).toContain('"result"');
+    await expect(logIn('wrong')).rejects.toMatchObject({ code: 22 });
+    await vi.waitFor(async () => {
+      const page = await network.get('dashboard', 2390, '/?route=metrics', '--oauth2-bearer', dashboard.env['CONCLAVE_DASHBOARD_TOKEN']!);
+      expect(page).toContain('conclave_store_up 1');
+      expect(page.match(/^conclave_(sample_ok|doctor_area_checked).* 0$/gm)).toBeNull();
+    }, patiently);
+    await asService(`${ada}&servername=conclave-client`, 'put', 'key', 'value');
+
+    // The chart's check of fewer replicas relies on this.
+    await network.exec(first, 'conclave', 'members', 'remove', pods[2]!.host, '--yes');
+    await vi.waitFor(() => expect(network.get(pods[2]!.host, 2381, '/readyz')).rejects.toMatchObject({ code: 22 }), patiently);
+  });
+
+  /** Starts an S3 server with the bucket `backups`, and returns a configuration of rclone for it. */
+  async function startBucket(network: Network): Promise<string> {
+    const key = crypto.randomUUID();
+    mkdirSync(`${dir.path}/s3/backups`, { recursive: true });
+    await network.addHost('s3');
+    const command = ['rclone', 'serve', 's3', '/s3', '--addr', ':9000', '--auth-key', `conclave,${key}`];
+    const mounts = [{ source: `${dir.path}/s3`, target: '/s3', isReadOnly: false }];
+    network.start({ host: 's3', command, env: {}, user: '0:0', isReadOnly: true, mounts });
+    await vi.waitFor(() => expect(network.logOf('s3')).toContain(':9000'), patiently);
+    return `[remote]\ntype = s3\nprovider = Rclone\nendpoint = http://s3:9000\naccess_key_id = conclave\nsecret_access_key = ${key}\n`;
+  }
+
+  test('the chart sends encrypted backups to a bucket, from which the manual restores pods with new volumes', async () => {
+    await using kubernetes = await startKubernetes();
+    await prepareNamespace(kubernetes);
+    const { network, asService, untilVoters, start, stop } = await openNetwork();
+    writeFileSync(`${dir.path}/rclone.conf`, await startBucket(network));
+    await kubernetes.shell(`cd ${dir.path}; ${printedCommand('generic rclone')} --namespace ${namespace}`);
+    const identity = await generateIdentity();
+    const [printed = ''] = blocksOf(manualPage, ['yaml']);
+    const values = `${dir.path}/values.yaml`;
+    writeFileSync(values, printed.replace('age1…', `${await identityToRecipient(identity)}\n  - --backup-interval=20s`));
+    const podsIn = async (volumes: string, ...more: string[]) =>
+      podsOf(await installChart(kubernetes, values, 'user=1000680000', ...more), kubernetes, `${dir.path}/${volumes}`);
+    const filesAt = async (pod: Pod) => (await network.exec(pod, 'sh', '-c', inPod('rclone lsf'))).split('\n');
+
+    const lost = await podsIn('lost');
+    for (const { host } of lost) await network.addHost(host);
+    await start(lost);
+    await untilVoters(lost[0]!, 3);
+    const url = await network.exec(lost[0]!, 'conclave', 'access', 'add', 'cart');
+    await asService(url, 'put', 'cart/items', '3');
+    // Each member may be sending a backup from before the write.
+    const earlier = (await filesAt(lost[0]!)).length + lost.length;
+    await vi.waitFor(async () => expect((await filesAt(lost[0]!)).length).toBeGreaterThan(earlier), patiently);
+    for (const { host } of lost) expect(network.logOf(host)).not.toContain('--backup-command');
+    await stop(lost);
+
+    const idle = (await podsIn('new', 'idle=true'))[0]!;
+    const file = (await filesAt(idle)).sort().at(-1)!;
+    expect(file).toMatch(/\.db\.age$/);
+    await network.exec(idle, 'sh', '-c', inPod('rclone copy').replace('FILE', file));
+    const restore = inPod('serve restore').replace('FILE', file).replace('< identity.txt', '');
+    await network.exec(idle, 'sh', '-c', `echo ${identity} | ${restore}`);
+    const restored = await podsIn('new');
+    await start(restored);
+    await untilVoters(restored[0]!, 3);
     expect(await asService(url, 'get', 'cart/items')).toBe('3');
   });
 });

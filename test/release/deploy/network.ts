@@ -81,9 +81,10 @@ export class Network implements AsyncDisposable {
   }
 
   /** Requests a page from outside the hosts, as a probe or a published port does. Rejects unless the status is a success. */
-  get(host: string, port: number, path: string): Promise<string> {
+  get(host: string, port: number, path: string, ...curlOptions: readonly string[]): Promise<string> {
     const url = `http://${this.#addressOf(host)}:${port}${path}`;
-    return run('ip', 'netns', 'exec', prefix, 'curl', '--fail-with-body', '--silent', '--noproxy', '*', '--max-time', '20', url);
+    const options = ['--fail-with-body', '--silent', '--noproxy', '*', '--max-time', '20', ...curlOptions];
+    return run('ip', 'netns', 'exec', prefix, 'curl', ...options, url);
   }
 
   logOf(host: string): string {

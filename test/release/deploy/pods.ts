@@ -11,7 +11,11 @@ interface Probe {
 interface PodContainer {
   readonly command: readonly string[];
   readonly args?: readonly string[];
-  readonly env: readonly { name: string; value?: string; valueFrom?: { fieldRef: { fieldPath: string } } }[];
+  readonly env: readonly {
+    name: string;
+    value?: string;
+    valueFrom?: { fieldRef?: { fieldPath: string }; secretKeyRef?: { name: string; key: string } };
+  }[];
   readonly ports: readonly { name: string; containerPort: number }[];
   readonly livenessProbe?: Probe;
   readonly readinessProbe?: Probe;
@@ -38,6 +42,8 @@ export interface StatefulSet {
     };
   };
 }
+
+type Workload = Pick<StatefulSet, 'metadata'> & { readonly spec: Pick<StatefulSet['spec'], 'template'> };
 
 export interface Pod extends Container {
   readonly probes: readonly { readonly port: number; readonly path: string }[];
@@ -73,28 +79,44 @@ export async function podsOf(set: StatefulSet, kubernetes: Kubernetes, dir: stri
     return claim;
   }
 
+  const pods = Array.from({ length: set.spec.replicas }, async (_, ordinal) => {
+    const name = `${set.metadata.name}-${ordinal}`;
+    return {
+      ...(await podOf(set, kubernetes, name)),
+      host: `${name}.${set.spec.serviceName}.${namespace}.svc`,
+      mounts: container.volumeMounts.map((mount) => ({
+        source: sourceOf(mount.name, name),
+        target: mount.mountPath,
+        isReadOnly: mount.readOnly ?? false,
+      })),
+    };
+  });
+  return await Promise.all(pods);
+}
+
+/** Returns a pod of a StatefulSet or a Deployment, without volumes. */
+export async function podOf({ metadata, spec }: Workload, kubernetes: Kubernetes, pod: string): Promise<Pod> {
+  const { containers, securityContext } = spec.template.spec;
+  const [container] = containers;
+  const env: Record<string, string> = {};
+  for (const { name, value = '', valueFrom } of container.env) {
+    env[name] = valueFrom?.fieldRef?.fieldPath === 'metadata.name' ? pod : value;
+    if (valueFrom?.secretKeyRef === undefined) continue;
+    const path = `/api/v1/namespaces/${metadata.namespace}/secrets/${valueFrom.secretKeyRef.name}`;
+    const { data } = await kubernetes.request<{ data: Record<string, string> }>(path);
+    env[name] = atob(data[valueFrom.secretKeyRef.key] ?? '');
+  }
   const probes = [container.livenessProbe, container.readinessProbe].flatMap((probe) =>
     probe ? { path: probe.httpGet.path, port: container.ports.find(({ name }) => name === probe.httpGet.port)?.containerPort ?? 0 } : [],
   );
-  return Array.from({ length: set.spec.replicas }, (_, ordinal) => {
-    const pod = `${set.metadata.name}-${ordinal}`;
-    const fields: Record<string, string> = { 'metadata.name': pod };
-    const env = Object.fromEntries(
-      container.env.map(({ name, value, valueFrom }) => [name, value ?? fields[valueFrom?.fieldRef.fieldPath ?? ''] ?? '']),
-    );
-    const words = [...container.command, ...(container.args ?? [])];
-    return {
-      host: `${pod}.${set.spec.serviceName}.${namespace}.svc`,
-      command: words.map((word) => word.replaceAll(/\$\((\w+)\)/g, (whole, name: string) => env[name] ?? whole)),
-      env,
-      user: `${securityContext.runAsUser}:${securityContext.runAsGroup}`,
-      isReadOnly: container.securityContext.readOnlyRootFilesystem,
-      mounts: container.volumeMounts.map(({ name, mountPath, readOnly = false }) => ({
-        source: sourceOf(name, pod),
-        target: mountPath,
-        isReadOnly: readOnly,
-      })),
-      probes,
-    };
-  });
+  const words = [...container.command, ...(container.args ?? [])];
+  return {
+    host: pod,
+    command: words.map((word) => word.replaceAll(/\$\((\w+)\)/g, (whole, name: string) => env[name] ?? whole)),
+    env,
+    user: `${securityContext.runAsUser}:${securityContext.runAsGroup}`,
+    isReadOnly: container.securityContext.readOnlyRootFilesystem,
+    mounts: [],
+    probes,
+  };
 }

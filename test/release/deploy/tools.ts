@@ -1,11 +1,19 @@
-/** Installs Helm, the API server of Kubernetes and Compose from conda-forge, and runs programs. */
+/** Installs Helm, Kubernetes, Compose and rclone from conda-forge, and runs programs. */
 import { execFile, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { promisify } from 'node:util';
 
 const prefix = resolve('.cache', 'deploy-tools');
-const packages = { helm: 'kubernetes-helm', 'kube-apiserver': 'kubernetes-server', 'docker-compose': 'docker-compose' };
+const packages = {
+  helm: 'kubernetes-helm',
+  'kube-apiserver': 'kubernetes-server',
+  'kube-controller-manager': 'kubernetes-server',
+  'kube-scheduler': 'kubernetes-server',
+  kubectl: 'kubernetes-client',
+  rclone: 'rclone',
+  'docker-compose': 'docker-compose',
+};
 
 export const tool = (name: keyof typeof packages): string => `${prefix}/bin/${name}`;
 
@@ -19,5 +27,5 @@ export async function installTools(): Promise<void> {
   if (Object.keys(packages).every((name) => existsSync(`${prefix}/bin/${name}`))) return;
   if (spawnSync('micromamba', ['--version']).status !== 0)
     throw new Error(`install micromamba, or put ${Object.keys(packages).join(', ')} into ${prefix}/bin`);
-  await run('micromamba', 'create', '--yes', '--prefix', prefix, '--channel', 'conda-forge', ...Object.values(packages));
+  await run('micromamba', 'create', '--yes', '--prefix', prefix, '--channel', 'conda-forge', ...new Set(Object.values(packages)));
 }
