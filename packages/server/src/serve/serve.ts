@@ -17,7 +17,8 @@ import { reloaded } from '../tls/reloaded.ts';
 import { findOwnAddress, hostOf, isLoopback, type PortName, parseAddress, parsePeers, portOf, urlOf } from './address.ts';
 import { parseRecipients } from './backup-encryption.ts';
 import { type BackupFolder, clustersOf, latestBackupOf } from './backup-folder.ts';
-import { BackupProcess, HangingFolderError } from './backup-process/backup-process.ts';
+import { BackupProcess } from './backup-process/backup-process.ts';
+import { UnreachableFolderError } from './backup-process/mounts.ts';
 import { Backups } from './backups.ts';
 import { memberCertificates } from './certificates.ts';
 import { checkDataDir, ownDataDir, stateFileIn } from './data-dir.ts';
@@ -217,7 +218,7 @@ async function checkBackups(folder: BackupFolder, state: ServeState | undefined,
   // A machine that has had a member does not wait, because the folder may hang.
   if (state?.member !== undefined || state?.formerCluster !== undefined) return void folder.check().catch(warn);
   await folder.check().catch(async (error: unknown) => {
-    const contents = error instanceof HangingFolderError ? 'unknown' : await folder.list().catch(() => undefined);
+    const contents = error instanceof UnreachableFolderError ? 'unknown' : await folder.list().catch(() => undefined);
     if (contents !== 'unknown' && (contents === undefined || clustersOf(contents).length === 0)) throw error;
     warn(error);
   });

@@ -12,13 +12,11 @@ import {
   type StoredBackup,
 } from '../backup-folder.ts';
 import type { Call, Continuation, Reply } from './messages.ts';
+import { UnreachableFolderError } from './mounts.ts';
 
 /** Milliseconds without progress after which the folder counts as hanging. A step of a backup may flush or read the whole file. */
 const answerMs = 30_000;
 const backupStepMs = 10 * 60_000;
-
-/** The backup folder has not answered in time. */
-export class HangingFolderError extends Error {}
 
 /**
  * Uses the backup folder through another process. On a mount that hangs, a read of this process would block the event loop, or take
@@ -29,7 +27,7 @@ export class BackupProcess implements BackupFolder {
   readonly #runtime: Runtime;
   #child: ChildProcess | undefined;
   /** Set while a process that was killed has not ended. No other starts meanwhile, because it would hang too. */
-  #hang: HangingFolderError | undefined;
+  #hang: UnreachableFolderError | undefined;
   #lastCall: Promise<unknown> = Promise.resolve();
   #isClosed = false;
 
@@ -130,7 +128,7 @@ export class BackupProcess implements BackupFolder {
         this.#isClosed ? end(closedError()) : fail({ message: `it ended with ${signal ?? code}` });
       const timer = this.#runtime.timer(limitMs, () => {
         const problem = `has not answered for ${durationText(limitMs)}. Check its mount and its server`;
-        const error = new HangingFolderError(`the backup folder ${this.path} ${problem}, or choose another --backup-dir`);
+        const error = new UnreachableFolderError(`the backup folder ${this.path} ${problem}, or choose another --backup-dir`);
         if (child.kill('SIGKILL')) this.#hang = error;
         end(error);
       });
@@ -147,7 +145,7 @@ function closedError(): Error {
 
 function resultOf<T>(reply: Reply): T {
   if (reply.kind === 'failed') {
-    const Kind = reply.isFull ? FullFolderError : Error;
+    const Kind = { full: FullFolderError, unreachable: UnreachableFolderError, other: Error }[reply.problem];
     throw new Kind(reply.message, reply.cause === undefined ? {} : { cause: new Error(reply.cause) });
   }
   if (reply.kind !== 'done') throw new Error(`the process for the backup folder has answered ${reply.kind} out of turn`);

@@ -4,6 +4,7 @@ import { messageWithCauses } from '../../message-with-causes.ts';
 import type { Slicer } from '../../mvcc/slicer.ts';
 import { backupFolderAt, FullFolderError } from '../backup-folder.ts';
 import type { Call, Continuation, Reply } from './messages.ts';
+import { checkMounts, isUnreachable } from './mounts.ts';
 
 /** Pages that are verified between two signs of life. */
 const slicePages = 1_000;
@@ -30,10 +31,16 @@ const slicer: Slicer = {
   nextSlice: async () => void (await exchange({ kind: 'busy' })),
 };
 
-function perform(call: Call): Promise<unknown> {
+async function perform(call: Call): Promise<unknown> {
+  await checkMounts(folder.path);
   if (call.kind === 'store') return folder.store({ ...call.backup, blobs: blobs(), slicer });
   if (call.kind === 'room') return folder.room(call.dataDir);
   return call.kind === 'remove' ? folder.remove(call.paths) : folder[call.kind]();
+}
+
+function problemOf(error: Error): (Reply & { kind: 'failed' })['problem'] {
+  if (error instanceof FullFolderError) return 'full';
+  return isUnreachable(error) ? 'unreachable' : 'other';
 }
 
 async function serveCalls(): Promise<never> {
@@ -44,7 +51,7 @@ async function serveCalls(): Promise<never> {
         kind: 'failed',
         message: error.message,
         cause: error.cause === undefined ? undefined : messageWithCauses(error.cause),
-        isFull: error instanceof FullFolderError,
+        problem: problemOf(error),
       }),
     );
   }

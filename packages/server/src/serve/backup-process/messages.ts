@@ -13,4 +13,9 @@ export type Continuation = { readonly kind: 'blob'; readonly bytes: Uint8Array |
 export type Reply =
   | { readonly kind: 'blob-wanted' | 'busy' }
   | { readonly kind: 'done'; readonly result: unknown }
-  | { readonly kind: 'failed'; readonly message: string; readonly cause: string | undefined; readonly isFull: boolean };
+  | {
+      readonly kind: 'failed';
+      readonly message: string;
+      readonly cause: string | undefined;
+      readonly problem: 'full' | 'unreachable' | 'other';
+    };
