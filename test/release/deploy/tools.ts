@@ -1,4 +1,4 @@
-/** Installs Helm, Kubernetes, Compose and rclone from conda-forge, and runs programs. */
+/** Installs Helm, Kubernetes, Compose, rclone and SeaweedFS from conda-forge, and runs programs. */
 import { execFile, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
@@ -12,6 +12,7 @@ const packages = {
   'kube-scheduler': 'kubernetes-server',
   kubectl: 'kubernetes-client',
   rclone: 'rclone',
+  weed: 'seaweedfs',
   'docker-compose': 'docker-compose',
 };
 
