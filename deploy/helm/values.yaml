@@ -40,7 +40,7 @@ priorityClassName: ""
 # Replaces the even spread over nodes and zones. A constraint without a labelSelector gets that of the members.
 topologySpreadConstraints: []
 
-# Labels of all objects and pods. They cannot replace app.kubernetes.io/name or app.kubernetes.io/instance.
+# Labels of all objects and pods, but not of volume claims. They cannot replace app.kubernetes.io/name or app.kubernetes.io/instance.
 labels: {}
 # Annotations of all objects but pods.
 annotations: {}

@@ -434,6 +434,14 @@ describe('an encrypted backup', async () => {
     expect(contentsOf(data)).toEqual(before);
   });
 
+  test('is opened by the first of two identity files, from standard input', async () => {
+    writeFileSync(join(folder, 'other'), stranger);
+    const words = ['serve', 'restore', await save(), '--identity-file', '-', '--identity-file', join(folder, 'other')];
+    const { stdout } = await inProcess([...words, '--data-dir', data, '--dry-run'], { stdin: identity }).ended;
+    expect(stdout).toContain('1 key at revision 2');
+    expect(existsSync(data)).toBe(false);
+  });
+
   test('is named as such without an identity', async () => {
     const source = join(await save(), name);
     expect(await verb('restore', source, '--dry-run')).toMatchObject({ code: 2, stderr: expect.stringMatching(/Pass --identity-file/) });

@@ -7,7 +7,16 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync }
 import { dirname } from 'node:path';
 import { lock } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
-import { BlockChecklist, etcdBinary, freePort, launchEtcd, proofSize, ScratchDir, ServeCluster } from '@conclave/testkit';
+import {
+  BlockChecklist,
+  etcdBinary,
+  freePort,
+  launchEtcd,
+  proofSize,
+  ScratchDir,
+  ServeCluster,
+  type ServeMachine,
+} from '@conclave/testkit';
 import { beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest';
 import { sectionsWithBucket, shellBlocks } from '../../docs/shell-blocks.ts';
 import { shell, start } from '../../product/cli/conclave.ts';
@@ -16,6 +25,7 @@ import { installTools, run, tool } from './tools.ts';
 const guide = new BlockChecklist(shellBlocks.filter(({ topic, section }) => topic === 'backups' && sectionsWithBucket.includes(section)));
 const patiently = { timeout: 600_000, interval: 500 };
 const mib = 2 ** 20;
+const isWhole = proofSize(0, 1) === 1;
 let home: string;
 
 beforeAll(installTools, 900_000);
@@ -74,7 +84,7 @@ test('the bucket, the identity and the secret bring a lost cluster back', async 
   await before.close();
   const untilUploaded = (revision: bigint) =>
     vi.waitFor(async () => {
-      const latest = /-r(\d+)\.db\.age$/.exec(await rclone('lsf remote:backups | sort'))?.[1];
+      const latest = /-r(\d+)\.db\.age$/.exec(await rclone('lsf remote:backups | grep -v conclave-2999 | sort'))?.[1];
       expect(BigInt(latest ?? 0)).toBeGreaterThanOrEqual(revision);
     }, patiently);
   await untilUploaded(token);
@@ -85,6 +95,8 @@ test('the bucket, the identity and the secret bring a lost cluster back', async 
   expect(await inShell("grep -rl 'correct horse' volumes || true")).toBe('');
   rmSync(`${home}/volumes`, { recursive: true });
 
+  // Machines that were started too early have sent the backup of an empty cluster.
+  await rclone('touch remote:backups/conclave-2999-01-01T00-00-00.000Z-00000000000000c1-r0.db.age');
   const steps = guide.containing('serve restore') + guide.containing('age --decrypt');
   await inShell(steps.replace('/var/lib/conclave/serve', first.dataDir).replace('/var/lib/conclave', dirname(first.dataDir)));
   await startAll();
@@ -101,12 +113,30 @@ test('the bucket, the identity and the secret bring a lost cluster back', async 
   expect(guide.unused).toEqual([]);
 });
 
+test.runIf(isWhole)('the doctor reports a machine that does not encrypt like the other', async () => {
+  const recipient = await newRecipient();
+  const other = await inShell('age-keygen | age-keygen -y');
+  await using cluster = new ServeCluster();
+  const [first, second] = await cluster.add(2);
+  const startWith = (one: ServeMachine, keys: readonly string[]) =>
+    one.start(['--peers-file', one.peersFile, '--backup-dir', `${home}/${one.name}`, ...keys.map((key) => `--backup-recipient=${key}`)]);
+  const doctor = () => inShell(`conclave doctor --json --secret-file ${first!.secretFile} --url ${first!.address} || true`);
+  const briefly = { ...patiently, timeout: 120_000 };
+  await startWith(first!, [recipient, other]);
+  await startWith(second!, []);
+  await vi.waitFor(async () => expect(await doctor()).toContain(`${second!.address} writes its backups in plain text`), briefly);
+  await startWith(second!, [other]);
+  await vi.waitFor(async () => expect(await doctor()).toContain('the machines encrypt to different keys'), briefly);
+  await startWith(second!, [other, recipient]);
+  await vi.waitFor(async () => expect(await doctor()).toMatch(/^(?!.*recipients-differ).*all machines serving/s), briefly);
+});
+
 /** Returns the highest resident memory of a process so far, in MiB. */
 function peakOf(pid: number): number {
   return Math.round(Number(/VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1]) / 1024);
 }
 
-test.runIf(proofSize(0, 1) === 1)('encrypts and decrypts 2 GiB in little memory', { timeout: 1_800_000 }, async () => {
+test.runIf(isWhole)('encrypts and decrypts 2 GiB in little memory', { timeout: 1_800_000 }, async () => {
   await using cluster = new ServeCluster({ args: ['--', '--quota-backend-bytes', '8000000000'] });
   await cluster.start(1);
   const machine = cluster.machines[0]!;

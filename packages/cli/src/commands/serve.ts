@@ -23,7 +23,7 @@ interface ServeInput {
 /** The default quota of the database. */
 const quotaBytes = 2 * 2 ** 30;
 
-const restore: Command<{ source?: string; dataDir?: string; identityFile?: string; bumpRevision?: number }> = {
+const restore: Command<{ source?: string; dataDir?: string; identityFile?: readonly string[]; bumpRevision?: number }> = {
   name: 'restore',
   summary: 'Make a new cluster from a backup, or from the data of this machine',
   details: [
@@ -39,6 +39,7 @@ const restore: Command<{ source?: string; dataDir?: string; identityFile?: strin
     ...dataDirOption,
     '--identity-file <file>': {
       help: 'File with the private key of age for an encrypted backup, or - for standard input',
+      isRepeatable: true,
       parse: parsePath,
     },
     '--bump-revision <count>': {
@@ -47,10 +48,10 @@ const restore: Command<{ source?: string; dataDir?: string; identityFile?: strin
     },
     ...confirmOptions,
   },
-  async run({ source: given, identityFile, bumpRevision, ...input }, cli) {
+  async run({ source: given, identityFile = [], bumpRevision, ...input }, cli) {
     const dataDir = dataDirOf(input);
     const { decryptSource, findSource } = await import('@conclave/server/internal/serve');
-    const identities = identityFile === undefined ? undefined : await readIdentities(identityFile, cli);
+    const identities = await Promise.all(identityFile.map((file) => readIdentities(file, cli)));
     const found = await findSource(given ?? dataDir, dataDir).catch(refuse);
     const source = await decryptSource(found, dataDir, identities).catch(refuse);
     await confirmAndRestore(source, { dataDir, bumpRevision }, cli).finally(() => source.plain?.close());
@@ -65,7 +66,8 @@ async function confirmAndRestore(
   const { describeSource, restore: restoreFrom } = await import('@conclave/server/internal/serve');
   const facts = await describeSource(source, dataDir);
   for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
-  if (facts.keys === 0) cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster');
+  if (facts.keys === 0)
+    cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster. If you expect data, name another backup');
   const fields = { source: source.path, content: facts };
   const plan = [
     `This makes a new cluster from ${source.path}, with this machine as its only member.`,

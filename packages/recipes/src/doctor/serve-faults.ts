@@ -90,6 +90,7 @@ const warningTitles: ReadonlyMap<string, string> = new Map([
   ['behind-backups', 'The cluster has gone back behind its own backups'],
   ['behind-earlier-cluster', 'Fencing tokens are below those of an earlier cluster'],
   ['backups-thinned', 'Backups are deleted early for lack of space'],
+  ['backup-recipients-differ', 'The machines do not encrypt their backups alike'],
   ['backups-renamed', 'Renamed backups are not thinned out'],
 ]);
 
@@ -98,7 +99,7 @@ function warningFaults(machines: readonly MachineInfo[]): Fault[] {
   const all = machines.flatMap(({ address, warnings = [] }) => warnings.map((one) => ({ ...one, address })));
   return [...new Map(all.map((one) => [one.message, one.code]))].map(([message, code]) => {
     const [cause = '', ...cure] = message.split(/(?<=\.) (?=[A-Z])/);
-    const addresses = all.filter((one) => one.message === message).map(({ address }) => address);
+    const addresses = [...new Set(all.filter((one) => one.message === message).map(({ address }) => address))];
     const title = warningTitles.get(code) ?? 'A machine has a warning';
     return { ...warning, code, subject: null, title, evidence: [`${addresses.join(', ')}: ${cause}`], cure: cure.join(' ') };
   });

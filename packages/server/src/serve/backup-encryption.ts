@@ -7,6 +7,7 @@ import type { Decrypter, Encrypter } from 'age-encryption';
 import { BackupError, damaged } from '../backup/backup-error.ts';
 import { ageSignature } from '../backup/bolt-reader.ts';
 import { decodeText } from '../decode-text.ts';
+import type { BackupState, Report, Warning } from './report.ts';
 
 /**
  * Returns the public keys in the values of `--backup-recipient`.
@@ -40,6 +41,17 @@ async function encrypterFor(recipients: readonly string[]): Promise<Encrypter> {
   return encrypter;
 }
 
+/** Warns if this machine encrypts its backups, and another one uses other keys or none. */
+export function recipientWarnings(own: BackupState | undefined, others: readonly Report[]): readonly Warning[] {
+  if (own?.recipients === undefined) return [];
+  return others.flatMap(({ address, backup }) => {
+    if (backup === undefined || backup.recipients === own.recipients) return [];
+    const cause =
+      backup.recipients === undefined ? `${address} writes its backups in plain text` : 'the machines encrypt to different keys';
+    return [{ code: 'backup-recipients-differ', message: `${cause}. Start all machines with the same --backup-recipient` }];
+  });
+}
+
 /** Opens a file without a name on the disk of a folder, so that not even a crash leaves plain text behind. */
 export async function openUnnamedFile(folder: string): Promise<FileHandle> {
   const path = join(folder, `.conclave-${randomUUID()}`);
@@ -65,11 +77,12 @@ export async function isEncryptedFile(path: string): Promise<boolean> {
 /**
  * Yields the decrypted content of a file. It is known to be complete only at the end.
  *
- * @param identities - content of an identity file
+ * @param identities - contents of identity files
  * @throws TypeError for invalid identities; BackupError
  */
-export async function* decrypted(path: string, identities: Buffer): AsyncGenerator<Uint8Array> {
-  const decrypter = await decrypterFor(identities);
+export async function* decrypted(path: string, identities: readonly Buffer[]): AsyncGenerator<Uint8Array> {
+  const decrypter = new (await import('age-encryption')).Decrypter();
+  for (const content of identities) addIdentities(decrypter, content);
   // The library asks this identity last, so only if no other has matched.
   decrypter.addIdentity({
     unwrapFileKey() {
@@ -90,7 +103,7 @@ export async function* decrypted(path: string, identities: Buffer): AsyncGenerat
   }
 }
 
-async function decrypterFor(identities: Buffer): Promise<Decrypter> {
+function addIdentities(decrypter: Decrypter, identities: Buffer): void {
   const cure = 'Name the file that age-keygen wrote, with a line AGE-SECRET-KEY-…';
   if (identities.indexOf(ageSignature) === 0 || identities.includes('-----BEGIN AGE'))
     throw new TypeError('--identity-file is itself encrypted. Unlock it with "age --decrypt" first');
@@ -102,7 +115,6 @@ async function decrypterFor(identities: Buffer): Promise<Decrypter> {
   }
   const lines = text.split('\n').map((line) => line.replace(/#.*/, '').trim().toUpperCase());
   if (lines.every((line) => line === '')) throw new TypeError(`--identity-file has no key. ${cure}`);
-  const decrypter = new (await import('age-encryption')).Decrypter();
   for (const [at, line] of lines.entries()) {
     try {
       if (line !== '') decrypter.addIdentity(line);
@@ -112,7 +124,6 @@ async function decrypterFor(identities: Buffer): Promise<Decrypter> {
       throw new TypeError(`${subject} is ${line.startsWith('AGE1') ? 'a public key' : 'not a valid private key of age'}. ${cure}`);
     }
   }
-  return decrypter;
 }
 
 /** Reads a file from its start, on demand. `Readable.toWeb` would read far ahead, because it counts chunks as bytes. */

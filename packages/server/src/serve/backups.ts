@@ -1,3 +1,4 @@
+import { hash } from 'node:crypto';
 import { isError, type Runtime, type Timer } from '@conclave/wire';
 import { withBuckets } from '../api/backup-calls.ts';
 import { CallSlicer } from '../api/call-slicer.ts';
@@ -86,7 +87,7 @@ export class Backups {
   }
 
   get state(): BackupState {
-    const { runtime, intervalMs } = this.#options;
+    const { runtime, intervalMs, recipients } = this.#options;
     const now = runtime.monotonic();
     const latest = this.#latest;
     const hasHadTime = now - this.#startedAt >= Math.min(2 * intervalMs, writingMs);
@@ -95,6 +96,7 @@ export class Backups {
       intervalMs,
       isLate: hasHadTime && (latest === undefined || now - latest.startedAt >= 2 * intervalMs),
       ...(this.#failures.size > 0 && { failure: [...this.#failures.values()].join('; ') }),
+      ...(recipients && { recipients: hash('sha256', recipients.toSorted().join()).slice(0, 16) }),
     };
   }
 

@@ -115,7 +115,15 @@ const report = shape<Report>({
   secrets: listOf(text),
   // The state of another machine is only shown, so an unknown one is passed on.
   activity: shape<Activity>({ state: text as Parser<Activity['state']>, message: text }),
-  backup: optional(shape<BackupState>({ latestAt: optional(number), intervalMs: number, isLate: flag, failure: optional(text) })),
+  backup: optional(
+    shape<BackupState>({
+      latestAt: optional(number),
+      intervalMs: number,
+      isLate: flag,
+      failure: optional(text),
+      recipients: optional(text),
+    }),
+  ),
   warnings: optional(listOf(shape<Warning>({ code: text, message: text }))),
   predecessors: listOf(id),
   processId: optional(text),

@@ -146,6 +146,8 @@ export interface BackupState {
   readonly isLate: boolean;
   /** Cause and cure, if the last attempt or its `--backup-command` failed. */
   readonly failure?: string;
+  /** Hash of the keys to which they are encrypted. Missing without encryption. */
+  readonly recipients?: string;
 }
 
 /** All machines as one of them sees them, itself included. */

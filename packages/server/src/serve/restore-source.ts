@@ -122,14 +122,13 @@ function clusterOf({ clusterId }: StoredBackup): string {
 /**
  * Decrypts a source, if it is encrypted, to an unnamed file on the disk of the data dir. The caller closes `plain`.
  *
- * @param identities - content of `--identity-file`
+ * @param identities - content of each `--identity-file`
  * @throws TypeError for missing or invalid identities; BackupError
  */
-export async function decryptSource(source: FoundSource, dataDir: string, identities: Buffer | undefined): Promise<FoundSource> {
+export async function decryptSource(source: FoundSource, dataDir: string, identities: readonly Buffer[]): Promise<FoundSource> {
   // The plan explains a source that cannot be read.
   if (!(await isEncryptedFile(source.path).catch(() => false))) return source;
-  if (identities === undefined)
-    throw new TypeError(`${source.path} is encrypted. Pass --identity-file with the file that age-keygen wrote`);
+  if (identities.length === 0) throw new TypeError(`${source.path} is encrypted. Pass --identity-file with the file that age-keygen wrote`);
   const missing = firstMissingOf(resolve(dataDir));
   const folder = missing === undefined ? dataDir : dirname(missing);
   const plain = await openUnnamedFile(folder).catch((error: Error) => {

@@ -12,13 +12,14 @@ import { StorageError } from '../storage/storage-error.ts';
 import { conclaveVersion } from '../version.ts';
 import { urlOf } from './address.ts';
 import { checkAgainstBackups } from './backup-check.ts';
+import { recipientWarnings } from './backup-encryption.ts';
 import type { Backups } from './backups.ts';
 import { type Decision, decide, foundingConfigOf, type Observation, reportsIn, type Step } from './decide.ts';
 import { dayMs, idOf, LocalMember, suspectHealings } from './local-member.ts';
 import { MemberRecord } from './member-record.ts';
 import { reportServe } from './metrics.ts';
 import { type Asker, Questions, within } from './questions.ts';
-import type { Answer, Claim, EmptyReport, Overview, Report } from './report.ts';
+import type { Answer, Claim, EmptyReport, Overview, Report, Warning } from './report.ts';
 import { isSecured, keepRootUsers, secretWarnings } from './root-users.ts';
 import type { Secret } from './secret.ts';
 import type { KnownBackup, ServeState, StateFile, StoredMember } from './state-file.ts';
@@ -155,7 +156,7 @@ export class Supervisor {
       ...(this.#latestBackup?.clusterId === clusterId && { latestBackup: this.#latestBackup.backup }),
       ...(behind && { behind }),
     };
-    const warnings = run?.port?.isOpen === true ? [...secretWarnings(run.member), ...(run.backups?.warnings ?? [])] : [];
+    const warnings = run?.port?.isOpen === true ? this.#warningsOf(run) : [];
     const progress = { hasLeader: false, members: [], ...this.#record!.report(), ...run?.local.report() };
     return {
       ...common,
@@ -165,6 +166,10 @@ export class Supervisor {
       ...(backup && { backup }),
       ...(warnings.length > 0 && { warnings }),
     };
+  }
+
+  #warningsOf({ member, backups }: Run): readonly Warning[] {
+    return [...secretWarnings(member), ...(backups?.warnings ?? []), ...recipientWarnings(backups?.state, reportsIn(this.#answers))];
   }
 
   #claimOf({ clusterId, id, founders, address, restoredAt }: StoredMember): Claim {
