@@ -145,6 +145,10 @@ const tasks = {
     ensureBuilt();
     script('test/release/upgrade/main.ts', args);
   },
+  guest: () => {
+    ensureBuilt();
+    script('test/release/guest/main.ts', args);
+  },
   soak: () => {
     ensureBuilt();
     script('test/faults/soak/main.ts', args);
