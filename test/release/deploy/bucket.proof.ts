@@ -80,7 +80,7 @@ test('the bucket, the identity and the secret bring a lost cluster back', async 
   const url = await inShell(`conclave access add cart --secret-file ${first.secretFile} --url ${first.address} --timeout 60s`);
   await using before = await connect(url, { deadlineMs: 60_000 });
   await before.put('cart/password', 'correct horse');
-  const token = await lock(before, 'cart/report', (held) => held.token);
+  const token = await lock(before, 'cart/report', async (held) => held.token);
   await before.close();
   const untilUploaded = (revision: bigint) =>
     vi.waitFor(async () => {
@@ -102,7 +102,7 @@ test('the bucket, the identity and the secret bring a lost cluster back', async 
   await startAll();
   await using after = await connect(url, { deadlineMs: 60_000 });
   expect((await after.get('cart/password'))?.value).toBe('correct horse');
-  const nextToken = await lock(after, 'cart/report', (held) => held.token);
+  const nextToken = await lock(after, 'cart/report', async (held) => held.token);
   expect(nextToken).toBeGreaterThan(token);
   await untilUploaded(nextToken);
 
