@@ -53,12 +53,66 @@ test('no command takes the name of a common option', () => {
   expect(all.flatMap(([{ options }]) => namesOf(options)).filter((name) => common.includes(name))).toEqual([]);
 });
 
+type Row = readonly [syntax: string, help: string];
+
+function countIn(rows: readonly Row[], [syntax, help]: Row): number {
+  return rows.filter((row) => row[0] === syntax && row[1] === help).length;
+}
+
+const allOptions = all.flatMap(([{ options }]) => describe(options));
+
+/** Options that mean the same in three or more commands, by their syntax. The page explains them once. */
+const sharedOptions = new Map(allOptions.filter((row) => countIn(allOptions, row) >= 3));
+
+/** Pages that explain a command. The reference links to them, and leaves the details to `--help`. */
+const explanations: Readonly<Record<string, string>> = {
+  ui: '[the dashboard](../guides/dashboard.md)',
+  doctor: 'its [findings](upkeep.md#findings-of-the-doctor) and [exit codes](#exit-codes)',
+  apps: '[applications](operations.md#applications)',
+  forget: '[what the store remembers](operations.md#what-should-be-there)',
+  leaders: '[listing leaders](../guides/elections.md#listing-leaders)',
+  'semaphores set': '[changing the limit](../guides/semaphores.md#changing-the-limit)',
+  'config set': '[changing a setting](../guides/configuration.md#changing-a-setting) and [trials](../guides/trials.md)',
+  'config import': '[from git to production](../guides/from-git.md)',
+  'flags rollout': '[rolling out a flag](../guides/trials.md#rolling-out-a-flag)',
+  'flags import': '[import and export](flags.md#import-and-export)',
+  lock: '[running a program](../guides/command.md#running-a-program)',
+  lead: '[running a program](../guides/command.md#running-a-program)',
+  once: '[running a program](../guides/command.md#running-a-program)',
+  export: '[export and import](../guides/command.md#export-and-import)',
+  import: '[export and import](../guides/command.md#export-and-import)',
+  secret: 'the [production guide](../guides/production.md#start)',
+  serve: 'the [production guide](../guides/production.md)',
+  'serve restore': 'the [steps of a restore](../guides/serve.md#restore)',
+  defrag: '[defragmentation](../guides/upkeep.md#defragmentation)',
+  backup: '[backups](../guides/backups.md)',
+  'alarms disarm': '[alarms](../guides/upkeep.md#alarms)',
+  'access add': '[giving a service access](../guides/access.md)',
+  'access rotate': '[rotating a password](../guides/access.md#rotate-a-password)',
+};
+
+test('the reference links to explanations only for commands that exist', () => {
+  expect(all.map(([, path]) => path.slice(1).join(' '))).toEqual(expect.arrayContaining(Object.keys(explanations)));
+});
+
+/** Returns the arguments that neither their name nor an earlier verb of the same command explains. */
+function unexplainedArguments(command: Command, path: readonly string[]): readonly Row[] {
+  const family = all.filter(([, other]) => other[1] === path[1]).map(([member]) => member);
+  const earlier = family.slice(0, family.indexOf(command)).flatMap((member) => describe(member.arguments));
+  return describe(command.arguments).filter((row) => !/^(Key|(Name|Id) of the [a-z ]+)$/.test(row[1]) && countIn(earlier, row) === 0);
+}
+
 function markdownOf(command: Command, path: readonly string[]): string {
-  const parameters = [...describe(command.arguments), ...describe(command.options)];
+  const options = describe(command.options);
+  const shared = options.filter(([syntax, help]) => sharedOptions.get(syntax) === help);
+  const own = [...unexplainedArguments(command, path), ...options.filter((row) => !shared.includes(row))];
+  const items = own.map(([syntax, help]) => `- \`${syntax}\`: ${prose(help)}`);
+  if (shared.length > 0) items.push(`- ${shared.map(([syntax]) => `[\`${syntax.replace(/^-\w, /, '')}\`](#shared-options)`).join(', ')}`);
+  const link = explanations[path.slice(1).join(' ')];
   return [
     `${path.length === 2 ? '###' : '####'} \`${usageOf(command, path)}\``,
-    [`${command.summary}.`, ...(command.details ?? [])].map(prose).join(' '),
-    ...(parameters.length === 0 ? [] : [tableOf('parameter', parameters)]),
+    `${prose(command.summary)}.${link === undefined ? '' : ` See ${link}.`}`,
+    ...(items.length === 0 ? [] : [items.join('\n')]),
   ].join('\n\n');
 }
 
@@ -68,7 +122,7 @@ function prose(text: string): string {
   );
 }
 
-function tableOf(title: string, rows: readonly (readonly [string, string])[], convert = prose): string {
+function tableOf(title: string, rows: readonly Row[], convert = prose): string {
   return [
     `| ${title} | meaning |`,
     '| --- | --- |',
@@ -91,6 +145,9 @@ test('docs/reference/command.md has all commands, options and exit codes', async
     ),
     '## Options of all commands',
     tableOf('option', describe(commonOptions)),
+    '## Shared options',
+    'These options mean the same in each command that links to them.',
+    tableOf('option', [...sharedOptions]),
     ...Object.entries(groups).flatMap(([title, commands]) => [
       `## ${title}`,
       ...commands.flatMap((command) => withVerbs(command, ['conclave', command.name])).map(([command, path]) => markdownOf(command, path)),

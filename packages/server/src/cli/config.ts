@@ -158,14 +158,22 @@ export function flagsTable(): string {
   return ['| flag | default | |', '|---|---|---|', ...rows, '| `--version`, `--help` | | |'].join('\n');
 }
 
-/** Returns the table of etcd's other flags in docs/reference/server.md. */
+/** Returns the table of etcd's other flags in docs/reference/server.md. The reason why one is ignored is left to its warning. */
 export function unsupportedFlagsTable(): string {
-  const rows = unsupportedFlags.map((group) => {
-    const names = rowsOf(group).flatMap(({ flag, alias }) => (alias === undefined ? [`--${flag}`] : [`--${flag}`, `--${alias}`]));
-    return `| ${markdownOf(names.join(', '))} | ${group.verdict} | ${markdownOf(group.reason)} |`;
-  });
-  const gates = [...ignoredGates].map(([name, reason]) => `| feature gate \`${name}\` | ignored | ${markdownOf(reason)} |`);
-  return ['| flag of etcd | | reason |', '|---|---|---|', ...rows, ...gates].join('\n');
+  const namesOf = (group: (typeof unsupportedFlags)[number]): string =>
+    rowsOf(group)
+      .flatMap(({ flag, alias }) => (alias === undefined ? [`--${flag}`] : [`--${flag}`, `--${alias}`]))
+      .join(', ');
+  const refused = unsupportedFlags.filter(({ verdict }) => verdict === 'refused');
+  const ignored = unsupportedFlags.filter(({ verdict }) => verdict === 'ignored');
+  const gates = [...ignoredGates.keys()].map((name) => `\`${name}\``);
+  return [
+    '| flag of etcd | effect |',
+    '|---|---|',
+    ...refused.map((group) => `| ${markdownOf(namesOf(group))} | Refused. ${markdownOf(group.reason)} |`),
+    `| ${markdownOf(ignored.map(namesOf).join(', '))} | Ignored. |`,
+    `| The feature gates ${gates.join(', ')} | Ignored. |`,
+  ].join('\n');
 }
 
 /** Marks quoted values and names of flags as code. */
