@@ -2,7 +2,7 @@
 //
 //   npm run compare -- [--items 1,2,7] [--server etcd|conclave] [--version 3.5]
 //
-// With etcd as the server, replaces the rows of these tests in docs/reference/from-etcd3.md. Exits with 1 if our SDK misses a
+// With etcd as the server, replaces the rows of these tests in docs/internals/comparison.md. Exits with 1 if our SDK misses a
 // target.
 import { readFileSync, writeFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
@@ -75,7 +75,7 @@ for (const item of asked) {
 if (unhandled.length > 0) console.log(`\n${unhandled.length} unhandled rejections, the first: ${unhandled[0]}`);
 
 const missed = rows.filter(({ ours }) => ours.isMet === false);
-const file = 'docs/reference/from-etcd3.md';
+const file = 'docs/internals/comparison.md';
 if (kind === 'etcd') {
   writeFileSync(file, page());
   console.log(`\nwritten to ${file}`);
@@ -100,8 +100,8 @@ function keptRows(): readonly string[] {
 
 function page(): string {
   const lines = [...keptRows(), ...rows.map(line)].sort((a, b) => Number(a.split('|')[1]) - Number(b.split('|')[1]));
-  const [guide] = readFileSync(file, 'utf8').split(/^## Measurements$/m);
-  return `${guide}## Measurements
+  const [introduction] = readFileSync(file, 'utf8').split(/^## Measurements$/m);
+  return `${introduction}## Measurements
 
 \`npm run compare\` writes this section, so do not edit it. It gives both clients the same work.
 Rows with the same item number come from one run. A cut is a broken connection.

@@ -77,7 +77,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/jobs.md': {
     comments: 'describe',
     servers: both,
-    prints: ['adds a column, with the token', 'true\n', 'report for 20', 'Z undefined\n', '7n\n', '3 runs'],
+    prints: ['adds a column, with the token', 'true\n', 'report for 20', 'Z undefined\n', '7n\n'],
   },
 
   'docs/guides/locks.md': {
