@@ -199,7 +199,8 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   #attempt(avoid: Endpoint | undefined): void {
     if (this.#isSettled) return;
     this.#lazyWait?.end();
-    const endpoint = this.#host.balancer.pick(avoid);
+    const { balancer } = this.#host;
+    const endpoint = avoid === undefined && !this.#procedure.isRepeatable ? balancer.pickForWrite() : balancer.pick(avoid);
     if (endpoint === undefined) this.#waitForEndpoint();
     else this.#attemptOn(endpoint);
   }

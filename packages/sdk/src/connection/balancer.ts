@@ -20,6 +20,13 @@ const keepAliveMs = 2 ** 31 - 1;
 /** Number of streams on one endpoint from which further ones are spread over all. */
 const homeStreamsMax = 16;
 
+/** Most writes in a row that go to one endpoint. */
+const runMax = 512;
+/** A run is at most this share of the writes in its burst so far, so that each endpoint stays close to its share. */
+const runShare = 1 / 16;
+/** Pause between two writes that ends a burst. */
+const burstPauseMs = 100;
+
 /** Called once, when any endpoint is ready. */
 export interface Waiter {
   onReady(): void;
@@ -82,6 +89,8 @@ export class Balancer {
   /** Pauses that share the probe in flight. A client may have thousands of sessions. */
   readonly #probeWaiters: ((tookMs: number | undefined) => void)[] = [];
   #turn = 0;
+  /** Writes without a pause. They have a turn of their own, which reads do not shift. */
+  readonly #burst = { writes: 0, lastAt: 0, turn: 0, runEnd: 0 };
   /** Endpoint of the streams. */
   #home: Endpoint | undefined;
   #isClosed = false;
@@ -143,6 +152,27 @@ export class Balancer {
       if (chosen !== avoid) return chosen;
     }
     return avoid;
+  }
+
+  /** Like {@link pick}, but a busy client's writes take their turns in runs, so that they share packets and flushes. */
+  pickForWrite(): Endpoint | undefined {
+    const ready = this.#ready;
+    if (ready.length <= 1) return ready[0];
+    const burst = this.#burst;
+    const now = this.#runtime.monotonic();
+    burst.writes = now - burst.lastAt < burstPauseMs ? burst.writes + 1 : 1;
+    burst.lastAt = now;
+    const run = Math.min(Math.floor(burst.writes * runShare), runMax);
+    if (run < 2) {
+      burst.runEnd = 0;
+      return this.pick();
+    }
+    if (burst.writes >= burst.runEnd) {
+      // Begins at random, or clients that write at the same pace would move from member to member together.
+      burst.turn = burst.runEnd === 0 ? Math.floor(this.#runtime.random() * 2 ** 20) : burst.turn + 1;
+      burst.runEnd = burst.writes + run;
+    }
+    return ready[burst.turn % ready.length];
   }
 
   /**

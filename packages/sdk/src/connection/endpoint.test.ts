@@ -133,6 +133,57 @@ describe('calls over several endpoints', () => {
     expect(script.calls.map((call) => call.address).sort()).toEqual(['a:1', 'a:1', 'b:2', 'b:2', 'c:3', 'c:3']);
   });
 
+  /** Sends writes at once, and returns their addresses. */
+  async function write({ runtime, script, client }: ScriptedClient, count: number): Promise<string[]> {
+    script.onCall = (call) => call.reply(new Uint8Array(0));
+    await runtime.run(Promise.all(Array.from({ length: count }, () => client.put('k', ''))));
+    return script.calls.slice(-count).map(({ address }) => address);
+  }
+
+  function expectEven(addresses: readonly string[]): void {
+    for (const address of ['a:1', 'b:2', 'c:3'])
+      expect(addresses.filter((one) => one === address).length / addresses.length).toBeCloseTo(1 / 3, 1);
+  }
+
+  test('sends the writes of a busy client in runs, and keeps the shares', async () => {
+    const addresses = await write(await three(), 3_000);
+    expect(addresses.slice(-1_000).filter((address, at, all) => address !== all[at - 1]).length).toBeLessThan(10);
+    for (const count of [100, 1_000, 3_000]) expectEven(addresses.slice(0, count));
+  });
+
+  test('sends writes in turn again after a pause', async () => {
+    const scripted = await three();
+    await write(scripted, 500);
+    await scripted.runtime.advance(200);
+    expectEven(await write(scripted, 3));
+  });
+
+  test('does not keep equal bursts in step', async () => {
+    const scripted = await three();
+    const last = new Set<string | undefined>();
+    for (let burst = 0; burst < 30; burst++) {
+      last.add((await write(scripted, 60)).at(-1));
+      await scripted.runtime.advance(200);
+    }
+    expect(last.size).toBe(3);
+  });
+
+  test('leaves a lost endpoint in the middle of a run, and gives it its share when it is back', async () => {
+    const scripted = await three();
+    const { runtime, script } = scripted;
+    const lost = (await write(scripted, 500)).at(-1)!;
+    script.reach = (address) => address !== lost;
+    for (const connection of script.to(lost)) connection.break();
+    await runtime.advance(1);
+    expect(await write(scripted, 100)).not.toContain(lost);
+    script.reach = () => true;
+    for (let step = 0; step < 40; step++) {
+      await runtime.advance(50);
+      await write(scripted, 1);
+    }
+    expectEven(await write(scripted, 3_000));
+  });
+
   test('does not use a lost endpoint', async () => {
     const { runtime, script, client } = await three();
     script.reach = (address) => address !== 'b:2';

@@ -110,6 +110,18 @@ describe('a client with the option discovery', () => {
     await client.close();
   });
 
+  test('follows priorities and weights with a burst of writes', async () => {
+    const { resolveSrv } = dns({ [plain]: [record('a', 1, 10, 3), record('b', 1, 10, 1), record('c', 1, 20, 1)] });
+    const { runtime, script, client } = await scriptedClient({ discovery: { srv: 'example.com', resolveSrv } });
+    await runtime.advance(10);
+    for (let n = 0; n < 2_000; n++) void client.put('k', '').catch(() => {});
+    await runtime.advance(0);
+    const addresses = script.calls.slice(-2_000).map(({ address }) => address);
+    expect(addresses.filter((address) => address === 'a:1').length / 2_000).toBeCloseTo(0.75, 1);
+    expect(addresses).not.toContain('c:1');
+    await client.close();
+  });
+
   test('queries DNS again when no endpoint is reachable, and uses the new ones', async () => {
     const { resolveSrv, zones, asked } = dns({ [plain]: [record('a', 1)] });
     const { runtime, script, client } = await scriptedClient({ discovery: { srv: 'example.com', resolveSrv } });
