@@ -95,8 +95,8 @@ export interface ApplierOptions {
   readonly maxResponseBytes?: number;
 }
 
-/** Requests in normal entries. The others are in entries that change the members. */
-type NormalKind = Exclude<RequestKind, MembershipKind>;
+/** Requests in normal entries, except txns. The others are in entries that change the members. */
+type NormalKind = Exclude<RequestKind, MembershipKind | 'txn'>;
 
 /** Applies a request. `term` is the term of its entry; `request.term`, in which it was proposed, may be earlier. */
 type Handler = (applier: Applier, request: LoggedRequest, term: number, isAwaited: boolean) => Applied | Steps<Applied>;
@@ -113,7 +113,6 @@ export class Applier {
   static readonly #handlers: Readonly<Record<NormalKind, Handler>> = {
     put: (applier, { body }) => ({ kind: 'put', response: applier.#put(PutRequest.decode(body)) }),
     deleteRange: (applier, { body }, _, isAwaited) => applier.#deleteRange(DeleteRangeRequest.decode(body), isAwaited),
-    txn: (applier, { body }, _, isAwaited) => applier.#txn(TxnRequest.decode(body), isAwaited),
     compaction: (applier, { body }) => ({ kind: 'compaction', response: applier.#compact(CompactionRequest.decode(body)) }),
     leaseGrant: (applier, { body }) => {
       const index = applier.allows('leaseCheckpoint') ? applier.#appliedIndex : undefined;
@@ -381,12 +380,15 @@ export class Applier {
     if (since > (this.#members.clusterVersion?.entryVersion ?? since)) return { kind: 'failed', error: refusal('not-capable') };
     const before = this.#mvcc.revision;
     try {
-      const denial = this.auth.isEnabled ? this.permissions.denial(request, entryNeeds(request), 'apply') : undefined;
+      // Decodes a txn once, for its needs and for its work.
+      const txn = kind === 'txn' ? TxnRequest.decode(request.body) : undefined;
+      const denial = this.auth.isEnabled ? this.permissions.denial(request, entryNeeds(request, txn), 'apply') : undefined;
       if (denial !== undefined) throw refusal(denial);
       if (change !== undefined) return changeMembers(this.#members, change, request);
+      this.#refuseAlarmed(kind);
+      if (txn !== undefined) return this.#txn(txn, isAwaited);
       const handler: Handler | undefined = Applier.#handlers[kind as NormalKind];
       if (handler === undefined) throw new Error(`a normal entry has the kind ${kind}, which changes the members`);
-      this.#refuseAlarmed(kind);
       return handler(this, request, term, isAwaited);
     } catch (error) {
       return this.#refused(error, before);

@@ -107,10 +107,11 @@ export class LeaseTable {
   /**
    * Returns whether the keys of a lease pass a check, and skips a check that they have just passed: each renewal repeats it.
    *
-   * @param rule - stands for the check, whose result depends only on this object and on the keys. Fewer keys must pass it too.
+   * @param rule - stands for the check, whose result depends only on this object and on the keys. Fewer keys must pass it too, and no keys always.
    */
   passes(id: bigint, rule: object, check: () => boolean): boolean {
-    if (this.#passed.get(id) === rule) return true;
+    // The lease of a lock has no keys between its uses.
+    if (this.#keyCounts.get(id) === 0 || this.#passed.get(id) === rule) return true;
     if (!check()) return false;
     if (this.#keyCounts.has(id) || this.has(id)) this.#passed.set(id, rule);
     return true;
