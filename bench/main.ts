@@ -7,6 +7,7 @@
 //   npm run bench -- keys [--before COMMIT]                            random keys beside the newest etcd; checks the floors. See keys/main.ts
 //   npm run bench -- fleet [--before COMMIT] [--clients 500]           a fleet of SDK clients beside the newest etcd; checks the floors. See fleet/main.ts
 //   npm run bench -- connections [--clients 10000]                     light clients that repeat what an SDK client sent. See fleet/main.ts
+//   npm run bench -- production [--rounds 5] [--before COMMIT]         recipes on three members with TLS and a role, beside etcd; checks the floors
 //   npm run bench -- failover [--rounds 9] [--fault disk] [--jobs 2]   locks and flags beside a sick member, also on etcd; checks the floors
 //   npm run bench -- serve [--rounds 3] [--ms 3000] [--keys 100000]    Conclave only: healing of a wiped disk; serve beside conclave-server
 //   npm run bench -- heartbeats [--ms 60000] [--keys 1000000]          Conclave only: intervals of heartbeats under heavy load
@@ -42,6 +43,7 @@ import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLockList } from './lock-list.ts';
 import { benchLocks } from './locks.ts';
 import { benchPicks } from './picks.ts';
+import { benchProduction } from './production.ts';
 import { benchQueue, benchQueuePeers } from './queue.ts';
 import { benchSemaphore } from './semaphore.ts';
 import { benchServe } from './serve.ts';
@@ -96,6 +98,7 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
     peers: await benchQueuePeers({ rounds: compared.rounds, etcd: newestEtcd }),
     sizes: await benchQueue((options.keys ?? '10000,100000').split(',').filter(Boolean).map(Number)),
   }),
+  production: () => benchProduction({ rounds: compared.rounds, ms: Number(options.ms ?? 4000), etcd: newestEtcd, before: options.before }),
   failover: () =>
     benchFailover({ ...timing, etcd: newestEtcd, rounds: Number(options.rounds ?? 9), fault: options.fault, jobs: Number(options.jobs) }),
   serve: () => benchServe({ rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000), keys: Number(options.keys ?? 100_000) }),
@@ -148,6 +151,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover', 'production'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);

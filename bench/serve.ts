@@ -70,7 +70,7 @@ async function cost({ rounds, ms }: ServeOptions): Promise<unknown> {
 }
 
 /** Returns the options with the login of root. */
-async function enableAuth(options: ConnectOptions): Promise<ConnectOptions> {
+export async function enableAuth(options: ConnectOptions): Promise<ConnectOptions & Pick<ServeMachine['root'], 'credentials'>> {
   const credentials = { username: 'root', password: 'the password of root' };
   await using client = await connect(options);
   await client.users.add('root', { password: credentials.password });

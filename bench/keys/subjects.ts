@@ -1,6 +1,6 @@
 import { execFileSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
-import { join, resolve } from 'node:path';
+import { basename, join, resolve } from 'node:path';
 import { etcdBinary, serverScript } from '@conclave/testkit';
 
 /** A server program to measure. */
@@ -15,7 +15,7 @@ export interface Subject {
 
 const root = resolve(import.meta.dirname, '../..');
 export const cacheDir: string = join(root, '.cache', 'bench');
-const ourIdleMs = 6_000;
+export const ourIdleMs = 6_000;
 const libraryPath = 'packages/server/dist/index.js';
 
 /** Returns the path of a Go program of this folder, after building it if it is outdated. */
@@ -34,7 +34,7 @@ export function etcdSubject(path: string | undefined): Subject {
 }
 
 /** Builds a commit with its own build script and today's dependencies, so that it runs as it was shipped. */
-export function earlierSubject(commit: string): Subject {
+export function earlierTree(commit: string): string {
   const hash = output('git', 'rev-parse', '--short', '--verify', `${commit}^{commit}`);
   const tree = join(cacheDir, hash);
   const stamp = join(tree, 'built');
@@ -50,8 +50,13 @@ export function earlierSubject(commit: string): Subject {
     execFileSync(process.execPath, [join(tree, 'scripts', 'build.mjs')], { stdio: 'inherit' });
     writeFileSync(stamp, '');
   }
+  return tree;
+}
+
+export function earlierSubject(commit: string): Subject {
+  const tree = earlierTree(commit);
   return {
-    name: hash,
+    name: basename(tree),
     command: [process.execPath, join(tree, 'packages/server/bin/conclave-server.js')],
     library: join(tree, libraryPath),
     idleMs: ourIdleMs,
