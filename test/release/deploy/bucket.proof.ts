@@ -28,7 +28,7 @@ const mib = 2 ** 20;
 const isWhole = proofSize(0, 1) === 1;
 let home: string;
 
-beforeAll(installTools, 900_000);
+if (isWhole) beforeAll(installTools, 900_000);
 
 beforeEach(() => {
   const dir = new ScratchDir('bucket');
@@ -66,7 +66,7 @@ async function startBucket(): Promise<void> {
   await vi.waitFor(() => rclone('mkdir remote:backups'), { ...patiently, timeout: 120_000 });
 }
 
-test('the bucket, the identity and the secret bring a lost cluster back', async () => {
+test.runIf(isWhole)('the bucket, the identity and the secret bring a lost cluster back', async () => {
   await startBucket();
   const options = await inShell(`printf '%s\\n' ${guide.containing('--backup-recipient').replace('age1…', await newRecipient())}`);
   const environment = () => ({ PATH: `${dirname(tool('rclone'))}:${process.env['PATH']}` });
