@@ -6,9 +6,9 @@ top=$(cd "$(dirname "$0")/.." && pwd)
 dir=${1:-$top/.cache/etcd}
 mkdir -p "$dir"
 
-# Debian's own archive, as this machine's apt reaches it.
+# Debian's own archive, as this machine's apt reaches it. --no-release-info also finds it if the package lists were deleted.
 codename=$(. /etc/os-release && echo "${VERSION_CODENAME:-stable}")
-mirror=$(apt-get indextargets --format '$(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' |
+mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' |
   awk -v own="$codename" '($2 == own || $2 == "stable") && $3 == "main" { print $1; exit }')
 if [ -z "$mirror" ]; then
   echo "apt has no source for the main packages of Debian $codename: add one to /etc/apt, or set ETCD_BIN_DIR to a folder that holds etcd" >&2
