@@ -317,7 +317,7 @@ export const serverMutants: readonly Mutant[] = [
   {
     name: 'auth-skips-nested-txns',
     origin: 'etcd CVE-2026-33343: the operations of a nested txn are not checked',
-    edits: [server('auth/rules', 'if (operation.requestTxn) txns.push(operation.requestTxn);', '')],
+    edits: [server('auth/rules', 'if (requestTxn) txns.push(requestTxn);', '')],
     finders: [conformance('denials: keys')],
   },
   {

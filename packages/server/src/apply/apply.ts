@@ -61,7 +61,7 @@ import { changeMembers, decideClusterVersion, type MembersChanged, publishMember
 import { checkRevision, readTxn } from './read-txn.ts';
 import { LongEntry } from './state-machine.ts';
 import { hasPut, planTxn, stepsOf, type TxnPlan } from './txn-plan.ts';
-import { beginOperation, headerField, prevKvsTag, succeededField } from './txn-response.ts';
+import { beginOperation, emptyHeaderField, headerField, prevKvsTag, succeededField } from './txn-response.ts';
 
 /**
  * Result of an entry: the response, whose header has only the revision, or the error of a request that was refused. Its bytes are
@@ -564,15 +564,27 @@ export class Applier {
       if (request.requestPut !== undefined) {
         const responsePut = this.#putIn(txn, request.requestPut);
         if (!response.isDropped) response.add(TxnResponse.encode({ responses: [{ responsePut }] }));
+      } else if (request.requestDeleteRange?.rangeEnd.length === 0 && !request.requestDeleteRange.prevKv) {
+        this.#deleteKeyIn(txn, request.requestDeleteRange.key, response);
       } else if (nested === undefined) {
         yield* this.#runOnRange(txn, request, response);
       } else {
         const end = beginOperation(response, 'txn');
-        response.add(headerField(0));
+        response.add(emptyHeaderField);
         yield* this.#run(txn, nested, response);
         end();
       }
     }
+  }
+
+  /** Runs the usual deletion of the recipes, which needs neither pauses nor a response in parts. */
+  #deleteKeyIn(txn: WriteTxn, key: Uint8Array, response: EncodedResponse): void {
+    this.#mvcc.pace.spend(readWork);
+    const head = txn.deleteKey(key);
+    if (head !== undefined) this.#moveLease(key, head.lease, 0n);
+    if (response.isDropped) return;
+    const responseDeleteRange = { header: { revision: txn.revision }, deleted: head === undefined ? 0 : 1 };
+    response.add(TxnResponse.encode({ responses: [{ responseDeleteRange }] }));
   }
 
   *#runOnRange(txn: WriteTxn, { requestDeleteRange, requestRange }: RequestOp, response: EncodedResponse): Steps<void> {
@@ -642,6 +654,7 @@ function keepsSomething(request: PutRequest): boolean {
 
 /** Adds a deletion to a range if it reaches the end of the keyspace. */
 function widenedToEnd(range: KeyRange | undefined, { key, rangeEnd }: DeleteRangeRequest): KeyRange | undefined {
+  if (rangeEnd.length === 0) return range;
   const deleted = KeyRange.fromWire(key, rangeEnd);
   return deleted.end === undefined && range?.contains(key) !== true ? deleted : range;
 }

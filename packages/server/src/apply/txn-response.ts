@@ -10,6 +10,7 @@ const operationTags = { range: 0x0a, deleteRange: 0x1a, txn: 0x22 } as const;
 export const prevKvsTag = 0x1a;
 
 export const succeededField: Uint8Array = TxnResponse.encode({ succeeded: true });
+export const emptyHeaderField: Uint8Array = headerField(0);
 
 /** Encodes the header of an operation's response, which has only the revision. It is the first field of every response. */
 export function headerField(revision: number): Uint8Array {

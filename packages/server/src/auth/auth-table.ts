@@ -21,7 +21,7 @@ export interface Account extends Readonly<User> {
 export type Stage = 'request' | 'apply';
 
 /** The keys that all roles of a user grant together. */
-interface Grants {
+export interface Grants {
   readonly read: RangeUnion;
   readonly write: RangeUnion;
 }

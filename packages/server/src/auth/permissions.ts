@@ -1,5 +1,5 @@
-import type { WireErrorKey } from '@conclave/protocol';
-import { type Account, type AuthTable, type Identity, root, type Stage } from './auth-table.ts';
+import { KeyRange, type WireErrorKey } from '@conclave/protocol';
+import { type Account, type AuthTable, type Grants, type Identity, root, type Stage } from './auth-table.ts';
 import type { Need } from './rules.ts';
 
 /** The part of the lease table that permissions depend on. */
@@ -25,13 +25,15 @@ export class Permissions {
     if (identity.user === '') return 'user-empty';
     const account = this.#table.users.get(identity.user);
     if (account !== undefined && identity.authRevision < account.since) return 'auth-revision-old';
-    const unmet = needs.find((need) => !this.#meets(account ?? stranger, need, stage));
+    const caller = account ?? stranger;
+    if (caller.roles.includes(root)) return needs.some(({ kind }) => kind === 'never') ? 'permission-denied' : undefined;
+    const grants = this.#table.grantsOf(caller, stage);
+    const unmet = needs.find((need) => !this.#meets(caller, grants, need));
     if (unmet === undefined) return undefined;
     return account === undefined && unmet.kind !== 'keys' && unmet.kind !== 'lease' ? 'user-not-found' : 'permission-denied';
   }
 
-  #meets(account: Account, need: Need, stage: Stage): boolean {
-    if (account.roles.includes(root)) return need.kind !== 'never';
+  #meets(account: Account, grants: Grants, need: Need): boolean {
     switch (need.kind) {
       case 'never':
       case 'root':
@@ -42,10 +44,13 @@ export class Permissions {
         return this.#table.users.get(need.name) === account;
       case 'role':
         return account.roles.includes(need.name);
-      case 'keys':
-        return this.#table.grantsOf(account, stage)[need.use].covers(need.range);
+      case 'keys': {
+        const granted = grants[need.use];
+        const { key, rangeEnd } = need.range;
+        return rangeEnd.length === 0 ? granted.contains(key) : granted.covers(KeyRange.fromWire(key, rangeEnd));
+      }
       case 'lease': {
-        const granted = this.#table.grantsOf(account, stage)[need.use];
+        const granted = grants[need.use];
         const ids = need.id === 'all' ? this.#leases.ids() : [need.id];
         // A granted key cannot change the verdict, whether or not it is attached.
         const isGranted = (key: Uint8Array): boolean => granted.contains(key);

@@ -16,6 +16,9 @@ test('a union covers a range or a set exactly if each key is in one of its range
     const union = new RangeUnion(ranges);
     const asked = anyRange();
     if (!asked.isEmpty()) expect(union.covers(asked)).toBe(keys.filter((key) => asked.contains(key)).every(isGranted));
+    // Each lookup begins with the interval of the one before it.
+    const shuffled = keys.map(() => random.pick(keys));
+    expect(shuffled.map((key) => union.contains(key))).toEqual(shuffled.map(isGranted));
     const set = Array.from({ length: round % 4 }, () => random.pick(keys)).sort(compareBytes);
     expect(union.coversKeys((from) => set.find((key) => compareBytes(from, key) <= 0))).toBe(set.every(isGranted));
   }

@@ -6,6 +6,8 @@ type Interval = Pick<KeyRange, 'start' | 'end'>;
 export class RangeUnion {
   /** Ascending, with a gap between any two. */
   readonly #intervals: Interval[] = [];
+  /** Interval that was found last. The keys of a txn mostly lie in one. */
+  #last: Interval | undefined;
 
   constructor(ranges: readonly KeyRange[]) {
     const ascending = ranges.filter((range) => !range.isEmpty()).sort((a, b) => compareBytes(a.start, b.start));
@@ -41,6 +43,8 @@ export class RangeUnion {
   }
 
   #around(key: Uint8Array): Interval | undefined {
+    const last = this.#last;
+    if (last !== undefined && compareBytes(last.start, key) <= 0 && endsAfter(last, key)) return last;
     let low = 0;
     for (let high = this.#intervals.length; low < high; ) {
       const middle = (low + high) >>> 1;
@@ -48,8 +52,13 @@ export class RangeUnion {
       else high = middle;
     }
     const interval = this.#intervals[low - 1];
-    return interval?.end === undefined || compareBytes(key, interval.end) < 0 ? interval : undefined;
+    this.#last = interval !== undefined && endsAfter(interval, key) ? interval : undefined;
+    return this.#last;
   }
+}
+
+function endsAfter({ end }: Interval, key: Uint8Array): boolean {
+  return end === undefined || compareBytes(key, end) < 0;
 }
 
 /** Returns whether an interval ends at `bound` or later. An undefined bound is the end of all keys. */

@@ -13,7 +13,6 @@ import {
   Maintenance,
   type MethodDescriptor,
   type PutRequest,
-  type RangeRequest,
   type RequestOp,
   type TxnRequest,
   Watch,
@@ -21,13 +20,16 @@ import {
 } from '@conclave/protocol';
 
 type Use = 'read' | 'write';
+type WireRange = Pick<KeyRange, 'key' | 'rangeEnd'>;
+
+const noBytes = new Uint8Array(0);
 
 /** A condition on the caller of a request. The role root meets all but `never`. */
 export type Need =
   | { readonly kind: 'never' | 'login' | 'root' }
   /** The caller is the named user, or has the named role. */
   | { readonly kind: 'user' | 'role'; readonly name: string }
-  | { readonly kind: 'keys'; readonly use: Use; readonly range: KeyRange }
+  | { readonly kind: 'keys'; readonly use: Use; readonly range: WireRange }
   /** The caller may use all keys that are attached to a lease, or to any lease. */
   | { readonly kind: 'lease'; readonly use: Use; readonly id: bigint | 'all' };
 
@@ -102,7 +104,7 @@ function rows<M extends Readonly<Record<string, Method<unknown>>>>(
   return Object.entries(methods).map(([name, { path }]) => [path, ofService[name]]);
 }
 
-function keys(use: Use, range: KeyRange): Need {
+function keys(use: Use, range: WireRange): Need {
   return { kind: 'keys', use, range };
 }
 
@@ -110,23 +112,23 @@ function lease(use: Use, id: bigint | 'all'): Need {
   return { kind: 'lease', use, id };
 }
 
-function toRead({ key, rangeEnd }: Pick<RangeRequest, 'key' | 'rangeEnd'>): Need[] {
-  return [keys('read', KeyRange.fromWire(key, rangeEnd))];
+function toRead({ key, rangeEnd }: WireRange): Need[] {
+  return [keys('read', { key, rangeEnd })];
 }
 
-function toChange(range: KeyRange, isAlsoRead: boolean): Need[] {
+function toChange(range: WireRange, isAlsoRead: boolean): Need[] {
   return isAlsoRead ? [keys('write', range), keys('read', range)] : [keys('write', range)];
 }
 
 /** Guards the lease too: its holder could no longer renew or revoke it once a stranger's key is attached. */
 function toPut(request: PutRequest): Need[] {
-  const needs = toChange(KeyRange.single(request.key), request.prevKv);
+  const needs = toChange({ key: request.key, rangeEnd: noBytes }, request.prevKv);
   if (request.lease !== 0n) needs.push(lease('write', request.lease));
   return needs;
 }
 
 function toDelete({ key, rangeEnd, prevKv }: DeleteRangeRequest): Need[] {
-  return toChange(KeyRange.fromWire(key, rangeEnd), prevKv);
+  return toChange({ key, rangeEnd }, prevKv);
 }
 
 /**
@@ -136,24 +138,23 @@ function toDelete({ key, rangeEnd, prevKv }: DeleteRangeRequest): Need[] {
 function toTransact(request: TxnRequest): Need[] {
   const needs = anyUser();
   const txns = [request];
-  for (const { compare, success, failure } of txns) {
-    for (const condition of compare) needs.push(...toRead(condition));
-    for (const operation of [...success, ...failure]) {
-      needs.push(...toOperate(operation));
-      if (operation.requestTxn) txns.push(operation.requestTxn);
-    }
-  }
-  // Each need for a lease reads the store.
   const leases = new Set<bigint | 'all'>();
-  return needs.filter((need) => need.kind !== 'lease' || (!leases.has(need.id) && leases.add(need.id)));
-}
-
-function toOperate({ requestRange, requestPut, requestDeleteRange }: RequestOp): Need[] {
-  return [
-    ...(requestRange ? toRead(requestRange) : []),
-    ...(requestPut ? toPut(requestPut) : []),
-    ...(requestDeleteRange ? toDelete(requestDeleteRange) : []),
-  ];
+  const add = (more: readonly Need[]): void => {
+    // Each need for a lease reads the store.
+    for (const need of more) if (need.kind !== 'lease' || (!leases.has(need.id) && leases.add(need.id))) needs.push(need);
+  };
+  const addOperation = ({ requestRange, requestPut, requestDeleteRange, requestTxn }: RequestOp): void => {
+    if (requestRange) add(toRead(requestRange));
+    if (requestPut) add(toPut(requestPut));
+    if (requestDeleteRange) add(toDelete(requestDeleteRange));
+    if (requestTxn) txns.push(requestTxn);
+  };
+  for (const { compare, success, failure } of txns) {
+    for (const condition of compare) add(toRead(condition));
+    for (const operation of success) addOperation(operation);
+    for (const operation of failure) addOperation(operation);
+  }
+  return needs;
 }
 
 /** Lets a client cancel its watches and ask for their progress after its token has expired. */

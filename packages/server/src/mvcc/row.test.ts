@@ -15,7 +15,11 @@ import {
   readLogKey,
 } from './row.ts';
 
-const key = fc.uint8Array({ minLength: 1, maxLength: 6 }).map((bytes) => bytes.map((byte) => [0, 1, 97, 254, 255][byte % 5] as number));
+const shortKey = fc
+  .uint8Array({ minLength: 1, maxLength: 6 })
+  .map((bytes) => bytes.map((byte) => [0, 1, 97, 254, 255][byte % 5] as number));
+/** Rows of the longer keys lie on both sides of the size from which they share a slab. */
+const key = fc.tuple(fc.constantFrom(0, 0, 51), shortKey).map(([length, end]) => Uint8Array.from([...Buffer.alloc(length, 97), ...end]));
 const revision = fc.oneof(fc.nat({ max: 5 }), fc.integer({ min: 2 ** 32 - 3, max: 2 ** 32 + 3 }), fc.maxSafeNat());
 
 describe('rows of the table past', () => {

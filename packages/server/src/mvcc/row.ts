@@ -3,6 +3,8 @@
  * key and then from the newest version of a key to its oldest.
  */
 
+import { allocateKey } from '../storage/backend/slab.ts';
+
 const two32 = 4294967296;
 
 /** Position of a change in history: its revision, and its number within the revision, from 0. */
@@ -44,10 +46,11 @@ export function pastStart(key: Uint8Array): Uint8Array {
 
 /** Returns the key of the row in `past` for the version written at `main`. Newer versions of a key sort before older ones. */
 export function pastKey(key: Uint8Array, main: number): Uint8Array {
-  const length = escapedSize(key) + 2;
-  const bytes = new Uint8Array(length + 8);
-  putEscaped(bytes, key);
-  putInverted(bytes, length, main);
+  const size = escapedSize(key);
+  const bytes = allocateKey(size + 2 + 8);
+  if (size === key.length) bytes.set(key);
+  else putEscaped(bytes, key);
+  putInverted(bytes, size + 2, main);
   return bytes;
 }
 

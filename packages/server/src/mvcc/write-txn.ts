@@ -78,6 +78,13 @@ export class WriteTxn {
     return previous;
   }
 
+  /** Deletes a key, and returns its last version. If the key does not exist, nothing changes. */
+  deleteKey(key: Uint8Array): Head | undefined {
+    const head = this.#index.head(key);
+    if (head !== undefined) this.#delete({ key, head });
+    return head;
+  }
+
   /** Deletes every key in the range without a pause, and returns their number. If no key matches, nothing changes. */
   deleteRange(key: Uint8Array, rangeEnd: Uint8Array): number {
     const range = KeyRange.fromWire(key, rangeEnd);

@@ -1,4 +1,5 @@
 import { crc32 } from 'node:zlib';
+import { allocateKey } from './slab.ts';
 
 /** Compares byte strings in the order of every table: unsigned bytes from the front, and a prefix before the longer string. */
 export function compareBytes(a: Uint8Array, b: Uint8Array): number {
@@ -42,7 +43,7 @@ const scratch = Buffer.allocUnsafeSlow(loopBytesMax);
 
 /** Reverses {@link textOf}. */
 export function bytesOfText(text: string): Uint8Array {
-  const bytes = new Uint8Array(text.length);
+  const bytes = allocateKey(text.length);
   for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
   return bytes;
 }

@@ -7,6 +7,14 @@ const sharedBytesMax = 1024;
 let slab = new ArrayBuffer(slabBytes);
 let used = 0;
 
+/** Largest array that V8 keeps in its heap, where it costs less than a part of a slab. */
+const heapBytesMax = 64;
+
+/** Like {@link allocate}, for a key that is soon dropped. */
+export function allocateKey(size: number): Uint8Array {
+  return size <= heapBytesMax ? new Uint8Array(size) : allocate(size);
+}
+
 /** Returns new bytes, all zero. */
 export function allocate(size: number): Uint8Array {
   if (size > sharedBytesMax) return new Uint8Array(size);
