@@ -69,6 +69,9 @@ for a lower pod that is down. Without a cluster, as in `helm template`, lookup f
   {{- else if $isRestartFatal }}
     {{- printf "This upgrade would restart a healthy member, and leave no majority of the %d members. " $members }}
     {{- printf "Try again when these pods are ready: %s." (join ", " $down) }}
+  {{- else if and $restarts (lt $after $before) (gt $ready 0) (le $beforeRestart (add1 (div $before 2))) }}
+    {{- printf "This upgrade would restart members and lower replicas. That leaves no majority if the last of the %d pods are down, but not removed. " $before }}
+    {{- print "Check with \"conclave status\" that they are removed, and lower replicas in an upgrade of its own." }}
   {{- end }}
 {{- end }}
 {{- end }}

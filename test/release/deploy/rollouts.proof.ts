@@ -126,6 +126,14 @@ describe.runIf(proofSize(0, 1))('under the controllers of Kubernetes', () => {
     await release.settle(1);
   });
 
+  test('pods that are not ready are dropped alone, but not together with a restart', async () => {
+    const release = await install(5);
+    await breakPods(release, 3, 4);
+    await expect(release.upgrade('replicas=3,image=v2')).rejects.toThrow('lower replicas in an upgrade of its own');
+    await release.upgrade('replicas=3');
+    await release.settle(3);
+  });
+
   test('with strictSpread, the member of a drained node waits for it', async () => {
     const release = await install(3);
     await release.upgrade('strictSpread=true');
