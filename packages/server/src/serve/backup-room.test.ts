@@ -1,5 +1,6 @@
+import { tmpdir } from 'node:os';
 import { expect, test } from 'vitest';
-import { expendableOf, planRoom } from './backup-room.ts';
+import { checkRoomToVerify, expendableOf, planRoom } from './backup-room.ts';
 
 const mib = 2 ** 20;
 /** Three backups on each of two days. */
@@ -24,4 +25,9 @@ test.each([
   const room = { hasData, freeBytes: free * mib, totalBytes: 2_000 * mib, sizes: new Map(backups.map(({ path }) => [path, each * mib])) };
   const plan = planRoom(room, expendableOf(backups), { databaseBytes: 0, backupBytes: next * mib });
   expect(plan).toMatchObject({ removals: hours.map((revision) => ({ revision })), fits });
+});
+
+test('a backup is verified only if it fits on the disk of the data', async () => {
+  await expect(checkRoomToVerify(tmpdir(), { databaseBytes: 0, backupBytes: mib })).resolves.toBeUndefined();
+  await expect(checkRoomToVerify(tmpdir(), { databaseBytes: 0, backupBytes: 2 ** 60 })).rejects.toThrow('MiB to verify a backup');
 });
