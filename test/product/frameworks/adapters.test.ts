@@ -360,16 +360,21 @@ describe('Fastify', () => {
       first.app.get('/gate', () => first.app.conclave.lock('gate', async () => 'passed'));
       await first.listen();
       const gate = await lock(client, 'gate');
+      // During a soak, half of the remaining processes keep the old value.
+      const spared = await config(client, 'cart', { schema, report: true });
+      for await (const { isReported } of spared.status()) if (isReported) break;
       const other = await config(client, 'cart', { schema, report: true });
       for await (const { isReported } of other.status()) if (isReported) break;
       await using trial = await start(20, 3_600_000);
       await eventually('the older process has the value', () => first.settings.value.limit === 20);
+      await eventually('the soak has begun', () => trial.state.phase === 'soaking');
       // A request that waits holds the shutdown up.
       const { port } = first.app.server.address() as AddressInfo;
       const request = fetch(`http://127.0.0.1:${port}/gate`);
       await eventually('the request waits', async () => (await client.list(prefix('gate/'))).kvs.length === 2);
       const closed = first.app.close();
       await eventually('the other has the value', () => other.value.limit === 20);
+      expect(spared.value.limit).toBe(10);
       await gate.release();
       expect(await (await request).text()).toBe('passed');
       await closed;

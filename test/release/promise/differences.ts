@@ -157,4 +157,9 @@ export const racing: readonly string[] = [
   // Expect a simple token to expire during a watch. Since 0.3.0 was released, watches have gained probes, which can keep it valid.
   'with simple tokens.*asks the application for another when it expires',
   'with simple tokens.*leases are kept while tokens expire',
+  // Passes only if the process closes before the soak. During it, the last one keeps the old value, in case the new one closes processes.
+  'hands over to another process when it drains, before its requests have ended',
+  // Expect a quick etcd 3.4, which cannot tell when its history has ended.
+  'on etcd 3\\.4.*shows the history across deletions',
+  'on etcd 3\\.4.*does not bring back a key whose lease has ended',
 ];
