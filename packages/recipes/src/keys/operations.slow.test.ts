@@ -9,14 +9,11 @@ const noEndOfHistory = 'etcd 3.4 cannot tell when its history has ended, so a sl
 
 async function fill(client: Namespace, keys: readonly (string | Uint8Array)[]): Promise<void> {
   const batches = Array.from({ length: Math.ceil(keys.length / 125) }, (_, at) => keys.slice(at * 125, (at + 1) * 125));
-  await Promise.all(
-    batches.map((batch) =>
-      client
-        .txn()
-        .then(...batch.map((key) => put(key, '')))
-        .commit({ deadlineMs: 60_000 }),
-    ),
-  );
+  for (const batch of batches)
+    await client
+      .txn()
+      .then(...batch.map((key) => put(key, '')))
+      .commit({ deadlineMs: 60_000 });
 }
 
 const shown = (tree: KeyTree | undefined): string[] => tree?.entries.map(({ key, count }) => `${key} ${count}`) ?? [];
