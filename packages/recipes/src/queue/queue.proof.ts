@@ -3,7 +3,7 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { queue } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
-import { connect, prefix } from '@conclave/sdk';
+import { connect, type KeyValue, prefix } from '@conclave/sdk';
 import { eventually, proofSize, testTargets } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
@@ -65,8 +65,9 @@ test.concurrent.each(testTargets().filter(({ skip }) => skip === undefined))(
     expect([...faults]).toEqual(expect.arrayContaining(['SIGKILL', 'SIGSTOP']));
     const begun = (await client.list(prefix('begun/'))).kvs;
     const ended = (await client.list(prefix('ended/'))).kvs;
-    for (let at = 0; at < count; at++) {
-      const events = [...begun, ...ended].filter(({ key }) => key.split('/')[1] === `${at}`);
+    const byItem = Array.from({ length: count }, (): KeyValue[] => []);
+    for (const event of [...begun, ...ended]) byItem[Number(event.key.split('/')[1])]!.push(event);
+    for (const [at, events] of byItem.entries()) {
       events.sort((one, other) => Number(one.modRevision - other.modRevision));
       const tokens = events.map(({ value }) => Number(value));
       expect(tokens).toEqual(tokens.toSorted((one, other) => one - other));
