@@ -124,6 +124,32 @@ test('fails the commit that would report a damaged size', async () => {
   await backend.close();
 });
 
+test.for([
+  { count: 'the pages of the free list', offset: 56, pages: 2 ** 12 },
+  { count: 'the pages of the free list', offset: 56, pages: 2 ** 40 },
+  { count: 'all pages', offset: 144, pages: 2 ** 12 },
+])('neither takes disk space nor waits for it when the count of $count is wrong by $pages', async ({ offset, pages }) => {
+  const backend = new LmdbBackend({ path, runtime });
+  await backend.commit({ rows: [] });
+  backend.waitForRoom(true);
+  const file = readFileSync(join(path, 'data.mdb'));
+  for (const at of [offset, file.readUInt32LE(48) + offset]) file.writeUIntLE(file.readUIntLE(at, 6) + pages, at, 6);
+  writeFileSync(join(path, 'data.mdb'), file, { flag: 'r+' });
+  await expect(backend.commit({ rows: [] })).rejects.toEqual(damage());
+  expect(backend.size().total).toBe(file.length);
+  await backend.close();
+});
+
+test('finds no damage after a commit that has freed most of the pages that it took', async () => {
+  const keys = Array.from({ length: 8_000 }, (_, at) => `${(at % 1_000) * 8 + Math.floor(at / 1_000)}`.padStart(5));
+  for (const value of ['v'.repeat(900), undefined, undefined]) {
+    const backend = new LmdbBackend({ path, runtime });
+    await backend.commit({ rows: keys.map((key) => row('past', key, value)) });
+    expect(backend.count('past')).toBe(value === undefined ? 0 : keys.length);
+    await backend.close();
+  }
+});
+
 test.for([true, false])('fails an overdue commit only if a page is damaged: %s', async (isDamaged) => {
   const timers: (() => void)[] = [];
   const timer = (_ms: number, callback: () => void) => {

@@ -29,7 +29,8 @@ export interface WriterData {
 export type WriterRequest =
   /** Sent before the chunks of a commit that empties all tables except `local` first. */
   | { readonly kind: 'clear' }
-  | { readonly kind: 'chunk'; readonly chunk: ArrayBuffer; readonly isLast: boolean }
+  /** Carries rows, and the number of the file's last page after the commit before. */
+  | { readonly kind: 'chunk'; readonly chunk: ArrayBuffer; readonly isLast: boolean; readonly lastPage: number }
   /** Sets whether a commit that finds the disk full waits for space, or fails. Initially it fails. */
   | { readonly kind: 'waitForRoom'; readonly mayWait: boolean }
   /** Asks the writer to check whether there is enough space again. */
@@ -46,6 +47,8 @@ interface Shortage {
 
 export type WriterReply =
   | { readonly kind: 'committed' }
+  /** Refuses a commit, because the file's header is damaged. */
+  | { readonly kind: 'damaged' }
   /** Answers a read with the values one after the other, and the end of each. A value that it has left out is empty. */
   | { readonly kind: 'values'; readonly bytes: ArrayBuffer; readonly ends: Int32Array }
   | { readonly kind: 'failed'; readonly error: string; readonly code?: string }
@@ -284,6 +287,8 @@ export function writerProgram(): void {
   const room = {
     handle: fs.openSync(file, 'r+'),
     shortage: undefined as Shortage | undefined,
+    /** Last page of the previous commit. An intact file may end before it, because freed pages are not written. */
+    lastPage: 0,
 
     /**
      * Number of pages that the commit may take from the end of the file: `most` if no free page can be reused, `usual` otherwise.
@@ -342,11 +347,18 @@ export function writerProgram(): void {
         lastPageNumber: number;
         free: { treeBranchPageCount: number; treeLeafPageCount: number; overflowPages: number };
       };
-      const { most, usual } = room.pagesNeeded(pageSize, free.treeBranchPageCount + free.treeLeafPageCount + free.overflowPages);
+      const freeTreePages = free.treeBranchPageCount + free.treeLeafPageCount + free.overflowPages;
+      const { most, usual } = room.pagesNeeded(pageSize, freeTreePages);
       root.resetReadTxn();
+      const { size, blocks } = fs.fstatSync(room.handle);
+      const isBeyondFile = writer.state === 'waiting' && lastPageNumber > Math.max(room.lastPage, size / pageSize);
+      // A damaged count would fill the disk with zeroes, or keep the commit waiting for more space than there is.
+      if (freeTreePages > lastPageNumber || isBeyondFile) {
+        writer.end({ kind: 'damaged' });
+        return false;
+      }
       const { bavail, bsize, type } = fs.statfsSync(data.path);
       const available = bavail * bsize;
-      const { size, blocks } = fs.fstatSync(room.handle);
       // Btrfs, ZFS and bcachefs write every page to a new place, and on Windows the engine extends the
       // file: there, only free space counts.
       const isInPlace = process.platform !== 'win32' && ![0x9123683e, 0x2fc12fc1, 0xca451a4e].includes(type);
@@ -481,6 +493,7 @@ export function writerProgram(): void {
       chunks.push({ buffer: request.chunk, view: new DataView(request.chunk), length: request.chunk.byteLength });
       writer.state = request.isLast ? 'waiting' : 'filling';
       if (!request.isLast) return;
+      room.lastPage = request.lastPage;
       refill.add();
       writer.writeIfRoom();
     }

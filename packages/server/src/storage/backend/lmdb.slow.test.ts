@@ -273,7 +273,7 @@ test('keeps nothing of a commit that fails while its rows are listed for the eng
   const refused = new Promise((resolve) => worker.once('error', resolve).on('message', ({ kind }) => kind === 'failed' && resolve(kind)));
   const rows: Change[] = [...rowsOf(10, 10), { table: 'log', key: key(1), value: key(1) }];
   const chunk = new ChunkPacker(rows, (long) => long).next();
-  worker.postMessage({ kind: 'chunk', chunk, isLast: true } satisfies WriterRequest);
+  worker.postMessage({ kind: 'chunk', chunk, isLast: true, lastPage: 0 } satisfies WriterRequest);
   await refused;
   worker.postMessage({ kind: 'close' } satisfies WriterRequest);
   await exit;

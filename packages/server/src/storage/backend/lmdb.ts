@@ -62,6 +62,7 @@ export class LmdbBackend implements Backend {
   #isClosed = false;
   /** Set if the engine is still at work on a damaged page. It cannot be interrupted, so `close` leaves it behind. */
   #isStuck = false;
+  #lastPage = 0;
   #size: { readonly total: number; readonly inUse: number } = { total: 0, inUse: 0 };
 
   /**
@@ -265,7 +266,7 @@ export class LmdbBackend implements Backend {
     if (this.#pending === undefined) return;
     try {
       const chunk = packer.next();
-      const request: WriterRequest = { kind: 'chunk', chunk, isLast: packer.isDone };
+      const request: WriterRequest = { kind: 'chunk', chunk, isLast: packer.isDone, lastPage: this.#lastPage };
       writer.postMessage(request, [chunk]);
       if (!packer.isDone) this.#runtime.endOfTurn(() => this.#sendChunks(writer, packer));
     } catch (cause) {
@@ -307,6 +308,10 @@ export class LmdbBackend implements Backend {
   #onReply(reply: WriterReply): void {
     if (reply.kind === 'values') {
       this.#onValues(reply.bytes, reply.ends);
+      return;
+    }
+    if (reply.kind === 'damaged') {
+      this.#settle(new StateCorruptionError(`${this.#file}: its header has a wrong number of pages`));
       return;
     }
     if (reply.kind !== 'room') {
@@ -368,6 +373,7 @@ export class LmdbBackend implements Backend {
     const file = this.#file;
     // A damaged count would raise the alarm NOSPACE, and have the history of the whole cluster compacted.
     if (bytes > (lastPageNumber + 1) * pageSize) throw new StateCorruptionError(`${file}: its tables count more pages than it has`);
+    this.#lastPage = lastPageNumber;
     // Every put needs `inUse`; the size of the file is read on request only.
     return {
       get total() {
