@@ -37,7 +37,7 @@ export function* revokeLease(
   if (isOfEarlierTerm) throw refusal('leader-changed');
   if (!leases.has(id)) throw refusal('lease-not-found');
   const txn = mvcc.begin();
-  const deleteKey = (key: Uint8Array): void => void txn.deleteRange(key, noBytes);
+  const deleteKey = (key: Uint8Array): void => void txn.deleteKey(key);
   for (let from: Uint8Array | undefined = noBytes; ; yield) {
     from = leases.detachBatch(id, { from, maxKeys: mvcc.pace.rows }, deleteKey);
     if (from === undefined) break;

@@ -53,7 +53,7 @@ class Member {
     for (const { key: text, lease } of changes) {
       const key = bytes(text);
       leases.detach(this.mvcc.index.head(key)?.lease ?? 0n, key);
-      if (lease === undefined) txn.deleteRange(key, noBytes);
+      if (lease === undefined) txn.deleteKey(key);
       else txn.put(key, key, lease);
       if (lease !== undefined && leases.has(lease)) leases.attach(lease, key);
     }

@@ -1,4 +1,4 @@
-import { type Init, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import { type Init, KeyRange, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { repetitions } from '@conclave/testkit';
 import fc from 'fast-check';
@@ -59,7 +59,8 @@ function open(bounds: Partial<StoreBounds> = {}, format: DataFormat = 2) {
   /** Puts a value under the keys from `from` to before `to`, or deletes them. */
   const write = (from: number, to: number, value?: string): void => {
     const txn = mvcc.begin();
-    if (value === undefined) txn.deleteRange(keyAt(from), to === from + 1 ? bytes('') : keyAt(to));
+    const range = KeyRange.fromWire(keyAt(from), to === from + 1 ? bytes('') : keyAt(to));
+    if (value === undefined) for (let next: Uint8Array | undefined = range.start; next !== undefined; ) next = txn.deleteBatch(range, next);
     else for (let at = from; at < to; at++) txn.put(keyAt(at), bytes(value), 0n);
     txn.end();
   };

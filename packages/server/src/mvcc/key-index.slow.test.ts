@@ -1,4 +1,4 @@
-import { RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
+import { KeyRange, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget } from '@conclave/protocol';
 import { repetitions } from '@conclave/testkit';
 import type { Runtime } from '@conclave/wire';
 import fc from 'fast-check';
@@ -73,7 +73,9 @@ class Member {
   write(...changes: readonly { readonly key: string; readonly value?: string; readonly end?: string }[]): void {
     const txn = this.mvcc.begin();
     for (const { key, value, end = '' } of changes) {
-      if (value === undefined) txn.deleteRange(bytes(key), bytes(end));
+      const range = KeyRange.fromWire(bytes(key), bytes(end));
+      if (value === undefined)
+        for (let next: Uint8Array | undefined = range.start; next !== undefined; ) next = txn.deleteBatch(range, next);
       else txn.put(bytes(key), bytes(value), BigInt(-value.length % 3));
     }
     txn.end();

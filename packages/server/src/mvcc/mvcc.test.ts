@@ -1,4 +1,4 @@
-import { KeyValue, RangeRequest, RangeResponse, ResponseHeader } from '@conclave/protocol';
+import { KeyRange, KeyValue, RangeRequest, RangeResponse, ResponseHeader } from '@conclave/protocol';
 import type { Runtime } from '@conclave/wire';
 import fc from 'fast-check';
 import { beforeEach, describe, expect, it } from 'vitest';
@@ -98,7 +98,8 @@ function put(key: string, value = '', lease = 0n): number {
 
 function remove(key: string, end = ''): number {
   const txn = mvcc.begin();
-  txn.deleteRange(bytes(key), bytes(end));
+  const range = KeyRange.fromWire(bytes(key), bytes(end));
+  for (let next: Uint8Array | undefined = range.start; next !== undefined; ) next = txn.deleteBatch(range, next);
   txn.end();
   store.applied(++index);
   return mvcc.revision;
@@ -600,7 +601,7 @@ describe('mvcc read at an older revision', () => {
   it('sees the last change of a key that changed twice in one revision', () => {
     put('a', 'before');
     const txn = mvcc.begin();
-    txn.deleteRange(bytes('a'), bytes(''));
+    txn.deleteKey(bytes('a'));
     txn.put(bytes('a'), bytes('after'), 0n);
     txn.end();
     store.applied(++index);

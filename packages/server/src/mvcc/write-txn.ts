@@ -1,4 +1,4 @@
-import { Event_EventType, KeyRange, type RangeRequest } from '@conclave/protocol';
+import { Event_EventType, type KeyRange, type RangeRequest } from '@conclave/protocol';
 import type { KvEvent, RevisionEvents } from './event.ts';
 import { type Head, readHead } from './head-row.ts';
 import type { KeyIndex } from './key-index.ts';
@@ -83,14 +83,6 @@ export class WriteTxn {
     const head = this.#index.head(key);
     if (head !== undefined) this.#delete({ key, head });
     return head;
-  }
-
-  /** Deletes every key in the range without a pause, and returns their number. If no key matches, nothing changes. */
-  deleteRange(key: Uint8Array, rangeEnd: Uint8Array): number {
-    const range = KeyRange.fromWire(key, rangeEnd);
-    const before = this.#changes;
-    for (let from = range.isEmpty() ? undefined : range.start; from !== undefined; ) from = this.deleteBatch(range, from);
-    return this.#changes - before;
   }
 
   /** Deletes the first keys of a range from a key on, at most those of one step. Returns the key at which to continue, if any. */
