@@ -411,6 +411,12 @@ describe('transactions', () => {
     const begun: object = scripted.client.txn().if(key('k').exists());
     await expect(Promise.resolve(begun)).rejects.toMatchObject({ code: 'invalid-argument', message: expect.stringContaining('commit()') });
   });
+
+  test('names txn() as the remedy when a transaction of the client is nested', async () => {
+    const inner: object = app.txn().then(put('k', 'v'));
+    const outer = app.txn().then(inner as Operation);
+    await expect(outer.commit()).rejects.toThrow('begin the inner transaction with txn()');
+  });
 });
 
 test('namespaces nest', async () => {

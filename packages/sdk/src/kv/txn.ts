@@ -276,6 +276,8 @@ function toRequestOp(prefix: KeyPrefix, operation: Operation): Init<RequestOp> {
     case 'txn':
       return { requestTxn: toTxnRequest(prefix, operation) };
     default:
+      if ((operation as unknown) instanceof Txn)
+        throw invalidArgument('client.txn() cannot be nested: import txn from @conclave/sdk, and begin the inner transaction with txn()');
       throw invalidArgument(`expected an operation created by put(), get(), list(), del() or txn(), not ${typeOf(operation)}`);
   }
 }

@@ -324,7 +324,7 @@ function withoutLeader(seen: Observation, fellows: readonly OfMember[]): Decisio
   }
   if (problems.length > 0)
     return waiting(`there is no leader: ${problems.join('; ')}. If a majority is lost for good: ${lostMajorityCure}`);
-  const message = `electing a leader. If this lasts, check that the members reach each other at port ${portOf(seen.address, 'peer')}`;
+  const message = `looking for a leader. If this lasts, check that the members reach each other at port ${portOf(seen.address, 'peer')}`;
   return { activity: { state: seen.isServing ? 'waiting' : 'starting', message } };
 }
 
