@@ -119,7 +119,6 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     },
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
     { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'], installs: true },
-    { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
     { name: 'trials', args: proofs, paths: ['test/faults/trials/'] },
   ],
   computing: [
@@ -176,6 +175,8 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [...onSources, 'test/release/package/main.ts'],
       whole: [...onSources, 'test/release/package/main.ts', '--nodes', '20,22,24,26'],
     },
+    // Mostly waits, but makes both lanes end at about the same time.
+    { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
   ],
   alone: [
     // Runs the tests that are left out without etcd. Their names contain its version.
