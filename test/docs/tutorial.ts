@@ -25,10 +25,10 @@ export interface Reader {
 const storePort = await freePort();
 const dashboardPort = await freePort();
 const shopPort = await freePort();
+const ports: Record<string, number> = { 2379: storePort, 2390: dashboardPort, 3000: shopPort };
 const tutorial = readFileSync('docs/guides/tutorial.md', 'utf8')
-  .replaceAll(':2379', `:${storePort}`)
-  .replaceAll(':2390', `:${dashboardPort}`)
-  .replaceAll(/(?<=:|listen\()3000/g, String(shopPort))
+  // Replaces all ports in one pass, because a free port can begin with the digits of a printed one.
+  .replaceAll(/(?<=:|listen\()(2379|2390|3000)\b/g, (printed) => String(ports[printed]))
   .replace(/^npx conclave dev$/m, `$& --store-port ${storePort} --port ${dashboardPort}`);
 /** Blocks that have not been followed yet. */
 const blocks = parseBlocks(tutorial).map(({ intro, language, code }) => ({
