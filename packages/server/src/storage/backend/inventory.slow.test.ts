@@ -150,6 +150,18 @@ test('finds no damage after a commit that has freed most of the pages that it to
   }
 });
 
+test('commits to a file that ends before its last page, as the engine may leave it', async () => {
+  await new LmdbBackend({ path, runtime }).close();
+  const file = readFileSync(join(path, 'data.mdb'));
+  const pageBytes = file.readUInt32LE(48);
+  for (const at of [144, pageBytes + 144]) file.writeUInt32LE(file.length / pageBytes + 8, at);
+  writeFileSync(join(path, 'data.mdb'), file);
+  const backend = new LmdbBackend({ path, runtime });
+  await backend.commit({ rows: [row('past', 'key', 'value')] });
+  expect(backend.count('past')).toBe(1);
+  await backend.close();
+});
+
 test.for([true, false])('fails an overdue commit only if a page is damaged: %s', async (isDamaged) => {
   const timers: (() => void)[] = [];
   const timer = (_ms: number, callback: () => void) => {

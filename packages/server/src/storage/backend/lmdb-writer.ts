@@ -348,12 +348,13 @@ export function writerProgram(): void {
         free: { treeBranchPageCount: number; treeLeafPageCount: number; overflowPages: number };
       };
       const freeTreePages = free.treeBranchPageCount + free.treeLeafPageCount + free.overflowPages;
-      const { most, usual } = room.pagesNeeded(pageSize, freeTreePages);
-      root.resetReadTxn();
       const { size, blocks } = fs.fstatSync(room.handle);
-      const isBeyondFile = writer.state === 'waiting' && lastPageNumber > Math.max(room.lastPage, size / pageSize);
       // A damaged count would fill the disk with zeroes, or keep the commit waiting for more space than there is.
-      if (freeTreePages > lastPageNumber || isBeyondFile) {
+      // A check between commits ignores such counts, so that the shortage can end and the next commit reports them.
+      const isPlausible = freeTreePages <= lastPageNumber && lastPageNumber <= Math.max(room.lastPage, size / pageSize);
+      const { most, usual } = room.pagesNeeded(pageSize, isPlausible ? freeTreePages : 0);
+      root.resetReadTxn();
+      if (!isPlausible && writer.state === 'waiting') {
         writer.end({ kind: 'damaged' });
         return false;
       }
@@ -367,7 +368,7 @@ export function writerProgram(): void {
         room.report(isEnough ? undefined : room.shortageOf(available));
         return isEnough;
       }
-      const end = (lastPageNumber + 1) * pageSize;
+      const end = ((isPlausible ? lastPageNumber : room.lastPage) + 1) * pageSize;
       // Older releases left pages within the file that were never written.
       const holes = Math.max(0, size - blocks * 512);
       const isRoomy = available > most * pageSize + (256 << 20);

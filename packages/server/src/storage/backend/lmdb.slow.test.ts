@@ -433,6 +433,23 @@ describe.skipIf(!mayMount)('LMDB on a full disk', () => {
     await backend.close();
   });
 
+  test.for([
+    { count: 'the pages of the free list', offset: 56 },
+    { count: 'all pages', offset: 144 },
+  ])('ends a shortage without reserving space for a wrong count of $count, and fails the next commit', async ({ offset }) => {
+    const shortages: (Error | undefined)[] = [];
+    const backend = new LmdbBackend({ path: mounted, runtime: systemRuntime(), onShortage: (shortage) => shortages.push(shortage) });
+    await expect(backend.commit({ rows: rowsOf(1000, 4000) })).rejects.toMatchObject({ code: 'ENOSPC' });
+    const file = readFileSync(join(mounted, 'data.mdb'));
+    for (const at of [offset, file.readUInt32LE(48) + offset]) file.writeUInt32LE(2 ** 13, at);
+    writeFileSync(join(mounted, 'data.mdb'), file, { flag: 'r+' });
+    resize('100m');
+    await eventually('the end of the shortage is reported', () => shortages.includes(undefined));
+    expect(backend.size().total).toBeLessThan(16 << 20);
+    await expect(backend.commit({ rows: [] })).rejects.toThrow(StateCorruptionError);
+    await backend.close();
+  });
+
   test('writes no commit beyond the space that was reserved for it', async () => {
     resize('200m');
     const backend = smallBackend();
