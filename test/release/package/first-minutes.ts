@@ -25,7 +25,9 @@ export async function checkFirstMinutes(dir: string, runner: readonly string[]):
     holder = new Program(lock.toSpliced(lock.indexOf('--'), 0, '--url', url), dir, true);
     const [file = '', ...words] = runner;
     const locks = (): Promise<string> => run(file, [...words, 'conclave', 'locks', '--url', url], { cwd: dir });
-    await eventually('the lock is listed', async () => /^my-first-lock +sleep on /m.test(await locks()), 60_000);
+    await eventually('the lock is listed', async () => /^my-first-lock +sleep on /m.test(await locks()), 60_000).catch((cause: unknown) => {
+      throw new Error(`${cause}\nOutput of the lock's holder:\n${holder?.output}`, { cause });
+    });
     // The lock is listed before its program starts, which needs a further file of the package.
     await run(file, [...words, 'conclave', 'lock', 'second', '--url', url, '--', 'true'], { cwd: dir });
     return store.output;

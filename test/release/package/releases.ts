@@ -41,7 +41,8 @@ export async function checkRelease(home: string, manager: 'pnpm' | 'yarn', tool:
   rmSync(join(dir, 'node_modules'), { recursive: true, force: true });
   await shell(`${manager} install`);
   await checkUnit(shell, manager === 'yarn' ? 'yarn node' : 'node');
-  await checkFirstMinutes(dir, [join(`${dir}-tool`, 'node_modules', '.bin', manager)]);
+  // The guide prescribes npx for yarn 1, which drops `--` and the options before it.
+  await checkFirstMinutes(dir, tool === 'yarn@1' ? ['npx', '--yes=false'] : [join(`${dir}-tool`, 'node_modules', '.bin', manager)]);
 }
 
 /** Creates tarballs that depend on each other by URL, serves them from a local web server, and installs them with pnpm 10. */
