@@ -34,9 +34,9 @@ async function visit(user) {
 await visit('ada'); // Hello, ada: tea, cups
 
 // An operator changes settings and flags while the service runs.
-await settings.set('itemsMax', 3, { layer: 'service', by: 'operator' });
+await settings.write('itemsMax', 3, { layer: 'service', by: 'operator' });
 await visit('ada'); // Hello, ada: tea, cups, honey
-await settings.set('itemsMax', -1, { layer: 'service', by: 'operator' }).catch((error) => console.log(error.message));
+await settings.write('itemsMax', -1, { layer: 'service', by: 'operator' }).catch((error) => console.log(error.message));
 
 const loud = { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'off' };
 await features.set('loud', { ...loud, targeting: { if: [{ '==': [{ var: 'targetingKey' }, 'ada'] }, 'on'] } }, { by: 'operator' });

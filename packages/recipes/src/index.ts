@@ -1,11 +1,11 @@
 /** Coordination on etcd v3: locks, elections, jobs, services, settings and feature flags. */
 
 export type { Config, ConfigSetOptions, ConfigWriteOptions } from './config/config.ts';
-export { type ConfigOptions, type ConfigReportOptions, config, type PartialSettings } from './config/open-config.ts';
+export { type ConfigOptions, type ConfigReportOptions, config } from './config/open-config.ts';
 export type { ConfigChange } from './config/storage/history.ts';
 export type { ConfigState } from './config/validation/active-settings.ts';
 export type { ConfigIssue } from './config/validation/schema-validator.ts';
-export type { ConfigLayer, ConfigOrigin, SettingPath, StoredLayer } from './config/values/setting.ts';
+export type { ConfigLayer, ConfigOrigin, PartialSettings, SettingPath, SettingValue, StoredLayer } from './config/values/setting.ts';
 export type { StartOptions } from './core/arguments.ts';
 export type { RecipeErrorCode } from './core/errors.ts';
 export type { Health, HealthTiming } from './core/health-checker.ts';

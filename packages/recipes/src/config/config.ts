@@ -12,7 +12,14 @@ import { isAuthorKey, type Layers, namesOf, withChanges } from './storage/layout
 import { type Plan, replacing, toJson, writeSettings } from './storage/writing.ts';
 import type { ActiveSettings, ConfigState } from './validation/active-settings.ts';
 import { type Accepted, refusal, type SchemaValidator } from './validation/schema-validator.ts';
-import { type ConfigOrigin, type SettingPath, type StoredLayer, winningSetting } from './values/setting.ts';
+import {
+  type ConfigOrigin,
+  type PartialSettings,
+  type SettingPath,
+  type SettingValue,
+  type StoredLayer,
+  winningSetting,
+} from './values/setting.ts';
 
 /** Layer of a change, with the author and the reason that `why`, `history` and the journal show. */
 export interface ConfigWriteOptions extends Authorship {
@@ -52,17 +59,20 @@ interface ConfigInit<T> extends HistorySource {
 /**
  * Settings of a service, which can change while it runs. Created by {@link config}.
  *
+ * @typeParam T - output of the schema, which is the type of {@link Config.value}
+ * @typeParam Input - input of the schema, which {@link Config.write} takes. If you leave it out, `write` takes the types of `T`
  * @example
  * ```ts
  * const schema = z.object({ http: z.object({ timeoutMs: z.number() }) });
  * const settings = await config(client, 'cart', { schema, defaults: { http: { timeoutMs: 1_000 } } });
- * await settings.set('http.timeoutMs', 500, { layer: 'service', by: 'ada' });
+ * await settings.write('http.timeoutMs', 500, { layer: 'service', by: 'ada' });
  * console.log(settings.value.http.timeoutMs); // 500
  * console.log(settings.why('http.timeoutMs')?.by); // ada
  * await settings.close(); // or: await using settings = …
  * ```
  */
-export class Config<T> implements AsyncDisposable {
+// biome-ignore lint/correctness/noUnusedVariables: `write` infers `Input` from the type of `this`
+export class Config<T, Input = unknown> implements AsyncDisposable {
   readonly #init: ConfigInit<T>;
   /** The writes of a process run one after another, so that they do not conflict. */
   readonly #writing = new Gate(1);
@@ -134,11 +144,30 @@ export class Config<T> implements AsyncDisposable {
 
   /**
    * Validates all settings with the new value, and writes it to a layer. `undefined` removes the setting from the layer. Resolves
-   * with the revision, once {@link Config.value} contains the change. A higher layer may override it. A path that the schema does
-   * not have is written too, for a later version of the service, and reported in {@link Config.state}.
+   * with the revision, once {@link Config.value} contains the change. A higher layer may override it.
+   *
+   * The compiler checks the path and the value against the input of the schema.
    *
    * @throws ConclaveError `invalid-value` if the schema refuses the settings, `conflict` if the setting was changed after
    * `ifRevision`, `invalid-argument`, `unavailable`, `deadline-exceeded`, …
+   */
+  write<Path extends string, Output, In>(
+    // Takes the types from `this`. With those of the class, a `Config<T, Input>` would not be assignable to `Config<T>`.
+    this: Config<Output, In>,
+    path: [SettingValue<unknown extends In ? Output : In, Path>] extends [never]
+      ? SettingPath<unknown extends In ? Output : In, [unknown]>
+      : Path,
+    value: PartialSettings<SettingValue<unknown extends In ? Output : In, Path>> | undefined,
+    options: ConfigSetOptions,
+  ): Promise<bigint> {
+    return this.set(path as string, value, options);
+  }
+
+  /**
+   * Works like {@link Config.write}, but compiles with any path and value. Use it if they are known only at run time. A path that the
+   * schema does not have is written too, for a later version of the service, and reported in {@link Config.state}.
+   *
+   * @throws ConclaveError `invalid-value`, `conflict` and the other errors of `write`
    */
   async set(path: SettingPath<T>, value: unknown, options: ConfigSetOptions): Promise<bigint> {
     const { layer, ifRevision, by, reason } = setTable.check(options);
@@ -157,7 +186,7 @@ export class Config<T> implements AsyncDisposable {
    * @example
    * ```ts
    * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 } });
-   * await settings.set('limit', 20, { layer: 'service', by: 'ada' });
+   * await settings.write('limit', 20, { layer: 'service', by: 'ada' });
    * for (const { path, old, value, by } of await settings.history(1)) console.log(path, old, value, by); // limit undefined 20 ada
    * ```
    */
@@ -178,8 +207,8 @@ export class Config<T> implements AsyncDisposable {
    * @example
    * ```ts
    * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 } });
-   * const good = await settings.set('limit', 20, { layer: 'service' });
-   * await settings.set('limit', 30, { layer: 'service' });
+   * const good = await settings.write('limit', 20, { layer: 'service' });
+   * await settings.write('limit', 30, { layer: 'service' });
    * console.log((await settings.diff(good)).length); // 1
    * ```
    */
@@ -202,8 +231,8 @@ export class Config<T> implements AsyncDisposable {
    * @example
    * ```ts
    * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 } });
-   * const good = await settings.set('limit', 20, { layer: 'service' });
-   * await settings.set('limit', 30, { layer: 'service' });
+   * const good = await settings.write('limit', 20, { layer: 'service' });
+   * await settings.write('limit', 30, { layer: 'service' });
    * await settings.rollBack(good, { layer: 'service', by: 'ada' });
    * console.log(settings.value.limit); // 20
    * ```

@@ -19,15 +19,8 @@ import { byKey, type Layers, Layout, namesOf, storedLayers } from './storage/lay
 import { isTrialKey } from './storage/trial-record.ts';
 import { ActiveSettings } from './validation/active-settings.ts';
 import { type Accepted, refusal, SchemaValidator, type SchemaValidatorInit } from './validation/schema-validator.ts';
-import { isPlain, type Setting, type SettingPath } from './values/setting.ts';
+import { isPlain, type PartialSettings, type Setting, type SettingPath } from './values/setting.ts';
 import { fromVariable, valueFields } from './values/typed-text.ts';
-
-/** Makes every property of a type optional, at any depth. */
-export type PartialSettings<T> = T extends readonly unknown[] | ((...given: never) => unknown)
-  ? T
-  : T extends object
-    ? { readonly [Name in keyof T]?: PartialSettings<T[Name]> }
-    : T;
 
 export interface ConfigReportOptions {
   /** JSON Schema of the settings, for a library that gives none; null to report none. Default: that of the option `schema`. */
@@ -144,7 +137,7 @@ export function config<Schema extends StandardSchemaV1>(
   client: Namespace | undefined,
   service: string,
   options: ConfigOptions<Schema>,
-): Promise<Config<SchemaOutput<Schema>>> {
+): Promise<Config<SchemaOutput<Schema>, SchemaInput<Schema>>> {
   return quietAtClose(openConfig(client, service, options));
 }
 
@@ -152,7 +145,7 @@ async function openConfig<Schema extends StandardSchemaV1>(
   client: Namespace | undefined,
   service: string,
   given: ConfigOptions<Schema>,
-): Promise<Config<SchemaOutput<Schema>>> {
+): Promise<Config<SchemaOutput<Schema>, SchemaInput<Schema>>> {
   const options = checkOptions(given);
   const { schema, fixed, environment = 'default', instance, report = false, timeoutMs, signal, lazy } = options;
   if (client === undefined && fixed === undefined)

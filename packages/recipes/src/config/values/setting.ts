@@ -65,6 +65,28 @@ export type SettingPath<T, Depth extends readonly unknown[] = []> =
             }[keyof T & string]
           : never);
 
+/** Makes every property of a type optional, at any depth. */
+export type PartialSettings<T> = T extends readonly unknown[] | ((...given: never) => unknown)
+  ? T
+  : T extends object
+    ? { readonly [Name in keyof T]?: PartialSettings<T[Name]> }
+    : T;
+
+/** Type of the setting at a path, such as `http.timeoutMs`. It is `never` if `T` has no such path. A path cannot lead into a list. */
+export type SettingValue<T, Path extends string> = unknown extends T
+  ? unknown
+  : Path extends `${infer Name}.${infer Rest}`
+    ? SettingValue<SettingValue<T, Name>, Rest>
+    : T extends readonly unknown[] | Date | URL | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | string | number | boolean
+      ? never
+      : Path extends keyof T
+        ? T[Path]
+        : Path extends `${infer Index extends number}`
+          ? T[Index & keyof T]
+          : Path extends `${infer Start}%2E${infer Rest}`
+            ? SettingValue<{ [Name in keyof T as Name extends `${Start}.${infer End}` ? End : never]: T[Name] }, Rest>
+            : never;
+
 type Plain = Record<string, unknown>;
 
 /** Merges the settings. Later ones override earlier ones: objects are merged, everything else is replaced. Modifies no input. */
