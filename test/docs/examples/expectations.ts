@@ -19,13 +19,14 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/configuration.md': {
     comments: 'describe',
     warns: ['CONCLAVE_INVALID_SETTING'],
-    after: 'await settings.close(); await client.close();',
+    after: 'poller.unsubscribe(); await settings.close(); await client.close();',
     servers: both,
     prints: [
       'timeout 1000\ntimeout 500\nservice ada\n',
       'nothing was written: http.timeoutMs (conclave/config/1/service/prod/cart/http.timeoutMs): Too big',
       'service http.timeoutMs Invalid input: expected number, received string\n',
       'http.timeoutMs 500 soon undefined\nhttp.timeoutMs undefined 500 ada\n',
+      'polling\n',
       'back to 500\n',
       '1 of 1 processes\nservice ada slow backend\n',
       'in tests 50\nin tests 60\n',
@@ -53,12 +54,13 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
   'docs/guides/fencing.md': { testedBy: 'test/product/frameworks/fencing.proof.ts', skips: ['first example'] },
 
   'docs/guides/flags.md': {
-    after: 'await shop.close(); web.close(); server.forceShutdown(); await client.close();',
+    after: 'refresher.unsubscribe(); await shop.close(); web.close(); server.forceShutdown(); await client.close();',
     servers: both,
     prints: [
       'for eve true\nfor others false\n',
       'in the request true\nin the next one DISABLED\ncheckout true\n',
       'preview joe@shop.example on off\n',
+      'refreshing prices\n',
       'back to 10\n',
       'the default variant "bleu" is not among the variants\n',
       'color enabled #c00\n',
@@ -112,6 +114,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
       'you asked for /items',
       '200\nyou asked for /again\n',
       '1.5.0\n',
+      'targets written\n',
       'true up 1',
       'cart 0 is draining (set by the operator ada: slow disk)\n',
       'one\n',
