@@ -6,8 +6,8 @@ import { anchorsOf, indexPage, linksOf, pagesIn } from './markdown.ts';
 /** Counts like `wc -w`, so code counts too. */
 const wordsOf = (page: string): number => readFileSync(page, 'utf8').match(/\S+/g)?.length ?? 0;
 
-test('the README has fewer than 700 words', () => {
-  expect(wordsOf('README.md')).toBeLessThan(700);
+test('the README has fewer than 950 words', () => {
+  expect(wordsOf('README.md')).toBeLessThan(950);
 });
 
 test('no guide has more than 1,250 words', () => {

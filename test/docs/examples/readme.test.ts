@@ -1,4 +1,4 @@
 import { test } from 'vitest';
 import { checkFirstExample } from './runner.ts';
 
-test('the program of the README runs as printed', (context) => checkFirstExample('README.md', {}, context));
+test('the first program of the README runs as printed', (context) => checkFirstExample('README.md', {}, context));
