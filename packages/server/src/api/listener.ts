@@ -198,7 +198,8 @@ async function removeStaleSocket(path: string): Promise<void> {
     throw error;
   });
   if (found === undefined || !found.isSocket() || (await isListenedAt(path))) return;
-  const aside = `${path}.${process.pid}`;
+  // Threads share a pid, so the name is random. It is short, because the path of a socket is limited.
+  const aside = `${path}.${crypto.randomUUID().slice(0, 6)}`;
   try {
     await rename(path, aside);
   } catch (error) {

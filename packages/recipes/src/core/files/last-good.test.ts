@@ -1,4 +1,4 @@
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { VirtualRuntime } from '@conclave/testing';
@@ -46,4 +46,30 @@ test('holds virtual time until the file is written', async () => {
   new LastGood(path, virtual).save('state');
   await virtual.advance(1);
   expect(readFileSync(path, 'utf8')).toBe('state');
+});
+
+test('does not mix the states of two writers with one pid, such as threads', async () => {
+  const path = join(dir, 'state.json');
+  const slow = new LastGood(path, runtime);
+  const quick = new LastGood(path, runtime);
+  let isOvertaken = false;
+  function* parts(): Generator<string> {
+    quick.save('quick');
+    void quick.saved().then(() => (isOvertaken = true));
+    while (!isOvertaken) yield 's';
+  }
+  slow.save(parts());
+  await slow.saved();
+  expect(warnings).toEqual([]);
+  expect(readFileSync(path, 'utf8')).toMatch(/^s+$/);
+});
+
+test('removes its old temporary files, and keeps recent ones and other files', async () => {
+  const old = ['other.json.0123abcd.tmp', 'state.json.0123abcd.tmp', 'state.json.mine.tmp'];
+  for (const name of [...old, 'state.json.89abcdef.tmp']) writeFileSync(join(dir, name), '');
+  for (const name of old) utimesSync(join(dir, name), new Date('2020-01-01'), new Date('2020-01-01'));
+  const state = new LastGood(join(dir, 'state.json'), runtime);
+  state.save('state');
+  await state.saved();
+  expect(readdirSync(dir).sort()).toEqual(['other.json.0123abcd.tmp', 'state.json', 'state.json.89abcdef.tmp', 'state.json.mine.tmp']);
 });

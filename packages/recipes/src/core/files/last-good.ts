@@ -1,6 +1,6 @@
 import { fsync } from 'node:fs';
-import { mkdir, open, readFile, rename, rm } from 'node:fs/promises';
-import { dirname } from 'node:path';
+import { mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
+import { basename, dirname } from 'node:path';
 import { promisify } from 'node:util';
 import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
 import type { StoredKey } from '../key-store.ts';
@@ -10,6 +10,8 @@ import { holdingTime, pause } from '../time.ts';
 const unconnectedWaitMs = 60;
 /** Time for which it waits for a store that is connected, and therefore probably just slow. */
 const connectedWaitMs = 5_000;
+/** Age at which a temporary file counts as left behind by a process that ended while it saved. */
+const leftoverMs = 3_600_000;
 
 /**
  * Last good state of a recipe, saved in a file for starts without a server. The file is replaced as a whole: after a crash it
@@ -20,6 +22,7 @@ export class LastGood {
   readonly #runtime: Namespace['runtime'];
   #next: Iterable<string> | undefined;
   #saving: Promise<void> | undefined;
+  #cleaning: Promise<void> | undefined;
 
   constructor(path: string, runtime: Namespace['runtime']) {
     this.path = path;
@@ -83,9 +86,9 @@ export class LastGood {
 
   async #replace(parts: Iterable<string>): Promise<void> {
     await mkdir(dirname(this.path), { recursive: true });
-    // Each process uses its own temporary file, because several processes may share the path.
-    const unfinished = `${this.path}.${process.pid}.tmp`;
-    const file = await open(unfinished, 'w', 0o600);
+    // Several writers may share the path. Threads and containers may also share a pid, and virtual runtimes their random numbers.
+    const unfinished = `${this.path}.${crypto.randomUUID().slice(0, 8)}.tmp`;
+    const file = await open(unfinished, 'wx', 0o600);
     const write = async (): Promise<void> => {
       for (const part of parts) await file.writeFile(part);
       // The file handles of Yarn's Plug'n'Play have no `sync`.
@@ -97,6 +100,20 @@ export class LastGood {
     } catch (error) {
       await rm(unfinished, { force: true });
       throw error;
+    }
+    // The state is saved either way, and another writer may be removing the same files.
+    this.#cleaning ??= this.#removeLeftovers().catch(() => undefined);
+    await this.#cleaning;
+  }
+
+  async #removeLeftovers(): Promise<void> {
+    const own = basename(this.path);
+    const savedAt = (await stat(this.path)).mtimeMs;
+    for (const name of await readdir(dirname(this.path))) {
+      const suffix = name.slice(own.length);
+      if (!name.startsWith(own) || !/^\.[\da-f]{8}\.tmp$/.test(suffix)) continue;
+      const path = this.path + suffix;
+      if (savedAt - (await stat(path)).mtimeMs > leftoverMs) await rm(path);
     }
   }
 }
