@@ -3,6 +3,7 @@
 // and Node needs about a millisecond per file.
 import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { builtinModules, createRequire } from 'node:module';
 import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
@@ -12,6 +13,12 @@ const tsc = join('node_modules', '@typescript', 'native', 'bin', 'tsc');
 if (process.env.npm_command === 'exec' && !existsSync(tsc)) process.exit();
 const { status } = spawnSync(process.execPath, [tsc, '-b', 'tsconfig.build.json'], { stdio: 'inherit' });
 if (status !== 0) process.exit(status ?? 1);
+
+/**
+ * Libraries that a package gets as ES modules in its `dist/libraries`. As published, they `require` modules of Node, which fails in a
+ * user's ES bundle. They remain dependencies, so that `npm audit` sees them.
+ */
+const convertedLibraries = { recipes: ['@openfeature/flagd-core', 'dotenv', 'yaml'] };
 
 const read = (file) => JSON.parse(readFileSync(file, 'utf8'));
 for (const name of readdirSync('packages')) {
@@ -48,11 +55,32 @@ async function bundle(dir) {
   const bundled = await rolldown({ input: entriesOf(dir), platform: 'node', external: /^(?!\w:)[^./]/ });
   // The entries of the recipes share different parts of their core, each of which would become a file.
   const codeSplitting = { groups: [{ name: 'core', test: /recipes[\\/]src[\\/]core[\\/]/, minShareCount: 2 }] };
+  const libraries = convertedLibraries[basename(dir)] ?? [];
+  const paths = Object.fromEntries(libraries.map((name) => [name, `./libraries/${basename(name)}.js`]));
+  for (const name of libraries) await convertLibrary(name, join(dir, 'dist', paths[name]));
   // No hashes in file names, so that running processes still find the modules they load on demand.
-  const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js', codeSplitting });
-  const written = new Set(output.map(({ fileName }) => join(fileName)));
+  const { output } = await bundled.write({ dir: join(dir, 'dist'), sourcemap: true, chunkFileNames: '[name].js', codeSplitting, paths });
+  const written = new Set([...output.map(({ fileName }) => fileName), ...Object.values(paths)].map((file) => join(file)));
   for (const file of readdirSync(join(dir, 'dist'), { recursive: true }))
     if (/\.js(\.map)?$/.test(file) && !written.has(file) && file !== 'page.js') rmSync(join(dir, 'dist', file));
+}
+
+/** Writes a library with its dependencies and their licences as one ES module. */
+async function convertLibrary(name, file) {
+  const { rolldown } = await import('rolldown');
+  const { esmExternalRequirePlugin } = await import('rolldown/plugins');
+  // Converted by itself, a CommonJS module would have only a default export.
+  const source = `export { ${Object.keys(createRequire(import.meta.url)(name))} } from '${name}';`;
+  const entry = { name: 'entry', resolveId: (id) => (id === file ? id : null), load: (id) => (id === file ? source : null) };
+  const bundled = await rolldown({
+    input: file,
+    platform: 'neutral',
+    resolve: { conditionNames: ['node', 'module', 'import', 'default'], mainFields: ['main'] },
+    external: ['@openfeature/core'],
+    plugins: [entry, esmExternalRequirePlugin({ external: builtinModules })],
+  });
+  const paths = Object.fromEntries(builtinModules.map((builtin) => [builtin, `node:${builtin}`]));
+  await bundled.write({ file, paths, postFooter: ({ moduleIds }) => licencesOf(moduleIds) });
 }
 
 /** Writes the page of the dashboard, with its libraries and their licences, as a module that exports its script and its style. */
@@ -105,14 +133,15 @@ async function bundleCommonJs(dir) {
 /** Returns a comment with the licences of the libraries among these modules. */
 function licencesOf(moduleIds) {
   const libraries = new Set(moduleIds.flatMap((id) => /^.*node_modules[\\/](?:@[^\\/]+[\\/])?[^\\/]+/.exec(id) ?? []));
-  const licenceIn = (folder) =>
-    readFileSync(
-      join(
-        folder,
-        readdirSync(folder).find((file) => file.startsWith('LICENSE')),
-      ),
-      'utf8',
-    );
   const licences = [...libraries].map((folder) => `${read(join(folder, 'package.json')).name}\n\n${licenceIn(folder)}`);
   return licences.length === 0 ? '' : `/*! ${licences.join('\n')} */\n`;
+}
+
+/** Returns the licence of a library, from its own file or from the end of its README. */
+function licenceIn(folder) {
+  const file = readdirSync(folder).find((name) => name.startsWith('LICENSE'));
+  if (file !== undefined) return readFileSync(join(folder, file), 'utf8');
+  const section = /^License\b.*/ms.exec(readFileSync(join(folder, 'README.md'), 'utf8'));
+  if (section === null) throw new Error(`${folder} has no licence`);
+  return section[0];
 }

@@ -1,5 +1,5 @@
 import { type RegisterOptions, type Registration, register } from '@conclave/recipes';
-import type { Client } from '@conclave/sdk';
+import { type Client, sharedByCopies } from '@conclave/sdk';
 import { addressOf, betterHost } from './address.ts';
 import { invalidArgument } from './errors.ts';
 import { healthFor } from './health-path.ts';
@@ -36,8 +36,14 @@ const cleanUpMs = 4_000;
 const streamMarginMs = 1_000;
 const dayMs = 86_400_000;
 
+/** Part of a life cycle that the others see. Those of another copy of this package cannot read its private fields. */
+interface Peer {
+  readonly client: Client;
+  served(): Promise<unknown> | undefined;
+}
+
 /** Life cycles that are not closed. Several can share a client, such as a public server and one for operators. */
-const open = new Set<LifeCycle>();
+const open = sharedByCopies('life-cycles', new Map<LifeCycle, Peer>());
 
 /** Registers a service when its server listens, and ends it in an order that loses no request and no job. All adapters use it. */
 export class LifeCycle {
@@ -66,7 +72,7 @@ export class LifeCycle {
     this.#drainMs = drainMs;
     this.#timeoutMs = shutdownTimeoutMs;
     this.#handlesSignals = handleSignals;
-    open.add(this);
+    open.set(this, { client, served: () => this.#served });
   }
 
   /** Aborts when the shutdown begins. */
@@ -153,8 +159,8 @@ export class LifeCycle {
     this.#ignoreSignals?.();
   }
 
-  get #peers(): readonly LifeCycle[] {
-    return [...open].filter((other) => other.#client === this.#client);
+  get #peers(): readonly Peer[] {
+    return [...open.values()].filter((other) => other.client === this.#client);
   }
 
   async #drainNow(): Promise<void> {
@@ -175,13 +181,13 @@ export class LifeCycle {
     await Promise.resolve();
     this.#stopping.abort();
     const peers = this.#peers;
-    const isLast = peers.every((peer) => peer.#served !== undefined);
+    const isLast = peers.every((peer) => peer.served() !== undefined);
     if (isLast) void client.drain();
     const unfinished = [await this.#served];
     letDrain?.();
     timer?.cancel();
     if (isLast) {
-      await Promise.all(peers.flatMap((peer) => peer.#served ?? []));
+      await Promise.all(peers.flatMap((peer) => peer.served() ?? []));
       await client.drain({ timeoutMs: Math.max(1, endsAt - runtime.monotonic()) }).catch((error: Error) => unfinished.push(error.message));
     }
     const err = unfinished.filter((text) => text !== undefined).join('; ');

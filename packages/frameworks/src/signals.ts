@@ -1,3 +1,5 @@
+import { sharedByCopies } from '@conclave/sdk';
+
 /** Service that the process stops before it exits. */
 export interface Stoppable {
   /** Time after which the process exits even if `stop` has not ended. */
@@ -19,8 +21,13 @@ const secondInterruptExitCode = 130;
 const services = new Set<Stoppable>();
 let shutdown: { mayExit: boolean; isDone: boolean; isEcho: boolean } | undefined;
 
-/** Stops the service on SIGTERM and SIGINT, and exits when all services have stopped. Returns a function that undoes this. */
-export function stopOnSignals(service: Stoppable): () => void {
+/**
+ * Stops the service on SIGTERM and SIGINT, and exits when all services have stopped. Returns a function that undoes this.
+ * All copies of this package use one listener, because each would leave the exit to the other.
+ */
+export const stopOnSignals: (service: Stoppable) => () => void = sharedByCopies('stop-on-signals', addService);
+
+function addService(service: Stoppable): () => void {
   // The first listener still sees those that were added with `once`.
   if (services.size === 0 && shutdown === undefined) for (const signal of signals) process.prependListener(signal, onSignal);
   services.add(service);

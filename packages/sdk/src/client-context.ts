@@ -1,3 +1,4 @@
+import { sharedByCopies } from '@conclave/wire';
 import { RoleClient } from './admin/role-client.ts';
 import { UserClient } from './admin/user-client.ts';
 import type { Middleware } from './call/middleware.ts';
@@ -97,7 +98,7 @@ export interface ContextOptions {
 }
 
 /** Functions that start spans, by the middleware that `spans` has returned. */
-export const spanStarters: WeakMap<Middleware, StartSpan> = new WeakMap();
+export const spanStarters: WeakMap<Middleware, StartSpan> = sharedByCopies('span-starters', new WeakMap());
 
 const nameCharactersMax = 255;
 

@@ -1,10 +1,10 @@
-import type { Runtime } from '@conclave/wire';
+import { type Runtime, sharedByCopies } from '@conclave/wire';
 
-let pending = 0;
+const timers = sharedByCopies('timers', { pending: 0 });
 
 /** Returns the number of timers with which the clients of this process keep it alive. */
 export function pendingTimers(): number {
-  return pending;
+  return timers.pending;
 }
 
 /** Counts the timers of the system's runtime, so that an adapter can tell them from those of the program. */
@@ -12,9 +12,9 @@ export function withCountedTimers(system: Runtime): Runtime {
   const timer: Runtime['timer'] = (delayMs, callback, options) => {
     if (options?.background === true) return system.timer(delayMs, callback, options);
     let isPending = true;
-    pending++;
+    timers.pending++;
     const cancel = (): void => {
-      if (isPending) pending--;
+      if (isPending) timers.pending--;
       isPending = false;
       own.cancel();
     };

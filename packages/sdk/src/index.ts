@@ -9,6 +9,7 @@ export {
   metricSample,
   nearest,
   randomId,
+  sharedByCopies,
 } from '@conclave/wire';
 export type { CertificateInfo, MemberInspection } from '@conclave/wire/certificates';
 export type { Pem, TlsOptions } from '@conclave/wire/grpc-client';

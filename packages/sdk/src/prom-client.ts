@@ -1,5 +1,6 @@
+import { sharedByCopies } from '@conclave/wire';
 import type { Counter, Gauge, Histogram, Registry } from 'prom-client';
-import { libraries } from '#prometheus';
+import { type Library, requireClients } from '#prometheus';
 import type { ClientGauges, Metrics } from './metrics/metrics.ts';
 
 export interface PromMetricsOptions {
@@ -89,6 +90,25 @@ export function promMetrics(options: PromMetricsOptions = {}): Metrics {
   };
 }
 
+const libraries = requireClients((error, name) => {
+  // An ES bundle has no `require` for the packages that it leaves out.
+  if (!/Dynamic require of|require is not defined|`require` function/.test(firstLineOf(error))) return unlessMissing(error, name);
+  try {
+    return process.getBuiltinModule('node:module').createRequire(import.meta.url)(name);
+  } catch (besideBundle) {
+    return unlessMissing(besideBundle, name);
+  }
+});
+
+/** Throws the error unless it says that the package is missing. Reads the message, because the errors of bundlers have no code. */
+function unlessMissing(error: unknown, name: string): undefined {
+  if (!firstLineOf(error).includes(name)) throw error;
+}
+
+function firstLineOf(error: unknown): string {
+  return String(Object(error).message).split('\n', 1)[0] as string;
+}
+
 const prefix = 'conclave_client_';
 /** Seconds: from half a millisecond, about the fastest call over a network, to twice the default timeout. */
 const buckets = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10];
@@ -111,11 +131,10 @@ function share(from: Registry, to: Registry): void {
   }
 }
 
-type Library = (typeof libraries)[number];
 type Instruments = ReturnType<typeof instrument>;
 
 /** Instruments by their histogram of calls. */
-const registered = new WeakMap<object, Instruments>();
+const registered = sharedByCopies('prometheus-instruments', new WeakMap<object, Instruments>());
 
 /** Returns the instruments of the registry. Creates them on first use, and again after the registry was cleared. */
 function instrumentsOf(library: Library, register: Registry): Instruments {

@@ -1,3 +1,4 @@
+export { conclaveVersion } from '@conclave/wire';
 export { BackupError, type BackupErrorCode } from './backup/backup-error.ts';
 export { type ClusterOptions, type ConclaveCluster, startCluster } from './member/cluster.ts';
 export type { StoragePorts } from './member/member-storage.ts';
@@ -32,4 +33,3 @@ export { inProcessPeers } from './transport/in-process.ts';
 export type { ClusterDescription, MemberDescription, PeerIdentity, PeerNetwork } from './transport/network.ts';
 export type { PeerAddress, PeerEvent, PeerFrame, PeerPacket, Peers } from './transport/packet.ts';
 export { decodePacket, encodePacket } from './transport/peer-codec.ts';
-export { conclaveVersion } from './version.ts';

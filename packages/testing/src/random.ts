@@ -1,3 +1,5 @@
+import { recogniseCopies } from '@conclave/wire';
+
 /**
  * A seeded random number generator (sfc32). The same seed gives the same numbers on every machine, so that a failed
  * simulation can be repeated. Not for secrets.
@@ -63,3 +65,4 @@ export class Random {
     return sum >>> 0;
   }
 }
+recogniseCopies(Random, 'random');

@@ -17,6 +17,7 @@ export type {
   UnaryRoute,
 } from './call.ts';
 export { type CallMemory, type CallStage, countedBytes, type MemoryHolder } from './call-memory.ts';
+export { conclaveVersion, recogniseCopies, sharedByCopies } from './copies.ts';
 export { describeError } from './describe-error.ts';
 export { type Distrust, distrustOf } from './distrust.ts';
 export type { GrpcImplementation } from './grpc.ts';

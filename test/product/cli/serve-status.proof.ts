@@ -3,8 +3,8 @@ import { mkdirSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { verifyBackup } from '@conclave/server';
 import { eventually, proofSize, ScratchDir, ServeCluster } from '@conclave/testkit';
+import { conclaveVersion } from '@conclave/wire';
 import { expect, test } from 'vitest';
-import { conclaveVersion } from '../../../packages/server/src/version.ts';
 import { inProcess } from './conclave.ts';
 
 const hangMs = 300_000;

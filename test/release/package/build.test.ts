@@ -42,7 +42,7 @@ function classesIn(dir: string, files: RegExp): readonly string[] {
 test.each(['protocol', 'wire', 'sdk', 'recipes', 'server'])('the build of %s keeps the names of all classes', (name) => {
   const classes = classesIn(join('packages', name, 'src'), /(?<!\.test|\.test-d|\.proof)\.ts$/);
   expect(classes).not.toHaveLength(0);
-  expect(classesIn(join('packages', name, 'dist'), /\.js$/)).toEqual(classes);
+  expect(classesIn(join('packages', name, 'dist'), /^(?!libraries).*\.js$/)).toEqual(classes);
 });
 
 test('import and require get one copy of a package', async () => {

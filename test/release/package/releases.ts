@@ -2,7 +2,7 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { basename, join } from 'node:path';
-import { conclaveVersion } from '../../../packages/server/src/version.ts';
+import { conclaveVersion } from '@conclave/wire';
 import { checkFirstMinutes } from './first-minutes.ts';
 import { run } from './program.ts';
 

@@ -1,5 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Leadership, LeadOptions, Lock, LockName, LockOptions, ScheduleOptions } from '@conclave/recipes';
+import { sharedByCopies } from '@conclave/sdk';
 import { Inject } from '@nestjs/common';
 import { Conclave } from '../conclave.ts';
 import { invalidArgument } from '../errors.ts';
@@ -17,9 +18,9 @@ export interface Duty {
 }
 
 /** Duties by the prototype that declares them. */
-const duties = new WeakMap<object, Duty[]>();
+const duties = sharedByCopies('nestjs-duties', new WeakMap<object, Duty[]>());
 const injected = Symbol('conclave');
-const heldLock = new AsyncLocalStorage<Lock>();
+const heldLock = sharedByCopies('nestjs-lock', new AsyncLocalStorage<Lock>());
 
 /**
  * Runs an async method of a provider or controller under a lock. Calls wait for their turn, also within one process.

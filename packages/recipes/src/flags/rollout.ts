@@ -1,4 +1,4 @@
-import type { JsonValue } from '@conclave/sdk';
+import { type JsonValue, sharedByCopies } from '@conclave/sdk';
 import { invalidArgument } from '../core/errors.ts';
 import { anything, OptionTable, rule } from '../core/options.ts';
 import type { FlagDefinition } from './flag-definition.ts';
@@ -61,7 +61,7 @@ const attributeTestTable = new OptionTable<AttributeTest>(
 /** Sum of the two weights. A user's place in this range depends neither on the weights nor on their sum. */
 const total = 10_000;
 /** Definitions that `rollout` has returned. */
-const written = new WeakSet<FlagDefinition>();
+const written = sharedByCopies('rollouts', new WeakSet<FlagDefinition>());
 
 type Bucket = readonly [variant: string, weight?: number];
 

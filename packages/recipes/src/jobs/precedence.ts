@@ -1,3 +1,4 @@
+import { sharedByCopies } from '@conclave/sdk';
 import { later } from '../core/time.ts';
 import type { JobStore } from './job-store.ts';
 import type { JobKeys } from './layout.ts';
@@ -29,7 +30,7 @@ const backoffRuns = 100;
 const settledMs = 100;
 
 /** Jobs in which each client has the first place, or is claiming it. */
-const firstPlaces = new WeakMap<LocalJob['client']['runtime'], Set<Precedence>>();
+const firstPlaces = sharedByCopies('first-places', new WeakMap<LocalJob['client']['runtime'], Set<Precedence>>());
 
 export interface PrecedenceInit {
   readonly job: LocalJob;

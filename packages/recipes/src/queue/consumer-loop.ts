@@ -15,6 +15,7 @@ import {
   put,
   range,
   retry,
+  sharedByCopies,
   type Target,
   txn,
   type WatchEvent,
@@ -75,7 +76,7 @@ const holdBackMs = 1_000;
 const yieldMs = 60_000;
 
 /** Consumer of each client that is running an item alone. A crash ends all consumers of a client, so only one may do so at a time. */
-const runningAlone = new WeakMap<Namespace['runtime'], ConsumerLoop>();
+const runningAlone = sharedByCopies('running-alone', new WeakMap<Namespace['runtime'], ConsumerLoop>());
 
 /** Supplies a consumer with items, and takes a new lease whenever one is lost. @param space - namespace of the queue */
 export async function serve(space: Namespace, consumer: Consumer): Promise<void> {

@@ -1,4 +1,4 @@
-import { ConclaveError, type KeyValue, type Namespace, prefix } from '@conclave/sdk';
+import { ConclaveError, type KeyValue, type Namespace, prefix, sharedByCopies } from '@conclave/sdk';
 import { describeProcess, type ProcessInfo, processIn, timeIn } from '../core/identity.ts';
 import { ClientState } from './client-state.ts';
 import type { Place } from './place.ts';
@@ -8,7 +8,7 @@ import type { Target } from './target.ts';
 const askMsMax = 1_000;
 
 /** Places held by this process, by key, with the location in the program where they were taken. */
-const takenHere = new Map<string, { readonly taken: Error | undefined; readonly client: Namespace }>();
+const takenHere = sharedByCopies('taken-places', new Map<string, { readonly taken: Error | undefined; readonly client: Namespace }>());
 
 const lockStart = '{"kind":"lock"';
 const readerStart = `${lockStart},"mode":"read"`;

@@ -1,4 +1,4 @@
-import type { Lease, Namespace } from '@conclave/sdk';
+import { type Lease, type Namespace, sharedByCopies } from '@conclave/sdk';
 import type { Place } from './place.ts';
 import { type PlaceKeys, Sweeper } from './sweeper.ts';
 
@@ -9,7 +9,7 @@ import { type PlaceKeys, Sweeper } from './sweeper.ts';
  * that the retry finds could belong to another call.
  */
 export class LeaseState {
-  static readonly #byLease = new WeakMap<Lease, LeaseState>();
+  static readonly #byLease = sharedByCopies('lease-states', new WeakMap<Lease, LeaseState>());
 
   readonly #lease: Lease;
   #claimedKeys: WeakMap<Namespace, Set<string>> | undefined;

@@ -1,5 +1,5 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, sharedByCopies } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 
 /** Read or write lock whose body has made a call. */
@@ -10,7 +10,7 @@ interface Enclosing {
 }
 
 /** Node tracks the context only after the first `run`, so programs without read-write locks pay nothing. */
-const enclosing = new AsyncLocalStorage<Enclosing>();
+const enclosing = sharedByCopies('enclosing-locks', new AsyncLocalStorage<Enclosing>());
 
 /** Calls a body, and marks all work that it starts as depending on the lock. */
 export function runEnclosed<Result>(client: Namespace | undefined, held: Enclosing['held'], body: () => Result): Result {

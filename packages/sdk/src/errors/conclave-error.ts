@@ -1,5 +1,5 @@
 import type { WireErrorKey } from '@conclave/protocol';
-import { isError } from '@conclave/wire';
+import { isError, recogniseCopies } from '@conclave/wire';
 import { jsonForm } from '../json-form.ts';
 import type { ValueIssue } from '../space/standard-schema.ts';
 
@@ -116,9 +116,6 @@ export interface ConclaveErrorInit<Code extends string> {
   readonly grpcCode?: number | undefined;
 }
 
-// In the global registry, so that two installed copies of the package recognise each other's errors.
-const brand: unique symbol = Symbol.for('@conclave/error') as never;
-
 /**
  * Error class of this package and of packages built on it. Distinguish errors by `code`, with {@link isConclaveError}.
  *
@@ -148,7 +145,6 @@ export class ConclaveError<Code extends string = string> extends Error {
     this.outcome = init.outcome;
     this.details = init.details;
     this.grpcCode = init.grpcCode;
-    Object.defineProperty(this, brand, { value: true });
   }
 
   /**
@@ -167,6 +163,7 @@ export class ConclaveError<Code extends string = string> extends Error {
     return { name, code, message, outcome, details: jsonForm(details), grpcCode, cause: why };
   }
 }
+recogniseCopies(ConclaveError, 'error');
 
 /**
  * Returns whether `error` is a {@link ConclaveError}, and has the given code. Works across copies of the package.
@@ -182,8 +179,7 @@ export class ConclaveError<Code extends string = string> extends Error {
  * ```
  */
 export function isConclaveError<const Code extends AnyCode = string>(error: unknown, code?: Code): error is ConclaveError<Code> {
-  if (typeof error !== 'object' || error === null || !(brand in error)) return false;
-  return code === undefined || ('code' in error && error.code === code);
+  return error instanceof ConclaveError && (code === undefined || error.code === code);
 }
 
 function isForeignError(cause: unknown): cause is Error {

@@ -1,5 +1,5 @@
 import { type Init, KV, type RequestOp, type TxnRequest, type TxnResponse } from '@conclave/protocol';
-import { randomId } from '@conclave/wire';
+import { randomId, recogniseCopies } from '@conclave/wire';
 import { procedure, type RequestOptions } from '../call/procedure.ts';
 import type { Engine } from '../connection/engine.ts';
 import { invalidArgument } from '../errors/conclave-error.ts';
@@ -199,6 +199,7 @@ export class Txn<Success extends readonly Operation[], Failure extends readonly 
     return new Txn(this.#source, this.#prefix, parts, this.#once);
   }
 }
+recogniseCopies(Txn, 'txn');
 
 /** Id and TTL of the markers. */
 interface Once {

@@ -1,4 +1,4 @@
-import { describeError, isPromise } from '@conclave/wire';
+import { describeError, isPromise, sharedByCopies } from '@conclave/wire';
 import { invalidArgument } from '../errors/conclave-error.ts';
 import { isBytes, type Value } from '../kv/text.ts';
 import { checkJson } from './json-loss.ts';
@@ -19,7 +19,7 @@ export interface Codec<In, Out = In> {
 }
 
 /** Codecs that {@link json} has made. A space warns of the parts of a value that they lose, because a codec has no log. */
-export const jsonCodecs: WeakSet<object> = new WeakSet();
+export const jsonCodecs: WeakSet<object> = sharedByCopies('json-codecs', new WeakSet());
 
 /** Value that JSON can represent. */
 export type JsonValue = string | number | boolean | null | readonly JsonValue[] | { readonly [name: string]: JsonValue };

@@ -1,3 +1,5 @@
+import { recogniseCopies } from '@conclave/wire';
+
 /**
  * - `backup-unreadable`: the file is missing, or cannot be opened.
  * - `backup-foreign`: the file is not a database of etcd.
@@ -17,6 +19,7 @@ export class BackupError extends Error {
     this.code = code;
   }
 }
+recogniseCopies(BackupError, 'backup-error');
 
 export function damaged(path: string, reason: string): BackupError {
   return new BackupError('backup-corrupt', `${path} is damaged: ${reason}. Copy it again, or use another backup`);

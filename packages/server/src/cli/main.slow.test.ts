@@ -7,10 +7,9 @@ import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { etcdApiVersion, KV } from '@conclave/protocol';
 import { eventually, freePort } from '@conclave/testkit';
-import { systemRuntime } from '@conclave/wire';
+import { conclaveVersion, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, beforeEach, expect, test } from 'vitest';
-import { conclaveVersion } from '../version.ts';
 
 // Tests the built command. `npm test` builds it first.
 const script = fileURLToPath(new URL('../../dist/cli/main.js', import.meta.url));

@@ -1,8 +1,7 @@
 #!/usr/bin/env node
 import { etcdApiVersion } from '@conclave/protocol';
-import { systemRuntime } from '@conclave/wire';
+import { conclaveVersion, systemRuntime } from '@conclave/wire';
 import { startServer } from '../member/server.ts';
-import { conclaveVersion } from '../version.ts';
 import { isBackupCommand, runBackupCommand } from './backup-commands.ts';
 import { parseConfig, usage } from './config.ts';
 import { securityMark } from './config-file.ts';

@@ -1,4 +1,4 @@
-import { type HttpRequest, type Loopback, loopback, type Runtime, type Transport } from '@conclave/wire';
+import { conclaveVersion, type HttpRequest, type Loopback, loopback, type Runtime, recogniseCopies, type Transport } from '@conclave/wire';
 import { parseListenUrl, withBoundPort } from '../api/listener-url.ts';
 import { entryVersion as currentEntryVersion } from '../apply/entry.ts';
 import { recoverOrFound } from '../apply/founding.ts';
@@ -16,7 +16,6 @@ import { StateCorruptionError } from '../storage/backend/state-corruption-error.
 import type { Fatal, LocalMemory } from '../storage/contract.ts';
 import { type IssuedTls, MemberTls } from '../tls/member-tls.ts';
 import { tcpPeerNetwork } from '../transport/tcp.ts';
-import { conclaveVersion } from '../version.ts';
 import { Listeners } from './listeners.ts';
 import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
 import { pause, publishAttributes } from './publish-attributes.ts';
@@ -84,6 +83,7 @@ export class MemberRemovedError extends Error {
     this.name = 'MemberRemovedError';
   }
 }
+recogniseCopies(MemberRemovedError, 'member-removed-error');
 
 /** Milliseconds that a removed member goes on, to answer the caller that removed it. As in etcd. */
 const removedGraceMs = 1_000;

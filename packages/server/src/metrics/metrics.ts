@@ -1,10 +1,9 @@
 import { AlarmType, etcdApiVersion } from '@conclave/protocol';
-import type { Routes } from '@conclave/wire';
+import { conclaveVersion, type Routes } from '@conclave/wire';
 import { descriptorLimitOf, processLimits } from '../api/connection-limit.ts';
 import { shownVersions } from '../api/downgrade.ts';
 import { Histogram } from '../histogram.ts';
 import { type MemberSettings, memberSettings } from '../settings.ts';
-import { conclaveVersion } from '../version.ts';
 import { CallMetrics } from './call-metrics.ts';
 import { KeyCount } from './key-count.ts';
 import type { MeasuredMember } from './measured-member.ts';

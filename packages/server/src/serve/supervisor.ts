@@ -1,4 +1,4 @@
-import { isError, StatusError, type Timer } from '@conclave/wire';
+import { conclaveVersion, isError, StatusError, type Timer } from '@conclave/wire';
 import { hasCode } from '../bind.ts';
 import type { RunningMember } from '../member/running-member.ts';
 import { EmbeddedServer, MemberRemovedError, type Supervision } from '../member/server.ts';
@@ -9,7 +9,6 @@ import { MetricsPage } from '../metrics/metrics-page.ts';
 import { RetryLog } from '../retry-log.ts';
 import { defaultSettings } from '../settings.ts';
 import { StorageError } from '../storage/storage-error.ts';
-import { conclaveVersion } from '../version.ts';
 import { urlOf } from './address.ts';
 import { checkAgainstBackups } from './backup-check.ts';
 import { recipientWarnings } from './backup-encryption.ts';

@@ -1,6 +1,6 @@
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
-import { isError, type Logger, silentLog } from '@conclave/wire';
+import { isError, type Logger, sharedByCopies, silentLog } from '@conclave/wire';
 import { tryLock } from 'fs-native-extensions';
 import { syncDirectory, syncFile } from './node-disk.ts';
 import { StorageError } from './storage-error.ts';
@@ -48,7 +48,7 @@ const formatPattern = /^conclave data format (\d+)\n$/;
  * Folders that this process uses or has poisoned, by real path. Needed because a lock does not exclude
  * its own process on every platform.
  */
-const ownedHere = new Map<string, 'open' | 'poisoned'>();
+const ownedHere = sharedByCopies('data-dirs', new Map<string, 'open' | 'poisoned'>());
 
 /**
  * Takes ownership of a data dir, and creates it and its parent folders if they are missing.

@@ -1,3 +1,5 @@
+import { recogniseCopies } from '@conclave/wire';
+
 /**
  * - `data-dir-locked`: another process, or another server of this process, uses the data dir.
  * - `data-dir-unusable`: not a folder, or closed to this process after a fatal error.
@@ -24,6 +26,7 @@ export class StorageError extends Error {
     this.code = code;
   }
 }
+recogniseCopies(StorageError, 'storage-error');
 
 /**
  * Thrown when stored data is damaged that was durable before: acknowledged entries or a vote may be lost. The member must not
@@ -49,6 +52,7 @@ export class CorruptionError extends Error {
     this.index = index;
   }
 }
+recogniseCopies(CorruptionError, 'corruption-error');
 
 export class SnapshotCorruptionError extends CorruptionError {
   override readonly code = 'snapshot-corrupt';

@@ -11,7 +11,7 @@ export async function readVariables(paths: readonly string[], warn: (message: st
     const text = await readText(path, '');
     if (text === '') continue;
     // The parser of Node 20 takes some comments for variables, and ends a quoted text at an escaped quote.
-    const { parse } = (await import('dotenv')).default;
+    const { parse } = await import('dotenv');
     for (const [name, value] of Object.entries(parse(text))) {
       assertClosed({ path, text, name, value });
       fromFiles.set(name, value);

@@ -1,6 +1,6 @@
 /** Lets a trial of settings see the instances that the same client has registered. */
 
-import type { Namespace } from '@conclave/sdk';
+import { type Namespace, sharedByCopies } from '@conclave/sdk';
 
 export interface OwnInstance {
   status(): { readonly state: string; readonly health: { readonly reason: string | null } | null };
@@ -8,7 +8,7 @@ export interface OwnInstance {
   checkNow(signal: AbortSignal): Promise<string | null>;
 }
 
-const byClient = new WeakMap<Namespace, Set<OwnInstance>>();
+const byClient = sharedByCopies('own-instances', new WeakMap<Namespace, Set<OwnInstance>>());
 
 export function ownInstances(client: Namespace): Set<OwnInstance> {
   const instances = byClient.get(client) ?? new Set();
