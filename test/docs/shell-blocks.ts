@@ -28,7 +28,10 @@ export const sectionsWithBucket: readonly string[] = ['Encrypt them', 'Restore f
 /** Single blocks by their beginning, with the test that runs them or the reason why none does. */
 export const singleBlocks: readonly ({ readonly begins: string } & ({ readonly test: string } | { readonly reason: string }))[] = [
   { begins: 'export PATH="$PWD/node_modules/.bin', test: 'test/product/cli/guide-commands.proof.ts' },
-  { begins: 'esbuild service.js', test: 'test/product/cli/guide-commands.proof.ts' },
+  { begins: 'bun add', test: 'test/release/package/other-stacks.ts' },
+  { begins: 'deno run', test: 'test/release/package/other-stacks.ts' },
+  { begins: 'esbuild service.js --bundle', test: 'test/release/package/other-stacks.ts' },
+  { begins: 'esbuild service.js --external', test: 'test/product/cli/guide-commands.proof.ts' },
   { begins: 'curl localhost:2379/v3/kv/put', test: 'test/product/cli/guide-commands.proof.ts' },
   { begins: 'npm install /path/to/conclave/conclave-', test: 'test/release/package/main.ts' },
   { begins: 'npm run release -- --out', test: 'test/release/package/releases.ts' },

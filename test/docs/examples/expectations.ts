@@ -90,6 +90,8 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
       const storage = 'http://127.0.0.1:' + Object(storageServer.address()).port;`,
   },
 
+  'docs/guides/other-stacks.md': { testedBy: 'test/release/package/other-stacks.ts', skips: ['first example', 'compiler'] },
+
   'docs/guides/production.md': { testedBy: 'test/docs/production/production.proof.ts', skips: ['first example'] },
 
   'docs/guides/nestjs.md': { testedBy: 'test/product/frameworks/guides.proof.ts', skips: ['first example', 'compiler'] },

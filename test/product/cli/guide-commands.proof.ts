@@ -65,7 +65,7 @@ test('bundles a program with a server', async () => {
       await server.close();
     });`;
   writeFileSync(join(cwd, 'service.js'), service);
-  const lines = `PATH='${resolve('node_modules', '.bin')}':$PATH\n${block('esbuild service.js')}node service.cjs`;
+  const lines = `PATH='${resolve('node_modules', '.bin')}':$PATH\n${block('esbuild service.js --external')}node service.mjs`;
   expect(await shell(lines, { cwd })).toMatchObject({ code: 0, stdout: 'locked\n' });
 });
 

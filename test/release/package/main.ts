@@ -1,7 +1,7 @@
 // `npm run package`: installs the package into empty projects, from the git URL and from the packed file, and follows the README
 // and the guide to embedding there; and from the release tarballs with pnpm, as the guide says.
 // Also follows the README in a fresh clone. `-- --nodes 20,22,24,26` repeats it with each of these Node versions, and adds
-// yarn, an older pnpm, and npm 10, 11 and 12.
+// yarn, an older pnpm, npm 10, 11 and 12, and the guide to other stacks.
 import { deepEqual, match } from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -10,6 +10,7 @@ import { parseArgs } from 'node:util';
 import { sampleOf } from '@conclave/testkit';
 import { checkFirstMinutes, firstCommands } from './first-minutes.ts';
 import { checkFirstProgram, firstProgram } from './first-program.ts';
+import { checkOtherStacks } from './other-stacks.ts';
 import { run } from './program.ts';
 import { checkPrometheus } from './prometheus.ts';
 import { checkRelease, checkReleaseAtUrl } from './releases.ts';
@@ -119,6 +120,7 @@ async function checkFile(): Promise<void> {
     await check(`Node ${version}: Vitest`, () => checkRunner(dir, node, 'vitest'));
     await check(`Node ${version}: Jest`, () => checkRunner(dir, node, 'jest'));
   }
+  if (values.nodes !== undefined) await checkOtherStacks(home, file, check);
 }
 
 function checkContents(listing: string): void {
