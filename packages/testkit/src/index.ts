@@ -60,6 +60,7 @@ export { ScriptedWatches } from './scripted-watch.ts';
 export { ServeCluster, type ServeClusterOptions, ServeMachine } from './serve-cluster.ts';
 export { launchServer, type ServerOptions, serverScript, untilAnnounced } from './server-process.ts';
 export { type RecordingOptions, recordingTransport } from './sim/recording-transport.ts';
+export { systemHas } from './system-has.ts';
 export { type TestTarget, targetTitle, testTargets } from './targets.ts';
 export { TcpProxy } from './tcp-proxy.ts';
 export { captureWarnings } from './warnings.ts';

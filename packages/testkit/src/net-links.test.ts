@@ -4,6 +4,7 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { eventually } from './condition.ts';
 import { freePort } from './free-port.ts';
 import { PeerLinks } from './net-links.ts';
+import { systemHas } from './system-has.ts';
 
 let links: PeerLinks;
 let server: Server;
@@ -56,7 +57,7 @@ async function dial(): Promise<{ a: Peer; b: Peer }> {
   return { a, b };
 }
 
-describe('links between members', () => {
+describe.runIf(systemHas('linux'))('links between members', () => {
   test('carry data in both directions, and report both members to the tap', async () => {
     const heard: string[] = [];
     links.tap((from, to, chunk) => heard.push(`${from}>${to} ${chunk.toString()}`));

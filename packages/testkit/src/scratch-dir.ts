@@ -3,9 +3,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 const live = new Set<string>();
+/** Windows releases the files of a process some time after its end. */
+const removal = { recursive: true, force: true, maxRetries: 10 };
 
 process.on('exit', () => {
-  for (const path of live) rmSync(path, { recursive: true, force: true });
+  for (const path of live) rmSync(path, removal);
 });
 
 /** A new empty directory. Removed when disposed of, or when this process exits. */
@@ -18,7 +20,7 @@ export class ScratchDir implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    rmSync(this.path, { recursive: true, force: true });
+    rmSync(this.path, removal);
     live.delete(this.path);
   }
 }
