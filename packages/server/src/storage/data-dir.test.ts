@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { systemHas } from '@conclave/testkit';
 import { silentLog } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { openDataDir } from './data-dir.ts';
@@ -19,6 +20,12 @@ afterEach(() => fs.rmSync(around, { recursive: true, force: true }));
 
 const mode = (name: string): string => (fs.statSync(join(path, name)).mode & 0o777).toString(8);
 
+/** Program that locks a file as 0.4.0 does, and prints whether it could. It hides Alpine, where that release did not start. */
+const earlierLock = `
+  const fs = require('node:fs');
+  fs.existsSync = () => false;
+  console.log(String(require('fs-native-extensions').tryLock(fs.openSync(process.argv[1], 'r+'))));`;
+
 function linkAway(from: string): void {
   fs.rmSync(from, { recursive: true, force: true });
   fs.mkdirSync(join(around, 'disk'), { mode: 0o700 });
@@ -29,14 +36,14 @@ describe('data dir', () => {
   test('is created with its layout, for its owner only', async () => {
     const dataDir = await openDataDir(path);
     expect(fs.readFileSync(join(path, 'FORMAT'), 'utf8')).toBe('conclave data format 1\n');
-    expect(['', 'member', 'member/state'].map(mode)).toEqual(['700', '700', '700']);
-    expect(['FORMAT', 'LOCK'].map(mode)).toEqual(['600', '600']);
-    expect(dataDir.walPath).toBe(join(fs.realpathSync(path), 'member', 'wal'));
+    if (systemHas('posix')) expect(['', 'member', 'member/state'].map(mode)).toEqual(['700', '700', '700']);
+    if (systemHas('posix')) expect(['FORMAT', 'LOCK'].map(mode)).toEqual(['600', '600']);
+    expect(dataDir.walPath).toBe(join(fs.realpathSync.native(path), 'member', 'wal'));
     await dataDir.close();
     await (await openDataDir(path)).close();
   });
 
-  test('refuses a second server of the same process, on any path, until the first has closed it', async () => {
+  test.runIf(systemHas('links'))('refuses a second server of the same process, on any path, until the first has closed it', async () => {
     const dataDir = await openDataDir(path);
     const link = join(around, 'link');
     fs.symlinkSync(around, link);
@@ -52,11 +59,7 @@ describe('data dir', () => {
     'refuses a process while another one has locked %s, and accepts it once the other was killed',
     async (name) => {
       await (await openDataDir(path)).close();
-      const script = `
-      const { openSync } = require('node:fs');
-      const { tryLock } = require('fs-native-extensions');
-      console.log(tryLock(openSync(process.argv[1], 'r+')));
-      setInterval(() => {}, 1000);`;
+      const script = `${earlierLock} setInterval(() => {}, 1000);`;
       const holder = spawn(process.execPath, ['-e', script, join(path, name)], {
         cwd: import.meta.dirname,
         stdio: ['ignore', 'pipe', 'inherit'],
@@ -70,14 +73,20 @@ describe('data dir', () => {
     },
   );
 
+  test.each(['LOCK', 'FORMAT'])('keeps an earlier release from locking %s', async (name) => {
+    const dataDir = await openDataDir(path);
+    const other = execFileSync(process.execPath, ['-e', earlierLock, join(path, name)], { cwd: import.meta.dirname });
+    await dataDir.close();
+    expect(String(other)).toBe('false\n');
+  });
+
   test('stays closed to a process that had a fatal error in it', async () => {
     const dataDir = await openDataDir(path);
     dataDir.poison();
     await expect(openDataDir(path)).rejects.toMatchObject({ code: 'data-dir-unusable' });
     await dataDir.close();
     await expect(openDataDir(path)).rejects.toThrow('only another process may open it again');
-    const script = `console.log(require('fs-native-extensions').tryLock(require('node:fs').openSync(process.argv[1], 'r+')))`;
-    const other = execFileSync(process.execPath, ['-e', script, join(path, 'LOCK')], { cwd: import.meta.dirname });
+    const other = execFileSync(process.execPath, ['-e', earlierLock, join(path, 'LOCK')], { cwd: import.meta.dirname });
     expect(String(other)).toBe('true\n');
   });
 
@@ -91,11 +100,11 @@ describe('data dir', () => {
     await (await openDataDir(path)).close();
   });
 
-  test.each<[string, () => void, string[]]>([
+  test.runIf(systemHas('posix')).each<[string, () => void, string[]]>([
     ['has mode 755', () => fs.chmodSync(path, 0o755), ['accessible to other users']],
     ['has mode 2777', () => fs.chmodSync(path, 0o2777), ['every user may write']],
     ['has other files', () => fs.writeFileSync(join(path, '.bashrc'), ''), ['contains other files']],
-    ['belongs to another user', () => process.getuid?.() === 0 && fs.chownSync(path, 1000, 1000), []],
+    ['belongs to another user', () => systemHas('root') && fs.chownSync(path, 1000, 1000), []],
     ['is a link', () => linkAway(path), []],
     ['has a link to another disk as member', () => linkAway(join(path, 'member')), []],
   ])('may be a folder that %s, and keeps its own files private', async (_name, prepare, expected) => {
@@ -114,14 +123,14 @@ describe('data dir', () => {
     }
   });
 
-  test('closes its files again after a mount has opened them to the group', async () => {
+  test.runIf(systemHas('posix'))('closes its files again after a mount has opened them to the group', async () => {
     await (await openDataDir(path)).close();
     for (const name of ['member', 'member/state', 'FORMAT', 'LOCK']) fs.chmodSync(join(path, name), 0o770);
     await (await openDataDir(path)).close();
     expect(['member', 'FORMAT', 'LOCK'].map(mode)).toEqual(['700', '600', '600']);
   });
 
-  test('does not write through a link that was left under the name of its temporary file', async () => {
+  test.runIf(systemHas('links'))('does not write through a link that was left under the name of its temporary file', async () => {
     fs.mkdirSync(path);
     fs.writeFileSync(join(around, 'thesis.tex'), 'chapter 1');
     fs.symlinkSync(join(around, 'thesis.tex'), join(path, 'FORMAT.tmp'));
@@ -137,17 +146,20 @@ describe('data dir', () => {
     });
   });
 
-  test('refuses a file, a path below a file, and a link to nothing', async () => {
+  test('refuses a file, and a path below a file', async () => {
     fs.writeFileSync(path, '');
     await expect(openDataDir(path)).rejects.toThrow('is not a folder');
     await expect(openDataDir(join(path, 'no', 'such'))).rejects.toMatchObject({ code: 'data-dir-unusable' });
+  });
+
+  test.runIf(systemHas('links'))('refuses a link to nothing', async () => {
     fs.symlinkSync(join(around, 'unmounted'), join(around, 'link'));
     await expect(openDataDir(join(around, 'link'))).rejects.toThrow('is a link to nothing');
   });
 
   test('is created with its parent folders', async () => {
     await (await openDataDir(join(path, 'cluster', 'm1'))).close();
-    expect(['', 'cluster', 'cluster/m1'].map(mode)).toEqual(['700', '700', '700']);
+    if (systemHas('posix')) expect(['', 'cluster', 'cluster/m1'].map(mode)).toEqual(['700', '700', '700']);
   });
 
   test('may be the root of a new volume', async () => {

@@ -1,9 +1,9 @@
 import * as fs from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { isError, type Logger, sharedByCopies, silentLog } from '@conclave/wire';
-import { tryLock } from 'fs-native-extensions';
 import { syncDirectory, syncFile } from './node-disk.ts';
 import { StorageError } from './storage-error.ts';
+import { tryLock } from './try-lock.ts';
 
 /**
  * The folder of a member on disk, owned by this process until it is closed.
@@ -187,13 +187,17 @@ async function lockFile(path: string, file: string, { shared = false } = {}): Pr
     throw new StorageError('data-dir-unusable', `data dir ${path} cannot be locked: ${messageOf(error)}${remedy}`, { cause: error });
   });
   try {
-    if (tryLock(lock.fd, { shared })) return lock;
+    if (await tryLock(lock.fd, { shared })) return lock;
   } catch (error) {
     await lock.close();
     throw new StorageError('data-dir-unusable', `data dir ${path} cannot be locked: ${messageOf(error)}`, { cause: error });
   }
   await lock.close();
-  throw new StorageError('data-dir-locked', `data dir ${path} is in use by another process`);
+  throw inUse(path);
+}
+
+function inUse(path: string): StorageError {
+  return new StorageError('data-dir-locked', `data dir ${path} is in use by another process`);
 }
 
 /** Creates the missing folders above `path`, durably: a power cut must not take the data dir away with them. */
@@ -252,6 +256,8 @@ async function warnOfSurroundings(path: string, log: Logger): Promise<void> {
 async function checkFormat(path: string): Promise<void> {
   const file = join(path, 'FORMAT');
   const text = await fs.promises.readFile(file, 'utf8').catch((error: NodeJS.ErrnoException) => {
+    // On Windows, the lock of 0.4.0 also keeps readers out.
+    if (error.code === 'EBUSY') throw inUse(path);
     if (error.code !== 'ENOENT') throw error;
     return undefined;
   });

@@ -1,7 +1,4 @@
 declare module 'fs-native-extensions' {
-  /**
-   * Locks the whole file for this open file description. Returns false when another one holds the lock. The
-   * lock ends when the file is closed. Several shared locks can exist together.
-   */
-  export function tryLock(fd: number, options?: { readonly shared: boolean }): boolean;
+  /** Locks a range of bytes. A length of 0 reaches to any end of the file. */
+  export function tryLock(...args: [fd: number, offset: number, length: number, options: { readonly shared: boolean }]): boolean;
 }
