@@ -1,6 +1,7 @@
 import { isUtf8 } from 'node:buffer';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
+import { createRequire } from 'node:module';
 import { shellWord } from '../output/text.ts';
 import { rawEntries } from './inheritance.ts';
 
@@ -26,6 +27,11 @@ const shellName = /^[A-Za-z_]\w*=/;
 export function launch({ words, env, descriptors, ignoresHangUp, hasOwnSession }: Launch): ChildProcess {
   const stdio = Array.from({ length: Math.max(2, ...descriptors) + 1 }, (_, fd) => (fd <= 2 || descriptors.includes(fd) ? fd : 'ignore'));
   const options = { stdio, detached: hasOwnSession };
+  if (process.platform === 'win32') {
+    // Node does not start a batch file, such as npm. The library finds it, and quotes its arguments for cmd.exe.
+    const spawnOnWindows: typeof spawn = createRequire(import.meta.url)('cross-spawn');
+    return spawnOnWindows(words[0] ?? '', words.slice(1), { ...options, env });
+  }
   const rawWords = rawEntries('cmdline').slice(-words.length);
   const exactWords = words.map((word, at) => (textOf(rawWords[at] ?? '') === word ? (rawWords[at] as string) : bytesOf(word)));
   const binaryVariables = rawEntries('environ').filter((entry) => isBinary(entry) && entry.includes('='));

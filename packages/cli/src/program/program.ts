@@ -123,10 +123,13 @@ export class Program {
         throw new Failure(
           'not-executable',
           `cannot run "${file}": ${fileProblemOf(error)}`,
-          'Name a file that you may execute: "chmod +x" allows that.',
+          process.platform === 'win32'
+            ? 'Name a program or a batch file that you may run. Pass text with line breaks to a batch file in a variable or a file.'
+            : 'Name a file that you may execute: "chmod +x" allows that.',
         );
+      const line = process.platform === 'win32' ? `cmd /c "${file}"` : `sh -c ${shellWord(file)}`;
       const hint = /[\s|;&<>]/.test(file)
-        ? `A line for a shell needs one: -- sh -c ${shellWord(file)}`
+        ? `A line for a shell needs one: -- ${line}`
         : 'Check PATH, or write ./ before a file of this folder.';
       throw new Failure('no-program', `there is no program "${file}", or its #! line names a missing one`, hint);
     }

@@ -1,0 +1,28 @@
+import { execFile } from 'node:child_process';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { ScratchDir, systemHas } from '@conclave/testkit';
+import { expect, test } from 'vitest';
+
+/** Launches a program from a process that takes its system for Windows. Returns the output. */
+async function launchOnWindows(words: readonly string[], env: NodeJS.ProcessEnv = {}): Promise<string> {
+  const program = `
+    import { launch } from ${JSON.stringify(new URL('launch.ts', import.meta.url))};
+    Object.defineProperty(process, 'platform', { value: 'win32' });
+    launch({ words: ${JSON.stringify(words)}, env: process.env, descriptors: [], ignoresHangUp: false, hasOwnSession: false });`;
+  const args = ['--import', 'tsx', '--input-type=module', '--eval', program];
+  return (await promisify(execFile)(process.execPath, args, { env: { ...process.env, ...env } })).stdout;
+}
+
+test.runIf(systemHas('posix'))('on Windows, passes a batch file to cmd.exe with quoted arguments', async () => {
+  using dir = new ScratchDir('launch');
+  const comspec = join(dir.path, 'cmd');
+  writeFileSync(comspec, '#!/bin/sh\nprintf "%s\\n" "$@"\n', { mode: 0o755 });
+  const output = await launchOnWindows(['deploy.cmd', 'a b', '"&echo hi', '%PATH%'], { comspec });
+  expect(output).toMatch(/^\/c\n"+deploy\.cmd"? "a b" """&echo hi" "%%cd:~,%PATH%%cd:~,%""\n$/m);
+});
+
+test('on Windows, refuses a line break for a batch file, which would begin another command', async () => {
+  await expect(launchOnWindows(['deploy.cmd', 'a\necho hi'])).rejects.toThrow('cannot contain line breaks');
+});
