@@ -14,7 +14,7 @@ export class Cluster {
   }
 
   /** Resolves when all three members serve clients. */
-  static async start(dir: string): Promise<Cluster> {
+  static async start(dir: string, isKept: boolean): Promise<Cluster> {
     const names = ['m1', 'm2', 'm3'];
     const ports = await freePorts(2 * names.length);
     const places = names.map((name, at) => ({
@@ -24,7 +24,7 @@ export class Cluster {
       peerUrl: `http://127.0.0.1:${ports[2 * at + 1] ?? 0}`,
     }));
     const initialCluster = places.map(({ name, peerUrl }) => `${name}=${peerUrl}`).join();
-    const cluster = new Cluster(places.map((place) => new Member({ ...place, initialCluster })));
+    const cluster = new Cluster(places.map((place) => new Member({ ...place, initialCluster, isKept })));
     await Promise.all(cluster.members.map((member) => member.start()));
     return cluster;
   }

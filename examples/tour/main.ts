@@ -134,7 +134,7 @@ async function write(client: Client, number: number): Promise<void> {
 async function main(): Promise<number> {
   const dir = await mkdtemp(join(tmpdir(), 'conclave-tour-'));
   timeline.chapter('A store of three members starts');
-  const cluster = await Cluster.start(dir);
+  const cluster = await Cluster.start(dir, keep);
   try {
     timeline.event(`they listen at ${cluster.endpoints.join(', ')}, and ${(await cluster.leader()).name} leads`);
     const open = (): Promise<Client> => connect({ endpoints: cluster.endpoints });
@@ -162,18 +162,21 @@ async function main(): Promise<number> {
       process.stdout.write(keptCluster(cluster, dir));
     } else {
       await cluster.stop();
-      await rm(dir, { recursive: true, force: true });
+      await rm(dir, { recursive: true, force: true, maxRetries: 10 });
     }
   }
 }
 
 function keptCluster(cluster: Cluster, dir: string): string {
-  const pids = cluster.members.map(({ pid }) => pid).join(' ');
+  const pids = cluster.members.map(({ pid }) => pid);
+  const url = cluster.endpoints.join();
+  // The commands for Windows are those of PowerShell.
+  const isWindows = process.platform === 'win32';
   return `
-The cluster keeps running, with its data in ${dir}, until you run: kill ${pids}
+The cluster keeps running, with its data in ${dir}, until you run: kill ${pids.join(isWindows ? ',' : ' ')}
 Any etcd client can connect to it. Next, look at it:
 
-  export CONCLAVE_URL=${cluster.endpoints.join()}
+  ${isWindows ? `$env:CONCLAVE_URL = '${url}'` : `export CONCLAVE_URL=${url}`}
   npx conclave status
   npx conclave ui
 `;

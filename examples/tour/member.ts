@@ -12,6 +12,8 @@ export interface MemberPlace {
   readonly peerUrl: string;
   /** Value of `--initial-cluster`: `name=url,...` */
   readonly initialCluster: string;
+  /** Whether the member outlives the tour. */
+  readonly isKept: boolean;
 }
 
 /** A member of the cluster, in a `conclave-server` process. Restarts keep its data dir and ports. */
@@ -48,7 +50,9 @@ export class Member {
       ...['--listen-client-urls', url, '--advertise-client-urls', url],
       ...['--listen-peer-urls', peerUrl, '--initial-advertise-peer-urls', peerUrl],
     ];
-    const child = spawn(process.execPath, [serverScript(), ...flags], { stdio: ['ignore', 'ignore', 'pipe'] });
+    // Windows ends the children of a process with it, unless they are detached.
+    const detached = process.platform === 'win32' && this.#place.isKept;
+    const child = spawn(process.execPath, [serverScript(), ...flags], { stdio: ['ignore', 'ignore', 'pipe'], detached, windowsHide: true });
     this.#process = child;
     const log: string[] = [];
     const ready = new Promise<void>((resolve, reject) => {

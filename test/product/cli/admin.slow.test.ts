@@ -3,11 +3,12 @@ import { X509Certificate } from 'node:crypto';
 import { chmodSync, chownSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer, verifyBackup } from '@conclave/server';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { silentLog } from '@conclave/wire';
 import { expect, test } from 'vitest';
 import { inProcess, type RunOptions } from './conclave.ts';
+import { refuse } from './refuse.ts';
 
 const failed = (code: number, text: string) => ({ code, stderr: expect.stringContaining(text) });
 
@@ -59,7 +60,8 @@ onEveryTarget('the commands for administration', (target) => {
     writeFileSync(file, 'earlier');
     expect(await run(`backup ${file}`)).toMatchObject(failed(7, 'It replaces that file'));
     expect(await json(`backup ${file} --yes`)).toMatchObject({ revision: `${revision}` });
-    expect([statSync(file).mode & 0o777, readdirSync(dir.path)]).toEqual([0o600, ['a.db']]);
+    expect(readdirSync(dir.path)).toEqual(['a.db']);
+    if (systemHas('posix')) expect(statSync(file).mode & 0o777).toBe(0o600);
     writeFileSync(file, (await run('backup -')).bytes);
     expect((await verifyBackup(file)).revision).toBe(Number(revision));
     expect(await run('backup -', { isOutputClosed: true })).toMatchObject(failed(141, 'the output is incomplete'));
@@ -175,13 +177,20 @@ test('certs issues certificates within the life of their authority, and never ov
     '::1',
     'm1.example',
   ]);
-  expect(statSync(join(dir.path, 'm1.key')).mode & 0o777).toBe(0o600);
+  if (systemHas('posix')) expect(statSync(join(dir.path, 'm1.key')).mode & 0o777).toBe(0o600);
   expect((await run('certs authority @ca')).code).toBe(6);
   expect((await run('certs issue @ca --authority @ca --yes')).code).toBe(6);
   expect((await run('certs issue @m1 --authority @ca')).code).toBe(7);
   expect(await run('certs issue @m2 --authority @m1')).toMatchObject(failed(2, 'not the certificate of an authority'));
   expect(await run('certs issue @m2 --authority @ca --host 10.0.0.2:2379')).toMatchObject(failed(2, 'without a scheme or port'));
   expect([read('ca').raw, read('m1').raw]).toEqual([authority.raw, member.raw]);
+});
+
+test('certs writes to a file system without modes', async () => {
+  using dir = new ScratchDir('certs');
+  refuse('chmod');
+  await inProcess(['certs', 'authority', join(dir.path, 'ca')]).ended;
+  expect(readdirSync(dir.path).sort()).toEqual(['ca.key', 'ca.pem']);
 });
 
 test('certs renews both files or neither, and keeps their owner and group', async () => {
@@ -192,7 +201,7 @@ test('certs renews both files or neither, and keeps their owner and group', asyn
   await inProcess(['certs', 'authority', join(dir.path, 'ca')]).ended;
   await issue();
   // Only root can give a file away.
-  if (process.getuid?.() === 0) chownSync(key, 1234, 5678);
+  if (systemHas('root')) chownSync(key, 1234, 5678);
   chmodSync(key, 0o640);
   const { uid, gid, mode } = statSync(key);
   expect((await issue()).code).toBe(0);

@@ -20,13 +20,14 @@ import { promisify } from 'node:util';
 import { connect } from '@conclave/sdk';
 import { restoreBackup, startServer } from '@conclave/server';
 import { newSecret, openSecretFile } from '@conclave/server/internal/secret';
-import { freePorts, ScratchDir } from '@conclave/testkit';
+import { freePorts, ScratchDir, systemHas } from '@conclave/testkit';
 import { silentLog, systemRuntime } from '@conclave/wire';
 import { Encrypter, generateHybridIdentity, generateIdentity, identityToRecipient } from 'age-encryption';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { ownDataDir, stateFileIn } from '../../../packages/server/src/serve/data-dir.ts';
 import type { StoredMember } from '../../../packages/server/src/serve/state-file.ts';
 import { type Ended, inProcess, shell } from './conclave.ts';
+import { refuse } from './refuse.ts';
 
 let folder: string;
 let data: string;
@@ -94,16 +95,19 @@ describe('serve', () => {
     expect(existsSync(data)).toBe(false);
   });
 
-  test.each(['missing', 'empty'])('advises a command that mends a secret file that is %s, and destroys no secret', async (kind) => {
-    const file = join(folder, 'secret');
-    rmSync(file);
-    if (kind === 'empty') writeFileSync(file, '');
-    const advice = /"(conclave secret .*?)FILE"/.exec((await serve()).stderr)?.[1];
-    for (const count of [1, 2]) {
-      await shell(`${advice}'${file}'`);
-      expect(openSecretFile(silentLog, file)()).toHaveLength(count);
-    }
-  });
+  test.runIf(systemHas('posix')).each(['missing', 'empty'])(
+    'advises a command that mends a secret file that is %s, and destroys no secret',
+    async (kind) => {
+      const file = join(folder, 'secret');
+      rmSync(file);
+      if (kind === 'empty') writeFileSync(file, '');
+      const advice = /"(conclave secret .*?)FILE"/.exec((await serve()).stderr)?.[1];
+      for (const count of [1, 2]) {
+        await shell(`${advice}'${file}'`);
+        expect(openSecretFile(silentLog, file)()).toHaveLength(count);
+      }
+    },
+  );
 
   test.each([0, 1, 2])('names the port that is in use, %i above its own', async (offset) => {
     const other = createServer();
@@ -255,7 +259,8 @@ describe('serve restore from backups', () => {
     expect(await revisionAfter(await saveBackup('c1', 2))).toBe(high + 1e9);
   });
 
-  test('goes above data that was set aside, and passes over damaged data', async () => {
+  test.each(['with', 'without'])('goes above data that was set aside, and passes over damaged data, %s links', async (links) => {
+    if (links === 'without') refuse('symlink');
     const file = await saveBackup('c1', 1);
     await storeMember();
     writeFileSync(join(data, 'member-1/member/state/data.mdb'), Buffer.alloc(16_384, 1));
@@ -296,7 +301,7 @@ describe('serve reset', () => {
   });
 });
 
-describe.runIf(process.getuid?.() === 0)('as root', () => {
+describe.runIf(systemHas('root'))('as root', () => {
   function ownersBelow(path: string): readonly string[] {
     const stats = readdirSync(path, { recursive: true, encoding: 'utf8' }).map((name) => lstatSync(join(path, name)));
     return [...new Set(stats.map(({ uid, gid }) => `${uid}:${gid}`))];

@@ -114,7 +114,10 @@ async function write({ name, days, hosts, signer }: Order, cli: Context): Promis
 async function keepAccess(written: string, path: string, mode: number): Promise<void> {
   const earlier = await stat(path).catch(() => undefined);
   const own = await stat(written);
-  await chmod(written, mode | ((earlier?.mode ?? 0) & 0o060));
+  await chmod(written, mode | ((earlier?.mode ?? 0) & 0o060)).catch((error: NodeJS.ErrnoException) => {
+    // The file is our own, so these codes mean a file system without modes.
+    if (!['EPERM', 'ENOTSUP', 'ENOSYS'].includes(error.code ?? '')) throw error;
+  });
   if (earlier === undefined || (earlier.uid === own.uid && earlier.gid === own.gid)) return;
   await chown(written, earlier.uid, earlier.gid).catch(() => {
     throw new Failure(

@@ -43,6 +43,7 @@ export interface RunningMember extends MeasuredMember {
   readonly memberTable: MemberTable;
   readonly versionKeeper: VersionKeeper;
   readonly indexer: Indexer;
+  readonly canDefragment: boolean;
   /** Background jobs, started with the member. */
   readonly jobs: readonly { stop(): void }[];
   /** Compares the data with the other members. Rejects if it differs, and no majority has this member's. */
@@ -156,7 +157,10 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
   });
   applier.onCompaction(() => compactor.wake());
   compactor.wake();
-  indexer.start({ hurryCompaction: () => compactor.hurry(), defragment: () => defragmenter.run() });
+  indexer.start({
+    hurryCompaction: () => compactor.hurry(),
+    defragment: () => (store.canDefragment ? defragmenter.run() : Promise.resolve()),
+  });
   const scrubber = new Scrubber({ runtime, store, fatal, alarms: applier.alarms });
   const intervalMs = settings.corruptCheckMs;
   const corruptionCheck = new CorruptionCheck({ runtime, memberId, members, mvcc, applier, replica, scrubber, intervalMs });
@@ -229,6 +233,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     versionKeeper,
     indexer,
     isDowngradeDurable: () => versionKeeper.isDowngradeDurable,
+    canDefragment: store.canDefragment,
     defragment: () => defragmenter.run(),
     compactionDone: () => compactor.done(),
     checkBeforeServing: () => corruptionCheck.checkBeforeServing(),

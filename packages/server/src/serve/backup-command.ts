@@ -1,4 +1,4 @@
-import { spawn } from 'node:child_process';
+import { spawn, spawnSync } from 'node:child_process';
 import type { Runtime } from '@conclave/wire';
 import { durationText } from '../duration.ts';
 import { shellWord } from './shell-word.ts';
@@ -14,6 +14,7 @@ interface CommandOptions {
 const quotedLength = 500;
 /** Milliseconds to wait for the output of a command that has exited. A process that it left behind may keep the pipes open. */
 const outputWaitMs = 1_000;
+const hasGroups = process.platform !== 'win32';
 
 /**
  * Runs `--backup-command` in the shell. Rejects unless it exits with 0. The time limit and the signal also end its children.
@@ -22,7 +23,6 @@ const outputWaitMs = 1_000;
 export function runBackupCommand(command: string, { runtime, file, timeLimitMs, signal }: CommandOptions): Promise<void> {
   signal.throwIfAborted();
   const { CONCLAVE_SECRET_FILE: _, ...inherited } = process.env;
-  const hasGroups = process.platform !== 'win32';
   const child = spawn(command, {
     shell: true,
     detached: hasGroups,
@@ -59,7 +59,7 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
     const kill = (problem: string): void => {
       child.removeAllListeners('exit');
       try {
-        if (child.pid !== undefined) process.kill(hasGroups ? -child.pid : child.pid, 'SIGKILL');
+        if (child.pid !== undefined) killWithChildren(child.pid);
       } catch {
         // The command has just ended by itself.
       }
@@ -78,4 +78,9 @@ export function runBackupCommand(command: string, { runtime, file, timeLimitMs, 
       child.on('close', finish);
     });
   });
+}
+
+function killWithChildren(pid: number): void {
+  if (hasGroups) process.kill(-pid, 'SIGKILL');
+  else if (spawnSync('taskkill', ['/pid', `${pid}`, '/t', '/f'], { stdio: 'ignore' }).status !== 0) process.kill(pid, 'SIGKILL');
 }

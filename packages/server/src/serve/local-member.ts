@@ -92,7 +92,7 @@ export class LocalMember {
 
   #defragmentation(): MemberReport['defragmentation'] {
     if (this.#isDefragmenting) return 'running';
-    if (this.#member.replica.standsAside) return undefined;
+    if (!this.#member.canDefragment || this.#member.replica.standsAside) return undefined;
     if (this.#member.runtime.monotonic() - this.#defragmentedAt < defragmentationPauseMs) return undefined;
     const { total, inUse } = this.#member.databaseSize();
     return total - inUse >= Math.max(inUse, unusedBytesMin) ? 'due' : undefined;

@@ -1,12 +1,16 @@
 /** The ways out of a cluster that cannot heal: `serve restore` and `serve reset`. Both work on a stopped machine. */
 import { randomBytes } from 'node:crypto';
+import { createReadStream, createWriteStream } from 'node:fs';
 import { type FileHandle, mkdtemp, readdir, rm, stat, symlink } from 'node:fs/promises';
 import { join, resolve } from 'node:path';
+import { pipeline } from 'node:stream/promises';
 import { loggingRuntime, systemRuntime } from '@conclave/wire';
+import { hasCode } from '../bind.ts';
 import { restoreWithBump } from '../member/restore.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import { LmdbBackend } from '../storage/backend/lmdb.ts';
 import { checkLmdb } from '../storage/backend/lmdb-check.ts';
+import { StorageError } from '../storage/storage-error.ts';
 import { urlOf } from './address.ts';
 import { backupFolderAt, clustersOf } from './backup-folder.ts';
 import { changeDataDir, checkDataDir, stateFileIn } from './data-dir.ts';
@@ -82,12 +86,12 @@ export async function reset(dataDir: string, backupDir: string | undefined): Pro
 async function revisionsIn(dataDir: string): Promise<readonly number[]> {
   const revisions: number[] = [];
   for (const name of (await readdir(dataDir)).filter(isMemberFolder)) {
+    const file = resolve(dataDir, name, 'member', 'state', 'data.mdb');
     // The engine writes its lock file beside the link, so the member's folder stays unchanged.
     const path = await mkdtemp(join(dataDir, '.revision-'));
     try {
-      const file = resolve(dataDir, name, 'member', 'state', 'data.mdb');
       if ((await stat(file)).size === 0) continue;
-      await symlink(file, join(path, 'data.mdb'));
+      await linkOrCopy(file, join(path, 'data.mdb'));
       await checkLmdb(path);
       const backend = new LmdbBackend({ path, runtime });
       try {
@@ -95,13 +99,30 @@ async function revisionsIn(dataDir: string): Promise<readonly number[]> {
       } finally {
         await backend.close();
       }
-    } catch {
+    } catch (error) {
+      if (hasCode(error, 'data-dir-unusable')) throw error;
       // Damage is a usual reason for a restore. The clock and the other records stand in for this folder.
     } finally {
       await rm(path, { recursive: true, force: true });
     }
   }
   return revisions;
+}
+
+/**
+ * Copies a database where links are refused, as on network shares and for most users of Windows.
+ *
+ * @throws StorageError `data-dir-unusable` for a failure that is no sign of damage
+ */
+async function linkOrCopy(file: string, to: string): Promise<void> {
+  try {
+    // `copyFile` would also set the mode, which such a file system may refuse too.
+    await symlink(file, to).catch(() => pipeline(createReadStream(file), createWriteStream(to, { mode: 0o600 })));
+  } catch (cause) {
+    if (hasCode(cause, 'EIO', 'EISDIR')) throw cause;
+    const problem = `cannot link or copy ${file} to read its revision: ${(cause as Error).message}`;
+    throw new StorageError('data-dir-unusable', `${problem}. Make room for a copy in the data dir, or pass --bump-revision`, { cause });
+  }
 }
 
 /** Returns the clusters that a data dir knows of, the present one first. */

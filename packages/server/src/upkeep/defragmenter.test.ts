@@ -1,11 +1,12 @@
 import { KV, Maintenance } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
-import { RawClient, ScratchDir } from '@conclave/testkit';
-import { expect, test } from 'vitest';
+import { RawClient, ScratchDir, systemHas } from '@conclave/testkit';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { startServer } from '../member/server.ts';
+import { ShrinkableBackend } from '../storage/backend/shrinkable-backend.ts';
 import { Defragmenter } from './defragmenter.ts';
 
-test('a starting member defragments its database only if that frees as much as the threshold', async () => {
+test.runIf(systemHas('posix'))('a starting member defragments its database only if that frees as much as the threshold', async () => {
   using dir = new ScratchDir('defragment');
   const key = Buffer.from('key');
   const sizes: number[] = [];
@@ -22,6 +23,17 @@ test('a starting member defragments its database only if that frees as much as t
   }
   expect(sizes[1]).toBeGreaterThan(6e6);
   expect(sizes[2]).toBeLessThan(2e6);
+});
+
+test('a member on Windows refuses to defragment, and says why', async () => {
+  using dir = new ScratchDir('defragment');
+  const runtime = new VirtualRuntime();
+  const platform = vi.spyOn(process, 'platform', 'get').mockReturnValue('win32');
+  onTestFinished(() => platform.mockRestore());
+  const store = new ShrinkableBackend({ path: dir.path, runtime });
+  platform.mockRestore();
+  const defragmenter = new Defragmenter({ runtime, store, compactor: { done: () => Promise.resolve() }, room: { isShort: false } });
+  await expect(defragmenter.run().finally(() => store.close())).rejects.toThrow('cannot defragment: Windows cannot replace');
 });
 
 test('requests during a defragmentation share one more, also if it fails', async () => {

@@ -283,6 +283,10 @@ export class BufferedStore implements Store {
     return this.#backend.size();
   }
 
+  get canDefragment(): boolean {
+    return this.#backend.canDefragment ?? true;
+  }
+
   /** Shrinks the backend's file, if it has one. That reads every row: damage ends the member, as in any read. */
   async defragment(): Promise<void> {
     try {

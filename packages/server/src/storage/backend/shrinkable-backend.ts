@@ -23,6 +23,7 @@ const spareBytes = 16 << 20;
  * crash at any moment leaves a complete file.
  */
 export class ShrinkableBackend implements Backend {
+  readonly canDefragment: boolean = process.platform !== 'win32';
   readonly #options: ShrinkableBackendOptions;
   readonly #copyPath: string;
   #current: LmdbBackend;
@@ -132,6 +133,7 @@ export class ShrinkableBackend implements Backend {
   }
 
   async #defragment(): Promise<void> {
+    if (!this.canDefragment) throw new Error('Windows cannot replace a database file that is open. The member reuses its free space');
     this.#checkUsable();
     await this.#checkRoom(this.size().inUse);
     const { stepBytes = 2 << 20 } = this.#options;
