@@ -1,3 +1,4 @@
+import { systemHas } from '@conclave/testkit';
 import { test } from 'vitest';
 import { followTutorial } from './tutorial.ts';
 
@@ -10,6 +11,6 @@ const curl = `curl() {
   ' -- "$@"
 }`;
 
-test.skipIf(process.platform === 'win32')('the programs and commands of the tutorial work as printed in a POSIX shell', () =>
+test.runIf(systemHas('posix'))('the programs and commands of the tutorial work as printed in a POSIX shell', () =>
   followTutorial({ profile: curl }),
 );

@@ -11,6 +11,7 @@ import { connect, createServer, type Server, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Worker } from 'node:worker_threads';
+import { systemHas } from '@conclave/testkit';
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import type { CallEnd, Connection } from './call.ts';
 import { grpcTransport } from './grpc-client.ts';
@@ -402,7 +403,7 @@ describe.each([
     }
   });
 
-  test('connects to Unix sockets and IPv6 addresses', async () => {
+  test.runIf(systemHas('posix'))('connects to Unix sockets and IPv6 addresses', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'wire-'));
     cleanups.push(() => rmSync(directory, { recursive: true }));
     const unix = createHttp2Server().on('stream', answer);

@@ -3,6 +3,7 @@ import { constants, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, st
 import { copyFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { systemHas } from '@conclave/testkit';
 
 const gib = 1024 ** 3;
 const storeBytes = 12 * gib;
@@ -11,8 +12,7 @@ const freeBytesMin = 6 * gib;
 
 /** Returns the reason why power cuts cannot be simulated on this machine; undefined if they can. */
 export function whyNot(): string | undefined {
-  if (process.platform !== 'linux') return 'this test needs Linux';
-  if (process.getuid?.() !== 0) return 'this test needs root, to mount file systems';
+  if (!systemHas('mounts')) return 'this test needs root on Linux, to mount file systems';
   for (const tool of ['mkfs.xfs', 'mkfs.ext4', 'losetup', 'mount']) {
     if (spawnSync('which', [tool]).status !== 0) return `${tool} is not installed (on Debian: xfsprogs, e2fsprogs, mount)`;
   }

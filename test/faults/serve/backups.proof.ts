@@ -3,7 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, rmSync, statfsSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { KV } from '@conclave/protocol';
-import { eventually, ScratchDir, ServeCluster, type ServeMachine } from '@conclave/testkit';
+import { eventually, ScratchDir, ServeCluster, type ServeMachine, systemHas } from '@conclave/testkit';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import type { BackupState } from '../../../packages/server/src/serve/report.ts';
 
@@ -76,7 +76,7 @@ async function expectHandled(folder: string, fault: { begin(): void; end(): void
   await untilHealthy(machine);
 }
 
-describe.skipIf(process.platform !== 'linux' || process.getuid?.() !== 0)('a backup folder', () => {
+describe.runIf(systemHas('mounts'))('a backup folder', () => {
   test('that is full is named with its cure', async ({ skip }) => {
     const folder = mount(skip, () => ['-t', 'tmpfs', '-o', 'size=4m', 'tmpfs']);
     const ballast = join(folder, 'ballast');

@@ -17,7 +17,16 @@ import {
   type RequestOp,
   Watch,
 } from '@conclave/protocol';
-import { eventually, launchCluster, launchServer, type ProcessCluster, proofSize, RawClient, ScratchDir } from '@conclave/testkit';
+import {
+  eventually,
+  launchCluster,
+  launchServer,
+  type ProcessCluster,
+  proofSize,
+  RawClient,
+  ScratchDir,
+  systemHas,
+} from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
@@ -161,7 +170,7 @@ describe('two members with 96 MiB of heap, of which only the first has low limit
 });
 
 // Only root may mount a tmpfs.
-it.skipIf(process.getuid?.() !== 0)('a member with a full disk holds none of the writes that it refuses, and comes back', async () => {
+it.runIf(systemHas('mounts'))('a member with a full disk holds none of the writes that it refuses, and comes back', async () => {
   using dir = new ScratchDir('full-disk');
   execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=48m', 'tmpfs', dir.path]);
   using _mount = { [Symbol.dispose]: () => void execFileSync('umount', ['--lazy', dir.path]) };

@@ -2,7 +2,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { type ConclaveServer, inProcessPeers, type PeerNetwork, type PeerPacket, startCluster, startServer } from '@conclave/server';
-import { eventually, freePort, ScratchDir } from '@conclave/testkit';
+import { eventually, freePort, ScratchDir, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { ask, base64, linesOf, open, type Sample, Scrape } from './http-client.ts';
@@ -193,7 +193,7 @@ describe('metrics of a cluster of three in one process', () => {
   });
 
   // After a change, `vitest -u` writes the table.
-  test.runIf(process.platform === 'linux')('the reference lists every metric', async () => {
+  test.runIf(systemHas('linux'))('the reference lists every metric', async () => {
     const scrape = await Scrape.of(urlOf(members[0]));
     const rows = familiesOf(scrape).map(
       ({ name, help, type }) => `| \`${name}\` | ${type} | ${labelsOf(scrape, name).join(', ')} | ${help} |\n`,

@@ -8,7 +8,17 @@ import { join } from 'node:path';
 import type { ConnectionOptions } from 'node:tls';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { CertificateAuthority, type EtcdLine, etcdBinary, freePort, launch, targetTitle, untilHealthy, within } from '@conclave/testkit';
+import {
+  CertificateAuthority,
+  type EtcdLine,
+  etcdBinary,
+  freePort,
+  launch,
+  systemHas,
+  targetTitle,
+  untilHealthy,
+  within,
+} from '@conclave/testkit';
 import { Agent, request } from 'undici';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { parseConfig } from '../../../packages/server/src/cli/config.ts';
@@ -259,24 +269,27 @@ for (const line of [undefined, newest] as const) {
         expect(await admitting(server, { ca: own })).toBe(ports);
         const { validFrom, validTo } = new X509Certificate(own);
         expect(Math.round((Date.parse(validTo) - Date.parse(validFrom)) / 86_400_000)).toBe(30 * 365);
-        expect(statSync(join(server.dataDir, 'fixtures', side, 'key.pem')).mode & 0o777).toBe(0o600);
+        if (systemHas('posix')) expect(statSync(join(server.dataDir, 'fixtures', side, 'key.pem')).mode & 0o777).toBe(0o600);
       }
     });
 
-    test.for(implementations)('serves gRPC and HTTP with and without TLS on one port, and TLS at a socket file %o', async (flags) => {
-      const path = join(files.path, `${await freePort()}.sock`);
-      await using server = await start({
-        ...flags,
-        'listen-client-urls': `http://127.0.0.1:$PORT,https://127.0.0.1:$PORT,unixs://${path}`,
-      });
-      await using secure = await connect({ endpoints: `https://127.0.0.1:${server.port}`, tls: { ca } });
-      await using plain = await connect({ endpoints: `http://127.0.0.1:${server.port}` });
-      const value = 'long '.repeat(100_000);
-      await secure.put('k', value);
-      for (const client of [plain, secure]) expect((await client.get('k'))?.value === value).toBe(true);
-      expect(await probePlainly(server.port)).toContain('200 OK');
-      expect((await probe({ path, ca }))?.answer).toContain('200 OK');
-    });
+    test.runIf(systemHas('posix')).for(implementations)(
+      'serves gRPC and HTTP with and without TLS on one port, and TLS at a socket file %o',
+      async (flags) => {
+        const path = join(files.path, `${await freePort()}.sock`);
+        await using server = await start({
+          ...flags,
+          'listen-client-urls': `http://127.0.0.1:$PORT,https://127.0.0.1:$PORT,unixs://${path}`,
+        });
+        await using secure = await connect({ endpoints: `https://127.0.0.1:${server.port}`, tls: { ca } });
+        await using plain = await connect({ endpoints: `http://127.0.0.1:${server.port}` });
+        const value = 'long '.repeat(100_000);
+        await secure.put('k', value);
+        for (const client of [plain, secure]) expect((await client.get('k'))?.value === value).toBe(true);
+        expect(await probePlainly(server.port)).toContain('200 OK');
+        expect((await probe({ path, ca }))?.answer).toContain('200 OK');
+      },
+    );
 
     test.for(implementations)('logs a client in by its common name only with --client-cert-auth %o', async (flags) => {
       const outcomes: string[] = [];

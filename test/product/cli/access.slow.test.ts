@@ -7,7 +7,7 @@ import { parseEnv, promisify } from 'node:util';
 import { lock, register } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { blocksOf, etcdBinary, ScratchDir } from '@conclave/testkit';
+import { blocksOf, etcdBinary, ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CertificateFiles } from '../../network/tls/certificate-files.ts';
@@ -154,7 +154,7 @@ onEveryTarget('conclave access', (target) => {
       ['access add root', 2, 'is reserved'],
       ['access add web --operator --read-only', 2, 'not both'],
       ['access add web --operator --env prod', 2, 'take no --env'],
-      ['access add web --files /dev/null/secrets', 1, 'cannot write to /dev/null/secrets'],
+      ['access add web --files package.json/secrets', 1, 'cannot write to package.json/secrets'],
       ['access add web --namespace shop:', 2, 'does not end with a slash'],
       ['access rotate eraly', 3, 'did you mean "early"'],
       ['access remove web --yes', 3, '"web" has no access'],
@@ -205,7 +205,7 @@ describe('conclave access over TLS', () => {
     await using server = await secureServer();
     await runAt(server.rootUrl, `access add cart --cacert ${files.caFile} --files ${files.path}`);
     const path = join(files.path, 'cart.env');
-    expect(statSync(path).mode & 0o777).toBe(0o600);
+    if (systemHas('posix')) expect(statSync(path).mode & 0o777).toBe(0o600);
     const put = (key: string) =>
       promisify(execFile)(etcdctl!, ['put', key, '1', '--command-timeout=60s'], { env: parseEnv(readFileSync(path, 'utf8')) });
     expect((await put('cart/a')).stdout).toBe('OK\n');

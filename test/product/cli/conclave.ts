@@ -4,7 +4,7 @@ import { EventEmitter } from 'node:events';
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
 import { delimiter, join, resolve } from 'node:path';
 import { PassThrough, Readable } from 'node:stream';
-import { eventually, ScratchDir, within } from '@conclave/testkit';
+import { eventually, ScratchDir, systemHas, within } from '@conclave/testkit';
 import { onTestFinished } from 'vitest';
 import { shellWord } from '../../../packages/cli/src/output/text.ts';
 import { run } from '../../../packages/cli/src/run.ts';
@@ -12,7 +12,7 @@ import { run } from '../../../packages/cli/src/run.ts';
 const conclaveScript = resolve('packages/cli/bin/conclave.js');
 
 /** Pseudo terminals come from `script` of util-linux. */
-export const hasTerminal = process.platform === 'linux' && existsSync('/usr/bin/script');
+export const hasTerminal = systemHas('linux') && existsSync('/usr/bin/script');
 
 export interface RunOptions {
   /** Address of the store, passed as CONCLAVE_URL. */

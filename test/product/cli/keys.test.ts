@@ -3,7 +3,7 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { operations } from '@conclave/recipes/operations';
 import { allKeys, ConclaveError, type Namespace } from '@conclave/sdk';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { inProcess } from './conclave.ts';
@@ -91,7 +91,8 @@ onEveryTarget('conclave', (target) => {
     await namespace.put('leased', '', { lease: await client.lease.grant({ ttlSeconds: 600 }) });
 
     expect(await run(`export -o ${file}`)).toMatchObject(fails(0, 'Left out 1 key with a lease'));
-    expect([readdirSync(dir.path), statSync(file).mode & 0o777]).toEqual([['keys.jsonl'], 0o600]);
+    expect(readdirSync(dir.path)).toEqual(['keys.jsonl']);
+    if (systemHas('posix')) expect(statSync(file).mode & 0o777).toBe(0o600);
     expect(await run(`export -o ${file}`)).toMatchObject(fails(7, 'This replaces the file'));
     const copy = client.namespace(`copy${space}`);
     await run(`import ${file} --namespace copy${space}`);

@@ -2,7 +2,7 @@
 import { chmodSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { openSecretFile, Secret } from '@conclave/server/internal/secret';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { silentLog } from '@conclave/wire';
 import { expect, test } from 'vitest';
 import { inProcess, shell } from './conclave.ts';
@@ -13,7 +13,7 @@ test('prints one secret, also as JSON', async () => {
   expect(id).toBe(new Secret(secret).id);
 });
 
-test.skipIf(process.platform === 'win32')('makes its output file private, but leaves the group of a file in use', async () => {
+test.runIf(systemHas('posix'))('makes its output file private, but leaves the group of a file in use', async () => {
   using dir = new ScratchDir('secret');
   const file = join(dir.path, 'cluster.secret');
   const modeOfFile = (): number => statSync(file).mode & 0o777;

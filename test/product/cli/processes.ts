@@ -1,10 +1,15 @@
+import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
+import { systemHas } from '@conclave/testkit';
 import { onTestFinished } from 'vitest';
 import type { Running } from './conclave.ts';
+
+const isLinux = systemHas('linux');
 
 /** Returns whether a process runs or is stopped. A container may have no parent that collects the ended ones. */
 export function isAlive(pid: number): boolean {
   try {
+    if (!isLinux) return process.kill(pid, 0);
     return !/\) Z /.test(readFileSync(`/proc/${pid}/stat`, 'utf8'));
   } catch {
     // The process is gone.
@@ -13,7 +18,8 @@ export function isAlive(pid: number): boolean {
 }
 
 export function childrenOf(pid: number): number[] {
-  return (readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').match(/\d+/g) ?? []).map(Number);
+  const list = isLinux ? readFileSync(`/proc/${pid}/task/${pid}/children`) : spawnSync('pgrep', ['-P', `${pid}`]).stdout;
+  return (list.toString().match(/\d+/g) ?? []).map(Number);
 }
 
 /** Waits until a program has printed `amount` lines such as `pid 42`. Kills those processes after the test. */

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { config, register, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect } from '@conclave/sdk';
-import { blocksOf, launchServer, ScratchDir } from '@conclave/testkit';
+import { blocksOf, launchServer, ScratchDir, systemHas } from '@conclave/testkit';
 import { beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
 import { inProcess, shell } from './conclave.ts';
@@ -148,7 +148,7 @@ describe('conclave with --stages', () => {
     expect(await second.ended).toMatchObject({ code: 0 });
   });
 
-  test('aborts a trial on SIGTERM, and ends its check with all that it has started', async () => {
+  test.runIf(systemHas('posix'))('aborts a trial on SIGTERM, and ends its check with all that it has started', async () => {
     using dir = new ScratchDir('stages');
     const file = join(dir.path, 'pid');
     writeFileSync(file, '');
@@ -177,7 +177,7 @@ describe('conclave with --stages', () => {
     expect(await run(line)).toMatchObject({ ...failed(0, 'It skips 1%'), stdout: expect.stringContaining('in shop to 100%') });
   });
 
-  test('runs the lines of the guide as a process, without their soak', async () => {
+  test.runIf(systemHas('posix'))('runs the lines of the guide as a process, without their soak', async () => {
     using dir = new ScratchDir('stages');
     writeFileSync(join(dir.path, 'error-rate.sh'), '#!/bin/sh\n', { mode: 0o755 });
     const client = await processOn('web-1');

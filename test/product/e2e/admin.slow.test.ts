@@ -5,7 +5,7 @@ import { pipeline } from 'node:stream/promises';
 import { AlarmRequest_AlarmAction, AlarmType, Auth, Maintenance } from '@conclave/protocol';
 import { allKeys, type Client, connect, fromKey, type Permission, prefix, range, type SnapshotProgress } from '@conclave/sdk';
 import { verifyBackup } from '@conclave/server';
-import { etcdBinary, eventually, launchCluster, RawClient, type RunningProcess, ScratchDir } from '@conclave/testkit';
+import { etcdBinary, eventually, launchCluster, RawClient, type RunningProcess, ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { type Connection, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
@@ -133,7 +133,7 @@ onEveryTarget('administration', (target) => {
     });
   });
 
-  test('defragments a member', async () => {
+  test.runIf(systemHas('posix'))('defragments a member', async () => {
     const member = client.maintenance.at(server.address);
     const { revision: first } = await client.put('large', '');
     for (let count = 0; count < 4; count++) await client.put('large', 'x'.repeat(1e6));

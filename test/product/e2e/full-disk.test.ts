@@ -4,12 +4,10 @@ import { mkdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect, prefix } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
-import { eventually, ScratchDir } from '@conclave/testkit';
+import { eventually, ScratchDir, systemHas } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 
-const mayMount = process.platform === 'linux' && process.getuid?.() === 0;
-
-test.skipIf(!mayMount)(
+test.runIf(systemHas('mounts'))(
   'a member with a full disk keeps running and refuses writes, also after a restart, until space is free again',
   async () => {
     using dir = new ScratchDir('full-disk');

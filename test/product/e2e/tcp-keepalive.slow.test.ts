@@ -1,8 +1,8 @@
 // Asks the kernel whether every connection of clients and members has a keepalive timer.
-import { existsSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, freePort } from '@conclave/testkit';
+import { eventually, freePort, systemHas } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { CertificateFiles } from '../../network/tls/certificate-files.ts';
 
@@ -20,7 +20,7 @@ function timersAt(port: number): (readonly [string, string | undefined])[] {
     .map((fields) => [`${fields[1]} ${fields[2]}`, fields[5]?.slice(0, 2)]);
 }
 
-test.skipIf(!existsSync(table)).each(['http', 'https'])('both ends of every %s connection have TCP keepalive', async (scheme) => {
+test.runIf(systemHas('linux')).each(['http', 'https'])('both ends of every %s connection have TCP keepalive', async (scheme) => {
   using files = new CertificateFiles();
   const { certFile, keyFile } = files.pair('member');
   const secured = scheme === 'https' && {

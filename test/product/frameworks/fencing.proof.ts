@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { startServer } from '@conclave/server';
-import { blocksOf, eventually, freePort } from '@conclave/testkit';
+import { blocksOf, eventually, freePort, systemHas } from '@conclave/testkit';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 
@@ -29,7 +29,7 @@ beforeAll(async () => {
   if (!existsSync(root)) throw new Error('this proof needs PostgreSQL: apt-get install postgresql');
   const bin = join(root, readdirSync(root).at(-1) ?? '', 'bin');
   // PostgreSQL refuses to run as root.
-  const options = { cwd: dir, ...(process.getuid?.() === 0 && { uid: 65_534, gid: 65_534 }) };
+  const options = { cwd: dir, ...(systemHas('root') && { uid: 65_534, gid: 65_534 }) };
   chmodSync(dir, 0o777);
   execFileSync(join(bin, 'initdb'), ['-D', 'data', '-U', database.user, '-A', 'trust', '--no-sync', '--locale=C'], options);
   postgres = spawn(join(bin, 'postgres'), ['-D', 'data', '-h', database.host, '-p', `${database.port}`, '-k', ''], {

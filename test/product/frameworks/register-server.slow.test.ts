@@ -7,7 +7,7 @@ import { type RegisterServerOptions, registerServer } from '@conclave/frameworks
 import { lock } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { captureWarnings, eventually, within } from '@conclave/testkit';
+import { captureWarnings, eventually, systemHas, within } from '@conclave/testkit';
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { Program } from '../../release/package/program.ts';
 
@@ -189,7 +189,7 @@ describe.concurrent('after a signal', () => {
     return { program, pid: Number.parseInt(program.output, 10) };
   }
 
-  test.for([
+  test.runIf(systemHas('posix')).for([
     ['exits with 0 although a timer is left', '', 'setInterval(() => {}, 1000)', 0, /^\d+\n$/],
     ['lets another listener finish', '', "process.once('SIGTERM', () => setTimeout(() => console.log('mine'), 500))", 0, /mine/],
     ['says so if another listener exits first', '', "process.once('SIGTERM', () => process.exit(3))", 3, /FAILED.*close-grace-delay/],
@@ -215,7 +215,7 @@ describe.concurrent('after a signal', () => {
     expect([await program.exited, program.output]).toEqual([exitCode, expect.stringMatching(output)]);
   });
 
-  test('a second Ctrl-C exits at once', async ({ expect }) => {
+  test.runIf(systemHas('posix'))('a second Ctrl-C exits at once', async ({ expect }) => {
     const press = "setInterval(() => process.kill(process.pid, 'SIGINT'), 100)";
     const { program, pid } = await start('shutdownTimeoutMs: 3_600_000', `client.context.addWork('the import', () => ${press})`);
     process.kill(pid, 'SIGINT');

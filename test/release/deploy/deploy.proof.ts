@@ -1,7 +1,7 @@
 // Runs the commands, variables and probes of the Compose file and the chart, as their user and with their host names. Needs root
 // on Linux, and downloads its tools, so only `npm run ci:proofs -- deploy --whole` runs more than the first test.
 import { chownSync, copyFileSync, cpSync, existsSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
-import { blocksOf, proofSize, ScratchDir } from '@conclave/testkit';
+import { blocksOf, proofSize, ScratchDir, systemHas } from '@conclave/testkit';
 import { generateIdentity, identityToRecipient } from 'age-encryption';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { conclave } from '../../product/cli/conclave.ts';
@@ -49,7 +49,7 @@ describe.runIf(proofSize(0, 1))('in network namespaces', () => {
   let image: Image;
 
   beforeAll(async () => {
-    if (process.getuid?.() !== 0) throw new Error('network namespaces need root on Linux');
+    if (!systemHas('mounts')) throw new Error('network namespaces need root on Linux');
     await installTools();
     dir = new ScratchDir('deploy');
     image = await buildImage(dir.path);

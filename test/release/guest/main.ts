@@ -1,6 +1,7 @@
 /** Runs the units, the image and the Compose file in a virtual machine: `npm run guest [-- STAGE…]`. See docs/internals/proofs.md. */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
+import { systemHas } from '@conclave/testkit';
 import { baseImage, buildImage, runCompose } from './containers.ts';
 import { Guest } from './guest.ts';
 import { guide, step } from './steps.ts';
@@ -37,6 +38,6 @@ const stages: Record<string, () => void | Promise<void>> = {
 const names = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(stages);
 if (!names.every((name) => Object.hasOwn(stages, name))) throw new Error(`the stages are ${Object.keys(stages).join(', ')}`);
 const hasTools = spawnSync('bash', ['-c', 'hash qemu-system-x86_64 debootstrap dpkg-scanpackages mkfs.ext4']).status === 0;
-if (process.getuid?.() !== 0 || process.arch !== 'x64' || !hasTools)
+if (!systemHas('root') || process.arch !== 'x64' || !hasTools)
   throw new Error('the guest needs root on Debian for x86-64, with qemu-system-x86, debootstrap, dpkg-dev and e2fsprogs');
 for (const name of names) await stages[name]!();

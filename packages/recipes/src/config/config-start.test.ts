@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type ConfigOptions, config } from '@conclave/recipes';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, freePort, heldTimers, within } from '@conclave/testkit';
+import { eventually, freePort, heldTimers, systemHas, within } from '@conclave/testkit';
 import { afterAll, beforeAll, beforeEach, describe, expect, expectTypeOf, test } from 'vitest';
 import { z } from 'zod';
 
@@ -71,7 +71,7 @@ describe('a service with cached settings', () => {
     await using newer = await config(client, 'cart', { schema: schema.extend({ limit: z.number().max(15) }), defaults, cache });
     expect([one.value.limit, other.value.limit, newer.value.limit]).toEqual([10, 10, 10]);
     await one.close();
-    expect((statSync(damaged).mode & 0o777).toString(8)).toBe('600');
+    if (systemHas('posix')) expect((statSync(damaged).mode & 0o777).toString(8)).toBe('600');
   });
 });
 

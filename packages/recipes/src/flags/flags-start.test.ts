@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type FlagsOptions, flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { eventually, freePort, heldTimers, within } from '@conclave/testkit';
+import { eventually, freePort, heldTimers, systemHas, within } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 
 const on = { state: 'ENABLED', variants: { on: true, off: false }, defaultVariant: 'on' } as const;
@@ -27,7 +27,7 @@ beforeAll(async () => {
 afterAll(() => rmSync(dir, { recursive: true, force: true }));
 
 test('a program with cached flags starts while the store is down, and follows it as soon as it is up', async () => {
-  expect((statSync(cache).mode & 0o777).toString(8)).toBe('600');
+  if (systemHas('posix')) expect((statSync(cache).mode & 0o777).toString(8)).toBe('600');
   const port = await freePort();
   const runtime = heldTimers(100);
   await using client = await connect({ endpoints: `127.0.0.1:${port}`, lazy: true, runtime });

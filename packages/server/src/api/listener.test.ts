@@ -3,6 +3,7 @@ import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connectionsMaxOf, processLimits } from './connection-limit.ts';
@@ -117,7 +118,7 @@ test('reports the port in use for port 0, and listens at both loopback addresses
   if (listener.addresses.length > 1) expect(listener.addresses[1]?.address).toBe(`[::1]:${ports[0]}`);
 });
 
-test('rejects an address in use and releases the addresses bound before', async () => {
+test.runIf(systemHas('posix'))('rejects an address in use and releases the addresses bound before', async () => {
   const first = await listen(['http://127.0.0.1:0']);
   const taken = first.addresses[0]?.port ?? 0;
   const path = join(folder, 'a.sock');
@@ -125,7 +126,7 @@ test('rejects an address in use and releases the addresses bound before', async 
   expect(existsSync(path)).toBe(false);
 });
 
-test('replaces a stale socket file, but not one in use, and removes its own when it closes', async () => {
+test.runIf(systemHas('posix'))('replaces a stale socket file, but not one in use, and removes its own when it closes', async () => {
   const path = join(folder, 'b.sock');
   const url = `unix://${path}`;
   const first = await listen([url]);
@@ -143,7 +144,7 @@ test('replaces a stale socket file, but not one in use, and removes its own when
   await until(() => spoken.length === 1);
 });
 
-test('never removes a file that is not a socket', async () => {
+test.runIf(systemHas('posix'))('never removes a file that is not a socket', async () => {
   const path = join(folder, 'precious');
   writeFileSync(path, 'data');
   await expect(listen([`unix://${path}`])).rejects.toThrow();
@@ -164,24 +165,27 @@ test('parses the listen URLs of etcd', () => {
   expect(parseListenUrl('unixs://c.sock')).toEqual({ kind: 'unix', path: 'c.sock', security: 'tls' });
 });
 
-test('closes connections above the limit, which counts all addresses, and accepts new ones once others are closed', async () => {
-  const listener = await listen(['http://127.0.0.1:0', `unix://${join(folder, 'socket')}`], { connectionsMax: 2 });
-  const first = await dial(listener);
-  const second = connect({ path: join(folder, 'socket') });
-  sockets.push(second);
-  for (const socket of [first, second]) socket.write('GET / HTTP/1.1\r\n');
-  await until(() => spoken.length === 2);
-  const third = await dial(listener);
-  await new Promise((resolve) => third.once('close', resolve));
-  first.destroy();
-  await until(() => sockets.some((socket) => socket !== first && socket.destroyed && socket !== third));
-  (await dial(listener)).write('GET / HTTP/1.1\r\n');
-  await until(() => spoken.length === 3);
-});
+test.runIf(systemHas('posix'))(
+  'closes connections above the limit, which counts all addresses, and accepts new ones once others are closed',
+  async () => {
+    const listener = await listen(['http://127.0.0.1:0', `unix://${join(folder, 'socket')}`], { connectionsMax: 2 });
+    const first = await dial(listener);
+    const second = connect({ path: join(folder, 'socket') });
+    sockets.push(second);
+    for (const socket of [first, second]) socket.write('GET / HTTP/1.1\r\n');
+    await until(() => spoken.length === 2);
+    const third = await dial(listener);
+    await new Promise((resolve) => third.once('close', resolve));
+    first.destroy();
+    await until(() => sockets.some((socket) => socket !== first && socket.destroyed && socket !== third));
+    (await dial(listener)).write('GET / HTTP/1.1\r\n');
+    await until(() => spoken.length === 3);
+  },
+);
 
 test('reserves 150 file descriptors for the member, or half of them if there are few', () => {
   const limits = (open: string): string =>
     `Max processes 1 1 processes\nMax open files            ${open}                 4096     files\n`;
   expect([limits('1024'), limits('250'), limits('unlimited'), undefined].map(connectionsMaxOf)).toEqual([874, 125, Infinity, Infinity]);
-  if (process.platform === 'linux') expect(connectionsMaxOf(processLimits())).toBeLessThan(Infinity);
+  if (systemHas('linux')) expect(connectionsMaxOf(processLimits())).toBeLessThan(Infinity);
 });

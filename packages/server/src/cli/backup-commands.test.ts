@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { gzipSync } from 'node:zlib';
 import { connect } from '@conclave/sdk';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { boltImage } from '../backup/bolt-writer.ts';
 import { startServer } from '../member/server.ts';
@@ -101,7 +101,7 @@ test('restore fills the root of a new volume, and never a folder that has data',
   mkdirSync(join(dataDir, 'lost+found'), { recursive: true, mode: 0o755 });
   const restore = (path: string) => runBackupCommand('restore', [file, `--data-dir=${path}`, '--bump-revision=10', '--mark-compacted']);
   expect(await restore(dataDir)).toEqual({ code: 0, text: expect.stringMatching(/^Restored member 8e9e05c52164694d .* at revision 12 /) });
-  expect(statSync(dataDir).mode & 0o777).toBe(0o700);
+  if (systemHas('posix')) expect(statSync(dataDir).mode & 0o777).toBe(0o700);
   expect(await restore(dataDir)).toEqual({ code: 1, text: expect.stringContaining('is not empty') });
   expect(readdirSync(dataDir).sort()).toEqual(['FORMAT', 'lost+found', 'member']);
   expect(await restore(file)).toEqual({ code: 1, text: expect.stringContaining('is a file') });

@@ -1,6 +1,6 @@
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { expect, test, vi } from 'vitest';
 import { type LogSettings, openLog } from './log.ts';
 
@@ -29,7 +29,7 @@ test('logs errors at the level fatal, once for all names of stderr', () => {
   expect(write.mock.calls).toEqual([[expect.stringContaining('failed')]]);
 });
 
-test.runIf(existsSync('/dev/full'))('logs to stderr while the disk of the log file is full', () => {
+test.runIf(systemHas('linux'))('logs to stderr while the disk of the log file is full', () => {
   using write = vi.spyOn(process.stderr, 'write').mockReturnValue(true);
   open({ logOutputs: ['/dev/full'] }).warn({}, 'the disk is full');
   expect(write.mock.calls).toEqual([[expect.stringContaining('the disk is full')]]);

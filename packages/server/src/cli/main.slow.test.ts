@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { etcdApiVersion, KV } from '@conclave/protocol';
-import { eventually, freePort } from '@conclave/testkit';
+import { eventually, freePort, systemHas } from '@conclave/testkit';
 import { conclaveVersion, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, beforeEach, expect, test } from 'vitest';
@@ -98,7 +98,7 @@ test('exits with 2 for an unknown flag and with 1 for contradictory values', asy
   expect(contradiction.lines[0]).toMatch(/should be at least as 5 times/);
 });
 
-test('shuts down on SIGTERM, ends by that signal, and starts again with its data', async () => {
+test.runIf(systemHas('posix'))('shuts down on SIGTERM, ends by that signal, and starts again with its data', async () => {
   const first = run(['--data-dir', join(folder, 'd'), ...anyPort]);
   expect(await put(await ready(first), new Uint8Array([1]))).toBe(0);
   first.child.kill('SIGTERM');
@@ -112,7 +112,7 @@ test('shuts down on SIGTERM, ends by that signal, and starts again with its data
   expect(await second.ended).toBe('SIGINT');
 });
 
-test('keeps serving after SIGHUP without a terminal, and logs it', async () => {
+test.runIf(systemHas('posix'))('keeps serving after SIGHUP without a terminal, and logs it', async () => {
   const member = run(['--data-dir', join(folder, 'd'), ...anyPort]);
   const address = await ready(member);
   member.child.kill('SIGHUP');
@@ -120,7 +120,7 @@ test('keeps serving after SIGHUP without a terminal, and logs it', async () => {
   expect(await put(address, new Uint8Array([1]))).toBe(0);
 });
 
-test.skipIf(process.platform !== 'linux')('shuts down in order when its terminal is closed', async () => {
+test.runIf(systemHas('linux'))('shuts down in order when its terminal is closed', async () => {
   const log = join(folder, 'log');
   const flags = ['--data-dir', join(folder, 'd'), '--log-outputs', `stderr,${log}`, ...anyPort];
   const command = ['exec', process.execPath, script, ...flags].map((word) => `'${word}'`).join(' ');
@@ -173,7 +173,7 @@ test('refuses a data directory that another process uses', async () => {
   expect(await put(address, new Uint8Array([1]))).toBe(0);
 });
 
-test('exits with 4 for damaged data', async () => {
+test.runIf(systemHas('posix'))('exits with 4 for damaged data', async () => {
   const dataDir = join(folder, 'd');
   const first = run(['--data-dir', dataDir, ...anyPort]);
   expect(await put(await ready(first), new Uint8Array([1]))).toBe(0);

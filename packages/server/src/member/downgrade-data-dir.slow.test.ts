@@ -1,7 +1,7 @@
 import { cpSync, existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect, prefix } from '@conclave/sdk';
-import { eventually, ScratchDir } from '@conclave/testkit';
+import { eventually, ScratchDir, systemHas } from '@conclave/testkit';
 import { afterAll, expect, test } from 'vitest';
 import { runBackupCommand } from '../cli/backup-commands.ts';
 import { type ConclaveServer, startServer } from './server.ts';
@@ -20,27 +20,30 @@ async function read(dataDir: string, entryVersion: number): Promise<unknown> {
   return (await client.list(prefix('key'))).kvs.map(({ value }) => value);
 }
 
-test('returns a single member to format 1, also from its log alone and repeatedly, until this release starts again', async () => {
-  const dataDir = join(dir.path, 'single');
-  const killed = join(dir.path, 'killed');
-  const values = ['a', 'b'.repeat(1000)];
-  {
-    await using server = await startServer({ dataDir, storage: { bounds: { flushDelayMs: 3_600_000 } } });
-    await using client = await clientOf(server);
-    await eventually('the format has risen', () => formatOf(dataDir) === '2');
-    await client.maintenance.at(server.name).defragment();
-    for (const [at, value] of values.entries()) await client.put(`key${at}`, value);
-    expect(await downgrade(dataDir)).toEqual({ code: 1, text: expect.stringContaining('is in use') });
-    cpSync(dataDir, killed, { recursive: true });
-  }
-  for (const path of [dataDir, killed]) {
-    await expect(startServer({ dataDir: path, entryVersion: 3 })).rejects.toThrow('this program knows 3');
-    for (let round = 0; round < 2; round++) expect(await downgrade(path)).toEqual({ code: 0, text: expect.stringContaining('format 1') });
-    expect(formatOf(path)).toBe('1');
-    expect(await read(path, 3)).toEqual(values);
-    expect(await read(path, 4)).toEqual(values);
-  }
-});
+test.runIf(systemHas('posix'))(
+  'returns a single member to format 1, also from its log alone and repeatedly, until this release starts again',
+  async () => {
+    const dataDir = join(dir.path, 'single');
+    const killed = join(dir.path, 'killed');
+    const values = ['a', 'b'.repeat(1000)];
+    {
+      await using server = await startServer({ dataDir, storage: { bounds: { flushDelayMs: 3_600_000 } } });
+      await using client = await clientOf(server);
+      await eventually('the format has risen', () => formatOf(dataDir) === '2');
+      await client.maintenance.at(server.name).defragment();
+      for (const [at, value] of values.entries()) await client.put(`key${at}`, value);
+      expect(await downgrade(dataDir)).toEqual({ code: 1, text: expect.stringContaining('is in use') });
+      cpSync(dataDir, killed, { recursive: true });
+    }
+    for (const path of [dataDir, killed]) {
+      await expect(startServer({ dataDir: path, entryVersion: 3 })).rejects.toThrow('this program knows 3');
+      for (let round = 0; round < 2; round++) expect(await downgrade(path)).toEqual({ code: 0, text: expect.stringContaining('format 1') });
+      expect(formatOf(path)).toBe('1');
+      expect(await read(path, 3)).toEqual(values);
+      expect(await read(path, 4)).toEqual(values);
+    }
+  },
+);
 
 test('refuses a member whose cluster has not agreed, and leaves its format', async () => {
   const dataDir = join(dir.path, 'clustered');

@@ -3,11 +3,10 @@ import { execFileSync } from 'node:child_process';
 import { mkdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type Init, KV, Maintenance, type MethodDescriptor } from '@conclave/protocol';
-import { captureWarnings, eventually, ScratchDir } from '@conclave/testkit';
+import { captureWarnings, eventually, ScratchDir, systemHas } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { type ConclaveCluster, startCluster } from './cluster.ts';
 
-const mayMount = process.platform === 'linux' && process.getuid?.() === 0;
 const names = ['m1', 'm2', 'm3'];
 const { put, range } = KV.methods;
 const key = Buffer.from('key');
@@ -74,7 +73,7 @@ class Cluster implements AsyncDisposable {
   }
 }
 
-describe.skipIf(!mayMount)('a cluster', () => {
+describe.runIf(systemHas('mounts'))('a cluster', () => {
   test('with all disks full at once refuses writes, loses no member, and recovers once there is space', async () => {
     using warnings = captureWarnings();
     await using cluster = new Cluster();

@@ -4,7 +4,7 @@ import { join, relative } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { Auth, Permission_Type } from '@conclave/protocol';
 import { allKeys, type Client, connect, prefix } from '@conclave/sdk';
-import { captureWarnings, RawClient, ScratchDir } from '@conclave/testkit';
+import { captureWarnings, RawClient, ScratchDir, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterAll, beforeAll, expect, test, vi } from 'vitest';
 import { AuthTable } from '../auth/auth-table.ts';
@@ -137,12 +137,12 @@ test('restores from a data dir of another user, and creates nothing in it', asyn
   const source = join(dir.path, 'foreign');
   await restoreBackup(file, { dataDir: source });
   for (const folder of ['', 'member', 'member/state']) chmodSync(join(source, folder), 0o755);
-  if (process.getuid?.() === 0) chownSync(source, 1000, 1000);
+  if (systemHas('root')) chownSync(source, 1000, 1000);
   expect(await restoreBackup(source, { dataDir: join(dir.path, 'own') })).toMatchObject({ revision: 7 });
   expect(readdirSync(source)).toEqual(['FORMAT', 'member']);
 });
 
-test.skipIf(process.platform === 'win32')('a restore and a server flush the parent folders that they create', async () => {
+test.runIf(systemHas('posix'))('a restore and a server flush the parent folders that they create', async () => {
   using open = vi.spyOn(promises, 'open');
   const restored = join(dir.path, 'restored');
   const started = join(dir.path, 'started');
@@ -199,7 +199,7 @@ test('neither a server nor another restore takes a folder with an unfinished res
   await expect(restoring).rejects.toThrow(/^given up$/);
 });
 
-test('restores through a link to another disk', async () => {
+test.runIf(systemHas('links'))('restores through a link to another disk', async () => {
   const disk = join(dir.path, 'other disk');
   const dataDir = join(dir.path, 'link');
   mkdirSync(disk);

@@ -16,7 +16,7 @@ import {
 import { connect } from '@conclave/sdk';
 import { VirtualRuntime } from '@conclave/testing';
 import { SimulatedDisk } from '@conclave/testing/simulation';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { type CallEnd, type Connection, systemRuntime } from '@conclave/wire';
 import { grpcTransport } from '@conclave/wire/grpc-client';
 import { afterEach, expect, test, vi } from 'vitest';
@@ -89,7 +89,8 @@ test('runs in memory and without sockets by default', async () => {
 });
 
 test('reports the addresses in use, also in the member list', async () => {
-  const server = await start({ listen: ['127.0.0.1:0', `unix:${folder()}.sock`], name: 'm1' });
+  const sockets = systemHas('posix') ? [`unix:${folder()}.sock`] : [];
+  const server = await start({ listen: ['127.0.0.1:0', ...sockets], name: 'm1' });
   expect(server.endpoints[0]).toMatch(/^127\.0\.0\.1:[1-9]\d*$/);
   for (const endpoint of server.endpoints) {
     const connection = grpcTransport({ runtime })(endpoint);

@@ -2,7 +2,7 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, s
 import { basename, join } from 'node:path';
 import { PutRequest } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
-import { eventually, ScratchDir } from '@conclave/testkit';
+import { eventually, ScratchDir, systemHas } from '@conclave/testkit';
 import { Decrypter, generateIdentity, identityToRecipient } from 'age-encryption';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { startCluster } from '../member/cluster.ts';
@@ -72,7 +72,7 @@ describe('the schedule', () => {
     expect(backups).toMatchObject([{ clusterId: member.clusterId, revision: 2 }]);
     const { path, at } = backups[0]!;
     expect(await verifyBackup(path)).toMatchObject({ revision: 2 });
-    expect(statSync(path).mode & 0o077).toBe(0);
+    if (systemHas('posix')) expect(statSync(path).mode & 0o077).toBe(0);
     expect(second.state).toEqual({ latestAt: at, intervalMs, isLate: false });
   });
 
@@ -277,6 +277,10 @@ describe('the folder', () => {
     writeFileSync(join(folder, basename(latest).replace('1970-01', '1970-13')), '');
     expect((await listBackups(folder)).map(({ path }) => path)).toEqual([other, datedAhead, latest]);
     expect(await listBackups(join(folder, 'missing'))).toEqual([]);
+  });
+
+  test.runIf(systemHas('posix'))('does not count as empty if it cannot be read', async () => {
+    const folder = scratch();
     symlinkSync('loop', join(folder, 'loop'));
     await expect(listBackups(join(folder, 'loop'))).rejects.toThrow('cannot be used (ELOOP');
   });
@@ -284,7 +288,7 @@ describe('the folder', () => {
   test('is created for its owner alone, and must not be a file', async () => {
     const folder = join(scratch(), 'a', 'b');
     await backupFolderAt(folder).check();
-    expect(statSync(folder).mode & 0o077).toBe(0);
+    if (systemHas('posix')) expect(statSync(folder).mode & 0o077).toBe(0);
     expect(readdirSync(folder)).toEqual([]);
     await expect(backupFolderAt(plant(folder, {})).check()).rejects.toThrow(/is a file.*choose another --backup-dir/);
   });
@@ -306,7 +310,7 @@ describe('the folder', () => {
   });
 });
 
-describe.runIf(process.platform !== 'win32')('the command', () => {
+describe.runIf(systemHas('posix'))('the command', () => {
   test('is retried with the same file, which it may move away', async () => {
     const { folder, runtime, backUp } = await start();
     const target = join(scratch(), 'target');

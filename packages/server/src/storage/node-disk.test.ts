@@ -2,6 +2,7 @@ import { randomBytes } from 'node:crypto';
 import * as fs from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import type { DiskFile } from './disk.ts';
@@ -33,7 +34,7 @@ describe.each(['inline', 'worker'] as const)('NodeDisk in flush mode %s', (flush
     expect(String(await file.read(0, 4))).toBe('here');
     expect(String(await file.read(4096, 100))).toBe('there');
     await file.close();
-    expect((fs.statSync(join(dir, 'f')).mode & 0o777).toString(8)).toBe('600');
+    if (systemHas('posix')) expect((fs.statSync(join(dir, 'f')).mode & 0o777).toString(8)).toBe('600');
   });
 
   test('closes a file that its user has left open', async () => {
@@ -95,6 +96,10 @@ describe.each(['inline', 'worker'] as const)('NodeDisk in flush mode %s', (flush
     await expect(disk.open(join(dir, 'none'))).rejects.toMatchObject({ code: 'ENOENT' });
     await expect(disk.create(join(dir, 'f'))).rejects.toMatchObject({ code: 'EEXIST' });
     await expect(disk.list(join(dir, 'none'))).rejects.toMatchObject({ code: 'ENOENT' });
+  });
+
+  test.runIf(systemHas('posix'))('opens no file through a link', async () => {
+    fs.writeFileSync(join(dir, 'f'), '');
     fs.symlinkSync(join(dir, 'f'), join(dir, 'link'));
     await expect(disk.open(join(dir, 'link'))).rejects.toMatchObject({ code: 'ELOOP' });
   });

@@ -1,7 +1,7 @@
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { type ClusterMember, eventually, type ProcessFault, ProcessFaults, ScratchDir, within } from '@conclave/testkit';
+import { type ClusterMember, eventually, type ProcessFault, ProcessFaults, ScratchDir, systemHas, within } from '@conclave/testkit';
 import { leaderAndRest, type Prepared, reignOf, type Scenario, type ScenarioContext } from '../scenario.ts';
 import { now } from '../workload.ts';
 
@@ -143,7 +143,7 @@ class SmallDisks implements Prepared, Disposable {
   #mount(name: string): string {
     const path = join(this.#dir.path, name);
     mkdirSync(path);
-    const isRoot = process.getuid?.() === 0;
+    const isRoot = systemHas('root');
     if (isRoot && spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=160m', 'tmpfs', path]).status === 0) this.#mounted.push(path);
     return path;
   }

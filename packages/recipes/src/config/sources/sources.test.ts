@@ -7,7 +7,7 @@ import { type ConfigOptions, config } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { type ConclaveServer, startServer } from '@conclave/server';
 import { cluster } from '@conclave/testing';
-import { captureWarnings, eventually } from '@conclave/testkit';
+import { captureWarnings, eventually, systemHas } from '@conclave/testkit';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { z } from 'zod';
 
@@ -143,7 +143,7 @@ describe('a secret file', () => {
   const schema = z.object({ db: z.object({ login: z.string().min(4, { error: ({ input }) => `${JSON.stringify(input)} is short` }) }) });
 
   // Windows cannot replace a link by renaming another.
-  test.skipIf(process.platform === 'win32')('follows a swapped link, ignores invalid content, and stays out of the cache', async () => {
+  test.runIf(systemHas('posix'))('follows a swapped link, ignores invalid content, and stays out of the cache', async () => {
     const mount = (version: string, content: string): void => {
       mkdirSync(join(dir, version));
       saved(`${version}/db`, content);

@@ -2,6 +2,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, w
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { VirtualRuntime } from '@conclave/testing';
+import { systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { LastGood } from './last-good.ts';
@@ -25,7 +26,7 @@ test('stores the last state in a file for this user only, and leaves no other fi
   for (let at = 0; at <= 100; at++) state.save(`state ${at}`);
   await state.saved();
   expect(await new LastGood(path, runtime).read('the state', String)).toBe('state 100');
-  expect((statSync(path).mode & 0o777).toString(8)).toBe('600');
+  if (systemHas('posix')) expect((statSync(path).mode & 0o777).toString(8)).toBe('600');
   state.save('grüße');
   await state.saved();
   expect([readFileSync(path, 'utf8'), readdirSync(join(dir, 'below')), warnings]).toEqual(['grüße', ['state.json'], []]);

@@ -4,7 +4,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import { readdirSync } from 'node:fs';
 import { VirtualRuntime } from '@conclave/testing';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { backupBlobs } from '../../backup/backup-file.ts';
 import { boltImage } from '../../backup/bolt-writer.ts';
@@ -50,7 +50,7 @@ test('one process stores, lists and removes backups, and keeps nothing of one th
   expect(children).toHaveLength(1);
 });
 
-test.runIf(process.platform !== 'win32')('a backup that hangs fails with cause and cure, and a new process goes on', async () => {
+test.runIf(systemHas('posix'))('a backup that hangs fails with cause and cure, and a new process goes on', async () => {
   const { path, runtime, folder, children } = start();
   await folder.check();
   const child = children[0]!;

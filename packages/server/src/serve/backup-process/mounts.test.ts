@@ -1,6 +1,6 @@
 import { mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { describe, expect, test } from 'vitest';
 import { checkMounts, isUnreachable } from './mounts.ts';
 
@@ -22,7 +22,7 @@ async function check(machine: { folder?: string; fstab?: string; unit?: string; 
   await checkMounts(`${root}/${machine.folder ?? 'mnt'}`, root);
 }
 
-describe.runIf(process.platform === 'linux')('the check of mounts', () => {
+describe.runIf(systemHas('linux'))('the check of mounts', () => {
   test.each([
     ['a missing mount of fstab', { fstab }],
     ['a missing mount of a unit', { unit: '[Mount]\nWhat=files:/backups\nWhere = ~/mnt\n' }],

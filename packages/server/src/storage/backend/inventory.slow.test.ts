@@ -2,7 +2,7 @@ import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { Random } from '@conclave/testing';
-import { ScratchDir } from '@conclave/testkit';
+import { ScratchDir, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { open } from 'lmdb';
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest';
@@ -215,7 +215,7 @@ test.for<{ name: string; rows: Change[] }>([
   await reopened.close();
 });
 
-test.for([
+test.runIf(systemHas('posix')).for([
   { name: 'is hidden', change: () => flip('event 1234', 9) },
   {
     name: 'has another value with a valid checksum',

@@ -21,7 +21,7 @@ import { pathToFileURL } from 'node:url';
 import { inspect } from 'node:util';
 import { Worker } from 'node:worker_threads';
 import { Random } from '@conclave/testing';
-import { eventually } from '@conclave/testkit';
+import { eventually, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Change, type Row, tables } from './backend.ts';
@@ -98,14 +98,14 @@ describe('damaged LMDB file', () => {
   const cases: [string, (file: Buffer) => Uint8Array][] = [
     ['contains text', () => Buffer.from('not a database\n'.repeat(1000))],
     ['contains only zeroes', (file) => Buffer.alloc(file.length)],
-    ['has lost its first header', (file) => file.fill(0, 0, 4096)],
-    ['has lost its second header', (file) => file.fill(0, 4096, 8192)],
+    ['has lost its first header', (file) => file.fill(0, 0, pageBytesOf(file))],
+    ['has lost its second header', (file) => file.fill(0, pageBytesOf(file), 2 * pageBytesOf(file))],
     ['ends within the first header', (file) => file.subarray(0, 100)],
-    ['ends after the first header', (file) => file.subarray(0, 4096)],
-    ['ends after the headers', (file) => file.subarray(0, 8192)],
+    ['ends after the first header', (file) => file.subarray(0, pageBytesOf(file))],
+    ['ends after the headers', (file) => file.subarray(0, 2 * pageBytesOf(file))],
     ['has lost most of its pages', (file) => file.subarray(0, file.length >> 2)],
     ['has an invalid page size', (file) => file.fill(3, 48, 52)],
-    ['has only zeroes after its headers', (file) => file.fill(0, 8192)],
+    ['has only zeroes after its headers', (file) => file.fill(0, 2 * pageBytesOf(file))],
   ];
 
   test.each(cases)('refuses to open a file that %s', async (_, damage) => {
@@ -146,7 +146,7 @@ test('creates a file that only its owner can access, also in a folder with a dot
   mkdirSync(folder);
   const backend = new LmdbBackend({ path: folder, runtime: systemRuntime() });
   await backend.close();
-  expect(statSync(join(folder, 'data.mdb')).mode & 0o077).toBe(0);
+  if (systemHas('posix')) expect(statSync(join(folder, 'data.mdb')).mode & 0o077).toBe(0);
 });
 
 test('reads on while the file outgrows its map', async () => {
@@ -231,8 +231,9 @@ test('refuses every commit after one that failed', async () => {
 test('keeps nothing of a commit that the engine refuses, and closes even if the writer has exited', async () => {
   await fill(Array.from({ length: 1000 }, (_, i) => ({ table: 'log', key: key(i), value: Buffer.alloc(100, 'unmistakable') })));
   const file = readFileSync(fileOf());
-  for (let page = 2 * 4096; page < file.length; page += 4096) {
-    if (file.subarray(page, page + 4096).includes('unmistakable')) file.fill(0, page + 8, page + 40);
+  const pageBytes = pageBytesOf(file);
+  for (let page = 2 * pageBytes; page < file.length; page += pageBytes) {
+    if (file.subarray(page, page + pageBytes).includes('unmistakable')) file.fill(0, page + 8, page + 40);
   }
   let hasExited = false;
   const onWorker = (message: unknown): void => {
@@ -295,7 +296,7 @@ test('refuses to continue a scan after a commit, instead of taking the new rows 
 test('reads the earlier rows until a commit has resolved, also in a view that opens meanwhile', async () => {
   await fill(rowsOf(1, 100));
   const backend = openBackend();
-  const headers = (): Buffer => readFileSync(fileOf()).subarray(0, 8192);
+  const headers = (): Buffer => headersOf(fileOf());
   await backend.commit({ rows: [] });
   const before = headers();
   const committed = backend.commit({ rows: rowsOf(1, 200) });
@@ -375,9 +376,7 @@ test('waits for the current commit when it is closed', async () => {
   await reopened.close();
 });
 
-const mayMount = process.platform === 'linux' && process.getuid?.() === 0;
-
-describe.skipIf(!mayMount)('LMDB on a full disk', () => {
+describe.runIf(systemHas('mounts'))('LMDB on a full disk', () => {
   let mounted: string;
   const smallBackend = (): LmdbBackend => new LmdbBackend({ path: join(mounted, 'state'), runtime: systemRuntime() });
   const resize = (size: string): void => void execFileSync('mount', ['-o', `remount,size=${size}`, mounted]);
@@ -484,12 +483,23 @@ function fillUp(file: string): void {
   }
 }
 
-/** Returns the end of the last page according to the newer of the two headers. */
-function endOfPages(file: string): number {
-  const headers = Buffer.alloc(8192);
+/** Returns the size of a page, which depends on the machine: 16 KiB on a Mac with Apple silicon, and at most 64 KiB. */
+function pageBytesOf(file: Buffer): number {
+  return file.readUInt32LE(48);
+}
+
+function headersOf(file: string): Buffer {
+  const headers = Buffer.alloc(2 * 65_536);
   const handle = openSync(file, 'r');
   readSync(handle, headers, 0, headers.length, 0);
   closeSync(handle);
-  const newer = headers.readBigUInt64LE(4096 + 152) > headers.readBigUInt64LE(152) ? 4096 : 0;
-  return Number(headers.readBigUInt64LE(newer + 144) + 1n) * 4096;
+  return headers.subarray(0, 2 * pageBytesOf(headers));
+}
+
+/** Returns the end of the last page according to the newer of the two headers. */
+function endOfPages(file: string): number {
+  const headers = headersOf(file);
+  const pageBytes = pageBytesOf(headers);
+  const newer = headers.readBigUInt64LE(pageBytes + 152) > headers.readBigUInt64LE(152) ? pageBytes : 0;
+  return Number(headers.readBigUInt64LE(newer + 144) + 1n) * pageBytes;
 }

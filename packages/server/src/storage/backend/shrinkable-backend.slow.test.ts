@@ -2,7 +2,7 @@ import { execFileSync } from 'node:child_process';
 import { cpSync, existsSync, readdirSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Random } from '@conclave/testing';
-import { eventually, ScratchDir } from '@conclave/testkit';
+import { eventually, ScratchDir, systemHas } from '@conclave/testkit';
 import { systemRuntime } from '@conclave/wire';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { type Backend, type Change, type Changes, tables } from './backend.ts';
@@ -64,7 +64,7 @@ describe('a rolling copy', () => {
   });
 });
 
-describe('defragmentation', () => {
+describe.runIf(systemHas('posix'))('defragmentation', () => {
   const runtime = systemRuntime();
   let dir: ScratchDir;
   let path: string;
@@ -143,35 +143,32 @@ describe('defragmentation', () => {
   });
 
   // Only root may mount a small disk.
-  test.runIf(process.platform === 'linux' && process.getuid?.() === 0)(
-    'gives way when the disk fills up, and works once there is space',
-    async () => {
-      execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=48m,mode=700', 'tmpfs', dir.path]);
-      const ballast = join(dir.path, 'ballast');
-      const backend = openBackend(1);
-      try {
-        backend.waitForRoom(true);
-        await backend.commit({ rows: rowsOf(20_000, Buffer.from('value')) });
-        const ended = backend.defragment().catch((error: unknown) => error);
-        await untilCopying();
-        // This commit is too large for the disk, and waits with the turn.
-        const tooLarge = backend.commit({ rows: rowsOf(48, Buffer.alloc(1 << 20)) });
-        expect(await ended).toMatchObject({ code: 'ENOSPC' });
-        expect(readdirSync(path)).toEqual(onlyTheDatabase);
-        await Promise.all([backend.close(), expect(tooLarge).rejects.toMatchObject({ code: 'ENOSPC' })]);
+  test.runIf(systemHas('mounts'))('gives way when the disk fills up, and works once there is space', async () => {
+    execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=48m,mode=700', 'tmpfs', dir.path]);
+    const ballast = join(dir.path, 'ballast');
+    const backend = openBackend(1);
+    try {
+      backend.waitForRoom(true);
+      await backend.commit({ rows: rowsOf(20_000, Buffer.from('value')) });
+      const ended = backend.defragment().catch((error: unknown) => error);
+      await untilCopying();
+      // This commit is too large for the disk, and waits with the turn.
+      const tooLarge = backend.commit({ rows: rowsOf(48, Buffer.alloc(1 << 20)) });
+      expect(await ended).toMatchObject({ code: 'ENOSPC' });
+      expect(readdirSync(path)).toEqual(onlyTheDatabase);
+      await Promise.all([backend.close(), expect(tooLarge).rejects.toMatchObject({ code: 'ENOSPC' })]);
 
-        const reopened = openBackend();
-        const { bavail, bsize } = statfsSync(path);
-        writeFileSync(ballast, Buffer.alloc(bavail * bsize - 10_000_000));
-        await expect(reopened.defragment()).rejects.toThrow(/^\d+ bytes are needed, \d+ are free$/);
-        rmSync(ballast);
-        await reopened.defragment();
-        expect(reopened.count('log')).toBe(20_000);
-        await reopened.close();
-      } finally {
-        await backend.close();
-        execFileSync('umount', ['--lazy', dir.path]);
-      }
-    },
-  );
+      const reopened = openBackend();
+      const { bavail, bsize } = statfsSync(path);
+      writeFileSync(ballast, Buffer.alloc(bavail * bsize - 10_000_000));
+      await expect(reopened.defragment()).rejects.toThrow(/^\d+ bytes are needed, \d+ are free$/);
+      rmSync(ballast);
+      await reopened.defragment();
+      expect(reopened.count('log')).toBe(20_000);
+      await reopened.close();
+    } finally {
+      await backend.close();
+      execFileSync('umount', ['--lazy', dir.path]);
+    }
+  });
 });

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Entry } from '@conclave/raft';
 import { VirtualRuntime } from '@conclave/testing';
-import { eventually } from '@conclave/testkit';
+import { eventually, systemHas } from '@conclave/testkit';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { exitCodeOf } from '../../cli/exit-code.ts';
 import { DiskRoom } from '../disk-room.ts';
@@ -82,14 +82,12 @@ describe.each(['inline', 'worker'] as const)('write-ahead log on a real disk, fl
     const recycled = [...inodes.values()].filter((names) => [...names].filter((name) => name.endsWith('.wal')).length > 1);
     expect(recycled.length).toBeGreaterThan(0);
     expect(fs.readdirSync(join(around, 'wal')).length).toBeLessThanOrEqual(4);
-    expect((fs.statSync(join(around, 'wal')).mode & 0o777).toString(8)).toBe('700');
+    if (systemHas('posix')) expect((fs.statSync(join(around, 'wal')).mode & 0o777).toString(8)).toBe('700');
   });
 });
 
-const mayMount = process.platform === 'linux' && process.getuid?.() === 0;
-
 describe.each(['inline', 'worker'] as const)('write-ahead log on a disk that fills up, flush mode %s', (flush) => {
-  test.skipIf(!mayMount)('stops at the first write that does not fit, and keeps everything acknowledged', async () => {
+  test.runIf(systemHas('mounts'))('stops at the first write that does not fit, and keeps everything acknowledged', async () => {
     execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=512k', 'tmpfs', around]);
     const disk = new NodeDisk({ runtime: new VirtualRuntime(), flush });
     try {
@@ -141,7 +139,7 @@ describe.each(['inline', 'worker'] as const)('write-ahead log on a disk that fil
 });
 
 describe.each(['inline', 'worker'] as const)('write-ahead log that waits for disk space, flush mode %s', (flush) => {
-  test.skipIf(!mayMount)('continues when there is space again, and closes on a full disk', async () => {
+  test.runIf(systemHas('mounts'))('continues when there is space again, and closes on a full disk', async () => {
     execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=512k', 'tmpfs', around]);
     const disk = new NodeDisk({ runtime: new VirtualRuntime(), flush });
     try {
