@@ -20,6 +20,15 @@ describe('simulated disk', () => {
     expect(text(disk.contents('/f'))).toBe('old');
   });
 
+  test('takes the paths of Windows, and shows them to its hooks with slashes', async () => {
+    const paths: string[] = [];
+    const disk = new SimulatedDisk({ onOperation: ({ path }) => void paths.push(path) });
+    await disk.mount().makeDir('/data');
+    await disk.mount().create('\\data\\f');
+    expect(disk.names('/data')).toEqual(['f']);
+    expect(paths).toEqual(['/data', '/data/f']);
+  });
+
   test('does not make a write durable whose flush failed when a later flush succeeds', async () => {
     let failures = 1;
     const disk = new SimulatedDisk({ fault: ({ kind, path }) => (kind === 'sync' && path === '/f' && failures-- > 0 ? 'EIO' : undefined) });

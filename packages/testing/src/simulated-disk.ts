@@ -7,6 +7,7 @@ import { Folder, Inode } from './simulated-inode.ts';
 /** An operation on the disk, for {@link SimulatedDiskOptions.fault} and {@link SimulatedDiskOptions.onOperation}. */
 export interface DiskOperation {
   readonly kind: 'makeDir' | 'list' | 'create' | 'open' | 'rename' | 'unlink' | 'syncDir' | 'size' | 'read' | 'write' | 'sync' | 'close';
+  /** Has `/` between its names on every system. */
   readonly path: string;
   /** Bytes by which a write extends its file. Absent if it does not. */
   readonly growth?: number;
@@ -165,7 +166,7 @@ class Mount implements Disk {
   }
 
   changed(operation: DiskOperation): void {
-    this.#options.onOperation?.(operation);
+    this.#options.onOperation?.(portable(operation));
   }
 
   sync(inode: Inode, path: string): void {
@@ -179,10 +180,10 @@ class Mount implements Disk {
     if (this.#isDead) return;
     const run = (): void => {
       if (this.#isDead) return;
-      const code = fault?.(operation);
+      const code = fault?.(portable(operation));
       action(code === undefined ? undefined : systemError(code, operation.path));
     };
-    const delay = latencyMs?.(operation) ?? 0;
+    const delay = latencyMs?.(portable(operation)) ?? 0;
     if (delay <= 0) run();
     else if (runtime !== undefined) runtime.timer(delay, run);
     else throw new Error('a simulated disk with latency needs a runtime');
@@ -276,9 +277,20 @@ class OpenFile implements DiskFile {
 
 const fillStepBytes = 1024 * 1024;
 
+/** Replaces the backslashes with which a server on Windows joins its paths. */
+function withSlashes(path: string): string {
+  return path.replaceAll('\\', '/');
+}
+
+function portable(operation: DiskOperation): DiskOperation {
+  return operation.path.includes('\\') ? { ...operation, path: withSlashes(operation.path) } : operation;
+}
+
 function folderAt(root: Folder, path: string): Folder {
   let folder = root;
-  for (const name of path.split('/').filter((part) => part !== '')) {
+  for (const name of withSlashes(path)
+    .split('/')
+    .filter((part) => part !== '')) {
     const node = folder.get(name);
     if (node === undefined) throw systemError('ENOENT', path);
     if (!(node instanceof Folder)) throw systemError('ENOTDIR', path);
@@ -296,7 +308,7 @@ function inodeAt(root: Folder, path: string): Inode {
 }
 
 function locate(root: Folder, path: string): { folder: Folder; name: string } {
-  const cut = path.lastIndexOf('/');
+  const cut = withSlashes(path).lastIndexOf('/');
   return { folder: folderAt(root, path.slice(0, cut)), name: path.slice(cut + 1) };
 }
 

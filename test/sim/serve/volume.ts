@@ -64,7 +64,7 @@ export class Volume {
 
   /** Returns the applied state in a folder for the current process. */
   mount(folder: string): Backend {
-    const backend = this.#backendIn(folder).mount();
+    const backend = this.#backendIn(folder.replaceAll('\\', '/')).mount();
     const { inUse } = backend.size();
     const defragment = async (): Promise<void> => {
       this.isDefragmenting = true;
