@@ -8,7 +8,8 @@ function errorsOf(code: string): readonly string[] {
   const root = join(import.meta.dirname, '..');
   const config = ts.readConfigFile(join(root, 'tsconfig.json'), ts.sys.readFile);
   const { options } = ts.parseJsonConfigFileContent(config.config, ts.sys, root);
-  const file = join(root, 'src/probe.ts');
+  // The compiler names files with slashes on every system.
+  const file = join(root, 'src/probe.ts').replaceAll('\\', '/');
   const host = ts.createCompilerHost(options);
   const { getSourceFile, fileExists } = host;
   host.getSourceFile = (name, version) => (name === file ? ts.createSourceFile(name, code, version) : getSourceFile(name, version));

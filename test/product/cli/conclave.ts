@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process';
 import { EventEmitter } from 'node:events';
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { delimiter, join, resolve } from 'node:path';
 import { PassThrough, Readable } from 'node:stream';
 import { eventually, ScratchDir, systemHas, within } from '@conclave/testkit';
@@ -45,6 +46,12 @@ export interface Running {
   until(text: string | RegExp): Promise<void>;
   type(text: string): void;
   signal(name: NodeJS.Signals): void;
+}
+
+/** Splits a line at its spaces, except those in the temporary folder, which on Windows has the name of the user. */
+export function wordsOf(line: string): string[] {
+  const words = line.replaceAll(tmpdir(), '\0').split(' ');
+  return words.map((word) => word.replaceAll('\0', tmpdir));
 }
 
 /** Runs the sources within this process, which is a hundred times cheaper than a process. */

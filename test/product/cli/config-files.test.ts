@@ -2,14 +2,14 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, expect, test } from 'vitest';
-import { inProcess } from './conclave.ts';
+import { inProcess, wordsOf } from './conclave.ts';
 import { setUpStore } from './set-up-store.ts';
 
 const { url, scratch } = await setUpStore('config-files');
 let tests = 0;
 beforeEach(() => void tests++);
 
-const run = (line: string, stdin = '') => inProcess([...line.split(' '), '--namespace', `test-${tests}`], { url, stdin }).ended;
+const run = (line: string, stdin = '') => inProcess([...wordsOf(line), '--namespace', `test-${tests}`], { url, stdin }).ended;
 const failed = (code: number, text: string) => ({ code, stderr: expect.stringContaining(text) });
 
 test.each(['shared', 'environment/prod', 'cart', 'cart --instance cart-7'])('exports and imports the layer %s', async (layer) => {

@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { config } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
-import { blocksOf, etcdBinary, eventually, launchEtcd, ScratchDir, ServeCluster } from '@conclave/testkit';
+import { blocksOf, etcdBinary, eventually, launchEtcd, ScratchDir, ServeCluster, systemHas } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
 import { type Ended, inProcess } from './conclave.ts';
@@ -90,14 +90,14 @@ async function followGuide(asRoot: readonly string[]): Promise<void> {
   expect(blocks).toEqual([]);
 }
 
-test('the guide works on conclave serve', async () => {
+test.runIf(systemHas('posix'))('the guide works on conclave serve', async () => {
   await using cluster = new ServeCluster();
   await cluster.start(1);
   const { secretFile, address } = cluster.machines[0]!;
   await followGuide(['--secret-file', secretFile, '--url', address]);
 });
 
-test.skipIf(etcdBinary('3.5', 'etcd') === undefined)('the guide works on etcd 3.5', async () => {
+test.runIf(systemHas('posix') && etcdBinary('3.5', 'etcd') !== undefined)('the guide works on etcd 3.5', async () => {
   await using etcd = await launchEtcd({ version: '3.5' });
   await using client = await connect(etcd.address, { deadlineMs: 60_000 });
   await client.users.add('root', { password: 'secret' });

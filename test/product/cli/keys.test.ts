@@ -6,7 +6,7 @@ import { allKeys, ConclaveError, type Namespace } from '@conclave/sdk';
 import { ScratchDir, systemHas } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test, vi } from 'vitest';
-import { inProcess } from './conclave.ts';
+import { inProcess, wordsOf } from './conclave.ts';
 import { storeOf } from './small-shop.ts';
 
 const everyByte = Buffer.from(Array.from({ length: 256 }, (_, byte) => byte));
@@ -18,7 +18,7 @@ async function contentOf(namespace: Namespace): Promise<string[]> {
 
 onEveryTarget('conclave', (target) => {
   const run = (line: string, stdin?: string | Uint8Array) =>
-    inProcess(line.split(' '), { ...storeOf(target), ...(stdin !== undefined && { stdin }) }).ended;
+    inProcess(wordsOf(line), { ...storeOf(target), ...(stdin !== undefined && { stdin }) }).ended;
   const fails = (code: number, message: string) => ({ code, stderr: expect.stringContaining(message) });
 
   test('writes and reads any bytes, and escapes them unless asked for the raw ones', async () => {

@@ -6,7 +6,7 @@ import { shards } from '@conclave/recipes/kit';
 import { connect } from '@conclave/sdk';
 import { launchServer, ScratchDir } from '@conclave/testkit';
 import { beforeAll, beforeEach, expect, test } from 'vitest';
-import { inProcess } from './conclave.ts';
+import { inProcess, wordsOf } from './conclave.ts';
 
 let server: Awaited<ReturnType<typeof launchServer>>;
 let tests = 0;
@@ -17,7 +17,7 @@ beforeAll(async () => {
 beforeEach(() => void tests++);
 
 const url = (): string => `etcd://${server.address}/test-${tests}`;
-const run = (line: string) => inProcess(line.split(' '), { url: url() }).ended;
+const run = (line: string) => inProcess(wordsOf(line), { url: url() }).ended;
 const long = 'x'.repeat(100);
 const users = Array.from({ length: 40 }, (_, at) => `user${at}`).join(',');
 const db = ['config set cart db.host main', 'config set cart db.password hunter2'];

@@ -11,7 +11,7 @@ import { etcdBinary } from '@conclave/testkit';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { memberCertificates } from '../../../packages/server/src/serve/certificates.ts';
 import { CertificateFiles } from '../../network/tls/certificate-files.ts';
-import { inProcess } from './conclave.ts';
+import { inProcess, wordsOf } from './conclave.ts';
 
 const files = new CertificateFiles();
 const oldText = newSecret(1);
@@ -22,7 +22,7 @@ const secretFile = files.write('cluster.secret', `${oldText}\n${nextText}\n`);
 let server: ConclaveServer;
 let address: string;
 
-const run = (line: string, url = address, env = {}) => inProcess([...line.split(' '), '--timeout', '60s'], { url, env }).ended;
+const run = (line: string, url = address, env = {}) => inProcess([...wordsOf(line), '--timeout', '60s'], { url, env }).ended;
 const asRoot = (line: string) => run(`${line} --secret-file ${secretFile}`);
 const certificatesIn = (name: string) => readFileSync(join(files.path, name), 'utf8').match(/BEGIN CERTIFICATE/g);
 

@@ -15,7 +15,7 @@ const patiently = { timeout: 60_000 };
 const failed = (code: number, text: string) => ({ code, stderr: expect.stringContaining(text) });
 const PATH = process.env['PATH'] ?? '';
 
-test.each([
+test.runIf(systemHas('posix')).each([
   ['config set cart a 1 --soak 1s', 2, '--soak needs --stages'],
   ['config unset cart a --also b=1', 2, '--also needs --stages'],
   ['config set cart a 1 --stages 1 --also hunter2', 2, '--also: it is not written as path=value'],
@@ -68,7 +68,7 @@ describe('conclave with --stages', () => {
     return all;
   }
 
-  test('tries several settings stage by stage, and shows no secret to the check or the reader', async () => {
+  test.runIf(systemHas('posix'))('tries several settings stage by stage, and shows no secret to the check or the reader', async () => {
     using dir = new ScratchDir('stages');
     const log = join(dir.path, 'log');
     const [, second] = await carts();
@@ -106,7 +106,7 @@ describe('conclave with --stages', () => {
     expect(await run('config set cart limit many --stages 1')).toMatchObject(failed(2, '--force'));
   });
 
-  test('warns of a value that has failed its trial, in any layer, until it passes one', async () => {
+  test.runIf(systemHas('posix'))('warns of a value that has failed its trial, in any layer, until it passes one', async () => {
     await carts();
     await run('config set cart limit 20 --stages 1 --soak 0s --check', 'echo too slow; false');
     const warning = /failed a trial.*too slow/s;
@@ -118,7 +118,7 @@ describe('conclave with --stages', () => {
     expect((await run('config set cart limit 20 --dry-run')).stderr).not.toContain('trial');
   });
 
-  test('shows the error output of a check that passes, once, unless the value is secret', async () => {
+  test.runIf(systemHas('posix'))('shows the error output of a check that passes, once, unless the value is secret', async () => {
     await carts();
     const stages = '--stages 1,100% --soak 0s --check';
     const check = '{ echo no metrics >&2; false; } | cat';
@@ -161,7 +161,7 @@ describe('conclave with --stages', () => {
     await expect.poll(() => first?.value.limit, patiently).toBe(10);
   });
 
-  test('rolls a flag out, takes it back for a failed check, and goes on after Ctrl-C', async () => {
+  test.runIf(systemHas('posix'))('rolls a flag out, takes it back for a failed check, and goes on after Ctrl-C', async () => {
     const { flags } = operations(await processOn('laptop'));
     await flags.set('shop', 'dark', rollout());
     const line = 'flags rollout shop dark --stages 1%,10%,100% --soak 0s';

@@ -70,7 +70,7 @@ test.for<[string, object, RegExp]>([
   ['peer-transport-security:\n  client-cert-aut: true', {}, /^SECURITY: .*peer-transport-security.client-cert-aut is unknown/],
   ['client-transport-securty:\n  client-cert-auth: true', { clientCertAuth: false }, /^SECURITY: .*securty is unknown/],
   ['client-cert-auth: true\nclient-cert-auth: false', { clientCertAuth: false }, /^SECURITY: .*yml:1: client-cert-auth has no effect here/],
-  ['name: a\nname: b', { name: 'b' }, /^\/.*yml:1: name has no effect here, because it is set again below/],
+  ['name: a\nname: b', { name: 'b' }, /^(\/|\w:\\).*yml:1: name has no effect here, because it is set again below/],
   ['name: a\nNAME: b', { name: 'b' }, /name has no effect, because NAME is the same setting/],
   ['name: a\n---\nname: b', { name: 'a' }, /yml:2: a second document begins here, and has no effect/],
   ['debug: true', {}, /--debug has no effect. Use --log-level/],

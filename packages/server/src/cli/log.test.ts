@@ -18,7 +18,8 @@ test('appends to a log file, one line for each message in both formats', () => {
     '1970-01-01T00:00:00.000Z\twarn\ta\\nb\t{"id":"ff"}',
     '',
   ]);
-  expect(() => open({ logOutputs: [dir.path] })).toThrow('cannot open a file of --log-outputs: EISDIR');
+  expect(() => open({ logOutputs: [join(dir.path, 'no', 'log')] })).toThrow('cannot open a file of --log-outputs: ENOENT');
+  if (systemHas('posix')) expect(() => open({ logOutputs: [dir.path] })).toThrow('cannot open a file of --log-outputs: EISDIR');
 });
 
 test('logs errors at the level fatal, once for all names of stderr', () => {

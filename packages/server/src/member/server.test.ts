@@ -288,17 +288,20 @@ test('warns about unknown options and suggests the right ones', async () => {
   ]);
 });
 
-test('with a quota of 52 KiB, accepts writes again after a compaction, a defragmentation and a disarmed alarm', async () => {
-  using dir = new ScratchDir('small-quota');
-  await using server = await startServer({ dataDir: dir.path, quotaBackendBytes: 52 * 1024, log: false });
-  await using client = await connect({ endpoints: server.name, transport: server.transport });
-  let { revision } = await client.put('small', 'x');
-  const fill = async (): Promise<never> => {
-    for (;;) ({ revision } = await client.put('large', 'x'.repeat(4096)));
-  };
-  await expect(fill()).rejects.toMatchObject({ code: 'no-space' });
-  await client.compact(revision, { physical: true });
-  await client.maintenance.at(server.name).defragment();
-  await client.maintenance.disarm();
-  expect((await client.put('small', 'y')).revision).toBe(revision + 1n);
-});
+test.runIf(systemHas('posix'))(
+  'with a quota of 52 KiB, accepts writes again after a compaction, a defragmentation and a disarmed alarm',
+  async () => {
+    using dir = new ScratchDir('small-quota');
+    await using server = await startServer({ dataDir: dir.path, quotaBackendBytes: 52 * 1024, log: false });
+    await using client = await connect({ endpoints: server.name, transport: server.transport });
+    let { revision } = await client.put('small', 'x');
+    const fill = async (): Promise<never> => {
+      for (;;) ({ revision } = await client.put('large', 'x'.repeat(4096)));
+    };
+    await expect(fill()).rejects.toMatchObject({ code: 'no-space' });
+    await client.compact(revision, { physical: true });
+    await client.maintenance.at(server.name).defragment();
+    await client.maintenance.disarm();
+    expect((await client.put('small', 'y')).revision).toBe(revision + 1n);
+  },
+);

@@ -1,6 +1,6 @@
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { join, sep } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { readConfigFile } from './config-file.ts';
 
@@ -22,7 +22,7 @@ async function faultOf(name: string, content: string | Uint8Array): Promise<stri
     (value) => new Error(`was read: ${JSON.stringify(value)}`),
     (reason: Error) => reason,
   );
-  return error.message.replaceAll(`${dir}/`, '');
+  return error.message.replaceAll(dir + sep, '');
 }
 
 const settings = { http: { timeoutMs: 500, name: 'Grüße' }, hosts: ['a', 'b'] };

@@ -1,4 +1,4 @@
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { VirtualRuntime } from '@conclave/testing';
@@ -33,8 +33,8 @@ test('stores the last state in a file for this user only, and leaves no other fi
 });
 
 test('continues without a file that cannot be read or written, and logs warnings', async () => {
-  writeFileSync(join(dir, 'file'), '');
-  const state = new LastGood(join(dir, 'file', 'state.json'), runtime);
+  mkdirSync(join(dir, 'folder'));
+  const state = new LastGood(join(dir, 'folder'), runtime);
   expect(await state.read('the state', String)).toBeUndefined();
   state.save('x');
   await state.saved();

@@ -12,7 +12,8 @@ const automount = '3 1 0:40 / ~/mnt rw - autofs systemd-1 rw';
 async function check(machine: { folder?: string; fstab?: string; unit?: string; mounts?: string }): Promise<void> {
   using dir = new ScratchDir('mounts');
   const root = realpathSync(dir.path);
-  const write = (file: string, text = ''): void => writeFileSync(`${root}/${file}`, text.replaceAll('~', root));
+  const write = (file: string, text = ''): void =>
+    writeFileSync(`${root}/${file}`, text.replaceAll('~', file.endsWith('.mount') ? root : root.replaceAll(' ', '\\040')));
   for (const folder of ['etc/systemd/system', 'proc/self']) mkdirSync(`${root}/${folder}`, { recursive: true });
   write('etc/fstab', `/dev/vda / ext4 defaults\n/dev/vdb none swap\n\n${machine.fstab ?? ''}`);
   write('etc/systemd/system/mnt.mount', machine.unit);
