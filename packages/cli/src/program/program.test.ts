@@ -10,7 +10,7 @@ const watchdog = { family: { members: () => [4711] }, outcome: new Promise(() =>
 
 test('a signal ends the wait for a process that cannot be killed', async () => {
   const streams = { stdin: new PassThrough(), stdout: new PassThrough(), stderr: new PassThrough() };
-  const host = Object.assign(new EventEmitter(), streams, { env: {}, exit() {} });
+  const host = Object.assign(new EventEmitter(), streams, { env: { PATH: process.env['PATH'] }, exit() {} });
   const cli = new Context({}, new Terminal(host, () => {}), new AbortController().signal);
   const speedUp = 100;
   const runtime = {
