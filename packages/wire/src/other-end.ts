@@ -19,7 +19,7 @@ const hello = Buffer.concat([preface, Buffer.from('000000040000000000' + '000006
 
 /** Errors of a server that accepted the connection but did not respond as expected. They do not tell the cause. */
 const ambiguousFailure =
-  /^(Protocol error|Failed to connect)$|socket disconnected|socket hang up|Connection closed before|ECONNRESET|EPIPE|wrong version number/;
+  /^(Protocol error|Failed to connect)$|socket disconnected|socket hang up|Connection closed before|ECONNRESET|EPIPE|wrong version number|packet length too long/;
 /** Alerts by which a server refuses the certificate of a client, or the lack of one. */
 const refusingAlert = /alert (?:.*certificate|unknown ca|access denied|decrypt error)/;
 /** Errors of OpenSSL for a certificate that no trusted authority has issued. */
