@@ -7,7 +7,7 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 
 /** Runs the code block of the manual that defines the policy. */
 function documentedPolicy(): cockatiel.IPolicy {
-  const block = new BlockChecklist(readBlocks('docs/reference/errors.md')).containing("from 'cockatiel';");
+  const block = new BlockChecklist(readBlocks('docs/guides/connections.md')).containing("from 'cockatiel';");
   const [, code] = block.split("from 'cockatiel';");
   const imports = { ...cockatiel, isRetryable };
   return compileFunction(`${code}\nreturn policy;`, [], { contextExtensions: [imports] })() as cockatiel.IPolicy;
