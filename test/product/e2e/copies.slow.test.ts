@@ -1,7 +1,7 @@
 // Two copies of the packages in one process, as under Next.js. Each test also runs with one copy.
 import 'reflect-metadata';
 import { createServer } from 'node:http';
-import { ScratchDir } from '@conclave/testkit';
+import { eventually, ScratchDir } from '@conclave/testkit';
 import { Registry } from 'prom-client';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 
@@ -72,11 +72,18 @@ describe.each([
     expect(shop.export().file.flags['new']).toMatchObject({ description: 'The new checkout' });
   });
 
-  test('a lease cannot hold a lock twice', async () => {
+  test('the sweep for stray keys spares a lock that was taken again on the same lease', async () => {
     const client = await open();
     const lease = await client.lease.grant({ ttlSeconds: 60 });
-    const results = await Promise.allSettled([first, other].map(({ lock }) => lock(client, 'stock', { lease })));
-    expect(results.map(({ status }) => status)).toEqual(['fulfilled', 'rejected']);
+    await first.lock(client, 'stock', { lease }, async () => {});
+    const stray = await first.lock(client, 'stray', { lease }, async ({ key }) => key);
+    const held = await other.lock(client, 'stock', { lease });
+    // The second sweep shows that the first is complete.
+    for (const sweep of ['first', 'second']) {
+      await client.put(stray, '', { lease });
+      await eventually(`the ${sweep} sweep`, async () => (await client.get(stray)) === undefined, 120_000);
+    }
+    expect(await client.get(held.key)).toBeDefined();
   });
 
   test('a write lock is refused within its read lock', async () => {
