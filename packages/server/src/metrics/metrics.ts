@@ -1,3 +1,4 @@
+import { getHeapStatistics } from 'node:v8';
 import { AlarmType, etcdApiVersion } from '@conclave/protocol';
 import { conclaveVersion, type Routes } from '@conclave/wire';
 import { descriptorLimitOf, processLimits } from '../api/connection-limit.ts';
@@ -9,7 +10,7 @@ import { KeyCount } from './key-count.ts';
 import type { MeasuredMember } from './measured-member.ts';
 import { MetricsPage } from './metrics-page.ts';
 import { PeerMetrics } from './peer-metrics.ts';
-import { ProcessMetrics } from './process-metrics.ts';
+import { ProcessMetrics, residentBytes } from './process-metrics.ts';
 import { SlowCalls } from './slow-calls.ts';
 
 /** Answers of `/health`. */
@@ -74,7 +75,8 @@ export class Metrics {
       member.toString(16),
       { match, next, state: stateName(state) },
     ]);
-    const { heapUsed, heapTotal, rss } = process.memoryUsage();
+    const { used_heap_size: heapUsed, total_heap_size: heapTotal } = getHeapStatistics();
+    const rss = residentBytes();
     const descriptors = descriptorLimitOf(processLimits());
     return {
       // Leaves out the arguments: those of a program that embeds the server may hold secrets.
