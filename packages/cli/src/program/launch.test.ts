@@ -1,9 +1,11 @@
 import { execFile } from 'node:child_process';
+import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { ScratchDir, systemHas } from '@conclave/testkit';
 import { expect, test } from 'vitest';
+import { launch } from './launch.ts';
 
 /** Launches a program from a process that takes its system for Windows. Returns the output. */
 async function launchOnWindows(words: readonly string[], env: NodeJS.ProcessEnv = {}): Promise<string> {
@@ -25,4 +27,11 @@ test.runIf(systemHas('posix'))('on Windows, passes a batch file to cmd.exe with 
 
 test('on Windows, refuses a line break for a batch file, which would begin another command', async () => {
   await expect(launchOnWindows(['deploy.cmd', 'a\necho hi'])).rejects.toThrow('cannot contain line breaks');
+});
+
+test('passes empty arguments that /proc does not list, as on macOS', async () => {
+  // More arguments than this process has.
+  const words = [process.execPath, '-e', 'process.exit(process.argv.length)', 'first', ...Array.from({ length: 50 }, () => '')];
+  const child = launch({ words, env: process.env, descriptors: [], ignoresHangUp: false, hasOwnSession: false });
+  expect(await once(child, 'exit')).toEqual([52, null]);
 });

@@ -33,7 +33,7 @@ export function launch({ words, env, descriptors, ignoresHangUp, hasOwnSession }
     return spawnOnWindows(words[0] ?? '', words.slice(1), { ...options, env });
   }
   const rawWords = rawEntries('cmdline').slice(-words.length);
-  const exactWords = words.map((word, at) => (textOf(rawWords[at] ?? '') === word ? (rawWords[at] as string) : bytesOf(word)));
+  const exactWords = words.map((word, at) => (textOf(rawWords[at] ?? '') === word ? (rawWords[at] ?? '') : bytesOf(word)));
   const binaryVariables = rawEntries('environ').filter((entry) => isBinary(entry) && entry.includes('='));
   const needsShell = ignoresHangUp || binaryVariables.length > 0 || exactWords.some(isBinary);
   if (!needsShell || !existsSync(shellPath)) return spawn(words[0] ?? '', words.slice(1), { ...options, env });
