@@ -59,7 +59,7 @@ export interface Backend {
    * ENOSPC if the disk has too little space for it, and when the backend is closed before the end.
    */
   defragment?(): Promise<void>;
-  /** False if `defragment` always rejects on this system. Default: true. */
+  /** False if `defragment` always rejects on this system. Default: true. @internal */
   readonly canDefragment?: boolean;
   close(): Promise<void>;
 }
