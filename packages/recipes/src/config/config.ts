@@ -60,7 +60,7 @@ interface ConfigInit<T> extends HistorySource {
  * Settings of a service, which can change while it runs. Created by {@link config}.
  *
  * @typeParam T - output of the schema, which is the type of {@link Config.value}
- * @typeParam Input - input of the schema, which {@link Config.write} takes. If you leave it out, `write` takes the types of `T`
+ * @typeParam _Input - input of the schema, which {@link Config.write} takes. If you leave it out, `write` takes the types of `T`
  * @example
  * ```ts
  * const schema = z.object({ http: z.object({ timeoutMs: z.number() }) });
@@ -71,8 +71,7 @@ interface ConfigInit<T> extends HistorySource {
  * await settings.close(); // or: await using settings = …
  * ```
  */
-// biome-ignore lint/correctness/noUnusedVariables: `write` infers `Input` from the type of `this`
-export class Config<T, Input = unknown> implements AsyncDisposable {
+export class Config<T, _Input = unknown> implements AsyncDisposable {
   readonly #init: ConfigInit<T>;
   /** The writes of a process run one after another, so that they do not conflict. */
   readonly #writing = new Gate(1);
