@@ -158,7 +158,11 @@ async function checkStandalone(project: Project): Promise<void> {
 
 /** Changes the code of a leader and a job twice, and expects that only the newest runs. */
 async function checkReload(project: Project, words: readonly string[], loads: 'on request' | 'by itself'): Promise<void> {
-  const save = (version: string): void => project.write('work.js', fileOf('work.js').replaceAll('version 1', version));
+  // The second version throws after it has started its work.
+  const save = (version: string): void => {
+    const code = fileOf('work.js').replaceAll('version 1', version);
+    project.write('work.js', code.replace(/version 2 reports.*/, "$&\nthrow 'a mistake';"));
+  };
   save('version 1');
   await project.during(words, async (program, request) => {
     for (const version of ['version 1', 'version 2', 'version 3']) {
