@@ -1,19 +1,33 @@
 import { type KeyHistory, type KeyTree, operations } from '@conclave/recipes/operations';
-import { type Namespace, prefix, put } from '@conclave/sdk';
+import { isConclaveError, type Namespace, prefix, put } from '@conclave/sdk';
 import { eventually } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import fc from 'fast-check';
 import { expect, it, vi } from 'vitest';
 
 const noEndOfHistory = 'etcd 3.4 cannot tell when its history has ended, so a slow one seems to have no deleted keys';
+const deadlineMs = 60_000;
 
 async function fill(client: Namespace, keys: readonly (string | Uint8Array)[]): Promise<void> {
   const batches = Array.from({ length: Math.ceil(keys.length / 125) }, (_, at) => keys.slice(at * 125, (at + 1) * 125));
-  for (const batch of batches)
+  await Promise.all(batches.map((batch) => putAll(client, batch)));
+}
+
+/**
+ * Puts keys in one txn. Our server, like etcd, times a write out after 7 s, whatever its deadline, and then still applies it. The 336 txns
+ * of the large store take about a second of a core, so the last ones time out if a busy machine gives the server only a tenth of one.
+ */
+async function putAll(client: Namespace, keys: readonly (string | Uint8Array)[]): Promise<void> {
+  try {
     await client
       .txn()
-      .then(...batch.map((key) => put(key, '')))
-      .commit({ deadlineMs: 60_000 });
+      .then(...keys.map((key) => put(key, '')))
+      .commit({ deadlineMs });
+  } catch (error) {
+    if (!isConclaveError(error) || !error.code.startsWith('request-timeout')) throw error;
+    // It is not sent again, so a txn that the server has lost fails the test.
+    await eventually('the txn that timed out is applied', () => client.get(keys[0]!, { deadlineMs }), deadlineMs);
+  }
 }
 
 const shown = (tree: KeyTree | undefined): string[] => tree?.entries.map(({ key, count }) => `${key} ${count}`) ?? [];
