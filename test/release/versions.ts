@@ -6,3 +6,16 @@ export const versions = {
   '0.3.0': '00a60365',
   '0.4.0': 'cea464c3',
 } as const;
+
+export type Version = keyof typeof versions;
+
+/** Returns a version and all later ones, oldest first. */
+export function versionsSince(first: Version): Version[] {
+  const all = Object.keys(versions) as Version[];
+  return all.slice(all.indexOf(first));
+}
+
+/** Returns the commits of a version and of all later ones, oldest first. */
+export function commitsSince(first: Version): string[] {
+  return versionsSince(first).map((version) => versions[version]);
+}

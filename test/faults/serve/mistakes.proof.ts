@@ -4,9 +4,10 @@ import { KV } from '@conclave/protocol';
 import { eventually, ServeCluster, type ServeMachine } from '@conclave/testkit';
 import { expect, test } from 'vitest';
 import { buildCommand } from '../../release/upgrade/release.ts';
+import { versions } from '../../release/versions.ts';
 import { command, commandOf } from './command.ts';
 
-const commit = '00a60365';
+const commit = versions['0.3.0'];
 const key = Buffer.from('order');
 
 /** Starts a cluster of three with these commands. Undefined stands for today's. */

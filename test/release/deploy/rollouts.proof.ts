@@ -1,6 +1,7 @@
 // Upgrades the chart under the real API server, controllers and scheduler. Only `npm run ci:proofs -- deploy --whole` runs this.
 import { proofSize, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { versions } from '../versions.ts';
 import { type Kubernetes, startKubernetes } from './kubernetes.ts';
 import { printedCommand } from './manual.ts';
 import { addNodes, Release } from './release.ts';
@@ -149,7 +150,7 @@ describe.runIf(proofSize(0, 1))('under the controllers of Kubernetes', () => {
 
   test('an install of the first chart on one node upgrades without a restart, and takes the new values', async () => {
     using dir = new ScratchDir('first-chart');
-    await run('sh', '-c', 'git archive 00a60365:deploy/helm | tar -x -C "$0"', dir.path);
+    await run('sh', '-c', `git archive ${versions['0.3.0']}:deploy/helm | tar -x -C "$0"`, dir.path);
     await cordon('b', 'c');
     const release = new Release(kubernetes);
     await release.install('replicaCount=5', dir.path);

@@ -3,6 +3,7 @@ import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { proofSize, ScratchDir } from '@conclave/testkit';
 import { beforeAll, describe, expect, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
+import { versions } from '../versions.ts';
 import { installTools, run, tool } from './tools.ts';
 
 async function render(values: object, chart = 'deploy/helm') {
@@ -39,7 +40,7 @@ describe.runIf(proofSize(0, 1))('the chart', () => {
   test('has the same defaults with the values of its first version', async () => {
     using chart = new ScratchDir('chart');
     cpSync('deploy/helm', chart.path, { recursive: true });
-    writeFileSync(`${chart.path}/values.yaml`, await run('git', 'show', '00a60365:deploy/helm/values.yaml'));
+    writeFileSync(`${chart.path}/values.yaml`, await run('git', 'show', `${versions['0.3.0']}:deploy/helm/values.yaml`));
     for (const values of [{}, monitoring, everything]) expect((await render(values, chart.path)).text).toBe((await render(values)).text);
   });
 

@@ -2,9 +2,10 @@
 import { join } from 'node:path';
 import { type FlagDefinition, flags, rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
-import { connect } from '@conclave/sdk';
+import { connect, prefix } from '@conclave/sdk';
 import { eventually, launchServer, ScratchDir } from '@conclave/testkit';
 import { expect, test } from 'vitest';
+import { commitsSince, versions } from '../versions.ts';
 import { loadRecipes, recipeReleases } from './release.ts';
 
 test.for(recipeReleases)('processes of %s and of today read the flags, records and caches of each other', async (commit, { skip }) => {
@@ -50,8 +51,8 @@ test.for(recipeReleases)('processes of %s and of today read the flags, records a
   expect([reached(theirsAgain), reached(oursAgain)]).toEqual([reached(ours), reached(ours)]);
 });
 
-test('processes of ac16f633 read a flag with a description without a warning, and keep it in their changes', async ({ skip }) => {
-  const earlier = (await loadRecipes('ac16f633')) ?? skip('the checkout lacks ac16f633');
+test('processes of 0.2.0 read a flag with a description without a warning, and keep it in their changes', async ({ skip }) => {
+  const earlier = (await loadRecipes(versions['0.2.0'])) ?? skip('the checkout lacks 0.2.0');
   await using server = await launchServer();
   const warnings: unknown[] = [];
   const warn = (fields: unknown): void => void warnings.push(fields);
@@ -76,4 +77,29 @@ test('processes of ac16f633 read a flag with a description without a warning, an
   }
   expect(theirs.state.issues).toEqual([]);
   expect(warnings).toEqual([]);
+});
+
+test.for(commitsSince('0.4.0'))('the operations of %s and of today read the reports of flags of both', async (commit, { skip }) => {
+  const more = "export { operations } from '@conclave/recipes/operations';";
+  const earlier = (await loadRecipes<{ operations: typeof operations }>(commit, more)) ?? skip(`the checkout lacks ${commit}`);
+  await using server = await launchServer();
+  await using old = await earlier.connect({ endpoints: server.address, identity: { application: 'old' } });
+  await using client = await connect({ endpoints: server.address, identity: { application: 'new' } });
+  await operations(client).flags.import('shop', { flags: { dark: rollout(), size: rollout(), unused: rollout() } });
+  const options = { defaults: { dark: false, size: 20, banner: 'hello' }, report: true };
+  await using _theirs = await earlier.flags(old, 'shop', options);
+  await using _ours = await flags(client, 'shop', options);
+  await eventually('both have reported', async () => (await client.list(prefix('conclave/flag-reports/'))).count === 2, 60_000);
+
+  const applications = ['new', 'old'];
+  for (const ops of [earlier.operations(old), operations(client)]) {
+    const list = await ops.flags.list();
+    expect(list.flags.find(({ name }) => name === 'dark')?.declaredBy).toEqual(applications);
+    expect(list.mismatches).toMatchObject([
+      { name: 'banner', kind: 'missing', applications },
+      { name: 'size', kind: 'other-type', applications },
+      { name: 'unused', kind: 'undeclared' },
+    ]);
+    expect(list.problems).toEqual([]);
+  }
 });

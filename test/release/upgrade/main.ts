@@ -1,11 +1,13 @@
 // `npm run upgrade -- [COMMIT...]`: upgrades the data and a loaded cluster of earlier commits to this checkout, and downgrades
-// both again. With `COMMIT+OTHER`, the third member begins with the release OTHER. Without arguments, it runs a sample.
+// both again. With `COMMIT+OTHER`, the third member begins with the release OTHER. Without arguments, it runs a sample,
+// and with `--whole` all releases.
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { setTimeout as pause } from 'node:timers/promises';
+import { parseArgs } from 'node:util';
 import { AlarmRequest_AlarmAction, AlarmType, allKeys, Cluster, KV, Lease, Maintenance } from '@conclave/protocol';
 import { type Client, connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
@@ -18,16 +20,27 @@ import {
   ScratchDir,
   serverScript,
 } from '@conclave/testkit';
+import { Inventory } from '../../../packages/server/src/storage/backend/inventory.ts';
 import { checkNoAlarm } from '../../faults/damage/false-alarm.ts';
+import { commitsSince, versions } from '../versions.ts';
 import { Load } from './load.ts';
 import { buildRelease, entryVersionIn, type Release } from './release.ts';
 
 /** The first commit whose data must stay readable. */
-const oldest = '25cf86d';
+const oldest = versions['0.0.0'];
 /** The releases of the entry version before this one. */
-const neighbours = 'e1cadc5+825d2c1';
-const latest = '00a60365';
-const isSample = process.argv.length === 2;
+const neighbours = `${versions['0.1.0']}+825d2c1`;
+/** Commits between the releases whose data must stay readable too. */
+const unreleased = ['07f0b86', 'bc72502', '825d2c1'];
+const withSums = commitsSince('0.4.0');
+/** The last release that stores no sums of its tables, and the latest one. */
+const recent = [versions['0.3.0'], ...withSums.slice(-1)];
+const sample = [oldest, neighbours, ...recent];
+const whole = [oldest, neighbours, ...unreleased, ...commitsSince('0.2.0')];
+
+const { values, positionals } = parseArgs({ allowPositionals: true, options: { whole: { type: 'boolean', default: false } } });
+const asked = [...new Set([...(values.whole ? whole : []), ...positionals])];
+const isSample = asked.length === 0;
 const current: Release = { name: 'this checkout', script: serverScript(), entryVersion: entryVersionIn() };
 const patienceMs = 60_000;
 const catchUpEntries = 20;
@@ -57,6 +70,15 @@ async function checkRefused(old: Release, { dataDir }: ClusterMember): Promise<v
   const anyPort = 'http://127.0.0.1:0';
   const urls = ['listen-client-urls', 'advertise-client-urls', 'listen-peer-urls'].map((flag) => `--${flag}=${anyPort}`);
   assert.match(await run(old, `--data-dir=${dataDir}`, ...urls), /^1 .*has format 2/s);
+}
+
+/** Checks the rows of a stopped member against its sums. A start would silently accept sums that it cannot find or takes for void. */
+function checkSums({ dataDir }: ClusterMember): void {
+  const reading = Inventory.read(join(dataDir, 'member', 'state', 'data.mdb'));
+  let step = reading.next();
+  while (!step.done) step = reading.next();
+  assert.ok(step.value.catalogs.log.size > 0, 'no rows were read');
+  assert.ok(!step.value.lacksSums, 'the sums were ignored');
 }
 
 async function backupOf({ endpoint }: ClusterMember): Promise<Buffer> {
@@ -143,8 +165,8 @@ async function openData(old: Release, end: 'stop' | 'kill'): Promise<void> {
 }
 
 /**
- * Hands one data dir back and forth, with writes and compactions under both releases. The old one leaves the sums of the tables as
- * they are, which this checkout must not take for damage.
+ * Hands one data dir back and forth, with writes and compactions under both releases. One before 0.4.0 leaves the sums of the tables
+ * as they are, which this checkout must not take for damage. The sums of a later one must be found, and be right.
  */
 async function alternate(old: Release): Promise<void> {
   let release = old;
@@ -166,6 +188,7 @@ async function alternate(old: Release): Promise<void> {
   const handTo = async (next: Release, end: 'stop' | 'kill'): Promise<void> => {
     const before = await content();
     await member[end]();
+    if (withSums.includes(release.name)) checkSums(member);
     if (next.entryVersion < release.entryVersion) assert.match(await run(current, 'downgrade', member.dataDir), /^0 /);
     release = next;
     await member.restart();
@@ -351,10 +374,10 @@ async function prove(commits: string): Promise<void> {
   }
   if (!isSample) await openData(old, 'stop');
   await openData(old, 'kill');
-  if (isSample ? commits === latest : old.entryVersion >= 3) await alternate(old);
+  if (isSample ? recent.includes(commits) : old.entryVersion >= 3) await alternate(old);
   if (!isSample || commits === neighbours) await upgradeCluster(old, third ?? old);
 }
 
 // Two at a time: most of the time is spent waiting.
-const waiting = isSample ? [oldest, neighbours, latest] : process.argv.slice(2);
+const waiting = isSample ? sample : asked;
 while (waiting.length > 0) await Promise.all(waiting.splice(0, 2).map(prove));

@@ -4,6 +4,7 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync }
 import { dirname, join, resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { type BuildOptions, build } from 'esbuild';
+import { versions } from '../versions.ts';
 
 /** The server of a commit. */
 export interface Release {
@@ -57,7 +58,7 @@ export async function buildCommand(commit: string): Promise<string | undefined> 
 }
 
 /** Releases from before the operations, whose records name no process. */
-export const recipeReleases: readonly string[] = ['e1cadc5', '5237666'];
+export const recipeReleases: readonly string[] = [versions['0.1.0'], '5237666'];
 
 /** The SDK's `connect` and the recipes of a commit, with today's types. */
 export type RecipesRelease = typeof import('@conclave/recipes') & Pick<typeof import('@conclave/sdk'), 'connect'>;
@@ -76,18 +77,27 @@ export async function buildRecipes(commit: string, more = ''): Promise<string | 
   return outfile;
 }
 
-/** Builds and loads the SDK and the recipes of a commit from the history. Returns undefined if the checkout lacks the commit. */
-export async function loadRecipes(commit: string): Promise<RecipesRelease | undefined> {
-  const module = await buildRecipes(commit);
+/**
+ * Builds and loads the SDK and the recipes of a commit from the history. Returns undefined if the checkout lacks the commit.
+ *
+ * @param more - further statements of export, whose types are `More`
+ */
+export async function loadRecipes<More = unknown>(commit: string, more = ''): Promise<(RecipesRelease & More) | undefined> {
+  const module = await buildRecipes(commit, more);
   if (module === undefined) return undefined;
-  const release: RecipesRelease = await import(pathToFileURL(module).href);
+  const release: RecipesRelease & More = await import(pathToFileURL(module).href);
   rmSync(dirname(module), { recursive: true });
   return release;
 }
 
-/** Writes a path of a commit, which includes its packages, to the folder `tree` of a new folder, and returns that. */
+/**
+ * Writes a path of a commit, which includes its packages, to the folder `tree` of a new folder, and returns that. If the checkout lacks
+ * the commit, it returns undefined, but throws in CI, where every proof has to run.
+ */
 export function unpack(commit: string, purpose: string, path = 'packages'): string | undefined {
   const found = spawnSync('git', ['rev-parse', '--verify', '--quiet', `${commit}^{commit}`], { cwd: root, encoding: 'utf8' });
+  if (found.status !== 0 && process.env['CI'] === 'true')
+    throw new Error(`the checkout lacks the commit ${commit}, and CI may not skip its proofs: run git fetch --unshallow`);
   if (found.status !== 0) return undefined;
   const hash = found.stdout.trim();
   const dir = join(root, '.cache', 'upgrade', `${hash}-${purpose}`);

@@ -7,6 +7,7 @@ import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { captureWarnings, eventually, launchServer } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
+import { versions } from '../versions.ts';
 import { loadRecipes, recipeReleases } from './release.ts';
 
 test.for(recipeReleases)(
@@ -60,8 +61,8 @@ test.for(recipeReleases)(
       return Array.from({ length: 3_000 }, (_, at) => cart.pick({ key: `user ${at}` }).id);
     };
     expect(await keyed(today, {})).toEqual(await keyed(earlier, {}));
-    // In e1cadc5, keys always stayed within the zone.
-    const keysWithinZone = commit === 'e1cadc5';
+    // In 0.1.0, keys always stayed within the zone.
+    const keysWithinZone = commit === versions['0.1.0'];
     expect(await keyed(today, { zone: 'zone 1', keysWithinZone })).toEqual(await keyed(earlier, { zone: 'zone 1' }));
   },
 );

@@ -10,6 +10,7 @@ import { connect } from '@conclave/sdk';
 import { captureWarnings, eventually, launchServer } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
+import { versions } from '../versions.ts';
 import { buildRecipes, type RecipesRelease } from './release.ts';
 
 type Release = RecipesRelease & {
@@ -32,8 +33,8 @@ async function commandOf({ run }: Release, url: string, line: string): Promise<s
   return text;
 }
 
-test('processes of ac16f633 get the value of a trial at its end, and its command shows only what is written', async ({ skip }) => {
-  const module = (await buildRecipes('ac16f633', moreExports)) ?? skip('the checkout lacks ac16f633');
+test('processes of 0.2.0 get the value of a trial at its end, and its command shows only what is written', async ({ skip }) => {
+  const module = (await buildRecipes(versions['0.2.0'], moreExports)) ?? skip('the checkout lacks 0.2.0');
   onTestFinished(() => rmSync(dirname(module), { recursive: true }));
   const earlier: Release = await import(pathToFileURL(module).href);
   using warnings = captureWarnings();
