@@ -1,4 +1,7 @@
+import type { Version } from '../versions.ts';
 import type { Difference } from './verdict.ts';
+
+type ByVersion<T> = Readonly<Partial<Record<Version, readonly T[]>>>;
 
 function all(wrong: string, tests: readonly (readonly [file: string, test: string])[]): Difference[] {
   return tests.map(([file, test]) => ({ file, test, wrong }));
@@ -141,25 +144,49 @@ const ofImportIn030: Difference = {
 };
 
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
-export const differencesByRelease: Readonly<Record<string, readonly Difference[]>> = {
-  ac16f633: [...correctedIn030, ...correctedAfter030],
-  '00a60365': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
+export const differences: ByVersion<Difference> = {
+  '0.2.0': [...correctedIn030, ...correctedAfter030],
+  '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
 };
 
-/** Patterns of earlier tests that are not run, because they pass only in some runs or setups. Today's suite has adapted versions. */
-export const racing: readonly string[] = [
-  // Expects a write to be stored before a command that was started at the same moment has read.
-  'shows who is missing at a barrier, and refuses to remove one in use',
-  // Expects a certain owner, whom random ids decide.
-  'the first grant of a replaced coordinator changes nothing',
-  // Calls module.register, which prints a warning on Node 26.
-  'does not load the dependencies of other recipes',
-  // Expect a simple token to expire during a watch. Since 0.3.0 was released, watches have gained probes, which can keep it valid.
+/** Tests that fail in some runs on their own release too. A test that fails only on today's packages does not belong here. */
+const racing: ByVersion<string> = {
+  '0.2.0': [
+    // Expects a write to be stored before a command that was started at the same moment has read.
+    'shows who is missing at a barrier, and refuses to remove one in use',
+    // Expects a certain owner, whom random ids decide. On its own release it fails with other seeds.
+    'the first grant of a replaced coordinator changes nothing',
+    // Expect a quick etcd 3.4, which cannot tell when its history has ended.
+    'on etcd 3\\.4.*shows the history across deletions',
+    'on etcd 3\\.4.*does not bring back a key whose lease has ended',
+  ],
+};
+
+const waitingForExpiry = [
   'with simple tokens.*asks the application for another when it expires',
   'with simple tokens.*leases are kept while tokens expire',
-  // Passes only if the process closes before the soak. During it, the last one keeps the old value, in case the new one closes processes.
-  'hands over to another process when it drains, before its requests have ended',
-  // Expect a quick etcd 3.4, which cannot tell when its history has ended.
-  'on etcd 3\\.4.*shows the history across deletions',
-  'on etcd 3\\.4.*does not bring back a key whose lease has ended',
 ];
+
+/** Tests that wait for a simple token to expire, which the probes of a watch can keep valid. That breaks no program. They run with JWTs. */
+const ofTokensKeptAlive: ByVersion<string> = { '0.2.0': waitingForExpiry, '0.3.0': waitingForExpiry };
+
+/** Tests that are right, and fail in some runs through a fault of today's packages. Remove an entry with its fault. */
+export const openFaults: ByVersion<{ readonly test: string; readonly fault: string }> = {
+  '0.3.0': [
+    {
+      test: 'hands over to another process when it drains, before its requests have ended',
+      fault: 'If a participant closes during the soak, a trial does not fill its stage again, and the last process keeps the old value.',
+    },
+  ],
+};
+
+const onEtcd37 = ['etcd 3\\.7'];
+
+/** Runs on a server that the CI of a release lacked. They need not have passed then, so a failure would show no broken promise. */
+const ofLaterServers: ByVersion<string> = { '0.2.0': onEtcd37, '0.3.0': onEtcd37, '0.4.0': onEtcd37 };
+
+/** Returns patterns of the full names of the tests of a release that are not run. */
+export function skippedIn(version: Version): string[] {
+  const faulty = (openFaults[version] ?? []).map(({ test }) => test);
+  return [...[racing, ofTokensKeptAlive, ofLaterServers].flatMap((list) => list[version] ?? []), ...faulty];
+}

@@ -5,11 +5,24 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { build } from 'esbuild';
 import type { JsonTestResults } from 'vitest/reporters';
 import { unpack } from '../upgrade/release.ts';
-import { racing } from './differences.ts';
 import type { Outcome } from './verdict.ts';
 
 const root = resolve(import.meta.dirname, '../../..');
-const folders = ['packages/sdk', 'packages/recipes', 'packages/frameworks', 'packages/cli', 'test/e2e', 'test/cli', 'test/frameworks'];
+const folders = [
+  ...['sdk', 'recipes', 'frameworks', 'cli'].map((name) => `packages/${name}`),
+  // These moved into test/product with 0.4.0.
+  ...['e2e', 'cli', 'frameworks'].flatMap((name) => [`test/${name}`, `test/product/${name}`]),
+];
+
+const variables = {
+  // A file runs the same cases in a sample as in the whole proof.
+  CONCLAVE_PROOFS: undefined,
+  CONCLAVE_SAMPLE: undefined,
+  CONCLAVE_LEFTOVERS: 'tolerated',
+  NO_COLOR: '1',
+  // Tests up to 0.3.0 expect the output of Node 20: TAP from its test runner, and no warning about their own call of module.register.
+  NODE_OPTIONS: `${process.env['NODE_OPTIONS'] ?? ''} --test-reporter=tap --disable-warning=DEP0205`,
+};
 
 const filesIn = (tree: string, folder: string): string[] =>
   readdirSync(join(tree, folder), { recursive: true, withFileTypes: true })
@@ -29,7 +42,10 @@ export function checkOut(commit: string, purpose: string): string | undefined {
 /** Divides the test files by their imports: a file is left out if it imports a source of a package that is no entry of it. */
 export async function selectTests(tree: string): Promise<{ taken: string[]; leftOut: string[] }> {
   const entries = new Set(readdirSync(join(tree, 'packages')).flatMap((name) => entriesOf(tree, join('packages', name))));
-  const tests = folders.flatMap((folder) => filesIn(tree, folder)).filter((file) => file.endsWith('.test.ts'));
+  const tests = folders
+    .filter((folder) => existsSync(join(tree, folder)))
+    .flatMap((folder) => filesIn(tree, folder))
+    .filter((file) => file.endsWith('.test.ts'));
   const { metafile } = await build({
     absWorkingDir: tree,
     entryPoints: tests,
@@ -71,19 +87,23 @@ export function buildPackages(tree: string): void {
   execFileSync(process.execPath, ['scripts/build.mjs'], { cwd: tree, stdio: 'inherit' });
 }
 
-/** Runs test files in a tree. Fails if a file has no result, or if Vitest reports an error outside the tests. */
-export function runTests(tree: string, files: readonly string[]): Outcome[] {
+/**
+ * Runs test files in a tree. Fails if a file has no result, or if Vitest reports an error outside the tests.
+ *
+ * @param skipped - patterns of the full names of tests
+ */
+export function runTests(tree: string, files: readonly string[], skipped: readonly string[]): Outcome[] {
   const report = join(tree, 'report.json');
   const reporters = ['--reporter=json', `--outputFile=${report}`, '--reporter=default', '--silent=true'];
   // Each worker loads the packages anew, which takes longer than a few files do.
   const workers = files.length < 10 ? ['--maxWorkers=2'] : [];
-  const titles = ['-t', `^${racing.map((title) => `(?!.*${title})`).join('')}`];
+  const titles = ['-t', `^${skipped.map((title) => `(?!.*${title})`).join('')}`];
   const { stderr } = spawnSync(process.execPath, ['node_modules/vitest/vitest.mjs', 'run', ...reporters, ...workers, ...titles, ...files], {
     cwd: tree,
     stdio: ['ignore', 'inherit', 'pipe'],
     encoding: 'utf8',
     maxBuffer: 2 ** 28,
-    env: { ...process.env, CONCLAVE_PROOFS: undefined, NO_COLOR: '1' },
+    env: { ...process.env, ...variables },
   });
   if (!existsSync(report)) throw new Error(`Vitest wrote no report:\n${stderr}`);
   const { testResults } = JSON.parse(readFileSync(report, 'utf8')) as JsonTestResults;
