@@ -1,17 +1,40 @@
-// Silences the clients of a test file when it ends. Files share a process, so a client would warn of its stopped server, or of a
-// function that never ends, 30 s later, while a test of another file collects warnings.
-import { afterAll } from 'vitest';
+// Fails a test file that leaves a client open. Files share a process, so its timers and warnings would disturb the tests of another file.
+import { setTimeout as pause } from 'node:timers/promises';
+import { aroundAll, expect } from 'vitest';
 import { Engine } from '../packages/sdk/src/connection/engine.ts';
 
-const engines: Engine[] = [];
+/** Set by the promise proof, because nobody can correct the tests of a release. */
+const isTolerated = process.env['CONCLAVE_LEFTOVERS'] === 'tolerated';
+
+/** Holds the error to report for each client, with the stack of its `connect`. */
+const opened = new Map<Engine, Error>();
 // Called once for each client that has connected.
 const { warnOfOutages } = Engine.prototype;
 Engine.prototype.warnOfOutages = function (this: Engine): void {
-  engines.push(this);
+  const test = expect.getState().currentTestName;
+  const when = test === undefined ? 'before the first test' : `during or after the test "${test}"`;
+  opened.set(this, new Error(`this file has left a client open: close it. It was opened ${when}`));
   warnOfOutages.call(this);
 };
 
-afterAll(() => {
+/** Leaves out clients whose virtual time stands still: they cannot act, and a simulated crash abandons them on purpose. */
+async function runningClients(): Promise<Engine[]> {
+  const open = [...opened.keys()].filter(({ isClosed }) => !isClosed);
+  if (open.length === 0) return [];
+  const before = open.map(({ runtime }) => runtime.monotonic());
+  await pause(2);
+  return open.filter(({ runtime }, at) => runtime.monotonic() !== before[at]);
+}
+
+// Unlike afterAll, this ends after the functions that beforeAll has returned, and after the file's fixtures.
+aroundAll(async (runFile) => {
+  await runFile();
   Engine.prototype.warnOfOutages = warnOfOutages;
-  for (const { runtime } of engines.splice(0)) Object.assign(runtime.log, { warn() {}, error() {} });
+  // Even a closed client warns of a function that never ends, 30 s later.
+  for (const { runtime } of opened.keys()) Object.assign(runtime.log, { warn() {}, error() {} });
+  const left = isTolerated ? [] : await runningClients();
+  const errors = left.map((engine) => opened.get(engine));
+  opened.clear();
+  for (const engine of left) engine.close();
+  if (errors.length > 0) throw new AggregateError(errors, 'this file has left clients open');
 });

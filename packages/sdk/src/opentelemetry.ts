@@ -26,7 +26,7 @@ export interface SpanOptions {
  * ```ts
  * import { spans } from '@conclave/sdk/opentelemetry';
  *
- * const client = await connect({ endpoints: '127.0.0.1:2379', middleware: [spans()] });
+ * await using client = await connect({ endpoints: '127.0.0.1:2379', middleware: [spans()] });
  * ```
  */
 export function spans(options: SpanOptions = {}): Middleware {

@@ -53,7 +53,7 @@ export interface PromMetricsOptions {
  * import { promMetrics } from '@conclave/sdk/prom-client';
  * import { register } from 'prom-client';
  *
- * const client = await connect({ endpoints: '127.0.0.1:2379', metrics: promMetrics({ client: 'orders' }) });
+ * await using client = await connect({ endpoints: '127.0.0.1:2379', metrics: promMetrics({ client: 'orders' }) });
  * await client.put('greeting', 'hello');
  * console.log(await register.metrics());
  * ```

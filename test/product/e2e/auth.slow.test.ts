@@ -294,10 +294,11 @@ describe.concurrent.each(targets)('authentication', (target) => {
       });
 
       test('fails if the token is invalid', async () => {
-        await expect(connectAs({ token: 'nonsense' }).then((client) => client.put('app/k', 'v'))).rejects.toMatchObject({
-          code: 'authentication-failed',
-          outcome: 'not-applied',
-        });
+        const write = async (): Promise<void> => {
+          await using client = await connectAs({ token: 'nonsense' });
+          await client.put('app/k', 'v');
+        };
+        await expect(write()).rejects.toMatchObject({ code: 'authentication-failed', outcome: 'not-applied' });
       });
     });
 

@@ -14,17 +14,12 @@ import { beforeEach, expect, onTestFinished, test, vi } from 'vitest';
 let c: TestCluster;
 let client: Client;
 let resources: string[];
-/** Timers of clients that earlier test files have left in this process. */
-let leftTimers: number;
 const options = { name: 'cart', handleSignals: false };
 
 beforeEach(async () => {
   c = await cluster({ size: 1 });
   client = await c.client();
   resources = [];
-  const { context } = await c.client();
-  leftTimers = context.pendingTimers ?? 0;
-  vi.spyOn(client.context, 'pendingTimers', 'get').mockImplementation(() => Math.max(0, (context.pendingTimers ?? 0) - leftTimers));
   const spy = vi.spyOn(process, 'getActiveResourcesInfo').mockImplementation(() => resources);
   return async () => {
     spy.mockRestore();
@@ -81,7 +76,7 @@ test('closes the client if all timers belong to clients', async () => {
   resources = ['Timeout'];
   expect(await stateAfter(11_000)).toBe('closed');
   await real.close();
-  expect(real.context.pendingTimers).toBeLessThanOrEqual(leftTimers);
+  expect(real.context.pendingTimers).toBe(0);
 });
 
 test('closes the client despite a timer if the framework allows no second attempt', async () => {

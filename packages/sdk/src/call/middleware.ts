@@ -107,7 +107,7 @@ export interface InterceptedCall {
  *   if (['Put', 'DeleteRange', 'Txn'].includes(call.method)) throw new Error('this service only reads');
  *   next();
  * };
- * const client = await connect({ endpoints: '127.0.0.1:2379', middleware: [slowCalls, readOnly] });
+ * await using client = await connect({ endpoints: '127.0.0.1:2379', middleware: [slowCalls, readOnly] });
  * ```
  */
 export type Middleware = (call: InterceptedCall, next: () => void) => void | Promise<void>;

@@ -17,7 +17,7 @@ import type { ConnectionState } from '@conclave/wire';
  *   // Optional, for the recipes.
  *   lockWaited: ignore, lockHeld: ignore, leadershipChanged: ignore, jobRan: ignore, jobOverdue: ignore, settingsRejected: ignore,
  * };
- * const client = await connect({ endpoints: '127.0.0.1:2379', metrics });
+ * await using client = await connect({ endpoints: '127.0.0.1:2379', metrics });
  * ```
  */
 export interface Metrics {

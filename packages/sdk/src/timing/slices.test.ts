@@ -12,7 +12,7 @@ import { prefix } from '@conclave/sdk';
 import { VirtualRuntime } from '@conclave/testing';
 import { type ScriptedClient, type ScriptedStream, scriptedClient } from '@conclave/testkit';
 import fc from 'fast-check';
-import { beforeEach, describe, expect, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { Slices } from './slices.ts';
 
 const keys = 20_000;
@@ -72,6 +72,8 @@ beforeEach(async () => {
     };
   };
 });
+
+afterEach(() => scripted.runtime.run(scripted.client.close()));
 
 /** Compacts the history that the only watch has not seen. Every key was written in it. */
 function compact(stream: ScriptedStream): void {
