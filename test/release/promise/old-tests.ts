@@ -1,6 +1,6 @@
 /** Finds the tests of a release that use it as a program would, and runs them against its own packages or today's. */
 import { execFileSync, spawnSync } from 'node:child_process';
-import { cpSync, existsSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { build } from 'esbuild';
 import type { JsonTestResults } from 'vitest/reporters';
@@ -36,6 +36,8 @@ export function checkOut(commit: string, purpose: string): string | undefined {
   const tree = join(dir, 'tree');
   for (const name of readdirSync(join(root, 'node_modules')))
     if (name === '.bin' || !/^(\.|@conclave$)/.test(name)) symlinkSync(join(root, 'node_modules', name), join(tree, 'node_modules', name));
+  // Some tests expect this folder, which `npm test` creates.
+  mkdirSync(join(tree, '.cache'));
   return tree;
 }
 
