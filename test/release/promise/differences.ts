@@ -154,8 +154,6 @@ const racing: ByVersion<string> = {
   '0.2.0': [
     // Expects a write to be stored before a command that was started at the same moment has read.
     'shows who is missing at a barrier, and refuses to remove one in use',
-    // Expects a certain owner, whom random ids decide. On its own release it fails with other seeds.
-    'the first grant of a replaced coordinator changes nothing',
     // Expect a quick etcd 3.4, which cannot tell when its history has ended.
     'on etcd 3\\.4.*shows the history across deletions',
     'on etcd 3\\.4.*does not bring back a key whose lease has ended',
@@ -169,6 +167,12 @@ const waitingForExpiry = [
 
 /** Tests that wait for a simple token to expire, which the probes of a watch can keep valid. That breaks no program. They run with JWTs. */
 const ofTokensKeptAlive: ByVersion<string> = { '0.2.0': waitingForExpiry, '0.3.0': waitingForExpiry };
+
+/** Tests that expect a choice which was never promised, and which is random today. */
+const ofRandomChoices: ByVersion<string> = {
+  // Among equally loaded members, the newest got a shard. Since 0.3.0 their random ids decide.
+  '0.2.0': ['the first grant of a replaced coordinator changes nothing'],
+};
 
 /** Tests that are right, and fail in some runs through a fault of today's packages. Remove an entry with its fault. */
 export const openFaults: ByVersion<{ readonly test: string; readonly fault: string }> = {
@@ -188,5 +192,5 @@ const ofLaterServers: ByVersion<string> = { '0.2.0': onEtcd37, '0.3.0': onEtcd37
 /** Returns patterns of the full names of the tests of a release that are not run. */
 export function skippedIn(version: Version): string[] {
   const faulty = (openFaults[version] ?? []).map(({ test }) => test);
-  return [...[racing, ofTokensKeptAlive, ofLaterServers].flatMap((list) => list[version] ?? []), ...faulty];
+  return [...[racing, ofTokensKeptAlive, ofRandomChoices, ofLaterServers].flatMap((list) => list[version] ?? []), ...faulty];
 }
