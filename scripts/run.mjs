@@ -124,6 +124,7 @@ const tasks = {
     script('scripts/screenshots.ts', args);
   },
   sim: () => script('test/sim/main.ts', args),
+  'sim:releases': () => script('test/sim/releases/main.ts', args),
   mutants: () => {
     // Some of the tests that must find the mutants start the built server.
     ensureBuilt();

@@ -112,7 +112,8 @@ export function unpack(commit: string, purpose: string, path = 'packages'): stri
   return dir;
 }
 
-async function bundle(options: BuildOptions): Promise<void> {
+/** Bundles sources with the packages beside them, and today's dependencies. */
+export async function bundle(options: BuildOptions): Promise<void> {
   await build({
     ...options,
     bundle: true,

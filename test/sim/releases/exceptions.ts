@@ -1,0 +1,58 @@
+import type { Version } from '../../release/versions.ts';
+import type { Figure } from './figures.ts';
+
+/** Figures in which this tree may be worse than a release. */
+export interface Exception {
+  readonly than: Version;
+  /** Matches the names of the cells. */
+  readonly cells: RegExp;
+  readonly figures: readonly Figure[];
+  readonly reason: string;
+  /** Set for a fault that is yet to be fixed. */
+  readonly isOpen?: true;
+}
+
+export const exceptions: readonly Exception[] = [
+  {
+    than: '0.3.0',
+    cells: /busy fleet|% load, (1|30) ms, all members/,
+    figures: ['failed calls', 'lost leases', 'skipped runs', 'log entries a lock', 'longest lock, ms', 'until all is well, ms'],
+    reason: 'Clients send copies of slow writes, which keep a busy store overloaded.',
+    isOpen: true,
+  },
+  {
+    than: '0.3.0',
+    cells: /slow disk behind one address|'s disk .*load balancer/,
+    figures: ['failed calls', 'skipped runs', 'longest lock, ms', 'age of a setting, ms', 'until all is well, ms'],
+    reason: 'A member with a slow disk refuses calls, and a client with one address stays connected to it.',
+    isOpen: true,
+  },
+  {
+    than: '0.3.0',
+    cells: /disk pauses/,
+    figures: ['failed calls', 'until all is well, ms'],
+    reason: 'A member whose disk pauses for 1.5 s fails the writes that wait for it.',
+    isOpen: true,
+  },
+  {
+    than: '0.3.0',
+    cells: /far holders/,
+    figures: ['lost leases'],
+    reason: 'A far client waits longer for the answer to a ping than its leases last.',
+    isOpen: true,
+  },
+  {
+    than: '0.3.0',
+    cells: /far view/,
+    figures: ['stale without cause, ms'],
+    reason: 'A far client confirms a view too seldom for a short staleAfterMs.',
+    isOpen: true,
+  },
+  {
+    than: '0.3.0',
+    cells: /one far process/,
+    figures: ['skipped runs'],
+    reason: 'Jobs spread to a process that is too far away to make each run.',
+    isOpen: true,
+  },
+];

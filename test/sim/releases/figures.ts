@@ -1,0 +1,31 @@
+/** Lists what a run counts. Less is better. A figure is clearly worse than another if it exceeds `factor` times that, plus `margin`. */
+const tolerances = {
+  'failed calls': { factor: 1.5, margin: 3 },
+  'lost leases': { factor: 1.25, margin: 0 },
+  'skipped runs': { factor: 1.25, margin: 3 },
+  'log entries a lock': { factor: 1.1, margin: 0.2 },
+  'requests a minute at rest': { factor: 1.1, margin: 3 },
+  'longest lock, ms': { factor: 1.5, margin: 1_000 },
+  'age of a setting, ms': { factor: 1.5, margin: 1_000 },
+  'stale without cause, ms': { factor: 1.25, margin: 200 },
+  'until all is well, ms': { factor: 1.25, margin: 4_000 },
+} as const;
+
+export type Figure = keyof typeof tolerances;
+export type Figures = Record<Figure, number>;
+
+export const figureNames = Object.keys(tolerances) as readonly Figure[];
+
+export const noFigures = (): Figures => Object.fromEntries(figureNames.map((name) => [name, 0])) as Figures;
+
+export function medianOf(runs: readonly Figures[], name: Figure): number {
+  return runs.map((run) => run[name]).sort((one, other) => one - other)[runs.length >> 1] as number;
+}
+
+/** Returns the figures whose median is clearly worse than that of the other runs, and also worse than each of those runs. */
+export function worseFigures(runs: readonly Figures[], others: readonly Figures[]): readonly Figure[] {
+  return figureNames.filter((name) => {
+    const { factor, margin } = tolerances[name];
+    return medianOf(runs, name) > Math.max(factor * medianOf(others, name) + margin, ...others.map((other) => other[name]));
+  });
+}

@@ -1,0 +1,97 @@
+// `npm run sim:releases`: runs one application on this tree and on the last two releases, and fails where this tree is clearly worse.
+// Arguments select cells by a part of their name. See docs/internals/proofs.md.
+//
+//   --seeds N   number of seeds for each cell, default 3
+//   --reuse     takes the figures of the releases from earlier runs; do not use it after a change to this folder
+import { type ChildProcess, fork } from 'node:child_process';
+import { once } from 'node:events';
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { parseArgs } from 'node:util';
+import { sampleOf } from '../../../packages/testkit/src/proof-size.ts';
+import { bundle, unpack } from '../../release/upgrade/release.ts';
+import { versions } from '../../release/versions.ts';
+import { type Cell, cells } from './cells.ts';
+import { type Exception, exceptions } from './exceptions.ts';
+import { type Figures, figureNames, medianOf, worseFigures } from './figures.ts';
+
+const { values, positionals } = parseArgs({
+  allowPositionals: true,
+  options: { seeds: { type: 'string', default: '3' }, reuse: { type: 'boolean', default: false } },
+});
+const seeds = Number(values.seeds);
+if (!Number.isInteger(seeds) || seeds < 1) throw new Error(`--seeds takes a whole number from 1, not ${values.seeds}.`);
+const chosen = positionals.length === 0 ? sampleOf(cells, 3) : cells.filter(({ name }) => positionals.some((part) => name.includes(part)));
+if (chosen.length === 0) throw new Error(`No cell has that name. The cells are:\n${cells.map(({ name }) => name).join('\n')}`);
+
+const dir = join('.cache', 'sim', 'releases');
+const say = (line: string): void => void process.stdout.write(`${line}\n`);
+
+/** Starts a process that runs cells on the packages of a commit, or of this tree. */
+async function startWorker(commit?: string): Promise<ChildProcess> {
+  const unpacked = commit && unpack(commit, 'comparison');
+  if (commit !== undefined && unpacked === undefined)
+    throw new Error(`This checkout lacks the commit ${commit}: run git fetch --unshallow.`);
+  const outfile = join(dir, `${commit ?? 'tree'}.mjs`);
+  const contents = readFileSync(join(import.meta.dirname, 'product.ts'), 'utf8');
+  await bundle({ stdin: { contents, resolveDir: unpacked === undefined ? '.' : join(unpacked, 'tree') }, outfile });
+  const worker = fork(join(dir, 'worker.mjs'), [outfile], { execArgv: ['--single-threaded-gc', '--max-semi-space-size=64'] });
+  worker.on('exit', (code, signal) => {
+    if (code !== 0) throw new Error(`The simulation of ${commit ?? 'this tree'} has ended with ${signal ?? `the exit code ${code}`}.`);
+  });
+  return worker;
+}
+
+async function runsOf(cell: Cell, worker: ChildProcess, commit?: string): Promise<Figures[]> {
+  const file = join(dir, `${commit ?? 'tree'} ${seeds} ${cell.name}.json`);
+  if (values.reuse && commit !== undefined && existsSync(file)) return JSON.parse(readFileSync(file, 'utf8'));
+  worker.send({ name: cell.name, seeds });
+  const [runs] = await once(worker, 'message');
+  writeFileSync(file, JSON.stringify(runs));
+  return runs;
+}
+
+mkdirSync(dir, { recursive: true });
+await bundle({ entryPoints: [join(import.meta.dirname, 'worker.ts')], outfile: join(dir, 'worker.mjs') });
+const subjects = await Promise.all(
+  [...Object.entries(versions).slice(-2), ['this tree', undefined] as const].map(async ([name, commit]) => ({
+    name,
+    commit,
+    worker: await startWorker(commit),
+  })),
+);
+
+const problems: string[] = [];
+const used = new Set<Exception>();
+const row = (title: string, columns: readonly string[]): string =>
+  `  ${title.padEnd(26)}${columns.map((text) => text.padStart(11)).join('')}`;
+for (const cell of chosen) {
+  const names = subjects.map(({ name }) => name);
+  say(`\n${cell.name}\n${row('', names)}`);
+  const all = await Promise.all(subjects.map(({ worker, commit }) => runsOf(cell, worker, commit)));
+  const [older = [], newer = [], today = []] = all;
+  for (const figure of figureNames) {
+    const medians = all.map((runs) => `${Number(medianOf(runs, figure).toFixed(figure === 'log entries a lock' ? 2 : 0))}`);
+    const remarks: string[] = [];
+    if (worseFigures(older, newer).includes(figure)) remarks.push(`${names[1]} improved`);
+    if (worseFigures(newer, older).includes(figure)) remarks.push(`${names[1]} regressed`);
+    for (const [at, runs] of [older, newer].entries()) {
+      if (!worseFigures(today, runs).includes(figure)) continue;
+      const listed = exceptions.find((one) => one.than === names[at] && one.cells.test(cell.name) && one.figures.includes(figure));
+      if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians[2]}, and ${medians[at]} in ${names[at]}.`);
+      else used.add(listed);
+      remarks.push(`worse than ${names[at]} (${listed === undefined ? 'NOT LISTED' : listed.isOpen ? 'open' : 'accepted'})`);
+    }
+    if (medians.some((median) => median !== '0')) say(`${row(figure, medians)}  ${remarks.join('; ')}`.trimEnd());
+  }
+}
+for (const { worker } of subjects) worker.disconnect();
+
+say('');
+for (const exception of exceptions) {
+  if (used.has(exception)) say(`${exception.isOpen ? 'Open' : 'Accepted'}: ${exception.reason}`);
+  else if (chosen.length === cells.length) problems.push(`No cell needs this exception, so remove it: ${exception.reason}`);
+}
+for (const problem of problems) say(`Error: ${problem}`);
+say(`${chosen.length} of ${cells.length} cells, ${seeds} seeds each: ${problems.length} problems.`);
+process.exitCode = problems.length > 0 ? 1 : 0;
