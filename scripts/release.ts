@@ -1,7 +1,8 @@
 // `npm run release`: writes a tarball of each package to `.cache/release`, for package managers that cannot install the packages
 // from the root package (pnpm, yarn). The packages are each other's peers, so a project adds all that it needs.
 // With `-- https://files.example/conclave` they depend on each other at that URL instead, which pnpm 12 refuses by default.
-import { spawnSync } from 'node:child_process';
+// With `-- --publish URL` they depend on each other by name, and are published to that registry.
+import { execFileSync, spawnSync } from 'node:child_process';
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
@@ -17,12 +18,16 @@ interface Manifest {
   readonly peerDependenciesMeta?: Readonly<Record<string, object>>;
 }
 
-const { values, positionals } = parseArgs({ allowPositionals: true, options: { out: { type: 'string' } } });
+const { values, positionals } = parseArgs({ allowPositionals: true, options: { out: { type: 'string' }, publish: { type: 'string' } } });
 const [base, folder = values.out ?? join('.cache', 'release'), ...rest] = positionals;
-if ((base !== undefined && !/^https?:\/\/[^/]/.test(base)) || rest.length > 0) {
-  console.error('Invalid URL of the uploaded tarballs. Usage: npm run release -- [https://files.example/conclave] [--out folder]');
-  process.exit(2);
-}
+const registry = values.publish;
+const urls = [base, registry].filter((url) => url !== undefined);
+if (urls.length > 1 || urls.some((url) => !/^https?:\/\/[^/]/.test(url)) || rest.length > 0)
+  refuse('Invalid URL. Usage: npm run release -- [https://files.example/conclave | --publish https://registry.example] [--out folder]');
+if (registry !== undefined && /^## Unreleased$/m.test(readFileSync('CHANGELOG.md', 'utf8')))
+  refuse('CHANGELOG.md has unreleased changes. Give them a version with "npm run set-version".');
+if (registry !== undefined && execFileSync('git', ['status', '--porcelain'], { encoding: 'utf8' }) !== '')
+  refuse('The checkout has uncommitted changes. Commit or remove them before you publish.');
 
 const packages = readdirSync('packages')
   .map((name) => ({
@@ -40,7 +45,9 @@ try {
     const stage = join(staging, dir);
     const files = manifest.files.filter((file) => !file.startsWith('!'));
     for (const file of [...files, 'README.md', 'LICENSE']) cpSync(join(dir, file), join(stage, file), { recursive: true });
-    const whole = { ...(base === undefined ? withPeers(manifest) : withUrls(manifest, base)), scripts: undefined };
+    cpSync('CHANGELOG.md', join(stage, 'CHANGELOG.md'));
+    const linked = base !== undefined ? withUrls(manifest, base) : registry !== undefined ? manifest : withPeers(manifest);
+    const whole = { ...linked, files: [...manifest.files, 'CHANGELOG.md'], scripts: undefined };
     writeFileSync(join(stage, 'package.json'), JSON.stringify(whole, undefined, 2));
     // The files are already built, and the staging folder has no sources.
     const args = ['pack', '--ignore-scripts', '--silent', '--pack-destination', resolve(folder)];
@@ -50,6 +57,36 @@ try {
   }
 } finally {
   rmSync(staging, { recursive: true, force: true });
+}
+
+const visited = new Set<string>();
+if (registry !== undefined) for (const { manifest } of packages) publish(manifest.name);
+
+/** Publishes a package after those that it depends on, so that it can be installed even if the command fails halfway. */
+function publish(name: string): void {
+  const manifest = packages.find((one) => one.manifest.name === name)?.manifest;
+  if (manifest === undefined || visited.has(name)) return;
+  visited.add(name);
+  for (const dependency of Object.keys(manifest.dependencies ?? {})) publish(dependency);
+  const id = `${name}@${manifest.version}`;
+  // A registry for the scope in the user's settings would win over `--registry`.
+  const where = [`--registry=${registry}`, `--@conclave:registry=${registry}`];
+  const shell = process.platform === 'win32';
+  if (
+    spawnSync('npm', ['view', id, 'version', '--fetch-retries=0', ...where], { encoding: 'utf8', shell }).stdout.trim() === manifest.version
+  ) {
+    console.log(`The registry already has ${id}.`);
+    return;
+  }
+  const args = ['publish', resolve(folder, tarballOf(manifest)), '--access=public', '--loglevel=warn', ...where];
+  if (spawnSync('npm', args, { stdio: 'inherit', shell }).status !== 0)
+    refuse(`${id} was not published. Fix the error above, and repeat the command.`);
+  console.log(`Published ${id}.`);
+}
+
+function refuse(message: string): never {
+  console.error(message);
+  process.exit(2);
 }
 
 /** Turns dependencies on our packages into peers. They are optional, so that no package manager looks for them in a registry. */

@@ -125,8 +125,8 @@ async function checkFile(): Promise<void> {
 
 function checkContents(listing: string): void {
   const stray = listing.split('\n').filter((file) => /\.test\.|\/src\/|\/testkit\/|tsbuildinfo|[^d]\.ts$/.test(file));
-  if (stray.length > 0 || !listing.includes('package/LICENSE'))
-    throw new Error(`the packed file contains sources, or lacks the licence: ${stray.join(', ')}`);
+  if (stray.length > 0 || !listing.includes('package/LICENSE') || !listing.includes('package/CHANGELOG.md'))
+    throw new Error(`the packed file contains sources, or lacks the licence or the changelog: ${stray.join(', ')}`);
 }
 
 const unit = `import { lock } from '@conclave/recipes';
