@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Installs etcd and etcdctl from Debian and prints the folder that holds them. 3.4 comes from the machine's own suite, 3.5 from a newer one,
-# unpacked beside it (never installed over the system). Usage: .ci/etcd.sh [folder]; default folder: .cache/etcd below the checkout.
+# Installs pinned versions of etcd and its tools, and prints the folder that holds them. Needs Debian, and Go or micromamba.
+# Usage: .ci/etcd.sh [folder]; default folder: .cache/etcd below the checkout.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
-dir=${1:-$top/.cache/etcd}
+dir=$(realpath -m "${1:-$top/.cache/etcd}")
 mkdir -p "$dir"
 
 # Debian's own archive, as this machine's apt reaches it. --no-release-info also finds it if the package lists were deleted.
@@ -15,10 +15,14 @@ if [ -z "$mirror" ]; then
   exit 1
 fi
 
-# A private apt configuration: the newer suites never become visible to the machine's own apt.
-fetch() { # suite version-folder
-  local suite=$1 out=$dir/$2 root=$dir/apt-$1
-  [ -x "$out/etcd" ] && [ -x "$out/etcdctl" ] && return 0
+has() { # version
+  local out=$dir/${1%.*}
+  [ -x "$out/etcdctl" ] && [ -x "$out/etcd" ] && [ "$("$out/etcd" --version | sed -n 1p)" = "etcd Version: $1" ]
+}
+
+# Unpacks the packages of a suite of Debian. The machine's own apt never sees that suite.
+fetch() { # suite version
+  local suite=$1 out=$dir/${2%.*} root=$dir/apt-$1
   mkdir -p "$root/lists/partial" "$root/cache/archives/partial" "$root/deb" "$out"
   printf 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] %s %s main\n' "$mirror" "$suite" > "$root/sources.list"
   local opts=(-o "Dir::Etc::SourceList=$root/sources.list" -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$root/lists"
@@ -28,13 +32,34 @@ fetch() { # suite version-folder
   for deb in "$root"/deb/*.deb; do dpkg-deb -x "$deb" "$root/unpacked"; done
   cp "$root/unpacked/usr/bin/etcd" "$root/unpacked/usr/bin/etcdctl" "$out/"
   rm -rf "$root"
-  "$out/etcd" --version >/dev/null
 }
 
-fetch bookworm 3.4
-# The newest 3.5 is the primary oracle: it has behaviours that 3.5.16 had not yet (negative start revisions of a watch).
-fetch sid 3.5 || fetch trixie 3.5 || echo "etcd 3.5 could not be installed; 3.4 is the oracle of this run" >&2
-for v in 3.4 3.5; do
-  if [ -x "$dir/$v/etcd" ]; then printf '%s: %s\n' "$v" "$("$dir/$v/etcd" --version | head -1)" >&2; fi
-done
+# Builds a version that Debian lacks from its Go modules.
+build() { # version
+  local out=$dir/${1%.*} module=$dir/module-$1 program
+  if ! command -v go >/dev/null; then
+    micromamba create --quiet --yes --prefix "$dir/go" --channel conda-forge go-nocgo
+    PATH=$dir/go/bin:$PATH
+  fi
+  mkdir -p "$module" "$out"
+  echo 'module etcd' > "$module/go.mod"
+  go -C "$module" get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"v$1"
+  for program in etcdutl etcdctl server; do
+    CGO_ENABLED=0 go -C "$module" build -ldflags='-s -w' -o "$out/${program/server/etcd}" "go.etcd.io/etcd/$program/v3"
+  done
+  rm -rf "$module"
+}
+
+install() { # version command...
+  local version=$1
+  shift
+  has "$version" || "$@" "$version"
+  has "$version" || { echo "$* did not give etcd $version: correct the version in .ci/etcd.sh"; exit 1; }
+  echo "etcd $version"
+} >&2
+
+install 3.4.23 fetch bookworm
+# 3.5.16 of the stable suite lacks behaviours that the tests check, such as negative start revisions of a watch.
+install 3.5.30 fetch sid
+install 3.7.5 build
 echo "$dir"

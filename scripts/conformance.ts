@@ -7,7 +7,6 @@
 //   --all           fails if no etcd is installed
 //   --slow          lists cases that take more than 500 ms
 import { parseArgs } from 'node:util';
-import { sampleOf } from '@conclave/testkit';
 import { cases } from '../test/etcd/conformance/cases/index.ts';
 import { Session, type Verdict } from '../test/etcd/conformance/session.ts';
 import type { Target } from '../test/etcd/conformance/target.ts';
@@ -65,7 +64,7 @@ function indented(error: unknown): string {
 
 async function runInTurn(chosen: readonly Target[]): Promise<Tally[]> {
   const ended: Tally[] = [];
-  for (const target of sampleOf(chosen.filter(fits), 1)) ended.push(await runAll(target));
+  for (const target of chosen.filter(fits)) ended.push(await runAll(target));
   return ended;
 }
 

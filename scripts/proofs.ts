@@ -1,6 +1,6 @@
 // `npm run ci:proofs`: runs the tests that need a real etcd or take minutes, as samples; `-- --whole` runs them at full length.
 // The commit selects the sample, unless `--sample N` does. Arguments select parts by their name, or a part of it.
-// Fails if no etcd is installed.
+// `--list` prints the names as JSON. Fails if no etcd is installed.
 import { execFile, spawn, spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,17 +8,9 @@ import { parseArgs, promisify } from 'node:util';
 import { sampleOf } from '../packages/testkit/src/proof-size.ts';
 import { errorMessages } from './error-messages.ts';
 
-const binaries = process.env['ETCD_BIN_DIR'];
-if (binaries === undefined || !['3.5', '3.4'].some((version) => existsSync(join(binaries, version, 'etcd')))) {
-  console.error(
-    'ci:proofs needs a real etcd: set ETCD_BIN_DIR to a folder holding 3.5/etcd and 3.5/etcdctl (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
-  );
-  process.exit(1);
-}
-
 const { values, positionals: only } = parseArgs({
   allowPositionals: true,
-  options: { whole: { type: 'boolean', default: false }, sample: { type: 'string' } },
+  options: { whole: { type: 'boolean', default: false }, sample: { type: 'string' }, list: { type: 'boolean', default: false } },
 });
 
 /** Returns a number from the hash of the commit, or 0 outside a clone. */
@@ -44,6 +36,8 @@ interface Part {
   readonly paths?: readonly string[];
   /** Used instead of `args` with `--whole`. Tests that run in Vitest call `proofSize` instead. */
   readonly whole?: readonly string[];
+  /** Runs only with `--whole`, or if it is named. */
+  readonly isLong?: true;
   /** Limits a sample to this number of tests. */
   readonly sample?: number;
   /** Divides the files into this many groups, of which a sample runs one. */
@@ -81,6 +75,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     { name: 'crash', args: proofs, paths: ['test/faults/crash/'] },
     {
       name: 'soak',
+      isLong: true,
       args: [...onSources, 'test/faults/soak/main.ts', '--minutes', '1'],
       whole: [...onSources, 'test/faults/soak/main.ts', '--minutes', '3'],
     },
@@ -88,20 +83,10 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     {
       name: 'upgrade',
       args: [...onSources, 'test/release/upgrade/main.ts'],
-      whole: [
-        ...onSources,
-        'test/release/upgrade/main.ts',
-        '25cf86d',
-        'e1cadc5+825d2c1',
-        '07f0b86',
-        'bc72502',
-        '825d2c1',
-        'ac16f633',
-        '00a60365',
-      ],
+      whole: [...onSources, 'test/release/upgrade/main.ts', '--whole'],
     },
-    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'], shards: 4 },
-    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'], shards: 4 },
+    { name: 'fleets of two releases', args: proofs, paths: ['test/release/upgrade/'] },
+    { name: 'interop', args: proofs, paths: ['test/etcd/interop/'] },
     { name: 'proxies', args: [...proofs, '--maxConcurrency', '6'], paths: ['test/network/proxies/'] },
     {
       name: 'serve',
@@ -109,14 +94,14 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       sample: 1,
       paths: ['test/faults/serve/'],
     },
-    { name: 'operations', args: proofs, paths: ['test/docs/production/'], shards: 2, installs: true },
+    { name: 'operations', args: proofs, paths: ['test/docs/production/'], installs: true },
     { name: 'deploy', args: proofs, paths: ['test/release/deploy/'], installs: true },
     {
       name: 'kit on etcd',
       args: proofs,
       paths: ['counter/counters', 'queue/queue', 'shards/shards', 'waitlist/turns'].map(proofOfRecipe),
-      shards: 4,
     },
+    { name: 'registry', args: proofs, paths: ['test/release/package/'], installs: true, isLong: true },
     { name: 'tutorial', args: proofs, paths: ['test/docs/tutorial.proof.ts'] },
     { name: 'frameworks', args: [...proofs, '--maxConcurrency', '3'], paths: ['test/product/frameworks/'], installs: true },
     { name: 'trials', args: proofs, paths: ['test/faults/trials/'] },
@@ -155,6 +140,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     { name: 'sim of trials', args: proofs, paths: ['test/sim/trials.proof.ts'], seed: firstSeed(30, 3_000) },
     {
       name: 'mutants',
+      isLong: true,
       args: [...onSources, 'test/mutants/main.ts', '--sample', '--jobs', '1'],
       whole: [...onSources, 'test/mutants/main.ts'],
     },
@@ -164,10 +150,10 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
       args: [vitest, 'run', '--maxWorkers', '1', ...repeating.filter(isOfServer)],
       whole: [vitest, 'run', '--maxWorkers', '1', ...repeating],
     },
-    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'], shards: 4 },
-    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'], shards: 4 },
+    { name: 'command', args: proofsInOneProcess, paths: ['test/product/cli/'] },
+    { name: 'dashboard', args: proofsInOneProcess, paths: ['test/product/dashboard/'] },
     { name: 'site', args: proofs, paths: ['test/docs/site.proof.ts'], installs: true },
-    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'], shards: 2 },
+    { name: 'checkers', args: proofs, paths: ['test/etcd/checkers/'] },
     { name: 'differential', args: proofs, paths: ['test/etcd/differential/'], seed: `${sample}` },
     {
       name: 'package',
@@ -179,11 +165,11 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     { name: 'schedules', args: proofs, paths: [proofOfRecipe('jobs/jobs')] },
   ],
   alone: [
+    { name: 'sim of releases', args: [...onSources, 'test/sim/releases/main.ts'] },
     // Runs the tests that are left out without etcd. Their names contain its version.
     {
       name: 'tests that need etcd',
       args: [vitest, 'run', '-t', 'etcd(ctl)? 3\\.\\d', '--exclude', 'test/etcd/conformance/**'],
-      shards: 2,
     },
     {
       name: 'promise',
@@ -192,7 +178,7 @@ const lanes: Readonly<Record<'waiting' | 'computing' | 'alone' | 'large' | 'cras
     },
   ],
   large: [
-    { name: 'store', args: proofs, paths: ['test/faults/store/'], shards: 3 },
+    { name: 'store', args: proofs, paths: ['test/faults/store/'] },
     { name: 'limits of HTTP/2', args: proofs, paths: ['test/network/http2/'], sample: 3 },
     { name: 'watches', args: proofs, paths: ['test/faults/watch/'], sample: 4 },
   ],
@@ -285,8 +271,23 @@ async function runAll(parts: readonly Part[], isAlone: boolean): Promise<Ended[]
 }
 
 const names = [...Object.values(lanes).flat(), otherProofs].map(({ name }) => name);
-const isWanted = ({ name }: Part): boolean =>
-  only.length === 0 || only.some((word) => (names.includes(word) ? name === word : name.includes(word)));
+if (values.list) {
+  console.log(JSON.stringify(names));
+  process.exit();
+}
+
+const binaries = process.env['ETCD_BIN_DIR'];
+if (binaries === undefined || !['3.5', '3.4'].some((version) => existsSync(join(binaries, version, 'etcd')))) {
+  console.error(
+    'ci:proofs needs a real etcd: set ETCD_BIN_DIR to a folder holding 3.5/etcd and 3.5/etcdctl (on Debian: export ETCD_BIN_DIR=$(.ci/etcd.sh)).',
+  );
+  process.exit(1);
+}
+
+const isWanted = ({ name, isLong }: Part): boolean =>
+  only.length === 0
+    ? values.whole || isLong === undefined
+    : only.some((word) => (names.includes(word) ? name === word : name.includes(word)));
 /** The lanes of a phase run side by side. */
 const phases = [[lanes.waiting, lanes.computing], [[otherProofs, ...lanes.alone]], [lanes.large, lanes.crashing]].map((phase) =>
   phase.map((lane) => lane.filter(isWanted)).filter((lane) => lane.length > 0),

@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { blocksOf, eventually, launchServer, proofSize, ScratchDir, testTargets } from '@conclave/testkit';
+import { blocksOf, eventually, launchServer, ScratchDir } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test } from 'vitest';
 import { hasOnlyCommands, remainingBlocks, shellBlocks } from '../../docs/shell-blocks.ts';
@@ -15,12 +15,8 @@ for (const { topic, code } of remainingBlocks.filter(hasOnlyCommands)) scripts.s
 /** Pages of the recipes in `@conclave/recipes/kit`. */
 const kit = ['barriers', 'counters', 'queue', 'rate-limits', 'semaphores', 'shards'];
 
-const servers = testTargets().map(({ name }) => name);
-
 onEveryTarget('the commands of the manual', (target) => {
-  // The sample runs each page on one of the servers.
-  const pages = [...scripts].filter((_, at) => proofSize(0, 1) > 0 || servers[at % servers.length] === target.name);
-  test.runIf(hasTerminal).each(pages)('runs every line of %s', async (topic, script) => {
+  test.runIf(hasTerminal).each([...scripts])('runs every line of %s', async (topic, script) => {
     using dir = new ScratchDir('guide');
     await (kit.includes(topic) ? openKit(target, 'cart/') : openShop(target, 'cart/'));
     const session = shellInTerminal(script, { ...storeOf(target), cwd: dir.path });

@@ -81,7 +81,7 @@ const etcdctl = etcdBinary('3.5', 'etcdctl');
 test.each([
   ['old', old.pin, 2],
   ['new', next.pin, 1],
-])('writes the authorities for etcdctl after a connection with the %s pin', async (name, pin, count) => {
+])('writes the authorities for etcdctl 3.5 after a connection with the %s pin', async (name, pin, count) => {
   const added = await run(`access add ${name} --operator --files ${files.path}`, `etcd://root:${old.password}@${address}?pin=${pin}`);
   expect(added.stdout).toContain(`?pin=${next.pin}\n`);
   expect(certificatesIn(`${name}-ca.pem`)).toHaveLength(count);

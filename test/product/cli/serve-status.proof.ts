@@ -2,7 +2,7 @@
 import { mkdirSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { verifyBackup } from '@conclave/server';
-import { eventually, proofSize, ScratchDir, ServeCluster } from '@conclave/testkit';
+import { eventually, ScratchDir, ServeCluster } from '@conclave/testkit';
 import { conclaveVersion } from '@conclave/wire';
 import { expect, test } from 'vitest';
 import { inProcess } from './conclave.ts';
@@ -55,7 +55,7 @@ test('status and doctor tell for whom a machine waits, and then show its release
   expect(metrics).toContain('conclave_serve_backup_failing 0\n');
 });
 
-test.runIf(proofSize(0, 1) > 0)('they show a failing backup, a removal and its end, and a lost majority', async () => {
+test('they show a failing backup, a removal and its end, and a lost majority', async () => {
   using folder = new ScratchDir('backups');
   await using cluster = new ServeCluster({ args: ['--backup-dir', folder.path, '--backup-interval', '2s'] });
   const { run, until } = commandsOf(cluster);

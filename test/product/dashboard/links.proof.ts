@@ -6,7 +6,6 @@ import { rollout } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
 import { connect } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
-import { proofSize } from '@conclave/testkit';
 import { afterAll, expect, onTestFinished, test } from 'vitest';
 import { launchBrowser, openTab, serveDashboard } from './browser.ts';
 
@@ -25,7 +24,7 @@ test('a token with signs of a URL works in every form of link, which keeps its p
   await using served = await serveDashboard(client, { token });
   const [address = ''] = served.link.split('#');
   const forms = [token, encodeURIComponent(token)].flatMap((text) => [`#token=${text}`, `?token=${text}`]);
-  for (const form of forms.slice(0, proofSize(2, forms.length))) {
+  for (const form of forms) {
     await using tab = await openTab(browser, `${address}${form}#/keys`);
     await tab.page.getByRole('link', { name: 'stored-key' }).waitFor();
     expect(tab.page.url()).toBe(`${address}#/keys`);

@@ -7,7 +7,7 @@ import { campaign, config, lock, once, register, rollout, schedule } from '@conc
 import { barrier, counter, ids, latch, queue, rateLimit, semaphore, shards } from '@conclave/recipes/kit';
 import { operations } from '@conclave/recipes/operations';
 import { connect, prefix } from '@conclave/sdk';
-import { eventually, launchCluster, launchServer, proofSize, testTargets } from '@conclave/testkit';
+import { eventually, launchCluster, launchServer, testTargets } from '@conclave/testkit';
 import type { Page } from 'playwright-core';
 import { afterAll, expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
@@ -20,7 +20,7 @@ const targets = testTargets().filter(({ skip }) => skip === undefined);
 const see = (page: Page, text: string | RegExp): Promise<void> => page.getByText(text).first().waitFor();
 const gone = (page: Page, text: string): Promise<void> => page.getByText(text).first().waitFor({ state: 'detached' });
 
-const kinds = (['conclave', 'etcd'] as const).slice(0, proofSize(1, 2));
+const kinds = ['conclave', 'etcd'] as const;
 
 test('says when messages of the webhook wait, and when one was skipped', async () => {
   await using server = await launchServer();
@@ -83,7 +83,7 @@ test.each(kinds)('stays live when the leader of %s is killed, and says when it i
   expect(tab.faults.filter((fault) => !fault.includes('net::ERR_'))).toEqual([]);
 });
 
-test.each(targets.slice(0, proofSize(1, 2)))('shows markup in every name and value as text, on $name', async ({ start }) => {
+test.each(targets.slice(0, 2))('shows markup in every name and value as text, on $name', async ({ start }) => {
   const markup = `"'><img src=x onerror=alert(1)></script><b id=injected>&amp;#?%\u202e`;
   const shown = markup.replace('\u202e', '\\u202e');
   await using server = await start();
@@ -148,45 +148,42 @@ test.each(targets.slice(0, proofSize(1, 2)))('shows markup in every name and val
   expect(tab.faults).toEqual([]);
 });
 
-test.each(targets.slice(-proofSize(1, targets.length)))(
-  'shows code on empty screens, no buttons when read-only, and missing permissions, on $name',
-  async ({ name, start }) => {
-    await using server = await start();
-    await using root = await connect(server.address);
-    await using served = await serveDashboard(root, { readOnly: true });
-    await using tab = await openTab(browser, served.link);
-    await see(tab.page, 'All is well');
-    for (const screen of screens.slice(1, -1)) {
-      await show(tab.page, screen);
-      expect((await tab.page.getByRole('figure', { name: 'example' }).textContent())?.split('\n')).toHaveLength(3);
-    }
-    if (name === 'conclave-server') expect(await violationsOf(tab.page)).toEqual([]);
-    await operations(root).flags.set('shop', 'search', rollout({ percent: 5 }));
-    await root.put('mine/a', '1');
-    await show(tab.page, 'flags?project=shop&name=search');
-    await see(tab.page, 'on for 5 %');
-    expect(await tab.page.getByRole('main').getByRole('button').count()).toBe(0);
+test.each(targets)('shows code on empty screens, no buttons when read-only, and missing permissions, on $name', async ({ name, start }) => {
+  await using server = await start();
+  await using root = await connect(server.address);
+  await using served = await serveDashboard(root, { readOnly: true });
+  await using tab = await openTab(browser, served.link);
+  await see(tab.page, 'All is well');
+  for (const screen of screens.slice(1, -1)) {
+    await show(tab.page, screen);
+    expect((await tab.page.getByRole('figure', { name: 'example' }).textContent())?.split('\n')).toHaveLength(3);
+  }
+  if (name === 'conclave-server') expect(await violationsOf(tab.page)).toEqual([]);
+  await operations(root).flags.set('shop', 'search', rollout({ percent: 5 }));
+  await root.put('mine/a', '1');
+  await show(tab.page, 'flags?project=shop&name=search');
+  await see(tab.page, 'on for 5 %');
+  expect(await tab.page.getByRole('main').getByRole('button').count()).toBe(0);
 
-    await root.users.add('root', { password: 'secret' });
-    await root.users.grantRole('root', 'root');
-    await root.roles.add('mine');
-    await root.roles.grantPermission('mine', { type: 'readwrite', target: prefix('mine/') });
-    await root.users.add('ada', { password: 'secret' });
-    await root.users.grantRole('ada', 'mine');
-    expect(tab.faults).toEqual([]);
-    await root.auth.enable();
-    await using limited = await connect(server.address, { credentials: { username: 'ada', password: 'secret' } });
-    await using servedLimited = await serveDashboard(limited);
-    await using limitedTab = await openTab(browser, servedLimited.link);
-    await see(limitedTab.page, 'could not be checked');
-    await show(limitedTab.page, 'flags');
-    await see(limitedTab.page, 'grant read permission');
-    await show(limitedTab.page, 'keys');
-    await see(limitedTab.page, 'A permission is missing');
-    expect(await limitedTab.page.getByRole('list', { name: 'Keys and folders' }).textContent()).toBe('mine/ 1 key');
-    expect(limitedTab.faults).toEqual([]);
-  },
-);
+  await root.users.add('root', { password: 'secret' });
+  await root.users.grantRole('root', 'root');
+  await root.roles.add('mine');
+  await root.roles.grantPermission('mine', { type: 'readwrite', target: prefix('mine/') });
+  await root.users.add('ada', { password: 'secret' });
+  await root.users.grantRole('ada', 'mine');
+  expect(tab.faults).toEqual([]);
+  await root.auth.enable();
+  await using limited = await connect(server.address, { credentials: { username: 'ada', password: 'secret' } });
+  await using servedLimited = await serveDashboard(limited);
+  await using limitedTab = await openTab(browser, servedLimited.link);
+  await see(limitedTab.page, 'could not be checked');
+  await show(limitedTab.page, 'flags');
+  await see(limitedTab.page, 'grant read permission');
+  await show(limitedTab.page, 'keys');
+  await see(limitedTab.page, 'A permission is missing');
+  expect(await limitedTab.page.getByRole('list', { name: 'Keys and folders' }).textContent()).toBe('mine/ 1 key');
+  expect(limitedTab.faults).toEqual([]);
+});
 
 test('says that the store went back in time', async () => {
   await using server = await launchServer();

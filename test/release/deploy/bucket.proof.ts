@@ -28,7 +28,7 @@ const mib = 2 ** 20;
 const isWhole = proofSize(0, 1) === 1;
 let home: string;
 
-if (isWhole) beforeAll(installTools, 900_000);
+if (isWhole) beforeAll(() => installTools(), 900_000);
 
 beforeEach(() => {
   const dir = new ScratchDir('bucket');

@@ -1,4 +1,4 @@
-/** Installs Helm, Kubernetes, Compose, rclone and SeaweedFS from conda-forge, and runs programs. */
+/** Installs Helm, Kubernetes, Compose, rclone, SeaweedFS and actionlint from conda-forge, and runs programs. */
 import { execFile, spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
@@ -6,6 +6,7 @@ import { promisify } from 'node:util';
 
 const prefix = resolve('.cache', 'deploy-tools');
 const packages = {
+  actionlint: 'actionlint',
   helm: 'kubernetes-helm',
   'kube-apiserver': 'kubernetes-server',
   'kube-controller-manager': 'kubernetes-server',
@@ -16,7 +17,9 @@ const packages = {
   'docker-compose': 'docker-compose',
 };
 
-export const tool = (name: keyof typeof packages): string => `${prefix}/bin/${name}`;
+type Tool = keyof typeof packages;
+
+export const tool = (name: Tool): string => `${prefix}/bin/${name}`;
 
 /** Runs a program to its end, and returns its output. Rejects if it fails. */
 export async function run(file: string, ...args: readonly string[]): Promise<string> {
@@ -24,9 +27,11 @@ export async function run(file: string, ...args: readonly string[]): Promise<str
   return stdout.trim();
 }
 
-export async function installTools(): Promise<void> {
-  if (Object.keys(packages).every((name) => existsSync(`${prefix}/bin/${name}`))) return;
+export async function installTools(names: readonly Tool[] = Object.keys(packages) as Tool[]): Promise<void> {
+  const missing = names.filter((name) => !existsSync(tool(name)));
+  if (missing.length === 0) return;
   if (spawnSync('micromamba', ['--version']).status !== 0)
-    throw new Error(`install micromamba, or put ${Object.keys(packages).join(', ')} into ${prefix}/bin`);
-  await run('micromamba', 'create', '--yes', '--prefix', prefix, '--channel', 'conda-forge', ...new Set(Object.values(packages)));
+    throw new Error(`install micromamba, or put ${missing.join(', ')} into ${prefix}/bin`);
+  const verb = existsSync(`${prefix}/conda-meta`) ? 'install' : 'create';
+  await run('micromamba', verb, '--yes', '--prefix', prefix, '--channel', 'conda-forge', ...new Set(missing.map((name) => packages[name])));
 }

@@ -1,6 +1,6 @@
-// Checks the output of `helm template`. It downloads Helm, so only `npm run ci:proofs -- deploy --whole` runs this.
+// Checks the output of `helm template`.
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';
-import { proofSize, ScratchDir } from '@conclave/testkit';
+import { ScratchDir } from '@conclave/testkit';
 import { beforeAll, describe, expect, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
 import { versions } from '../versions.ts';
@@ -19,8 +19,8 @@ const on = { enabled: true };
 const monitoring = { podMonitor: on, prometheusRule: on };
 const everything = { ...monitoring, clientService: on, dashboard: on };
 
-describe.runIf(proofSize(0, 1))('the chart', () => {
-  beforeAll(installTools, 1_200_000);
+describe('the chart', () => {
+  beforeAll(() => installTools(['helm']), 1_200_000);
 
   test('keeps the digits of numbers wherever Kubernetes takes a text', async () => {
     const big = 8_000_000_000;
