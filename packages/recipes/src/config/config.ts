@@ -167,6 +167,12 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    * schema does not have is written too, for a later version of the service, and reported in {@link Config.state}.
    *
    * @throws ConclaveError `invalid-value`, `conflict` and the other errors of `write`
+   * @example
+   * ```ts
+   * const settings = await config(client, 'cart', { schema: z.object({ limit: z.number() }), defaults: { limit: 10 } });
+   * for (const [path, value] of Object.entries({ limit: 20 })) await settings.set(path, value, { layer: 'service' });
+   * console.log(settings.value.limit); // 20
+   * ```
    */
   async set(path: SettingPath<T>, value: unknown, options: ConfigSetOptions): Promise<bigint> {
     const { layer, ifRevision, by, reason } = setTable.check(options);
