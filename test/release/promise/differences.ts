@@ -149,11 +149,13 @@ export const differences: ByVersion<Difference> = {
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
 };
 
-/** Tests that fail in some runs on their own release too. A test that fails only on today's packages does not belong here. */
+/** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */
 const racing: ByVersion<string> = {
   '0.2.0': [
     // Expects a write to be stored before a command that was started at the same moment has read.
     'shows who is missing at a barrier, and refuses to remove one in use',
+    // Takes etcd 3.7 for 3.5.
+    'on etcd 3\\.7.*validates, enables and cancels a downgrade',
     // Expect a quick etcd 3.4, which cannot tell when its history has ended.
     'on etcd 3\\.4.*shows the history across deletions',
     'on etcd 3\\.4.*does not bring back a key whose lease has ended',
@@ -184,13 +186,8 @@ export const openFaults: ByVersion<{ readonly test: string; readonly fault: stri
   ],
 };
 
-const onEtcd37 = ['etcd 3\\.7'];
-
-/** Runs on a server that the CI of a release lacked. They need not have passed then, so a failure would show no broken promise. */
-const ofLaterServers: ByVersion<string> = { '0.2.0': onEtcd37, '0.3.0': onEtcd37, '0.4.0': onEtcd37 };
-
 /** Returns patterns of the full names of the tests of a release that are not run. */
 export function skippedIn(version: Version): string[] {
   const faulty = (openFaults[version] ?? []).map(({ test }) => test);
-  return [...[racing, ofTokensKeptAlive, ofRandomChoices, ofLaterServers].flatMap((list) => list[version] ?? []), ...faulty];
+  return [...[racing, ofTokensKeptAlive, ofRandomChoices].flatMap((list) => list[version] ?? []), ...faulty];
 }
