@@ -66,7 +66,8 @@ async function replay(client: Namespace, { target, after, upTo, add }: Replay, o
     const matches = (): boolean => seen >= (now.kvs[0]?.modRevision ?? 0n) && then.count + added === now.count;
     let before = -1n;
     let movedAt = runtime.monotonic();
-    while (seen < upTo && !(before === seen && matches())) {
+    let hasProgress = true;
+    while (seen < upTo && (hasProgress || before !== seen || !matches())) {
       if (before !== seen) movedAt = runtime.monotonic();
       else if (runtime.monotonic() - movedAt > stallMs) {
         const message = 'the store has stopped sending its history: try again, or ask for fewer changes with since or limit';
@@ -74,8 +75,9 @@ async function replay(client: Namespace, { target, after, upTo, add }: Replay, o
       }
       before = seen;
       const progress = await watch.requestProgress(options).catch((error: unknown) => {
-        // etcd does not answer while a watch catches up.
-        if (isConclaveError(error, 'unimplemented') || isConclaveError(error, 'deadline-exceeded')) return 0n;
+        hasProgress = !isConclaveError(error, 'unimplemented');
+        // A server does not answer while a watch catches up.
+        if (!hasProgress || isConclaveError(error, 'deadline-exceeded')) return 0n;
         throw error;
       });
       if (progress >= upTo) break;
