@@ -53,8 +53,12 @@ async function runsOf(cell: Cell, worker: ChildProcess, commit?: string): Promis
 
 mkdirSync(dir, { recursive: true });
 await bundle({ entryPoints: [join(import.meta.dirname, 'worker.ts')], outfile: join(dir, 'worker.mjs') });
+// A release stays in the comparison while a fault against it is open.
+const releases = Object.entries(versions).filter(
+  ([version], at, { length }) => at >= length - 2 || exceptions.some(({ than, isOpen }) => isOpen && than === version),
+);
 const subjects = await Promise.all(
-  [...Object.entries(versions).slice(-2), ['this tree', undefined] as const].map(async ([name, commit]) => ({
+  [...releases, ['this tree', undefined] as const].map(async ([name, commit]) => ({
     name,
     commit,
     worker: await startWorker(commit),
@@ -69,16 +73,16 @@ for (const cell of chosen) {
   const names = subjects.map(({ name }) => name);
   say(`\n${cell.name}\n${row('', names)}`);
   const all = await Promise.all(subjects.map(({ worker, commit }) => runsOf(cell, worker, commit)));
-  const [older = [], newer = [], today = []] = all;
+  const [older = [], newer = [], today = []] = all.slice(-3);
   for (const figure of figureNames) {
     const medians = all.map((runs) => `${Number(medianOf(runs, figure).toFixed(figure === 'log entries a lock' ? 2 : 0))}`);
     const remarks: string[] = [];
-    if (worseFigures(older, newer).includes(figure)) remarks.push(`${names[1]} improved`);
-    if (worseFigures(newer, older).includes(figure)) remarks.push(`${names[1]} regressed`);
-    for (const [at, runs] of [older, newer].entries()) {
+    if (worseFigures(older, newer).includes(figure)) remarks.push(`${names.at(-2)} improved`);
+    if (worseFigures(newer, older).includes(figure)) remarks.push(`${names.at(-2)} regressed`);
+    for (const [at, runs] of all.slice(0, -1).entries()) {
       if (!worseFigures(today, runs).includes(figure)) continue;
       const listed = exceptions.find((one) => one.than === names[at] && one.cells.test(cell.name) && one.figures.includes(figure));
-      if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians[2]}, and ${medians[at]} in ${names[at]}.`);
+      if (listed === undefined) problems.push(`${cell.name}: "${figure}" is ${medians.at(-1)}, and ${medians[at]} in ${names[at]}.`);
       else used.add(listed);
       remarks.push(`worse than ${names[at]} (${listed === undefined ? 'NOT LISTED' : listed.isOpen ? 'open' : 'accepted'})`);
     }
@@ -93,5 +97,5 @@ for (const exception of exceptions) {
   else if (chosen.length === cells.length) problems.push(`No cell needs this exception, so remove it: ${exception.reason}`);
 }
 for (const problem of problems) say(`Error: ${problem}`);
-say(`${chosen.length} of ${cells.length} cells, ${seeds} seeds each: ${problems.length} problems.`);
+say(`${chosen.length} of ${cells.length} cells, ${seeds} seeds each: ${problems.length} problems that are not listed.`);
 process.exitCode = problems.length > 0 ? 1 : 0;
