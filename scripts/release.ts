@@ -28,6 +28,10 @@ if (registry !== undefined && /^## Unreleased$/m.test(readFileSync('CHANGELOG.md
   refuse('CHANGELOG.md has unreleased changes. Give them a version with "npm run set-version".');
 if (registry !== undefined && execFileSync('git', ['status', '--porcelain'], { encoding: 'utf8' }) !== '')
   refuse('The checkout has uncommitted changes. Commit or remove them before you publish.');
+// The tag also keeps a second attempt from publishing the rest of a version from another commit.
+const tag = `v${(JSON.parse(readFileSync('package.json', 'utf8')) as Manifest).version}`;
+if (registry !== undefined && execFileSync('git', ['tag', '--list', tag, '--points-at', 'HEAD'], { encoding: 'utf8' }) === '')
+  refuse(`This commit does not have the tag ${tag}. Check that tag out, or create it if this commit is the release.`);
 
 const packages = readdirSync('packages')
   .map((name) => ({

@@ -20,7 +20,10 @@ jobs:
           node-version: "26"
       - run: npm run build
       - id: list
-        run: echo "parts=$(npm run --silent ci:proofs -- --list | tail -n 1)" >> "$GITHUB_OUTPUT"
+        shell: bash
+        run: |
+          parts=$(npm run --silent ci:proofs -- --list | tail -n 1)
+          echo "parts=$parts" >> "$GITHUB_OUTPUT"
 
   # Each part has a job, because all together take longer than a job may.
   whole:

@@ -2,11 +2,6 @@ name: Release
 
 on:
   workflow_dispatch:
-    inputs:
-      registry:
-        description: URL of the npm registry. The secret NPM_TOKEN is sent there
-        type: string
-        required: true
 
 permissions:
   contents: read
@@ -34,8 +29,8 @@ jobs:
           path: conclave-*.tgz
       - uses: actions/setup-node@v5
         with:
-          registry-url: ${{ inputs.registry }}
+          registry-url: ${{ vars.REGISTRY }}
       - run: npm run release -- --publish "$REGISTRY"
         env:
-          REGISTRY: ${{ inputs.registry }}
+          REGISTRY: ${{ vars.REGISTRY }}
           NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}

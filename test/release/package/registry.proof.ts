@@ -62,10 +62,11 @@ afterAll(async () => {
   home[Symbol.dispose]();
 });
 
-test('sets the version, and publishes only once that is committed', async () => {
+test('sets the version, and publishes only once that is committed and tagged', async () => {
   await follow('npm run set-version -- VERSION');
   await expect(follow('npm run release -- --publish REGISTRY')).rejects.toThrow('uncommitted changes');
   await follow('git commit -am "Release VERSION"');
+  await expect(follow('npm run release -- --publish REGISTRY')).rejects.toThrow('does not have the tag');
   await follow('git tag vVERSION');
   expect(await follow('npm run release -- --publish REGISTRY')).toContain(`Published @conclave/recipes@${version}`);
   expect(await shell('node packages/cli/bin/conclave.js --version', clone)).toContain(version);
