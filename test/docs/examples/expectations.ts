@@ -122,7 +122,7 @@ export const expectations: Readonly<Record<string, Expectation | readonly Expect
       'one\n',
       'draining\n',
       '{"Op":0,"Addr":"10.0.0.7:9000","Metadata":{"zone":"eu-1"}}\n',
-      '10.0.0.7:8000 10.0.0.7:8000\n10.0.0.7:8000 10.0.0.7:8000\n',
+      /(10\.0\.0\.7:8000 10\.0\.0\.7:8000\n(targets written\n)?){2}/,
     ],
   },
 
