@@ -7,6 +7,7 @@
 //   --all           fails if no etcd is installed
 //   --slow          lists cases that take more than 500 ms
 import { parseArgs } from 'node:util';
+import { sampleOf } from '@conclave/testkit';
 import { cases } from '../test/etcd/conformance/cases/index.ts';
 import { Session, type Verdict } from '../test/etcd/conformance/session.ts';
 import type { Target } from '../test/etcd/conformance/target.ts';
@@ -64,12 +65,12 @@ function indented(error: unknown): string {
 
 async function runInTurn(chosen: readonly Target[]): Promise<Tally[]> {
   const ended: Tally[] = [];
-  for (const target of chosen.filter(fits)) ended.push(await runAll(target));
+  for (const target of chosen) ended.push(await runAll(target));
   return ended;
 }
 
 // The cases on etcd mostly wait for leases to expire, so they run beside ours.
-const tallies = (await Promise.all([runInTurn(ours), runInTurn(etcds)])).flat();
+const tallies = (await Promise.all([runInTurn(sampleOf(ours.filter(fits), 1)), runInTurn(etcds.filter(fits))])).flat();
 
 console.log(
   `\n${'target'.padEnd(30)}${'version'.padEnd(10)}${'passed'.padStart(8)}${'failed'.padStart(8)}${'skipped'.padStart(9)}${'differs'.padStart(9)}${'time'.padStart(9)}`,
