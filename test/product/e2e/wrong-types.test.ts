@@ -17,18 +17,14 @@ async function callsOf(client: sdk.Client): Promise<Call[]> {
   const view = await client.view(sdk.prefix('v/'), { indexes: { all: () => 'x' } });
   const space = client.space('s/', sdk.json());
   const lease = await client.lease.grant({ ttlSeconds: 60 });
-  const connecting = {
-    endpoints: 'nowhere',
-    lazy: true,
-    runtime: client.runtime,
-    transport: loopback({ runtime: client.runtime }).transport,
-  };
+  const offline = { lazy: true, runtime: client.runtime, transport: loopback({ runtime: client.runtime }).transport };
   const { users, roles, maintenance } = client;
   return [
     [
       sdk,
       'connect',
-      [connecting],
+      // A text is a valid address. Without the second argument, a real client would try to reach it after the test.
+      [{ endpoints: 'nowhere', ...offline }, offline],
       [
         ...request,
         'endpoints',

@@ -7,6 +7,7 @@ import { type Leadership, lock } from '@conclave/recipes';
 import { type Client, connect, prefix } from '@conclave/sdk';
 import { startServer } from '@conclave/server';
 import { cluster, type TestCluster } from '@conclave/testing';
+import { eventually } from '@conclave/testkit';
 import { Test } from '@nestjs/testing';
 import Fastify from 'fastify';
 import { beforeEach, expect, onTestFinished, test, vi } from 'vitest';
@@ -19,6 +20,7 @@ const options = { name: 'cart', handleSignals: false };
 beforeEach(async () => {
   c = await cluster({ size: 1 });
   client = await c.client();
+  await eventually('the clients of earlier test files have no timers', () => client.context.pendingTimers === 0);
   resources = [];
   const spy = vi.spyOn(process, 'getActiveResourcesInfo').mockImplementation(() => resources);
   return async () => {
