@@ -48,7 +48,9 @@ export const clientMutants: readonly Mutant[] = [
   {
     name: 'lease-reused-after-a-lost-request',
     origin: 'planted: a late request creates the key of an earlier lock again, under a lease that a later lock renews',
-    edits: [{ file: 'packages/recipes/src/waitlist/release.ts', find: 'kind.isBrief && !mayArriveLate &&', replace: 'kind.isBrief &&' }],
+    edits: [
+      { file: 'packages/recipes/src/waitlist/owned-lease.ts', find: 'kind.isBrief && !mayArriveLate &&', replace: 'kind.isBrief &&' },
+    ],
     finders: [
       { file: 'packages/recipes/src/lock/idle-leases.slow.test.ts', test: 'a lease is revoked if the response to the request was lost' },
     ],

@@ -60,7 +60,7 @@ export class ClientState {
 
   /** Records a place that the store has taken, so that a successor in this client needs no watch and no request of its own. */
   addPlace(place: Place): void {
-    if (!place.kind.isBrief || !place.ownsLease || place.keys.length > 1) return;
+    if (!place.kind.isBrief || place.keys.length > 1) return;
     if (this.#recentPlaces.push(place) > recentPlacesMax) this.#recentPlaces.shift();
   }
 

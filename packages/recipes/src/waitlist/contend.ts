@@ -1,16 +1,18 @@
 import { isConclaveError, type Namespace, type Value, withCaller } from '@conclave/sdk';
 import { toName } from '../core/arguments.ts';
-import { recipeError } from '../core/errors.ts';
+import { invalidArgument, recipeError } from '../core/errors.ts';
 import { fixedLease, offlineClient } from '../core/offline.ts';
 import { assertValue, callTimeoutMs, shared } from '../core/options.ts';
 import { inSpan } from '../core/spans.ts';
-import { type Acquired, Acquisition, leaseOf } from './acquisition.ts';
-import { aLease, type ContendOptions, type FixedTurnOptions } from './contend-options.ts';
+import { type Acquired, Acquisition } from './acquisition.ts';
+import { aLease, type ContendOptions, type FixedTurnOptions, ttlSecondsDefault } from './contend-options.ts';
 import { withHolder } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { refuseNested } from './nesting.ts';
+import { enterOwned } from './owned-lease.ts';
 import { type Place, placeOf } from './place.ts';
 import { Scope } from './scope.ts';
+import { enterShared, leaseOf } from './shared-lease.ts';
 import { checkTarget, type Target, timeoutError } from './target.ts';
 
 /** Target as the caller gave it. With the option `fixed`, the client may be missing. */
@@ -30,7 +32,7 @@ export async function contend(given: GivenTarget, value: Value | undefined, opti
   const mayWait = options.timeoutMs !== 0;
   const acquired = await inScope(given, options, mayWait ? options.timeoutMs : callTimeoutMs, (target, scope) => {
     const acquisition = new Acquisition(target, value, scope, mayWait);
-    return mayWait ? acquisition.run(options) : takeIfFree(acquisition, target, options);
+    return mayWait ? enter(acquisition, options) : takeIfFree(acquisition, target, options);
   });
   if (acquired === undefined) throw recipeError(kind.timeout, `could not get ${kind.noun} ${name}: it is fixed as taken`);
   return acquired;
@@ -42,7 +44,7 @@ export function tryContend(
   value: Value | undefined,
   options: Omit<Options, 'timeoutMs'>,
 ): Promise<Acquired | undefined> {
-  return inScope(given, options, undefined, (target, scope) => new Acquisition(target, value, scope, false).run(options));
+  return inScope(given, options, undefined, (target, scope) => enter(new Acquisition(target, value, scope, false), options));
 }
 
 /** Returns a place that is not in a store and has no other contenders. */
@@ -51,10 +53,21 @@ export async function fixedPlace({ kind, name, queues }: GivenTarget, token: big
   return { ...placeOf(target, fixedLease(), true), token };
 }
 
+/** Chooses the kind of lease. Resolves with undefined if the call may not wait and the name is taken. */
+async function enter(call: Acquisition, { session, lease, ttlSeconds }: Options): Promise<Acquired | undefined> {
+  if (session && (lease || ttlSeconds !== undefined)) throw invalidArgument('session cannot be combined with lease or ttlSeconds');
+  if (lease !== undefined && ttlSeconds !== undefined) throw invalidArgument('ttlSeconds cannot be combined with lease');
+  // A call that may not wait does not wait for the lease of a session either.
+  const given = session ? (call.mayWait ? await leaseOf(session, call.scope) : session.lease) : lease;
+  // A lease that was taken over may have its place already.
+  if (!call.mayWait && call.target.rule !== undefined && given?.isTakenOver !== true && (await call.isFull())) return undefined;
+  return await (given === undefined ? enterOwned(call, ttlSeconds ?? ttlSecondsDefault) : enterShared(call, given));
+}
+
 /** Waits for the store and for the lease of a session, but not for other contenders. */
 async function takeIfFree(acquisition: Acquisition, target: Target, options: Options): Promise<Acquired> {
   if (options.session !== undefined) await leaseOf(options.session, acquisition.scope);
-  const acquired = await acquisition.run(options);
+  const acquired = await enter(acquisition, options);
   if (acquired !== undefined) return acquired;
   throw await withHolder(timeoutError(target, 0), target, target.queues ?? [target.name]);
 }

@@ -1,5 +1,5 @@
 import { del, isConclaveError, isRetryable, type Namespace, type Operation, txn } from '@conclave/sdk';
-import { guardOf, hedged, type Place, type ReadResults } from './place.ts';
+import { copyable, guardOf, type Place, type ReadResults } from './place.ts';
 
 /** Time after which a deletion counts as unanswered. The release then revokes the lease, which can be retried on another member. */
 const timeoutMs = 500;
@@ -57,7 +57,7 @@ export class Deleter {
     let isCopied = false;
     const result = await this.#withTimeout(
       request.commit(
-        hedged(() => {
+        copyable(() => {
           isCopied = true;
         }),
       ),
@@ -69,7 +69,7 @@ export class Deleter {
   async #sendBatch(batch: readonly PendingDeletion[]): Promise<void> {
     const request = this.#client.txn().then(...batch.map(({ place }) => txn().if(guardOf(place)).then(del(place.key))));
     let isCopied = false;
-    const options = hedged(() => {
+    const options = copyable(() => {
       isCopied = true;
     });
     const call = request.commit(options).catch((error: unknown) => {

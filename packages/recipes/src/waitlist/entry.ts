@@ -15,7 +15,7 @@ import {
 import { recipeError } from '../core/errors.ts';
 import { isReader, warnOfStray } from './holder.ts';
 import { LeaseState } from './lease-state.ts';
-import { guardFailed, hedged, type Place, writeTo } from './place.ts';
+import { copyable, guardFailed, type Place, writeTo } from './place.ts';
 import type { TurnRule } from './turn.ts';
 
 /** Place that the store has taken. */
@@ -80,7 +80,7 @@ export async function enterIfEmpty(request: EntryRequest, onlyIf: Comparison | u
 /** Allows a copy only if the lease can be revoked afterwards, because a late copy would create the keys again. */
 function optionsOf(request: EntryRequest): RequestOptions | undefined {
   if (!request.place.ownsLease) return undefined;
-  return hedged(() => {
+  return copyable(() => {
     request.isRepeat = true;
     request.place.mayArriveLate = true;
   });

@@ -16,8 +16,9 @@ import { warnIfStuck } from '../core/overdue.ts';
 import { forgetTaken, noteTaken, stackOf } from './holder.ts';
 import { electionKind } from './kind.ts';
 import { LeaseState } from './lease-state.ts';
+import { releaseOwned } from './owned-lease.ts';
 import { guardOf, type Place, unwatchedMs } from './place.ts';
-import { release } from './release.ts';
+import { releaseShared } from './shared-lease.ts';
 
 /** Time after which the log reports that a place is still held. Most places are held briefly, or while a body runs. */
 const remindMs = 60_000;
@@ -434,4 +435,9 @@ export class Held implements AsyncDisposable {
     const message = `the key of the held ${kind.noun} ${this.name} is no longer watched, so its deletion would go unnoticed`;
     client.runtime.log.warn({ code: 'CONCLAVE_KEY_UNWATCHED', err, key: this.place.key }, message);
   }
+}
+
+/** Returns false if the store has shown that a key was gone before. */
+function release(place: Place, isLost = false): Promise<boolean> {
+  return place.ownsLease ? releaseOwned(place, isLost) : releaseShared(place);
 }

@@ -147,12 +147,12 @@ export function guardFailed(lease: Lease): ConclaveError {
 }
 
 /**
- * Returns options that let a slow write go to a second member too. Only for places that own their leases. A client up to version 0.3.0
- * ignores them.
+ * Returns options that send a write to the quickest member, and again if it seems lost. Only for places that own their leases. A client
+ * up to version 0.3.0 ignores them.
  *
  * @param onCopy - called before a copy is sent
  */
-export function hedged(onCopy: () => void): RequestOptions & { onCopy(): void } {
+export function copyable(onCopy: () => void): RequestOptions & { onCopy(): void } {
   return { onCopy };
 }
 

@@ -1,4 +1,4 @@
-import { get, isConclaveError, type KeyValue, type ListResult, type Operation, put } from '@conclave/sdk';
+import { get, isConclaveError, type KeyValue, type ListResult, type Operation, put, type RequestOptions } from '@conclave/sdk';
 import { recipeError } from '../core/errors.ts';
 import { ClientState } from './client-state.ts';
 import { ttlSecondsDefault } from './contend-options.ts';
@@ -11,6 +11,8 @@ import type { TurnRule, Wait, Wake } from './turn.ts';
 
 /** Time after which the next contender in the queue logs which holder it waits for. A crashed holder is gone by then. */
 const quietMs = 1_000 * ttlSecondsDefault;
+/** The read stays linearizable. A client up to version 0.4.0 ignores the option. */
+const atQuickestMember: RequestOptions & { readonly followsWrites: true } = { followsWrites: true };
 
 /** Call that wants a turn. */
 export interface TurnRequest {
@@ -38,7 +40,7 @@ export async function waitForTurn(place: Place, entry: Entry, { rule, scope, may
         client
           .txn()
           .then(...reads())
-          .commit();
+          .commit(atQuickestMember);
       const { responses, revision: readAt } = results ?? (await retryInScope(client, scope, read));
       if (keys.some((_, at) => (responses[at] as KeyValue | undefined)?.createRevision !== token)) throw gone();
       found = (responses.slice(keys.length) as ListResult[]).map(({ kvs }) => kvs);

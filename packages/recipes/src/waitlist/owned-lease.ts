@@ -1,0 +1,136 @@
+// Places that have a lease to themselves. Revoking it removes the place, whether or not that was written.
+import { ConclaveError, isConclaveError, type Lease } from '@conclave/sdk';
+import { type Acquired, type Acquisition, awaitRemoval, rejectionOf } from './acquisition.ts';
+import { ClientState } from './client-state.ts';
+import type { Entry } from './entry.ts';
+import { LeaseState } from './lease-state.ts';
+import { idleLeasesOf, isTransient, type Place, placeOf } from './place.ts';
+import { isBriefFailure, retryInScope } from './retry-in-scope.ts';
+import { waitForTurn } from './wait-for-turn.ts';
+
+/** Error codes after which an idle lease is replaced by a new one. */
+const unusableCodes: ReadonlySet<string> = new Set(['lease-not-found', 'lease-lost', 'lease-in-use']);
+
+/** Queues on an idle lease, or else on a new one. Resolves with undefined if the call may not wait and the name is taken. */
+export async function enterOwned(call: Acquisition, ttlSeconds: number): Promise<Acquired | undefined> {
+  const { target, scope } = call;
+  scope.throwIfEnded();
+  const idle = target.kind.isBrief ? idleLeasesOf(target.client).takeIdle?.(ttlSeconds) : undefined;
+  if (idle !== undefined) {
+    const place = placeOf(target, idle, true);
+    try {
+      return await enter(call, place, writeOnIdleLease);
+    } catch (error) {
+      // The lease was revoked, has expired during an outage, or has a key that a restore has brought back.
+      if (place.token !== 0n || !isConclaveError(error) || !unusableCodes.has(error.code)) throw error;
+    }
+  }
+  return await enter(call, placeOf(target, await grant(call, ttlSeconds), true), writeOnNewLease);
+}
+
+async function grant({ target: { client, kind }, scope, mayWait }: Acquisition, ttlSeconds: number): Promise<Lease> {
+  let granted: Promise<Lease> | undefined;
+  const send = (): Promise<Lease> => {
+    granted = client.lease.grant({ ttlSeconds, signal: scope.signal });
+    return granted;
+  };
+  try {
+    // A call that may not wait does not wait for an unavailable server either.
+    return await retryInScope(client, scope, send, mayWait ? isTransient : () => false);
+  } catch (error) {
+    // The scope may have ended just after the answer. If this fails, the lease expires.
+    granted?.then((lease) => lease.revoke()).catch(() => undefined);
+    if (!isConclaveError(error, kind.timeout)) throw error;
+    const { code, message, outcome, details } = error;
+    throw new ConclaveError({ code, outcome, details, message: `${message}: no server has answered in that time` });
+  }
+}
+
+async function enter(call: Acquisition, place: Place, write: typeof writeOnNewLease): Promise<Acquired | undefined> {
+  const leaseState = LeaseState.of(place.lease);
+  place.mayFindStray = leaseState.occupy(place);
+  try {
+    const entry = await write(call, place);
+    if (entry !== undefined) {
+      call.onEntered(place, entry);
+      ClientState.of(place.client).addPlace(place);
+      const revision = await waitForTurn(place, entry, call);
+      if (revision !== undefined) return { place, revision };
+    }
+    // The name is taken. That answer holds even if the key cannot be removed and remains until its lease ends.
+    if (entry === undefined && keepLease(place)) leaseState.vacate(place);
+    else await abandon(place);
+    return undefined;
+  } catch (error) {
+    const rejection = rejectionOf(error, place);
+    await abandon(place);
+    throw await rejection;
+  }
+}
+
+/** Repeats the write even for a call that may not wait, because the grant has shown that a server answers. */
+function writeOnNewLease(call: Acquisition, place: Place): Promise<Entry | undefined> {
+  call.scope.endWith(place.lease);
+  return retryInScope(place.client, call.scope, (isRepeat) => call.write(place, isRepeat));
+}
+
+/** Ties the call to the lease only after the write. Until then, the lease can be replaced without losing a place in the queue. */
+async function writeOnIdleLease(call: Acquisition, place: Place): Promise<Entry | undefined> {
+  const { client, lease } = place;
+  const send = (isRepeat: boolean): Promise<Entry | undefined> => {
+    lease.assertHeld();
+    return call.write(place, isRepeat);
+  };
+  const entry = await retryInScope(client, call.scope, send, call.mayWait ? isTransient : isBriefFailure);
+  if (entry === undefined) return undefined;
+  lease.assertHeld();
+  call.scope.endWith(lease);
+  return entry;
+}
+
+function abandon(place: Place): Promise<void> {
+  return awaitRemoval(place, releaseOwned(place));
+}
+
+/**
+ * Deletes the keys of a place, wakes its successor, and keeps or revokes its lease. Returns false if the store has shown that a key was
+ * gone before.
+ */
+export async function releaseOwned(place: Place, isLost = false): Promise<boolean> {
+  const { client, kind, lease, successor } = place;
+  const state = ClientState.of(client);
+  state.removePlace(place);
+  if (isLost || !kind.isBrief || place.token === 0n || lease.state !== 'held') return await deleteByRevoking(place);
+
+  if (successor !== undefined) successor.areReadsSent = true;
+  const { outcome, results } = await state.deleter.delete(place, successor?.reads);
+  successor?.wake(results);
+
+  if (outcome === 'deleted' && keepLease(place)) {
+    LeaseState.of(lease).vacate(place);
+    return true;
+  }
+  try {
+    await lease.revoke();
+  } catch (error) {
+    // A lease without keys blocks nobody until it expires.
+    const mayHaveKeys = outcome === 'unknown' || (outcome === 'missing' && place.keys.length > 1);
+    if (mayHaveKeys) throw error;
+  }
+  return outcome !== 'missing';
+}
+
+/** Keeps the lease of a place without keys for a later place. Returns false if it must be revoked instead. */
+function keepLease({ client, kind, lease, mayArriveLate, isLeaseExposed }: Place): boolean {
+  return kind.isBrief && !mayArriveLate && !isLeaseExposed && idleLeasesOf(client).putIdle?.(lease) === true;
+}
+
+/** Ends the keys together with the lease. The response does not show whether they still existed. */
+async function deleteByRevoking(place: Place): Promise<true> {
+  try {
+    await place.lease.revoke();
+    return true;
+  } finally {
+    place.successor?.wake(undefined);
+  }
+}
