@@ -116,13 +116,55 @@ export const sdkMutants: readonly Mutant[] = [
     name: 'sdk-copied-write-not-applied',
     origin: 'planted: a write counts as not applied while a copy of it may still arrive',
     edits: [{ file: 'packages/sdk/src/call/unary-call.ts', find: '? inDoubt(last) :', replace: '? last :' }],
-    finders: [{ file: 'packages/sdk/src/connection/pace.test.ts', test: 'of which a copy was sent' }],
+    finders: [{ file: 'packages/sdk/src/call/slow-writes.test.ts', test: 'of which a copy was sent' }],
   },
   {
     name: 'sdk-hedged-grant-leaks',
     origin: 'planted: the later lease of a hedged grant stays in the store',
     edits: [{ file: 'packages/sdk/src/lease/lease-client.ts', find: 'if (isGranted) this.#revokeInBackground(granted.id);', replace: '' }],
-    finders: [{ file: 'packages/sdk/src/connection/pace.test.ts', test: 'under another id' }],
+    finders: [{ file: 'packages/sdk/src/call/slow-writes.test.ts', test: 'under another id' }],
+  },
+  {
+    name: 'sdk-copy-despite-slow-disks',
+    origin: 'planted: quick reads make a fleet copy its writes while all disks are slow',
+    edits: [{ file: 'packages/sdk/src/call/slow-writes.ts', find: ' + flushMs <=', replace: ' <=' }],
+    finders: [{ file: 'test/sim/writes.slow.test.ts', test: 'quiet clients' }],
+  },
+  {
+    name: 'sdk-copies-without-budget',
+    origin: 'planted: misleading evidence doubles all writes',
+    edits: [{ file: 'packages/sdk/src/call/slow-writes.ts', find: 'this.#credit--;', replace: '' }],
+    finders: [{ file: 'packages/sdk/src/call/slow-writes.test.ts', test: 'budget' }],
+  },
+  {
+    name: 'sdk-route-outlives-its-term',
+    origin: 'planted: writes stay with the former leader',
+    edits: [{ file: 'packages/sdk/src/connection/timeline.ts', find: 'this.#engine.balancer.route.reset();', replace: ';' }],
+    finders: [{ file: 'test/sim/writes.slow.test.ts', test: 'after an election' }],
+  },
+  {
+    name: 'sdk-spare-lease-for-two-locks',
+    origin: 'planted: two locks share the spare lease, so that one release ends both',
+    edits: [
+      {
+        file: 'packages/sdk/src/lease/idle-leases.ts',
+        find: 'return undefined;\n    demand.spare = undefined;',
+        replace: 'return undefined;',
+      },
+    ],
+    finders: [{ file: 'packages/recipes/src/lock/spare-lease.test.ts', test: 'only one lock' }],
+  },
+  {
+    name: 'sdk-spare-lease-stays-spare',
+    origin: 'planted: a lock on the spare lease is given up at the first late renewal',
+    edits: [{ file: 'packages/sdk/src/lease/idle-leases.ts', find: 'this.#keeper.use(spare);', replace: '' }],
+    finders: [{ file: 'packages/recipes/src/lock/spare-lease.test.ts', test: 'short outage' }],
+  },
+  {
+    name: 'sdk-late-spare-lease-used',
+    origin: 'planted: a lock begins on a lease that is about to expire',
+    edits: [{ file: 'packages/sdk/src/lease/idle-leases.ts', find: 'spare.ageMs() >', replace: '0 >' }],
+    finders: [{ file: 'packages/recipes/src/lock/spare-lease.test.ts', test: 'suspended' }],
   },
   {
     name: 'sdk-own-stall-measured',

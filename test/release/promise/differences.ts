@@ -143,10 +143,16 @@ const ofImportIn030: Difference = {
   wrong: 'The preview of an import printed secrets with --json, and so put them into the logs of a pipeline.',
 };
 
+const ofCopiesIn040 = all('A slow write was sent again without evidence that it was lost, which kept a busy store overloaded.', [
+  ['packages/sdk/src/connection/pace.test.ts', 'a slow grant goes to a second member under another id, and the later lease is revoked'],
+  ['packages/sdk/src/connection/pace.test.ts', 'a refused write of which a copy was sent has the outcome unknown'],
+]);
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
+  '0.4.0': [...ofCopiesIn040],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */

@@ -1,5 +1,3 @@
-import { slowMs } from '../connection/pace.ts';
-
 /** Call that is to be hedged. */
 export interface AwaitedCall {
   onSlow(): void;
@@ -20,7 +18,6 @@ export class HedgeBudget {
   #saved = reserve * callsPerHedge;
   /** Calls that wait for the budget, in order. */
   readonly #waiting = new Set<AwaitedCall>();
-  #freeAt = Number.NEGATIVE_INFINITY;
 
   /** Called for each new call. */
   earn(): void {
@@ -35,13 +32,6 @@ export class HedgeBudget {
     }
     this.#waiting.delete(call);
     this.#saved -= callsPerHedge;
-    return true;
-  }
-
-  /** Allows one hedge in `slowMs` beside the budget, which an election may have used up. Its refund then starts the waiting calls. */
-  spendFree(now: number): boolean {
-    if (now < this.#freeAt) return false;
-    this.#freeAt = now + slowMs;
     return true;
   }
 

@@ -9,6 +9,7 @@ import type { TokenSource } from '../login/token.ts';
 import type { Meter } from '../metrics/meter.ts';
 import type { HedgeBudget } from './hedge-budget.ts';
 import type { Middleware } from './middleware.ts';
+import type { SlowWrites } from './slow-writes.ts';
 import type { StartingWatches } from './starting-watches.ts';
 
 /** A remote procedure, and how to encode, retry and decode its calls. Created once, not for each call. */
@@ -25,9 +26,9 @@ export interface Procedure<Request, Response, Context, Result> {
   readonly isAnonymous?: boolean;
   /** Whether a repeat costs the server so much that a late answer to a ping must not end the call. Default: false. */
   readonly isCostly?: boolean;
-  /** Called in place of a hedge, if the copy must differ from the request. */
-  readonly hedge?: (context: Context, slow: Endpoint) => void;
-  /** Called just before each attempt. A procedure that has this is hedged only through `hedge`. */
+  /** Sends the copy of a slow write as a call of its own, because it must differ from the request. */
+  readonly sendCopy?: (context: Context, endpoint: Endpoint) => void;
+  /** Called just before each attempt. A procedure that has this is not hedged. */
   readonly onSend?: (context: Context, endpoint: Endpoint) => void;
   /** Called when a failed attempt is to be repeated. Returns the least pause before that, in milliseconds. */
   readonly onRetry?: (context: Context, end: CallEnd) => number;
@@ -56,10 +57,12 @@ export interface RequestOptions {
 
 /** Options of calls that the SDK and the recipes make. */
 export interface CopyOptions extends RequestOptions {
-  /** Lets a slow write go to further members, as a read does. Called before each copy. From then on, a failure has the outcome `unknown`. */
+  /** Allows copies of a write, which then goes to the quickest member. Called before each copy. From then on, a failure is `unknown`. */
   readonly onCopy?: (() => void) | undefined;
-  /** Endpoint that the first attempt avoids. */
-  readonly avoid?: Endpoint | undefined;
+  /** Sends a read to the member that answers writes soonest. Default: false. */
+  readonly followsWrites?: boolean | undefined;
+  /** Endpoint for the first attempt, if it is still ready. */
+  readonly endpoint?: Endpoint | undefined;
 }
 
 /** A part of a client that closes with it. */
@@ -85,6 +88,7 @@ export interface CallHost {
   /** Undefined if there is none. */
   readonly middleware: readonly Middleware[] | undefined;
   readonly hedgeBudget: HedgeBudget;
+  readonly slowWrites: SlowWrites;
   /** Undefined without the option `metrics`. */
   readonly meter: Meter | undefined;
   /** Returns the deadline of a call that starts now, on the monotonic clock. */

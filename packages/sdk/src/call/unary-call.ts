@@ -1,7 +1,7 @@
 import { KV, Lease, type RangeRequest, StatusCode } from '@conclave/protocol';
 import type { Call, CallEnd, CallOptions } from '@conclave/wire';
 import type { Endpoint } from '../connection/endpoint.ts';
-import { type Awaited, slowMs, type Wait } from '../connection/pace.ts';
+import type { Awaited, Wait } from '../connection/pace.ts';
 import type { Expected, Header, Seen } from '../connection/timeline.ts';
 import { ConclaveError, cancelled } from '../errors/conclave-error.ts';
 import { fromCallEnd, isAnswer, isTransient, outcomeOf, refusesToken } from '../errors/from-call-end.ts';
@@ -15,17 +15,24 @@ import { type Attempt, Hedges } from './hedges.ts';
 import { LastingFailure } from './lasting-failure.ts';
 import { MiddlewareChain } from './middleware-chain.ts';
 import type { CallHost, CopyOptions, Procedure } from './procedure.ts';
+import type { SlowWrite } from './slow-writes.ts';
 import type { StartingWatch } from './starting-watches.ts';
+
+/** Least wait before a list or an administrative call is overdue. */
+const longCallMs = 500;
+/** Shortest deadline whose expiry counts against a member. A shorter one says more about the caller. */
+const fairDeadlineMs = 500;
 
 /**
  * A unary call with its retries. A call that succeeds at once is kept cheap: no timer, no controller, one closure. Objects for
  * retries are created at the first retry.
  *
  * A mutation is sent again only if the first attempt certainly had no effect: no server received it, or the server says so. Other
- * failures are reported to the caller, with the outcome as far as it is known.
+ * failures are reported to the caller, with the outcome as far as it is known. `SlowWrites` decides on the writes that may be copied.
  */
-export class UnaryCall<Request, Response, Context, Result> implements Awaited, AwaitedCall {
-  readonly leastMs: number;
+export class UnaryCall<Request, Response, Context, Result> implements Awaited, AwaitedCall, SlowWrite {
+  sentAt = 0;
+  term = 0;
   readonly #host: CallHost;
   readonly #procedure: Procedure<Request, Response, Context, Result>;
   readonly #request: Uint8Array;
@@ -33,7 +40,10 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   readonly #deadline: number;
   readonly #signal: AbortSignal | undefined;
   readonly #onCopy: (() => void) | undefined;
-  readonly #avoid: Endpoint | undefined;
+  readonly #isCopyableWrite: boolean;
+  readonly #isBrief: boolean;
+  readonly #followsWrites: boolean;
+  readonly #firstEndpoint: Endpoint | undefined;
   readonly #resolve: (result: Result) => void;
   readonly #reject: (error: ConclaveError) => void;
 
@@ -83,8 +93,11 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     this.#deadline = host.deadlineOf(options?.deadlineMs);
     this.#signal = options?.signal ?? undefined;
     this.#onCopy = options?.onCopy;
-    this.#avoid = options?.avoid;
-    this.leastMs = isBrief(procedure.path, request) ? 0 : slowMs;
+    this.#isCopyableWrite = this.#onCopy !== undefined || procedure.sendCopy !== undefined || procedure.path === leaseRevoke.path;
+    this.#isBrief = isBrief(procedure.path, request);
+    this.#followsWrites = options?.followsWrites === true;
+    this.#firstEndpoint = options?.endpoint;
+    if (this.#onCopy !== undefined) host.slowWrites.probedKey ??= firstKeyOf(procedure.path, this.#request);
     this.#seen = host.timeline.seen;
     this.#expected = expectedOf(procedure, request);
     this.#watches = host.startingWatches.affectedBy(procedure.path, request);
@@ -99,6 +112,15 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
       deadline: this.#deadline,
       request,
     });
+  }
+
+  get leastMs(): number {
+    if (this.#isCopyableWrite) return this.#host.slowWrites.overdueMs;
+    return this.#isBrief ? 0 : longCallMs;
+  }
+
+  get endpoint(): Endpoint {
+    return this.#hedges?.latest?.endpoint ?? (this.#endpoint as Endpoint);
   }
 
   start(): void {
@@ -136,7 +158,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   #attemptAfterWatches(): void {
     if (this.#isSettled) return;
     const waiting = this.#watches?.findLast((watch) => watch.waiting !== undefined)?.waiting;
-    if (waiting === undefined) this.#attempt(this.#avoid);
+    if (waiting === undefined) this.#attempt(undefined);
     else this.#waitForWatch(waiting);
   }
 
@@ -199,10 +221,17 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   #attempt(avoid: Endpoint | undefined): void {
     if (this.#isSettled) return;
     this.#lazyWait?.end();
-    const { balancer } = this.#host;
-    const endpoint = avoid === undefined && !this.#procedure.isRepeatable ? balancer.pickForWrite() : balancer.pick(avoid);
+    const endpoint = avoid === undefined ? this.#pick() : this.#host.balancer.pick(avoid);
     if (endpoint === undefined) this.#waitForEndpoint();
     else this.#attemptOn(endpoint);
+  }
+
+  #pick(): Endpoint | undefined {
+    const { balancer } = this.#host;
+    if (this.#firstEndpoint?.state === 'ready') return this.#firstEndpoint;
+    if (this.#isCopyableWrite) return balancer.pickQuickest(true);
+    if (this.#followsWrites) return balancer.pickQuickest(false);
+    return this.#procedure.isRepeatable ? balancer.pick() : balancer.pickForWrite();
   }
 
   #attemptOn(endpoint: Endpoint): void {
@@ -243,9 +272,12 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   #send(endpoint: Endpoint): void {
     if (this.#endpoint !== undefined) this.#reportRetry(endpoint);
     this.#endpoint = endpoint;
-    const { pace } = this.#host.balancer;
+    const { pace, route } = this.#host.balancer;
     // A costly call is slow at a member that is well.
     if (this.#procedure.isCostly !== true) this.#timing = pace.begin(this);
+    if (this.#isCopyableWrite) route.begin(this, endpoint);
+    this.sentAt = this.#timing?.startedAt ?? 0;
+    this.term = this.#host.timeline.term;
     endpoint.begin(true, this.#procedure.isCostly);
     this.#chain?.attempt(endpoint.address);
     this.#procedure.onSend?.(this.#context, endpoint);
@@ -258,7 +290,9 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
   onOverdue(): void {
     this.#endpoint?.doubt();
     this.#hedges?.doubt();
-    this.onSlow();
+    if (!this.#isCopyableWrite) this.onSlow();
+    // A copy that is a call of its own asks for itself.
+    else if (!this.#isCopied || this.#procedure.sendCopy === undefined) this.#host.slowWrites.ask(this);
   }
 
   /**
@@ -266,19 +300,26 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
    * The first attempt goes on, as its response may just be large.
    */
   onSlow(): void {
-    const { isRepeatable, onSend, hedge, path } = this.#procedure;
-    const isSafeWrite = hedge !== undefined || this.#onCopy !== undefined || path === Lease.methods.leaseRevoke.path;
-    const mayCopy = isSafeWrite || (isRepeatable && onSend === undefined);
-    if (this.#call === undefined || this.#isCancelled || !mayCopy) return;
-    this.#hedges ??= new Hedges(this, this.#host.runtime.monotonic());
-    const untried = hedge !== undefined && this.#isCopied ? undefined : this.#hedges.next(this.#host, this.#endpoint as Endpoint);
-    const endpoint = untried ?? (isSafeWrite ? this.#hedges.again(this.#host) : undefined);
-    if (endpoint === undefined) return;
+    const { isRepeatable, onSend } = this.#procedure;
+    if (this.#call === undefined || this.#isCancelled || !isRepeatable || onSend !== undefined) return;
+    this.#hedges ??= new Hedges();
+    const endpoint = this.#hedges.next(this.#host, this, this.#endpoint as Endpoint);
+    if (endpoint !== undefined) this.sendCopy(endpoint);
+  }
+
+  sendCopy(endpoint: Endpoint): void {
+    const { path, sendCopy } = this.#procedure;
+    const { balancer, timeline } = this.#host;
+    if (this.#call === undefined || this.#isCancelled) return;
     this.#isCopied = true;
-    if (hedge !== undefined) {
-      hedge(this.#context, this.#endpoint as Endpoint);
+    this.sentAt = balancer.pace.now();
+    this.term = timeline.term;
+    balancer.route.end(this, Number.POSITIVE_INFINITY);
+    if (sendCopy !== undefined) {
+      sendCopy(this.#context, endpoint);
       return;
     }
+    this.#hedges ??= new Hedges();
     this.#onCopy?.();
     this.#reportRetry(endpoint);
     endpoint.begin(true, this.#procedure.isCostly);
@@ -309,8 +350,8 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     this.#call = undefined;
     const { pace } = this.#host.balancer;
     const tookMs = end.code === 0 ? pace.measure(this.#timing) : pace.end(this.#timing);
-    // A deadline that is shorter than `slowMs` says more about the caller than about the member.
-    this.#judge(endpoint, end, this.#timing?.overdueAt !== undefined && tookMs >= (end.code === 0 ? pace.timeoutMs : slowMs));
+    if (this.#isCopyableWrite) this.#measureWrite(end, tookMs);
+    this.#judge(endpoint, end, this.#timing?.overdueAt !== undefined && tookMs >= (end.code === 0 ? pace.timeoutMs : fairDeadlineMs));
     if (end.code === 0) {
       this.#dropHedges();
       this.#succeed(response as Uint8Array, endpoint);
@@ -335,6 +376,13 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     }
   }
 
+  #measureWrite({ code }: CallEnd, tookMs: number): void {
+    const { balancer, slowWrites } = this.#host;
+    balancer.route.end(this, code === 0 ? tookMs : Number.POSITIVE_INFINITY);
+    slowWrites.forget(this);
+    if (code === 0 && !this.#isCopied) slowWrites.measure(tookMs);
+  }
+
   #onHedgeDone({ endpoint, call }: Attempt, end: CallEnd, response: Uint8Array | undefined): void {
     const others = this.#hedges?.remove(call);
     if (others === undefined) return;
@@ -349,12 +397,14 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     this.#dropHedges();
     if (end.code === 0) this.#succeed(response as Uint8Array, endpoint);
     else this.#fail(fromCallEnd(end, !this.#procedure.isRepeatable));
-    this.#host.hedgeBudget.refund();
+    if (this.#isCopyableWrite) this.#host.slowWrites.reward();
+    else this.#host.hedgeBudget.refund();
   }
 
   #dropHedges(): void {
     if (this.#hedges === undefined) return;
     this.#host.hedgeBudget.forget(this);
+    this.#host.slowWrites.forget(this);
     for (const hedge of this.#hedges.clear()) this.#drop(hedge);
   }
 
@@ -474,6 +524,7 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
 
 const noOptions = {};
 const { put, range, txn, deleteRange } = KV.methods;
+const { leaseRevoke } = Lease.methods;
 const briefPaths = new Set([put, txn, deleteRange, ...Object.values(Lease.methods)].map(({ path }) => path));
 
 /** Returns false for lists and administration, which may take long at a member that is well. */
@@ -490,7 +541,7 @@ function expectedOf({ path, isRepeatable }: { readonly path: string; readonly is
   return isRepeatable ? 'any' : 'same';
 }
 
-/** Returns a key that a read names, and that its user may therefore read. */
+/** Returns a key that a request reads, and that its user may therefore read. */
 function firstKeyOf(path: string, request: Uint8Array): Uint8Array | undefined {
   if (path === range.path) return range.input.decode(request).key;
   const { compare, success, failure } = txn.input.decode(request);

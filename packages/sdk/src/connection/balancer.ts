@@ -3,9 +3,10 @@ import { type AskCluster, ClusterFilter } from '../discovery/cluster-filter.ts';
 import { Endpoint, type EndpointListener } from './endpoint.ts';
 import type { EndpointJournal } from './endpoint-journal.ts';
 import type { KeepaliveSettings } from './liveness.ts';
-import { Pace, slowMs } from './pace.ts';
+import { Pace } from './pace.ts';
 import { type Preferences, turnOf } from './preference.ts';
 import { Recovery } from './recovery.ts';
+import { WriteRoute } from './write-route.ts';
 
 /** The endpoints to use. */
 export interface Choice {
@@ -26,6 +27,9 @@ const runMax = 512;
 const runShare = 1 / 16;
 /** Pause between two writes that ends a burst. */
 const burstPauseMs = 100;
+
+/** Time within which a store that is not crowded answers a probe. */
+const uncrowdedMs = 250;
 
 /** Called once, when any endpoint is ready. */
 export interface Waiter {
@@ -66,6 +70,7 @@ export function describeEndpoints(endpoints: readonly EndpointStatus[]): string 
 export class Balancer {
   readonly pace: Pace;
   readonly recovery: Recovery;
+  readonly route: WriteRoute = new WriteRoute();
   /** Set once the client has asked for a lease. Its writes under that lease reach all endpoints, and show whether they are one store. */
   usesLeases = false;
   readonly #runtime: Runtime;
@@ -84,7 +89,8 @@ export class Balancer {
   #preferences: Preferences | undefined;
   /** The endpoints to choose from, in order of their turns. An endpoint with a larger share is in it several times. */
   #ready: readonly Endpoint[] = [];
-  /** The same with the suspect ones, each once. */
+  #isWeighted = false;
+  /** The ready endpoints with the suspect ones, each once. */
   #usable: readonly Endpoint[] = [];
   /** Pauses that share the probe in flight. A client may have thousands of sessions. */
   readonly #probeWaiters: ((tookMs: number | undefined) => void)[] = [];
@@ -114,7 +120,7 @@ export class Balancer {
       onSuspicion: () => this.#select(),
       pace: this.pace,
       mayConnect: () => this.#mayConnect(),
-      hasChoice: () => this.#endpoints.length > 1,
+      hasChoice: () => this.hasChoice,
       onProbe: (endpoint, done) =>
         this.#probe(endpoint, (tookMs) => {
           if (tookMs === undefined) done('failing');
@@ -175,6 +181,13 @@ export class Balancer {
     return ready[burst.turn % ready.length];
   }
 
+  /** Like {@link pick}, but returns the member that answers writes soonest, unless the endpoints have unequal weights. */
+  pickQuickest(isWrite: boolean): Endpoint | undefined {
+    if (this.#isWeighted && isWrite) return this.pickForWrite();
+    const inTurn = this.pick();
+    return inTurn === undefined || this.#isWeighted || !this.hasChoice ? inTurn : this.route.pick(this.#ready, inTurn, isWrite);
+  }
+
   /**
    * Like {@link pick}, but returns the same endpoint for most of the first few streams, so that their messages share packets. It is
    * chosen at random, because the clients of a fleet would all take the same turn.
@@ -209,6 +222,11 @@ export class Balancer {
     return undefined;
   }
 
+  /** Whether the client has several endpoints. */
+  get hasChoice(): boolean {
+    return this.#endpoints.length > 1;
+  }
+
   /** Whether an endpoint other than `than` is ready. */
   hasOther(than: Endpoint): boolean {
     return this.#ready.some((endpoint) => endpoint !== than);
@@ -220,7 +238,7 @@ export class Balancer {
     let timer: Timer | undefined;
     const onProbe = (tookMs = Number.POSITIVE_INFINITY): void => {
       if (isCancelled || this.#isClosed) return;
-      if (tookMs < slowMs / 2) {
+      if (tookMs < uncrowdedMs) {
         this.pace.restart(tookMs);
         done();
       } else timer = this.#runtime.timer(everyMs, ask, { background: true });
@@ -356,6 +374,7 @@ export class Balancer {
     const least = Math.min(...this.#usable.map(({ suspicion }) => suspicion));
     const trusted = this.#usable.filter(({ suspicion }) => suspicion === least);
     this.#ready = turnOf(trusted, this.#preferences);
+    this.#isWeighted = new Set(this.#ready).size < this.#ready.length;
   }
 
   #release(): void {

@@ -5,6 +5,7 @@ import { toleratedMs } from '../call/lasting-failure.ts';
 import { callMember, type OnMemberResponse } from '../call/member-call.ts';
 import type { Middleware } from '../call/middleware.ts';
 import type { CallHost, Closable, CopyOptions, Procedure } from '../call/procedure.ts';
+import { SlowWrites } from '../call/slow-writes.ts';
 import { StartingWatches } from '../call/starting-watches.ts';
 import { UnaryCall } from '../call/unary-call.ts';
 import type { Caller } from '../errors/access-command.ts';
@@ -59,6 +60,7 @@ export class Engine implements CallHost {
   readonly isOrdered: boolean;
   readonly middleware: readonly Middleware[] | undefined;
   readonly hedgeBudget: HedgeBudget = new HedgeBudget();
+  readonly slowWrites: SlowWrites = new SlowWrites(this);
   readonly meter: Meter | undefined;
   /** False once a server has replied that it does not implement range streams. */
   hasRangeStreams = true;

@@ -1,5 +1,4 @@
-import { LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeRequest, PutResponse } from '@conclave/protocol';
-import { put } from '@conclave/sdk';
+import { LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, PutResponse } from '@conclave/protocol';
 import { VirtualRuntime } from '@conclave/testing';
 import { Machine } from '@conclave/testing/simulation';
 import { type ScriptedCall, scriptedClient } from '@conclave/testkit';
@@ -58,30 +57,6 @@ test('writes avoid a member after one overdue answer, quietly, and return once i
   expect(client.state.state).toBe('ready');
   await runtime.advance(1_000);
   expect(await used()).toContain(slow);
-});
-
-test('a slow grant goes to a second member under another id, and the later lease is revoked', async () => {
-  const { runtime, script, client } = await threeMembers();
-  const granting = client.lease.grant({ ttlSeconds: 10 });
-  await runtime.advance(150);
-  const [first, second] = script.calls as [ScriptedCall, ScriptedCall];
-  const { id } = LeaseGrantRequest.decode(first.request);
-  expect(second.address).not.toBe(first.address);
-  grant(second);
-  expect((await runtime.run(granting)).id).not.toBe(id);
-  grant(first);
-  await runtime.advance(1);
-  expect(script.calls.slice(2).map(({ request }) => LeaseRevokeRequest.decode(request).id)).toEqual([id]);
-});
-
-test('a refused write of which a copy was sent has the outcome unknown', async () => {
-  const { runtime, script, client } = await threeMembers();
-  const options = { deadlineMs: 1_000, onCopy: vi.fn() };
-  const write = client.txn().then(put('k', '')).commit(options);
-  await runtime.advance(150);
-  expect(options.onCopy).toHaveBeenCalledOnce();
-  script.calls[0]?.end(7, { message: 'etcdserver: permission denied' });
-  await expect(runtime.run(write)).rejects.toMatchObject({ code: 'permission-denied', outcome: 'unknown' });
 });
 
 test('a lease survives when all members lose its renewals for 4 s', async () => {

@@ -5,7 +5,10 @@ const timeoutFactor = 8;
 const timeoutMsMin = 100;
 /** Cap of the timeout, and of all holding back. It is the default TTL: by then, the leases of a fleet are renewed or gone. */
 export const waitMsMax = 10_000;
-/** Time within which a store that is well answers any request. It is the timeout until there is a measurement. */
+/** The timeout until there is a measurement. */
+const timeoutMsInitial = 500;
+/** Least time between two reports that a request is overdue. */
+const reminderMs = 500;
 export const slowMs = 500;
 /** Least wait before a step that is costly if the member was only busy, such as a further handshake. An election takes less. */
 export const silentMs = 2_000;
@@ -13,13 +16,14 @@ export const silentMs = 2_000;
 export const batchMs = 200;
 /** Shortest step of the clock. A stall of this process counts as one step. */
 const stepMsMin = timeoutMsMin / 4;
+const stepMsMax = 500;
 
 /** Request that waits for its answer. */
 export interface Awaited {
   /** Bounds of its timeout, in milliseconds. Default: none. */
   readonly leastMs?: number;
   readonly mostMs?: number;
-  /** Called after the timeout, and again after each further one, at least `slowMs` apart. */
+  /** Called after the timeout, and again after each further one, at least `reminderMs` apart. */
   onOverdue?(): void;
 }
 
@@ -42,7 +46,7 @@ export class Pace {
   readonly #runtime: Runtime;
   readonly #waits: Wait[] = [];
   /** The last three samples. The initial ones let a single answer lower the median, but not raise it. */
-  readonly #samples: [number, number, number] = [slowMs / timeoutFactor, slowMs / timeoutFactor, 0];
+  readonly #samples: [number, number, number] = [timeoutMsInitial / timeoutFactor, timeoutMsInitial / timeoutFactor, 0];
   #round = 0;
   #stalledMs = 0;
   #timer: Timer | undefined;
@@ -74,7 +78,7 @@ export class Pace {
   begin(awaited: Awaited = {}): Wait {
     // The timer outlives the wait, so that many short calls share one.
     if (this.#stepMs > stepMsMin) this.#startStep(stepMsMin);
-    const wait = { awaited, startedAt: this.#now(), round: this.#round, overdueAt: undefined, position: this.#waits.length };
+    const wait = { awaited, startedAt: this.now(), round: this.#round, overdueAt: undefined, position: this.#waits.length };
     this.#waits.push(wait);
     return wait;
   }
@@ -86,7 +90,7 @@ export class Pace {
     if (last !== wait) this.#waits[wait.position] = last;
     last.position = wait.position;
     wait.position = -1;
-    return this.#now() - wait.startedAt;
+    return this.now() - wait.startedAt;
   }
 
   /**
@@ -111,7 +115,8 @@ export class Pace {
     this.#timer?.cancel();
   }
 
-  #now(): number {
+  /** Returns the time on the clock that stops during stalls. */
+  now(): number {
     return Math.min(this.#runtime.monotonic(), this.#stepEndsAt) - this.#stalledMs;
   }
 
@@ -127,15 +132,15 @@ export class Pace {
   }
 
   #onStep(): void {
-    const now = this.#now();
+    const now = this.now();
     const { timeoutMs } = this;
     const youngestMs = this.#waits.reduce((least, { startedAt }) => Math.min(least, now - startedAt), Number.POSITIVE_INFINITY);
     // Long waits need less precision.
-    const stepMs = Math.min(slowMs, Math.max(stepMsMin, Math.floor(youngestMs / timeoutFactor)));
+    const stepMs = Math.min(stepMsMax, Math.max(stepMsMin, Math.floor(youngestMs / timeoutFactor)));
     this.#startStep(this.#waits.length === 0 ? Number.POSITIVE_INFINITY : stepMs);
     const isDue = ({ awaited: { leastMs = 0, mostMs = Number.POSITIVE_INFINITY }, startedAt, overdueAt }: Wait): boolean => {
       const ownMs = Math.min(mostMs, Math.max(leastMs, timeoutMs));
-      return overdueAt === undefined ? now - startedAt >= ownMs : now - overdueAt > Math.max(slowMs, ownMs);
+      return overdueAt === undefined ? now - startedAt >= ownMs : now - overdueAt > Math.max(reminderMs, ownMs);
     };
     for (const wait of this.#waits.filter(isDue)) {
       wait.overdueAt = now;

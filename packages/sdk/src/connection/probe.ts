@@ -1,30 +1,51 @@
-import { Cluster, type Init, KV, type RangeRequest } from '@conclave/protocol';
+import { Cluster, KV } from '@conclave/protocol';
 import type { Metadata, Runtime } from '@conclave/wire';
 import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
 import type { Endpoint } from './endpoint.ts';
-import { slowMs } from './pace.ts';
+import type { Header } from './timeline.ts';
 
 /** Least time for the answer to a probe. */
-export const probeMs: number = 2 * slowMs;
-const { path, input } = KV.methods.range;
-/** Linearizable, so that a member without a leader cannot answer. Even the error for missing permission needs a leader. */
-const request: Init<RangeRequest> = { key: new Uint8Array(1), limit: 1, keysOnly: true };
-const localRequest: Init<RangeRequest> = { ...request, serializable: true };
+export const probeMs = 1_000;
+const { path, input, output } = KV.methods.range;
+const anyKey = new Uint8Array(1);
+/** Metadata that asks a Conclave server for its longest recent wait for a flush. It answers with this trailer, in milliseconds. */
+const flushField = 'conclave-flush-ms';
 
 export interface ProbeOptions {
   readonly deadline: number;
   readonly metadata: Metadata;
   /** Whether the member only has to know a leader, which a busy one can show sooner. Default: false. */
   readonly isLocal?: boolean;
+  /** Default: a key that the user may not be allowed to read. Even that refusal needs a leader. */
+  readonly key?: Uint8Array | undefined;
+}
+
+/** Facts from the answer to a probe. Each is 0 if the member has not reported it. */
+interface ProbeReport {
+  readonly term: number;
+  readonly flushMs: number;
 }
 
 /** Checks whether a member is healthy, with a read that needs a majority of the cluster. */
-export function probe(endpoint: Endpoint, { deadline, metadata, isLocal }: ProbeOptions, done: (isHealthy: boolean) => void): void {
+export function probe(endpoint: Endpoint, options: ProbeOptions, done: (isHealthy: boolean, report: ProbeReport) => void): void {
+  const { deadline, metadata, isLocal = false, key = anyKey } = options;
+  const request = input.encode({ key, limit: 1, keysOnly: true, serializable: isLocal });
   endpoint.begin(true);
-  endpoint.connection.unary(path, input.encode(isLocal === true ? localRequest : request), { deadline, metadata }, (end) => {
+  endpoint.connection.unary(path, request, { deadline, metadata: { ...metadata, [flushField]: '?' } }, (end, response) => {
     endpoint.end(true, isAnswer(end));
-    done(end.code === 0 || (isAnswer(end) && !isMemberAtFault(end)));
+    const report = { term: (response && headerIn(response)?.raftTerm) ?? 0, flushMs: Number(end.trailer(flushField)) || 0 };
+    done(end.code === 0 || (isAnswer(end) && !isMemberAtFault(end)), report);
   });
+}
+
+/** Returns the header of the response to a read. */
+export function headerIn(response: Uint8Array): Header | undefined {
+  try {
+    return output.decode(response).header;
+  } catch {
+    // An unreadable response proves nothing.
+    return undefined;
+  }
 }
 
 const { memberList } = Cluster.methods;

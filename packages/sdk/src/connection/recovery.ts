@@ -1,5 +1,8 @@
 import type { Runtime, Timer } from '@conclave/wire';
-import { type Pace, silentMs, slowMs, type Wait, waitMsMax } from './pace.ts';
+import { type Pace, silentMs, type Wait, waitMsMax } from './pace.ts';
+
+/** Time between the probes of a client that holds work back to spare a crowded store. */
+export const crowdProbeMs = 500;
 
 type Stage = 'over' | 'outage' | 'connected' | 'renewing' | 'spreading';
 
@@ -105,7 +108,7 @@ export class Recovery {
     this.#planSpares();
     this.#endAfter(this.#runtime.random() * this.#spreadMs);
     // The renewal may have waited for an election, and not for a crowd.
-    this.#timers.push(this.#host.untilQuick(slowMs, () => this.end()));
+    this.#timers.push(this.#host.untilQuick(crowdProbeMs, () => this.end()));
   }
 
   /** Called when the first connection does not do its job. */

@@ -26,6 +26,7 @@ export interface StoreChange {
 export interface Header {
   readonly clusterId: bigint;
   readonly revision: number;
+  readonly raftTerm?: number;
 }
 
 /**
@@ -60,6 +61,7 @@ export class Timeline {
   readonly #listeners = new Set<(change: StoreChange) => void>();
   #seen: Seen = { revision: 0, era: 0, endpoint: undefined, connectionNumber: 0 };
   #clusterId = 0n;
+  #term = 0;
   /** Earliest time of the next check after a doubt, for each endpoint; Infinity while one is pending. */
   readonly #calmUntil = new WeakMap<Endpoint, number>();
 
@@ -69,6 +71,11 @@ export class Timeline {
 
   get seen(): Seen {
     return this.#seen;
+  }
+
+  /** Raft term of the last response that went through a leader; 0 before the first. */
+  get term(): number {
+    return this.#term;
   }
 
   /** Calls the listener for each change of the store. Returns a function that removes it. */
@@ -88,7 +95,15 @@ export class Timeline {
       return;
     }
     if (revision > this.#seen.revision) this.#seen = { revision, era: before.era, endpoint, connectionNumber: endpoint.connectionNumber };
+    if (expected !== 'any') this.observeTerm(header.raftTerm ?? 0);
     this.observeCluster(header);
+  }
+
+  /** Takes only the term of a response that went through a leader. After a restore, it may be lower than the last. */
+  observeTerm(term: number): void {
+    if (term === this.#term || term === 0) return;
+    if (this.#term !== 0) this.#engine.balancer.route.reset();
+    this.#term = term;
   }
 
   /** Takes only the cluster id of a header. */

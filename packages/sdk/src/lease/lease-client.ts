@@ -12,16 +12,13 @@ import { assertTtl, type Integer, toId, toText } from '../kv/text.ts';
 import { onAbort } from '../timing/abort.ts';
 import { Gate } from '../timing/gate.ts';
 import { waitUntil } from '../timing/wait-until.ts';
+import { IdleLeases } from './idle-leases.ts';
 import { type Instant, now } from './instant.ts';
 import { Lease, type LeaseHolder, type LeaseState } from './lease.ts';
 import { LeaseKeeper } from './lease-keeper.ts';
-import { wasNamed } from './named-leases.ts';
 import { Occupants } from './occupants.ts';
 
 const sessionCallsMax = 64;
-const idleMax = 64;
-/** Longest TTL of an idle lease. Nothing revokes it, so it must expire soon. */
-const idleTtlSecondsMax = 60;
 
 export interface GrantOptions extends RequestOptions {
   /**
@@ -54,17 +51,20 @@ export interface Granted {
 /** Grants, renews and revokes the leases of all namespaces of a client. */
 export class LeaseRegistry implements LeaseHolder {
   readonly occupants: Occupants;
+  readonly idle: IdleLeases;
   /** Limits the concurrent requests of sessions, of which a client may have thousands. */
   readonly gate: Gate = new Gate(sessionCallsMax);
   readonly #engine: Engine;
   readonly #keeper: LeaseKeeper;
-  /** Leases without keys that are not renewed, the longest idle first. */
-  readonly #idle: Lease[] = [];
 
   constructor(engine: Engine) {
     this.#engine = engine;
     this.occupants = new Occupants(engine);
     this.#keeper = new LeaseKeeper(engine);
+    this.idle = new IdleLeases(engine, this.#keeper, async (wanted) => {
+      const { id, ttlSeconds, provenAt } = await this.grantUnkept(wanted, {});
+      return new Lease(engine.runtime, this, id, ttlSeconds, provenAt);
+    });
   }
 
   get engine(): Engine {
@@ -97,54 +97,40 @@ export class LeaseRegistry implements LeaseHolder {
   }
 
   /**
-   * Grants a lease without renewing it. A slow grant goes to a second member under another id, and the later lease is revoked. With
+   * Grants a lease without renewing it. The copy of a slow grant has another id, and the later lease is revoked. With
    * the same id, a late copy could bring back a lease that has ended.
    */
   grantUnkept(ttlSeconds: number, options: RequestOptions): Promise<Granted> {
     const engine = this.#engine;
     return settledLater((resolve, reject) => {
       const deadline = engine.deadlineOf(options.deadlineMs);
-      let pending = 1;
+      let pending = 0;
       let isGranted = false;
-      const onGranted = (granted: Granted): void => {
-        if (isGranted) this.#revokeInBackground(granted.id);
-        isGranted = true;
-        resolve(granted);
-      };
-      const onError = (error: unknown): void => {
-        if (--pending === 0) reject(error);
-      };
-      const hedge = (avoid: Endpoint): void => {
-        if (isGranted) {
-          engine.hedgeBudget.refund();
-          return;
-        }
+      const send = (rest: CopyOptions): void => {
         pending++;
-        const rest = { signal: options.signal, deadlineMs: Math.max(0, deadline - engine.runtime.monotonic()), avoid };
-        this.#grantId(ttlSeconds, rest, undefined).then((granted) => {
-          if (!isGranted) engine.hedgeBudget.refund();
-          onGranted(granted);
-        }, onError);
+        const onGranted = (granted: Granted): void => {
+          if (isGranted) this.#revokeInBackground(granted.id);
+          else if (rest.endpoint !== undefined) engine.slowWrites.reward();
+          isGranted = true;
+          resolve(granted);
+        };
+        this.#grantId(ttlSeconds, rest, sendCopy).then(onGranted, (error: unknown) => --pending === 0 && reject(error));
       };
-      this.#grantId(ttlSeconds, options, hedge).then(onGranted, onError);
+      const sendCopy = (endpoint: Endpoint): void => {
+        if (!isGranted) send({ signal: options.signal, deadlineMs: Math.max(0, deadline - engine.runtime.monotonic()), endpoint });
+      };
+      send(options);
     });
   }
 
-  async #grantId(ttlSeconds: number, options: CopyOptions, hedge: GrantAttempt['hedge']): Promise<Granted> {
-    const attempt = new GrantAttempt(this.#engine.runtime, hedge);
+  async #grantId(ttlSeconds: number, options: CopyOptions, sendCopy: GrantAttempt['sendCopy']): Promise<Granted> {
+    const attempt = new GrantAttempt(this.#engine.runtime, sendCopy);
     const id = randomLeaseId(this.#engine.runtime);
     this.#engine.balancer.usesLeases = true;
     try {
       const ttl = await new Promise<number>((resolve, reject) => {
         // Leaves the stack of an error to `grantUnkept`, which knows the caller.
-        this.#engine.start(
-          hedge === undefined ? grantProcedure : hedgedGrantProcedure,
-          { ttl: ttlSeconds, id },
-          attempt,
-          options,
-          resolve,
-          reject,
-        );
+        this.#engine.start(grantProcedure, { ttl: ttlSeconds, id }, attempt, options, resolve, reject);
       });
       return { id, ttlSeconds: ttl, provenAt: attempt.lastSentAt };
     } catch (error) {
@@ -222,31 +208,6 @@ export class LeaseRegistry implements LeaseHolder {
     } catch (error) {
       if (!isConclaveError(error, 'lease-not-found')) throw error;
     }
-  }
-
-  putIdle(lease: Lease): boolean {
-    const idle = this.#idle;
-    while (idle[0] !== undefined && idle[0].ageMs() > (idle[0].ttlSeconds * 1_000) / 3) idle.shift();
-    if (idle.length >= idleMax || lease.ttlSeconds > idleTtlSecondsMax || lease.isIdle || lease.guards.length > 0) return false;
-    if (lease.refusal !== undefined || lease.state !== 'held' || wasNamed(this.#engine, lease.id)) return false;
-    this.#keeper.forget(lease);
-    lease.rest();
-    // A lease that is reused for long could be in a backup, and would keep the keys alive that a restore brings back.
-    if (!lease.wasRenewed) idle.push(lease);
-    return true;
-  }
-
-  takeIdle(ttlSeconds: number): Lease | undefined {
-    const idle = this.#idle;
-    for (let at = idle.length - 1; at >= 0 && !this.#engine.isClosed; at--) {
-      const lease = idle[at] as Lease;
-      if (lease.ttlSeconds !== ttlSeconds) continue;
-      idle.splice(at, 1);
-      if (lease.state !== 'held' || !this.#keeper.resume(lease)) continue;
-      lease.isIdle = false;
-      return lease;
-    }
-    return undefined;
   }
 
   onEnd(lease: Lease, state: Exclude<LeaseState, 'held'>, reason: string): void {
@@ -412,12 +373,12 @@ export class LeaseClient {
    * ```
    */
   putIdle(lease: Lease): boolean {
-    return this.#registry.putIdle(lease);
+    return this.#registry.idle.put(lease);
   }
 
   /**
-   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. The lease was granted
-   * within the last third of its TTL. Sends nothing, so a write may still find that someone has revoked the lease.
+   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. For a caller that comes only
+   * now and then, the client keeps a spare lease. Does not ask the store, so a write may still find that someone has revoked the lease.
    *
    * @hidden
    * @example
@@ -427,7 +388,7 @@ export class LeaseClient {
    * ```
    */
   takeIdle(ttlSeconds: number): Lease | undefined {
-    return this.#registry.takeIdle(ttlSeconds);
+    return this.#registry.idle.take(ttlSeconds);
   }
 
   /**
@@ -464,14 +425,14 @@ export class LeaseClient {
  * may be as old as the first.
  */
 class GrantAttempt {
-  readonly hedge: ((slow: Endpoint) => void) | undefined;
+  readonly sendCopy: (endpoint: Endpoint) => void;
   readonly #runtime: Runtime;
   #firstSentAt: Instant | undefined;
   #lastSentAt: Instant | undefined;
   #sendings = 0;
 
-  constructor(runtime: Runtime, hedge: GrantAttempt['hedge']) {
-    this.hedge = hedge;
+  constructor(runtime: Runtime, sendCopy: GrantAttempt['sendCopy']) {
+    this.sendCopy = sendCopy;
     this.#runtime = runtime;
   }
 
@@ -498,10 +459,9 @@ const grantProcedure = procedure(LeaseService.methods.leaseGrant, {
   // Retries use the same id, so the server recognises them.
   isRepeatable: true,
   onSend: (attempt: GrantAttempt) => attempt.onSend(),
+  sendCopy: (attempt, endpoint) => attempt.sendCopy(endpoint),
   result: (response) => response.ttl,
 });
-
-const hedgedGrantProcedure: typeof grantProcedure = { ...grantProcedure, hedge: (attempt, slow) => attempt.hedge?.(slow) };
 
 const revokeProcedure = procedure(LeaseService.methods.leaseRevoke, {
   // Ids are never reused, so revoking a lease twice is harmless.

@@ -32,6 +32,8 @@ export class LeaseKeeper {
   readonly #kept = new Map<bigint, Kept>();
   /** Reused leases before their first renewal. Most rest again by then, and would make a Map leave much garbage (see Occupants). */
   readonly #resumed: Kept[] = [];
+  /** Kept leases that nothing uses yet. */
+  readonly #spares = new Set<Lease>();
   /** Opened for the first renewal: most locks are released before they need one. */
   #stream: RenewalStream | undefined;
   /** Earlier streams, the oldest first. Each is open while a response on it would still be of use. */
@@ -54,7 +56,7 @@ export class LeaseKeeper {
     let least: number | undefined;
     // Reading the remaining time can end a lease, which removes it from the map.
     for (const { lease, onRescue } of this.#all()) {
-      if (onRescue !== undefined) continue;
+      if (onRescue !== undefined || lease.isIdle) continue;
       const leftMs = lease.remaining();
       if (least === undefined || leftMs < least) least = leftMs;
     }
@@ -68,6 +70,7 @@ export class LeaseKeeper {
     const rescued = this.#kept.get(lease.id);
     if (rescued?.onRescue !== undefined) this.#lose(rescued, 'it is held again');
     this.#kept.set(lease.id, kept);
+    if (lease.isIdle) this.#spares.add(lease);
     this.#schedule(kept);
     if (this.#isDue(kept)) this.#renew(kept);
   }
@@ -100,20 +103,39 @@ export class LeaseKeeper {
     return true;
   }
 
+  /** Treats a spare lease like any other from now on. */
+  use(spare: Lease): void {
+    this.#spares.delete(spare);
+    spare.isIdle = false;
+    spare.watchExpiry();
+  }
+
   forget(lease: Lease): void {
     this.#takeResumed(lease)?.timer?.cancel();
     const kept = this.#kept.get(lease.id);
     if (kept?.lease !== lease) return;
     kept.timer?.cancel();
     this.#kept.delete(lease.id);
+    this.#spares.delete(lease);
     this.#acquit(kept);
     for (const former of this.#formers) former.drop(lease.id);
-    if (this.#kept.size > 0) return;
+    this.#closeIfUnused();
+  }
+
+  /** Closes the streams, which keep the process alive, unless a lease is in use. A spare lease needs one only during its renewal. */
+  #closeIfUnused(): void {
+    if (this.#kept.size > this.#spares.size) return;
+    for (const id of this.#kept.keys()) if (this.#stream?.askedAt(id) !== undefined) return;
     for (const stream of [this.#stream, ...this.#formers.splice(0)]) stream?.close();
     this.#stream = undefined;
     const { balancer, runtime, isClosed } = this.#engine;
     // Watches need not wait for a renewal any longer, unless a rescue follows at once.
     if (balancer.recovery.isHoldingBack && !isClosed) runtime.timer(0, () => this.#stream === undefined && balancer.recovery.onRenewed());
+  }
+
+  /** Gives up the spare leases, so that the wait for their renewals keeps no process alive. */
+  #dropSpares(): void {
+    for (const lease of this.#spares) lease.end('lost', 'its renewal is late');
   }
 
   /** Ends all leases as lost, because nothing renews them from now on. */
@@ -169,7 +191,9 @@ export class LeaseKeeper {
     kept.lease.expectTurn(intervalMs);
     // A lease that lasts joins the common ticks. Its own timer keeps the process alive.
     const isLasting = kept.lease.wasRenewed && kept.onRescue === undefined;
-    kept.timer = isLasting ? ticks.next(intervalMs, leastIntervalPart * intervalMs, onTurn) : runtime.timer(intervalMs, onTurn);
+    kept.timer = isLasting
+      ? ticks.next(intervalMs, leastIntervalPart * intervalMs, onTurn)
+      : runtime.timer(intervalMs, onTurn, { background: kept.lease.isIdle });
   }
 
   #onTurn(kept: Kept): void {
@@ -203,6 +227,7 @@ export class LeaseKeeper {
     }
     this.#schedule(kept);
     this.#warn(kept.lease, 'no endpoint can be reached');
+    if (this.#engine.balancer.pick() === undefined) this.#dropSpares();
   }
 
   #newStream(): RenewalStream {
@@ -223,6 +248,7 @@ export class LeaseKeeper {
 
   /** Repeats overdue renewals on a new stream. Keeps the earlier streams open: if all members are slow, the oldest answers first. */
   #replaceStream(): void {
+    this.#dropSpares();
     const former = this.#stream;
     if (former === undefined) return;
     this.#formers = [...this.#formers.filter(({ isOpen }) => isOpen), former];
@@ -269,11 +295,12 @@ export class LeaseKeeper {
     const { meter, runtime } = this.#engine;
     meter?.metrics.leaseRenewed((runtime.monotonic() - sentAt.monotonic) / 1_000);
     this.#acquit(kept);
+    if (lease.isIdle) this.#closeIfUnused();
   }
 
   #onRefusal(id: bigint, error: ConclaveError): void {
     const kept = this.#kept.get(id);
-    if (kept?.onRescue !== undefined) this.#lose(kept, error.message);
+    if (kept !== undefined && (kept.onRescue !== undefined || kept.lease.isIdle)) this.#lose(kept, error.message);
     else if (kept !== undefined) this.#setApart(kept, error);
     // Reopened at once instead of after a backoff: the other leases are waiting, and the lease that ended the stream is no longer
     // on it.
@@ -320,6 +347,7 @@ export class LeaseKeeper {
 
   #warn(lease: Lease, reason: string): void {
     const slackMs = Math.round(lease.remaining());
-    if (lease.state === 'held') this.#engine.runtime.log.warn({ lease: lease.id.toString(16), slackMs, reason }, 'a lease is at risk');
+    if (lease.state === 'held' && !lease.isIdle)
+      this.#engine.runtime.log.warn({ lease: lease.id.toString(16), slackMs, reason }, 'a lease is at risk');
   }
 }

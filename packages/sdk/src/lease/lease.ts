@@ -76,7 +76,7 @@ export class Lease implements HeldLease, AsyncDisposable {
   #turnDueAt = Number.POSITIVE_INFINITY;
   /** Latest time in which this process did not run. It began between the two times above. */
   #standstill: { readonly leastMs: number; readonly mostMs: number; readonly endedAt: number } | undefined;
-  /** @internal Set while nothing uses or renews the lease. */
+  /** @internal Set while nothing uses the lease. It then keeps no process alive, and its loss is no event. */
   isIdle = false;
   /** @internal */
   wasRenewed = false;
@@ -207,7 +207,7 @@ export class Lease implements HeldLease, AsyncDisposable {
     this.wasRenewed = true;
     this.#provenAt = sentAt;
     this.#ttlSeconds = ttlSeconds;
-    this.#setTimer();
+    if (!this.isIdle) this.#setTimer();
     this.#check();
     if (this.#state === 'held') this.onRenewal?.(remainingMs);
   }

@@ -1,7 +1,9 @@
 import { describeError, type Runtime, type Timer } from '@conclave/wire';
-import { slowMs } from '../connection/pace.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { anonymous, type Token, type TokenSource, type TokenWaiter, tokenOf } from './token.ts';
+
+/** Time between checks of a login for which no call waits. */
+const unattendedCheckMs = 500;
 
 /** A name and password, or a token from another source. */
 export type Credentials = PasswordCredentials | TokenCredentials;
@@ -115,7 +117,7 @@ export class Authenticator implements TokenSource {
   /** Lets the login go on while it is under way. A login that waits for an endpoint would keep the process alive. */
   #keepFor(leftMs: number): void {
     if (leftMs <= 0 || this.#attempt?.call?.isUnderWay !== true) this.#cancel();
-    else this.#unattended = this.#runtime.timer(slowMs, () => this.#keepFor(leftMs - slowMs), { background: true });
+    else this.#unattended = this.#runtime.timer(unattendedCheckMs, () => this.#keepFor(leftMs - unattendedCheckMs), { background: true });
   }
 
   #cancel(): void {

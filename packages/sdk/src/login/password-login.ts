@@ -3,7 +3,8 @@ import type { CallEnd, Timer } from '@conclave/wire';
 import { type CallHost, type Procedure, procedure } from '../call/procedure.ts';
 import { UnaryCall } from '../call/unary-call.ts';
 import type { Endpoint } from '../connection/endpoint.ts';
-import { silentMs, slowMs, waitMsMax } from '../connection/pace.ts';
+import { MemberCheck } from '../connection/member-check.ts';
+import { silentMs, waitMsMax } from '../connection/pace.ts';
 import { type ProbeOptions, probe, probeMs } from '../connection/probe.ts';
 import type { ConclaveError } from '../errors/conclave-error.ts';
 import { fromCallEnd } from '../errors/from-call-end.ts';
@@ -11,6 +12,10 @@ import { Backoff } from '../timing/backoff.ts';
 import type { PendingLogin } from './authenticator.ts';
 import { anonymous } from './token.ts';
 
+/** Wait after which the member of a login is probed. */
+const overdueMs = 500;
+/** Time within which another member must answer a probe, so that the login moves there. */
+const witnessMs = 500;
 /** Time for which a sign that the member works stays valid, and between the probes of a pause. */
 const servedMs = waitMsMax / 2;
 /** Longest pause after failures at working members. The hashes of a fleet can keep etcd busy for that long. */
@@ -41,6 +46,7 @@ export class PasswordLogin implements PendingLogin {
   /** The attempt in flight, compared by identity. */
   #attempt: { readonly endpoint: Endpoint; isServed: boolean } | undefined;
   #timer: Timer | undefined;
+  #check: MemberCheck | undefined;
   /** Time between looks for a better member while the probe has no answer. It grows with each move. */
   #compareMs = probeMs;
   readonly #rests: Backoff;
@@ -95,11 +101,12 @@ export class PasswordLogin implements PendingLogin {
   }
 
   onSend(endpoint: Endpoint): void {
+    this.#check?.close();
     this.#attempt = { endpoint, isServed: false };
     // A probe may have ended the pause early.
     this.#restsUntil = Number.NEGATIVE_INFINITY;
     this.#servedUntil = Math.min(this.#servedUntil, this.#host.runtime.monotonic() + servedMs);
-    this.#after(slowMs, () => this.#probe());
+    this.#after(overdueMs, () => this.#probe());
   }
 
   /** Returns the least pause before the next attempt, in milliseconds. */
@@ -126,39 +133,34 @@ export class PasswordLogin implements PendingLogin {
     if (attempt === undefined) return;
     const { endpoint } = attempt;
     const { balancer, runtime } = this.#host;
-    const pending = new Set<boolean>();
-    const askOwn = (isLocal: boolean, done: (isHealthy: boolean) => void): void => {
-      if (pending.has(isLocal)) return;
-      pending.add(isLocal);
-      this.#ask(endpoint, { deadline: runtime.monotonic() + waitMsMax, isLocal }, (isHealthy) => {
-        pending.delete(isLocal);
+    const askOwn = (done: (isHealthy: boolean) => void): void =>
+      this.#ask(endpoint, { deadline: runtime.monotonic() + waitMsMax }, (isHealthy) => {
+        attempt.isServed = isHealthy;
+        if (isHealthy) this.#after(lostMs, () => this.#call.moveTo(balancer.pick(endpoint) ?? endpoint));
         done(isHealthy);
       });
-    };
-    const onProbe = (isHealthy: boolean): void => {
-      attempt.isServed = isHealthy;
-      if (isHealthy) this.#after(lostMs, () => this.#call.moveTo(balancer.pick(endpoint) ?? endpoint));
-    };
-    const probeOwn = (): void => {
-      this.#after(this.#compareMs, compare);
-      askOwn(false, onProbe);
-      askOwn(true, (hasLeader) => {
-        this.#servedUntil = runtime.monotonic() + (hasLeader ? servedMs : 0);
-      });
-    };
-    const compare = (): void => {
-      probeOwn();
-      // A member whose disk has stalled still knows its leader, so only the full probe keeps the login there.
-      const other = balancer.pickHealthy([endpoint]);
-      if (other === undefined) return;
-      this.#ask(other, { deadline: runtime.monotonic() + slowMs, isLocal: false }, (isHealthy) => {
-        if (!isHealthy || attempt.isServed) return;
+    // A member whose disk has stalled still knows its leader, so only the full probe keeps the login there.
+    this.#check = new MemberCheck(balancer, endpoint, {
+      witnesses: 1,
+      isPersistent: true,
+      pause: () => ({ leastMs: this.#compareMs, mostMs: this.#compareMs }),
+      read: (asked, _, done) => (asked === endpoint ? askOwn(done) : this.#ask(asked, { deadline: runtime.monotonic() + witnessMs }, done)),
+      onBehind: (witness) => {
         this.#compareMs = Math.min(waitMsMax, 4 * this.#compareMs);
-        endpoint.doubt(true);
-        this.#call.moveTo(other);
-      });
-    };
-    probeOwn();
+        this.#call.moveTo(witness);
+      },
+    });
+    this.#check.start();
+    this.#askForLeader(endpoint);
+  }
+
+  /** Asks the member again and again whether it knows a leader, until it answers the full probe. */
+  #askForLeader(endpoint: Endpoint): void {
+    const { runtime } = this.#host;
+    this.#ask(endpoint, { deadline: runtime.monotonic() + waitMsMax, isLocal: true }, (hasLeader) => {
+      this.#servedUntil = runtime.monotonic() + (hasLeader ? servedMs : 0);
+      if (this.#attempt?.isServed === false) this.#after(this.#compareMs, () => this.#askForLeader(endpoint));
+    });
   }
 
   /** Probes a member. `done` is not called if the attempt has ended by then. */
@@ -177,6 +179,7 @@ export class PasswordLogin implements PendingLogin {
 
   #endAttempt(): void {
     this.#attempt = undefined;
+    this.#check?.close();
     this.#timer?.cancel();
   }
 }

@@ -3,7 +3,8 @@ import { LastingFailure } from '../call/lasting-failure.ts';
 import type { RequestOptions } from '../call/procedure.ts';
 import { TimeLimit } from '../call/time-limit.ts';
 import type { Engine } from '../connection/engine.ts';
-import { silentMs, slowMs, waitMsMax } from '../connection/pace.ts';
+import { silentMs, waitMsMax } from '../connection/pace.ts';
+import { crowdProbeMs } from '../connection/recovery.ts';
 import { ConclaveError, isConclaveError } from '../errors/conclave-error.ts';
 import { isRetryable } from '../errors/is-retryable.ts';
 import type { KeyPrefix } from '../kv/key-range.ts';
@@ -20,6 +21,9 @@ import type { SessionLease } from './session-lease.ts';
 import { heldBy, SessionMark } from './session-mark.ts';
 import type { SessionState } from './session-state.ts';
 import { SlackTracker } from './slack-tracker.ts';
+
+/** Least time over which the sessions of a fleet spread their return. */
+const spreadMsMin = 500;
 
 const formerLeasesMax = 8;
 
@@ -244,9 +248,9 @@ export class SessionKeeper implements HoldHost {
     const { engine } = this;
     const { signal } = this.#life;
     // Sessions that returned at once to an overloaded store would keep it overloaded, and lose their leases again.
-    const deadlineMs = engine.runtime.random() * Math.max(isRetry ? 0 : slowMs, engine.balancer.pace.spreadMs);
+    const deadlineMs = engine.runtime.random() * Math.max(isRetry ? 0 : spreadMsMin, engine.balancer.pace.spreadMs);
     const untilQuick = (resolve: () => void): (() => void) => {
-      const probes = engine.balancer.untilQuick(slowMs, resolve);
+      const probes = engine.balancer.untilQuick(crowdProbeMs, resolve);
       const part = { close: resolve };
       engine.parked.add(part);
       return () => {

@@ -2,16 +2,20 @@ import { type Init, KV, type RangeRequest } from '@conclave/protocol';
 import type { Metadata, Timer } from '@conclave/wire';
 import type { Endpoint } from '../connection/endpoint.ts';
 import type { Engine } from '../connection/engine.ts';
+import { MemberCheck } from '../connection/member-check.ts';
 import { batchMs, waitMsMax } from '../connection/pace.ts';
-import type { Header } from '../connection/timeline.ts';
+import { headerIn } from '../connection/probe.ts';
 import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
 import { readRevision } from '../kv/read-range.ts';
 import { anonymous } from '../login/token.ts';
-import { MemberCheck } from './member-check.ts';
 
 /** Half the period of the renewals of a default lease, so that every other probe shares their packet. */
 const probeMs = 10_000 / 6;
 const readMsMax = waitMsMax / 2;
+/** Number of reads that other members must answer before streams leave a member. */
+const witnesses = 3;
+/** Least pause before each of them. A member that is silent for less than all pauses, as in a garbage collection, keeps its streams. */
+const witnessPauseMs = 200;
 /** Metadata that lets a Conclave server with many clients batch a probe. It answers with this trailer if it has. */
 const batchField = 'conclave-batch';
 
@@ -89,10 +93,12 @@ export class QuorumProbe {
     const key = stream.watchedKey;
     if (key === undefined) return;
     const { runtime } = this.#engine;
-    const check = new MemberCheck(this.#engine, endpoint, {
-      hasJustMoved: runtime.monotonic() - this.#movedAt < waitMsMax,
-      isBatched: this.#isBatched,
-      read: (member, mayBatch, done) => this.#read(member, { stream, key, mayBatch }, done),
+    const check = new MemberCheck(this.#engine.balancer, endpoint, {
+      // More patient after a move, so that streams do not wander between members that are slow in turn.
+      witnesses: runtime.monotonic() - this.#movedAt < waitMsMax ? 3 * witnesses : witnesses,
+      isPersistent: false,
+      pause: (isFirst) => ({ leastMs: witnessPauseMs + (isFirst && isPeriodic && this.#isBatched ? batchMs : 0) }),
+      read: (member, isFirst, done) => this.#read(member, { stream, key, mayBatch: isFirst && isPeriodic }, done),
       onBehind: () => {
         this.#movedAt = runtime.monotonic();
         endpoint.leave('it is behind the other members');
@@ -102,7 +108,7 @@ export class QuorumProbe {
       onEnd: () => void this.#checks.delete(endpoint),
     });
     this.#checks.set(endpoint, check);
-    check.start(isPeriodic);
+    check.start();
   }
 
   #schedule(): void {
@@ -162,14 +168,5 @@ export class QuorumProbe {
 
   #publish(proof: Proof, era: number): void {
     if (era === this.#engine.timeline.seen.era && proof.revision > 0) for (const listener of [...this.#listeners]) listener(proof);
-  }
-}
-
-function headerIn(response: Uint8Array): Header | undefined {
-  try {
-    return KV.methods.range.output.decode(response).header;
-  } catch {
-    // An unreadable response proves nothing.
-    return undefined;
   }
 }

@@ -31,6 +31,7 @@ export interface ServedMember {
     | 'call'
     | 'isLearner'
     | 'standsAside'
+    | 'flushWaitMs'
     | 'leaseRemaining'
     | 'renewLease'
     | 'transferLeadership'

@@ -52,6 +52,9 @@ const servedAside: ReadonlySet<object> = new Set<object>([
 /** Text on which etcd's Go client sends even a write to its next endpoint. */
 const goRetryMessage = 'there is no connection available';
 
+/** Metadata and trailer of the SDK's probes. Reads stay quick while all disks are slow, so the SDK would take slow writes for lost. */
+const flushField = 'conclave-flush-ms';
+
 /**
  * Binds handlers to procedures. Checks each call before its handler runs: a learner refuses most requests, a caller that asks for
  * a leader (metadata `hasleader: true`) is refused while there is none, and the caller must meet the rule in `auth/rules.ts`.
@@ -72,6 +75,8 @@ export class RouteBinder {
     const reconsider = this.#reconsidering(method, handler, options);
     return unaryRoute<I, Answer<O>>(method.input, method.output, (request, call) => {
       this.#admit(method, call, typeof learnerServes === 'function' ? learnerServes(request) : learnerServes);
+      const { flushWaitMs } = this.#member.replica;
+      if (flushWaitMs > 0 && call.metadata(flushField) !== undefined) call.setTrailer(flushField, `${Math.round(flushWaitMs)}`);
       const caller = this.#access.admit(method, request, call);
       return caller === undefined ? reconsider(request, request, call) : handler(request, caller, call);
     });

@@ -162,6 +162,7 @@ class World {
       memberId,
       replica: {
         standsAside: false,
+        flushWaitMs: 0,
         leases: replica.leases,
         propose: (kind, body, options) => {
           const { outcome } = this;

@@ -74,6 +74,11 @@ export class DiskWatch<R> {
     return this.#apply.ms;
   }
 
+  /** Longest recent wait for a flush of the log, including the present one. */
+  get flushWaitMs(): number {
+    return this.#peaks.log.ms;
+  }
+
   /** True if committed entries have waited long for this member's disk, so that others may be far ahead. */
   get isBehind(): boolean {
     const { raft, stateMachine } = this.#context;

@@ -203,6 +203,10 @@ export class Replica<R> {
     return this.#disk.standsAside;
   }
   /** True while the applied state may be much older than that of the others, because of this member's disk. */
+  get flushWaitMs(): number {
+    return this.#disk.flushWaitMs;
+  }
+
   get isBehind(): boolean {
     return this.#disk.isBehind;
   }

@@ -1,0 +1,90 @@
+import type { Balancer } from './balancer.ts';
+import type { Endpoint } from './endpoint.ts';
+import type { Awaited, Wait } from './pace.ts';
+
+/** User of a check, with its thresholds. */
+interface CheckOwner {
+  /** Number of reads that other members must answer, one after the other, while the member answers none. */
+  readonly witnesses: number;
+  /** Whether the check continues after a witness has failed, as in an election. */
+  readonly isPersistent: boolean;
+  /** Returns the bounds of the pause before a witness is asked. */
+  pause(isFirst: boolean): Pick<Awaited, 'leastMs' | 'mostMs'>;
+  /** Sends a linearizable read to the member or to a witness. */
+  read(endpoint: Endpoint, isFirst: boolean, done: (isAnswered: boolean) => void): void;
+  onBehind(witness: Endpoint): void;
+  onEnd?(): void;
+}
+
+/**
+ * Finds out whether a member is behind the others, and reports that to its endpoint. It compares members instead of judging by time:
+ * an election, an overloaded store and a busy client delay all answers alike.
+ */
+export class MemberCheck {
+  readonly #balancer: Balancer;
+  readonly #member: Endpoint;
+  readonly #owner: CheckOwner;
+  readonly #connectionNumber: number;
+  #witnessesLeft: number;
+  #isReading = false;
+  #isClosed = false;
+  #pause: Wait | undefined;
+
+  constructor(balancer: Balancer, member: Endpoint, owner: CheckOwner) {
+    this.#balancer = balancer;
+    this.#member = member;
+    this.#owner = owner;
+    this.#connectionNumber = member.connectionNumber;
+    this.#witnessesLeft = owner.witnesses;
+  }
+
+  start(): void {
+    this.#askMember(true);
+  }
+
+  close(): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.#balancer.pace.end(this.#pause);
+    this.#owner.onEnd?.();
+  }
+
+  get #isConnected(): boolean {
+    return this.#member.isConnectedAs(this.#connectionNumber);
+  }
+
+  /** Begins a round: asks the member unless its answer is still due, and a witness after a pause. */
+  #askMember(isFirst: boolean): void {
+    this.#pause = this.#balancer.pace.begin({ ...this.#owner.pause(isFirst), onOverdue: () => this.#askWitness() });
+    if (this.#isReading) return;
+    this.#isReading = true;
+    this.#owner.read(this.#member, isFirst, (isAnswered) => {
+      this.#isReading = false;
+      if (isAnswered || !this.#isConnected) this.close();
+    });
+  }
+
+  #askWitness(): void {
+    this.#balancer.pace.end(this.#pause);
+    const witness = this.#balancer.pickHealthy([this.#member]);
+    if (witness === undefined) {
+      this.#continueIf(this.#isReading || this.#owner.isPersistent);
+      return;
+    }
+    this.#owner.read(witness, false, (isAnswered) => {
+      if (this.#isClosed) return;
+      if (!isAnswered || !this.#isConnected || --this.#witnessesLeft > 0) {
+        this.#continueIf(isAnswered || this.#owner.isPersistent);
+        return;
+      }
+      this.close();
+      this.#member.doubt(true);
+      this.#owner.onBehind(witness);
+    });
+  }
+
+  #continueIf(isUndecided: boolean): void {
+    if (isUndecided && this.#isConnected) this.#askMember(false);
+    else this.close();
+  }
+}
