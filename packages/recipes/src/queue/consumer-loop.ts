@@ -167,16 +167,15 @@ class ConsumerLoop {
     return this.#consumer.closing.aborted || this.#cancelHoldBack !== undefined || runningAlone.get(this.#space.runtime) === this;
   }
 
-  /** Returns the number of items that the consumer can take. */
-  #freeSlots(): number {
+  /** Returns the number of items that the consumer can take. @param settled - number of its items that the same transaction settles */
+  #freeSlots(settled = 0): number {
     const { settings, running } = this.#consumer;
-    return this.#isHeldBack ? 0 : settings.concurrency - running - this.#finished.length;
+    return this.#isHeldBack ? 0 : settings.concurrency - running - this.#finished.length + settled;
   }
 
   /** Returns the entries that can start now. Stops taking items while the next must wait to run alone, or is left to another consumer. */
-  #startable(share: readonly Ready[], snapshot: QueueSnapshot | undefined): readonly Ready[] {
+  #startable(share: readonly Ready[], snapshot: QueueSnapshot): readonly Ready[] {
     const { runtime } = this.#space;
-    if (snapshot === undefined || this.#freeSlots() <= 0) return [];
     const consumer = this.#consumer;
     const isLeft = ({ entry }: Ready): boolean => consumer.endangers(entry) && this.#mayYield(snapshot);
     const at = share.findIndex((one) => consumer.mustRunAlone(one.entry) || isLeft(one));
@@ -260,14 +259,17 @@ class ConsumerLoop {
       nextState: this.#consumer.afterCrash(entryIn(claim)),
     }));
     const settlements = distinct([...this.#finished, ...orphans], ({ nextState }) => nextState.entry.id).slice(0, batchMax);
+    // A consumer in line takes no more than it has declared, because those behind it take the next items.
+    const freeSlots = this.#freeSlots(this.#declared.wants > 0 ? 0 : settlements.filter((one) => this.#finished.includes(one)).length);
     let slot = 0;
     // An entry that is due is made ready before any of a lower priority is taken.
     const duePriority = Math.max(0, ...(snapshot?.due ?? []).map((kv) => entryIn(kv).priority));
     const share = (snapshot?.head.entries ?? [])
-      .slice(0, Math.min(batchMax, this.#freeSlots()))
+      .slice(0, Math.min(batchMax, freeSlots))
       .map((from) => ({ from, entry: entryIn(from) }))
       .filter(({ entry }) => entry.priority >= duePriority);
-    const newClaims = this.#startable(share, snapshot).map(({ from, entry }): NewClaim => {
+    const startable = snapshot === undefined || freeSlots <= 0 ? [] : this.#startable(share, snapshot);
+    const newClaims = startable.map(({ from, entry }): NewClaim => {
       // Claims use the same few keys again, because each deleted key slows down the reads of its range.
       while (this.#claims.has(`${keys.claims}${this.#id}/${slot}`)) slot++;
       return { from, claimKey: `${keys.claims}${this.#id}/${slot++}`, entry: { ...entry, attempts: entry.attempts + 1 } };
@@ -278,7 +280,7 @@ class ConsumerLoop {
   async #write({ settlements, newClaims, promotions }: Plan): Promise<QueueSnapshot> {
     const own = settlements.filter((one) => this.#finished.includes(one));
     const declared = {
-      wants: this.#isHeldBack ? 0 : Math.min(batchMax, this.#freeSlots() + own.length - newClaims.length),
+      wants: this.#isHeldBack ? 0 : Math.min(batchMax, this.#freeSlots(own.length) - newClaims.length),
       holds: this.#claims.size - own.length + newClaims.length,
       abandoned: this.#consumer.abandoned,
     };
@@ -292,7 +294,9 @@ class ConsumerLoop {
       ...promotions,
       put(this.#ownKey, record, { lease: this.#lease }),
     ];
-    const snapshotRead = this.#reader.prepare(declared.wants);
+    // In a backlog, earlier items may finish before the answer comes. The next transaction can then settle them and claim new ones.
+    const readsAhead = newClaims.length === batchMax && declared.holds > batchMax;
+    const snapshotRead = this.#reader.prepare(readsAhead ? batchMax : declared.wants);
     const reads = [...newClaims.flatMap(({ claimKey, entry }) => [get(claimKey), get(valueKey(entry.id))]), ...snapshotRead.reads];
     const request = this.#space
       .txn()
