@@ -30,12 +30,12 @@ export interface Fault {
 
 const faults: readonly Fault[] = [
   { who: 'leader', kind: 'killed', floorMs: 300 },
-  { who: 'follower', kind: 'frozen', floorMs: 1_500 },
+  { who: 'follower', kind: 'frozen', floorMs: 300 },
   { who: 'follower', kind: 'cut off', floorMs: 1_500 },
-  { who: 'leader', kind: 'frozen', floorMs: 3_000 },
+  { who: 'leader', kind: 'frozen', floorMs: 2_000 },
   { who: 'leader', kind: 'cut off', floorMs: 3_000 },
   ...(['leader', 'follower'] as const).flatMap((who) =>
-    (['disk hangs', 'flushes in 1 s', 'flushes in 2 s'] as const).map((kind) => ({ who, kind, floorMs: 5_000 })),
+    (['disk hangs', 'flushes in 1 s', 'flushes in 2 s'] as const).map((kind) => ({ who, kind, floorMs: 1_500 })),
   ),
 ];
 const flagFloorMs = { conclave: 6_000, etcd: 12_000 };

@@ -1,5 +1,7 @@
-import { type EtcdLine, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
+import { join, resolve } from 'node:path';
+import { type EtcdLine, launchCluster, launchEtcd, launchServer, type RunningProcess } from '@conclave/testkit';
 import { cpuOf, median } from './figures.ts';
+import { earlierTree } from './keys/subjects.ts';
 import type { LockOrder, LockOutcome, LockWay } from './lock-load.ts';
 import { forkLoad, judge, launchRedis, perform } from './peers.ts';
 
@@ -110,6 +112,30 @@ export async function benchLocks({
     for (const { child } of loads) child.kill();
   }
   return { ...results, cold: await firstSeconds(Math.min(rounds, 5)) };
+}
+
+/** Measures `lock()` in turns with that of an earlier commit, each on its own server. */
+export async function benchLocksBeside(commit: string, { rounds, ms }: { readonly rounds: number; readonly ms: number }): Promise<object> {
+  const start = async (tree: string) => {
+    const script = (): string => join(tree, 'packages/server/bin/conclave-server.js');
+    const store = await launchCluster({ kind: 'conclave', size: 1, member: () => ({ script }) });
+    const child = await forkLoad(join(tree, 'bench/lock-load.ts'), ['lock', ...store.endpoints]);
+    await perform(child, { callers: 32, isContended: false, ms: 4_000 });
+    return { child, [Symbol.asyncDispose]: () => store[Symbol.asyncDispose]().finally(() => child.kill()) };
+  };
+  await using earlier = await start(earlierTree(commit));
+  await using today = await start(resolve(import.meta.dirname, '..'));
+  const results: Record<string, object> = {};
+  for (const { title, ratios: _, ...order } of rows) {
+    const rates = { today: [] as number[], earlier: [] as number[] };
+    for (let round = 0; round < rounds; round++) {
+      rates.today.push((await perform<LockOutcome>(today.child, { ...order, ms })).perSecond);
+      rates.earlier.push((await perform<LockOutcome>(earlier.child, { ...order, ms })).perSecond);
+    }
+    judge(`${title}, ${median(rates.today).toFixed(0)} a second, today / ${commit}`, rates.today, rates.earlier, undefined);
+    results[title] = rates;
+  }
+  return results;
 }
 
 /** Measures one caller in the first two seconds of a new server and a new client, before V8 has optimised them. */

@@ -3,6 +3,7 @@
 //
 //   npm run bench -- [--rounds 5] [--ms 1000] [--only put]             one-member servers with our SDK, then our SDK and npm etcd3
 //   npm run bench -- cluster [--rounds 5] [--ms 1000] [--only put]     three members, requests to the leader and to a follower
+//   npm run bench -- crossings                                         network crossings that recipes wait for, also on etcd; checks the floors
 //   npm run bench -- server [--rounds 3] [--ms 3000] [--only put,get]  server load by h2load, and the SDK, in one table
 //   npm run bench -- keys [--before COMMIT]                            random keys beside the newest etcd; checks the floors. See keys/main.ts
 //   npm run bench -- fleet [--before COMMIT] [--clients 500]           a fleet of SDK clients beside the newest etcd; checks the floors. See fleet/main.ts
@@ -16,6 +17,7 @@
 //   npm run bench -- views [--rounds 3] [--keys 100000,1000000]        opens views of many keys while the client holds a lock
 //   npm run bench -- flags [--rounds 5] [--ms 1000]                    evaluation of flags, compared with flagd-core; kill switches
 //   npm run bench -- locks [--rounds 9] [--ms 1000]                    lock() beside its bare calls, npm etcd3 and Redis; checks the floors
+//   npm run bench -- locks --before COMMIT                             lock() beside that of an earlier commit
 //   npm run bench -- semaphore [--keys 1000,10000]                     Conclave only: hand-overs of a semaphore with that many waiters
 //   npm run bench -- lock-list [--rounds 5]                            time to list 10,000 held locks, on each installed server
 //   npm run bench -- shards                                            time, moves and calls when members of a group come and go
@@ -32,6 +34,7 @@ import { dirname } from 'node:path';
 import { parseArgs } from 'node:util';
 import { etcdBinary, etcdVersion } from '@conclave/testkit';
 import { benchCluster } from './cluster.ts';
+import { benchCrossings } from './crossings.ts';
 import { benchDashboard } from './dashboard.ts';
 import { benchFailover, failoverOptions } from './failover.ts';
 import { machine } from './figures.ts';
@@ -41,7 +44,7 @@ import { benchFloods } from './floods.ts';
 import { benchHeartbeats } from './heartbeats.ts';
 import { benchKeys, keysOptions } from './keys/main.ts';
 import { benchLockList } from './lock-list.ts';
-import { benchLocks } from './locks.ts';
+import { benchLocks, benchLocksBeside } from './locks.ts';
 import { benchPicks } from './picks.ts';
 import { benchProduction } from './production.ts';
 import { benchQueue, benchQueuePeers } from './queue.ts';
@@ -101,12 +104,16 @@ const benches: Readonly<Record<string, () => Promise<unknown>>> = {
   production: () => benchProduction({ rounds: compared.rounds, ms: Number(options.ms ?? 4000), etcd: newestEtcd, before: options.before }),
   failover: () =>
     benchFailover({ ...timing, etcd: newestEtcd, rounds: Number(options.rounds ?? 9), fault: options.fault, jobs: Number(options.jobs) }),
+  crossings: () => benchCrossings(newestEtcd),
   serve: () => benchServe({ rounds: Number(options.rounds ?? 3), ms: Number(options.ms ?? 3000), keys: Number(options.keys ?? 100_000) }),
   heartbeats: () => benchHeartbeats({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000), ...timing }),
   start: () => benchStart(compared.rounds, (options.keys ?? '0,1000000').split(',').map(Number)),
   floods: () => benchFloods(Number(options.ms ?? 20_000)),
   flags: () => benchFlags(compared),
-  locks: () => benchLocks({ ...compared, etcd: newestEtcd, rounds: Number(options.rounds ?? 9) }),
+  locks() {
+    const own = { ...compared, etcd: newestEtcd, rounds: Number(options.rounds ?? 9) } as const;
+    return options.before === undefined ? benchLocks(own) : benchLocksBeside(options.before, own);
+  },
   semaphore: () => benchSemaphore((options.keys ?? '1000,10000').split(',').map(Number)),
   'lock-list': () => benchLockList(compared.rounds),
   dashboard: () => benchDashboard({ ms: Number(options.ms ?? 60_000), keys: Number(options.keys ?? 1_000_000) }),
@@ -151,6 +158,6 @@ const out = options.out ?? `bench/results/${what}.json`;
 mkdirSync(dirname(out), { recursive: true });
 writeFileSync(
   out,
-  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover', 'production'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
+  `${JSON.stringify({ machine, ...(hasEtcd && !['keys', 'fleet', 'connections'].includes(what) && { etcd: etcdVersion(['locks', 'queue', 'failover', 'production', 'crossings'].includes(what) ? newestEtcd : etcd) }), options, result }, null, 2)}\n`,
 );
 console.log(`\nwritten to ${out}`);

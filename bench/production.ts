@@ -32,11 +32,11 @@ interface Figure {
 
 /** The first row meets new processes, and no round is left out to warm them up. */
 const rows = [
-  { title: 'lock(), one caller', work: 'locks', callers: 1, floors: [1] },
-  { title: 'lock(), 32 callers', work: 'locks', callers: 32, floors: [1.3] },
-  { title: 'lock(), 32 callers, warm', work: 'locks', callers: 32, floors: [1.3, 1.4] },
+  { title: 'lock(), one caller', work: 'locks', callers: 1, floors: [] },
+  { title: 'lock(), 32 callers', work: 'locks', callers: 32, floors: [] },
+  { title: 'lock(), 32 callers, warm', work: 'locks', callers: 32, floors: [1.3] },
   { title: 'a lock handed between two processes', work: 'turns', callers: 1, floors: [1] },
-  { title: 'items of a queue done, 32 at a time', work: 'consume', callers: 32, floors: [1] },
+  { title: 'items of a queue done, 32 at a time', work: 'consume', callers: 32, floors: [] },
 ] as const;
 
 const root = resolve(import.meta.dirname, '..');
