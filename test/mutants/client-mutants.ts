@@ -62,6 +62,18 @@ export const clientMutants: readonly Mutant[] = [
     finders: [{ file: 'packages/recipes/src/lock/slow-member.test.ts', test: 'whose entry was copied is revoked' }],
   },
   {
+    name: 'waiter-reads-at-any-member',
+    origin: 'planted: the read of a woken waiter takes the longer way through a follower',
+    edits: [{ file: 'packages/recipes/src/waitlist/wait-for-turn.ts', find: '.commit(atQuickestMember)', replace: '.commit()' }],
+    finders: [{ file: 'test/sim/writes.slow.test.ts', test: 'to the next holder' }],
+  },
+  {
+    name: 'queue-frees-a-slot-twice',
+    origin: 'planted: a consumer that settles and claims in one transaction runs more items than its concurrency',
+    edits: [{ file: 'packages/recipes/src/queue/consumer-loop.ts', find: 'length + settled;', replace: 'length + 2 * settled;' }],
+    finders: [{ file: 'packages/recipes/src/queue/queue-batches.test.ts', test: 'keeps to its concurrency' }],
+  },
+  {
     name: 'entry-copied-on-a-shared-lease',
     origin: 'planted: a late copy creates a key under a lease that cannot be revoked',
     edits: [{ file: 'packages/recipes/src/waitlist/entry.ts', find: 'if (!request.place.ownsLease) return undefined;', replace: '' }],

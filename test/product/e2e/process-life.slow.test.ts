@@ -89,4 +89,16 @@ describe.skipIf(!isBuilt)('a process', () => {
     },
     60_000,
   );
+
+  test('exits by itself while the client renews a spare lease', async () => {
+    const code = `for (const ms of [1_100, 1_500]) {
+      await lock(client, 'spare', { ttlSeconds: 3 }, async () => {});
+      await new Promise((resolve) => setTimeout(resolve, ms));
+    }`;
+    await using program = await Program.start(server.address, code);
+    const { process } = program;
+    // The spare lease itself ends after a minute.
+    if (process.exitCode === null) await within('the process exits', once(process, 'exit'), 45_000);
+    expect(process.exitCode).toBe(0);
+  });
 });

@@ -15,13 +15,6 @@ export interface Exception {
 export const exceptions: readonly Exception[] = [
   {
     than: '0.3.0',
-    cells: /busy fleet|% load, (1|30) ms, all members/,
-    figures: ['failed calls', 'lost leases', 'skipped runs', 'log entries a lock', 'longest lock, ms', 'until all is well, ms'],
-    reason: 'Clients send copies of slow writes, which keep a busy store overloaded.',
-    isOpen: true,
-  },
-  {
-    than: '0.3.0',
     cells: /slow disk behind one address|'s disk .*load balancer/,
     figures: ['failed calls', 'skipped runs', 'longest lock, ms', 'age of a setting, ms', 'until all is well, ms'],
     reason: 'A member with a slow disk refuses calls, and a client with one address stays connected to it.',
