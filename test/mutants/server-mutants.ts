@@ -347,7 +347,7 @@ export const serverMutants: readonly Mutant[] = [
   {
     name: 'bad-disk-denies-a-write',
     origin: 'planted: a member that stands aside calls a write not applied that the others apply',
-    edits: [server('replica/proposals', "badDisk('unknown')", "badDisk('not-applied')")],
+    edits: [server('replica/proposals', 'refusal(this.#timeoutKey(', 'refusalBeforeLog(this.#timeoutKey(')],
     finders: [sickMember('ends a write in flight')],
   },
   {

@@ -108,6 +108,15 @@ export interface CallContext {
   readonly path: string;
   /** Address of the client, for logs. Within the process `loopback`, or the metadata `:peer` of a relayed call. */
   readonly peer: string;
+  /** The connection that carries the call. Absent on grpc-js. */
+  readonly connection?:
+    | {
+        /** Time on `runtime.monotonic()`. */
+        readonly openedAt: number;
+        /** Tells the client to use a new connection. Open calls go on, except those of `endedPaths`, which end with UNAVAILABLE (14). */
+        retire(reason: string, endedPaths: readonly string[]): void;
+      }
+    | undefined;
   /** Common name of the client's verified certificate, if the server lets clients log in by it. Never empty. */
   readonly certificateName?: string | undefined;
   /** Returns a request header by its lower-case name. */

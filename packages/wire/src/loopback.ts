@@ -200,6 +200,10 @@ class LoopbackConnection implements Connection {
   readonly #calls = new Set<LoopbackCall>();
   #state: ConnectionState = 'idle';
   #server: Server | undefined;
+  /** The server that has retired this connection, and may still answer its open calls. */
+  #retiredBy: Server | undefined;
+  /** The present connection, as the server's handlers see it. */
+  #accepted: ServerStream['connection'];
 
   constructor(net: Net, address: string) {
     this.#net = net;
@@ -235,7 +239,7 @@ class LoopbackConnection implements Connection {
     this.#calls.add(call);
     this.connect();
     if (this.#state === 'closed') call.refuse(StatusCode.UNAVAILABLE, 'connection closed');
-    if (this.#server !== undefined) call.begin(this.#server);
+    if (this.#server !== undefined) call.begin(this.#server, this.#accepted);
     return call;
   }
 
@@ -264,6 +268,7 @@ class LoopbackConnection implements Connection {
   }
 
   breakOff(): void {
+    if (this.#retiredBy !== undefined) this.#release('connection reset');
     this.#fail('connection reset');
   }
 
@@ -274,9 +279,23 @@ class LoopbackConnection implements Connection {
       return;
     }
     this.#server = server;
+    const accepted: ServerStream['connection'] = {
+      openedAt: this.#net.runtime.monotonic(),
+      retire: (reason, endedPaths) => server.carry(() => this.#accepted === accepted && this.#retire(reason, endedPaths)),
+    };
+    this.#accepted = accepted;
     server.attach(this);
     this.#setState('ready');
-    for (const call of [...this.#calls]) call.begin(server);
+    for (const call of [...this.#calls]) call.begin(server, this.#accepted);
+  }
+
+  /** Stands for a GOAWAY of HTTP/2 from a server that keeps running. */
+  #retire(reason: string, endedPaths: readonly string[]): void {
+    if (this.#state !== 'ready') return;
+    this.#retiredBy = this.#server;
+    this.#server = undefined;
+    for (const call of [...this.#calls]) if (endedPaths.includes(call.path)) call.lose(reason);
+    this.#setState('failed');
   }
 
   #fail(reason: string): void {
@@ -286,6 +305,8 @@ class LoopbackConnection implements Connection {
   }
 
   #release(reason: string): void {
+    this.#retiredBy?.detach(this);
+    this.#retiredBy = undefined;
     this.#server?.detach(this);
     this.#server = undefined;
     for (const call of [...this.#calls]) call.lose(reason);
@@ -379,9 +400,10 @@ class LoopbackCall implements ClientStream {
   }
 
   /** Sends the call, now that there is a connection. */
-  begin(peer: Server): void {
+  begin(peer: Server, connection: ServerStream['connection']): void {
     if (this.#aborted || this.#peer !== undefined) return;
     this.#peer = peer;
+    this.server.connection = connection;
     this.#sent = { at: this.#net.runtime.monotonic(), cuts: peer.cuts };
     peer.carry(() => this.#arrive(peer));
   }
@@ -459,6 +481,7 @@ class LoopbackCall implements ClientStream {
 
 class ServerSide implements ServerStream {
   deadline: number;
+  connection: ServerStream['connection'];
   readonly #call: LoopbackCall;
   readonly #metadata: Metadata;
   readonly #cancelListeners: (() => void)[] = [];

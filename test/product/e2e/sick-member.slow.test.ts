@@ -1,12 +1,13 @@
 // Tests of a member with a bad disk or a dead process, and of the healthy clusters that look most like them. In virtual time.
-import { type Init, Lease, type MethodDescriptor, Watch } from '@conclave/protocol';
+import { Election, type Init, KV, Lease, Lock, type MethodDescriptor, Watch } from '@conclave/protocol';
 import { operations } from '@conclave/recipes/operations';
 import { type Client, connect, prefix, preload } from '@conclave/sdk';
 import { type ConclaveServer, type StoreBounds, startServer } from '@conclave/server';
 import { Random, VirtualRuntime } from '@conclave/testing';
 import { Machine, SimulatedBackend, SimulatedCalls, SimulatedDisk, SimulatedPeers } from '@conclave/testing/simulation';
-import { silentLog } from '@conclave/wire';
+import { type Metadata, silentLog } from '@conclave/wire';
 import { describe, expect, test } from 'vitest';
+import { DistantConnection } from '../../sim/releases/distant-connection.ts';
 
 await preload();
 
@@ -84,6 +85,27 @@ class World {
   connect(endpoints = this.members.map(({ machine }) => machine.name)): Promise<Client> {
     const machine = new Machine(this.time, { name: `client of ${endpoints.join()}` });
     return connect({ endpoints, runtime: machine.boot(), log: false, transport: this.calls.transportOf(machine) });
+  }
+
+  /** Connects a client with one address, behind which `choose` picks the member for each connection. */
+  connectThrough(choose: () => Member): Promise<Client> {
+    const client = new Machine(this.time, { name: 'balanced client' });
+    const runtime = client.boot();
+    const open = () => ({ connection: this.calls.transportOf(client)(choose().machine.name), hasCrashed: () => false });
+    const route = { time: this.time, client, delayMs: 1, open, onSend: () => undefined };
+    return connect({ endpoints: 'balancer', runtime, log: false, transport: (address) => new DistantConnection(address, route) });
+  }
+
+  /** Connects a client that repeats nothing. Its calls resolve with their status code. */
+  stockClient(member: Member, metadata: Metadata = { 'user-agent': 'grpc-python' }) {
+    const machine = new Machine(this.time, { name: `stock client of ${member.machine.name}` });
+    machine.boot();
+    const connection = this.calls.transportOf(machine)(member.machine.name);
+    const call = <I, O>({ path, input }: MethodDescriptor<I, O>, request: Init<I>, deadlineMs = Number.POSITIVE_INFINITY) => {
+      const options = { metadata, deadline: this.time.monotonic() + deadlineMs };
+      return new Promise<number>((resolve) => connection.unary(path, input.encode(request), options, ({ code }) => resolve(code)));
+    };
+    return { call, connection };
   }
 
   /** Opens a stream. `ask` resolves with the responses of the next 150 ms. */
@@ -166,7 +188,8 @@ describe('a bad disk', () => {
         await w.sleep(300);
         expect(sick.server.isLeader).toBe(false);
         await w.sleep(10_000);
-        await expect(sick.client.put('b', '', { deadlineMs: 500 })).rejects.toMatchObject({ ...refused, outcome: 'not-applied' });
+        if (flushMs < 3_000) await sick.client.put('b', '');
+        else await expect(sick.client.put('b', '', { deadlineMs: 500 })).rejects.toMatchObject({ ...refused, outcome: 'not-applied' });
         expect(w.warned).toHaveLength(1);
         expect(lease.signal.aborted).toBe(false);
       }),
@@ -189,8 +212,7 @@ describe('a bad disk', () => {
     inWorld({}, async (w) => {
       const sick = w[role];
       sick.disk.flushMs = w.hang(60_000);
-      const failing = expect(sick.client.put('a', '1')).rejects.toMatchObject({ ...refused, outcome: 'unknown' });
-      expect(await w.durationOf(failing)).toBeLessThan(1_500);
+      await expect(sick.client.put('a', '1', { deadlineMs: 10_000 })).rejects.toMatchObject({ outcome: 'unknown' });
       expect(await w.besides(sick).client.get('a')).toBeDefined();
     }),
   );
@@ -252,6 +274,140 @@ describe('a bad disk', () => {
       expect(watches.ends).toEqual([]);
       await w.sleep(8_000);
       expect(watches.ends).toMatchObject([refused]);
+    }));
+});
+
+describe('a pause of one disk', () => {
+  const { lock } = Lock.methods;
+  const name = Buffer.from('job');
+  const keysOf = ({ client }: Member) => client.list(prefix('job/')).then(({ count }) => Number(count));
+
+  test.for(roles)('of 1.5 s fails no call at a %s', (role) =>
+    inWorld({}, async (w) => {
+      const sick = w[role];
+      const { call, connection } = w.stockClient(sick);
+      const holder = await sick.client.lease.grant({ ttlSeconds: 60 });
+      const { id: lease } = await sick.client.lease.grant({ ttlSeconds: 60 });
+      await call(lock, { name, lease: holder.id });
+      const calls = [call(lock, { name, lease })];
+      await w.sleep(100);
+      sick.disk.flushMs = w.hang(1_500);
+      const writes = w.write(sick, 5);
+      for (let at = 0; at < 10; at++) {
+        const key = Buffer.from(`free-${at}`);
+        calls.push(call(lock, { name: key, lease }), call(KV.methods.put, { key }), call(KV.methods.range, { key }));
+        await w.sleep(450);
+        expect(connection.state).toBe('ready');
+      }
+      await writes;
+      await holder.revoke();
+      expect(new Set(await Promise.all(calls))).toEqual(new Set([0]));
+    }),
+  );
+
+  test.for(roles.flatMap((role) => [500, 2_000, 30_000].map((deadlineMs) => ({ role, deadlineMs }))))(
+    'of a minute leaves no key of a Lock or Campaign at a $role, with a deadline of $deadlineMs ms',
+    ({ role, deadlineMs }) =>
+      inWorld({}, async (w) => {
+        const sick = w[role];
+        const other = w.besides(sick);
+        const { call } = w.stockClient(sick);
+        const first = await other.client.lease.grant({ ttlSeconds: 60 });
+        const second = await other.client.lease.grant({ ttlSeconds: 60 });
+        await w.sleep(200);
+        sick.disk.flushMs = w.hang(60_000);
+        const calls = [
+          call(lock, { name, lease: first.id }, deadlineMs),
+          call(Election.methods.campaign, { name, lease: second.id }, deadlineMs),
+        ];
+        await w.sleep(200);
+        expect(await keysOf(other)).toBe(2);
+        expect(await Promise.all(calls)).not.toContain(0);
+        await w.sleep(100);
+        expect(await keysOf(other)).toBe(0);
+      }),
+  );
+
+  test.for(['before the pause', 'during the pause', 'after the failure'])('keeps the key that the same lease got elsewhere %s', (when) =>
+    inWorld({}, async (w) => {
+      const { leader, follower } = w;
+      const { id: lease } = await leader.client.lease.grant({ ttlSeconds: 60 });
+      const lockIf = async (now: string): Promise<void> => {
+        await w.sleep(200);
+        if (now === when) await w.stockClient(leader).call(lock, { name, lease });
+        await w.sleep(100);
+      };
+      await lockIf('before the pause');
+      follower.disk.flushMs = w.hang(4_000);
+      await lockIf('during the pause');
+      expect(await w.stockClient(follower).call(lock, { name, lease }, 2_000)).not.toBe(0);
+      await lockIf('after the failure');
+      await w.sleep(10_000);
+      expect(await keysOf(leader)).toBe(1);
+    }),
+  );
+});
+
+describe('beside a member that stands aside', () => {
+  async function slowDown(w: World, flushMs = 900): Promise<void> {
+    w.follower.disk.flushMs = () => flushMs;
+    await w.write(w.leader, 8);
+  }
+
+  test.for([900, 60_000])('a client behind a load balancer leaves flushes of %i ms, also if it is sent there twice', (flushMs) =>
+    inWorld({}, async (w) => {
+      const turns = [w.follower, w.follower];
+      await using client = await w.connectThrough(() => turns.shift() ?? w.leader);
+      const lease = await client.lease.grant({ ttlSeconds: 5 });
+      const view = await client.view(prefix('b'));
+      await slowDown(w, flushMs);
+      await w.write({ ...w.follower, client }, 13);
+      expect(await w.durationOf(client.put('b', ''))).toBeLessThan(100);
+      await w.sleep(100);
+      expect(view.get('b')).toBeDefined();
+      expect(lease.signal.aborted).toBe(false);
+    }),
+  );
+
+  test('a client that can reach no other member is served, and seldom connects again', () =>
+    inWorld({}, async (w) => {
+      let connections = 0;
+      await using client = await w.connectThrough(() => {
+        connections++;
+        return w.follower;
+      });
+      const lease = await client.lease.grant({ ttlSeconds: 5 });
+      const view = await client.view(prefix('b'));
+      await slowDown(w);
+      for (let at = 0; at < 15; at++) {
+        await client.put(`b${at}`, '');
+        await client.get('a');
+        await w.sleep(500);
+        expect(view.get(`b${at}`)).toBeDefined();
+        expect(view.state).toEqual({ state: 'synced' });
+      }
+      expect(lease.signal.aborted).toBe(false);
+      expect(connections).toBeLessThan(8);
+    }));
+
+  test.for(['different', 'equal'])('a client with all addresses stays quick, with %s writes', (kind) =>
+    inWorld({}, async (w) => {
+      await slowDown(w);
+      await using client = await w.connect();
+      for (let at = 0; at < 60; at++) {
+        expect(await w.durationOf(client.put('b', kind === 'equal' ? '' : `${at}`))).toBeLessThan(100);
+        await w.sleep(200);
+      }
+    }),
+  );
+
+  test('a client that repeats nothing is served, and is asked to connect again', () =>
+    inWorld({}, async (w) => {
+      const { call, connection } = w.stockClient(w.follower);
+      connection.connect();
+      await slowDown(w);
+      expect(await call(KV.methods.put, { key: Uint8Array.of(1) })).toBe(0);
+      expect(connection.state).toBe('failed');
     }));
 });
 

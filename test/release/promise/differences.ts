@@ -148,11 +148,24 @@ const ofCopiesIn040 = all('A slow write was sent again without evidence that it 
   ['packages/sdk/src/connection/pace.test.ts', 'a refused write of which a copy was sent has the outcome unknown'],
 ]);
 
+const sickMember = 'test/product/e2e/sick-member.slow.test.ts';
+const ofSlowDisksIn040: readonly Difference[] = ['leader', 'follower'].flatMap((role) => [
+  ...all(
+    'A member with a slow disk refused a client that could reach no other member.',
+    [1000, 2000].map((ms) => [sickMember, `makes a '${role}' stand aside whose flushes take ${ms} ms, and costs no lease`]),
+  ),
+  {
+    file: sickMember,
+    test: `ends a write in flight at a ${role} with an unknown outcome`,
+    wrong: 'A write failed after 1.2 s, long before its deadline, so a short pause of the disk failed writes that were stored.',
+  },
+]);
+
 /** Tests of each release that must fail today, because they assert a wrong result. A changed default does not belong here. */
 export const differences: ByVersion<Difference> = {
   '0.2.0': [...correctedIn030, ...correctedAfter030],
   '0.3.0': [...correctedAfter030, ...ofPresenceIn030, ofLoginIn030, ofImportIn030],
-  '0.4.0': [...ofCopiesIn040],
+  '0.4.0': [...ofCopiesIn040, ...ofSlowDisksIn040],
 };
 
 /** Tests that also fail on their own release, in some runs or setups. No other test belongs here. */

@@ -15,20 +15,6 @@ export interface Exception {
 export const exceptions: readonly Exception[] = [
   {
     than: '0.3.0',
-    cells: /slow disk behind one address|'s disk .*load balancer/,
-    figures: ['failed calls', 'skipped runs', 'longest lock, ms', 'age of a setting, ms', 'until all is well, ms'],
-    reason: 'A member with a slow disk refuses calls, and a client with one address stays connected to it.',
-    isOpen: true,
-  },
-  {
-    than: '0.3.0',
-    cells: /disk pauses/,
-    figures: ['failed calls', 'until all is well, ms'],
-    reason: 'A member whose disk pauses for 1.5 s fails the writes that wait for it.',
-    isOpen: true,
-  },
-  {
-    than: '0.3.0',
     cells: /far holders/,
     figures: ['lost leases'],
     reason: 'A far client waits longer for the answer to a ping than its leases last.',

@@ -48,9 +48,9 @@ export class Access {
     let verdict = this.#judge(needs, call);
     if (typeof verdict === 'string' && (this.#replica.expectsLeader || this.#replica.standsAside)) {
       // If the barrier fails, the state of this member decides.
-      await new Promise((resolve) => this.#replica.readBarrier(resolve));
+      const failure = await new Promise((resolve) => this.#replica.readBarrier(resolve, 'wait'));
       // The users and roles here may be outdated, and a denial would be final.
-      if (this.#replica.standsAside) throw badDisk('not-applied');
+      if (failure !== undefined && this.#replica.standsAside) throw badDisk('not-applied');
       verdict = this.#judge(needs, call);
     }
     if (typeof verdict === 'string') throw refusal(verdict);

@@ -12,7 +12,7 @@ export function afterBarrier<T>(member: ServedMember, read: () => T | Promise<T>
     isDone = true;
     result = error === undefined ? attempt(read) : Promise.reject(error);
     settle?.(result);
-  });
+  }, 'wait');
   if (isDone) return result as T | Promise<T>;
   return new Promise<T>((resolve) => {
     settle = resolve;

@@ -1,6 +1,8 @@
 import {
+  Compare_CompareResult,
   Compare_CompareTarget,
   type Event,
+  findWireError,
   type Init,
   type KeyValue,
   prefixEnd,
@@ -18,7 +20,8 @@ import {
   wireErrors,
 } from '@conclave/protocol';
 import { type CallContext, StatusError } from '@conclave/wire';
-import { badDisk, badDiskMessage, refusal } from '../refusal.ts';
+import { badDisk, badDiskMessage, outcomeTrailer, refusal } from '../refusal.ts';
+import { afterBarrier } from './after-barrier.ts';
 import { serveRange, serveTxn } from './kv.ts';
 import { serveGrant } from './lease.ts';
 import type { ServedMember } from './member.ts';
@@ -44,6 +47,10 @@ type Call = Pick<CallContext, 'isCancelled' | 'onCancel'>;
 
 /** TTL of the lease for a caller that brings none, as in etcd. The server does not renew it. */
 const defaultTtlSeconds = 60;
+/** Time in which the removal of a key of unknown revision must enter raft. Later it could hit the key of the caller's next attempt. */
+const withdrawalMs = 100;
+/** Time for the other members to apply a removal that this member cannot confirm, because its disk hangs. */
+const unconfirmedMs = 400;
 
 /**
  * The queue of a lock or an election, as one call uses it with its caller's permissions. Each contender has the key
@@ -56,8 +63,8 @@ export class Contention {
   readonly #member: ServedMember;
   readonly #caller: Caller;
   readonly #call: Call;
-  #rejectWait: ((error: Error) => void) | undefined;
-  readonly #interrupt = (error: Error): void => this.#rejectWait?.(error);
+  #onInterrupt: ((error: Error) => void) | undefined;
+  readonly #interrupt = (error: Error): void => this.#onInterrupt?.(error);
 
   constructor(member: ServedMember, name: Uint8Array, { caller, call }: { readonly caller: Caller; readonly call: Call }) {
     const prefix = withSuffix(name, '/');
@@ -73,7 +80,7 @@ export class Contention {
     const lease = await this.#orNewLease(askedLease);
     const key = withSuffix(this.keys.key, lease.toString(16));
     const first = { requestRange: { ...this.#firstByAge(RangeRequest_SortOrder.ASCEND), keysOnly: true } };
-    const { header, responses } = await this.#txn({
+    const { header, responses } = await this.#create(key, {
       compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: 0 }],
       success: [{ requestPut: { key, value, lease } }, first],
       failure: [{ requestRange: { key } }, first],
@@ -105,18 +112,14 @@ export class Contention {
       if (this.#call.isCancelled) throw refusal('request-canceled');
       return result;
     } catch (error) {
-      const { user, authRevision } = this.#caller;
-      await this.leave(contender, { deadline: Number.POSITIVE_INFINITY, user, authRevision }).catch((cause: unknown) => {
-        const fields = { lease: contender.lease.toString(16), error: String(cause) };
-        this.#member.runtime.log.warn(fields, 'the key of an abandoned lock or campaign stays until its lease ends');
-      });
+      await this.#undo(contender.key, removalOf(contender), Number.POSITIVE_INFINITY);
       throw error;
     }
   }
 
   /** Deletes the key of a contender, unless it has lost its place. */
-  leave(contender: Contender, caller: Caller = this.#caller): Promise<TxnResponse> {
-    return this.#txn(whileQueued(contender, { requestDeleteRange: { key: contender.key } }), caller);
+  leave(contender: Contender): Promise<TxnResponse> {
+    return this.#txn(removalOf(contender));
   }
 
   /** Changes the value of a contender, unless it has lost its place. */
@@ -141,7 +144,7 @@ export class Contention {
     let deliver: (response: Uint8Array) => void;
     const delivered = new Promise<Uint8Array>((resolve, reject) => {
       deliver = resolve;
-      this.#rejectWait = reject;
+      this.#onInterrupt = reject;
     });
     const watches = this.#member.watches.open((response) => {
       deliver(response);
@@ -157,6 +160,46 @@ export class Contention {
       this.#member.waitingCalls.delete(this.#interrupt);
       watches.close();
     }
+  }
+
+  /** Runs the transaction that may create the key. If the call ends before its result is known, takes back what it may have written. */
+  async #create(key: Uint8Array, request: Init<TxnRequest>): Promise<TxnResponse> {
+    const { runtime, mvcc, replica } = this.#member;
+    // A key up to this revision is from an earlier call, which may hold the lock.
+    const createRevision = await afterBarrier(this.#member, () => mvcc.revision);
+    if (this.#call.isCancelled) throw refusal('request-canceled');
+    const withdraw = async (): Promise<void> => {
+      const compare = [{ key, target: Compare_CompareTarget.CREATE, result: Compare_CompareResult.GREATER, createRevision }];
+      if (!replica.hearsLeader) this.#warnOf(key, refusal('no-leader'));
+      else await this.#undo(key, { compare, success: [{ requestDeleteRange: { key } }] }, runtime.monotonic() + withdrawalMs);
+    };
+    this.#onInterrupt = () => void withdraw();
+    try {
+      return await this.#txn(request).finally(() => {
+        this.#onInterrupt = undefined;
+      });
+    } catch (error) {
+      if (!this.#call.isCancelled && mayBeApplied(error)) await withdraw();
+      throw error;
+    }
+  }
+
+  /** Removes the key of a call that fails. Waits for that, so that the caller's next attempt does not find the key and then lose it. */
+  #undo(key: Uint8Array, request: Init<TxnRequest>, deadline: number): Promise<void> {
+    const { runtime, replica } = this.#member;
+    const { user, authRevision } = this.#caller;
+    const caller = { deadline, user, authRevision, isUndo: true };
+    return new Promise((resolve) => {
+      if (replica.isHung) runtime.timer(unconfirmedMs, resolve, { background: true });
+      void this.#txn(request, caller)
+        .catch((cause: unknown) => this.#warnOf(key, cause))
+        .then(() => resolve());
+    });
+  }
+
+  #warnOf(key: Uint8Array, cause: unknown): void {
+    const fields = { lease: Buffer.from(key.subarray(this.keys.key.length)).toString(), error: String(cause) };
+    this.#member.runtime.log.warn(fields, 'the key of an abandoned lock or campaign may stay until its lease ends');
   }
 
   #firstByAge(sortOrder: RangeRequest['sortOrder']): Init<RangeRequest> {
@@ -186,6 +229,15 @@ export function throwAsUnknown(error: unknown): never {
 
 /** Options for the unary routes of both services. */
 export const deniedAsUnknown: Pick<RouteOptions<unknown>, 'onDenied'> = { onDenied: throwAsUnknown };
+
+function mayBeApplied(error: unknown): boolean {
+  if (!(error instanceof StatusError)) return true;
+  return (error.trailers[outcomeTrailer] ?? findWireError(error.code, error.message)?.outcome) !== 'not-applied';
+}
+
+function removalOf(contender: Contender): Init<TxnRequest> {
+  return whileQueued(contender, { requestDeleteRange: { key: contender.key } });
+}
 
 function whileQueued({ key, rev }: Contender, operation: Init<RequestOp>): Init<TxnRequest> {
   return { compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: rev }], success: [operation] };

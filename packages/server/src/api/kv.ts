@@ -23,6 +23,7 @@ import { headerAt } from './header.ts';
 import type { KeepAlives } from './keep-alive.ts';
 import type { ServedMember } from './member.ts';
 import { type Share, smallBytes } from './memory-budget.ts';
+import { batchField } from './probes.ts';
 import { propose } from './propose.ts';
 import { putCost, refuseWithoutSpace, txnCost } from './quota.ts';
 import { serveRangeStream } from './range-stream.ts';
@@ -31,12 +32,6 @@ import { isSorted, withinBudget } from './within-budget.ts';
 
 /** Size above which a denied txn is not validated, so that a caller without rights cannot block the member with it. */
 const maxDeniedTxnBytes = 16 * 1024;
-
-/**
- * Metadata of the SDK's periodic probes, which may wait to share a round of heartbeats with the renewals of a large fleet. As a trailer,
- * it says that the probe has waited.
- */
-const batchField = 'conclave-batch';
 
 /** `etcdserverpb.KV`. As in etcd, an invalid request is refused as invalid even if its caller may not make it. */
 export function kvRoutes(

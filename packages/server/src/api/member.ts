@@ -32,6 +32,9 @@ export interface ServedMember {
     | 'isLearner'
     | 'standsAside'
     | 'flushWaitMs'
+    | 'asideMs'
+    | 'isHung'
+    | 'hearsLeader'
     | 'leaseRemaining'
     | 'renewLease'
     | 'transferLeadership'
@@ -45,8 +48,8 @@ export interface ServedMember {
   readonly budget: MemoryBudget;
   readonly passwords: Passwords;
   readonly leaderGuard: LeaderGuard;
-  /** Streams that a member ends when it stands aside. */
-  readonly movableStreams: Set<{ fail(error: Error): void }>;
+  /** Streams that a member ends when its disk hangs, or when it stands aside if they survive that. */
+  readonly movableStreams: Set<{ readonly survivesRefusal: boolean; fail(error: Error): void }>;
   /** Functions that end the calls which wait for a lock or an election. A stopping member calls them instead of waiting. */
   readonly waitingCalls: Set<(error: Error) => void>;
   readonly memberTable: Pick<MemberTable, 'list' | 'get' | 'clusterVersion'>;

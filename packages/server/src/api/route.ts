@@ -1,10 +1,12 @@
 import type { Init, MethodDescriptor } from '@conclave/protocol';
-import { Cluster, Health, Lease, Maintenance, StatusCode } from '@conclave/protocol';
+import { StatusCode } from '@conclave/protocol';
 import { type CallContext, isBytes, isError, type Route, type ServerStream, StatusError, unaryRoute } from '@conclave/wire';
-import { badDisk, refusalBeforeLog } from '../refusal.ts';
+import { refusalBeforeLog } from '../refusal.ts';
 import type { Access, Caller } from './access.ts';
 import type { LeaderGuard } from './leader-guard.ts';
 import type { ServedMember } from './member.ts';
+import { flushField } from './probes.ts';
+import { alwaysServed, Steering, survivesRefusal } from './steering.ts';
 
 /** Routes of a service, by procedure. A missing route does not compile. */
 export type ServiceRoutes<S extends { readonly methods: object }> = { readonly [Name in keyof S['methods']]: Route };
@@ -33,28 +35,6 @@ export interface RouteOptions<I> {
   readonly onDenied?: (error: unknown, request: I) => void;
 }
 
-const { status, hash, hashKv, moveLeader, snapshot } = Maintenance.methods;
-/**
- * Procedures that a member serves while it stands aside: those about itself, and renewals. The leader answers these, so a
- * client that knows no other member keeps its leases.
- */
-const servedAside: ReadonlySet<object> = new Set<object>([
-  status,
-  hash,
-  hashKv,
-  moveLeader,
-  snapshot,
-  Cluster.methods.memberList,
-  Lease.methods.leaseKeepAlive,
-  ...Object.values(Health.methods),
-]);
-
-/** Text on which etcd's Go client sends even a write to its next endpoint. */
-const goRetryMessage = 'there is no connection available';
-
-/** Metadata and trailer of the SDK's probes. Reads stay quick while all disks are slow, so the SDK would take slow writes for lost. */
-const flushField = 'conclave-flush-ms';
-
 /**
  * Binds handlers to procedures. Checks each call before its handler runs: a learner refuses most requests, a caller that asks for
  * a leader (metadata `hasleader: true`) is refused while there is none, and the caller must meet the rule in `auth/rules.ts`.
@@ -63,18 +43,21 @@ export class RouteBinder {
   readonly #guard: LeaderGuard;
   readonly #access: Access;
   readonly #member: ServedMember;
+  readonly #steering: Steering;
 
   constructor(member: ServedMember) {
     this.#guard = member.leaderGuard;
     this.#access = member.access;
     this.#member = member;
+    this.#steering = new Steering(member);
   }
 
   unary<I, O>(method: MethodDescriptor<I, O, false, false>, handler: Handler<I, Answer<O>>, options: RouteOptions<I> = {}): Route {
     const { learnerServes = false } = options;
     const reconsider = this.#reconsidering(method, handler, options);
     return unaryRoute<I, Answer<O>>(method.input, method.output, (request, call) => {
-      this.#admit(method, call, typeof learnerServes === 'function' ? learnerServes(request) : learnerServes);
+      this.#steer(method, call, request);
+      this.#admit(call, typeof learnerServes === 'function' ? learnerServes(request) : learnerServes);
       const { flushWaitMs } = this.#member.replica;
       if (flushWaitMs > 0 && call.metadata(flushField) !== undefined) call.setTrailer(flushField, `${Math.round(flushWaitMs)}`);
       const caller = this.#access.admit(method, request, call);
@@ -91,7 +74,8 @@ export class RouteBinder {
     const input = { decode: (bytes: Uint8Array): Received<I> => ({ request: method.input.decode(bytes), bytes }) };
     const reconsider = this.#reconsidering(method, handler, options);
     return unaryRoute<Received<I>, Answer<O>>(input, method.output, (received, call) => {
-      this.#admit(method, call, false);
+      this.#steer(method, call, received.request);
+      this.#admit(call, false);
       const caller = this.#access.admit(method, received.request, call);
       return caller === undefined ? reconsider(received.request, received, call) : handler(received, caller, call);
     });
@@ -118,8 +102,9 @@ export class RouteBinder {
       handle: (raw) => {
         const stream = new ServedStream(method, raw, this.#access);
         try {
-          this.#admit(method, raw, learnerServes);
-          if (!servedAside.has(method)) {
+          this.#steer(method, raw, undefined);
+          this.#admit(raw, learnerServes);
+          if (!alwaysServed.has(method.path)) {
             this.#member.movableStreams.add(stream);
             stream.onClosed(() => this.#member.movableStreams.delete(stream));
           }
@@ -145,11 +130,11 @@ export class RouteBinder {
     };
   }
 
-  #admit(method: object, call: CallContext, learnerServes: boolean): void {
-    if (this.#member.replica.standsAside && !servedAside.has(method)) {
-      const isGoClient = call.metadata('client-api-version') !== undefined;
-      throw badDisk('not-applied', isGoClient ? goRetryMessage : undefined);
-    }
+  #steer<I, O>(method: MethodDescriptor<I, O>, call: CallContext, request: I | undefined): void {
+    if (this.#member.replica.standsAside) this.#steering.admit(method, call, request);
+  }
+
+  #admit(call: CallContext, learnerServes: boolean): void {
     if (this.#guard.isLearner && !learnerServes) throw refusalBeforeLog('not-supported-for-learner');
     if (!this.#guard.expectsLeader && wantsLeader(call)) throw refusalBeforeLog('no-leader');
   }
@@ -191,6 +176,11 @@ export class ServedStream<I, O> {
 
   get isCancelled(): boolean {
     return !this.#isOpen;
+  }
+
+  /** Whether the client opens the stream again by itself. */
+  get survivesRefusal(): boolean {
+    return survivesRefusal(this.#raw);
   }
 
   /** Address and port of the client, which are the same for all streams of a connection. */

@@ -163,6 +163,9 @@ class World {
       replica: {
         standsAside: false,
         flushWaitMs: 0,
+        asideMs: 0,
+        isHung: false,
+        hearsLeader: true,
         leases: replica.leases,
         propose: (kind, body, options) => {
           const { outcome } = this;

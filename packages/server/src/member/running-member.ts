@@ -131,6 +131,9 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     isRemoved: (id) => members.isRemoved(id),
     onRemoved,
     onStandAside: () => {
+      for (const stream of member.movableStreams) if (stream.survivesRefusal) stream.fail(badDisk('not-applied'));
+    },
+    onHang: () => {
       for (const stream of member.movableStreams) stream.fail(badDisk('not-applied'));
       for (const end of member.waitingCalls) end(badDisk('unknown'));
     },

@@ -282,7 +282,7 @@ export class EmbeddedServer implements ConclaveServer {
   async #readable({ replica }: RunningMember): Promise<void> {
     for (;;) {
       const error = await Promise.race([this.#ended, new Promise<Error | undefined>((resolve) => replica.readBarrier(resolve))]);
-      // A member that stands aside serves no data, and must be able to say why.
+      // A member that stands aside fails this read, and must be able to say why.
       if (error === undefined || replica.standsAside) return;
       if (this.#supervision === undefined) this.#runtime.log.warn({ error: error.message }, 'waiting for a leader');
       await pause(this.#runtime);

@@ -126,7 +126,7 @@ function reportMember(page: MetricsPage, member: MeasuredMember): void {
 function reportRaft(page: MetricsPage, { replica }: MeasuredMember): void {
   const { leaderChanges, lateHeartbeats, proposals, reads, applies, snapshots } = replica.counts;
   page.gauge('etcd_server_has_leader', '1 while this member knows a leader.')(replica.leader !== 0n);
-  page.gauge('conclave_disk_slow', '1 while this member refuses calls because of its disk.')(replica.standsAside);
+  page.gauge('conclave_disk_slow', '1 while this member sends clients away because of its disk.')(replica.standsAside);
   page.gauge('conclave_apply_lag_seconds', 'Age of the oldest committed entry that is not applied.')(replica.lagMs / 1000);
   page.gauge('etcd_server_is_leader', '1 while this member leads.')(replica.isLeader);
   page.gauge('etcd_server_is_learner', '1 while this member is a learner.')(replica.isLearner);

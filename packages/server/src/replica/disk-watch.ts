@@ -11,6 +11,8 @@ const timeouts = {
   /** Waits for the log and for the database from which a member stands aside, if the others do not wait at all. */
   log: 0.7,
   database: 2,
+  /** Wait for one flush, or for the database, from which a member that stands aside serves nobody. */
+  hang: 3,
   /** Time for which a wait or a report counts, and the longest wait that is only a spike. */
   recent: 3,
   /** Time for which a spike counts. */
@@ -67,6 +69,11 @@ export class DiskWatch<R> {
 
   get standsAside(): boolean {
     return this.#asideSince !== undefined;
+  }
+
+  get isHung(): boolean {
+    const flushMs = Math.min(this.#logMs, this.#now - this.#flushedAt);
+    return this.standsAside && Math.max(flushMs, this.#database.ms) >= this.#ms('hang');
   }
 
   /** Age of the oldest entry that is committed and not applied. */

@@ -34,6 +34,8 @@ export interface ReplicaOptions<R> {
   readonly onRemoved?: () => void;
   /** Called when this member begins to stand aside because of its disk. */
   readonly onStandAside?: () => void;
+  /** Called when the disk of a member that stands aside begins to count as hung. */
+  readonly onHang?: () => void;
   /** Tells whether the database is being copied, which slows a healthy disk too. Default: never. */
   readonly isCopying?: () => boolean;
   /** Milliseconds between ticks, etcd's `--heartbeat-interval`. Default 100. */
@@ -94,6 +96,8 @@ export interface ProposeOptions {
   readonly authRevision?: number;
   /** Instant on `runtime.monotonic()` after which a request that is not in the log yet is no longer proposed. Default: never. */
   readonly deadline?: number;
+  /** Set for a request that takes an earlier one back. It is proposed however far this member lags. Default: false. */
+  readonly isUndo?: boolean;
 }
 
 /** Raft's part of a membership change; the request holds the rest. */

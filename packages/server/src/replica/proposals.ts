@@ -2,7 +2,7 @@ import type { WireErrorKey } from '@conclave/protocol';
 import { type MemberId, noMember, type ProposalResult, type Propose, type Raft } from '@conclave/raft';
 import { encodeEntry, type LoggedRequest, type MembershipKind, type RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
-import { badDisk, refusal, refusalBeforeLog } from '../refusal.ts';
+import { refusal, refusalBeforeLog } from '../refusal.ts';
 import type { Loop } from './loop.ts';
 import type { MembershipChange, ProposeOptions, ReplicaContext } from './options.ts';
 
@@ -107,7 +107,7 @@ export class Proposals<R> {
   /** Queues a request. Resolves with the state machine's result once this member has applied it. */
   propose(kind: RequestKind, body: Uint8Array, options: ProposeOptions = {}): Promise<R> {
     const bytes = body.length + overheadBytes;
-    const refused = this.#refuse(kind, body);
+    const refused = this.#refuse(kind, body, options.isUndo);
     if (refused !== undefined) return Promise.reject(refused);
     if (this.#queue.length > 0 && this.#queuedBytes + bytes > this.#context.limits.maxUncommittedBytes) {
       return Promise.reject(refusalBeforeLog('too-many-requests'));
@@ -129,11 +129,11 @@ export class Proposals<R> {
     return this.#enqueue(request, undefined, (proposal) => this.#urgent.push({ proposal, term }), true);
   }
 
-  #refuse(kind: RequestKind, body: Uint8Array): Error | undefined {
+  #refuse(kind: RequestKind, body: Uint8Array, isUndo = false): Error | undefined {
     const { limits, raft, stateMachine } = this.#context;
     if (body.length > limits.maxRequestBytes) return refusalBeforeLog('request-too-large');
     if (stateMachine.allows?.(kind) === false) return refusalBeforeLog('not-capable');
-    if (raft.commitIndex - stateMachine.appliedIndex > limits.maxPendingGap) return refusalBeforeLog('too-many-requests');
+    if (!isUndo && raft.commitIndex - stateMachine.appliedIndex > limits.maxPendingGap) return refusalBeforeLog('too-many-requests');
     return undefined;
   }
 
@@ -365,17 +365,6 @@ export class Proposals<R> {
   /** Called when this member has become leader. */
   elected(): void {
     this.#ledSince = this.#context.runtime.monotonic();
-  }
-
-  /** Fails the requests that wait, as the member stands aside. The others may apply those that have entered raft. */
-  turnAway(): void {
-    this.#queuedBytes = 0;
-    for (const proposal of [...this.#queue.splice(0), ...this.#changes.splice(0)]) proposal.reject(badDisk('not-applied'));
-    for (const [counter, proposal] of this.#pending) {
-      if (proposal.isUrgent) continue;
-      this.#forget(counter, proposal);
-      proposal.reject(badDisk('unknown'));
-    }
   }
 
   /** Fails everything queued or pending, as the member stops. */

@@ -39,9 +39,9 @@ const requestTimeoutBaseMs = 5000;
  * requested it here still needs its response.
  */
 const removalTimeouts = 2;
-/** Election timeouts for which a member that stands aside still waits for its writes: failing them leaves their outcome unknown. */
-const lastWritesTimeouts = 0.4;
-/** Election timeouts between its attempts to hand leadership over. A failed one holds up all writes for one. */
+/** Heartbeats that a follower may miss and still count as in touch with its leader. */
+const missedHeartbeatsMax = 2;
+/** Election timeouts between the attempts of a member that stands aside to hand over. A failed one holds up all writes for one. */
 const handOverTimeouts = 3;
 
 /** Counts for `/metrics`, since the start. */
@@ -84,6 +84,8 @@ export class Replica<R> {
   readonly #election: QuickElection;
   /** Ticks for which this member has stood aside. */
   #asideTicks = 0;
+  #asideAt = 0;
+  #isHung = false;
   #softState: SoftState;
   /** Ticks until this member, once removed, leaves the cluster; undefined while it is a member. */
   #ticksToLeave: number | undefined;
@@ -182,6 +184,10 @@ export class Replica<R> {
     // Within a turn, raft may have lost the leader before the replica knows.
     return this.#softState.leader !== 0n || this.#context.runtime.monotonic() < this.#successorDueAt;
   }
+  /** True if this member leads or has just heard from the leader, so that a request is likely to enter the log at once. */
+  get hearsLeader(): boolean {
+    return this.isLeader || (this.leader !== 0n && this.#messaging.guard.silentTicks(this.leader) <= missedHeartbeatsMax);
+  }
   get role(): Role {
     return this.#raft.role;
   }
@@ -201,6 +207,14 @@ export class Replica<R> {
   /** True while this member's disk holds it up and a majority of others keeps up. Its clients should use those. */
   get standsAside(): boolean {
     return this.#disk.standsAside;
+  }
+  /** Time for which this member has stood aside. */
+  get asideMs(): number {
+    return this.standsAside ? this.#context.runtime.monotonic() - this.#asideAt : 0;
+  }
+  /** True while this member stands aside and cannot even serve slowly. */
+  get isHung(): boolean {
+    return this.#isHung;
   }
   /** True while the applied state may be much older than that of the others, because of this member's disk. */
   get flushWaitMs(): number {
@@ -284,9 +298,11 @@ export class Replica<R> {
    * Calls `done` once this member has applied every write that any member acknowledged before this call: reads that `done` makes synchronously are
    * linearizable. Calls it with a StatusError (`request-timeout`, `request-timeout-applied-index`, `server-stopped`) if that takes too long. In a
    * cluster of one, and while the member stands aside, `done` may be called before this method returns.
+   *
+   * @param whileAside - `wait` fails only once the disk hangs
    */
-  readBarrier(done: BarrierDone): void {
-    if (this.standsAside) done(badDisk('not-applied'));
+  readBarrier(done: BarrierDone, whileAside: 'fail' | 'wait' = 'fail'): void {
+    if (whileAside === 'wait' ? this.#isHung : this.standsAside) done(badDisk('not-applied'));
     else this.#barrier(done, undefined);
   }
 
@@ -315,7 +331,8 @@ export class Replica<R> {
         else if (this.isLeader) resolve();
         else reject(refusal('no-leader'));
       };
-      this.#barrier(done, lease === undefined ? undefined : (index) => this.#outlives(lease, index));
+      // A member that has handed over must not wait for its disk to say so.
+      this.#barrier(done, (index) => (this.standsAside && !this.isLeader) || (lease !== undefined && this.#outlives(lease, index)));
     });
   }
 
@@ -533,6 +550,9 @@ export class Replica<R> {
   #watchDisk(): void {
     this.#disk.tick();
     this.#raft.standAside(this.standsAside);
+    const wasHung = this.#isHung;
+    this.#isHung = this.#disk.isHung;
+    if (this.#isHung && !wasHung) this.#context.onHang?.();
     if (this.standsAside) {
       this.#standAside(this.#asideTicks++);
     } else if (this.#asideTicks > 0) {
@@ -542,10 +562,13 @@ export class Replica<R> {
   }
 
   #standAside(ticks: number): void {
-    const { electionTicks, onStandAside } = this.#context;
-    if (ticks === 0) onStandAside?.();
-    if (ticks === Math.ceil(lastWritesTimeouts * electionTicks)) this.#proposals.turnAway();
-    this.#reads.abandon(badDisk('not-applied'));
+    const { runtime, electionTicks, onStandAside } = this.#context;
+    if (ticks === 0) {
+      this.#asideAt = runtime.monotonic();
+      onStandAside?.();
+    }
+    if (this.#isHung) this.#reads.abandon(badDisk('not-applied'));
+    else this.#releaseReads();
     const attempt = ticks / (handOverTimeouts * electionTicks);
     if (!this.isLeader || !Number.isInteger(attempt)) return;
     const matchOf = (member: MemberId): number => this.#raft.progressOf(member)?.matchIndex ?? 0;

@@ -187,3 +187,32 @@ test.each([
     await server.close(0, 'over');
   },
 );
+
+test('a retired connection answers its open calls, and the next call takes a new one', async () => {
+  const runtime = systemRuntime();
+  const retiring: Route = {
+    kind: 'unary',
+    handle(_request, call, reply) {
+      call.connection?.retire('try another', ['/t.S/Ended']);
+      reply.send(Buffer.from(call.peer));
+    },
+  };
+  const idle: Route = { kind: 'stream', handle: () => undefined };
+  const routes = new Map(Object.entries({ '/t.S/Retire': retiring, '/t.S/Ended': idle, '/t.S/Kept': idle }));
+  const server = http2Server({ runtime, routes, maxReceiveBytes: 1 << 20 });
+  const listener = createServer((socket) => server.accept(socket));
+  await new Promise<void>((resolve) => listener.listen(0, '127.0.0.1', resolve));
+  const connection = http2Transport({ runtime })(`127.0.0.1:${(listener.address() as AddressInfo).port}`);
+  const endOf = (path: string) =>
+    new Promise((resolve) => connection.stream(path, {}, { onMessage() {}, onEnd: (end) => resolve(end.message) }));
+  const ends = Promise.all([endOf('/t.S/Ended'), endOf('/t.S/Kept')]);
+  const ask = () =>
+    new Promise((resolve) => connection.unary('/t.S/Retire', new Uint8Array(), {}, (_end, peer) => resolve(peer?.toString())));
+  const peers = new Set([await ask(), await ask()]);
+  await server.close(60_000, 'stopping');
+  const reasons = await ends;
+  connection.close();
+  listener.close();
+  expect([...peers]).toEqual([expect.any(String), expect.any(String)]);
+  expect(reasons).toEqual(['try another', 'stopping']);
+});

@@ -117,7 +117,7 @@ class Http2Server implements GrpcServer {
         timer.cancel();
         resolve();
       };
-      for (const connection of [...this.#connections]) connection.drain(reason);
+      for (const connection of [...this.#connections]) connection.retire(reason);
     });
   }
 }
@@ -185,6 +185,7 @@ type Served = ServerCall | HttpStream;
 class ServerConnection extends Http2Connection<Request, Served> {
   readonly server: Http2Server;
   readonly certificateName: string | undefined;
+  readonly openedAt: number = this.heardAt;
   protected lastTaken = 0;
   readonly #isPlainSocket: boolean;
   #prefaceSeen = 0;
@@ -218,13 +219,13 @@ class ServerConnection extends Http2Connection<Request, Served> {
     return remoteAddress === undefined ? 'unix' : `${remoteAddress.includes(':') ? `[${remoteAddress}]` : remoteAddress}:${remotePort}`;
   }
 
-  /** Accepts no new calls, and closes the connection after the last response. */
-  drain(reason: string): void {
-    if (this.#isDraining || this.isOver) return;
+  /** Accepts no new calls, and closes the connection after the last response. Ends the streams of `endedPaths`, by default all. */
+  retire(reason: string, endedPaths?: readonly string[]): void {
+    if (this.isOver) return;
+    if (!this.#isDraining) this.sendGoaway(this.lastTaken, ErrorCode.NO_ERROR, reason);
     this.#isDraining = true;
-    this.sendGoaway(this.lastTaken, ErrorCode.NO_ERROR, reason);
     for (const call of [...this.streams.values()])
-      if (call instanceof ServerCall && call.isStream) call.end(StatusCode.UNAVAILABLE, reason);
+      if (call instanceof ServerCall && (endedPaths?.includes(call.path) ?? call.isStream)) call.end(StatusCode.UNAVAILABLE, reason);
   }
 
   /**
@@ -488,6 +489,10 @@ class ServerCall extends Http2Stream implements ServerStream, UnaryReply, Timed 
 
   get peer(): string {
     return this.#connection.peer;
+  }
+
+  get connection(): ServerConnection {
+    return this.#connection;
   }
 
   get certificateName(): string | undefined {
