@@ -163,9 +163,9 @@ class ClientConnection implements Connection {
       done(isAlive);
     };
     const session = this.#vacantSession() ?? this.#session;
-    const dataFrames = session?.dataFrames;
-    // The answer may wait behind large responses. Their data shows as well that the server is alive.
-    const timer = patientTimer(this.runtime, timeoutMs, () => answer(session?.dataFrames !== dataFrames), { background: true });
+    const progress = session?.progress;
+    // The answer may wait behind large requests or responses. Their progress shows as well that the server is alive.
+    const timer = patientTimer(this.runtime, timeoutMs, () => answer(session?.progress !== progress), { background: true });
     const ask = (state: ConnectionState): void => {
       if (state === 'failed' || state === 'closed') answer(false);
       if (state !== 'ready') return;
@@ -484,6 +484,11 @@ class ClientSession extends Http2Connection<Response, ClientCall> {
 
   get hasPlace(): boolean {
     return !this.#isLost && !this.isFull && this.hasRoom;
+  }
+
+  /** Grows while data moves in either direction. */
+  get progress(): number {
+    return this.dataFrames + this.confirmations;
   }
 
   get streamsMax(): number {

@@ -16,6 +16,7 @@ import {
   writeUint32,
 } from './frames.ts';
 import { type HpackDecoder, HpackEncoder, HpackError } from './hpack.ts';
+import { InTransit } from './in-transit.ts';
 import { Output } from './output.ts';
 
 /** Output buffer size from which on streams keep further data in their own queues. */
@@ -84,6 +85,8 @@ interface HeaderBlock {
 export abstract class Http2Connection<H, S extends Multiplexed> {
   /** Number of DATA frames received so far. */
   dataFrames = 0;
+  /** Number of times that the peer has confirmed the arrival of data. */
+  confirmations = 0;
   readonly output: Output;
   readonly encoder: HpackEncoder = new HpackEncoder();
   /** Bytes that may still be sent on the whole connection. */
@@ -108,6 +111,9 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   readonly #settings: ConnectionSettings;
   readonly #decoder: HpackDecoder<H>;
   readonly #waiting = new Set<Multiplexed>();
+  /** The waiting streams whose queue fits into one frame. */
+  readonly #short = new Set<Multiplexed>();
+  readonly #inTransit: InTransit;
   readonly #pings = new Map<number, () => void>();
   /** The beginning of an incomplete frame. */
   #partial: Buffer = Buffer.alloc(frameHeaderLength);
@@ -133,6 +139,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     this.output = new Output(socket, () => this.#onWritten());
     this.#settings = settings;
     this.#decoder = decoder;
+    this.#inTransit = new InTransit(runtime);
     this.#receiveWindow = settings.connectionWindow;
     this.heardAt = runtime.monotonic();
     this.#idleFramesAt = this.heardAt;
@@ -146,6 +153,17 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   /** Whether the output buffer has room. */
   get hasRoom(): boolean {
     return this.output.length < outputBytesMax;
+  }
+
+  /** Whether the link has room too. Tiny messages do not wait for that. */
+  get hasRoomForBulk(): boolean {
+    return this.hasRoom && !this.#inTransit.isFull;
+  }
+
+  /** Counts a DATA frame that has just been written. */
+  countBulk(bytes: number): void {
+    this.#inTransit.add(bytes);
+    this.#markIfDue();
   }
 
   get peerStreamWindow(): number {
@@ -179,6 +197,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   /** Queues a stream that has more data than fits now. */
   wait(stream: Multiplexed): void {
     this.#waiting.add(stream);
+    if (stream.queuedBytes <= frameBytesMax) this.#short.add(stream);
     this.wake();
   }
 
@@ -216,7 +235,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   }
 
   forget(stream: S): void {
-    this.#waiting.delete(stream);
+    if (this.#waiting.delete(stream)) this.#short.delete(stream);
     if (this.streams.delete(stream.id)) this.onForgotten(stream);
   }
 
@@ -276,6 +295,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
       bytes[next + 1] = setting;
       next = writeUint32(bytes, next + 2, value);
     }
+    this.#inTransit.mark();
     this.allowMore(0, connectionWindow - defaultWindow);
     this.socket.on('data', (chunk: Buffer) => this.#receive(chunk));
     this.socket.on('error', (error) => this.end(error.message));
@@ -299,6 +319,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     const streams = [...this.streams.values()];
     this.streams.clear();
     this.#waiting.clear();
+    this.#short.clear();
     this.onEnd(reason, streams);
   }
 
@@ -514,7 +535,7 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
   }
 
   /** @param usedMin - number of used bytes from which they are returned */
-  #renewWindow(usedMin = this.#settings.connectionWindow / 2): void {
+  #renewWindow(usedMin = this.#settings.connectionWindow / 4): void {
     const { connectionWindow } = this.#settings;
     if (connectionWindow - this.#receiveWindow < usedMin || this.#heldBytes > heldBytesMax || this.#isOver) return;
     this.allowMore(0, connectionWindow - this.#receiveWindow);
@@ -571,7 +592,10 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     const isAck = (flags & Flag.ACK) !== 0;
     if ((to - from) % 6 !== 0 || (isAck && to > from)) throw frameSizeError('SETTINGS');
     if (!this.#hasSettings && isAck) throw protocolError('the first frame was not SETTINGS');
-    if (isAck) return;
+    if (isAck) {
+      this.#onMarkAcknowledged();
+      return;
+    }
     this.#spend();
     let window = this.#peerStreamWindow;
     for (let at = from; at < to; at += 6) {
@@ -704,14 +728,40 @@ export abstract class Http2Connection<H, S extends Multiplexed> {
     if (this.#waiting.size > 0 || this.isHeldBack) this.wake();
   }
 
-  /** Sends data of the waiting streams in turns. */
+  /** Sends empty settings, which every peer acknowledges. etcd would end the connection for as many pings. */
+  #markIfDue(): void {
+    if (!this.#inTransit.needsMark) return;
+    this.#inTransit.mark();
+    const at = this.output.take(frameHeaderLength);
+    writeFrameHeader(this.output.bytes, at, 0, FrameType.SETTINGS, 0, 0);
+  }
+
+  #onMarkAcknowledged(): void {
+    if (!this.#inTransit.acknowledge()) return;
+    this.confirmations++;
+    this.#markIfDue();
+    this.wake();
+    // At the end of the turn, new calls would take the room first.
+    this.#sendWaiting();
+  }
+
+  /** Sends data of the waiting streams in turns. Short queues get some room before each turn, so that they need not wait a round. */
   #sendWaiting(): void {
     for (const stream of this.#waiting) {
-      if (this.sendWindow <= 0 || !this.hasRoom) return;
-      this.#waiting.delete(stream);
-      // A stream with more data that may be sent goes to the end of the queue.
-      if (stream.sendQueued(this)) this.#waiting.add(stream);
+      const windowLeft = this.sendWindow - frameBytesMax;
+      for (const short of this.#short) if (this.sendWindow <= windowLeft || !this.#giveTurn(short)) break;
+      if (this.#waiting.has(stream) && !this.#giveTurn(stream)) return;
     }
+  }
+
+  /** Returns false if the connection has no room. */
+  #giveTurn(stream: Multiplexed): boolean {
+    if (this.sendWindow <= 0 || !this.hasRoomForBulk) return false;
+    this.#waiting.delete(stream);
+    this.#short.delete(stream);
+    // A stream with more data that may be sent goes to the end of the queue.
+    if (stream.sendQueued(this)) this.#waiting.add(stream);
+    return true;
   }
 }
 

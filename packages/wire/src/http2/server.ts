@@ -4,7 +4,7 @@ import { constants, gzipSync } from 'node:zlib';
 import type { Route, Routes, ServerStream, UnaryReply } from '../call.ts';
 import type { CallMemory } from '../call-memory.ts';
 import { dispatch, failureText } from '../dispatch.ts';
-import type { GrpcServer, GrpcServerOptions } from '../grpc.ts';
+import { type GrpcServer, type GrpcServerOptions, healthCheckPath } from '../grpc.ts';
 import type { HttpHandler } from '../http-exchange.ts';
 import { patientTimer } from '../patient-timer.ts';
 import type { Runtime, Timer } from '../runtime.ts';
@@ -22,6 +22,8 @@ const streamWindow = 256 * 1024;
 const connectionWindow = 4 * 1024 * 1024;
 /** Limit for responses that wait for the connection as a whole. Above it, further calls wait: their responses could not leave either. */
 const unsentBytesMax = 12 * 1024 * 1024;
+/** Pings and renewals, which do not wait for that limit. Their responses are tiny, and a late one costs a connection or a lease. */
+const urgentPaths: ReadonlySet<string> = new Set([healthCheckPath, '/etcdserverpb.Lease/LeaseKeepAlive']);
 /** Limit for all responses of a connection, also those that wait for the window of their stream. Above it, stalled calls are ended. */
 const queuedBytesMax = 256 * 1024 * 1024;
 /** Time without room in its window after which a call counts as stalled. */
@@ -182,6 +184,10 @@ function timeoutOf(text: string | undefined): number {
 
 type Served = ServerCall | HttpStream;
 
+function isUrgent(call: Served): boolean {
+  return call instanceof ServerCall && urgentPaths.has(call.path);
+}
+
 class ServerConnection extends Http2Connection<Request, Served> {
   readonly server: Http2Server;
   readonly certificateName: string | undefined;
@@ -194,6 +200,8 @@ class ServerConnection extends Http2Connection<Request, Served> {
   #skippedFrom = 0;
   #skippedTo = 0;
   #arrived: Served[] = [];
+  /** Set if `#arrived` may have a call of `urgentPaths`. */
+  #hasUrgent = false;
   #isDraining = false;
   #pingStrikes = 0;
   #lastPingAt = Number.NEGATIVE_INFINITY;
@@ -259,7 +267,15 @@ class ServerConnection extends Http2Connection<Request, Served> {
 
   protected onTurn(): void {
     if (this.#arrived.length > 0) this.#serveArrived();
+    while (this.#hasUrgent && this.hasRoom) this.#serveUrgent();
     if (this.#isDraining && this.streams.size === 0) this.end('drained');
+  }
+
+  #serveUrgent(): void {
+    const at = this.#arrived.findIndex(isUrgent);
+    if (at < 0) this.#hasUrgent = false;
+    else this.#arrived.splice(at, 1)[0]!.serve();
+    this.isHeldBack = this.#arrived.length > 0;
   }
 
   /** Checks the limit before each call, because one turn may bring thousands with large responses. */
@@ -366,6 +382,7 @@ class ServerConnection extends Http2Connection<Request, Served> {
     this.remember(call.id, call);
     this.#openHeaderBytes += call.headerBytes;
     this.#arrived.push(call);
+    this.#hasUrgent ||= isUrgent(call);
     if (endsStream) call.receiveEnd();
   }
 

@@ -8,6 +8,8 @@ import { ErrorCode, Flag, FrameType, frameBytesMax, frameHeaderLength, writeFram
 const highWaterMark = 64 * 1024;
 /** Size from which on a queued message is not copied. Its sender must then not change it. */
 const largeBytes = 256 * 1024;
+/** Size up to which a message, such as a renewal, is sent however much data is in transit. */
+const tinyBytes = 128;
 /** Frames that a stream sends before others get their turn. */
 const framesInTurn = 4;
 /** Limit for the incomplete and unread requests of one connection. The call that exceeds it is refused. */
@@ -339,11 +341,12 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
   /** Returns the number of bytes sent, including the prefix. */
   #sendNow(connection: Http2Connection<unknown, Multiplexed>, message: Uint8Array, endsStream: boolean, flag: number): number {
     const total = prefixLength + message.length;
+    const isBulk = message.length > tinyBytes;
     let gone = 0;
     while (gone < total) {
       const length = Math.min(total - gone, frameBytesMax, this.sendWindow, connection.sendWindow);
       if (length < prefixLength && length < total - gone) break;
-      if (!connection.hasRoom) break;
+      if (!(isBulk ? connection.hasRoomForBulk : connection.hasRoom)) break;
       const start = connection.output.take(frameHeaderLength + length);
       const { bytes } = connection.output;
       const flags = endsStream && gone + length === total ? Flag.END_STREAM : 0;
@@ -360,6 +363,7 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
       this.sendWindow -= length;
       connection.sendWindow -= length;
       connection.hasSent = true;
+      if (isBulk) connection.countBulk(length);
     }
     if (gone > 0) connection.wake();
     return gone;
@@ -374,7 +378,7 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
   sendQueued(connection: Http2Connection<unknown, Multiplexed>): boolean {
     for (let frames = 0; frames < framesInTurn && this.#queue !== undefined; frames++) {
       const room = Math.min(frameBytesMax, this.sendWindow, connection.sendWindow);
-      if (room <= 0 || !connection.hasRoom) break;
+      if (room <= 0 || !connection.hasRoomForBulk) break;
       this.#sendFrame(connection, this.#queue, room);
     }
     if (this.#queue === undefined && this.#wantsEnd) {
@@ -451,6 +455,7 @@ export abstract class Http2Stream implements Multiplexed, MemoryHolder {
     this.sendWindow -= length;
     connection.sendWindow -= length;
     connection.hasSent = true;
+    connection.countBulk(length);
     this.stalledAt = undefined;
     this.#queuedBytes -= length;
     connection.queuedBytes -= length;
