@@ -118,6 +118,9 @@ export class Balancer {
       onChange: (address, state, failure) => owner.journal.change(address, state, failure),
       onState: () => this.#onState(),
       onSuspicion: () => this.#select(),
+      onPause: () => {
+        for (const endpoint of [...this.#endpoints, ...this.#retired]) endpoint.pingAfterPause();
+      },
       pace: this.pace,
       mayConnect: () => this.#mayConnect(),
       hasChoice: () => this.hasChoice,

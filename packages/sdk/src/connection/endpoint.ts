@@ -26,6 +26,8 @@ export interface EndpointListener {
   onState(): void;
   /** Called when `suspicion` has changed. */
   onSuspicion(): void;
+  /** Called when the process has stood still for so long that the network may have forgotten all its connections. */
+  onPause(): void;
   /** Returns false if the next attempt to connect should be left out. */
   mayConnect(): boolean;
   /** Returns whether the client has other endpoints. */
@@ -99,6 +101,10 @@ export class Endpoint implements Peer {
 
   get timeoutMs(): number {
     return this.#listener.pace.timeoutMs;
+  }
+
+  get hasChoice(): boolean {
+    return this.#listener.hasChoice();
   }
 
   /** Counts the connections that became ready. */
@@ -214,6 +220,19 @@ export class Endpoint implements Peer {
   /** Called when a message is overdue. Sends a ping, as soon as the server tolerates one. */
   suspect(): void {
     this.#liveness.ping();
+  }
+
+  /** Tests the client's connections if the process has just stood still. Timers alone notice a sleep of the machine seconds later. */
+  noticePause(): void {
+    this.#liveness.noticePause();
+  }
+
+  onPause(): void {
+    this.#listener.onPause();
+  }
+
+  pingAfterPause(): void {
+    this.#liveness.pingAfterPause();
   }
 
   onPing(): void {

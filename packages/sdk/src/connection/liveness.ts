@@ -1,6 +1,18 @@
 import type { Connection, ConnectionState, Runtime, Timer } from '@conclave/wire';
-import { silentMs, slowMs } from './pace.ts';
+import { silentMs } from './pace.ts';
 
+/** Time between two ticks while a call waits for its response. */
+const awaitingTickMs = 500;
+/** Silence after which a connection is pinged while a call waits. */
+const awaitingSilenceMs = 500;
+/** Silence since an unanswered call after which the next call causes a ping. */
+const unansweredSilenceMs = 500;
+/** Longest timeout of the client that distance alone explains. */
+const farTimeoutMsMax = 6_000;
+/** Lateness of a tick which shows that the process was frozen, or the machine asleep. */
+const pauseMsMin = 5_000;
+/** Time after such a pause in which the process reads data that may have arrived long ago. */
+const backlogMs = 250;
 /** Minimum time between pings while the server sends nothing: etcd closes connections with pings less than 5 s apart. */
 const pingFloorMs = 6_000;
 /** Silence after which a write does not rely on the connection. Firewalls and load balancers forget one after a few minutes. */
@@ -28,6 +40,10 @@ export interface Peer {
   readonly isClosed: boolean;
   /** The timeout of the client. */
   readonly timeoutMs: number;
+  /** Whether the client has other endpoints. */
+  readonly hasChoice: boolean;
+  /** Called when the process has stood still for long. */
+  onPause(): void;
   /** Called when a ping is sent. */
   onPing(): void;
   /** Called when a ping is answered or has timed out, unless the connection was replaced before. */
@@ -48,6 +64,10 @@ export class Liveness {
   /** Whether the peer has sent something, or a call has begun, since the last tick. */
   #isActive = false;
   #heardAt = 0;
+  /** When the connection last stopped being idle, as far as the ticks have noticed. */
+  #usedSince = 0;
+  /** Data that is read before this time does not replace the answer to a ping. */
+  #backlogEndsAt = Number.NEGATIVE_INFINITY;
   /** Factor for the time between pings, raised when the server objects to them. */
   #slowdown = 1;
   /** When the first unanswered call ended since the peer last sent something. */
@@ -55,6 +75,8 @@ export class Liveness {
   #silentMs = 0;
   #tickTimer: Timer | undefined;
   #tickMs = 0;
+  /** Instant on `runtime.boot()`. */
+  #tickDueAt = 0;
   #isPinging = false;
   #lastPingAt = Number.NEGATIVE_INFINITY;
   #heardSincePing = true;
@@ -89,18 +111,19 @@ export class Liveness {
   begin(isAwaited: boolean, isCostly: boolean): void {
     if (isCostly) this.#costly++;
     if (this.#inFlight++ === 0) this.#isActive = true;
+    if (this.#tickTimer === undefined) this.#usedSince = this.#runtime.monotonic();
     if (!isAwaited) {
       if (this.#tickTimer === undefined) this.#setTick();
       return;
     }
     this.#awaiting++;
     // The timer outlives the call, so that many short calls share one.
-    if (this.#tickTimer === undefined || this.#tickMs > slowMs) {
+    if (this.#tickTimer === undefined || this.#tickMs > awaitingTickMs) {
       this.#isActive = true;
       this.#setTick();
     }
     // Calls with deadlines shorter than the silence would never trigger a ping from the timer.
-    if (this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= slowMs) this.ping();
+    if (this.#unansweredAt !== undefined && this.#runtime.monotonic() - this.#unansweredAt >= unansweredSilenceMs) this.ping();
   }
 
   end(wasAwaited: boolean, heard: boolean, isCostly: boolean): void {
@@ -135,6 +158,22 @@ export class Liveness {
     this.#tickTimer?.cancel();
   }
 
+  /** Tells the peer if the next tick is long overdue. */
+  noticePause(): void {
+    if (this.#tickTimer === undefined) return;
+    const now = this.#runtime.boot();
+    if (now - this.#tickDueAt < pauseMsMin) return;
+    this.#tickDueAt = now;
+    this.#peer.onPause();
+  }
+
+  pingAfterPause(): void {
+    this.#tickDueAt = this.#runtime.boot() + this.#tickMs;
+    this.#usedSince = this.#runtime.monotonic();
+    this.#backlogEndsAt = this.#usedSince + backlogMs;
+    this.ping(true);
+  }
+
   /** Sends a ping, unless one is unanswered or the server would not tolerate it yet. An urgent one does not wait for that. */
   ping(isUrgent = false): void {
     if (this.#isPinging || this.#peer.isClosed || this.#peer.state !== 'ready') return;
@@ -145,10 +184,18 @@ export class Liveness {
     this.#heardSincePing = false;
     const pinged = this.#peer.connection;
     this.#peer.onPing();
-    // Clients that dropped their connections to a slow store would bury it in handshakes. An option below the default still holds.
-    const slowStoreMs = this.#settings.keepaliveTimeoutMs < silentMs ? 0 : this.#peer.timeoutMs;
-    const leastMs = this.#costly > 0 ? patientPingMs : slowStoreMs;
+    const leastMs = this.#costly > 0 ? patientPingMs : this.#patienceMs(now);
     pinged.ping(Math.max(leastMs, this.#settings.keepaliveTimeoutMs), (isAnswered) => this.#onPong(pinged, isAnswered));
+  }
+
+  /** Returns the least timeout of a ping. Clients that dropped their connections to a slow store would bury it in handshakes. */
+  #patienceMs(now: number): number {
+    // An option below the default still holds.
+    if (this.#settings.keepaliveTimeoutMs < silentMs) return 0;
+    const { timeoutMs, hasChoice } = this.#peer;
+    if (hasChoice || timeoutMs > farTimeoutMsMax) return timeoutMs;
+    // Only a new connection can save the leases of this client, so the silence before the ping counts too.
+    return Math.ceil(timeoutMs - (now - Math.max(this.#heardAt, this.#usedSince)));
   }
 
   #onPong(pinged: Connection, isAnswered: boolean): void {
@@ -156,19 +203,22 @@ export class Liveness {
     if (pinged !== this.#peer.connection || this.#peer.isClosed) return;
     this.#isPinging = false;
     // A busy server may answer other calls first.
-    const isAlive = isAnswered || this.#heardSincePing;
+    const isAlive = isAnswered || (this.#heardSincePing && this.#heardAt >= this.#backlogEndsAt);
     if (isAlive) this.renew();
     this.#peer.onPong(isAlive);
   }
 
   /** Sets the next tick: after 0.5 s while responses are pending, less often while only streams are open. */
   #setTick(): void {
+    this.noticePause();
     this.#tickTimer?.cancel();
-    this.#tickMs = this.#awaiting > 0 ? slowMs : this.#settings.keepaliveMs / 2;
+    this.#tickMs = this.#awaiting > 0 ? awaitingTickMs : this.#settings.keepaliveMs / 2;
+    this.#tickDueAt = this.#runtime.boot() + this.#tickMs;
     this.#tickTimer = this.#runtime.timer(this.#tickMs, () => this.#tick(), { background: true });
   }
 
   #tick(): void {
+    if (this.#inFlight > 0) this.noticePause();
     this.#tickTimer = undefined;
     // Without calls and streams, silence is normal, and servers punish pings.
     if (this.#inFlight === 0) return;
@@ -180,6 +230,6 @@ export class Liveness {
       return;
     }
     this.#silentMs += elapsedMs;
-    if (this.#silentMs >= (this.#awaiting > 0 ? slowMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
+    if (this.#silentMs >= (this.#awaiting > 0 ? awaitingSilenceMs : this.#settings.keepaliveMs * this.#slowdown)) this.ping();
   }
 }
