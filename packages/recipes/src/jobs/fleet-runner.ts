@@ -99,7 +99,13 @@ export class FleetRunner implements Runner {
     });
     this.#copy = new JobCopy(this.#keys, this.#store.watchesSlots);
     this.#planner = new Planner(job, () => void this.#refresh());
-    this.#precedence = new Precedence({ job, keys: this.#keys, store: this.#store, onChange: () => this.#act(false) });
+    this.#precedence = new Precedence({
+      job,
+      keys: this.#keys,
+      store: this.#store,
+      gapMs: () => this.#planner.nextGapMs,
+      onChange: () => this.#act(false),
+    });
     const onBlocked = (text: string, err: unknown): void => this.#addIssue('CONCLAVE_JOB_BLOCKED', text, err);
     this.#worker = new Worker({
       job,

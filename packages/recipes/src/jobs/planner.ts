@@ -41,6 +41,8 @@ export class Planner {
   #resumed: { readonly stored: number | undefined; readonly at: number } = { stored: undefined, at: 0 };
   /** Set when the stored record is ahead of this clock. Tells whether the record has stayed unchanged for a whole period. */
   #ahead: { readonly newest: string; isAbandoned: boolean; readonly cancel: () => void } | undefined;
+  /** Kept because it is needed for each event, and a pattern is slow to evaluate. */
+  #nextGap: { readonly after: number; readonly ms: number } | undefined;
 
   constructor(job: LocalJob, wake: () => void) {
     this.#job = job;
@@ -58,6 +60,14 @@ export class Planner {
   /** Time from the latest scheduled time that has passed to the next one; infinite if either is missing. */
   get gapMs(): number {
     return this.#due === undefined ? Number.POSITIVE_INFINITY : this.#periodAfter(this.#due);
+  }
+
+  /** Time from the next scheduled time to the one after it. */
+  get nextGapMs(): number {
+    const { next } = this;
+    if (next === undefined) return Number.POSITIVE_INFINITY;
+    if (this.#nextGap?.after !== next) this.#nextGap = { after: next, ms: this.#periodAfter(next) };
+    return this.#nextGap.ms;
   }
 
   /** Time of the first use, for a record that replaces a deleted or invalid one. */

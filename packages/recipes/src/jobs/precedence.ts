@@ -28,6 +28,13 @@ const failedWaitFactor = 1.25;
 const backoffRuns = 100;
 /** Time before a scheduled time from which the place is not taken from another process, because the event might come too late. */
 const settledMs = 100;
+/** Answer times that must fit between two runs for a process to take a job, and to keep it. They differ so that jobs do not wander. */
+const answersToTake = 8;
+const answersToKeep = 6;
+/** Part of the gap between two scheduled times that requests may take, however long the body runs. */
+const requestsPart = 0.1;
+/** Rank of a job in a process that is too far from the store for it. Every process that is near enough has fewer places. */
+const farRank = 1_000_000;
 
 /** Jobs in which each client has the first place, or is claiming it. */
 const firstPlaces = sharedByCopies('first-places', new WeakMap<LocalJob['client']['runtime'], Set<Precedence>>());
@@ -36,6 +43,8 @@ export interface PrecedenceInit {
   readonly job: LocalJob;
   readonly keys: JobKeys;
   readonly store: JobStore;
+  /** Returns the time between the next two scheduled times. */
+  gapMs(): number;
   /** Called when `mayTryAtOnce` may have become true without a change of the keys. */
   onChange(): void;
 }
@@ -49,6 +58,7 @@ export class Precedence {
   readonly #job: LocalJob;
   readonly #keys: JobKeys;
   readonly #store: JobStore;
+  readonly #gapMs: () => number;
   readonly #onChange: () => void;
   readonly #places: Set<Precedence>;
   /** Token of the last run of this process, or revision of its claim, whichever is later. 0 after a failed run. */
@@ -61,6 +71,8 @@ export class Precedence {
   /** Rank that the job has in the first process. */
   #currentRank = 0;
   #latest = { token: 0n, hasFailed: false };
+  /** Duration of the last run that has ended. */
+  #runMs = 0;
   #isVacant = true;
   #isClaiming = false;
   /** Whether this process takes its place back from one that has as many jobs, such as one that has just started. */
@@ -70,11 +82,12 @@ export class Precedence {
   /** Set while the place is passed on after a failed run. `endsAt` is a monotonic time. */
   #handover: { readonly endsAt: number; readonly cancel: () => void } | undefined;
 
-  constructor({ job, keys, store, onChange }: PrecedenceInit) {
+  constructor({ job, keys, store, gapMs, onChange }: PrecedenceInit) {
     const { runtime } = job.client;
     this.#job = job;
     this.#keys = keys;
     this.#store = store;
+    this.#gapMs = gapMs;
     this.#onChange = onChange;
     this.#places = firstPlaces.get(runtime) ?? new Set();
     firstPlaces.set(runtime, this.#places);
@@ -89,8 +102,9 @@ export class Precedence {
     return (this.#job.client.context?.answerMs ?? 0) >= busyMs;
   }
 
-  /** Number of first places that this client had got before that of this job, and still has. */
+  /** Number of first places that this client had got before that of this job, and still has; or `farRank`. */
   get rank(): number {
+    if (!this.#hasTimeFor(answersToKeep)) return farRank;
     return this.#places.has(this) ? [...this.#places].indexOf(this) : this.#places.size;
   }
 
@@ -111,8 +125,16 @@ export class Precedence {
 
   get #wantsPlace(): boolean {
     if (this.#isFirst || this.#hasFailedHere || this.#store.limitedBy !== undefined) return false;
-    if (this.#isVacant) return true;
-    return this.#mayReclaim ? this.rank <= this.#currentRank : this.#backoffRunsLeft === 0 && this.rank < this.#currentRank;
+    // The process that had the place when this one started may still be there.
+    if (this.#isVacant) return this.#current !== this.#inherited || this.#hasTimeFor(answersToTake);
+    const hasFewer = this.#mayReclaim ? this.rank <= this.#currentRank : this.#backoffRunsLeft === 0 && this.rank < this.#currentRank;
+    return hasFewer && this.#hasTimeFor(answersToTake);
+  }
+
+  /** Returns whether this process can make so many requests in turn, and run the body, before the next run is due. */
+  #hasTimeFor(answers: number): boolean {
+    const gapMs = this.#gapMs();
+    return answers * (this.#job.client.context?.answerMs ?? 0) <= Math.max(gapMs - this.#runMs, requestsPart * gapMs);
   }
 
   /** Notes that this process has begun a run. */
@@ -159,6 +181,7 @@ export class Precedence {
     const [run] = isManualLast ? manual : scheduled;
     const token = BigInt(run?.token ?? 0);
     const hasFailed = run !== undefined && run.endedAt !== null && run.result !== 'succeeded';
+    if (run?.startedAt && run.endedAt) this.#runMs = Date.parse(run.endedAt) - Date.parse(run.startedAt) || 0;
     const known = this.#latest;
     this.#latest = { token, hasFailed };
     this.#current = laterOf(token, claim?.modRevision ?? 0n);
