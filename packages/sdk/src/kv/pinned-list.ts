@@ -1,6 +1,7 @@
 import type { KeyValue as WireKeyValue } from '@conclave/protocol';
 import type { Engine } from '../connection/engine.ts';
 import { isConclaveError } from '../errors/conclave-error.ts';
+import { onAbort } from '../timing/abort.ts';
 import type { WireRange } from './key-range.ts';
 import { RangeReading } from './range-reading.ts';
 
@@ -8,6 +9,8 @@ import { RangeReading } from './range-reading.ts';
  * Pages may be large, because the whole result is held in memory anyway. The fewer pages there are, the less etcd has to count.
  */
 const pageBytes = 2 ** 23;
+/** Most ranges that are read at a time. */
+const readersMax = 4;
 
 export interface PinnedListOptions {
   /** Omits the values. Default: false. */
@@ -51,17 +54,42 @@ async function listOnce(
   signal: AbortSignal,
   { keysOnly, revision: at = 0, onRevision }: PinnedListOptions,
 ): Promise<PinnedList> {
-  let revision = at;
+  const ended = new AbortController();
+  if (signal.aborted) ended.abort(signal.reason);
+  const stopListening = onAbort(signal, () => ended.abort(signal.reason));
+  const options = { deadlineMs: Number.POSITIVE_INFINITY, signal: ended.signal, pageBytes, keysOnly };
   const kvs: WireKeyValue[][] = [];
-  for (const range of ranges) {
-    const reading = new RangeReading(engine, range, { deadlineMs: Number.POSITIVE_INFINITY, signal, pageBytes, keysOnly, revision });
-    const found: WireKeyValue[] = [];
-    for await (const part of reading.parts()) {
-      onRevision?.(reading.revision);
-      for (const kv of part) found.push(kv);
+  // All readers take their ranges from this iterator.
+  const unread = ranges.entries();
+  let revision = at;
+  const read = async (onPinned?: () => void): Promise<void> => {
+    for (const [position, range] of unread) {
+      const reading = new RangeReading(engine, range, { ...options, revision, isConfirmed: position > 0 });
+      const pin = (): void => {
+        revision = reading.revision;
+        onPinned?.();
+      };
+      const found: WireKeyValue[] = [];
+      for await (const part of reading.parts()) {
+        pin();
+        onRevision?.(revision);
+        for (const kv of part) found.push(kv);
+      }
+      // An empty range has no part.
+      pin();
+      kvs[position] = found;
     }
-    revision = reading.revision;
-    kvs.push(found);
+  };
+  const readers: Promise<void>[] = [];
+  const pinned = new Promise<void>((resolve) => readers.push(read(resolve)));
+  while (readers.length < Math.min(readersMax, ranges.length)) readers.push(pinned.then(() => read()));
+  try {
+    await Promise.all(readers);
+    return { revision, kvs };
+  } catch (error) {
+    ended.abort();
+    throw error;
+  } finally {
+    stopListening();
   }
-  return { revision, kvs };
 }

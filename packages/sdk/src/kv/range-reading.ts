@@ -27,6 +27,8 @@ export interface ReadingOptions extends RequestOptions {
    */
   readonly revision?: number | undefined;
   readonly serializable?: boolean | undefined;
+  /** Set if `revision` comes from a linearizable read. A member that has reached it then answers without asking the leader. */
+  readonly isConfirmed?: boolean | undefined;
   readonly keysOnly?: boolean | undefined;
   readonly order?: 'ascend' | 'descend' | undefined;
 }
@@ -99,7 +101,8 @@ export class RangeReading {
   }
 
   async #page(limit: number): Promise<PackedRange> {
-    const { serializable, order } = this.#options;
+    const { isConfirmed, order } = this.#options;
+    const serializable = isConfirmed === true || this.#options.serializable;
     const isPinned = this.#revision !== 0;
     const sortOrder = order === 'descend' ? SortOrder.DESCEND : SortOrder.NONE;
     const request: Init<RangeRequest> = { ...this.#request, limit, serializable, sortTarget: SortTarget.KEY, sortOrder };
