@@ -2,6 +2,7 @@
 import { deepEqual, doesNotMatch, equal } from 'node:assert/strict';
 import { cpSync, mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { blocksOf, eventually, freePort, ServeCluster, type ServeMachine } from '@conclave/testkit';
 import { Program, run } from './program.ts';
 
@@ -26,7 +27,10 @@ function commandOf(begins: string): string {
 
 const files = {
   ...Object.fromEntries(
-    ['conclave.js', 'app/cart/route.js', 'work.js', 'instrumentation.js', 'handler.js'].map((name) => [name, fileOf(name)]),
+    ['conclave.js', 'app/cart/route.js', 'work.js', 'instrumentation.js', 'handler.js', 'warm-handler.js'].map((name) => [
+      name,
+      fileOf(name),
+    ]),
   ),
   'package.json': JSON.stringify({ name: 'cart', version: '1.0.0', type: 'module' }),
   // `agentUpgrade` would look for security updates.
@@ -44,9 +48,11 @@ const files = {
     createServer((request, response) => vite.ssrLoadModule('/work.js').then(() => response.end()))
       .listen(process.env.PORT, '127.0.0.1', () => console.log('Ready'));`,
   'platform.js': `import { handler } from './handler.js';
-    console.log('before', (await handler()).isNew, 'in process', process.pid);
+    import { handler as warm } from './warm-handler.js';
+    console.log('before', (await warm()).isNew, (await handler()).isNew, 'in process', process.pid);
     process.kill(process.pid, 'SIGSTOP');
-    console.log('after', (await handler()).isNew);`,
+    console.log('after', (await warm()).isNew, (await handler()).isNew);
+    process.exit();`,
 };
 
 /** Folder with the files of the guide, and the environment of its programs. */
@@ -183,7 +189,10 @@ async function checkFrozen(project: Project, conclave: Command): Promise<void> {
   await project.during(['node', 'platform.js'], async (program) => {
     await program.says(/in process \d+\n/);
     const pid = Number(/in process (\d+)/.exec(program.output)?.[1]);
-    await conclave('flags', 'kill', 'shop', 'new-checkout', '--yes').finally(() => process.kill(pid, 'SIGCONT'));
-    await program.says(/before true.*after false/s);
+    // Flags count as synced for 10 s.
+    await Promise.all([conclave('flags', 'kill', 'shop', 'new-checkout', '--yes'), sleep(10_100)]).finally(() =>
+      process.kill(pid, 'SIGCONT'),
+    );
+    await program.says(/before true true.*after false false/s);
   });
 }

@@ -14,6 +14,12 @@ export interface Exception {
 
 export const exceptions: readonly Exception[] = [
   {
+    than: '0.4.0',
+    cells: /far view/,
+    figures: ['requests a minute at rest'],
+    reason: 'That release confirmed a far view too seldom to keep it synced. 0.3.0 sent as many requests.',
+  },
+  {
     than: '0.3.0',
     cells: /far holders/,
     figures: ['lost leases'],

@@ -83,7 +83,7 @@ export async function barrier(client: Namespace | undefined, name: string, optio
   const participant = checked.participant === undefined ? undefined : toParticipant(checked.participant);
   if (fixed === true) {
     const live = new LiveValue<BarrierState>({ isSynced: true, issues: [], joined: parties, waiting: 0 });
-    return handleOf(await offlineClient(), { live, async wait() {}, close: async () => live.end() });
+    return handleOf(await offlineClient(), { live, checkAge() {}, async wait() {}, close: async () => live.end() });
   }
   assertClient(client);
   const limit = requestOf(checked, callTimeoutMs);
@@ -93,7 +93,7 @@ export async function barrier(client: Namespace | undefined, name: string, optio
   return handleOf(client, membership);
 }
 
-function handleOf(client: Namespace, membership: Pick<Membership, 'live' | 'wait' | 'close'>): Barrier {
+function handleOf(client: Namespace, membership: Pick<Membership, 'live' | 'checkAge' | 'wait' | 'close'>): Barrier {
   const wait = async (options: BarrierWaitOptions = {}): Promise<void> => {
     try {
       await membership.wait(waitOptions.check(options));
@@ -102,11 +102,15 @@ function handleOf(client: Namespace, membership: Pick<Membership, 'live' | 'wait
     }
   };
   const close = (): Promise<void> => membership.close();
+  const stateNow = (): BarrierState => {
+    membership.checkAge();
+    return membership.live.value;
+  };
   return {
     get state() {
-      return membership.live.value;
+      return stateNow();
     },
-    status: () => membership.live.feed(client, (state) => state),
+    status: () => membership.live.feed(client, stateNow),
     wait: (options) => quietAtClose(wait(options)),
     close,
     [Symbol.asyncDispose]: close,

@@ -98,6 +98,10 @@ export class Membership {
     });
   }
 
+  checkAge(): void {
+    this.#following.checkAge();
+  }
+
   async join(limit: RequestOptions): Promise<void> {
     this.#lifetime.defer(onAbort(this.#lease.signal, () => void this.#leave(this.#placeLost(this.#lease.signal.reason))));
     this.#lifetime.closeWithClient(this.#client);

@@ -88,6 +88,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
 
   /** Current state: whether the settings are up to date, and the settings that are not in use. */
   get state(): ConfigState {
+    this.#init.follower?.checkAge();
     return this.#init.active.state.value;
   }
 
@@ -104,7 +105,7 @@ export class Config<T, _Input = unknown> implements AsyncDisposable {
    */
   status(): Feed<ConfigState> {
     const { active, feeds } = this.#init;
-    return active.state.feed(feeds, (state) => state);
+    return active.state.feed(feeds, () => this.state);
   }
 
   /**

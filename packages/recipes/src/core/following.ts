@@ -120,6 +120,12 @@ export class Following {
     }
   }
 
+  /** Calls `onSynced` now if the view has become too old, as after a pause of the process. */
+  checkAge(): void {
+    // Reading the state makes the view look at the clock.
+    void this.#view?.state;
+  }
+
   /** Calls `onKeys` now, if the view works. */
   notify(): void {
     const view = this.#view;
@@ -129,10 +135,13 @@ export class Following {
   notifySoon(): void {
     if (this.#isNotifying || this.#init.onKeys === undefined) return;
     this.#isNotifying = true;
-    this.#init.client.runtime.endOfTurn(() => {
-      this.#isNotifying = false;
-      this.notify();
-    });
+    this.#init.client.runtime.endOfTurn(() => this.#notifyIfDue());
+  }
+
+  #notifyIfDue(): void {
+    if (!this.#isNotifying) return;
+    this.#isNotifying = false;
+    this.notify();
   }
 
   async close(): Promise<void> {
@@ -161,9 +170,12 @@ export class Following {
     const taken = onView?.(view);
     this.notify();
     view.status().subscribe((status) => {
+      // A caller that waits for `isSynced` must find the changes that it has missed.
+      if (status.state === 'synced') this.#notifyIfDue();
       if (this.signal.aborted) return;
-      this.#overdue.set(status.state !== 'synced' && onFailure === undefined);
-      onSynced?.(status.state === 'synced');
+      const isSynced = view.state.state === 'synced';
+      this.#overdue.set(!isSynced && onFailure === undefined);
+      onSynced?.(isSynced);
     });
     await taken;
   }

@@ -57,6 +57,8 @@ interface FlagsInit extends FlagEditorInit {
   readonly state: LiveValue<FlagsState>;
   /** Returns whether the flags have come from the store or the cache. */
   isLoaded(): boolean;
+  /** Checks `state` against the clock. */
+  checkAge(): void;
   /** Resolves once a revision is in use, or cannot be read. */
   reach(revision: bigint): Promise<void>;
   close(): Promise<void>;
@@ -135,12 +137,13 @@ export class Flags<Declared = FlagDefaults> extends FlagReader<Declared> impleme
 
   /** Current state: whether the flags are up to date, and the invalid keys. */
   get state(): FlagsState {
+    this.#init.checkAge();
     return this.#init.state.value;
   }
 
   /** Emits the current {@link FlagsState}, then each new one. */
   status(): Feed<FlagsState> {
-    return this.#init.state.feed(this.#init.client, (state) => state);
+    return this.#init.state.feed(this.#init.client, () => this.state);
   }
 
   /** Returns the current flags, for example for one request. Their values change neither with the flags nor with the time. */

@@ -150,6 +150,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
     current,
     state,
     isLoaded: () => isLoaded,
+    checkAge: () => following.checkAge(),
     reach,
     close,
   });

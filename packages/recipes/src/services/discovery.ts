@@ -136,12 +136,13 @@ export class Discovery implements AsyncDisposable {
 
   /** Current value of {@link Discovery.status}. */
   get state(): DiscoveryState {
+    this.#view?.checkAge();
     return this.#state.value;
   }
 
   /** Returns the current {@link Discovery.state}, followed by each change. Completes when this object or the client is closed. */
   status(): Feed<DiscoveryState> {
-    return this.#state.feed(this.#client, (state) => state);
+    return this.#state.feed(this.#client, () => this.state);
   }
 
   /**

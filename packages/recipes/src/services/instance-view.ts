@@ -123,6 +123,10 @@ export class InstanceView {
     await this.#following.open({ timeoutMs, lazy, signal, cachePath, wait: (client, ended) => pause(client, startMs, ended) });
   }
 
+  checkAge(): void {
+    this.#following.checkAge();
+  }
+
   async close(): Promise<void> {
     await this.#following.close();
     await this.#cache?.close();

@@ -60,6 +60,8 @@ export class GroupMembership {
 
   get isSynced(): boolean {
     const holdings = this.#holdings;
+    holdings?.checkAge();
+    this.#following.checkAge();
     return holdings?.lease.state === 'held' && holdings.isSynced && this.#isRosterSynced && this.#entry !== undefined;
   }
 

@@ -43,6 +43,10 @@ export class Holdings {
     void this.#following.open({ lazy: true });
   }
 
+  checkAge(): void {
+    this.#following.checkAge();
+  }
+
   /** Called when the lease has ended. */
   close(): void {
     void this.#following.close();

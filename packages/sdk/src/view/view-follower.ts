@@ -36,6 +36,12 @@ const answerMs = 80;
 /** Part of `staleAfterMs` after which a view that is behind the store checks its progress: at every other tick. */
 const checkPart = 0.6;
 const proofsMax = 16;
+/** Part of `staleAfterMs` that a proof may take before probes must overlap. */
+const farPart = 0.25;
+/** Longest time for a proof that distance explains. A slower store is overloaded, and gets no further requests. */
+const farMsMax = 1_500;
+/** Part of its spare time after which a far view probes again. The rest allows for jitter. */
+const sparePart = 0.8;
 
 /**
  * Reads several ranges and follows their changes, always at one common revision. Changes of one range are held until all other
@@ -44,6 +50,8 @@ const proofsMax = 16;
  *
  * The stream is not shared with other watches, so a progress notification concerns only these ranges. It is requested only while
  * all their watches are active.
+ *
+ * Instants are on `runtime.boot()`, which goes on while the machine sleeps.
  */
 export class ViewFollower {
   readonly #engine: Engine;
@@ -85,6 +93,13 @@ export class ViewFollower {
   #brokenAt = 0;
   /** Proofs whose revisions the view has not reached yet. */
   #proofs: readonly Proof[] = [];
+  /** Start of a probe whose token the stream's member has rejected. The member's next progress stands in for its revision. */
+  #rejectedAt: number | undefined;
+  /** Time that the last probe took, or the list before the first one. */
+  #probeMs = 0;
+  #followedAt = 0;
+  /** Round trip on the stream, measured when its watches start. After a break it is too high, which only costs requests. */
+  #tripMs = Number.POSITIVE_INFINITY;
 
   constructor(engine: Engine, ranges: readonly WireRange[], staleAfterMs: number, sink: FollowerSink) {
     this.#engine = engine;
@@ -94,12 +109,17 @@ export class ViewFollower {
     this.#backoff = new Backoff(engine.runtime);
     this.#stopListening = engine.timeline.subscribe(() => this.#onStoreChange());
     this.#probe = QuorumProbe.of(engine);
-    this.#ignoreProofs = this.#probe.subscribe((proof) => this.#onProof(proof));
+    this.#ignoreProofs = this.#probe.subscribe({
+      onProof: (proof) => this.#onProof(proof),
+      onRejected: (endpoint, askedAt) => {
+        if (endpoint === this.#stream?.endpoint) this.#onRejected(askedAt);
+      },
+    });
   }
 
   start(): void {
     this.#list();
-    this.#tick();
+    this.#setTick();
   }
 
   /** Starts a progress check without waiting for the backoff of earlier ones. */
@@ -107,6 +127,14 @@ export class ViewFollower {
     this.#backoff.reset();
     if (this.#isAsking) this.#isAskedAgain = true;
     else this.#prove();
+  }
+
+  /** Makes the view stale if its proof has expired. After a pause of the process, readers may come before the timers. */
+  checkAge(): void {
+    if (this.#stale !== undefined || this.#isClosed || this.#ageMs <= this.#staleAfterMs) return;
+    this.#setStale('silent');
+    this.#stream?.endpoint?.noticePause();
+    if (this.#stream !== undefined) this.#probe.hurry(this.#stream);
   }
 
   close(): void {
@@ -140,7 +168,7 @@ export class ViewFollower {
 
   #list(): void {
     this.#isOutdated = false;
-    const askedAt = this.#engine.runtime.monotonic();
+    const askedAt = this.#engine.runtime.boot();
     pinnedList(this.#engine, this.#ranges, this.#life.signal).then(
       (list) => this.#take(list, askedAt),
       (error: unknown) => {
@@ -178,6 +206,7 @@ export class ViewFollower {
     };
     const stream = new WatchStream(this.#engine, () => {}, { owner, followsStore: false });
     this.#stream = stream;
+    this.#followedAt = this.#engine.runtime.boot();
     const onNews = (): void => {
       if (this.#stream === stream) this.#onNews();
     };
@@ -186,12 +215,15 @@ export class ViewFollower {
     };
     this.#parts = this.#ranges.map((range, at) => new ViewPart(at + 1, range, revision, kvs[at]?.length ?? 0, onNews, onFailure));
     for (const { watcher } of this.#parts) stream.add(watcher);
+    this.#probeMs = this.#ageMs;
+    if (this.#isFar) this.#onTick();
   }
 
   #onStanding(id: number): void {
     for (const part of this.#parts) if (part.watcher.id === id) part.isStanding = true;
     const stream = this.#stream;
     if (stream === undefined || !this.#areStanding) return;
+    this.#tripMs = this.#engine.runtime.boot() - this.#followedAt;
     this.#useProofs();
     if (this.#stale !== undefined) this.#probe.ask(stream);
     if (this.#stream === stream) this.#askForOrder(stream);
@@ -212,7 +244,8 @@ export class ViewFollower {
     for (const part of this.#parts) part.isStanding = false;
     this.#forgetProof();
     this.#isOrdered = undefined;
-    this.#brokenAt = this.#engine.runtime.monotonic();
+    this.#rejectedAt = undefined;
+    this.#brokenAt = this.#engine.runtime.boot();
     this.#setStale('disconnected');
   }
 
@@ -244,7 +277,7 @@ export class ViewFollower {
       this.#retryTimer = this.#engine.runtime.timer(waitMs, () => this.#askAgain(), { background: true });
       return;
     }
-    const askedAt = this.#engine.runtime.monotonic();
+    const askedAt = this.#engine.runtime.boot();
     const look = lookForChanges(
       this.#engine,
       this.#parts,
@@ -262,6 +295,7 @@ export class ViewFollower {
     // reliability is not known until then.
     if (this.#isOrdered !== true) return;
     for (const part of this.#parts) part.pass(revision);
+    if (this.#rejectedAt !== undefined) this.#keep({ revision, askedAt: this.#rejectedAt });
     this.#onAnswer(revision);
   }
 
@@ -270,6 +304,7 @@ export class ViewFollower {
    */
   #onAnswer(revision: number | undefined): void {
     this.#forgetProof();
+    this.#rejectedAt = undefined;
     if (this.#isClosed || this.#stream === undefined) return;
     this.#release();
     if (this.#isClosed || this.#stream === undefined) return;
@@ -296,22 +331,30 @@ export class ViewFollower {
 
   /** Whether the view must reach the revision of a proof, to become or stay synced. */
   get #isCheckDue(): boolean {
-    return this.#proofs.length > 0 && (this.#stale !== undefined || this.#ageMs >= checkPart * this.#staleAfterMs);
+    const hasProof = this.#proofs.length > 0 || this.#rejectedAt !== undefined;
+    return hasProof && (this.#stale !== undefined || this.#isFar || this.#ageMs >= checkPart * this.#staleAfterMs);
   }
 
   get #ageMs(): number {
-    return this.#engine.runtime.monotonic() - this.#provenAt;
+    return this.#engine.runtime.boot() - this.#provenAt;
   }
 
   #onProof(proof: Proof): void {
     if (this.#stream === undefined) return;
+    this.#probeMs = this.#engine.runtime.boot() - proof.askedAt;
     this.#keep(proof);
     this.#useProofs();
     if (this.#isCheckDue) this.#prove();
   }
 
+  #onRejected(askedAt: number): void {
+    this.#probeMs = this.#engine.runtime.boot() - askedAt;
+    this.#rejectedAt = askedAt;
+    if (this.#isCheckDue) this.#prove();
+  }
+
   #keep(proof: Proof): void {
-    const oldest = Math.max(this.#provenAt, this.#engine.runtime.monotonic() - this.#staleAfterMs);
+    const oldest = Math.max(this.#provenAt, this.#engine.runtime.boot() - this.#staleAfterMs);
     this.#proofs = [...this.#proofs, proof].filter(({ askedAt }) => askedAt >= oldest).slice(-proofsMax);
   }
 
@@ -326,7 +369,7 @@ export class ViewFollower {
     const isSinceBreak = this.#stale !== 'disconnected' || this.#provenAt > this.#brokenAt;
     if (!isSinceBreak || this.#ageMs >= this.#staleAfterMs) return;
     this.#setStale(undefined);
-    this.#checkAge();
+    this.#watchAge();
   }
 
   get #areStanding(): boolean {
@@ -346,26 +389,54 @@ export class ViewFollower {
     this.#useProofs();
   }
 
-  /** Checks periodically how old the last proof is. */
-  #tick(): void {
-    const periodMs = this.#staleAfterMs / 3;
-    this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => {
-      this.#tick();
-      this.#checkAge();
-      if (periodMs < this.#probe.periodMs && this.#stream !== undefined) this.#probe.ask(this.#stream);
-      if (this.#isOrderGuessed && this.#isOrdered === false && this.#stream !== undefined) this.#askForOrder(this.#stream);
-      else if (this.#isProofWanted) this.#prove();
-    });
+  /** Whether proofs come, but take so long that the view would expire if each request waited for the one before. */
+  get #isFar(): boolean {
+    const limitMs = this.#staleAfterMs;
+    return this.#probeMs > farPart * limitMs && this.#probeMs < Math.min(limitMs, farMsMax) && this.#ageMs < 3 * limitMs;
+  }
+
+  /** Time for which a proof is still valid after its probe and a progress request. */
+  get #spareMs(): number {
+    return this.#staleAfterMs - this.#probeMs - Math.min(this.#tripMs, this.#probeMs);
+  }
+
+  /** Whether the view must request progress before a probe has shown the need. */
+  get #asksAhead(): boolean {
+    return this.#isFar && this.#spareMs < this.#staleAfterMs / 3;
+  }
+
+  get #periodMs(): number {
+    const limitMs = this.#staleAfterMs;
+    if (this.#asksAhead) return Math.max(limitMs / 10, (limitMs - this.#probeMs) / 3);
+    return this.#isFar ? Math.min(limitMs / 3, sparePart * this.#spareMs) : limitMs / 3;
+  }
+
+  #setTick(): void {
+    const periodMs = this.#periodMs;
+    this.#tickTimer?.cancel();
+    this.#tickTimer = this.#engine.ticks.next(periodMs, periodMs / 10, () => this.#onTick());
+  }
+
+  #onTick(): void {
+    if (this.#isClosed) return;
+    this.#setTick();
+    this.#watchAge();
+    const stream = this.#stream;
+    if (stream === undefined) return;
+    if (this.#isFar) this.#probe.hurry(stream);
+    else if (this.#staleAfterMs / 3 < this.#probe.periodMs) this.#probe.ask(stream);
+    if (this.#isOrderGuessed && this.#isOrdered === false) this.#askForOrder(stream);
+    else if (this.#asksAhead && this.#isOrdered === true) stream.requestProgress();
+    else if (this.#isProofWanted) this.#prove();
   }
 
   /** Makes the view stale when its proof expires, also between two ticks. */
-  #checkAge(): void {
+  #watchAge(): void {
     this.#staleTimer?.cancel();
-    if (this.#stale !== undefined || this.#isClosed) return;
-    const leftMs = this.#staleAfterMs - this.#ageMs;
-    if (leftMs < 0) this.#setStale('silent');
-    else if (this.#ageMs >= checkPart * this.#staleAfterMs)
-      this.#staleTimer = this.#engine.runtime.timer(leftMs + 1, () => this.#checkAge(), { background: true });
+    this.checkAge();
+    if (this.#stale !== undefined || this.#isClosed || this.#ageMs < checkPart * this.#staleAfterMs) return;
+    const leftMs = Math.max(0, this.#staleAfterMs - this.#ageMs);
+    this.#staleTimer = this.#engine.runtime.timer(leftMs + 1, () => this.#watchAge(), { background: true });
   }
 
   #setStale(stale: StaleReason | undefined): void {
@@ -386,6 +457,7 @@ export class ViewFollower {
   #endStream(): void {
     const stream = this.#stream;
     this.#stream = undefined;
+    this.#rejectedAt = undefined;
     this.#isOrdered = undefined;
     this.#forgetProof();
     stream?.close();

@@ -47,7 +47,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   #hasContent = false;
   /** Set while the content comes from a store that was replaced. Its revision says nothing about the present one. */
   #isOutdated = false;
-  /** The view includes everything that was written before this time. */
+  /** The view includes everything that was written before this instant on `runtime.boot()`. */
   #freshAt = Number.NEGATIVE_INFINITY;
 
   /** @internal */
@@ -76,8 +76,9 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
     return BigInt(this.#revision);
   }
 
-  /** Current state of the view. */
+  /** Current state of the view, checked against the clock. */
   get state(): ViewState {
+    this.#follower.checkAge();
     return this.#state.value;
   }
 
@@ -199,7 +200,12 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
    * ```
    */
   status(): Feed<ViewState> {
-    return this.#state.everyValue(this.#init);
+    const feed: ViewInit['feed'] = (open) =>
+      this.#init.feed((sink) => {
+        this.#follower.checkAge();
+        return open(sink);
+      });
+    return this.#state.everyValue({ feed });
   }
 
   /**
@@ -270,12 +276,13 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
   async #freshen(maxStaleMs: number, deadline: number, signal: AbortSignal | undefined): Promise<void> {
     if (!(maxStaleMs >= 0)) throw invalidArgument(`maxStaleMs must not be ${maxStaleMs}`);
     const { engine, ranges } = this.#init;
-    const askedAt = engine.runtime.monotonic();
+    const askedAt = engine.runtime.boot();
     if (askedAt - this.#freshAt < maxStaleMs) return;
     const revision = await settledLater<number>((resolve, reject) => {
       // Reads a single key, because the server would count all keys of a range.
       const request = { key: ranges[0]?.key ?? noBytes, limit: 1, keysOnly: true };
-      engine.start(readRevision, request, undefined, { deadlineMs: Math.max(0, deadline - askedAt), signal }, resolve, reject);
+      const deadlineMs = Math.max(0, deadline - engine.runtime.monotonic());
+      engine.start(readRevision, request, undefined, { deadlineMs, signal }, resolve, reject);
     });
     await this.#wait(revision, deadline, signal);
     this.#freshAt = Math.max(this.#freshAt, askedAt);

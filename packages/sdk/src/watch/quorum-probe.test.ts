@@ -1,15 +1,22 @@
 import { KV, RangeResponse, StatusCode, StatusResponse, WatchRequest, WatchResponse } from '@conclave/protocol';
 import { scriptedClient } from '@conclave/testkit';
-import { expect, test } from 'vitest';
+import { silentLog } from '@conclave/wire';
+import { expect, onTestFinished, test } from 'vitest';
+import type { ConnectOptions } from '../connect-options.ts';
 
 /** Returns a client of members that confirm progress at once, however long their linearizable reads take. */
-async function members(endpoints = ['a:1', 'b:1', 'c:1']) {
-  const { client, runtime, script } = await scriptedClient({ endpoints });
-  const store = { revision: 10, streamRevision: 10, readMs: (_address: string) => 1, requests: 0, refusals: 0 };
+async function members(endpoints = ['a:1', 'b:1', 'c:1'], options: Partial<ConnectOptions> = {}) {
+  const { client, runtime, script } = await scriptedClient({ endpoints, ...options });
+  onTestFinished(() => runtime.run(client.close()));
+  const store = { revision: 10, streamRevision: 10, readMs: (_address: string) => 1, requests: 0, refusals: 0, expiredToken: '' };
   script.unimplemented.add(KV.methods.rangeStream.path);
   script.onCall = (call) => {
     store.requests++;
-    const reply = (): void => call.reply(RangeResponse.encode({ header: { revision: store.revision } }));
+    const reply = (): void => {
+      if (call.options.metadata?.['token'] !== store.expiredToken)
+        call.reply(RangeResponse.encode({ header: { revision: store.revision } }));
+      else call.end(StatusCode.UNAUTHENTICATED, { message: 'etcdserver: invalid auth token' });
+    };
     if (call.path !== KV.methods.range.path) call.reply(StatusResponse.encode({ version: '3.5.30' }));
     else if (store.refusals > 0 && store.refusals-- % 2 === 0) call.end(StatusCode.UNAUTHENTICATED, { message: 'expired' });
     else runtime.timer(store.readMs(call.address), reply);
@@ -27,7 +34,7 @@ async function members(endpoints = ['a:1', 'b:1', 'c:1']) {
     const slow = addresses().at(-1);
     store.readMs = (address) => (address === slow ? ms : 1);
   };
-  return { client, runtime, store, addresses, slowDown, view: (key = 'k') => runtime.run(client.view(key)) };
+  return { client, runtime, script, store, addresses, slowDown, view: (key = 'k') => runtime.run(client.view(key)) };
 }
 
 test.each(['view', 'watch'])('a %s leaves a stalled member within 2.5 s', async (kind) => {
@@ -93,4 +100,80 @@ test.each([
   }
   expect(store.requests / 6).toBeLessThanOrEqual(requests);
   expect([...states]).toEqual(['synced']);
+});
+
+test('a plain watch sends no probe to its only endpoint', async () => {
+  const { client, runtime, store } = await members(['a:1']);
+  client.watch('k').subscribe();
+  await runtime.advance(500);
+  store.requests = 0;
+  await runtime.advance(20_000);
+  expect(store.requests).toBe(0);
+});
+
+test('a view whose token has expired stays synced, leaves a stalled member, and logs in only after minutes', async () => {
+  let logins = 0;
+  const { runtime, store, addresses, slowDown, view } = await members(undefined, { credentials: { token: () => `token ${++logins}` } });
+  const states: string[] = [];
+  (await view()).status().subscribe(({ state }) => states.push(state));
+  store.expiredToken = 'token 1';
+  await runtime.advance(55_000);
+  expect(states).toEqual(['synced']);
+  expect(logins).toBe(1);
+  slowDown(60_000);
+  await runtime.advance(2_500);
+  expect(new Set(addresses()).size).toBe(2);
+  await runtime.advance(250_000);
+  expect(logins).toBe(2);
+});
+
+test.each([
+  { token: 'valid', warnings: [] },
+  { token: 'expired', warnings: ['CONCLAVE_CREDENTIALS_REFUSED'] },
+])('a view whose fixed token is $token is synced while its member answers', async ({ token, warnings }) => {
+  const codes: unknown[] = [];
+  const log = { ...silentLog, warn: (fields: object) => void ('code' in fields && codes.push(fields.code)) };
+  const { client, runtime, store, slowDown, view } = await members(['a:1'], { credentials: { token }, log });
+  const states: string[] = [];
+  (await view()).status().subscribe(({ state }) => states.push(state));
+  store.expiredToken = 'expired';
+  await runtime.advance(310_000);
+  expect(states).toEqual(['synced']);
+  expect(client.state.state).toBe('ready');
+  expect(codes).toEqual(warnings);
+  slowDown(60_000);
+  await runtime.advance(11_000);
+  expect(states).toEqual(['synced', 'stale']);
+});
+
+test.each([
+  { sleepMs: 1_000, revision: 10n, pings: 0 },
+  { sleepMs: 60_000, revision: 11n, pings: 3 },
+])('maxStaleMs counts a sleep of $sleepMs ms, which costs $pings pings and no connection', async ({ sleepMs, revision, pings }) => {
+  const { runtime, script, store, view } = await members();
+  const opened = await view();
+  store.revision = 11;
+  store.streamRevision = 11;
+  runtime.suspend(sleepMs);
+  expect(await runtime.run(opened.reach({ maxStaleMs: 5_000 }))).toBe(revision);
+  await runtime.advance(10_000);
+  expect(script.pings).toHaveLength(pings);
+  expect(script.connections).toHaveLength(3);
+});
+
+test('the first use of a view after a sleep replaces all dead connections, also one with old data in its buffer', async () => {
+  const { runtime, script, store, view } = await members();
+  const opened = await view();
+  await runtime.advance(1_000);
+  runtime.suspend(60_000);
+  script.answersPing = () => false;
+  store.readMs = () => 60_000;
+  script.stream.onWrite = () => {};
+  script.stream.send(WatchResponse.encode({ header: { revision: 10 }, watchId: -1n }));
+  expect(opened.state).toEqual({ state: 'stale', reason: 'silent' });
+  await runtime.advance(1_990);
+  store.readMs = () => 1;
+  await runtime.advance(500);
+  expect(script.connections).toHaveLength(6);
+  expect(opened.state.state).toBe('synced');
 });

@@ -5,7 +5,7 @@ import type { Engine } from '../connection/engine.ts';
 import { MemberCheck } from '../connection/member-check.ts';
 import { batchMs, waitMsMax } from '../connection/pace.ts';
 import { headerIn } from '../connection/probe.ts';
-import { isAnswer, isMemberAtFault } from '../errors/from-call-end.ts';
+import { isAnswer, isMemberAtFault, refusesToken } from '../errors/from-call-end.ts';
 import { readRevision } from '../kv/read-range.ts';
 import { anonymous } from '../login/token.ts';
 
@@ -16,19 +16,32 @@ const readMsMax = waitMsMax / 2;
 const witnesses = 3;
 /** Least pause before each of them. A member that is silent for less than all pauses, as in a garbage collection, keeps its streams. */
 const witnessPauseMs = 200;
+/** Time for which a read serves all views that are in a hurry. */
+const sharedMs = 50;
+/** Bounds of the random time for which probes go on with a rejected token. One new role makes etcd reject the JWTs of a whole fleet. */
+const loginMsMin = 60_000;
+const loginMsMax = 300_000;
 /** Metadata that lets a Conclave server with many clients batch a probe. It answers with this trailer if it has. */
 const batchField = 'conclave-batch';
 
 /** Statement of a quorum: no write that was acknowledged before `askedAt` has a higher revision. */
 export interface Proof {
   readonly revision: number;
-  /** Instant on `runtime.monotonic()`. */
+  /** Instant on `runtime.boot()`. */
   readonly askedAt: number;
+}
+
+export interface ProofListener {
+  onProof(proof: Proof): void;
+  /** Called when a member has answered a probe by rejecting the token, and so without a revision. */
+  onRejected(endpoint: Endpoint, askedAt: number): void;
 }
 
 /** A stream of watches, as the probe uses it. */
 export interface ProbedStream {
   readonly endpoint: Endpoint | undefined;
+  /** Whether the stream belongs to a view. */
+  readonly needsProofs: boolean;
   /** Key that the server lets this stream watch, so that the user may also read it. */
   readonly watchedKey: Uint8Array | undefined;
   metadata(own: Metadata): Metadata;
@@ -45,10 +58,15 @@ export class QuorumProbe {
 
   readonly #engine: Engine;
   readonly #streams = new Set<ProbedStream>();
-  readonly #listeners = new Set<(proof: Proof) => void>();
+  readonly #listeners = new Set<ProofListener>();
   readonly #checks = new Map<Endpoint, MemberCheck>();
+  /** Start of the last read at each member, on `runtime.boot()`. */
+  readonly #askedAt = new WeakMap<Endpoint, number>();
   #timer: Timer | undefined;
   #movedAt = Number.NEGATIVE_INFINITY;
+  /** Time from which a rejected token is renewed. Undefined while probes pass. */
+  #loginAt: number | undefined;
+  #hasWarned = false;
   #isCalling = false;
   #isBatched = false;
 
@@ -81,7 +99,7 @@ export class QuorumProbe {
   }
 
   /** Calls the listener with each proof. Returns a function that removes it. */
-  subscribe(listener: (proof: Proof) => void): () => void {
+  subscribe(listener: ProofListener): () => void {
     this.#listeners.add(listener);
     return () => void this.#listeners.delete(listener);
   }
@@ -111,10 +129,25 @@ export class QuorumProbe {
     check.start();
   }
 
+  /** Like {@link ask}, but does not wait for the answer to an earlier probe. */
+  hurry(stream: ProbedStream): void {
+    this.ask(stream);
+    const { endpoint, watchedKey: key } = stream;
+    if (endpoint === undefined || key === undefined) return;
+    if (this.#engine.runtime.boot() - (this.#askedAt.get(endpoint) ?? 0) >= sharedMs)
+      this.#read(endpoint, { stream, key, mayBatch: false }, () => {});
+  }
+
   #schedule(): void {
     this.#timer = this.#engine.ticks.next(this.periodMs, probeMs / 10, () => {
       this.#schedule();
-      for (const stream of [...this.#streams]) this.ask(stream, true);
+      for (const stream of [...this.#streams]) {
+        const { endpoint } = stream;
+        if (endpoint === undefined) continue;
+        endpoint.noticePause();
+        // A probe can only move plain watches, which takes another member.
+        if (stream.needsProofs || this.#engine.balancer.hasOther(endpoint)) this.ask(stream, true);
+      }
     });
   }
 
@@ -127,10 +160,11 @@ export class QuorumProbe {
     const { runtime, timeline, authenticator, balancer } = this.#engine;
     const { path, input } = KV.methods.range;
     const request = { key, limit: 1, keysOnly: true };
-    const askedAt = runtime.monotonic();
+    const askedAt = runtime.boot();
+    this.#askedAt.set(endpoint, askedAt);
     const { seen } = timeline;
     const metadata = stream.metadata((authenticator?.token ?? anonymous).call);
-    const options = { deadline: askedAt + readMsMax, metadata: mayBatch ? { ...metadata, [batchField]: 'true' } : metadata };
+    const options = { deadline: runtime.monotonic() + readMsMax, metadata: mayBatch ? { ...metadata, [batchField]: 'true' } : metadata };
     const wait = balancer.pace.begin();
     // No caller waits for the read, so a slow answer is no reason to give up the connection.
     endpoint.begin(false);
@@ -138,16 +172,44 @@ export class QuorumProbe {
       endpoint.end(false, isAnswer(end));
       const header = response && headerIn(response);
       const isBatched = end.trailer(batchField) !== undefined;
-      if (mayBatch) this.#isBatched = isBatched;
+      if (mayBatch && end.code === 0) this.#isBatched = isBatched;
       if (header === undefined) balancer.pace.end(wait);
       else balancer.pace.measure(wait, isBatched ? batchMs : 0);
       const isRefused = end.code !== 0 && isAnswer(end) && !isMemberAtFault(end);
       done(end.code === 0 || isRefused);
-      if (isRefused) this.#readAsCall(stream, request);
-      if (header === undefined || this.#engine.isClosed) return;
+      if (this.#engine.isClosed) return;
+      if (refusesToken(end.code, end.message)) {
+        for (const listener of [...this.#listeners]) listener.onRejected(endpoint, askedAt);
+        if (authenticator?.isRenewable === true) this.#logInLater(stream, request);
+        else this.#warnOfToken(end.message);
+      } else if (isRefused && this.#listeners.size > 0) this.#readAsCall(stream, request);
+      if (header === undefined) return;
+      this.#loginAt = undefined;
       timeline.observe(header, endpoint, seen, 'same');
       this.#publish({ revision: header.revision, askedAt }, seen.era);
     });
+  }
+
+  /** Renews a rejected token at a random time, unless a call has done so by then. Open watches do not need it. */
+  #logInLater(stream: ProbedStream, request: Init<RangeRequest>): void {
+    if (this.#isCalling) return;
+    const { runtime, authenticator } = this.#engine;
+    const now = runtime.monotonic();
+    this.#loginAt ??= now + loginMsMin + runtime.random() * (loginMsMax - loginMsMin);
+    // After a failed login, the client's state is `failed` until the next one.
+    if (authenticator?.refusal !== undefined) this.#loginAt = Math.min(this.#loginAt, now + runtime.random() * waitMsMax);
+    if (now < this.#loginAt) return;
+    this.#loginAt = undefined;
+    this.#readAsCall(stream, request);
+  }
+
+  #warnOfToken(err: string): void {
+    if (this.#hasWarned) return;
+    this.#hasWarned = true;
+    const message =
+      'the server asks for a new token, which this client cannot get: calls fail, and watches and views last only as long as their ' +
+      'connection. Give the client a password, or a function as credentials.token';
+    this.#engine.runtime.log.warn({ code: 'CONCLAVE_CREDENTIALS_REFUSED', err }, message);
   }
 
   /** Repeats a refused read as an ordinary call, which renews the token. The next probe takes the key of another stream. */
@@ -156,7 +218,7 @@ export class QuorumProbe {
     if (this.#isCalling) return;
     this.#isCalling = true;
     const { runtime, timeline } = this.#engine;
-    const askedAt = runtime.monotonic();
+    const askedAt = runtime.boot();
     const { era } = timeline.seen;
     const end = (revision: number | undefined): void => {
       this.#isCalling = false;
@@ -167,6 +229,6 @@ export class QuorumProbe {
   }
 
   #publish(proof: Proof, era: number): void {
-    if (era === this.#engine.timeline.seen.era && proof.revision > 0) for (const listener of [...this.#listeners]) listener(proof);
+    if (era === this.#engine.timeline.seen.era && proof.revision > 0) for (const listener of [...this.#listeners]) listener.onProof(proof);
   }
 }

@@ -97,6 +97,10 @@ export class WatchStream {
     return this.#stream.endpoint;
   }
 
+  get needsProofs(): boolean {
+    return !this.#followsStore;
+  }
+
   get watchedKey(): Uint8Array | undefined {
     // A stalled member may confirm no watch at all.
     const [confirmed] = this.#confirmed();

@@ -45,6 +45,10 @@ export class StoreFollower<T> {
   /** Changes that were received and are not processed yet. */
   #undecided: ReceivedChange[] = [];
   #work: Promise<void> | undefined;
+  /** Set from the arrival of a change until all are processed. */
+  #isDeciding = false;
+  /** Set while the view is synced again, and the settings are not yet. */
+  #isCatchingUp = false;
   readonly #waiting: (() => void)[] = [];
   #saved: Stored | undefined;
 
@@ -58,7 +62,9 @@ export class StoreFollower<T> {
       onView: (view) => this.#beginView(view),
       onChange: (view, change) => this.#onChange(view, change),
       onSynced: (isSynced) => {
-        init.active.setSynced(isSynced);
+        // A caller that waits for `isSynced` must find the changes that it has missed.
+        this.#isCatchingUp = isSynced && this.#isDeciding;
+        init.active.setSynced(isSynced && !this.#isCatchingUp);
         this.#wake();
       },
       onEnd: init.onEnd,
@@ -101,6 +107,10 @@ export class StoreFollower<T> {
     while (!isOver(view) && !this.#hasReceivedAll(view)) await new Promise<void>((resolve) => this.#waiting.push(resolve));
   }
 
+  checkAge(): void {
+    this.#following.checkAge();
+  }
+
   async close(): Promise<void> {
     const closed = this.#following.close();
     this.#wake();
@@ -112,6 +122,7 @@ export class StoreFollower<T> {
   async #beginView(view: View): Promise<void> {
     this.#known = new Map(byKey(view.values()));
     this.#undecided = [];
+    this.#isDeciding = false;
     const { revision } = view;
     const begun = this.#begin(new Map(this.#known));
     this.#work = begun.then(() => {
@@ -137,6 +148,7 @@ export class StoreFollower<T> {
       else this.#known.set(key, now);
       this.#undecided.push({ revision, key, now });
     }
+    this.#isDeciding = true;
     this.#work ??= Promise.resolve().then(() => this.#decideAll(view));
   }
 
@@ -158,6 +170,11 @@ export class StoreFollower<T> {
     }
     if (this.#following.view !== view) return;
     this.#work = undefined;
+    this.#isDeciding = this.#undecided.length > 0;
+    if (this.#isCatchingUp && !this.#isDeciding) {
+      this.#isCatchingUp = false;
+      active.setSynced(view.state.state === 'synced');
+    }
     this.#wake();
   }
 
