@@ -75,6 +75,12 @@ export const sdkMutants: readonly Mutant[] = [
     finders: [{ file: 'packages/sdk/src/view/view.test.ts', test: 'only when the others have reached the same revision' }],
   },
   {
+    name: 'sdk-view-lists-ranges-at-different-revisions',
+    origin: 'planted: a view reads its other ranges before the first page has given the revision',
+    edits: [{ file: 'packages/sdk/src/kv/pinned-list.ts', find: 'pinned.then(() => read())', replace: 'read()' }],
+    finders: [{ file: 'test/sim/far-client.slow.test.ts', test: 'reads all its ranges at one revision' }],
+  },
+  {
     name: 'sdk-view-overlooks-a-deletion',
     origin: 'planted: a view counts as up to date if no key was modified, although one was deleted',
     edits: [{ file: 'packages/sdk/src/view/progress-proof.ts', find: ' || found.count !== count', replace: '' }],

@@ -19,25 +19,4 @@ export const exceptions: readonly Exception[] = [
     figures: ['requests a minute at rest'],
     reason: 'That release confirmed a far view too seldom to keep it synced. 0.3.0 sent as many requests.',
   },
-  {
-    than: '0.3.0',
-    cells: /far holders/,
-    figures: ['lost leases'],
-    reason: 'A far client waits longer for the answer to a ping than its leases last.',
-    isOpen: true,
-  },
-  {
-    than: '0.3.0',
-    cells: /far view/,
-    figures: ['stale without cause, ms'],
-    reason: 'A far client confirms a view too seldom for a short staleAfterMs.',
-    isOpen: true,
-  },
-  {
-    than: '0.3.0',
-    cells: /one far process/,
-    figures: ['skipped runs'],
-    reason: 'Jobs spread to a process that is too far away to make each run.',
-    isOpen: true,
-  },
 ];

@@ -1,4 +1,4 @@
-import { cluster } from '@conclave/testing';
+import { cluster, type VirtualRuntime } from '@conclave/testing';
 import { expect, test } from 'vitest';
 import { z } from 'zod';
 import { barrier } from '../barrier/barrier.ts';
@@ -21,7 +21,7 @@ test.for([
     ]),
   );
   const status = (await store.run(flags(client, 'other'))).status();
-  store.runtime.suspend(sleepMs);
+  (store.runtime as VirtualRuntime).suspend(sleepMs);
   const emitted: boolean[] = [];
   status.subscribe((state) => emitted.push(state.isSynced));
   expect(recipes.map(({ state }) => state.isSynced)).toEqual(recipes.map(() => isSynced));
