@@ -177,3 +177,19 @@ test('the first use of a view after a sleep replaces all dead connections, also 
   expect(script.connections).toHaveLength(6);
   expect(opened.state.state).toBe('synced');
 });
+
+test('a plain watch probes its only endpoint after the member has ended its stream, until it has a new connection', async () => {
+  const { client, runtime, script, store } = await members(['a:1']);
+  const requestsAtRest = async (): Promise<number> => {
+    await runtime.advance(2_000);
+    store.requests = 0;
+    await runtime.advance(5_000);
+    return store.requests;
+  };
+  client.watch('k').subscribe();
+  await runtime.advance(500);
+  script.stream.end(StatusCode.UNAVAILABLE);
+  expect(await requestsAtRest()).toBe(3);
+  script.cut();
+  expect(await requestsAtRest()).toBe(0);
+});

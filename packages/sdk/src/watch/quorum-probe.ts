@@ -42,6 +42,8 @@ export interface ProbedStream {
   readonly endpoint: Endpoint | undefined;
   /** Whether the stream belongs to a view. */
   readonly needsProofs: boolean;
+  /** Whether the member has ended the stream before, and kept the connection, as it does when its disk is slow. */
+  readonly wasTurnedAway: boolean;
   /** Key that the server lets this stream watch, so that the user may also read it. */
   readonly watchedKey: Uint8Array | undefined;
   metadata(own: Metadata): Metadata;
@@ -145,8 +147,8 @@ export class QuorumProbe {
         const { endpoint } = stream;
         if (endpoint === undefined) continue;
         endpoint.noticePause();
-        // A probe can only move plain watches, which takes another member.
-        if (stream.needsProofs || this.#engine.balancer.hasOther(endpoint)) this.ask(stream, true);
+        // A probe can only move plain watches: to another endpoint, or by a GOAWAY from a member that wants them to leave.
+        if (stream.needsProofs || stream.wasTurnedAway || this.#engine.balancer.hasOther(endpoint)) this.ask(stream, true);
       }
     });
   }

@@ -69,6 +69,9 @@ export class WatchStream {
   #isOpen = false;
   #isPaused = false;
   #hasBroken = false;
+  /** Numbers of the connections on which the stream was last opened, and last ended from outside. */
+  #openedOn = 0;
+  #endedOn: number | undefined;
   #unfollow: (() => void) | undefined;
 
   constructor(engine: Engine, onEmpty: (stream: WatchStream) => void, { owner, followsStore }: WatchStreamOptions) {
@@ -99,6 +102,10 @@ export class WatchStream {
 
   get needsProofs(): boolean {
     return !this.#followsStore;
+  }
+
+  get wasTurnedAway(): boolean {
+    return this.#endedOn === this.#openedOn;
   }
 
   get watchedKey(): Uint8Array | undefined {
@@ -181,6 +188,7 @@ export class WatchStream {
 
   #onOpen(): void {
     this.#isOpen = true;
+    this.#openedOn = this.endpoint?.connectionNumber ?? 0;
     QuorumProbe.of(this.#engine).add(this);
     if (this.#followsStore) this.#followStore();
     this.#unanswered = [];
@@ -340,6 +348,7 @@ export class WatchStream {
   }
 
   #onLost(end: CallEnd | undefined): boolean {
+    if (end !== undefined) this.#endedOn = this.#openedOn;
     if (this.#isOpen && this.size > 0) {
       this.#hasBroken = true;
       const reason = end === undefined || end.message === '' ? undefined : end.message;
