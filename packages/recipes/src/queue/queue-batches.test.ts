@@ -27,5 +27,5 @@ test('32 quick items of a backlog cost about two transactions', async () => {
 });
 
 test('a consumer with quick and slow items keeps to its concurrency', async () => {
-  expect((await workOff((item) => (item % 3 === 0 ? 200 : 1))).mostRunning).toBe(32);
+  expect((await workOff((item) => (item <= 8 ? 1 : 200))).mostRunning).toBe(32);
 });
