@@ -173,9 +173,9 @@ async function tryToTake<Result>(
   return body === undefined ? held : await held.runAndRelease(() => body(held), acquired.endWait);
 }
 
-/** Runs the body as {@link tryLock} does, but only if the condition of the target holds as well. */
+/** Runs the body as {@link tryLock} does, but only if the condition of the target holds as well. For scheduled jobs. */
 export async function tryLockIf(target: Omit<Target, 'kind'>, options: TryLockOptions, body: LockBody<void>): Promise<void> {
-  const acquired = await tryContend({ ...target, kind: lockKind }, undefined, options);
+  const acquired = await tryContend({ ...target, kind: { ...lockKind, keepsSpare: false } }, undefined, options);
   if (acquired === undefined) return;
   const held = new Lock(acquired.place, acquired.revision);
   await held.runAndRelease(() => body(held));

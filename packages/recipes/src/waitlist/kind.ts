@@ -8,6 +8,8 @@ export interface QueueKind {
   readonly timeout: 'lock-timeout' | 'campaign-timeout';
   /** Whether places are mostly held for a moment. Their leases are then reused, and the watch of their keys starts late. */
   readonly isBrief: boolean;
+  /** Whether a quick turn is worth the renewals of a spare lease. */
+  readonly keepsSpare: boolean;
   /** Whether a holder that waits for its own name waits for ever. */
   readonly excludesItself: boolean;
   /** Text in a key between the queue and the id of the lease. */
@@ -21,6 +23,7 @@ export const lockKind: QueueKind = {
   ended: 'lock-released',
   timeout: 'lock-timeout',
   isBrief: true,
+  keepsSpare: true,
   excludesItself: true,
   keyPart: '',
 };
@@ -35,6 +38,7 @@ export const electionKind: QueueKind = {
   ended: 'leadership-resigned',
   timeout: 'campaign-timeout',
   isBrief: false,
+  keepsSpare: false,
   // It is normal to wait for a leader.
   excludesItself: false,
   keyPart: '',

@@ -15,7 +15,7 @@ const unusableCodes: ReadonlySet<string> = new Set(['lease-not-found', 'lease-lo
 export async function enterOwned(call: Acquisition, ttlSeconds: number): Promise<Acquired | undefined> {
   const { target, scope } = call;
   scope.throwIfEnded();
-  const idle = target.kind.isBrief ? idleLeasesOf(target.client).takeIdle?.(ttlSeconds) : undefined;
+  const idle = target.kind.isBrief ? idleLeasesOf(target.client).takeIdle?.(ttlSeconds, target.kind.keepsSpare) : undefined;
   if (idle !== undefined) {
     const place = placeOf(target, idle, true);
     try {

@@ -9,7 +9,6 @@ export const waitMsMax = 10_000;
 const timeoutMsInitial = 500;
 /** Least time between two reports that a request is overdue. */
 const reminderMs = 500;
-export const slowMs = 500;
 /** Least wait before a step that is costly if the member was only busy, such as a further handshake. An election takes less. */
 export const silentMs = 2_000;
 /** Time for which a Conclave server with many clients holds renewals and probes, to confirm them together. */

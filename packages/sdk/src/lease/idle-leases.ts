@@ -50,8 +50,9 @@ export class IdleLeases {
     return true;
   }
 
-  take(ttlSeconds: number): Lease | undefined {
+  take(ttlSeconds: number, keepsSpare: boolean): Lease | undefined {
     if (this.#engine.isClosed || !(ttlSeconds <= ttlSecondsMax)) return undefined;
+    if (!keepsSpare) return this.#takeUsed(ttlSeconds);
     const now = this.#engine.runtime.monotonic();
     const demand = this.#demands.get(ttlSeconds) ?? { ttlSeconds, lastAt: now, spare: undefined, isGranting: false, endTimer: undefined };
     const pauseMs = now - demand.lastAt;

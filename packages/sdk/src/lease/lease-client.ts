@@ -377,9 +377,10 @@ export class LeaseClient {
   }
 
   /**
-   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. For a caller that comes only
-   * now and then, the client keeps a spare lease. Does not ask the store, so a write may still find that someone has revoked the lease.
+   * Returns a lease of {@link putIdle} with this TTL and renews it again, or undefined if there is none. Does not ask the store,
+   * so a write may still find that someone has revoked the lease.
    *
+   * @param keepsSpare - whether the client grants a spare lease ahead, if such calls come only now and then. Default: false.
    * @hidden
    * @example
    * ```ts
@@ -387,8 +388,8 @@ export class LeaseClient {
    * await spare.revoke();
    * ```
    */
-  takeIdle(ttlSeconds: number): Lease | undefined {
-    return this.#registry.idle.take(ttlSeconds);
+  takeIdle(ttlSeconds: number, keepsSpare?: boolean): Lease | undefined {
+    return this.#registry.idle.take(ttlSeconds, keepsSpare === true);
   }
 
   /**
