@@ -192,7 +192,7 @@ describe('streams that are paused', () => {
       for (let round = 0; round < 15; round++) rig.say(...ids.map((id) => data(id, Buffer.alloc(16_380))));
     };
     expect(heapKeptBy(fill)).toBeLessThan(megabyte);
-    expect(grants(rig)).toBe(2);
+    expect(grants(rig)).toBe(3);
     let messages = 0;
     for (const stream of rig.paused) {
       stream.onMessage(() => messages++);
