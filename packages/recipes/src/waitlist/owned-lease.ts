@@ -108,6 +108,8 @@ export async function releaseOwned(place: Place, isLost = false): Promise<boolea
 
   if (outcome === 'deleted' && keepLease(place)) {
     LeaseState.of(lease).vacate(place);
+    // Lets the successor begin before the caller goes on, because the whole queue waits for it.
+    if (successor !== undefined) await new Promise<void>((resolve) => client.runtime.endOfTurn(resolve));
     return true;
   }
   try {

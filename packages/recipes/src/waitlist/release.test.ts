@@ -24,3 +24,14 @@ test.each<[string, (held: Lock) => { readonly key: string }]>([
   await store.run(lock(client, 'a', (held) => other.put('by', 'ada', { lease: BigInt(`0x${send(held).key.slice('a/'.length)}`) })));
   expect(await keys()).toEqual([]);
 });
+
+test('a successor in the same client begins before the caller of the release goes on', async () => {
+  await using rig = await notedCluster();
+  const { store, client } = rig;
+  const order: string[] = [];
+  const held = await store.run(lock(client, 'a'));
+  const next = lock(client, 'a', async () => order.push('successor'));
+  await store.advance(20);
+  await store.run(Promise.all([held.release().then(() => order.push('caller')), next]));
+  expect(order).toEqual(['successor', 'caller']);
+});
