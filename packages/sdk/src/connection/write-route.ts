@@ -1,33 +1,36 @@
 import type { Endpoint } from './endpoint.ts';
 
 /** Number of timed writes after which one tries another member. */
-const trialEvery = 32;
+const trialEvery = 64;
+/** Gain below which two members count as equal. A gain is the logarithm of the ratio of two times. */
+const gainMin = 0.05;
+/** Largest loss that one write can show, so that a spike counts little. */
+const lossMax = 0.5;
+/** Sum of gains with which a member takes over. It grows with the jitter, or clients would change members by chance. */
+const takeOver = { least: 0.4, perJitter: 6 };
 
-/** Durations of the last two timed writes at a member, in milliseconds. */
-interface Times {
-  readonly lastMs: number;
-  readonly beforeMs: number;
-}
-
-/**
- * Finds the member that answers writes soonest, which normally is the leader. It times one write at a time, and changes the member only
- * when another one was quicker twice in a row.
- */
+/** Finds the member that answers writes soonest, which normally is the leader. It times one write at a time. */
 export class WriteRoute {
-  /** Ordered by the age of the last measurement, the oldest first. */
-  readonly #times = new Map<Endpoint, Times>();
   #quickest: Endpoint | undefined;
-  #timed: { readonly write: object; readonly endpoint: Endpoint } | undefined;
+  /** Times of the last three writes there. */
+  #recentMs: readonly number[] = [];
+  /** Mean gain or loss from one of those writes to the next. */
+  #jitter = 0;
+  /** Time of the last trial at each other member, the oldest first. */
+  readonly #triedMs = new Map<Endpoint, number>();
+  /** Member that is ahead in its trials so far. It gets every other timed write, until it takes over or falls behind. */
+  #rival: { readonly endpoint: Endpoint; readonly gains: number } | undefined;
   #sinceTrial = 0;
+  #timed: { readonly write: object; readonly endpoint: Endpoint } | undefined;
 
   /**
    * @param inTurn - one of `ready`, which is taken if the quickest member is unknown or not ready
    * @param mayTry - whether the call is a write, which can try another member
    */
   pick(ready: readonly Endpoint[], inTurn: Endpoint, mayTry: boolean): Endpoint {
-    if (this.#quickest === undefined || !ready.includes(this.#quickest)) this.#startWith(inTurn);
-    const quickest = this.#quickest as Endpoint;
-    return mayTry && this.#timed === undefined ? (this.#rivalOf(quickest, ready) ?? quickest) : quickest;
+    if (this.#quickest === undefined || !ready.includes(this.#quickest)) this.#moveTo(inTurn);
+    const trial = mayTry && this.#timed === undefined && this.#recentMs.length > 0 ? this.#nextTrial(ready) : undefined;
+    return trial ?? (this.#quickest as Endpoint);
   }
 
   /** Called when a write is sent. */
@@ -40,36 +43,60 @@ export class WriteRoute {
     if (this.#timed?.write !== write) return;
     const { endpoint } = this.#timed;
     this.#timed = undefined;
-    const beforeMs = this.#times.get(endpoint)?.lastMs ?? Number.POSITIVE_INFINITY;
-    this.#times.delete(endpoint);
-    this.#times.set(endpoint, { lastMs: tookMs, beforeMs });
-    if (Math.max(tookMs, beforeMs) < this.#bestMsOf(this.#quickest as Endpoint)) this.#quickest = endpoint;
+    if (endpoint !== this.#quickest) this.#judge(endpoint, tookMs);
+    else if (Number.isFinite(tookMs)) this.#measure(tookMs);
   }
 
   /** Forgets all times, because they depend on which member leads. */
   reset(): void {
-    this.#times.clear();
-    this.#timed = undefined;
+    this.#triedMs.clear();
+    if (this.#quickest !== undefined) this.#moveTo(this.#quickest);
   }
 
-  #startWith(endpoint: Endpoint): void {
-    // A member without times is tried as soon as it is back.
-    if (this.#quickest !== undefined) this.#times.delete(this.#quickest);
-    this.#quickest = endpoint;
-    this.#timed = undefined;
+  /** Median of the recent times. */
+  get #usualMs(): number {
+    return this.#recentMs.toSorted((one, other) => one - other)[(this.#recentMs.length - 1) >> 1] ?? 0;
   }
 
-  /** Returns a member that is unknown or seems quicker, and now and then the one that was timed longest ago. */
-  #rivalOf(quickest: Endpoint, ready: readonly Endpoint[]): Endpoint | undefined {
-    const bestMs = this.#bestMsOf(quickest);
-    const rival = ready.find((other) => other !== quickest && (this.#times.get(other)?.lastMs ?? 0) < bestMs);
-    if (rival !== undefined || ++this.#sinceTrial < trialEvery) return rival;
+  /** Returns the rival, a member that is new or was clearly quicker, and now and then the one that was tried longest ago. */
+  #nextTrial(ready: readonly Endpoint[]): Endpoint | undefined {
+    if (this.#rival !== undefined && ready.includes(this.#rival.endpoint)) return this.#sinceTrial > 0 ? this.#rival.endpoint : undefined;
+    if (this.#sinceTrial >= trialEvery) for (const other of this.#triedMs.keys()) if (ready.includes(other)) return other;
+    const clearlyLessMs = this.#usualMs / Math.exp(gainMin + 2 * this.#jitter);
+    return ready.find((other) => other !== this.#quickest && (this.#triedMs.get(other) ?? 0) < clearlyLessMs);
+  }
+
+  #measure(tookMs: number): void {
+    const change = Math.abs(gainOf(tookMs, this.#recentMs.at(-1) ?? tookMs));
+    this.#jitter += (Math.min(lossMax, change) - this.#jitter) / 16;
+    this.#recentMs = [...this.#recentMs.slice(-2), tookMs];
+    this.#sinceTrial++;
+  }
+
+  #judge(endpoint: Endpoint, tookMs: number): void {
+    const usualMs = this.#usualMs;
+    const before = this.#rival?.endpoint === endpoint ? this.#rival.gains : 0;
+    const gains = before + Math.max(-lossMax, gainOf(tookMs, usualMs)) - gainMin;
+    this.#rival = gains > 0 ? { endpoint, gains } : undefined;
     this.#sinceTrial = 0;
-    return [...this.#times.keys()].find((other) => other !== quickest && ready.includes(other));
+    this.#triedMs.delete(endpoint);
+    this.#triedMs.set(endpoint, tookMs);
+    if (before === 0 || gains < takeOver.least + takeOver.perJitter * this.#jitter) return;
+    this.#triedMs.set(this.#quickest as Endpoint, usualMs);
+    this.#moveTo(endpoint);
+    this.#measure(tookMs);
   }
 
-  #bestMsOf(endpoint: Endpoint): number {
-    const times = this.#times.get(endpoint);
-    return times === undefined ? 0 : Math.min(times.lastMs, times.beforeMs);
+  #moveTo(endpoint: Endpoint): void {
+    this.#quickest = endpoint;
+    this.#triedMs.delete(endpoint);
+    this.#recentMs = [];
+    this.#rival = undefined;
+    this.#timed = undefined;
   }
+}
+
+/** Counts very short times as equal, because a clock in virtual time may not advance at all. */
+function gainOf(ms: number, otherMs: number): number {
+  return Math.log(Math.max(0.1, otherMs) / Math.max(0.1, ms));
 }
