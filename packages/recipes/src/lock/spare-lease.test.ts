@@ -28,6 +28,18 @@ test('the spare lease serves only one lock', async () => {
   expect(both.map(({ key }) => key.endsWith(`/${spare?.toString(16)}`))).toEqual([true, false]);
 });
 
+test('frequent locks cause no further spare leases until they pause', async () => {
+  await using rig = await afterTwoLocks();
+  const { store, client, calls } = rig;
+  for (let second = 0; second < 40; second++) {
+    await store.run(lock(client, 'a', async () => undefined));
+    await store.advance(1_000);
+  }
+  expect(calls.filter((method) => method === 'LeaseGrant')).toHaveLength(10);
+  await store.advance(15_000);
+  expect(await rig.leases()).toHaveLength(1);
+});
+
 test('the spare lease ends a minute after the last lock, without a call or a warning', async () => {
   await using rig = await afterTwoLocks();
   await rig.store.advance(44_000);

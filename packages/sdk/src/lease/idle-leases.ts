@@ -18,7 +18,7 @@ interface Demand {
   spare: Lease | undefined;
   isGranting: boolean;
   /** Set while the TTL has a spare lease, or is to get one. */
-  endTimer: Timer | undefined;
+  timer: Timer | undefined;
 }
 
 /** Keeps leases without keys, so that a lock needs no grant first. See DESIGN.md. */
@@ -51,18 +51,19 @@ export class IdleLeases {
   }
 
   take(ttlSeconds: number, keepsSpare: boolean): Lease | undefined {
-    if (this.#engine.isClosed || !(ttlSeconds <= ttlSecondsMax)) return undefined;
+    if (this.#engine.isClosed || !(ttlSeconds >= 1 && ttlSeconds <= ttlSecondsMax)) return undefined;
     if (!keepsSpare) return this.#takeUsed(ttlSeconds);
     const now = this.#engine.runtime.monotonic();
-    const demand = this.#demands.get(ttlSeconds) ?? { ttlSeconds, lastAt: now, spare: undefined, isGranting: false, endTimer: undefined };
+    const demand = this.#demands.get(ttlSeconds) ?? { ttlSeconds, lastAt: now, spare: undefined, isGranting: false, timer: undefined };
     const pauseMs = now - demand.lastAt;
     demand.lastAt = now;
     this.#demands.set(ttlSeconds, demand);
     const used = this.#takeUsed(ttlSeconds);
     if (used !== undefined) return used;
-    if (demand.endTimer === undefined && pauseMs > intervalMsOf(demand) && pauseMs < spareMs) this.#endWhenUnused(demand);
-    if (demand.endTimer === undefined) return undefined;
     const spare = this.#takeSpare(demand);
+    // Frequent locks get their next spare only once they pause. A spare for each of them would double their grants.
+    if (pauseMs <= intervalMsOf(demand) || pauseMs >= spareMs) return spare;
+    if (demand.timer === undefined) this.#keepSpare(demand);
     // Lets the caller's own request go first.
     this.#engine.runtime.endOfTurn(() => void this.#grantSpare(demand));
     return spare;
@@ -103,21 +104,28 @@ export class IdleLeases {
     const lease = await this.#grant(demand.ttlSeconds).catch(() => undefined);
     demand.isGranting = false;
     lease?.rest();
-    if (lease === undefined || demand.endTimer === undefined) return;
+    if (lease === undefined || demand.timer === undefined) return;
     demand.spare = lease;
     this.#keeper.keep(lease);
   }
 
-  #endWhenUnused(demand: Demand): void {
+  /** Grants a spare lease whenever the locks pause without one, until they have paused for a minute. */
+  #keepSpare(demand: Demand): void {
     const { runtime } = this.#engine;
-    const leftMs = Math.ceil(demand.lastAt + spareMs - runtime.monotonic());
-    if (leftMs > 0) demand.endTimer = runtime.timer(leftMs, () => this.#endWhenUnused(demand), { background: true });
-    else this.#end(demand);
+    const pauseMs = runtime.monotonic() - demand.lastAt;
+    const intervalMs = intervalMsOf(demand);
+    if (pauseMs >= spareMs) {
+      this.#end(demand);
+      return;
+    }
+    const delayMs = Math.ceil(Math.min(intervalMs - (pauseMs % intervalMs), spareMs - pauseMs));
+    demand.timer = runtime.timer(delayMs, () => this.#keepSpare(demand), { background: true });
+    if (pauseMs >= intervalMs) void this.#grantSpare(demand);
   }
 
   #end(demand: Demand): void {
-    demand.endTimer?.cancel();
-    demand.endTimer = undefined;
+    demand.timer?.cancel();
+    demand.timer = undefined;
     demand.spare?.end('lost', 'it is no longer needed');
     demand.spare = undefined;
   }
