@@ -67,6 +67,15 @@ test('the budget allows two copies, and two more for each that is answered first
   expect(writes).toHaveLength(54);
 });
 
+test('a write gets a copy in a new term, even if earlier copies have used up the budget', async () => {
+  const { runtime, writes, start } = await warmClient((call): void => answer(call, runtime.monotonic() < 3_800 ? 1 : 2));
+  start();
+  await runtime.advance(3_700);
+  expect(writes).toHaveLength(3);
+  await runtime.advance(800);
+  expect(writes).toHaveLength(4);
+});
+
 test('a client with one address sends neither probes nor copies', async () => {
   const { runtime, writes, probes, start } = await warmClient((call) => answer(call), 'a:1');
   start();

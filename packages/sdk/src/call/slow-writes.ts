@@ -138,6 +138,8 @@ export class SlowWrites {
       // A member can answer reads while its disk stands still.
       const isQuick = isAnswered && now - askedAt + flushMs <= this.#quickMs;
       if (isAnswered) this.#answeredAt.set(endpoint, now);
+      // Earlier copies may have been lost with the leader.
+      if (term > timeline.term) this.#credit = Math.max(this.#credit, budget.reserve);
       timeline.observeTerm(term);
       const isOfOldTerm = (write: SlowWrite): boolean => write.term !== 0 && write.term < term;
       const isDropped = (write: SlowWrite): boolean => isQuick && now - write.sentAt >= Math.max(droppedMs, this.overdueMs);

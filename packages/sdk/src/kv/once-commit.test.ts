@@ -221,7 +221,9 @@ test.each(['grant', 'transaction'])('30 writes succeed although the members drop
   const { path } = dropped === 'grant' ? LeaseService.methods.leaseGrant : KV.methods.txn;
   onTxn = done;
   script.onCall = (call) => {
-    if (call.path !== path || runtime.monotonic() > 2_000) onCall(call);
+    // Reads wait for the new leader.
+    if (call.path === KV.methods.range.path) runtime.timer(Math.max(0, 2_000 - runtime.monotonic()), () => call.reply(new Uint8Array()));
+    else if (call.path !== path || runtime.monotonic() > 2_000) onCall(call);
   };
   await runtime.run(Promise.all(Array.from({ length: 30 }, () => client.put('k', 'v', { once: true }))));
   expect(runtime.monotonic()).toBeLessThan(3_500);
