@@ -144,8 +144,6 @@ const ofImportIn030: Difference = {
 };
 
 const ofCopiesIn040 = all('A slow write was sent again without evidence that it was lost, which kept a busy store overloaded.', [
-  ['packages/sdk/src/connection/pace.test.ts', 'a slow grant goes to a second member under another id, and the later lease is revoked'],
-  ['packages/sdk/src/connection/pace.test.ts', 'a refused write of which a copy was sent has the outcome unknown'],
   // The mocked members of these two never answer a read, and so look like an overloaded store even after their election.
   ['packages/sdk/src/kv/once-commit.test.ts', '30 writes succeed although the members drop each grant during an election of 2 s'],
   ['packages/sdk/src/kv/once-commit.test.ts', '30 writes succeed although the members drop each transaction during an election of 2 s'],
