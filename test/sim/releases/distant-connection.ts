@@ -1,4 +1,4 @@
-import { StatusCode } from '@conclave/protocol';
+import { StatusCode, wireErrors } from '@conclave/protocol';
 import type { Machine } from '@conclave/testing/simulation';
 import type { Call, CallEnd, CallOptions, ClientStream, Connection, ConnectionState, Runtime, StreamReceiver } from '@conclave/wire';
 
@@ -24,6 +24,7 @@ export class DistantConnection implements Connection {
   readonly #listeners = new Set<(state: ConnectionState) => void>();
   readonly #aborts = new Set<(code: number) => void>();
   #far: ReturnType<Route['open']> | undefined;
+  #ignoreStates: (() => void) | undefined;
 
   constructor(address: string, route: Route) {
     this.address = address;
@@ -41,7 +42,7 @@ export class DistantConnection implements Connection {
     this.#there(() => {
       this.#far = this.#route.open();
       this.#far.connection.connect();
-      this.#far.connection.onState((state) => this.#back(() => this.#setState(state)));
+      this.#ignoreStates = this.#far.connection.onState((state) => this.#back(() => this.#setState(state)));
     });
   }
 
@@ -73,7 +74,12 @@ export class DistantConnection implements Connection {
       const deadline = (options.deadline ?? Number.POSITIVE_INFINITY) - delayMs;
       const onOpen = (): void => this.#back(() => this.#aborts.has(abort) && receiver.onOpen?.());
       const onMessage = (bytes: Uint8Array): void => this.#back(() => this.#aborts.has(abort) && receiver.onMessage(bytes));
-      far = this.#far.connection.stream(path, { metadata: options.metadata ?? {}, deadline }, { onOpen, onMessage, onEnd });
+      const { connection } = this.#far;
+      const onFarEnd = (end: CallEnd): void => {
+        if (end.message === wireErrors['server-stopped'].message && connection === this.#far?.connection) this.#goAway();
+        onEnd(end);
+      };
+      far = connection.stream(path, { metadata: options.metadata ?? {}, deadline }, { onOpen, onMessage, onEnd: onFarEnd });
     });
     return {
       write: (bytes) => {
@@ -102,6 +108,13 @@ export class DistantConnection implements Connection {
     for (const abort of this.#aborts) abort(StatusCode.UNAVAILABLE);
     this.#setState('closed');
     this.#there(() => this.#far?.connection.close());
+  }
+
+  /** Stands for the GOAWAY that a real member sends when it begins to stop. `SimulatedCalls` sends it only after the last call. */
+  #goAway(): void {
+    this.#ignoreStates?.();
+    this.#far = undefined;
+    this.#back(() => this.#setState('failed'));
   }
 
   #there(step: () => void): void {
