@@ -19,4 +19,10 @@ export const exceptions: readonly Exception[] = [
     figures: ['requests a minute at rest'],
     reason: 'That release confirmed a far view too seldom to keep it synced. 0.3.0 sent as many requests.',
   },
+  {
+    than: '0.4.0',
+    cells: /a follower freezes, light load/,
+    figures: ['failed calls', 'until all is well, ms'],
+    reason: 'Locks no longer pass through followers, so a plain write is more often the first call of its client to meet a frozen one.',
+  },
 ];

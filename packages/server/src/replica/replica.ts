@@ -216,11 +216,11 @@ export class Replica<R> {
   get isHung(): boolean {
     return this.#isHung;
   }
-  /** True while the applied state may be much older than that of the others, because of this member's disk. */
+  /** Longest recent wait for a flush of the log. */
   get flushWaitMs(): number {
     return this.#disk.flushWaitMs;
   }
-
+  /** True while the applied state may be much older than that of the others, because of this member's disk. */
   get isBehind(): boolean {
     return this.#disk.isBehind;
   }
