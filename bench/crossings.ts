@@ -50,7 +50,7 @@ async function count(kind: 'conclave' | 'etcd', version: EtcdLine): Promise<Reco
 
   for (const client of clients) {
     for (let round = 0; round < 4; round++) await lock(client, 'first', async () => undefined);
-    for (let round = 0; round < 20; round++) await take('lock(), right after another', client, `next/${round}`);
+    for (let round = 0; round < 32; round++) await take('lock(), right after another', client, `next/${round}`);
   }
   for (const [at, client] of [...clients, ...clients].entries()) {
     await (await time('campaign()', () => campaign(client, 'election'))).resign();
