@@ -1,4 +1,13 @@
-import { type Connection, type Loopback, type LoopbackServer, loopback, type Routes, type Runtime, type Transport } from '@conclave/wire';
+import {
+  type CallOptions,
+  type Connection,
+  type Loopback,
+  type LoopbackServer,
+  loopback,
+  type Routes,
+  type Runtime,
+  type Transport,
+} from '@conclave/wire';
 import type { Machine } from './machine.ts';
 import type { VirtualRuntime } from './virtual-runtime.ts';
 
@@ -139,6 +148,7 @@ class Link {
   readonly client: Machine;
   readonly address: string;
   server: LoopbackServer | undefined;
+  readonly #time: VirtualRuntime;
   readonly #net: Loopback;
   readonly #connections = new Set<Connection>();
   #routes: Routes | undefined;
@@ -147,6 +157,7 @@ class Link {
   constructor(time: VirtualRuntime, client: Machine, address: string, { delayMs = () => 1, highWaterMark }: SimulatedCallsOptions) {
     this.client = client;
     this.address = address;
+    this.#time = time;
     const runtime: Runtime = {
       monotonic: () => time.monotonic(),
       boot: () => time.boot(),
@@ -166,11 +177,21 @@ class Link {
 
   connect(): Connection {
     const connection = this.#net.transport(this.address);
+    const unary = connection.unary.bind(connection);
+    const stream = connection.stream.bind(connection);
+    connection.unary = (path, request, options, done) => unary(path, request, this.#onSharedClock(options), done);
+    connection.stream = (path, options, receiver) => stream(path, this.#onSharedClock(options), receiver);
     this.#connections.add(connection);
     connection.onState((state) => {
       if (state === 'closed') this.#connections.delete(connection);
     });
     return connection;
+  }
+
+  /** Converts the deadline of a call from the client's clock, which may have drifted. A real call carries the time that is left. */
+  #onSharedClock(options: CallOptions): CallOptions {
+    const driftMs = this.#time.monotonic() - this.client.monotonic();
+    return options.deadline === undefined || driftMs === 0 ? options : { ...options, deadline: options.deadline + driftMs };
   }
 
   serve(routes: Routes): void {

@@ -44,6 +44,16 @@ describe('calls between simulated machines', () => {
     expect(ends[1]).toMatch(/^0@2/);
   });
 
+  test('have their deadline on the clock of the client, which may have drifted', async () => {
+    const { time, net } = calls();
+    const slow = new Machine(time, { name: 'slow', clockRate: 0.9 });
+    const runtime = slow.boot();
+    await time.advance(60_000);
+    const options = { deadline: runtime.monotonic() + 1_000 };
+    const end = new Promise<CallEnd>((resolve) => net.transportOf(slow)('s').unary('/t/echo', Buffer.from('x'), options, resolve));
+    expect((await time.run(end)).code).toBe(0);
+  });
+
   test('wait while a machine is paused', async () => {
     const { time, server, ends, call, connection } = calls();
     server.pause();
