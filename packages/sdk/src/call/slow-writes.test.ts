@@ -57,6 +57,15 @@ test('a write that was dropped is sent again after a second, even if the probes 
   expect(writes).toHaveLength(2);
 });
 
+test('a dropped write is sent again before its deadline in a process whose timers are always late', async () => {
+  const { runtime, writes, start } = await warmClient(refuse);
+  const timer = runtime.timer.bind(runtime);
+  runtime.timer = (ms, callback) => timer(ms + 300, callback);
+  start();
+  await runtime.advance(4_500);
+  expect(writes.length).toBeGreaterThan(1);
+});
+
 test('the budget allows two copies, and two more for each that is answered first', async () => {
   const { runtime, writes, start } = await besideSilentMember();
   start(50);

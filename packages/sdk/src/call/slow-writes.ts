@@ -32,7 +32,7 @@ interface Host {
 /** Overdue write that may be copied. The fields describe its latest copy. */
 export interface SlowWrite {
   readonly endpoint: Endpoint;
-  /** Instant on the clock of `Pace`. */
+  /** Instant on `runtime.monotonic()`, like its deadline. The clock of `Pace` hardly advances in a busy process. */
   readonly sentAt: number;
   /** Raft term that the client knew then; 0 if it knew none. */
   readonly term: number;
@@ -110,13 +110,12 @@ export class SlowWrites {
   }
 
   #check({ endpoint: member, sentAt }: SlowWrite): void {
-    const { balancer } = this.#host;
-    const { pace } = balancer;
+    const { balancer, runtime } = this.#host;
     const check = new MemberCheck(balancer, member, {
       witnesses: 1,
       isPersistent: true,
       pause: () => {
-        const ms = Math.min(headStartMs.most, Math.max(headStartMs.least, headStartMs.partOfWait * (pace.now() - sentAt)));
+        const ms = Math.min(headStartMs.most, Math.max(headStartMs.least, headStartMs.partOfWait * (runtime.monotonic() - sentAt)));
         return { leastMs: ms, mostMs: ms };
       },
       read: (endpoint, _, done) => this.#probe(endpoint, (isAnswered, isQuick) => done(endpoint === member ? isAnswered : isQuick)),
@@ -142,7 +141,7 @@ export class SlowWrites {
       if (term > timeline.term) this.#credit = Math.max(this.#credit, budget.reserve);
       timeline.observeTerm(term);
       const isOfOldTerm = (write: SlowWrite): boolean => write.term !== 0 && write.term < term;
-      const isDropped = (write: SlowWrite): boolean => isQuick && now - write.sentAt >= Math.max(droppedMs, this.overdueMs);
+      const isDropped = (write: SlowWrite): boolean => isQuick && runtime.monotonic() - write.sentAt >= Math.max(droppedMs, this.overdueMs);
       this.#copyTo(endpoint, (write) => isOfOldTerm(write) || isDropped(write));
       done(isAnswered, isQuick);
     });

@@ -275,9 +275,11 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
     const { pace, route } = this.#host.balancer;
     // A costly call is slow at a member that is well.
     if (this.#procedure.isCostly !== true) this.#timing = pace.begin(this);
-    if (this.#isCopyableWrite) route.begin(this, endpoint);
-    this.sentAt = this.#timing?.startedAt ?? 0;
-    this.term = this.#host.timeline.term;
+    if (this.#isCopyableWrite) {
+      route.begin(this, endpoint);
+      this.sentAt = this.#host.runtime.monotonic();
+      this.term = this.#host.timeline.term;
+    }
     endpoint.begin(true, this.#procedure.isCostly);
     this.#chain?.attempt(endpoint.address);
     this.#procedure.onSend?.(this.#context, endpoint);
@@ -309,10 +311,10 @@ export class UnaryCall<Request, Response, Context, Result> implements Awaited, A
 
   sendCopy(endpoint: Endpoint): void {
     const { path, sendCopy } = this.#procedure;
-    const { balancer, timeline } = this.#host;
+    const { balancer, runtime, timeline } = this.#host;
     if (this.#call === undefined || this.#isCancelled) return;
     this.#isCopied = true;
-    this.sentAt = balancer.pace.now();
+    this.sentAt = runtime.monotonic();
     this.term = timeline.term;
     balancer.route.end(this, Number.POSITIVE_INFINITY);
     if (sendCopy !== undefined) {
