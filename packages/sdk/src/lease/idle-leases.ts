@@ -1,7 +1,7 @@
 import type { Timer } from '@conclave/wire';
 import type { Engine } from '../connection/engine.ts';
 import type { Lease } from './lease.ts';
-import type { LeaseKeeper } from './lease-keeper.ts';
+import { intervalMsOf, type LeaseKeeper } from './lease-keeper.ts';
 import { wasNamed } from './named-leases.ts';
 import { repeatPart } from './renewal-stream.ts';
 
@@ -129,8 +129,4 @@ export class IdleLeases {
     demand.spare?.end('lost', 'it is no longer needed');
     demand.spare = undefined;
   }
-}
-
-function intervalMsOf({ ttlSeconds }: { readonly ttlSeconds: number }): number {
-  return (ttlSeconds * 1_000) / 3;
 }

@@ -94,7 +94,7 @@ export class LeaseKeeper {
 
   /** Renews a lease again that was idle, at the times at which it would have been renewed anyway. Returns false if one has passed. */
   resume(lease: Lease): boolean {
-    const dueMs = this.#intervalMs(lease) - lease.ageMs();
+    const dueMs = intervalMsOf(lease) - lease.ageMs();
     if (dueMs <= 0) return false;
     const kept: Kept = { lease, timer: undefined };
     this.#resumed.push(kept);
@@ -176,17 +176,13 @@ export class LeaseKeeper {
     if (onRescue !== undefined) return true;
     const leftMs = lease.remaining();
     // Reading the remaining time can end the lease.
-    return leftMs > 0 && leftMs < this.#intervalMs(lease) * 2;
-  }
-
-  #intervalMs(lease: Lease): number {
-    return Math.min(longTimerMs, (lease.ttlSeconds * 1_000) / 3);
+    return leftMs > 0 && leftMs < intervalMsOf(lease) * 2;
   }
 
   #schedule(kept: Kept): void {
     kept.timer?.cancel();
     const { runtime, ticks } = this.#engine;
-    const intervalMs = this.#intervalMs(kept.lease);
+    const intervalMs = intervalMsOf(kept.lease);
     const onTurn = (): void => this.#onTurn(kept);
     kept.lease.expectTurn(intervalMs);
     // A lease that lasts joins the common ticks. Its own timer keeps the process alive.
@@ -214,8 +210,8 @@ export class LeaseKeeper {
     const askedAt = this.#stream?.askedAt(id)?.monotonic ?? Number.POSITIVE_INFINITY;
     if (isRefused) this.#apart?.reopen();
     // The timeout may not have come: the store is slow, this process stalls, or the member answers other renewals.
-    else if (this.#engine.runtime.monotonic() - askedAt >= repeatPart * this.#intervalMs(kept.lease)) this.#replaceStream();
-    else this.#stream?.ask(id, this.#intervalMs(kept.lease));
+    else if (this.#engine.runtime.monotonic() - askedAt >= repeatPart * intervalMsOf(kept.lease)) this.#replaceStream();
+    else this.#stream?.ask(id, intervalMsOf(kept.lease));
   }
 
   #renew(kept: Kept): void {
@@ -261,7 +257,7 @@ export class LeaseKeeper {
   /** Sends a renewal, and plans the next one. */
   #ask(kept: Kept): void {
     this.#schedule(kept);
-    this.#stream?.ask(kept.lease.id, this.#intervalMs(kept.lease));
+    this.#stream?.ask(kept.lease.id, intervalMsOf(kept.lease));
   }
 
   /**
@@ -274,7 +270,7 @@ export class LeaseKeeper {
       if (this.#refused.has(kept)) continue;
       const isDue = this.#isDue(kept);
       // A repeat leaves the turn as it is.
-      if (this.#formers.some((former) => former.askedAt(lease.id) !== undefined)) this.#stream?.ask(lease.id, this.#intervalMs(lease));
+      if (this.#formers.some((former) => former.askedAt(lease.id) !== undefined)) this.#stream?.ask(lease.id, intervalMsOf(lease));
       else if (isDue) this.#ask(kept);
     }
   }
@@ -329,7 +325,7 @@ export class LeaseKeeper {
 
   #askApart(): void {
     const [next] = this.#refused;
-    if (next !== undefined) this.#apart?.ask(next.lease.id, this.#intervalMs(next.lease));
+    if (next !== undefined) this.#apart?.ask(next.lease.id, intervalMsOf(next.lease));
   }
 
   #putLast(id: bigint): void {
@@ -350,4 +346,9 @@ export class LeaseKeeper {
     if (lease.state === 'held' && !lease.isIdle)
       this.#engine.runtime.log.warn({ lease: lease.id.toString(16), slackMs, reason }, 'a lease is at risk');
   }
+}
+
+/** Returns the time between two renewals of a lease. */
+export function intervalMsOf({ ttlSeconds }: { readonly ttlSeconds: number }): number {
+  return Math.min(longTimerMs, (ttlSeconds * 1_000) / 3);
 }
