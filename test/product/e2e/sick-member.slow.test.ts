@@ -34,6 +34,7 @@ class World {
   readonly warned: Machine[] = [];
   cut: Machine | undefined;
   isRefused = (_from: Machine, _to: Machine): boolean => false;
+  #stockClients = 0;
 
   constructor(seed: number) {
     this.time = new VirtualRuntime({ seed, sharesTurns: true, log: silentLog });
@@ -98,7 +99,7 @@ class World {
 
   /** Connects a client that repeats nothing. Its calls resolve with their status code. */
   stockClient(member: Member, metadata: Metadata = { 'user-agent': 'grpc-python' }) {
-    const machine = new Machine(this.time, { name: `stock client of ${member.machine.name}` });
+    const machine = new Machine(this.time, { name: `stock client ${++this.#stockClients}` });
     machine.boot();
     const connection = this.calls.transportOf(machine)(member.machine.name);
     const call = <I, O>({ path, input }: MethodDescriptor<I, O>, request: Init<I>, deadlineMs = Number.POSITIVE_INFINITY) => {
@@ -346,6 +347,38 @@ describe('a pause of one disk', () => {
       expect(await keysOf(leader)).toBe(1);
     }),
   );
+});
+
+describe('a Lock that is retried at another member with the same lease', () => {
+  const { lock } = Lock.methods;
+  const name = Buffer.from('n');
+  const keysOf = async ({ client }: Member) => (await client.list(prefix('n/'))).kvs;
+
+  test.for(['leader', 'follower'] as const)('keeps its key, at whichever step the first call froze with its %s', (role) =>
+    inWorld({}, async (w) => {
+      for (let afterMs = 2; afterMs < 16; afterMs++) {
+        const frozen = w[role];
+        const other = w.besides(frozen);
+        const lease = await other.client.lease.grant({ ttlSeconds: 60 });
+        const failed = w.stockClient(frozen).call(lock, { name, lease: lease.id }, 3_000);
+        await w.sleep(afterMs);
+        frozen.machine.pause();
+        await failed;
+        expect(await w.stockClient(other).call(lock, { name, lease: lease.id })).toBe(0);
+        frozen.machine.resume();
+        await w.sleep(8_000);
+        expect(await keysOf(other), `frozen after ${afterMs} ms`).toHaveLength(1);
+        await lease.revoke();
+      }
+    }),
+  );
+
+  test('writes its key once more, however often it is repeated', () =>
+    inWorld({}, async (w) => {
+      const { id: lease } = await w.leader.client.lease.grant({ ttlSeconds: 60 });
+      for (const member of w.members) await w.stockClient(member).call(lock, { name, lease });
+      expect(await keysOf(w.leader)).toMatchObject([{ version: 2n, lease }]);
+    }));
 });
 
 describe('beside a member that stands aside', () => {

@@ -1,4 +1,6 @@
+import { crc32 } from 'node:zlib';
 import {
+  type Compare,
   Compare_CompareResult,
   Compare_CompareTarget,
   type Event,
@@ -51,6 +53,8 @@ const defaultTtlSeconds = 60;
 const withdrawalMs = 100;
 /** Time for the other members to apply a removal that this member cannot confirm, because its disk hangs. */
 const unconfirmedMs = 400;
+/** Number of contenders that a member remembers. A call that repeats an older one costs a write. */
+const settledMax = 1_024;
 
 /**
  * The queue of a lock or an election, as one call uses it with its caller's permissions. Each contender has the key
@@ -80,15 +84,30 @@ export class Contention {
     const lease = await this.#orNewLease(askedLease);
     const key = withSuffix(this.keys.key, lease.toString(16));
     const first = { requestRange: { ...this.#firstByAge(RangeRequest_SortOrder.ASCEND), keysOnly: true } };
+    const { settledContenders: settled } = this.#member;
+    const id = crc32(key);
+    // An earlier call that has failed may be about to take its key back. A second write stops that.
+    const isUnsettled = {
+      key,
+      target: Compare_CompareTarget.CREATE,
+      result: Compare_CompareResult.NOT_EQUAL,
+      createRevision: settled.get(id) ?? 0,
+    };
+    const claim = { compare: [writtenOnce(key), isUnsettled], success: [{ requestPut: { key, ignoreValue: true, ignoreLease: true } }] };
     const { header, responses } = await this.#create(key, {
       compare: [{ key, target: Compare_CompareTarget.CREATE, createRevision: 0 }],
       success: [{ requestPut: { key, value, lease } }, first],
-      failure: [{ requestRange: { key } }, first],
+      failure: [{ requestRange: { key } }, first, { requestTxn: claim }],
     });
     const [existing, holder] = responses.map(({ responseRange }) => responseRange?.kvs[0]);
     const contender = { key, lease, rev: existing?.createRevision ?? header?.revision ?? 0 };
     // A caller that is gone would never release what it did not know it held.
-    if (existing === undefined) await this.leaveOnFailure(contender, () => Promise.resolve());
+    if (existing === undefined && this.#call.isCancelled) {
+      await this.#undo(key, withdrawalOf(key, Compare_CompareResult.EQUAL, contender.rev), Number.POSITIVE_INFINITY);
+      throw refusal('request-canceled');
+    }
+    if (settled.size >= settledMax) settled.delete(settled.keys().next().value as number);
+    settled.set(id, contender.rev);
     return { contender, existing, isFirst: holder?.createRevision === contender.rev, header };
   }
 
@@ -168,10 +187,12 @@ export class Contention {
     // A key up to this revision is from an earlier call, which may hold the lock.
     const createRevision = await afterBarrier(this.#member, () => mvcc.revision);
     if (this.#call.isCancelled) throw refusal('request-canceled');
+    let isWithdrawn = false;
     const withdraw = async (): Promise<void> => {
-      const compare = [{ key, target: Compare_CompareTarget.CREATE, result: Compare_CompareResult.GREATER, createRevision }];
-      if (!replica.hearsLeader) this.#warnOf(key, refusal('no-leader'));
-      else await this.#undo(key, { compare, success: [{ requestDeleteRange: { key } }] }, runtime.monotonic() + withdrawalMs);
+      // Unless this transaction is in the log, a key that was written once may be that of the caller's next attempt.
+      isWithdrawn = replica.isAboutToApply(TxnRequest.encode(request));
+      const withdrawal = withdrawalOf(key, Compare_CompareResult.GREATER, createRevision);
+      if (isWithdrawn) await this.#undo(key, withdrawal, runtime.monotonic() + withdrawalMs);
     };
     this.#onInterrupt = () => void withdraw();
     try {
@@ -179,7 +200,9 @@ export class Contention {
         this.#onInterrupt = undefined;
       });
     } catch (error) {
-      if (!this.#call.isCancelled && mayBeApplied(error)) await withdraw();
+      if (!mayBeApplied(error)) throw error;
+      if (!this.#call.isCancelled) await withdraw();
+      if (!isWithdrawn) this.#warnOf(key, error);
       throw error;
     }
   }
@@ -233,6 +256,16 @@ export const deniedAsUnknown: Pick<RouteOptions<unknown>, 'onDenied'> = { onDeni
 function mayBeApplied(error: unknown): boolean {
   if (!(error instanceof StatusError)) return true;
   return (error.trailers[outcomeTrailer] ?? findWireError(error.code, error.message)?.outcome) !== 'not-applied';
+}
+
+function writtenOnce(key: Uint8Array): Init<Compare> {
+  return { key, target: Compare_CompareTarget.VERSION, version: 1 };
+}
+
+/** Deletes a key of a matching age, unless another call has claimed it. */
+function withdrawalOf(key: Uint8Array, result: Compare['result'], createRevision: number): Init<TxnRequest> {
+  const age = { key, target: Compare_CompareTarget.CREATE, result, createRevision };
+  return { compare: [age, writtenOnce(key)], success: [{ requestDeleteRange: { key } }] };
 }
 
 function removalOf(contender: Contender): Init<TxnRequest> {

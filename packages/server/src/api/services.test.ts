@@ -165,7 +165,7 @@ class World {
         flushWaitMs: 0,
         asideMs: 0,
         isHung: false,
-        hearsLeader: true,
+        isAboutToApply: () => false,
         leases: replica.leases,
         propose: (kind, body, options) => {
           const { outcome } = this;
@@ -207,6 +207,7 @@ class World {
       budget: new MemoryBudget(runtime, 2 ** 30),
       passwords: new Passwords(runtime, 4),
       waitingCalls: new Set(),
+      settledContenders: new Map(),
       movableStreams: new Set(),
       leaderGuard: this.leaderGuard,
       memberTable: this.members,

@@ -225,6 +225,7 @@ export async function runMember(storage: MemberStorage, options: RunOptions): Pr
     passwords,
     budget: new MemoryBudget(runtime, inFlightBytesOf(settings)),
     waitingCalls: new Set(),
+    settledContenders: new Map(),
     movableStreams: new Set(),
     leaderGuard: new LeaderGuard({ runtime, replica, electionTimeoutMs: settings.electionMs }),
     connectedSince: (id) => connectedSince(peers, id),

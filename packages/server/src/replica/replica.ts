@@ -9,7 +9,7 @@ import {
   type SoftState,
   type Status,
 } from '@conclave/raft';
-import type { MembershipKind, RequestKind } from '../apply/entry.ts';
+import { decodeEntry, type MembershipKind, type RequestKind } from '../apply/entry.ts';
 import type { StateMachine } from '../apply/state-machine.ts';
 import { encodeCheckpoint } from '../lease/checkpoint.ts';
 import { badDisk, refusal, refusalBeforeLog } from '../refusal.ts';
@@ -39,8 +39,6 @@ const requestTimeoutBaseMs = 5000;
  * requested it here still needs its response.
  */
 const removalTimeouts = 2;
-/** Heartbeats that a follower may miss and still count as in touch with its leader. */
-const missedHeartbeatsMax = 2;
 /** Election timeouts between the attempts of a member that stands aside to hand over. A failed one holds up all writes for one. */
 const handOverTimeouts = 3;
 
@@ -184,9 +182,12 @@ export class Replica<R> {
     // Within a turn, raft may have lost the leader before the replica knows.
     return this.#softState.leader !== 0n || this.#context.runtime.monotonic() < this.#successorDueAt;
   }
-  /** True if this member leads or has just heard from the leader, so that a request is likely to enter the log at once. */
-  get hearsLeader(): boolean {
-    return this.isLeader || (this.leader !== 0n && this.#messaging.guard.silentTicks(this.leader) <= missedHeartbeatsMax);
+  /** Tells whether a request of this member is committed, but not applied here. */
+  isAboutToApply(body: Uint8Array): boolean {
+    return this.#context.raft.unappliedEntries().some(({ type, data }) => {
+      const request = type === 'confChange' || data.length === 0 ? undefined : decodeEntry(data);
+      return request?.member === this.id && Buffer.compare(request.body, body) === 0;
+    });
   }
   get role(): Role {
     return this.#raft.role;
