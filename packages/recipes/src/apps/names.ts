@@ -1,13 +1,10 @@
-import type { ProcessInfo } from '../core/identity.ts';
+import { type ProcessInfo, scriptName } from '../core/identity.ts';
 
 /** Service that a process registers, or whose settings it loads. */
 export interface ServiceUse {
   readonly service: string;
   readonly process: ProcessInfo | null;
 }
-
-/** Default of a process that `node` has started without npm. Unrelated programs share such names, as `index.js`. */
-const scriptName = /\.[cm]?[jt]sx?$|^node$/;
 
 export function processId({ application, host, pid }: ProcessInfo): string {
   return `${pid} ${host.length} ${host}${application}`;

@@ -13,6 +13,9 @@ export interface ProcessInfo {
   readonly user?: string;
 }
 
+/** Matches the default name of a process that `node` has started without npm. Unrelated programs share such names, as `index.js`. */
+export const scriptName: RegExp = /\.[cm]?[jt]sx?$|^node$/;
+
 const nameCharactersMax = 255;
 let host: string | undefined;
 

@@ -96,6 +96,30 @@ test('a process that starts without the store reports once it is back, and never
   expect((await c.run(client.list(reports))).kvs).toMatchObject([{ version: 1n }]);
 });
 
+test('services that share the name of their script all count while they run, and a named application has its last report', async () => {
+  await using c = await cluster({ size: 1 });
+  const reader = await c.client();
+  const start = async (application: string, flag: string) => {
+    const client = await c.client({ identity: { application } });
+    const shop = await c.run(flags(client, 'shop', { defaults: { [flag]: false }, report: true }));
+    await c.advance(1_000);
+    return shop;
+  };
+  const declared = async () => (await c.run(operations(reader).flags.list())).mismatches?.map((one) => `${one.name} ${one.applications}`);
+  const cart = await start('main.js', 'a');
+  const twin = await start('main.js', 'a');
+  expect((await c.run(reader.list(reports))).count).toBe(1);
+  await start('main.js', 'b');
+  await start('web', 'c');
+  await start('web', 'd');
+  await c.run(twin.close());
+  await c.advance(60_000);
+  expect(await declared()).toEqual(['a main.js', 'b main.js', 'd web']);
+  await c.run(cart.close());
+  await c.advance(1_000);
+  expect(await declared()).toEqual(['b main.js', 'd web']);
+});
+
 test('report is refused without defaults', async () => {
   await expect(flags(undefined, 'shop', { report: true, fixed: {} })).rejects.toThrow('pass them as the option defaults');
 });

@@ -1,7 +1,7 @@
 /** Writes the flags that an application declares, and compares those of all applications with the store. */
-import { isConclaveError, isRetryable, type KeyValue, type Namespace } from '@conclave/sdk';
+import { isConclaveError, isRetryable, type KeyValue, type Namespace, onAbort, randomId } from '@conclave/sdk';
 import { nameOfPart, namePart } from '../core/arguments.ts';
-import { processOf } from '../core/identity.ts';
+import { processOf, scriptName } from '../core/identity.ts';
 import { isObject } from '../core/json-text.ts';
 import { type Problem, parseRecord } from '../core/operations/listing.ts';
 import { sleep } from '../core/time.ts';
@@ -31,8 +31,14 @@ export interface FlagMismatch {
   readonly message: string;
 }
 
-/** Types that the applications declare: by project, flag and application. */
-type Reports = ReadonlyMap<string, ReadonlyMap<string, ReadonlyMap<string, FlagType>>>;
+/** Declaration of a flag by an application. Programs that share a name may declare different types. */
+interface Use {
+  readonly application: string;
+  readonly type: FlagType;
+}
+
+/** Declarations by project and flag. */
+type Reports = ReadonlyMap<string, ReadonlyMap<string, readonly Use[]>>;
 
 interface Reporter {
   readonly client: Namespace;
@@ -45,17 +51,28 @@ const retryMs = 10_000;
 /** Number of temporary failures after which the process warns. */
 const quietFailuresMax = 3;
 
-/** Writes the report of this process, until that succeeds or is refused. Leaves out the default values, which may be secret. Never rejects. */
+/**
+ * Writes the report of this process, until that succeeds or is refused. If another program of the same default name replaces it, holds a
+ * copy on a lease until `signal` aborts. Leaves out the default values, which may be secret. Never rejects.
+ */
 export async function writeReport({ client, project, declaration, signal }: Reporter): Promise<void> {
   const warn = (remedy: string, err?: unknown): void =>
     client.runtime.log.warn({ code: 'CONCLAVE_NOT_REPORTED', err }, `the declared flags of ${project} are not reported; ${remedy}`);
   const application = processOf(client)?.application;
   if (!application) return warn('the client names no application: set its option identity, or remove the option report');
   const key = new FlagLayout(project).reports + namePart(application);
-  const text = JSON.stringify({ flags: Object.fromEntries([...declaration.flags].map(([name, { type }]) => [name, type])) });
+  const flags = Object.fromEntries([...declaration.flags].map(([name, { type }]) => [name, type]));
+  const text = JSON.stringify({ flags });
+  const identity = client.context?.identity || undefined;
+  const mayBeShared = identity?.application === undefined || scriptName.test(application);
   for (let failures = 1; !signal.aborted; failures++) {
     try {
-      return void (await client.put(key, text, { signal }));
+      const { revision } = await client.put(key, text, { signal });
+      if (!mayBeShared || !(await isReplaced(client, { key, text, revision }, signal))) return;
+      const session = await client.session({ lazy: true });
+      if (signal.aborted) return await session.close();
+      session.hold(`${key}-${randomId(client.runtime, { parts: 1 })}`, JSON.stringify({ flags, application }));
+      return void onAbort(signal, () => void session[Symbol.asyncDispose]());
     } catch (err) {
       if (signal.aborted || isConclaveError(err, 'client-closed')) return;
       if (isConclaveError(err, 'permission-denied'))
@@ -67,30 +84,54 @@ export async function writeReport({ client, project, declaration, signal }: Repo
   }
 }
 
+/** Waits until another process writes a different report to the key. Resolves with false if the watch ends first. */
+async function isReplaced(
+  client: Namespace,
+  { key, text, revision }: { readonly key: string; readonly text: string; readonly revision: bigint },
+  signal: AbortSignal,
+): Promise<boolean> {
+  try {
+    for await (const event of client.watch(key, { startRevision: revision + 1n, onCompacted: 'relist', signal }))
+      if (event.type === 'put' && event.kv.value !== text) return true;
+  } catch (error) {
+    // A user with only the write permission has reported, and must not be told otherwise.
+    if (!isConclaveError(error, 'permission-denied')) throw error;
+  }
+  return false;
+}
+
 /** Parses the keys below {@link reportsRoot}. Adds a problem for each invalid one. */
 export function reportsIn(kvs: readonly KeyValue[], problems: Problem[]): Reports {
-  const reports = new Map<string, Map<string, Map<string, FlagType>>>();
+  const reports = new Map<string, Map<string, Use[]>>();
   for (const kv of kvs) {
     const [project, application, ...rest] = kv.key.slice(reportsRoot.length).split('/').map(nameOfPart);
     const declared = parseRecord(kv, problems, (json) => {
       if (!project || !application || rest.length > 0) throw new TypeError('the key of a report needs a project and an application');
-      const { flags } = Object(json) as { readonly flags?: unknown };
+      const { flags, application: named } = Object(json) as Record<string, unknown>;
       if (!isObject(flags) || !Object.values(flags).every((type) => flagTypes.includes(type as FlagType)))
         throw new TypeError('a report needs the field "flags", with the type of each flag');
-      return Object.entries(flags) as [string, FlagType][];
+      return { application: typeof named === 'string' ? named : application, types: Object.entries(flags) as [string, FlagType][] };
     });
-    if (declared === undefined || !project || !application) continue;
-    const ofProject = reports.get(project) ?? new Map<string, Map<string, FlagType>>();
+    if (declared === undefined || !project) continue;
+    const ofProject = reports.get(project) ?? new Map<string, Use[]>();
     reports.set(project, ofProject);
-    for (const [name, type] of declared) ofProject.set(name, (ofProject.get(name) ?? new Map()).set(application, type));
+    for (const [name, type] of declared.types) {
+      const uses = ofProject.get(name) ?? [];
+      if (!uses.some((use) => use.application === declared.application && use.type === type))
+        ofProject.set(name, [...uses, { application: declared.application, type }]);
+    }
   }
   return reports;
 }
 
 /** Adds the applications that declare a flag. */
 export function withApplications(flag: FlagInfo, reports: Reports): FlagInfo {
-  const types = reports.get(flag.project)?.get(flag.name);
-  return types === undefined ? flag : { ...flag, declaredBy: [...types.keys()].sort() };
+  const uses = reports.get(flag.project)?.get(flag.name);
+  return uses === undefined ? flag : { ...flag, declaredBy: applicationsOf(uses) };
+}
+
+function applicationsOf(uses: readonly Use[]): string[] {
+  return [...new Set(uses.map(({ application }) => application))].sort();
 }
 
 /** Returns the mismatches of the projects that have a report, sorted by project and name. */
@@ -105,18 +146,19 @@ export function mismatchesOf(flags: readonly FlagInfo[], reports: Reports): Flag
   });
 }
 
-function mismatchOf(
-  flag: FlagInfo | undefined,
-  types: ReadonlyMap<string, FlagType> | undefined,
-): Omit<FlagMismatch, 'project' | 'name'> | undefined {
-  if (types === undefined)
+function mismatchOf(flag: FlagInfo | undefined, declared: readonly Use[] | undefined): Omit<FlagMismatch, 'project' | 'name'> | undefined {
+  if (declared === undefined)
     return { kind: 'undeclared', applications: [], message: 'no application declares it, but those without a report may still read it' };
   const [first] = Object.values(flag?.definition?.variants ?? {});
   // An invalid flag has no type, and is listed with its own fault.
   if (flag !== undefined && first === undefined) return undefined;
-  const applications = [...types.keys()].filter((application) => types.get(application) !== typeof first).sort();
-  if (applications.length === 0) return undefined;
-  const uses = applications.map((application) => `${application} (${types.get(application)})`).join(', ');
+  const others = declared.filter(({ type }) => type !== typeof first);
+  if (others.length === 0) return undefined;
+  const applications = applicationsOf(others);
+  const uses = others
+    .map(({ application, type }) => `${application} (${type})`)
+    .sort()
+    .join(', ');
   return flag === undefined
     ? { kind: 'missing', applications, message: `it does not exist, so the default in the code applies in ${uses}` }
     : { kind: 'other-type', applications, message: `its type is ${typeof first}, so the default in the code applies in ${uses}` };
