@@ -160,6 +160,7 @@ const wording: readonly (readonly [RegExp, string])[] = [
   [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
   [/\bdeadlineMs\b(?!")/g, '--timeout'],
   [/the option force/g, '--force'],
+  [/the option allowNew/, '--allow-new'],
   [/the option layout/, '--go'],
   [/name the environment/, 'name it with --env'],
   [/set it with rollout\(\)/, 'replace it with "conclave flags set"'],

@@ -11,6 +11,7 @@ export type { RecipeErrorCode } from './core/errors.ts';
 export type { Health, HealthTiming } from './core/health-checker.ts';
 export type { ProcessInfo } from './core/identity.ts';
 export type { Authorship } from './core/journal/journal.ts';
+export type { ManualChange } from './core/journal/manual-changes.ts';
 export type { Problem } from './core/operations/listing.ts';
 export type { Changed, ChangeOptions } from './core/operations/operator.ts';
 export type { LeadHealthCheck, LeadHealthOptions } from './election/candidate-health.ts';

@@ -86,10 +86,11 @@ test('a login that may not read the journal can import, and is told what it cann
     await client.users.grantRole(name, name);
   }
   await client.auth.enable();
-  const importing = (stdin: string) =>
-    inProcess('flags import shop - --yes'.split(' '), { url: `etcd://ci:secret@${guarded.address}`, stdin }).ended;
+  const importing = (stdin: string, more = '') =>
+    inProcess(`flags import shop - --yes${more}`.split(' '), { url: `etcd://ci:secret@${guarded.address}`, stdin }).ended;
   expect((await importing('flags: { dark: true }')).code).toBe(0);
   expect(await importing('flags: { dark: false }')).toMatchObject({ code: 0, stderr: expect.stringContaining('may not read the journal') });
+  expect((await importing('flags: { dark: true }', ' --protect-manual')).stderr).toMatch(/nothing was written.*conclave\/journal/);
 });
 
 test('an import warns if it removes a declared flag or changes its type, and not if it changes its value', async () => {

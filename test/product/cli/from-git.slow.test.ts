@@ -1,107 +1,165 @@
-// Runs the guide "From git to production" with narrow roles, on `conclave serve` and on etcd.
-import { writeFileSync } from 'node:fs';
+// Takes a team through a month with the lines and the roles of the guide "From git to production", on `conclave serve` and on etcd.
+import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { config } from '@conclave/recipes';
+import { config, flags } from '@conclave/recipes';
 import { connect } from '@conclave/sdk';
 import { blocksOf, etcdBinary, eventually, launchEtcd, ScratchDir, ServeCluster, systemHas } from '@conclave/testkit';
 import { expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
-import { type Ended, inProcess } from './conclave.ts';
+import { inProcess } from './conclave.ts';
 
 const page = 'docs/guides/from-git.md';
-const schema = z.object({ limit: z.number(), http: z.object({ timeoutMs: z.number() }), login: z.string().default('') });
+const [logins, pipeline, review, emergency, drift, staged, undo, exporting, ...otherBlocks] = blocksOf(page, ['sh']);
 
-async function succeed(words: readonly string[]): Promise<string> {
-  const ended = await inProcess([...words, '--timeout', '60s']).ended;
-  expect(ended).toMatchObject({ code: 0 });
-  return ended.stdout.trim();
+/** Runs blocks of the guide within this process, as a shell with `set -e` does. */
+class Shell {
+  readonly env: Record<string, string> = { COMMIT: '1f3a' };
+  readonly #folder: string;
+  deploy = async (): Promise<void> => {};
+
+  constructor(folder: string) {
+    this.#folder = folder;
+  }
+
+  /** Returns the output. @param more - further words for each command */
+  async run(block = '', expectedCode = 0, more: readonly string[] = []): Promise<string> {
+    let output = '';
+    let code: number | null = 0;
+    for (const line of block.trim().split('\n')) {
+      const [, variable, command = line] = /^(\w+)=\$\((.*)\)$/.exec(line) ?? [];
+      const [program, ...words] = [...command.matchAll(/'[^']*'|\S+/g)].map(([word]) => this.#expand(word));
+      if (program === 'export') Object.assign(this.env, Object.fromEntries(words.map((word) => word.split(/=(.*)/))));
+      else if (program === './deploy.sh') await this.deploy();
+      else if (line !== 'set -eu') {
+        expect(program).toBe('conclave');
+        const ended = await inProcess([...words, ...more, '--timeout', '60s'], { env: this.env }).ended;
+        if (variable !== undefined) this.env[variable] = ended.stdout.trim();
+        output += ended.stdout + ended.stderr;
+        code = ended.code;
+        if (code !== 0) break;
+      }
+    }
+    expect(code, output).toBe(expectedCode);
+    expect(output).not.toContain('hunter2');
+    return output;
+  }
+
+  #expand(word: string): string {
+    return word
+      .replaceAll("'", '')
+      .replace(/"\$(\w+)"/, (_, name) => `${this.env[name]}`)
+      .replace(/^\w+\.yaml$/, (name) => join(this.#folder, name));
+  }
 }
 
-async function startCart(url: string) {
-  const client = await connect(url, { deadlineMs: 60_000 });
+async function startCart(url: string, shape: z.ZodRawShape) {
+  const client = await connect(url, { deadlineMs: 60_000, log: false });
   onTestFinished(() => client.close());
-  const settings = await config(client, 'cart', {
-    schema,
-    defaults: { limit: 1, http: { timeoutMs: 100 } },
-    secret: ['login'],
-    report: true,
-  });
+  const schema = z.object({ limit: z.number().max(100), login: z.string().optional(), ...shape });
+  const settings = await config(client, 'cart', { schema, secret: ['login'], report: true });
+  const shop = await flags(client, 'shop');
   await eventually('the report', () => settings.state.isReported);
-  return { settings, [Symbol.asyncDispose]: () => client.close() };
+  return { client, settings, shop };
 }
 
 async function followGuide(asRoot: readonly string[]): Promise<void> {
   using dir = new ScratchDir('from-git');
-  const add = (line: string) => succeed(['access', 'add', ...line.split(' '), ...asRoot]);
-  const env: Record<string, string> = {
-    PRODUCTION: await add('deploy --operator --namespace production'),
-    REVIEW: await add('review --read-only --namespace production'),
-    STAGING: await add('deploy --operator --namespace staging'),
-    COMMIT: '1f3a',
-  };
-  const cartUrl = await add('cart --namespace production');
-  await using first = await startCart(cartUrl);
-  await using second = await startCart(cartUrl);
-  await using staging = await startCart(await add('cart --namespace staging'));
-  const inProduction = (line: string) => succeed([...line.split(' '), '--url', `${env['PRODUCTION']}`]);
-  for (const line of ['config set cart limit 10', 'config set cart login hunter2', 'flags create shop dark']) await inProduction(line);
+  const shell = new Shell(dir.path);
+  const settingsFile = join(dir.path, 'cart.yaml');
+  const flagsFile = join(dir.path, 'flags.yaml');
+  const edit = (file: string, old: string, now: string) => writeFileSync(file, readFileSync(file, 'utf8').replace(old, now));
+  await shell.run(logins, 0, asRoot);
+  await shell.run('CART=$(conclave access add cart --namespace production)', 0, asRoot);
 
-  const blocks = [...blocksOf(page, ['sh'])];
-  /** Runs the next block within this process, without the time of its soaks. Only its last line may fail. */
-  const next = async (code = 0): Promise<string> => {
-    const all: Ended[] = [];
-    for (const line of `${blocks.shift()}`.trim().replace('--soak 1m', '--soak 0s').split('\n')) {
-      const words = [...line.matchAll(/'[^']*'|\S+/g)].map(([word]) =>
-        word
-          .replaceAll("'", '')
-          .replace(/"\$(\w+)"/, (_, name) => `${env[name]}`)
-          .replace(/^\w+\.(?:yaml|json)$/, (name) => join(dir.path, name)),
-      );
-      const [, name = '', value = ''] = /^(\w+)=(.*)/.exec(`${words[1]}`) ?? [];
-      if (words[0] === 'export') env[name] = value;
-      else all.push(await inProcess([...words.slice(1), '--timeout', '60s'], { env }).ended);
-    }
-    expect(all).toMatchObject(all.map((_, at) => ({ code: at === all.length - 1 ? code : 0 })));
-    const output = all.map(({ stdout, stderr }) => stdout + stderr).join('');
-    expect(output).not.toContain('hunter2');
-    return output;
+  let shape: z.ZodRawShape = { http: z.object({ timeoutMs: z.number() }) };
+  let cart: Awaited<ReturnType<typeof startCart>> | undefined;
+  await using _last = { [Symbol.asyncDispose]: async () => await cart?.client.close() };
+  shell.deploy = async () => {
+    const old = cart;
+    cart = await startCart(`${shell.env['CART']}`, shape);
+    await old?.settings.close();
+    await old?.client.close();
   };
-  const limitIs = (limit: number) =>
-    eventually(`the limit ${limit}`, () => [first, second].every((one) => one.settings.value.limit === limit));
+  const serves = (limit: number, hasCheckout: boolean) =>
+    eventually(
+      `the limit ${limit}, and the checkout ${hasCheckout}`,
+      () =>
+        cart?.settings.value.limit === limit && cart.shop.boolean('new-checkout', !hasCheckout, { targetingKey: 'bob' }) === hasCheckout,
+    );
 
-  expect(await next()).toContain('Left out as secret: login.');
-  writeFileSync(join(dir.path, 'cart.yaml'), `${blocksOf(page, ['yaml'])[0]}`);
-  expect(await next()).toContain('limit: 10 → 20');
-  await next();
-  await eventually('the import in staging', () => staging.settings.value.limit === 20);
-  expect(await inProduction('config export cart')).toBe('limit: 10');
-  expect(await next()).toContain('Stage 2 of 2');
-  await limitIs(20);
-  expect(second.settings.value).toEqual({ limit: 20, http: { timeoutMs: 800 }, login: 'hunter2' });
-  await next();
-  await next(13);
+  // A new project.
+  for (const [at, file] of [settingsFile, flagsFile].entries()) writeFileSync(file, `${blocksOf(page, ['yaml'])[at]}\n`);
+  await shell.run(pipeline);
+  expect(cart?.settings.value).toEqual({ http: { timeoutMs: 800 }, limit: 20 });
+  expect(cart?.shop.number('page-size', 0)).toBe(20);
+  await shell.run('conclave config set cart login hunter2');
+
+  // A new required setting with its code. A bad value in the same commit is still refused.
+  shape = { ...shape, shipping: z.string() };
+  edit(settingsFile, 'limit: 20', 'limit: 2500\nshipping: ship.example');
+  expect(await shell.run(pipeline, 2)).toContain('line 3: limit');
+  edit(settingsFile, '2500', '20');
+  expect(await shell.run(pipeline)).toMatch(/shipping: .*\n +new name/);
+
+  // A renamed setting, a removed one and a removed flag.
+  shape = { carrier: z.string() };
+  writeFileSync(settingsFile, 'carrier: ship.example\nlimit: 20\n');
+  edit(flagsFile, '  page-size: 20\n', '');
+  await shell.run(review);
+  expect(await shell.run(pipeline)).not.toContain('warning');
+  expect(await shell.run(drift)).toMatch(/login is not in the file.* config unset service\/default\/cart login/);
+
+  // An emergency stops the pipeline before the deploy, until both values are in git.
+  const running = cart;
+  await shell.run(emergency);
+  for (const line of `${drift}`.trim().split('\n')) await shell.run(line, 13);
   const withoutAge = (text: string): string => text.replace(/by ada, [^:]+:/, 'by ada:').trim();
-  expect(withoutAge(await next(6))).toContain(withoutAge(`${blocksOf(page, ['text'])[0]}`));
-  await limitIs(5);
-  await next();
-  await limitIs(20);
-  await next();
-  await limitIs(5);
-  expect(blocks).toEqual([]);
+  expect(withoutAge(await shell.run(pipeline, 6))).toContain(withoutAge(`${blocksOf(page, ['text'])[0]}`));
+  edit(settingsFile, 'limit: 20', 'limit: 5');
+  expect(await shell.run(pipeline, 6)).toMatch(/new-checkout was changed outside an import, by ada .*payments fail/);
+  expect(cart === running).toBe(true);
+  edit(flagsFile, 'percent: 50', 'percent: 0');
+  await shell.run(pipeline);
+  await serves(5, false);
+
+  // A later change of both.
+  edit(settingsFile, 'limit: 5', 'limit: 30');
+  edit(flagsFile, 'percent: 0', 'percent: 100');
+  expect(await shell.run(pipeline)).not.toContain('warning');
+  await serves(30, true);
+  expect(cart?.settings.value).toEqual({ carrier: 'ship.example', limit: 30, login: 'hunter2' });
+
+  // The other sections. Only the soak is shortened.
+  edit(settingsFile, 'limit: 30', 'limit: 40\nregion: eu');
+  expect(await shell.run(staged?.replace('--soak 1m', '--soak 0s'))).toContain('Stage 2 of 2');
+  await serves(40, true);
+  await shell.run(undo);
+  await serves(30, true);
+  for (const file of [settingsFile, flagsFile]) rmSync(file);
+  expect(await shell.run(exporting)).toContain('Left out as secret: login.');
+  await shell.run(drift);
 }
 
-test.runIf(systemHas('posix'))('the guide works on conclave serve', async () => {
+test('the guide has no line that overrides a check, and no block without a test', () => {
+  expect(blocksOf(page, ['sh']).join()).not.toMatch(/--force|--overwrite/);
+  expect(otherBlocks).toEqual([]);
+});
+
+test.runIf(systemHas('posix'))('the pipeline carries a month of changes on conclave serve', async () => {
   await using cluster = new ServeCluster();
   await cluster.start(1);
   const { secretFile, address } = cluster.machines[0]!;
   await followGuide(['--secret-file', secretFile, '--url', address]);
 });
 
-test.runIf(systemHas('posix') && etcdBinary('3.5', 'etcd') !== undefined)('the guide works on etcd 3.5', async () => {
-  await using etcd = await launchEtcd({ version: '3.5' });
-  await using client = await connect(etcd.address, { deadlineMs: 60_000 });
-  await client.users.add('root', { password: 'secret' });
-  await client.users.grantRole('root', 'root');
-  await client.auth.enable();
-  await followGuide(['--url', `etcd://root:secret@${etcd.address}`]);
-});
+test.runIf(systemHas('posix') && etcdBinary('3.5', 'etcd') !== undefined)(
+  'the pipeline carries a month of changes on etcd 3.5',
+  async () => {
+    await using etcd = await launchEtcd({ version: '3.5' });
+    await using client = await connect(etcd.address, { deadlineMs: 60_000 });
+    await client.users.add('root', { password: 'secret' });
+    await client.users.grantRole('root', 'root');
+    await client.auth.enable();
+    await followGuide(['--url', `etcd://root:secret@${etcd.address}`]);
+  },
+);

@@ -1,7 +1,7 @@
 import type { Change, ChangeKind, ChangeList, HistoryOptions } from '@conclave/recipes/operations';
 import { type Command, confirmOptions, type Parameters, reasonOption, watchOption } from '../command.ts';
 import type { Context } from '../context.ts';
-import { assertPermitted, Failure } from '../failure.ts';
+import { assertPermitted, Failure, failureOf } from '../failure.ts';
 import { changeDetails, changeTable, isTrialEnd, undoLines } from '../output/change.ts';
 import { line } from '../output/layout.ts';
 import { age, shellWord } from '../output/text.ts';
@@ -126,4 +126,15 @@ export async function undoChange(change: Change, cli: Context): Promise<void> {
   if (!(await cli.confirm('Undo it?', plan, { change }))) return;
   const changed = await (await cli.operations()).changes.undo(revision, cli.change);
   cli.show(changed, `Undid change ${revision} of ${subject} (revision ${changed.revision}).`);
+}
+
+/** Awaits an import whose preview has found no difference. It only adopts manual changes, so its failure is only a warning. */
+export async function adoptEqualValues(importing: Promise<unknown>, cli: Context): Promise<void> {
+  try {
+    await importing;
+  } catch (error) {
+    if (cli.signal.aborted) throw error;
+    const cause = await cli.forPeople(failureOf(error).message);
+    cli.terminal.warn(`changes by hand that the file agrees with were not adopted, so import it again (${cause})`);
+  }
 }

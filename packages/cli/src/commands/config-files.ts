@@ -5,8 +5,9 @@ import { exitCodes, Failure } from '../failure.ts';
 import { isStandardOutput, writeWhole } from '../files.ts';
 import { outcome } from '../output/change.ts';
 import { importLines } from '../output/settings.ts';
-import { count } from '../output/text.ts';
+import { count, shellWord } from '../output/text.ts';
 import { planLines } from '../output/trials.ts';
+import { adoptEqualValues } from './changes.ts';
 import type { Stages } from './stages.ts';
 import { followTrial } from './trials.ts';
 
@@ -14,6 +15,7 @@ export interface ImportInput {
   readonly file: string;
   readonly prune?: boolean;
   readonly overwrite?: boolean;
+  readonly allowNew?: boolean;
   readonly force?: boolean;
   readonly exitCode?: boolean;
 }
@@ -41,25 +43,30 @@ export async function importSettings(
   input: ImportInput,
   cli: Context,
 ): Promise<void> {
-  const { prune, overwrite, force } = input;
+  const { prune, overwrite, allowNew, force } = input;
   const file = { name: input.file === '-' ? 'the input' : input.file, text: await cli.readText(input.file) };
   const { config, trials } = await cli.operations();
   const target = { subject };
-  const planned = await config.import(target, file, { prune, force, preview: true, ...cli.request });
+  const planned = await config.import(target, file, { prune, allowNew, force, preview: true, ...cli.request });
   // The warnings quote no value, and one about the path `password` would be masked as a whole.
   const preview = { ...planned, settings: await cli.forPeople(planned.settings) };
   for (const warning of preview.warnings) cli.terminal.warn(warning);
+  for (const path of preview.keptSecrets ?? []) {
+    const command = cli.withConnection(`conclave config unset ${shellWord(subject)} ${shellWord(path)}`);
+    cli.terminal.say(`${path} is not in the file, and is kept because it is or looks secret. To remove it: ${command}`);
+  }
+  const options = { prune, allowNew, force, overwrite, ifRevision: preview.revision };
   const unchanged = `${subject} has the settings of ${file.name} already`;
   if (preview.settings.length === 0) {
+    if (cli.isDryRun(`${unchanged}.`, { ...preview, subject })) return;
+    await adoptEqualValues(config.import(target, file, { ...options, ...cli.change }), cli);
     const result = { ...preview, revision: '0', subject };
-    if (!cli.isDryRun(`${unchanged}.`, { ...preview, subject })) cli.show(result, outcome(result, '', unchanged));
-    return;
+    return cli.show(result, outcome(result, '', unchanged));
   }
 
   const lines = importLines(subject, preview);
   if (input.exitCode === true) cli.exitCode = exitCodes.differs.code;
   if (overwrite !== true) guardManualChanges(subject, preview, cli);
-  const options = { prune, force, overwrite, ifRevision: preview.revision };
   if (stages !== undefined) {
     const { service = '', environment = '' } = config.namesOf(target);
     const all = { ...options, ...stages.options({ CONCLAVE_SERVICE: service, CONCLAVE_ENVIRONMENT: environment }) };

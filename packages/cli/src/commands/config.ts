@@ -282,6 +282,7 @@ const importFile: Command<Layer & ImportInput & StageInput> = {
     ...layerOptions,
     '--prune': 'Delete the settings that the file lacks, apart from secrets',
     '--overwrite': 'Also replace values whose last change was no import',
+    '--allow-new': 'Accept names that the running schema lacks, for code that is deployed next',
     '--force': 'Write although the check fails or a name looks mistyped',
     ...stageOptions('Try it first on rising numbers or shares of the processes, such as 1,25%,100%'),
     ...reasonOption,

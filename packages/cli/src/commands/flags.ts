@@ -17,7 +17,7 @@ import {
 import { details, type View } from '../output/layout.ts';
 import { count, jsonText, shellWord } from '../output/text.ts';
 import { parseJson, parseRevision } from '../values.ts';
-import { historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
+import { adoptEqualValues, historyOf, historyOptions, latestOf, readChange, undoChange } from './changes.ts';
 import { type Attribute, contextOf, type Definition, definitionOf, definitionOptions, parseAttribute, parsePercent } from './flag-input.ts';
 import { checkDetails, type StageInput, Stages, stageOptions } from './stages.ts';
 
@@ -302,7 +302,7 @@ const undo: Command<{ project: string; flag?: string; revision?: string }> = {
   },
 };
 
-const importFile: Command<{ project: string; file: string; prune?: boolean; exitCode?: boolean }> = {
+const importFile: Command<{ project: string; file: string; prune?: boolean; protectManual?: boolean; exitCode?: boolean }> = {
   name: 'import',
   summary: 'Write the flags of a file of flagd, in one transaction',
   details: [
@@ -311,9 +311,15 @@ const importFile: Command<{ project: string; file: string; prune?: boolean; exit
   ],
   examples: [['See what an import would change', 'conclave flags import shop flags.json --dry-run']],
   arguments: { ...projectArgument, '<file>': 'JSON or YAML, or - for the standard input' },
-  options: { '--prune': 'Also remove the flags that the file lacks', ...exitCodeOption, ...reasonOption, ...confirmOptions },
+  options: {
+    '--prune': 'Also remove the flags that the file lacks',
+    '--protect-manual': 'Write nothing if the import would replace a change made by hand',
+    ...exitCodeOption,
+    ...reasonOption,
+    ...confirmOptions,
+  },
   complete: completeProjects,
-  async run({ project, file, prune, exitCode }, cli) {
+  async run({ project, file, prune, protectManual = false, exitCode }, cli) {
     if (exitCode === true && cli.options.dryRun !== true) throw new Failure('usage', '--exit-code needs --dry-run');
     const content = await cli.readBytes(file);
     const { flags } = await cli.operations();
@@ -324,22 +330,32 @@ const importFile: Command<{ project: string; file: string; prune?: boolean; exit
     });
     const preview = hidden(await flags.import(project, content, { prune, preview: true, ...cli.request }));
     for (const warning of importWarnings(preview, (await flags.list({ project, ...cli.request })).flags, cli)) cli.terminal.warn(warning);
-    if (preview.differences.length === 0)
+    const write = () => flags.import(project, content, { prune, protectManual, ifRevision: preview.revision, ...cli.change });
+    if (preview.differences.length === 0) {
+      if (cli.options.dryRun !== true) await adoptEqualValues(write(), cli);
       return cli.show({ ...preview, revision: '0' }, `${project} matches the file, so nothing was changed.`);
+    }
     if (exitCode === true) cli.exitCode = exitCodes.differs.code;
     if (preview.manualChanges === null)
       cli.terminal.warn(
         `the user may not read the journal, so changes by hand are not named: grant read permission for the journal of ${project}`,
       );
-    for (const change of preview.manualChanges ?? []) cli.terminal.warn(manualChangeWarning(change));
+    for (const change of preview.manualChanges ?? []) cli.terminal.warn(manualChangeWarning(change, protectManual));
     const isHarmless = preview.differences.every(({ action }) => action === 'add');
     const creation = isHarmless ? await creationOf(project, cli) : {};
     if (creation.similarProject !== undefined)
       cli.terminal.warn(`the project ${project} is new, and ${creation.similarProject} exists: check the name`);
     const place = `${creation.isNewProject ? 'the new project ' : ''}${project}`;
     const plan = [`This makes ${count(preview.differences.length, 'change')} in ${place}:`, differenceLines(preview.differences)];
+    if (protectManual && preview.manualChanges && cli.options.dryRun !== true) {
+      cli.terminal.say(plan);
+      throw new Failure(
+        'conflict',
+        `nothing was written, because the import would replace ${count(preview.manualChanges.length, 'change')} made by hand: copy the stored flags into the file, or import it without --protect-manual`,
+      );
+    }
     if (isHarmless ? cli.isDryRun(plan, { ...preview, ...creation }) : !(await cli.confirm('Import it?', plan, preview))) return;
-    const done = hidden(await flags.import(project, content, { prune, ifRevision: preview.revision, ...cli.change }));
+    const done = hidden(await write());
     cli.show({ ...preview, ...done, ...creation }, [
       `Made ${count(done.differences.length, 'change')} in ${place} (revision ${done.revision}):`,
       done.differences.map(summaryLine),

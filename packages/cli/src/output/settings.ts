@@ -36,10 +36,11 @@ export function previewLines(path: string, check: SettingsCheck): View {
 /** Lists every setting that an import changes, with its whole values, and with the manual change that it would replace. */
 export function importLines(subject: string, { settings }: SettingsImport): View {
   const deleted = settings.filter(({ action }) => action === 'delete').length;
-  const lines = settings.map(({ path, action, old, value, hidden, manual }) => {
+  const lines = settings.map(({ path, action, old, value, hidden, manual, isNew }) => {
     const shown = (text: string | null, isMissing: boolean): string => (isMissing ? '(none)' : hidden === null ? `${text}` : '(secret)');
     return [
       line(`  ${path}: ${shown(old, action === 'create')} → ${shown(value, action === 'delete')}`),
+      isNew === true && '    new name: the running schema lacks it, so the value is not checked',
       manual !== null && manualLine(manual),
     ];
   });

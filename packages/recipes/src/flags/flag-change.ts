@@ -56,6 +56,8 @@ export interface PlannedChange {
   /** Set for a kill switch, which must not conflict with changes of other flags. */
   readonly isSwitch?: boolean;
   readonly undoes?: bigint;
+  /** Set to write nothing if the store refuses the entry in the journal. */
+  readonly needsEntry?: boolean;
   /** Computes the flags, evaluators and kill switches to write. */
   plan(now: Snapshot): Writes | Promise<Writes>;
 }
@@ -71,7 +73,7 @@ const lengthMax = 200_000;
  */
 export function writeChange(target: FlagStore, change: PlannedChange, options: Authorship & RequestOptions): Promise<bigint> {
   const { client, name: project, layout, store, isFixed } = target;
-  const { action, only, isSwitch, undoes } = change;
+  const { action, only, isSwitch, undoes, needsEntry } = change;
   const { by, reason } = options;
   const records = only === undefined ? prefix(layout.changes) : layout.changesKeyOf(...only);
   const isEdit = (key: string): boolean => key.startsWith(layout.home);
@@ -94,6 +96,7 @@ export function writeChange(target: FlagStore, change: PlannedChange, options: A
     targets: [prefix(layout.home), records],
     guarded: isSwitch === true ? [records] : layout.targets,
     record: isFixed ? undefined : { client, scope: layout.scope, action, by, reason, undoes, isEdit },
+    needsEntry,
     plan,
   };
   return compareAndSwap(store, swap, options);

@@ -5,7 +5,7 @@ import { invalidArgument, unknownNameError } from '../core/errors.ts';
 import { valueChange } from '../core/journal/edit-summary.ts';
 import { type Change, type ChangeSource, readHistory, type Undo, undoWrites } from '../core/journal/history.ts';
 import { type Authorship, authorshipRules } from '../core/journal/journal.ts';
-import { manualChanges } from '../core/journal/manual-changes.ts';
+import { adopt, type ManualChange, manualChanges } from '../core/journal/manual-changes.ts';
 import { assertKeptAsJson, isTooDeep, parseJson } from '../core/json-text.ts';
 import type { Snapshot, StoredKey, Writes } from '../core/key-store.ts';
 import { aBoolean, anything, aRevision, OptionTable, type Rules, rule } from '../core/options.ts';
@@ -31,6 +31,11 @@ export interface FlagImportOptions {
   readonly preview?: boolean | undefined;
   /** Also removes the flags and evaluators that the file does not have. Default: false. */
   readonly prune?: boolean | undefined;
+  /**
+   * Rejects with `conflict` instead of replacing a change that no import has made or adopted. It needs read and write permission for the
+   * journal. A preview only lists such changes. Default: false.
+   */
+  readonly protectManual?: boolean | undefined;
   /** Rejects with `conflict` if the project was changed after this revision, such as that of a preview. Default: no check. */
   readonly ifRevision?: RevisionLike | undefined;
 }
@@ -63,12 +68,9 @@ export interface FlagDifference {
  * for (const { name, by } of manualChanges ?? []) console.log(name, by); // dark-mode bob
  * ```
  */
-export interface ManualFlagChange {
+export interface ManualFlagChange extends ManualChange {
   readonly kind: 'flag' | 'evaluator';
   readonly name: string;
-  readonly at: string | null;
-  readonly by: string | null;
-  readonly reason: string | null;
 }
 
 export interface FlagImport {
@@ -98,7 +100,12 @@ export interface FlagEditorInit extends FlagStore {
 type Options = Authorship & RequestOptions & FlagEditOptions;
 
 export const editRules: Rules<Authorship & FlagEditOptions> = { ...authorshipRules, ifRevision: aRevision };
-export const importRules: Rules<Authorship & FlagImportOptions> = { ...editRules, preview: aBoolean, prune: aBoolean };
+export const importRules: Rules<Authorship & FlagImportOptions> = {
+  ...editRules,
+  preview: aBoolean,
+  prune: aBoolean,
+  protectManual: aBoolean,
+};
 
 const aText = rule('a text', (value) => typeof value === 'string');
 /** Rejects misspelt fields. The schema of flagd checks the values. */
@@ -241,25 +248,47 @@ export class FlagEditor {
     file: FlagFile<FlagDefinition | ShortFlag> | string | Uint8Array,
     options: Options & FlagImportOptions,
   ): Promise<FlagImport> {
-    const { layout, store } = this.#init;
+    const { client, layout, store, isFixed } = this.#init;
+    const { prune = false, protectManual = false } = options;
     const contentOver = await readFlagFile(file);
-    let differences: FlagDifference[] = [];
-    const plan = (now: Snapshot): Writes => {
+    const compare = (now: Snapshot) => {
       const content = contentOver((name) => Object(parsed(now, layout.keyOf('flag', name))));
-      differences = this.#differences(now, content, options.prune === true);
-      return new Map(
+      const differences = this.#differences(now, content, prune);
+      const writes: Writes = new Map(
         differences.map(({ kind, name, action, value }) =>
           action === 'kill'
             ? [layout.keyOf('kill', name), options.by ?? '']
             : [layout.keyOf(kind, name), action === 'remove' ? undefined : kind === 'flag' ? toStored(value) : JSON.stringify(value)],
         ),
       );
+      return { now, content, differences, writes };
     };
-    if (options.preview !== true) return { revision: `${await this.#change({ action: 'import', plan }, options)}`, differences };
-    const now = await store.read([prefix(layout.home)], options);
-    this.assertValid(now, plan(now));
-    const manual = await this.#manualChanges(now, differences, options);
-    return { revision: `${now.revision}`, differences, ...(manual?.length !== 0 && { manualChanges: manual }) };
+    if (options.preview === true) {
+      const { now, differences, writes } = compare(await store.read([prefix(layout.home)], options));
+      this.assertValid(now, writes);
+      const manual = await this.#manualChanges(now, writes, options).catch((error: unknown) => {
+        if (!isConclaveError(error, 'permission-denied')) throw error;
+        return differences.every(({ action }) => action === 'add') ? [] : null;
+      });
+      return { revision: `${now.revision}`, differences, ...(manual?.length !== 0 && { manualChanges: manual }) };
+    }
+
+    let last!: ReturnType<typeof compare>;
+    const plan = async (now: Snapshot): Promise<Writes> => {
+      last = compare(now);
+      if (protectManual) assertNoManualChanges(await this.#manualChanges(now, last.writes, options));
+      return last.writes;
+    };
+    const revision = await this.#change({ action: 'import', needsEntry: protectManual, plan }, options);
+    const { now, content, differences, writes } = last;
+    const includes = (key: string): boolean => {
+      const [kind, name = ''] = (key.startsWith(layout.home) && layout.parse(key)) || [];
+      if (kind === undefined || writes.has(key)) return false;
+      // No import ends a kill, so only a revival needs to be adopted.
+      return kind === 'kill' ? !now.keys.has(key) && content.flag.has(name) : prune || content[kind].has(name);
+    };
+    if (!isFixed) await adopt(client, { scope: layout.scope, now, includes, isOptional: !protectManual }, options);
+    return { revision: `${revision}`, differences };
   }
 
   undo(undo: Undo): Promise<bigint> {
@@ -406,22 +435,15 @@ export class FlagEditor {
     }
   }
 
-  async #manualChanges(now: Snapshot, differences: readonly FlagDifference[], options: RequestOptions): Promise<ManualFlagChange[] | null> {
+  async #manualChanges(now: Snapshot, writes: Writes, options: RequestOptions): Promise<ManualFlagChange[]> {
     const { client, layout, isFixed } = this.#init;
-    if (isFixed || differences.length === 0) return [];
-    const byKey = new Map(
-      differences.map(({ kind, name, action }) => [layout.keyOf(action === 'kill' ? 'kill' : kind, name), { kind, name }]),
-    );
-    try {
-      const changes = await manualChanges(client, { scope: layout.scope, keys: [...byKey.keys()], now }, options);
-      return [...byKey].flatMap(([key, entry]) => {
-        const change = changes.get(key);
-        return change === undefined ? [] : [{ ...entry, ...change }];
-      });
-    } catch (error) {
-      if (!isConclaveError(error, 'permission-denied')) throw error;
-      return differences.every(({ action }) => action === 'add') ? [] : null;
-    }
+    if (isFixed || writes.size === 0) return [];
+    const changes = await manualChanges(client, { scope: layout.scope, now, includes: (key) => writes.has(key) }, options);
+    return [...writes.keys()].flatMap((key) => {
+      const [kind, name = ''] = layout.parse(key) ?? [];
+      const change = changes.get(key);
+      return change === undefined ? [] : [{ kind: kind === 'evaluator' ? kind : 'flag', name, ...change }];
+    });
   }
 
   #differences(now: Snapshot, content: FlagContent, isPruned: boolean): FlagDifference[] {
@@ -446,6 +468,14 @@ export class FlagEditor {
     }
     return differences.map(withSummary).map(withAudiences);
   }
+}
+
+function assertNoManualChanges(changes: readonly ManualFlagChange[]): void {
+  if (changes.length === 0) return;
+  const names = changes.slice(0, faultsMax).map(({ name }) => name);
+  const more = changes.length > faultsMax ? ` and ${changes.length - faultsMax} more` : '';
+  const message = `nothing was written, because the last change of ${names.join(', ')}${more} was no import: copy the stored definitions into the file, or import it without the option protectManual`;
+  throw new ConclaveError({ code: 'conflict', message, outcome: 'not-applied' });
 }
 
 /** Parses all flags and evaluators. Leaves out invalid JSON, which the compiler reports. */

@@ -53,7 +53,11 @@ export interface Proposal {
   /** Set for values that have no other readings. */
   readonly isExact: boolean;
   /** Set to accept paths that no schema has. */
-  readonly isRestoring: boolean;
+  readonly allowsNew: boolean;
+  /** Set for the values of a file, whose null cannot be read as the text "null". */
+  readonly hasExactNulls?: boolean;
+  /** Called for each path that `allowsNew` has accepted, with a similar name that a schema has. */
+  onNewPath?(path: string, meant: string | undefined): void;
 }
 
 /** Settings that one or more processes have, apart from the layers that all of their service share. */
@@ -71,10 +75,11 @@ interface Comparison extends Proposal {
 
 /** Checks a change against each running version of the services that it affects, or against the latest one if none runs. */
 export async function checkChange(proposal: Proposal, problems: Problem[]): Promise<CheckResult> {
-  const { place, stored, writes, isExact } = proposal;
-  const changes = [...writes].map(
-    ([key, value]) => [key, value === undefined ? undefined : { key, value, revision: undefined, isExact }] as const,
-  );
+  const { place, stored, writes, allowsNew, hasExactNulls = false } = proposal;
+  const changes = [...writes].map(([key, value]) => {
+    const isExact = proposal.isExact || (hasExactNulls && value === 'null');
+    return [key, value === undefined ? undefined : { key, value, revision: undefined, isExact }] as const;
+  });
   const after = new StoredLayers(withChanges(stored, new Map(changes)));
   const comparison = { ...proposal, before: new StoredLayers(stored), after };
   const reports = new Map(reportsIn(proposal.reports, problems).map((report) => [JSON.stringify(report.names), report]));
@@ -113,7 +118,9 @@ export async function checkChange(proposal: Proposal, problems: Problem[]): Prom
     (unchecked && `${unchecked.service} in ${unchecked.environment}: ${unchecked.issues[0]?.reason}`) ??
     (services.length === 0 ? 'no service that reads the layer has reported' : undefined);
   const written = after.upTo(place.names).filter(({ key = '' }) => writes.has(key));
-  const unknown = schemas.length === 0 || proposal.isRestoring ? [] : unknownPaths(written, schemas);
+  const lacking = schemas.length === 0 ? [] : unknownPaths(written, schemas);
+  if (allowsNew) for (const { path, meant } of lacking) proposal.onNewPath?.(path, meant);
+  const unknown = allowsNew ? [] : lacking;
   // A path without a similar name is an error only if every service that reads the layer was checked.
   const misspelt = unknown.filter(({ meant }) => meant !== undefined || (whyIncomplete === undefined && place.names.length >= 2));
   const issues = [

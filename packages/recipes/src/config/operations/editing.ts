@@ -121,11 +121,13 @@ export async function writeChecked(
   const { runtime } = client;
   const query = { subject: 'the reports', prefixes: reportPrefixes(place), build: (kvs: readonly KeyValue[]) => ({ kvs }) };
   const [reports, layers] = await Promise.all([readListing(client, query, options), readableParts(client, prefixesAround(place), options)]);
+  // An undo restores what was there, and the plan of an import has checked its names.
+  const allowsNew = undoes !== undefined || edit.action === 'import';
   let whyUnchecked: string | null = null;
   const plan: Plan = async (now) => {
     const writes = edit.plan(now, reports.kvs);
     if (writes.size === 0) return writes;
-    const proposal = { runtime, place, stored: now.stored, writes, reports: reports.kvs, isExact, isRestoring: undoes !== undefined };
+    const proposal = { runtime, place, stored: now.stored, writes, reports: reports.kvs, isExact, allowsNew };
     const check = await checkChange(proposal, [...reports.problems, ...layers.problems]);
     if (!check.isValid && force !== true) throw refusalOf(check, [...writes.keys()].at(-1) ?? '');
     whyUnchecked = check.isValid ? check.whyUnchecked : 'the check has failed, and the option force has overridden it';

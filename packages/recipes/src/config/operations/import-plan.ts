@@ -1,13 +1,13 @@
 import { ConclaveError, isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
 import { type RevisionLike, toRevision } from '../../core/arguments.ts';
 import { invalidArgument } from '../../core/errors.ts';
-import { editBytesMax } from '../../core/journal/journal.ts';
-import { type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
-import { etcdStore, type Writes } from '../../core/key-store.ts';
+import { type Authorship, editBytesMax } from '../../core/journal/journal.ts';
+import { adopt, type ManualChange, manualChanges } from '../../core/journal/manual-changes.ts';
+import { etcdStore, type Snapshot, type Writes } from '../../core/key-store.ts';
 import type { Problem } from '../../core/operations/listing.ts';
 import { aBoolean, aRevision, type Rules } from '../../core/options.ts';
 import { referringPaths } from '../sources/expand.ts';
-import { placesIn, readImportedFile, type SettingsFile } from '../sources/imported-file.ts';
+import { isNullDocument, placesIn, readImportedFile, type SettingsFile } from '../sources/imported-file.ts';
 import {
   authorOf,
   byKey,
@@ -21,7 +21,7 @@ import {
   textOf,
 } from '../storage/layout.ts';
 import { concerns, isTrialKey, parseTrial } from '../storage/trial-record.ts';
-import { merged, winningSetting } from '../values/setting.ts';
+import { areRelated, merged, valueAt } from '../values/setting.ts';
 import { isPathName, type Leaf, leavesIn, Scalar, scalarsIn, storedText } from '../values/spelling.ts';
 import { checkChange } from './change-check.ts';
 import { type Difference, differencesOf, writesOf } from './import-writes.ts';
@@ -34,6 +34,8 @@ export interface SettingsFileOptions {
   readonly prune?: boolean | undefined;
   /** Replaces or deletes values whose last change was no import. Default: false, so the import rejects with `conflict`. */
   readonly overwrite?: boolean | undefined;
+  /** Accepts names that the reported schemas lack, for code that is deployed next. A strict schema still refuses them. Default: false. */
+  readonly allowNew?: boolean | undefined;
   /** Goes ahead although the check fails or a name looks misspelt. Default: false. */
   readonly force?: boolean | undefined;
   /** Rejects with `conflict` if the layer was changed after this revision, such as that of a preview. Default: no check. */
@@ -51,6 +53,8 @@ export interface ImportedSetting {
   readonly hidden: 'secret' | null;
   /** Last change of the setting, if that was no import. */
   readonly manual: ManualChange | null;
+  /** Set if no reported schema has the path, and `allowNew` has accepted it. */
+  readonly isNew?: true;
 }
 
 /** Effect of a file on a layer. */
@@ -59,6 +63,8 @@ export interface SettingsImport {
   readonly revision: string;
   /** Sorted by path. Empty if the layer has the values already. */
   readonly settings: readonly ImportedSetting[];
+  /** Paths that the file lacks and `prune` keeps, because they are or look secret. `unset` removes one. Missing if there are none. */
+  readonly keptSecrets?: readonly string[];
   /** Sentences to show to the person who imports, for example that no schema has checked the values. */
   readonly warnings: readonly string[];
   readonly problems: readonly Problem[];
@@ -70,9 +76,17 @@ export interface ImportPlan {
   readonly writes: Writes;
   /** Returns `writes`. @throws ConclaveError `conflict` for a change of the layer, a trial, or a manual change that must stay */
   writesFor(now: { readonly stored: Stored }): Writes;
+  /** Adopts the manual changes that the file agrees with. Never rejects. */
+  adopt(options: Authorship & RequestOptions): Promise<void>;
 }
 
-export const fileRules: Rules<SettingsFileOptions> = { prune: aBoolean, overwrite: aBoolean, force: aBoolean, ifRevision: aRevision };
+export const fileRules: Rules<SettingsFileOptions> = {
+  prune: aBoolean,
+  overwrite: aBoolean,
+  allowNew: aBoolean,
+  force: aBoolean,
+  ifRevision: aRevision,
+};
 
 /** Each key has an author key, and a transaction has room for 4,096 operations. */
 const keysMax = 2_000;
@@ -87,7 +101,7 @@ export async function planImport(
   place: LayerAddress,
   { file, options }: { readonly file: SettingsFile; readonly options: SettingsFileOptions & RequestOptions },
 ): Promise<ImportPlan> {
-  const { prune = false, overwrite = false, force = false } = options;
+  const { prune = false, overwrite = false, allowNew = false, force = false } = options;
   const given = await readImportedFile(file);
   const layer = await LayerContent.read(client, place, options);
   const { stored, settings, problems } = layer;
@@ -100,11 +114,18 @@ export async function planImport(
   const after = merged([...kept, { path: [], value: wanted }]);
   const differences = differencesOf(before, after);
   const written = differences.flatMap(({ now }) => now ?? []);
+  if (differences.length > 0 && leavesIn(wanted).length === 0 && (await isNullDocument(file)))
+    throw invalidArgument(
+      `${file.name} has only null or comments, so pruning would delete ${listed(differences.map(({ path }) => textOf(path)))}: check the step that makes the file, or write {} to empty the layer`,
+    );
+  await assertKeepsSecrets(file, layer, differences);
   const masks = written.filter(({ value }) => scalarsIn(value).some(({ json = '' }) => maskedJson.test(json)));
   await refuseAny(file, masks, 'has the mask of a secret as its value: remove the setting from the file, so that it keeps its value');
   const writes = writesOf(differences, { start: prefixBelow(place.layer, place.names), settings, after });
   assertFits(file, writes, stored);
 
+  const check = await checked(client, layer, { file, writes, force, allowNew });
+  const isUntyped = (path: string): boolean => !layer.hasSchema || check.newPaths.has(path);
   const warnings: string[] = [];
   const warn = (paths: readonly string[], text: string): void => void (paths.length > 0 && warnings.push(`${listed(paths)}: ${text}`));
   warn(
@@ -112,19 +133,37 @@ export async function planImport(
     `an import does not expand \${NAME}, and stores it as text: write the value, or let the service read the variable`,
   );
   warn(
-    layer.hasSchema ? [] : written.filter(isNarrowed).map(({ path }) => textOf(path)),
+    written
+      .filter(isNarrowed)
+      .map(({ path }) => textOf(path))
+      .filter(isUntyped),
     'the value has several readings, and no schema says which is meant: put a text in quotes, and write a number or a boolean as in JSON',
   );
   if (differences.some(({ now }) => now === undefined)) warnings.push(...layer.unknownSecrets);
-  if (writes.size > 0) warnings.push(...(await checked(client, layer, { file, writes, force })));
+  warnings.push(...check.warnings);
   const trial = trialAgainst(writes, place, stored);
   if (trial !== undefined) warnings.push(trial.message);
 
-  const changes = await described(client, layer, differences, options);
+  const changes = (await described(client, layer, differences, options)).map(
+    (one): ImportedSetting => (check.newPaths.has(one.path) ? { ...one, isNew: true } : one),
+  );
   const manual = changes.filter((one) => one.manual !== null).map(({ path }) => path);
+  const leftOut = leavesIn(after).filter(({ path }) => valueAt(wanted, path) === undefined);
+  const keptSecrets = prune ? leftOut.map(({ path }) => textOf(path)) : [];
   return {
-    preview: { revision: `${layer.revision}`, settings: changes, warnings, problems },
+    preview: { revision: `${layer.revision}`, settings: changes, ...(keptSecrets.length > 0 && { keptSecrets }), warnings, problems },
     writes,
+    adopt(request) {
+      const start = prefixBelow(place.layer, place.names);
+      const inFile = new Set(leavesIn(wanted).map(({ path }) => layer.keyAt(path)));
+      // A key may hold an object. The file must agree with all of it, apart from the secrets that it leaves out.
+      const others = [...differences, ...leftOut.filter((leaf) => !layer.isSecret(leaf))];
+      const differing = new Set([...writes.keys(), ...others.map(({ path }) => layer.keyAt(path))]);
+      // Only a file that is pruned says that a missing setting should be missing.
+      const includes = (key: string): boolean =>
+        !differing.has(key) && (stored.has(key) ? inFile.has(key) : prune && key.startsWith(start) && !isAuthorKey(key));
+      return adopt(client, { ...journalOf(layer), includes }, request);
+    },
     writesFor(now) {
       const running = trialAgainst(writes, place, now.stored);
       if (running !== undefined) throw running;
@@ -149,6 +188,17 @@ async function assertStorable(file: SettingsFile, leaves: readonly Leaf[]): Prom
   await refuseAny(file, foreign, 'has a value that JSON cannot hold, such as .inf or one with a tag: write it as a text in quotes');
 }
 
+/** Refuses a null in the place of a secret or above one. YAML reads a heading without entries as null. */
+async function assertKeepsSecrets(file: SettingsFile, layer: LayerContent, differences: readonly Difference[]): Promise<void> {
+  const secrets = differences.filter(({ old }) => old !== undefined && layer.isSecret(old));
+  for (const { path, now } of differences) {
+    if (!(now?.value instanceof Scalar) || now.value.json !== 'null') continue;
+    const lost = secrets.filter((one) => areRelated(one.path, path)).map((one) => textOf(one.path));
+    if (lost.length > 0)
+      await refuseAny(file, [now], `has no value, which would delete ${listed(lost)} (secret): remove the line, or first unset the secret`);
+  }
+}
+
 async function refuseAny(file: SettingsFile, [first]: readonly Leaf[], fault: string): Promise<void> {
   if (first !== undefined) throw invalidArgument(`${(await placesIn(file))(first.path)}: ${textOf(first.path) || 'a setting'} ${fault}`);
 }
@@ -163,20 +213,31 @@ function assertFits({ name }: SettingsFile, writes: Writes, stored: Stored): voi
   );
 }
 
-/** Checks the writes against the reported schemas, and returns warnings. @throws ConclaveError `invalid-value` */
+/** Checks the writes against the reported schemas. @throws ConclaveError `invalid-value` */
 async function checked(
   { runtime }: Namespace,
   { place, stored, kvs, problems }: LayerContent,
-  { file, writes, force }: { readonly file: SettingsFile; readonly writes: Writes; readonly force: boolean },
-): Promise<readonly string[]> {
-  const proposal = { runtime, place, stored, writes, reports: kvs, isExact: false, isRestoring: false };
-  const { isValid, issues, whyUnchecked } = await checkChange(proposal, problems);
-  if (isValid) return whyUnchecked === null ? [] : [`the values were not checked: ${whyUnchecked}`];
+  { file, writes, force, allowNew }: { readonly file: SettingsFile; readonly writes: Writes } & Record<'force' | 'allowNew', boolean>,
+): Promise<{ readonly warnings: readonly string[]; readonly newPaths: ReadonlySet<string> }> {
+  const warnings: string[] = [];
+  const newPaths = new Set<string>();
+  if (writes.size === 0) return { warnings, newPaths };
+  const onNewPath = (path: string, meant: string | undefined): void => {
+    newPaths.add(path);
+    if (meant !== undefined) warnings.push(`${path} is not in the reported schema: did you mean ${JSON.stringify(meant)}?`);
+  };
+  const proposal = { runtime, place, stored, writes, reports: kvs, isExact: false, hasExactNulls: true, allowsNew: allowNew, onNewPath };
+  const { isValid, issues, whyUnchecked, services } = await checkChange(proposal, problems);
+  if (isValid && whyUnchecked !== null) warnings.push(`the values were not checked: ${whyUnchecked}`);
+  if (isValid) return { warnings, newPaths };
   const placeOf = await placesIn(file);
   const sentences = issues.slice(0, namedMax).map(({ path, reason }) => `${placeOf(pathIn(path))}: ${path || 'all settings'}: ${reason}`);
   const faults = sentences.join('; ') + (issues.length > namedMax ? `; and ${issues.length - namedMax} more` : '');
-  if (force) return [`the check has failed: ${faults}`];
-  const message = `nothing was written: ${faults} (correct the file, or pass the option force)`;
+  if (force) return { warnings: [...warnings, `the check has failed: ${faults}`], newPaths };
+  const forNames = services.some(({ result }) => result === 'invalid')
+    ? ''
+    : 'pass the option allowNew if the next deploy adds the names, ';
+  const message = `nothing was written: ${faults} (correct the file, ${forNames}or pass the option force)`;
   const details = {
     key: prefixBelow(place.layer, place.names),
     issues: issues.map(({ path, reason }) => ({ path: path === '' ? [] : pathIn(path), message: reason })),
@@ -191,13 +252,11 @@ async function described(
   options: RequestOptions,
 ): Promise<readonly ImportedSetting[]> {
   if (differences.length === 0) return [];
-  const { place, settings, revision, kvs } = layer;
+  const { place } = layer;
   // A missing setting may have been removed by hand.
-  const keys = differences.map(
-    ({ path, old }) => (old && winningSetting(settings, path)?.key) ?? prefixBelow(place.layer, place.names) + textOf(path),
-  );
-  const now = { revision, keys: new Map(kvs.map((kv) => [kv.key, kv])) };
-  const manual = await manualChanges(client, { scope: `config/${subjectOf(place)}`, keys, now }, options);
+  const keys = differences.map(({ path, old }) => (old && layer.keyAt(path)) ?? prefixBelow(place.layer, place.names) + textOf(path));
+  const changed = new Set(keys);
+  const manual = await manualChanges(client, { ...journalOf(layer), includes: (key) => changed.has(key) }, options);
   return differences.map(({ path, old, now: leaf }, at) => {
     const isSecret = [old, leaf].some((one) => one !== undefined && layer.isSecret(one));
     const shown = (one: Leaf | undefined): string | null => (one === undefined || isSecret ? null : storedText(one.value));
@@ -210,6 +269,10 @@ async function described(
       manual: manual.get(keys[at] as string) ?? null,
     };
   });
+}
+
+function journalOf({ place, revision, kvs }: LayerContent): { readonly scope: string; readonly now: Snapshot } {
+  return { scope: `config/${subjectOf(place)}`, now: { revision, keys: new Map(kvs.map((kv) => [kv.key, kv])) } };
 }
 
 /** Returns the error for a trial of this layer, or for one of any service that the writes would end. */

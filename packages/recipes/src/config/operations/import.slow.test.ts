@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { config } from '@conclave/recipes';
 import { operations, type SettingsImportOptions } from '@conclave/recipes/operations';
 import { prefix } from '@conclave/sdk';
-import { eventually, ScratchDir } from '@conclave/testkit';
+import { captureWarnings, eventually, ScratchDir } from '@conclave/testkit';
 import { onEveryTarget } from '@conclave/testkit/vitest';
 import { expect, onTestFinished, test } from 'vitest';
 import { z } from 'zod';
@@ -155,6 +155,98 @@ onEveryTarget('the export and import of settings', (target) => {
     expect((await load(linesOf(7, (at) => `a${at}: 3`))).settings).toHaveLength(7);
   });
 
+  test('refuses a null that the schema forbids, and keeps other nulls and the text "null"', async () => {
+    const { load, start } = setUp();
+    const settings = await start(z.object({ host: z.string(), proxy: z.string().nullable(), list: z.array(z.string()) }).partial());
+    for (const text of ['host:', 'host: ~', '\ufeffhost: null\r\n', '{"host": null}', 'list: [a, null]'])
+      await expect(load(text)).rejects.toMatchObject(refusal('invalid-value', /line 1: .*not null/));
+    await load('host: "null"\nproxy:');
+    await eventually('the import', () => settings.value.host !== undefined);
+    expect(settings.value).toEqual({ host: 'null', proxy: null });
+  });
+
+  test('refuses a null document only if it would prune something', async () => {
+    const { load, ops } = setUp();
+    await load('a: 1');
+    const json = (text: string) => ({ name: 'a.json', text });
+    for (const file of [...['null', '~', '# {}', '\ufeff# a\r\n---\r\n'].map(yaml), json('\tnull\r\n')]) {
+      await expect(ops.config.import('cart', file, { prune: true })).rejects.toMatchObject(refusal('invalid-argument', /would delete a:/));
+      expect((await ops.config.import('cart', file)).revision).toBe('0');
+    }
+    expect((await ops.config.import('cart', json('{\r\n\t}'), { prune: true })).settings).toMatchObject([{ action: 'delete' }]);
+    expect((await load('null', { prune: true })).revision).toBe('0');
+  });
+
+  test('refuses a null that would delete a secret, and names the secrets that pruning keeps', async () => {
+    const { load } = setUp();
+    expect(await load('db: {host: a, tokenUrl: b}\nlog: {level: c}', { prune: true })).not.toHaveProperty('keptSecrets');
+    for (const text of ['db:', 'db:\n  tokenUrl:'])
+      await expect(load(text, { overwrite: true })).rejects.toMatchObject(refusal('invalid-argument', /line \d: .*delete db.tokenUrl/));
+    expect(await load('log:')).not.toHaveProperty('keptSecrets');
+    expect((await load('db: {}', { prune: true })).keptSecrets).toEqual(['db.tokenUrl']);
+  });
+
+  test('accepts new names with allowNew, and checks everything else', async () => {
+    const { load, start } = setUp();
+    await start(limits.extend({ strict: z.strictObject({}).optional() }));
+    const options = { allowNew: true };
+    await expect(load('shipping: a')).rejects.toMatchObject(refusal('invalid-value', /the option allowNew/));
+    for (const text of ['shipping: a\nlimit: 101', 'strict: {a: 1}'])
+      await expect(load(text, options)).rejects.toMatchObject({ code: 'invalid-value' });
+    const { settings, warnings } = await load('limit: 2\nlimits: 3\nshipping: a\nzone: 007', options);
+    expect(settings.map(({ isNew }) => isNew)).toEqual([undefined, true, true, true]);
+    expect(warnings).toEqual([expect.stringMatching(/^zone: .*several readings/), expect.stringMatching(/^limits .*mean "limit"/)]);
+  });
+
+  test('adopts the manual changes that the file agrees with, without a change in the history', async () => {
+    const { ops, load, client } = setUp();
+    await load('a: 1\ngone: 1\nraw: 1');
+    await ops.config.set('cart', 'a', 5);
+    await ops.config.set('cart', 'db', { host: 'x', password: 'hunter2' });
+    await client.put(`${layer}raw`, '5');
+    const last = await ops.config.unset('cart', 'gone');
+    const manual = async () =>
+      (await load('a: 9\ndb: {host: z}\ngone: 9\nraw: 9', { preview: true })).settings.flatMap((one) => (one.manual ? one.path : []));
+    const copy = 'a: 5\ndb: {host: x}\nraw: 5';
+    await load(copy, { prune: true, preview: true });
+    await load('a: 5');
+    expect(await manual()).toEqual(['db.host', 'gone', 'raw']);
+    expect(await load(copy, { prune: true })).toMatchObject({ revision: '0', settings: [] });
+    expect(await manual()).toEqual([]);
+    expect((await ops.changes.list({ limit: 1, recordedOnly: true })).changes).toMatchObject([{ revision: last.revision, canUndo: true }]);
+
+    const { count } = await client.list(prefix(''));
+    await load(copy, { prune: true });
+    expect((await client.list(prefix(''))).count).toBe(count);
+    const again = await ops.config.set('cart', 'a', 1);
+    await client.delete(`${layer}raw`);
+    expect(await manual()).toEqual(['a', 'raw']);
+    await ops.changes.undo(again);
+    expect(await manual()).toEqual(['raw']);
+  });
+
+  test('adopts equal values in an import with stages', async () => {
+    const { ops, load, start } = setUp();
+    await start(limits);
+    await ops.config.set('cart', 'limit', 5);
+    const run = await ops.trials.startImport('cart', yaml('limit: 5\ndb: {host: a}'), { stages: [1], soakMs: 0 });
+    expect((await run.result).outcome).toBe('completed');
+    expect((await load('limit: 6')).settings).toMatchObject([{ manual: null }]);
+  });
+
+  test('protects and adopts the manual changes of flags too', async () => {
+    const { flags } = setUp().ops;
+    const load = (text: string) => flags.import('shop', `flags: {${text}}`, { prune: true, protectManual: true });
+    await load('dark: true, gone: 1, killed: 1');
+    await flags.setPercent('shop', 'dark', 0);
+    await flags.remove('shop', 'gone');
+    await flags.kill('shop', 'killed');
+    const later = 'dark: true, gone: 1, killed: 2';
+    await expect(load(later)).rejects.toMatchObject(refusal('conflict', /of dark, gone was no import/));
+    expect(await load('dark: {rollout: {percent: 0}}, killed: 1')).toEqual({ revision: '0', differences: [] });
+    expect((await load(later)).differences).toHaveLength(3);
+  });
+
   test('refuses a layer that has changed since the preview, also by a deletion of another client', async () => {
     const { load, client } = setUp();
     await load('a: 1\nb: 1');
@@ -196,7 +288,7 @@ onEveryTarget('the export and import of settings', (target) => {
   });
 
   // Comes last, because it enables authentication.
-  test('writes nothing for a user who may not write the journal', async () => {
+  test('writes nothing for a user who may not write the journal, and only warns if it has nothing to write', async () => {
     const { client } = target;
     await client.roles.add('ci');
     await client.roles.grantPermission('ci', { type: 'read', target: prefix('conclave/') });
@@ -211,5 +303,10 @@ onEveryTarget('the export and import of settings', (target) => {
       refusal('permission-denied', /conclave\/journal/),
     );
     expect((await ci.list(prefix(layer))).count).toBe(0);
+
+    using warnings = captureWarnings();
+    await ci.put(`${layer}a`, '1');
+    expect((await operations(ci).config.import('cart', yaml('a: 1'))).revision).toBe('0');
+    await expect.poll(() => warnings.codes()).toContain('CONCLAVE_CHANGE_NOT_RECORDED');
   });
 });

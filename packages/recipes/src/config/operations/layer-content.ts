@@ -5,7 +5,7 @@ import { type LayerAddress, Layout, prefixBelow, prefixesAround, type Stored, su
 import { Secrets, secretRoot } from '../storage/secrets.ts';
 import { StoredLayers } from '../storage/stored-layers.ts';
 import { readBySchema } from '../validation/json-schema-validator.ts';
-import { depthMax, isTooDeep, merged, type Setting, valueAt } from '../values/setting.ts';
+import { depthMax, isTooDeep, merged, type Setting, valueAt, winningSetting } from '../values/setting.ts';
 import { jsonText, type Leaf, leavesIn, spelled, yamlLines } from '../values/spelling.ts';
 import type { Choose } from '../values/typed-text.ts';
 import { withLocal } from './change-check.ts';
@@ -77,6 +77,13 @@ export class LayerContent {
     return [
       `no process has reported which settings of ${subjectOf(this.place)} are secret, so a secret may be taken for an ordinary value: look through the result, or start the service with the option report`,
     ];
+  }
+
+  /** Returns the key that decides the value of a leaf. */
+  keyAt(path: readonly string[]): string | undefined {
+    const own = prefixBelow(this.place.layer, this.place.names) + textOf(path);
+    // Most leaves have a key of their own, which saves a search through all settings.
+    return this.stored.has(own) ? own : winningSetting(this.settings, path)?.key;
   }
 
   isSecret({ path, value }: Leaf): boolean {

@@ -234,7 +234,7 @@ export class ConfigOperations {
     const build = async (kvs: readonly KeyValue[], problems: Problem[]) => {
       const stored = byKey(kvs.filter(({ key }) => locate(key) !== undefined));
       const writes = plan({ revision: 0n, stored }, kvs);
-      const proposal = { runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, isRestoring: false };
+      const proposal = { runtime: client.runtime, place, stored, writes, reports: kvs, isExact: !isText, allowsNew: false };
       return { ...(await checkChange(proposal, problems)), ...(await previewChange(client, proposal, checked)) };
     };
     return await readListing(client, this.#query(target, checked, [...prefixesAround(place), ...reportPrefixes(place)], build), checked);
@@ -281,6 +281,7 @@ export class ConfigOperations {
   /**
    * Writes the settings of a file to one layer, unless a reported schema refuses them. It is one transaction and one entry of the
    * journal, which `changes.undo` takes back. It can change 2,000 settings, with 224 KiB of keys and of old and new values.
+   * It adopts the manual changes that the file agrees with, so that a later import can replace them without `overwrite`.
    *
    * @throws ConclaveError `invalid-argument` for a faulty or too large file, `invalid-value`, `conflict` for a manual change, a trial
    * or a change after `ifRevision`, `permission-denied` also for the journal, …
@@ -302,11 +303,13 @@ export class ConfigOperations {
     const place = toPlace(target);
     try {
       if (force !== true) await this.#assertSpelling(target, checked, true);
-      const { preview, writes, writesFor } = await planImport(client, place, { file, options: checked });
+      const { preview, writes, writesFor, adopt } = await planImport(client, place, { file, options: checked });
       if (checked.preview === true) return preview;
-      if (writes.size === 0) return { ...preview, revision: '0' };
-      const edit = { place, plan: writesFor, force, action: 'import', isExact: false, ...authorshipIn(checked, by) };
-      return { ...preview, revision: `${(await writeChecked(client, edit, checked)).revision}` };
+      const authorship = authorshipIn(checked, by);
+      const edit = { place, plan: writesFor, force, action: 'import', isExact: false, ...authorship };
+      const revision = writes.size === 0 ? 0n : (await writeChecked(client, edit, checked)).revision;
+      await adopt({ ...checked, ...authorship });
+      return { ...preview, revision: `${revision}` };
     } catch (error) {
       throw withCaller(error);
     }

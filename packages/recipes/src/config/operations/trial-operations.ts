@@ -93,7 +93,8 @@ export class TrialOperations {
    */
   async planImport(target: SettingsTarget, file: SettingsFile, options: TrialImportOptions): Promise<TrialPlan> {
     const checked = importTable.check(options);
-    return await this.#planOf(await this.#prepareImport(target, file, checked), checked);
+    const { prepare } = await this.#planImport(target, file, checked);
+    return await this.#planOf(await prepare(), checked);
   }
 
   /**
@@ -119,19 +120,22 @@ export class TrialOperations {
     const given = importTable.check(options);
     const checked = { ...given, ...authorshipIn(given, by) };
     try {
-      const prepared = await this.#prepareImport(target, file, checked);
+      const { prepare, adopt } = await this.#planImport(target, file, checked);
+      // The stored values that the file agrees with are no part of the trial, so its outcome does not concern them.
+      await adopt(checked);
+      const prepared = await prepare();
       return await TrialRunner.start(client, { ...prepared, instances: (request) => this.#instancesOf(prepared.place, request) }, checked);
     } catch (error) {
       throw withCaller(error);
     }
   }
 
-  async #prepareImport(target: SettingsTarget, file: SettingsFile, options: TrialImportOptions): Promise<PreparedTrial> {
+  async #planImport(target: SettingsTarget, file: SettingsFile, options: TrialImportOptions) {
     const { client } = this.#operator;
     const place = toPlace(target);
     assertServiceLayer(place);
-    const { writes, writesFor } = await planImport(client, place, { file, options });
-    return await prepareTrial(client, place, { writes, writesFor, options: { ...options, isText: true } });
+    const { writes, writesFor, adopt } = await planImport(client, place, { file, options });
+    return { adopt, prepare: () => prepareTrial(client, place, { writes, writesFor, options: { ...options, isText: true } }) };
   }
 
   async #planOf(prepared: PreparedTrial, { deadlineMs, signal }: RequestOptions): Promise<TrialPlan> {

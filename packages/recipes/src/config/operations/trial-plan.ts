@@ -93,7 +93,7 @@ export async function prepareTrial(
     };
   });
   const writes = new Map(plans.flatMap((plan) => [...plan({ revision: 0n, stored }, kvs)]));
-  const check = await checkChange({ runtime, place, stored, writes, reports: kvs, isExact: !isText, isRestoring: false }, problems);
+  const check = await checkChange({ runtime, place, stored, writes, reports: kvs, isExact: !isText, allowsNew: isImport }, problems);
   if (!check.isValid && !force) throw refusalOf(check, [...writes.keys()].at(-1) ?? '');
   const fleet = new TrialFleet(names, edits, kvs);
   const processes = fleet.processes();

@@ -1,6 +1,7 @@
 /** Reads the file of an import: as the option `file` does, but within limits, and without the flaws that a service tolerates. */
 import type { CST } from 'yaml';
 import { invalidArgument } from '../../core/errors.ts';
+import { parseYamlFile } from '../../core/files/data-file.ts';
 import { faultAt } from '../../core/files/text-file.ts';
 import { depthMax, isTooDeep, type Setting } from '../values/setting.ts';
 import { parseConfigFile } from './config-file.ts';
@@ -35,6 +36,11 @@ export async function readImportedFile(file: SettingsFile): Promise<Setting> {
   // Aliases add levels that the text does not show.
   if (isTooDeep(setting.value)) throw invalidArgument(`${name}: ${tooDeep}`);
   return setting;
+}
+
+/** Returns whether a valid file has only null or comments. Tools such as jq print null for a path that does not exist. */
+export async function isNullDocument({ name, text }: SettingsFile): Promise<boolean> {
+  return (await parseYamlFile({ path: name, text: unified(text).trim() })).length === 0;
 }
 
 /** Returns a function that names the place of a path, such as `cart.yaml, line 3`: that of its nearest parent if the file lacks it. */

@@ -29,6 +29,8 @@ export interface Recording extends Authorship {
   readonly attempted?: readonly Partial<Edit>[];
   /** Id of the trial that the change ends. */
   readonly trial?: string | undefined;
+  /** Makes an entry without edits, which the lists of changes of every release skip. */
+  readonly adopted?: JournalEntry['adopted'];
 }
 
 /** Change of one key. */
@@ -55,6 +57,8 @@ export interface JournalEntry {
   readonly undoes: string | null;
   readonly trial?: string;
   readonly edits: readonly Edit[];
+  /** Keys that an import has found equal to its file, each with its `modRevision`, or with `0` if both lacked it. */
+  readonly adopted?: Readonly<Record<string, string>>;
 }
 
 /** Prefix of the journal. Ends with the version of the format. */
@@ -94,7 +98,7 @@ export async function surplusOf({ client, scope }: Recording, options: RequestOp
 
 /** Returns the writes that record a change, and delete the surplus. Returns none if no value changes. */
 export function journalWrites(recording: Recording, now: Snapshot, writes: Writes, surplus: readonly string[]): Writes {
-  const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted, trial } = recording;
+  const { client, scope, action, by, reason, undoes, isEdit, isSecret, attempted, trial, adopted } = recording;
   const made = [...writes].flatMap(([key, value]): object[] => {
     const old = now.keys.get(key)?.value;
     if (old === value || isEdit?.(key) === false) return [];
@@ -102,7 +106,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
     return [{ key, hidden: 'secret', ...(value === undefined && { isDeleted: true }) }];
   });
   const edits = attempted ?? made;
-  if (edits.length === 0) return new Map();
+  if (edits.length === 0 && adopted === undefined) return new Map();
   const { runtime } = client;
   const head = {
     at: new Date(runtime.wall()),
@@ -113,6 +117,7 @@ export function journalWrites(recording: Recording, now: Snapshot, writes: Write
     action,
     undoes: undoes?.toString(),
     trial,
+    adopted,
   };
   let text = JSON.stringify({ ...head, edits });
   if (Buffer.byteLength(text) > entryBytesMax)
@@ -157,6 +162,7 @@ export function readEntry(kv: KeyValue, problems: Problem[]): JournalEntry | und
       undoes: text(stored['undoes']),
       ...(typeof stored['trial'] === 'string' && { trial: stored['trial'] }),
       edits,
+      ...(action === 'adopt' && { adopted: Object(stored['adopted']) }),
     };
   });
 }

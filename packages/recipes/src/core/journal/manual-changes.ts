@@ -1,6 +1,6 @@
-import { type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
-import type { Snapshot } from '../key-store.ts';
-import { type Edit, type JournalEntry, journalRoot, readEntry } from './journal.ts';
+import { isConclaveError, type Namespace, prefix, type RequestOptions } from '@conclave/sdk';
+import { etcdStore, type Snapshot } from '../key-store.ts';
+import { type Authorship, type Edit, type JournalEntry, journalRoot, journalWrites, readEntry, surplusOf } from './journal.ts';
 
 /** Change that no import has made. Its fields are null if the journal has no entry for it. */
 export interface ManualChange {
@@ -12,59 +12,103 @@ export interface ManualChange {
 interface ImportedKeys {
   /** Part of the journal that records the keys. */
   readonly scope: string;
-  /** Keys that an import would write or delete. */
-  readonly keys: readonly string[];
+  /** Content that the file was compared with. */
   readonly now: Snapshot;
+  /** Selects among the keys that exist, and those that the journal names. */
+  includes(key: string): boolean;
 }
 
-interface RecordedEdit {
-  readonly revision: bigint;
-  readonly entry: Omit<JournalEntry, 'edits'>;
-  readonly edit: Edit;
-}
+/** Edit or adoption of one key. */
+type KeyEvent = { readonly revision: bigint; readonly entry: Omit<JournalEntry, 'edits' | 'adopted'> } & (
+  | { readonly edit: Edit; readonly adoptedRevision?: undefined }
+  | { readonly edit?: undefined; readonly adoptedRevision: string }
+);
 
 const unrecorded: ManualChange = { at: null, by: null, reason: null };
+/** Number of adopted keys in one entry of the journal. */
+const adoptedMax = 1_000;
 
 /**
- * Returns the keys whose last change was no import, with that change. A key that is older than all entries counts as imported if any
- * of them is an import. So does a key that has the value of its last import again, for example after an undo.
+ * Returns the keys whose last change was neither made nor adopted by an import, with that change. A key that is older than all entries
+ * counts as imported if any of them is an import. So does a key that has the value of its last import again, for example after an undo.
  *
  * @throws ConclaveError `permission-denied` if the user may not read the journal, …
  */
 export async function manualChanges(
   client: Namespace,
-  { scope, keys, now }: ImportedKeys,
-  options: RequestOptions,
+  { scope, now, includes }: ImportedKeys,
+  { deadlineMs, signal }: RequestOptions,
 ): Promise<ReadonlyMap<string, ManualChange>> {
-  const wanted = new Set(keys);
-  const latest = new Map<string, RecordedEdit>();
-  const imported = new Map<string, RecordedEdit>();
+  const eventsByKey = new Map<string, KeyEvent[]>([...now.keys.keys()].filter(includes).map((key) => [key, []]));
+  const add = (key: string, event: KeyEvent): void => {
+    if (includes(key) && eventsByKey.get(key)?.push(event) === undefined) eventsByKey.set(key, [event]);
+  };
   let oldestRevision = now.revision;
   let hasImport = false;
-  const { deadlineMs, signal } = options;
   for await (const kv of client.scan(prefix(`${journalRoot}${scope}/`), { revision: now.revision, deadlineMs, signal })) {
     const stored = readEntry(kv, []);
     if (stored === undefined) continue;
-    const { edits, ...entry } = stored;
+    const { edits, adopted = {}, ...entry } = stored;
     const revision = kv.createRevision;
     if (revision < oldestRevision) oldestRevision = revision;
     hasImport ||= entry.action === 'import';
-    for (const edit of edits.filter(({ key }) => wanted.has(key))) {
-      for (const known of entry.action === 'import' ? [latest, imported] : [latest])
-        if (revision > (known.get(edit.key)?.revision ?? 0n)) known.set(edit.key, { revision, entry, edit });
-    }
+    for (const edit of edits) add(edit.key, { revision, entry, edit });
+    for (const [key, adoptedRevision] of Object.entries(adopted)) add(key, { revision, entry, adoptedRevision });
   }
   const changes = new Map<string, ManualChange>();
-  for (const key of keys) {
-    const written = now.keys.get(key)?.modRevision;
-    const last = latest.get(key);
-    const lastImport = imported.get(key)?.edit;
-    if (lastImport?.hidden === null && lastImport.value === (now.keys.get(key)?.value ?? null)) continue;
-    if (written === undefined && last !== undefined && last.edit.value !== null) changes.set(key, unrecorded);
-    else if (last !== undefined && (written ?? last.revision) === last.revision) {
+  for (const [key, events] of eventsByKey) {
+    events.sort((one, other) => Number(other.revision - one.revision));
+    const { modRevision: written, value = null } = now.keys.get(key) ?? {};
+    if (isImported(events, written, value)) continue;
+    const last = events.find(({ edit }) => edit !== undefined);
+    if (last !== undefined && (written === undefined ? last.edit?.value === null : written === last.revision)) {
       const { action, at, by, reason } = last.entry;
       if (action !== 'import') changes.set(key, { at, by, reason });
-    } else if (written !== undefined && !(hasImport && written < oldestRevision)) changes.set(key, unrecorded);
+    } else if (written === undefined || !(hasImport && written < oldestRevision)) changes.set(key, unrecorded);
   }
   return changes;
+}
+
+/** Returns whether a key has the value that the last import has written or adopted. @param events - newest first */
+function isImported(events: readonly KeyEvent[], modRevision: bigint | undefined, value: string | null): boolean {
+  const last = events.find(({ entry, edit }) => entry.action === 'import' || edit === undefined);
+  if (last?.adoptedRevision === `${modRevision ?? 0n}`) return true;
+  // An adoption has no values, because they may be secret. The entry of the adopted change has them.
+  const edit = last?.edit ?? events.find(({ revision }) => `${revision}` === last?.adoptedRevision)?.edit;
+  return edit?.hidden === null && edit.value === value;
+}
+
+/**
+ * Records that a file agrees with the manual changes of some keys, so that later imports may replace them. The entry names revisions,
+ * so it cannot adopt a concurrent change. Never rejects: a failure only warns.
+ *
+ * @param keys - with `isOptional`, a user who may not read the journal gets no warning
+ */
+export async function adopt(
+  client: Namespace,
+  keys: ImportedKeys & { readonly isOptional?: boolean },
+  { by, reason, deadlineMs, signal }: Authorship & RequestOptions,
+): Promise<void> {
+  const { scope, now, isOptional = false } = keys;
+  const request = { deadlineMs, signal };
+  let manual: readonly string[] | undefined;
+  try {
+    manual = [...(await manualChanges(client, keys, request)).keys()];
+    for (let at = 0; at < manual.length; at += adoptedMax) {
+      const revisions = manual.slice(at, at + adoptedMax).map((key) => [key, `${now.keys.get(key)?.modRevision ?? 0n}`]);
+      const record = { client, scope, action: 'adopt', by, reason, adopted: Object.fromEntries(revisions) };
+      const writes = journalWrites(record, now, new Map(), await surplusOf(record, request));
+      await etcdStore(client).write(writes, { targets: [], since: now.revision, existing: [] }, request);
+    }
+  } catch (err) {
+    const isDenied = isConclaveError(err, 'permission-denied');
+    if (isDenied && isOptional && manual === undefined) return;
+    const remedy = isDenied
+      ? `grant the user read and write permission for the prefix ${journalRoot}${scope}/`
+      : `import the file again once the store accepts writes (${(err as Error).message})`;
+    client.runtime.log.warn(
+      { code: 'CONCLAVE_CHANGE_NOT_RECORDED', err },
+      `the import could not record that its file agrees with ${scope}, so a manual change may still stop a later import: ${remedy}`,
+    );
+  }
 }
