@@ -3,6 +3,7 @@ import { RoleClient } from './admin/role-client.ts';
 import { UserClient } from './admin/user-client.ts';
 import type { Middleware } from './call/middleware.ts';
 import type { RequestOptions } from './call/procedure.ts';
+import type { ConnectObserver } from './connect-observer.ts';
 import type { Engine } from './connection/engine.ts';
 import { pendingTimers } from './counted-timers.ts';
 import { invalidArgument } from './errors/conclave-error.ts';
@@ -84,6 +85,13 @@ export interface ClientContext {
   readonly answerMs?: number;
   /** Time after which an answer is overdue: a multiple of `answerMs`, from 100 ms to 10 s. Missing up to 0.3.0. */
   readonly timeoutMs?: number;
+  /** Whether a server has accepted a connection of the client, even if the handshake is still under way. Missing up to 0.4.0. */
+  readonly isAccepted?: boolean;
+  /**
+   * Time that the nearest server took to accept a connection in milliseconds, without the stalls of this process. Undefined until one is
+   * ready. Missing up to 0.4.0.
+   */
+  readonly connectMs?: number | undefined;
   /** Lets watches resume together with the renewals after an outage, until the returned function is called. Missing up to 0.3.0. */
   readonly watchLock?: () => () => void;
   /** Number of timers with which all clients keep this process alive. Missing up to 0.3.0. */
@@ -92,8 +100,9 @@ export interface ClientContext {
   readable(options?: RequestOptions): Promise<readonly KeyRange[] | undefined>;
 }
 
-/** Options of `connect` that the context needs. */
+/** Parts of `connect` that the context needs. */
 export interface ContextOptions {
+  readonly observer: ConnectObserver;
   readonly identity: Identity | false | undefined;
 }
 
@@ -116,7 +125,7 @@ export function assertIdentity(identity: Identity | false | undefined): void {
 
 export function contextOf(
   { engine, work }: { readonly engine: Engine; readonly work: Occupants },
-  { identity }: ContextOptions,
+  { identity, observer }: ContextOptions,
   namespace: KeyPrefix,
 ): ClientContext {
   return {
@@ -132,6 +141,12 @@ export function contextOf(
     },
     get timeoutMs() {
       return engine.balancer.pace.timeoutMs;
+    },
+    get isAccepted() {
+      return observer.isAccepted;
+    },
+    get connectMs() {
+      return observer.connectMs;
     },
     get pendingTimers() {
       return pendingTimers();

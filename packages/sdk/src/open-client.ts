@@ -5,6 +5,7 @@ import { assertObservers } from './call/observers.ts';
 import { connectOptions, warnOfConnect } from './call-options.ts';
 import { Client, coreOf } from './client.ts';
 import { assertIdentity } from './client-context.ts';
+import { ConnectObserver } from './connect-observer.ts';
 import type { ConnectOptions } from './connect-options.ts';
 import { isConnectUrl, objectionToNamespace, optionsOfUrl, trimAddress } from './connect-url.ts';
 import { describeEndpoints } from './connection/balancer.ts';
@@ -74,9 +75,10 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
   const meter = options.metrics && new Meter(options.metrics, runtime);
   const username = credentials !== undefined && 'username' in credentials ? credentials.username : undefined;
   const namespace = toBytes(options.namespace ?? '', 'namespace');
+  const observer = new ConnectObserver(() => runtime.monotonic());
   const engine = new Engine({
     choice,
-    transport,
+    transport: observer.observing(transport),
     runtime,
     deadlineMs,
     keepalive,
@@ -88,9 +90,11 @@ export async function openClient(where: string | ConnectOptions, more: ConnectOp
     middleware,
     meter,
   });
+  // This clock leaves out stalls of the process. It does not exist yet when the engine begins to connect.
+  observer.now = () => engine.balancer.pace.now();
   if (meter !== undefined) engine.attach(meter);
   const endpoints = new EndpointSync(engine, tls !== undefined, discovery);
-  const client = new Client(coreOf(engine, endpoints, { identity: options.identity }), new KeyPrefix(namespace));
+  const client = new Client(coreOf(engine, endpoints, { identity: options.identity, observer }), new KeyPrefix(namespace));
   const limits = { deadline: startedAt + deadlineMs, loginDeadline: startedAt + (options.deadlineMs ?? slowLoginMs) };
   if (options.lazy !== true)
     await ready(engine, limits, options.signal).catch(async (error: unknown) => {

@@ -76,6 +76,11 @@ export interface Connection {
   /** Reason of the last change to `failed`, for people. Undefined if the transport does not know it. */
   readonly failure?: string | undefined;
   /**
+   * Time until the server accepted the socket of the latest attempt, before any handshake, in milliseconds. Undefined until then, and
+   * on a transport without sockets.
+   */
+  readonly acceptedAfterMs?: number | undefined;
+  /**
    * Calls the listener on every change of `state`.
    * @returns a function that removes the listener.
    */

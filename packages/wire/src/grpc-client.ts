@@ -88,6 +88,8 @@ const nothing = new Uint8Array();
  */
 class GrpcConnection implements Connection {
   readonly address: string;
+  acceptedAfterMs: number | undefined;
+  #openedAt = 0;
   readonly #settings: Settings;
   readonly #target: string;
   readonly #credentials: ChannelCredentials;
@@ -107,7 +109,9 @@ class GrpcConnection implements Connection {
     this.#settings = settings;
     this.#resets = new StreamResets(settings.runtime);
     this.#target = targetOf(address);
-    this.#credentials = new SocketCredentials(address, settings.tls);
+    this.#credentials = new SocketCredentials(address, settings.tls, () => {
+      this.acceptedAfterMs = settings.runtime.monotonic() - this.#openedAt;
+    });
     this.#otherEnd = new OtherEnd(settings.runtime, address, settings.tls);
   }
 
@@ -213,6 +217,8 @@ class GrpcConnection implements Connection {
     this.#channel = channel;
     this.#watch(channel);
     const { runtime, connectTimeoutMs } = this.#settings;
+    this.#openedAt = runtime.monotonic();
+    this.acceptedAfterMs = undefined;
     const giveUp = (): void => this.#fail(channel, `no connection within ${connectTimeoutMs} ms`);
     this.#connectTimer = patientTimer(runtime, connectTimeoutMs, giveUp, { background: true });
     channel.getConnectivityState(true);

@@ -12,11 +12,13 @@ type SecureConnector = ReturnType<ChannelCredentials['_createSecureConnector']>;
 export class SocketCredentials extends ChannelCredentials {
   readonly #address: string;
   readonly #tls: ClientTls | undefined;
+  readonly #onAccepted: () => void;
 
-  constructor(address: string, tls: ClientTls | undefined) {
+  constructor(address: string, tls: ClientTls | undefined, onAccepted: () => void) {
     super();
     this.#address = address;
     this.#tls = tls;
+    this.#onAccepted = onAccepted;
   }
 
   override _isSecure(): boolean {
@@ -40,6 +42,7 @@ export class SocketCredentials extends ChannelCredentials {
         secureContext = await tls?.load();
       },
       connect: async (socket) => {
+        this.#onAccepted();
         socket.setKeepAlive(true, tcpKeepalive.keepAliveInitialDelay);
         if (tls === undefined || secureContext === undefined) return { socket, secure: false };
         return { socket: await tls.secure(socket, this.#address, secureContext), secure: true };

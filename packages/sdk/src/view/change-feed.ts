@@ -3,7 +3,7 @@ import { withJsonForm } from '../json-form.ts';
 import { idOf } from '../kv/text.ts';
 import type { FeedSink, FeedSource } from '../rx/feed.ts';
 import { Slices } from '../timing/slices.ts';
-import { merged, type ViewChange, type ViewResync } from './view-change.ts';
+import { markEnd, merged, type ViewChange, type ViewResync } from './view-change.ts';
 
 /**
  * Subscriber to the changes of a view. Large numbers of changes are delivered in slices, so that other work gets its turn. While
@@ -30,6 +30,7 @@ export class ChangeFollower implements FeedSource {
     this.#onCancel = onCancel;
   }
 
+  /** @param changes - of whole revisions */
   tell(changes: readonly (ViewChange | ViewResync)[]): void {
     this.#untold.push(changes);
     if (!this.#isTelling) this.#tellOn(new Slices(this.#runtime));
@@ -86,6 +87,7 @@ export class ChangeFollower implements FeedSource {
         return;
       } else {
         this.#told++;
+        markEnd(change, changes[this.#told]);
         if (this.#isPaused) this.#keep(change);
         else this.#sink.next(withJsonForm(change));
       }

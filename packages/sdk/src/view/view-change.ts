@@ -10,6 +10,8 @@ export interface ViewAdded {
   readonly old: undefined;
   /** Revision of the change. If all keys had to be read again, the revision of that read. */
   readonly revision: bigint;
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  readonly endsRevision?: boolean;
 }
 
 /** The key was written and existed before. */
@@ -19,6 +21,8 @@ export interface ViewChanged {
   /** The key before the change. */
   readonly old: KeyValue;
   readonly revision: bigint;
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  readonly endsRevision?: boolean;
 }
 
 /** The key was deleted. */
@@ -28,6 +32,8 @@ export interface ViewRemoved {
   /** The key before the change. */
   readonly old: KeyValue;
   readonly revision: bigint;
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  readonly endsRevision?: boolean;
 }
 
 /**
@@ -38,6 +44,13 @@ export interface ViewResync {
   readonly type: 'resync';
   /** Revision at which the keys were read. */
   readonly revision: bigint;
+  /** @hidden Whether this is the last notice of its revision. Reliable only with `subscribe`. Missing up to 0.4.0. */
+  readonly endsRevision?: boolean;
+}
+
+/** Sets `endsRevision`. The property is not enumerable, so it does not affect how a change compares and prints. */
+export function markEnd(change: ViewChange | ViewResync, next: ViewChange | ViewResync | undefined): void {
+  Object.defineProperty(change, 'endsRevision', { value: next?.revision !== change.revision });
 }
 
 /** Combines two changes of one key. Returns undefined if they cancel each other out. */

@@ -4,14 +4,14 @@ import type { KeyPrefix } from '../kv/key-range.ts';
 import { KeyValue } from '../kv/key-value.ts';
 import { idOf } from '../kv/text.ts';
 import type { Slices } from '../timing/slices.ts';
-import type { ViewChange } from './view-change.ts';
+import type { ViewChange, ViewResync } from './view-change.ts';
 import type { IndexFunction } from './view-options.ts';
 
 /** New content of a view. */
 export interface Replacement {
   readonly content: Content;
-  /** Differences from the previous content. */
-  readonly changes: readonly ViewChange[];
+  /** A `resync` and the differences from the previous content. Empty for the first content. */
+  readonly changes: readonly (ViewChange | ViewResync)[];
 }
 
 /** Content of a view: its keys by id, and by each index. */
@@ -84,11 +84,10 @@ export class ViewStore {
         if (!isFirst && !isKnown) written.push(writtenChange(kv, old, revision));
       });
     }
-    const removed: ViewChange[] = [];
+    const changes: (ViewChange | ViewResync)[] = isFirst ? [] : [{ type: 'resync', revision }];
     await slices.each(before.keys(), (id) => {
-      if (!content.kvs.has(id)) removed.push({ type: 'removed', kv: undefined, old: before.get(id) as KeyValue, revision });
+      if (!content.kvs.has(id)) changes.push({ type: 'removed', kv: undefined, old: before.get(id) as KeyValue, revision });
     });
-    const changes = removed;
     await slices.each(written, (change) => changes.push(change));
     return { content, changes };
   }

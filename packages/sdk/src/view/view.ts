@@ -245,7 +245,7 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
     this.#hasContent = true;
     this.#isOutdated = false;
     this.#freshAt = askedAt;
-    this.#reach(list.revision, isFirst ? [] : [[{ type: 'resync', revision }], replacement.changes]);
+    this.#reach(list.revision, replacement.changes);
   }
 
   /** Applies all events before any change is delivered. */
@@ -257,13 +257,13 @@ export class View<IndexName extends string = string> implements AsyncDisposable 
       this.#failIndex(cause);
       return;
     }
-    this.#reach(revision, [changes]);
+    this.#reach(revision, changes);
   }
 
   /** Moves the view to a revision and delivers the changes that led to it. */
-  #reach(revision: number, told: readonly (readonly (ViewChange | ViewResync)[])[]): void {
+  #reach(revision: number, changes: readonly (ViewChange | ViewResync)[]): void {
     this.#revision = revision;
-    for (const changes of told) if (changes.length > 0) for (const follower of [...this.#followers]) follower.tell(changes);
+    if (changes.length > 0) for (const follower of [...this.#followers]) follower.tell(changes);
     this.#waiters.reached(revision);
   }
 

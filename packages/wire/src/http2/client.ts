@@ -78,6 +78,7 @@ class ClientConnection implements Connection {
   readonly runtime: Runtime;
   readonly messageBytesMax: number;
   readonly deadlines: Deadlines;
+  acceptedAfterMs: number | undefined;
   readonly #connectTimeoutMs: number;
   readonly #tls: ClientTls | undefined;
   readonly #otherEnd: OtherEnd;
@@ -135,6 +136,7 @@ class ClientConnection implements Connection {
     if (this.#state === 'closed' || this.#session !== undefined || this.#attempt !== undefined) return;
     const attempt: Attempt = new Attempt(this, this.#tls, this.#connectTimeoutMs);
     this.#attempt = attempt;
+    this.acceptedAfterMs = undefined;
     this.#setState('connecting');
     attempt.start();
   }
@@ -445,9 +447,11 @@ class Attempt {
     const { runtime, address } = this.#connection;
     const tls = this.#tls;
     const context = await tls?.load();
+    const dialedAt = runtime.monotonic();
     const plain = await dial(runtime, address, this.#abandoned.signal);
     this.#socket = plain;
     if (this.#isOver) plain.destroy();
+    else this.#connection.acceptedAfterMs ??= runtime.monotonic() - dialedAt;
     plain.on('error', (error) => this.fail(error.message));
     plain.once('close', () => this.fail('Failed to connect'));
     const socket = tls === undefined || context === undefined || this.#isOver ? plain : await tls.secure(plain, address, context);
