@@ -13,6 +13,8 @@ export const failuresMax = 3;
 /** Duration of the first ejection, in milliseconds. Longer than a crashed instance stays registered. */
 export const ejectMs = 30_000;
 const ejectMsMax = 300_000;
+/** Time for which a failing instance in another zone is no alternative to those in the caller's zone. */
+const failingMs = 5_000;
 /** Number of different filters whose pools are kept. */
 const filtersMax = 100;
 /** Extra entries that the log of changes may have before it is compacted, so that a small service compacts it rarely. */
@@ -48,8 +50,8 @@ export class Balancer {
   readonly #issues = new Map<string, ServiceIssue>();
   /** Backends that were added, changed or removed. Each pool applies the new entries at its next pick. */
   #log: Backend[] = [];
-  /** Time until which no further backend may be ejected, unless the backends change. */
-  #noEjectionUntil = Number.NEGATIVE_INFINITY;
+  /** Times until which no further backend may be ejected, unless the backends change. The key is true for the caller's zone. */
+  readonly #noEjectionUntil = new Map<boolean, number>();
 
   constructor(init: BalancerInit) {
     this.#init = init;
@@ -81,7 +83,7 @@ export class Balancer {
       }
       if (backend !== undefined) this.#logChange(backend);
     }
-    this.#noEjectionUntil = Number.NEGATIVE_INFINITY;
+    this.#noEjectionUntil.clear();
   }
 
   /** Returns the pool for a call. */
@@ -106,9 +108,13 @@ export class Balancer {
       backend.ejections = 0;
       return undefined;
     }
-    backend.failures++;
     const now = this.#init.runtime.monotonic();
-    if (backend.ejectedUntil > now || backend.failures < (backend.ejections > 0 ? 1 : failuresMax) || !this.#mayEject(now))
+    const wasFailing = isFailing(backend, now);
+    backend.failures++;
+    backend.failedAt = now;
+    // The other zones may have just lost their last working instance.
+    if (this.#init.zone !== undefined && !wasFailing && isFailing(backend, now)) this.#noEjectionUntil.clear();
+    if (backend.ejectedUntil > now || backend.failures < (backend.ejections > 0 ? 1 : failuresMax) || !this.#mayEject(backend, now))
       return undefined;
     const ms = Backoff.ceilingMs(ejectMs, ejectMsMax, backend.ejections);
     backend.ejections++;
@@ -121,13 +127,32 @@ export class Balancer {
     if (this.#log.push(backend) > 2 * this.#byId.size + logSlack) this.#log = [...this.#byId.values()];
   }
 
-  /** Ejects at most half of the instances, and never the last one: a problem that affects all of them is not their fault. */
-  #mayEject(now: number): boolean {
-    if (now < this.#noEjectionUntil) return false;
+  /**
+   * Ejects at most half of the instances, and never the last one: a problem that affects all of them is not their fault. While another
+   * zone works, the caller's zone is exempt, because one failing instance that stays there would get all calls.
+   */
+  #mayEject(backend: Backend, now: number): boolean {
+    const { zone } = this.#init;
+    const isNear = ({ instance }: Backend): boolean => zone !== undefined && instance.zone === zone;
+    if (now < (this.#noEjectionUntil.get(isNear(backend)) ?? now)) return false;
     const callable = [...this.#byId.values()].filter(({ whyNoCalls }) => whyNoCalls === null);
     const ejected = callable.filter(({ ejectedUntil }) => ejectedUntil > now);
-    if (ejected.length < Math.min(Math.ceil(callable.length / 2), callable.length - 1)) return true;
-    this.#noEjectionUntil = ejected.reduce((first, { ejectedUntil }) => Math.min(first, ejectedUntil), Number.POSITIVE_INFINITY);
+    if (ejected.length < ejectionsMax(callable)) return true;
+    const far = callable.filter((one) => !isNear(one));
+    if (far.some((one) => one.ejectedUntil <= now && !isFailing(one, now))) {
+      if (isNear(backend) || ejected.filter((one) => !isNear(one)).length < ejectionsMax(far)) return true;
+    } else {
+      // The other zones fail too, so the limit applies to all again.
+      for (const one of ejected.filter(isNear).slice(0, ejected.length - ejectionsMax(callable))) {
+        one.ejectedUntil = now;
+        one.ejections = 0;
+        this.#logChange(one);
+      }
+    }
+    this.#noEjectionUntil.set(
+      isNear(backend),
+      ejected.reduce((first, { ejectedUntil }) => Math.min(first, ejectedUntil), now + failingMs),
+    );
     return false;
   }
 
@@ -207,6 +232,14 @@ export class Balancer {
   }
 }
 
+function isFailing({ failures, failedAt }: Backend, now: number): boolean {
+  return failures >= failuresMax && now - failedAt < failingMs;
+}
+
+function ejectionsMax({ length }: readonly Backend[]): number {
+  return Math.min(Math.ceil(length / 2), length - 1);
+}
+
 function newBackend({ instance, record, lease }: ListedInstance): Backend {
   return {
     id: instance.id,
@@ -221,6 +254,7 @@ function newBackend({ instance, record, lease }: ListedInstance): Backend {
     upSince: Number.NEGATIVE_INFINITY,
     inFlight: 0,
     failures: 0,
+    failedAt: Number.NEGATIVE_INFINITY,
     ejections: 0,
     ejectedUntil: Number.NEGATIVE_INFINITY,
   };

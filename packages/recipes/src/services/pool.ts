@@ -27,6 +27,8 @@ export interface Backend {
   inFlight: number;
   /** Number of consecutive failures. */
   failures: number;
+  /** Time of the last failure. */
+  failedAt: number;
   ejections: number;
   ejectedUntil: number;
 }
