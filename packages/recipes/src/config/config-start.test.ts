@@ -1,6 +1,5 @@
 // Tests of services that start while their store is down, and of fixed settings without a store.
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
-import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type ConfigOptions, config } from '@conclave/recipes';
@@ -31,18 +30,12 @@ beforeEach(() => writeFileSync(cache, lastGood));
 afterAll(() => rmSync(dir, { recursive: true, force: true }));
 
 describe('a service with cached settings', () => {
-  test.each([
-    [50, 'refuses connections'],
-    [100, 'does not respond'],
-  ])('starts without waiting longer than %d ms when the store %s', async (limitMs, problem) => {
-    const silent = createServer().listen(0, '127.0.0.1');
-    await new Promise((resolve) => silent.once('listening', resolve));
-    const port = problem === 'refuses connections' ? await freePort() : (silent.address() as AddressInfo).port;
-    const runtime = heldTimers(limitMs);
+  test('starts without waiting longer than 50 ms when the store refuses connections', async () => {
+    const port = await freePort();
+    const runtime = heldTimers(50);
     await using client = await connect({ endpoints: `127.0.0.1:${port}`, lazy: true, runtime });
     const settings = await within('the start', config(client, 'cart', { schema, defaults, cache }));
     runtime.release();
-    silent.close();
     expect(settings.value).toEqual({ limit: 20, name: 'cart' });
     expect(settings.state).toEqual({ isSynced: false, issues: [] });
   });

@@ -9,6 +9,7 @@ import { offlineClient } from '../core/offline.ts';
 import { aBoolean, aFunction, anything, OptionTable, rule, startRules } from '../core/options.ts';
 import { holdingTime } from '../core/time.ts';
 import { Config } from './config.ts';
+import { earlierDecisions } from './reports/earlier-decisions.ts';
 import { Reporter } from './reports/reporter.ts';
 import { readConfigFile } from './sources/config-file.ts';
 import { readVariables } from './sources/env-file.ts';
@@ -181,13 +182,14 @@ async function openConfig<Schema extends StandardSchemaV1>(
           layout,
           active,
           cache: options.cache === undefined ? undefined : new LastGood(options.cache, runtime),
+          askReports: () => earlierDecisions({ client: namespace, names, schema, jsonSchema }),
           onDecided: (revision) => reporter?.decided(revision),
           onEnd: () => void close(),
         })
       : undefined;
   try {
     if (follower === undefined) active.setSynced(true);
-    const refused = await (follower?.open({ timeoutMs, signal, lazy }) ?? active.begin(new Map(), async () => undefined));
+    const refused = await (follower?.open({ timeoutMs, signal, lazy }) ?? active.restore(new Map()));
     if (signal?.aborted === true) throw recipeError('cancelled', `reading the settings of ${service} was cancelled`, signal.reason);
     if (refused !== undefined) throw refusal(`${service} has no valid settings`, refused);
   } catch (error) {

@@ -10,7 +10,7 @@ import {
   type ViewResync,
 } from '@conclave/sdk';
 import { recipeError } from './errors.ts';
-import { waitForStore } from './files/last-good.ts';
+import type { LastGood } from './files/last-good.ts';
 import { requestOf } from './options.ts';
 import { Overdue } from './overdue.ts';
 import { pause, sleep } from './time.ts';
@@ -41,9 +41,8 @@ export interface FollowingStart {
   readonly lazy?: boolean | undefined;
   /** Cancels the start, and later ends the following. */
   readonly signal?: AbortSignal | undefined;
-  /** File that the present values come from. With it, the start waits for the store only until `wait` has ended. */
-  readonly cachePath?: string | undefined;
-  readonly wait?: typeof waitForStore | undefined;
+  /** File that the present values come from. With it, the start waits for the store only for a limited time. */
+  readonly cache?: LastGood | undefined;
 }
 
 /**
@@ -94,12 +93,12 @@ export class Following {
   }
 
   async #start(start: FollowingStart): Promise<void> {
-    const { lazy, cachePath, wait = waitForStore } = start;
+    const { lazy, cache } = start;
     const timeoutMs = requestOf(start).deadlineMs;
     const { client, subject, offersCache, onFailure } = this.#init;
-    this.#cachePath = cachePath;
+    this.#cachePath = cache?.path;
     this.#overdue.set(onFailure === undefined);
-    if (lazy !== true && cachePath === undefined) {
+    if (lazy !== true && cache === undefined) {
       return await this.#follow(timeoutMs).catch((cause: unknown) => {
         if (!isConclaveError(cause, 'deadline-exceeded') || onFailure !== undefined) throw cause;
         const remedy = offersCache ? 'the options "cache" and "lazy" allow a start without the store' : 'check that the store is reachable';
@@ -114,7 +113,7 @@ export class Following {
     });
     const limit = timeoutMs === undefined ? [] : [pause(client, timeoutMs, waiting.signal)];
     try {
-      await Promise.race([first, lazy === true ? undefined : wait(client, waiting.signal), ...limit]);
+      await Promise.race([first, lazy === true ? undefined : cache?.waitForStore(client, waiting.signal), ...limit]);
     } finally {
       waiting.abort();
     }

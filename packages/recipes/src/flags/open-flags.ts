@@ -112,7 +112,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
     offersCache: true,
     onKeys: (view) => {
       const { keys } = useKeys([...view.values()]);
-      lastGood?.save(writeKeys(layout.home, keys));
+      lastGood?.save(writeKeys(layout.home, keys), namespace);
     },
     onSynced: (isSynced) => {
       state.update({ isSynced });
@@ -156,7 +156,7 @@ async function openFlags(client: Namespace | undefined, project: string, options
   });
   try {
     const cached = await lastGood?.read(subject, (text) => useKeys(parseKeys(layout.home, text)));
-    if (fixed === undefined) await following.open({ timeoutMs, signal, lazy, cachePath: cached && lastGood?.path });
+    if (fixed === undefined) await following.open({ timeoutMs, signal, lazy, cache: cached && lastGood });
     for (const [name, flag] of Object.entries(fixed ?? {})) await opened.set(name, isDefinition(flag) ? flag : always(flag));
   } catch (error) {
     await close();

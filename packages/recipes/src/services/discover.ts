@@ -45,8 +45,8 @@ const discoverTable = new OptionTable<DiscoverOptions>('discover', {
 });
 
 /**
- * Finds the instances of a service and follows changes. Resolves when the store has answered, or with a `cache` after a tenth of
- * a second at the latest.
+ * Finds the instances of a service and follows changes. Resolves when the store has answered, or with a `cache` once the store
+ * seems to be down.
  *
  * @throws ConclaveError `deadline-exceeded` when the store does not answer in time and there is no last good state,
  * `cancelled`, `permission-denied`, `invalid-argument`, …

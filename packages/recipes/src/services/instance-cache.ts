@@ -10,25 +10,21 @@ const pausePerPartMs = 200;
 
 /** File with the last known instances of a service. A large list is saved less often, so that changes stay cheap. */
 export class InstanceCache {
-  readonly #lastGood: LastGood;
+  readonly file: LastGood;
   readonly #service: string;
-  readonly #runtime: Namespace['runtime'];
+  readonly #client: Namespace;
   #unsaved: readonly Instance[] | undefined;
   #pause: ReturnType<Namespace['runtime']['timer']> | undefined;
 
-  constructor(path: string, service: string, runtime: Namespace['runtime']) {
-    this.#lastGood = new LastGood(path, runtime);
+  constructor(path: string, service: string, client: Namespace) {
+    this.file = new LastGood(path, client.runtime);
     this.#service = service;
-    this.#runtime = runtime;
-  }
-
-  get path(): string {
-    return this.#lastGood.path;
+    this.#client = client;
   }
 
   /** Returns the saved instances by id. Warns of a file that cannot be used. */
   async read(): Promise<ReadonlyMap<string, InstanceRecord> | undefined> {
-    return await this.#lastGood.read(`the instances of ${this.#service}`, (text) => {
+    return await this.file.read(`the instances of ${this.#service}`, (text) => {
       const { service, instances } = JSON.parse(text) as { service: unknown; instances: readonly { id: string }[] };
       if (service !== this.#service) throw new TypeError(`it belongs to the service ${service}`);
       if (instances.some(({ id }) => typeof id !== 'string')) throw new TypeError('an instance has no id');
@@ -47,7 +43,7 @@ export class InstanceCache {
   async close(): Promise<void> {
     this.#saveNow();
     this.#pause?.cancel();
-    await this.#lastGood.saved();
+    await this.file.saved();
   }
 
   #saveNow(): void {
@@ -56,9 +52,9 @@ export class InstanceCache {
     this.#unsaved = undefined;
     this.#pause = undefined;
     if (instances === undefined) return;
-    this.#lastGood.save(this.#partsOf(instances));
+    this.file.save(this.#partsOf(instances), this.#client);
     const pauseMs = Math.floor(instances.length / partSize) * pausePerPartMs;
-    if (pauseMs > 0) this.#pause = this.#runtime.timer(pauseMs, () => this.#saveNow(), { background: true });
+    if (pauseMs > 0) this.#pause = this.#client.runtime.timer(pauseMs, () => this.#saveNow(), { background: true });
   }
 
   *#partsOf(instances: readonly Instance[]): Iterable<string> {

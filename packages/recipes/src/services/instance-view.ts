@@ -1,7 +1,7 @@
 import { ConclaveError, describeError, type InvalidEntry, type KeyValue, type Namespace, prefix, type View } from '@conclave/sdk';
 import { Following, type FollowingStart } from '../core/following.ts';
 import { parseJson } from '../core/json-text.ts';
-import { pause, sleep } from '../core/time.ts';
+import { sleep } from '../core/time.ts';
 import { unreachableBecause, withoutLogin } from './address.ts';
 import { type Instance, type InstanceValues, misspeltIn, toInstance } from './instance.ts';
 import { InstanceCache } from './instance-cache.ts';
@@ -13,13 +13,11 @@ import { type InstanceRecord, instanceRecordIn, type OverrideRecord, overrideRec
  * by then.
  */
 const confirmMs = 30_000;
-/** Time for which a start with a last good state waits for the store. */
-const startMs = 100;
 const askAgainMs = 1_000;
 
 interface InstanceEntry {
   readonly record: InstanceRecord;
-  /** Lease of the entry. Another lease means that the instance was restarted, or was away. */
+  /** Lease of the entry. Another lease means that the instance was restarted, or was away. Undefined in the cache. */
   readonly lease: bigint | undefined;
 }
 
@@ -75,6 +73,8 @@ export class InstanceView {
   readonly #invalid = new Map<string, InvalidEntry>();
   readonly #present = new Map<string, InstanceEntry>();
   readonly #gone = new Map<string, Vanished>();
+  /** Last entries of the instances that were removed since the last refresh, by id. */
+  readonly #lastEntries = new Map<string, KeyValue>();
   /** Overrides of operators, by instance. */
   readonly #overridden = new Map<string, OverrideRecord>();
   /** Ids whose place in the list may be out of date. */
@@ -90,7 +90,7 @@ export class InstanceView {
     this.#init = init;
     this.#instances = layout.prefix(service);
     this.#overrides = overridesOf(service);
-    this.#cache = cache === undefined ? undefined : new InstanceCache(cache, service, client.runtime);
+    this.#cache = cache === undefined ? undefined : new InstanceCache(cache, service, client);
     const home = homeOf(service);
     this.#following = new Following({
       client,
@@ -99,7 +99,7 @@ export class InstanceView {
       subject: `the instances of ${service}`,
       offersCache: true,
       onView: (view) => this.#markAll(view),
-      onChange: (view, change) => (change.type === 'resync' ? this.#markAll(view) : this.#mark(change.kv ?? change.old)),
+      onChange: (view, change) => (change.type === 'resync' ? this.#markAll(view) : this.#onChange(view, change.kv ?? change.old)),
       onKeys: (view) => this.#refresh(view),
       onSynced: init.onSynced,
       onEnd: init.onEnd,
@@ -116,11 +116,10 @@ export class InstanceView {
     return this.#following.view !== undefined;
   }
 
-  /** Resolves once the store has answered. Waits at most `startMs` with a last good state, and not at all with `lazy`. */
+  /** Resolves once the store has answered. Waits for a limited time with a last good state, and not at all with `lazy`. */
   async open({ timeoutMs, lazy, signal }: FollowingStart): Promise<void> {
     await this.#restore();
-    const cachePath = this.#present.size > 0 ? this.#cache?.path : undefined;
-    await this.#following.open({ timeoutMs, lazy, signal, cachePath, wait: (client, ended) => pause(client, startMs, ended) });
+    await this.#following.open({ timeoutMs, lazy, signal, cache: this.#present.size > 0 ? this.#cache?.file : undefined });
   }
 
   checkAge(): void {
@@ -130,6 +129,26 @@ export class InstanceView {
   async close(): Promise<void> {
     await this.#following.close();
     await this.#cache?.close();
+  }
+
+  /** A caller that catches up gets a drain together with the removal, so only the events show it. */
+  #onChange(view: View, kv: KeyValue): void {
+    this.#mark(kv);
+    if (kv.key.startsWith(this.#instances) && view.get(kv.keyBytes) === undefined)
+      this.#lastEntries.set(kv.key.slice(this.#instances.length), kv);
+  }
+
+  #wasUp(id: string, { value }: KeyValue): boolean {
+    try {
+      return isUp(instanceRecordIn(this.#init.layout.read(value, id)));
+    } catch {
+      // An unreadable entry shows no drain.
+      return true;
+    }
+  }
+
+  #forget(id: string): void {
+    if (this.#gone.delete(id)) this.#touched.add(id);
   }
 
   #mark({ key, keyBytes }: KeyValue): void {
@@ -156,7 +175,7 @@ export class InstanceView {
       this.#present.delete(id);
       this.#touched.add(id);
       // An instance that leaves intentionally drains first.
-      if ((known.record.values.state ?? 'up') === 'up') this.#gone.set(id, { ...known, at, countBefore });
+      if (isUp(known.record)) this.#gone.set(id, { ...known, at, countBefore });
     }
     for (const content of added) {
       if ('override' in content) this.#override(content.id, content.override);
@@ -165,6 +184,10 @@ export class InstanceView {
       this.#gone.delete(content.id);
       this.#touched.add(content.id);
     }
+    for (const [id, kv] of this.#lastEntries) if (this.#gone.has(id) && !this.#wasUp(id, kv)) this.#forget(id);
+    this.#lastEntries.clear();
+    // The cache may be of any age, so it counts only while the store lists no instance.
+    if (this.#present.size > 0) for (const [id, { lease }] of this.#gone) if (lease === undefined) this.#forget(id);
     if (this.#gone.size > 0) void this.#confirm();
     this.#notify();
   }
@@ -246,11 +269,7 @@ export class InstanceView {
         // Without an answer, nothing is confirmed. A lasting outage has its own warning.
         continue;
       }
-      for (const [id, { at }] of this.#gone) {
-        if (askedAt - at < confirmMs) continue;
-        this.#gone.delete(id);
-        this.#touched.add(id);
-      }
+      for (const [id, { at }] of this.#gone) if (askedAt - at >= confirmMs) this.#forget(id);
       this.#following.notifySoon();
     }
     this.#isConfirming = false;
@@ -320,6 +339,10 @@ export function toListedInstance(
 ): ListedInstance {
   const instance = toInstance(id, { ...record.values, ...override?.values }, isStale);
   return { record, lease, instance, whyNoCalls: whyNoCallsOf(record, override) };
+}
+
+function isUp({ values }: InstanceRecord): boolean {
+  return (values.state ?? 'up') === 'up';
 }
 
 /** Returns the index that an id has, or would have, in a sorted list. */

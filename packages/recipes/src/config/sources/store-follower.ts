@@ -1,13 +1,13 @@
 import { type Namespace, type View, type ViewChange, type ViewResync, waitUntil } from '@conclave/sdk';
 import { type LastGood, parseKeys, writeKeys } from '../../core/files/last-good.ts';
 import { Following, type FollowingStart } from '../../core/following.ts';
-import { byKey, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
+import { byKey, isAuthorKey, isSameWrite, type Layout, type Stored, type StoredKey, toStoredKey, withChanges } from '../storage/layout.ts';
 import { isTrialKey } from '../storage/trial-record.ts';
 import type { ActiveSettings } from '../validation/active-settings.ts';
+import type { WasAccepted } from '../validation/recovery.ts';
 import { type Refused, refusal } from '../validation/schema-validator.ts';
+import { StorePast } from './store-past.ts';
 
-/** Maximum number of previous values looked up when the store contains invalid settings. */
-const previousValuesMax = 100;
 /** Time for which a write waits for the first view, after a start without the store. */
 const firstViewMs = 10_000;
 
@@ -17,18 +17,21 @@ export interface StoreFollowerInit<T> {
   readonly layout: Layout;
   readonly active: ActiveSettings<T>;
   readonly cache: LastGood | undefined;
+  /** Returns a function that asks the reports of the service, as they are now. */
+  askReports(): WasAccepted;
   /** Called when all changes up to a revision are accepted or refused. */
   onDecided(revision: bigint): void;
   /** Called when the client was closed, or the signal of the start was aborted. */
   onEnd(): void;
 }
 
-interface ReceivedChange {
+/** Changes of one revision. */
+interface Received {
   readonly revision: bigint;
-  /** Undefined after a resync: the history was compacted, and the other changes of this revision are its net result. */
-  readonly key: string | undefined;
-  /** Undefined if the key was deleted. */
-  readonly now: StoredKey | undefined;
+  /** Set if the history was compacted, and the changes are its net result. */
+  readonly isResync: boolean;
+  readonly changes: Map<string, StoredKey | undefined>;
+  isComplete: boolean;
 }
 
 /**
@@ -40,10 +43,10 @@ export class StoreFollower<T> {
   readonly #following: Following;
   /** Issues of the content of the latest view, if there are no valid settings at all. */
   #refused: Refused | undefined;
-  /** Content of the view, as of the changes received so far. */
-  #known: Map<string, StoredKey> = new Map();
-  /** Changes that were received and are not processed yet. */
-  #undecided: ReceivedChange[] = [];
+  /** Content of the cache at the start, even if the schema no longer accepts it. */
+  #cached: Stored = new Map();
+  /** Revisions that were received and are not processed yet. */
+  #undecided: Received[] = [];
   #work: Promise<void> | undefined;
   /** Set from the arrival of a change until all are processed. */
   #isDeciding = false;
@@ -82,7 +85,7 @@ export class StoreFollower<T> {
     const refused = start.lazy === true && !isRestored ? await active.restore(new Map()) : undefined;
     if (refused !== undefined)
       throw refusal(`with the option lazy, ${service} needs valid settings without the store: add defaults, or remove lazy`, refused);
-    await this.#following.open({ ...start, cachePath: isRestored ? cache?.path : undefined });
+    await this.#following.open({ ...start, cache: isRestored ? cache : undefined });
     return this.#refused;
   }
 
@@ -103,8 +106,6 @@ export class StoreFollower<T> {
     if (view === undefined) return;
     await view.reach({ atLeast: revision });
     await this.#work;
-    // The view may deliver the rest of its changes in a later turn.
-    while (!isOver(view) && !this.#hasReceivedAll(view)) await new Promise<void>((resolve) => this.#waiting.push(resolve));
   }
 
   checkAge(): void {
@@ -120,11 +121,10 @@ export class StoreFollower<T> {
   }
 
   async #beginView(view: View): Promise<void> {
-    this.#known = new Map(byKey(view.values()));
     this.#undecided = [];
     this.#isDeciding = false;
     const { revision } = view;
-    const begun = this.#begin(new Map(this.#known));
+    const begun = this.#begin(byKey(view.values()), revision);
     this.#work = begun.then(() => {
       if (this.#following.view === view) this.#init.onDecided(revision);
       return this.#decideAll(view);
@@ -133,37 +133,43 @@ export class StoreFollower<T> {
     this.#save();
   }
 
-  #begin(stored: Stored): Promise<Refused | undefined> {
-    let left = previousValuesMax;
-    return this.#init.active.begin(stored, async (one) => (left-- > 0 ? await this.#previousValue(one) : undefined));
+  #begin(stored: Stored, revision: bigint): Promise<Refused | undefined> {
+    const { client, layout, active, askReports } = this.#init;
+    const byReports = askReports();
+    const wasAccepted: WasAccepted = async (change) => {
+      const written = [...change.stored.values()].filter((one) => one.revision === change.revision && !isAuthorKey(one.key));
+      const isIn = (content: Stored): boolean => written.some((one) => isSameWrite(one, content.get(one.key)));
+      // A process stays with its own earlier decision.
+      if (isIn(active.actual)) return isIn(active.inUse);
+      return isIn(this.#cached) || (await byReports(change));
+    };
+    return active.begin(stored, { past: new StorePast(client, layout, { revision, stored }), wasAccepted });
   }
 
   #onChange(view: View, change: ViewChange | ViewResync): void {
-    const { revision } = change;
-    if (change.type === 'resync') this.#undecided.push({ revision, key: undefined, now: undefined });
-    else {
-      const { key } = change.kv ?? change.old;
-      const now = change.kv === undefined ? undefined : toStoredKey(change.kv);
-      if (now === undefined) this.#known.delete(key);
-      else this.#known.set(key, now);
-      this.#undecided.push({ revision, key, now });
-    }
+    const { revision, endsRevision } = change;
+    const last = this.#undecided.at(-1);
+    const isNew = last?.revision !== revision || change.type === 'resync';
+    const received: Received = isNew ? { revision, isResync: change.type === 'resync', changes: new Map(), isComplete: false } : last;
+    if (isNew) this.#undecided.push(received);
+    if (change.type !== 'resync') received.changes.set((change.kv ?? change.old).key, change.kv && toStoredKey(change.kv));
     this.#isDeciding = true;
-    this.#work ??= Promise.resolve().then(() => this.#decideAll(view));
+    const complete = (): void => {
+      received.isComplete = true;
+      this.#work ??= Promise.resolve().then(() => this.#decideAll(view));
+    };
+    if (endsRevision === true) complete();
+    // Clients up to 0.4.0 have no mark, but can wait until all changes are delivered. `Following` handles a failed view.
+    else if (endsRevision === undefined && isNew) view.reach({}).then(complete, () => undefined);
   }
 
   /** Processes the received changes, revision by revision. */
   async #decideAll(view: View): Promise<void> {
     const { active } = this.#init;
-    for (let [first] = this.#undecided; first !== undefined && this.#following.view === view && !isOver(view); [first] = this.#undecided) {
-      const { revision } = first;
-      const next = this.#undecided.findIndex((change) => change.revision !== revision);
-      // More changes of this revision are still to come.
-      if (next < 0 && !this.#hasReceivedAll(view)) break;
-      const received = this.#undecided.splice(0, next < 0 ? this.#undecided.length : next);
-      const changes = new Map(received.flatMap(({ key, now }) => (key === undefined ? [] : [[key, now]])));
+    while (this.#undecided[0]?.isComplete === true && this.#following.view === view && !isOver(view)) {
+      const { revision, isResync, changes } = this.#undecided.shift() as Received;
       // A resync can combine many changes. One invalid setting must not block the others.
-      if (received.some(({ key }) => key === undefined)) await this.#begin(withChanges(active.actual, changes));
+      if (isResync) await this.#begin(withChanges(active.actual, changes), revision);
       else await active.decide(changes);
       if (this.#following.view === view) this.#init.onDecided(revision);
       this.#save();
@@ -175,30 +181,11 @@ export class StoreFollower<T> {
       this.#isCatchingUp = false;
       active.setSynced(view.state.state === 'synced');
     }
-    this.#wake();
   }
 
-  /** Wakes the callers of `settled`. */
+  /** Wakes the callers of `settled` that wait for the first view. */
   #wake(): void {
     for (const resolve of this.#waiting.splice(0)) resolve();
-  }
-
-  /** Returns whether all changes of the view were received. */
-  #hasReceivedAll(view: View): boolean {
-    if (view.size !== this.#known.size) return false;
-    for (const { key, modRevision } of view.values()) if (this.#known.get(key)?.revision !== modRevision) return false;
-    return true;
-  }
-
-  async #previousValue({ key, revision = 0n }: StoredKey): Promise<StoredKey | undefined> {
-    if (revision < 2n) return undefined;
-    try {
-      const kv = await this.#init.client.get(key, { revision: revision - 1n });
-      return kv === undefined ? undefined : toStoredKey(kv);
-    } catch {
-      // If the history or the store is unavailable, the setting is left out.
-      return undefined;
-    }
   }
 
   /** Loads the cache. Resolves with false if there is none, or if its settings are no longer valid. */
@@ -206,23 +193,23 @@ export class StoreFollower<T> {
     const { cache, active, client, layout, service } = this.#init;
     const keys = await cache?.read(`the settings of ${service}`, (text) => parseKeys(layout.prefixOf('service'), text));
     if (keys === undefined) return false;
-    if ((await active.restore(byKey(keys))) === undefined) return true;
+    this.#cached = byKey(keys);
+    if ((await active.restore(this.#cached)) === undefined) return true;
     // This is normal after a change of the schema.
     client.runtime.log.warn({ service }, 'ignoring the cached settings, which are no longer valid');
     return false;
   }
 
   #save(): void {
-    const { cache, active, layout } = this.#init;
+    const { cache, active, client, layout } = this.#init;
     if (cache === undefined || active.accepted === undefined || this.#saved === active.inUse) return;
     this.#saved = active.inUse;
     const lasting = [...active.inUse.values()].filter(({ key }) => !isTrialKey(key));
     const keys = lasting.map(({ key, value, revision = 0n }) => ({ key, value, modRevision: revision }));
-    cache.save(writeKeys(layout.prefixOf('service'), keys));
+    cache.save(writeKeys(layout.prefixOf('service'), keys), client);
   }
 }
 
-/** Returns whether the view has ended. The last changes received may then be an incomplete transaction. */
 function isOver({ state: { state } }: View): boolean {
   return state === 'failed' || state === 'closed';
 }

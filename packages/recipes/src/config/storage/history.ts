@@ -5,7 +5,7 @@ import { withDigits } from '../../core/json-text.ts';
 import type { Setting, StoredLayer } from '../values/setting.ts';
 import { authorshipOf } from './authorship.ts';
 import { changesOf } from './changes.ts';
-import { authorKeyOf, type Layers, type Layout, subjectOf, textOf } from './layout.ts';
+import { authorKeyOf, type Layers, type Layout, lastWriteOf, type Stored, subjectOf, textOf } from './layout.ts';
 
 /** Change of one setting in one layer. */
 export interface ConfigChange {
@@ -54,7 +54,7 @@ export async function lastChanges(source: HistorySource, limit: number): Promise
   let hasEnded = now.stored.size === 0;
   try {
     while (count < limit && now.stored.size > 0) {
-      const at = await changeBefore(source, now);
+      const at = await changeBefore(now, async (revision) => (await source.read(revision)).stored);
       const before = at > 1n ? await source.read(at - 1n) : { revision: 0n, stored: new Map() };
       const changes = changesBetween(source, before, now);
       found.push(...changes.map((change) => withDigits({ ...change, revision: at })));
@@ -121,16 +121,16 @@ function toChange(
   return withDigits({ kind: 'setting', subject, layer, path: textOf(setting.path), ...fields, ...hidden });
 }
 
-/** Returns the revision of the change that led to a snapshot. */
-async function changeBefore(source: HistorySource, { revision, stored }: Layers): Promise<bigint> {
-  let last = [...stored.values()].reduce((newest, one) => ((one.revision ?? 0n) > newest ? (one.revision ?? 0n) : newest), 0n);
-  if ((await source.read(last)).stored.size === stored.size) return last;
+/** Returns the revision of the change that led to a snapshot. @param read - resolves with undefined for a compacted revision */
+export async function changeBefore({ revision, stored }: Layers, read: (revision: bigint) => Promise<Stored | undefined>): Promise<bigint> {
+  let last = lastWriteOf(stored.values());
+  if ((await read(last))?.size === stored.size) return last;
   // Keys were deleted by hand after the last visible write. Since then their number has only decreased, which allows a binary
   // search.
   let since = revision;
   while (since - last > 1n) {
     const middle = (last + since) / 2n;
-    if ((await source.read(middle)).stored.size === stored.size) since = middle;
+    if ((await read(middle))?.size === stored.size) since = middle;
     else last = middle;
   }
   return since;

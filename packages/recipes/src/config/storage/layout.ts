@@ -214,6 +214,22 @@ export function withChanges(stored: Stored, changes: Changes): Stored {
   return result;
 }
 
+/** Returns the changes that lead from one content to another. */
+export function differenceOf(before: Stored, after: Stored): Changes {
+  const keys = [...new Set([...before.keys(), ...after.keys()])];
+  return new Map(keys.filter((key) => !isSameWrite(before.get(key), after.get(key))).map((key) => [key, after.get(key)]));
+}
+
+/** Also compares the values, because a restored store hands out revisions again. */
+export function isSameWrite(one: StoredKey | undefined, other: StoredKey | undefined): boolean {
+  return one?.revision === other?.revision && one?.value === other?.value;
+}
+
+/** Returns the highest revision of some keys, or 0. */
+export function lastWriteOf(keys: Iterable<StoredKey>): bigint {
+  return [...keys].reduce((newest, { revision = 0n }) => (revision > newest ? revision : newest), 0n);
+}
+
 export function toStoredKey({ key, value, modRevision }: KeyOfStore): StoredKey {
   return { key, value, revision: modRevision };
 }

@@ -2,9 +2,10 @@ import { isDeepStrictEqual } from 'node:util';
 import { Gate, LiveValue, type Namespace } from '@conclave/sdk';
 import { Overdue } from '../../core/overdue.ts';
 import { snapshotOf } from '../../core/snapshot.ts';
-import { authorKeyOf, authorOf, type Changes, type Layout, type Stored, type StoredKey, withChanges } from '../storage/layout.ts';
+import { type Changes, differenceOf, type Layout, type Stored, withChanges } from '../storage/layout.ts';
 import type { TrialRecord } from '../storage/trial-record.ts';
-import { areRelated, type Setting, valueAt } from '../values/setting.ts';
+import { type Setting, valueAt } from '../values/setting.ts';
+import { blame, Recovery, type RecoverySources } from './recovery.ts';
 import {
   type Accepted,
   type ConfigIssue,
@@ -15,8 +16,7 @@ import {
   toIssue,
 } from './schema-validator.ts';
 
-/** Looks up the previous value of a key. Resolves with undefined if there is none, or if it is no longer known. */
-export type PreviousValue = (key: StoredKey) => Promise<StoredKey | undefined>;
+const partlyUsed = 'this process uses the other settings of that change, and may differ from processes that ran when it was made';
 
 /** State of a configuration. */
 export interface ConfigState {
@@ -53,6 +53,8 @@ export class ActiveSettings<T> {
   readonly #init: ActiveSettingsInit<T>;
   #actual: Stored = new Map();
   #inUse: Stored = new Map();
+  /** Whether the content in use comes from the store or the cache, unlike the empty one of a lazy start. */
+  #isKnown = false;
   /** Issues of refused changes, until their keys change again or the whole store is valid. */
   #refused: readonly RefusedSetting[] = [];
   /** Issues of secret files whose new content is not in use. */
@@ -91,18 +93,18 @@ export class ActiveSettings<T> {
     const result = await this.validate(stored);
     if (result.issues !== undefined) return result;
     this.#actual = stored;
+    this.#isKnown = stored.size > 0;
     this.#use(stored, result);
     this.#report([]);
     return undefined;
   }
 
   /**
-   * Starts with the whole content of the store. Replaces each invalid setting by its previous value, or leaves it out. A new
-   * process then has the same settings as the processes that ran when the invalid one was written. Resolves with the issues if
-   * there are no valid settings at all.
+   * Starts with the whole content of the store. If that is invalid, recovers the settings of a process that has seen every change.
+   * Resolves with the issues if there are no valid settings at all.
    */
-  begin(stored: Stored, previousValue: PreviousValue): Promise<Refused | undefined> {
-    return this.#deciding.pass(() => this.#begin(stored, previousValue));
+  begin(stored: Stored, sources: RecoverySources): Promise<Refused | undefined> {
+    return this.#deciding.pass(() => this.#begin(stored, sources));
   }
 
   decide(changes: Changes): Promise<void> {
@@ -134,38 +136,23 @@ export class ActiveSettings<T> {
     });
   }
 
-  async #begin(stored: Stored, previousValue: PreviousValue): Promise<Refused | undefined> {
-    const before = this.#inUse;
-    this.#actual = stored;
+  async #begin(stored: Stored, sources: RecoverySources): Promise<Refused | undefined> {
+    const { layout } = this.#init;
+    const known = this.#isKnown ? this.#inUse : undefined;
     const whole = await this.validate(stored);
-    let repaired = stored;
-    let result = whole;
-    const dropped: StoredKey[] = [];
-    while (result.issues !== undefined && repaired.size > 0) {
-      const changes = new Map<string, StoredKey | undefined>();
-      for (const one of suspectKeys(repaired, result.issues)) {
-        dropped.push(one);
-        const known = before.get(one.key);
-        changes.set(one.key, isOlder(known, one) ? known : await previousValue(one));
-      }
-      repaired = withChanges(repaired, changes);
-      result = await this.validate(repaired);
+    const found =
+      whole.issues === undefined
+        ? { inUse: stored, accepted: whole, refused: [] }
+        : await new Recovery({ ...sources, layout, known, validate: (content) => this.validate(content) }).run(stored);
+    if (found !== undefined) {
+      this.#actual = stored;
+      this.#use(found.inUse, found.accepted, await this.#tried(found.inUse));
+      this.#report(found.refused, whole.issues);
+    } else {
+      // All missed changes count as one transaction.
+      await this.#decide(differenceOf(this.#actual, stored));
     }
-    const refused: RefusedSetting[] = [];
-    if (result.issues === undefined) {
-      // An issue without a path can have removed valid settings as well. Try all removed ones again, oldest first.
-      for (const changes of byRevision(dropped)) {
-        const restored = withChanges(repaired, changes);
-        const again = await this.validate(restored);
-        if (again.issues === undefined) {
-          repaired = restored;
-          result = again;
-        } else if ([...changes.values()].some((one) => stored.get(one.key) === one))
-          refused.push(...this.#blameChanges(again.issues, repaired, changes));
-      }
-      this.#use(repaired, result, await this.#tried(repaired));
-    } else await this.#keep();
-    this.#report(refused, whole.issues);
+    this.#isKnown = this.accepted !== undefined;
     return this.accepted === undefined ? (whole as Refused) : undefined;
   }
 
@@ -186,7 +173,7 @@ export class ActiveSettings<T> {
       this.#report(open, whole.issues);
     } else {
       await this.#keep();
-      this.#report([...this.#blameChanges(result.issues, before, changes), ...open]);
+      this.#report([...blame(this.#init.layout, result.issues, { before, after: this.#actual, changes }), ...open]);
     }
   }
 
@@ -246,7 +233,7 @@ export class ActiveSettings<T> {
     this.#refused = refused;
     const invalid = refused.length > 0 ? refused : otherwise;
     const unknown = [...(this.accepted?.value.unknown ?? []), ...this.#mistakenAuthors()];
-    const invalidIssues = invalid.map((issue) => toIssue('invalid-value', issue));
+    const invalidIssues = invalid.map((issue) => toIssue('invalid-value', this.#withMix(issue)));
     const fileIssues = this.#unusedFiles.map((issue) => toIssue('secret-file-ignored', issue));
     const unknownIssues = unknown.map((issue) => toIssue('unknown-setting', issue));
     const reported = [...invalidIssues, ...fileIssues, ...unknownIssues];
@@ -281,40 +268,11 @@ export class ActiveSettings<T> {
       .map((setting) => ({ path: setting.path, reason, setting }));
   }
 
-  /** Attributes the issues to the changed settings. The schema may have named another setting that conflicts with them. */
-  #blameChanges(issues: readonly RefusedSetting[], before: Stored, changes: Changes): readonly RefusedSetting[] {
-    const { layout } = this.#init;
-    const written = layout.settingsOf(this.#actual).filter(({ key = '' }) => changes.get(key) !== undefined);
-    const removed = layout.settingsOf(before).flatMap((setting): Setting[] => {
-      const { key = '' } = setting;
-      if (!changes.has(key) || changes.get(key) !== undefined) return [];
-      const revision = changes.get(authorKeyOf(key))?.revision;
-      return [{ ...setting, revision, by: authorOf(this.#actual, { key, revision }) }];
-    });
-    const all = [...written, ...removed];
-    return issues.map((issue) => ({ ...issue, setting: all.find(({ path }) => areRelated(path, issue.path)) ?? all[0] ?? issue.setting }));
+  /** Adds to the issue of a refused setting that the rest of its transaction is in use, if it is. */
+  #withMix(issue: RefusedSetting): RefusedSetting {
+    const { key = '', revision } = issue.setting ?? {};
+    if (revision === undefined || this.#inUse.get(key)?.revision === revision) return issue;
+    const isMixed = this.#untried?.settings.some((setting) => setting.revision === revision);
+    return isMixed ? { ...issue, reason: `${issue.reason}; ${partlyUsed}` } : issue;
   }
-}
-
-function isOlder(known: StoredKey | undefined, { revision = 0n }: StoredKey): known is StoredKey {
-  return known?.revision !== undefined && known.revision < revision;
-}
-
-/** Returns the keys that the issues name. If they name none, returns the keys of the latest write. */
-function suspectKeys(stored: Stored, issues: readonly RefusedSetting[]): readonly StoredKey[] {
-  const named = new Set(issues.flatMap(({ setting }) => stored.get(setting?.key ?? '') ?? []));
-  if (named.size > 0) return [...named];
-  const all = [...stored.values()];
-  const last = all.reduce((newest, { revision = 0n }) => (revision > newest ? revision : newest), 0n);
-  return all.filter(({ revision = 0n }) => revision === last);
-}
-
-/** Groups keys by the transaction that wrote them, oldest first. */
-function byRevision(keys: readonly StoredKey[]): readonly ReadonlyMap<string, StoredKey>[] {
-  const groups = new Map<bigint, Map<string, StoredKey>>();
-  for (const one of keys) {
-    const { revision = 0n } = one;
-    groups.set(revision, (groups.get(revision) ?? new Map()).set(one.key, one));
-  }
-  return [...groups].sort(([one], [other]) => (one < other ? -1 : 1)).map(([, group]) => group);
 }

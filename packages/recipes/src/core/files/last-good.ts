@@ -2,14 +2,21 @@ import { fsync } from 'node:fs';
 import { mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
 import { promisify } from 'node:util';
-import { type Client, type Namespace, waitUntil } from '@conclave/sdk';
+import type { Client, Namespace } from '@conclave/sdk';
 import type { StoredKey } from '../key-store.ts';
 import { holdingTime, pause } from '../time.ts';
 
-/** Time for which a start with saved state waits for a store that is not connected, in milliseconds. */
-const unconnectedWaitMs = 60;
-/** Time for which it waits for a store that is connected, and therefore probably just slow. */
-const connectedWaitMs = 5_000;
+/** Time for which a start with saved state waits for a near server to accept a connection, in milliseconds. */
+const nearWaitMs = 60;
+/** A far server gets this multiple of the time that it took when the state was saved, up to `farWaitMsMax`. */
+const farFactor = 3;
+const farWaitMsMax = 2_000;
+/** Time for which the start waits for a server that has accepted the connection, and is therefore probably just slow. */
+const acceptedWaitMs = 5_000;
+/** The wait runs in steps, so that it can leave out stalls of this process. */
+const stepMs = 10;
+/** Number of late steps after which the process is slow rather than stalled, and all time counts. */
+const stallsMax = 20;
 /** Age at which a temporary file counts as left behind by a process that ended while it saved. */
 const leftoverMs = 3_600_000;
 
@@ -20,6 +27,8 @@ const leftoverMs = 3_600_000;
 export class LastGood {
   readonly path: string;
   readonly #runtime: Namespace['runtime'];
+  /** Time that connecting took, as last measured or read from the file. */
+  #connectMs = 0;
   #next: Iterable<string> | undefined;
   #saving: Promise<void> | undefined;
   #cleaning: Promise<void> | undefined;
@@ -38,12 +47,30 @@ export class LastGood {
     let text: string | undefined;
     try {
       text = await holdingTime(this.#runtime, readFile(this.path, 'utf8'));
-      return parse(text);
+      const state = parse(text);
+      this.#connectMs = Number(/^\{"connectMs":(\d+),/.exec(text)?.[1] ?? 0);
+      return state;
     } catch (err) {
       // The message of the parser would quote the file.
       if (text !== undefined) this.#ignore(`is damaged, or does not belong to ${subject}`);
       else if ((err as NodeJS.ErrnoException).code !== 'ENOENT') this.#ignore('cannot be read', err);
       return undefined;
+    }
+  }
+
+  /** Waits for as long as a start with the saved state should wait for the store. */
+  async waitForStore(client: Namespace & Partial<Pick<Client, 'state'>>, signal: AbortSignal): Promise<void> {
+    let limitMs = Math.min(farWaitMsMax, Math.max(nearWaitMs, farFactor * this.#connectMs));
+    let waitedMs = 0;
+    let stalls = 0;
+    while (!signal.aborted && client.state?.state !== 'failed') {
+      const isAccepted = client.context?.isAccepted ?? (client.state?.state === 'ready' || client.state?.state === 'degraded');
+      if (waitedMs >= limitMs && isAccepted) limitMs = acceptedWaitMs;
+      if (waitedMs >= limitMs) return;
+      const began = this.#runtime.monotonic();
+      await pause(client, stepMs, signal);
+      const tookMs = this.#runtime.monotonic() - began;
+      if (tookMs <= 2 * stepMs || stalls++ >= stallsMax) waitedMs += Math.max(stepMs, tookMs);
     }
   }
 
@@ -58,9 +85,11 @@ export class LastGood {
   /**
    * Saves the state in the background. If states follow each other quickly, only the last one may be saved.
    *
-   * @param state - text, or its parts, each of which is taken in its own turn of the event loop
+   * @param state - JSON object as text, or its parts, each of which is taken in its own turn of the event loop
+   * @param client - that the state comes from. If its store is far, the object gets the first field `connectMs`
    */
-  save(state: string | Iterable<string>): void {
+  save(state: string | Iterable<string>, client?: Namespace): void {
+    this.#connectMs = Math.round(client?.context?.connectMs ?? this.#connectMs);
     this.#next = typeof state === 'string' ? [state] : state;
     this.#saving ??= holdingTime(this.#runtime, this.#saveAll());
   }
@@ -90,7 +119,11 @@ export class LastGood {
     const unfinished = `${this.path}.${crypto.randomUUID().slice(0, 8)}.tmp`;
     const file = await open(unfinished, 'wx', 0o600);
     const write = async (): Promise<void> => {
-      for (const part of parts) await file.writeFile(part);
+      let isTimeDue = farFactor * this.#connectMs > nearWaitMs;
+      for (const part of parts) {
+        await file.writeFile(isTimeDue ? part.replace('{', `{"connectMs":${this.#connectMs},`) : part);
+        isTimeDue = false;
+      }
       // The file handles of Yarn's Plug'n'Play have no `sync`.
       await promisify(fsync)(file.fd);
     };
@@ -128,23 +161,4 @@ export function parseKeys(of: string, text: string): readonly StoredKey[] {
   const cached = JSON.parse(text) as { readonly of: string; readonly keys: readonly (readonly [string, string, string])[] };
   if (cached.of !== of) throw new TypeError(`the file contains ${cached.of}`);
   return cached.keys.map(([key, value, revision]) => ({ key, value, modRevision: BigInt(revision) }));
-}
-
-/** Waits for as long as a start with saved state should wait for the store. */
-export async function waitForStore(client: Namespace, signal: AbortSignal): Promise<void> {
-  await waitUntil<void>(
-    client,
-    { deadlineMs: unconnectedWaitMs, signal },
-    (resolve) => {
-      // A client that knows that no server is reachable ends the wait early.
-      const status = (client as Partial<Client>).status?.().subscribe(({ state }) => {
-        if (state === 'failed') resolve();
-      });
-      return () => status?.unsubscribe();
-    },
-    () => undefined,
-  );
-  const { state } = client as Partial<Client>;
-  if (state?.state !== 'ready' && state?.state !== 'degraded') return;
-  await pause(client, connectedWaitMs, signal);
 }
