@@ -20,7 +20,7 @@ import {
   schedule,
 } from '@conclave/recipes';
 import type { RateLimit, RateLimitOptions, WorkQueue, WorkQueueOptions } from '@conclave/recipes/kit';
-import { type Client, type ClientState, type JsonValue, waitUntil, warnIfObservable } from '@conclave/sdk';
+import { type Client, type ClientState, type JsonValue, warnIfObservable } from '@conclave/sdk';
 import { invalidArgument } from './errors.ts';
 import { FailedStart } from './failed-start.ts';
 import type { LifeCycle } from './life-cycle.ts';
@@ -41,9 +41,6 @@ export interface ConclaveHealth {
   /** Trouble, if there is any. It names no address, because health routes are often public. */
   readonly message?: string;
 }
-
-/** Pause after the work of a leader has failed, in which another process can take over. */
-const leadAgainMs = 5_000;
 
 interface Parts {
   readonly options: ConclaveOptions;
@@ -182,7 +179,7 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
   /**
    * Calls `body` whenever this process is elected, from the time when the application is ready. The process stays the leader after
    * `body` has returned, until `leadership.signal` aborts. If `body` throws, it warns, resigns, and campaigns again after 5 s.
-   * With the option `health`, the process leads only while that check passes.
+   * The option `onError` replaces that warning. With `health`, the process leads only while that check passes.
    */
   lead(name: string, body: (leadership: Leadership) => unknown, options: Omit<LeadOptions, 'signal' | 'fixed'> = {}): void {
     if (typeof name !== 'string' || name === '' || typeof body !== 'function')
@@ -293,20 +290,16 @@ export class Conclave<Settings = unknown, Declared = FlagDefaults> {
       warnIfObservable(client.runtime.log, `the leader's work for "${name}"`, await body(leadership));
       if (!leadership.signal.aborted) await once(leadership.signal, 'abort');
     };
-    while (!signal.aborted && client.state.state !== 'closed') {
-      try {
-        return await lead(client, name, term, { value: `${hostname()}, pid ${process.pid}`, ...options, signal });
-      } catch (err) {
-        const message = `leading "${name}" has failed, and this process campaigns again in ${leadAgainMs / 1_000} s`;
-        client.runtime.log.error({ code: 'CONCLAVE_LEADER_FAILED', err, election: name }, message);
-        await waitUntil<void>(
-          client,
-          { deadlineMs: leadAgainMs, signal },
-          () => undefined,
-          () => undefined,
-        );
-      }
-    }
+    const warn = (err: unknown, predicate: string): void =>
+      client.runtime.log.error(
+        { code: 'CONCLAVE_LEADER_FAILED', err, election: name },
+        `leading "${name}" has failed, and this process ${predicate}`,
+      );
+    const onError = options?.onError ?? ((err: unknown): void => warn(err, 'campaigns again in 5 s'));
+    if (signal.aborted || client.state.state === 'closed') return;
+    await lead(client, name, term, { value: `${hostname()}, pid ${process.pid}`, ...options, onError, signal }).catch((err: unknown) =>
+      warn(err, 'has left the election: remove the cause, and restart it'),
+    );
   }
 }
 

@@ -3,9 +3,9 @@ import { isConclaveError, isRetryable, type Lease, type Namespace, onAbort, retr
 import { assertClient, optionsAndBody, toName } from '../core/arguments.ts';
 import { beforeClose, beforeDrained } from '../core/closing.ts';
 import { invalidArgument, recipeError } from '../core/errors.ts';
-import { anything, OptionTable } from '../core/options.ts';
+import { aFunction, anything, OptionTable } from '../core/options.ts';
 import { Presence, presenceKeysOf, waitBriefly } from '../core/presence/presence.ts';
-import { controllerUnder } from '../core/time.ts';
+import { controllerUnder, pause } from '../core/time.ts';
 import { tryRules } from '../waitlist/contend-options.ts';
 import { electionKind } from '../waitlist/kind.ts';
 import { CandidateHealth, type LeadHealthCheck, type LeadHealthOptions, toLeadHealth } from './candidate-health.ts';
@@ -18,15 +18,25 @@ export interface LeadOptions extends Omit<CampaignOptions, 'timeoutMs' | 'lease'
    * its body has ended, or after 5 s. Not run with `fixed`. Default: none.
    */
   readonly health?: LeadHealthCheck | LeadHealthOptions | undefined;
+  /**
+   * Called with an error of the body or of a campaign, after the process has resigned. It campaigns again 5 s later, unless this
+   * function throws. Default: none, so that `lead` rejects, and the process leaves the election.
+   */
+  readonly onError?: ((error: unknown) => unknown) | undefined;
 }
 
 const { lease: _, ...leadRules } = tryRules;
-const leadOptions = new OptionTable<LeadOptions>('lead', { ...leadRules, value: anything, health: anything });
+const leadOptions = new OptionTable<LeadOptions>('lead', { ...leadRules, value: anything, health: anything, onError: aFunction });
 
 /** A body that returns within this time has probably only started its work. */
 const immediateMs = 250;
 /** Number of such terms in a row that causes a warning. */
 const immediateTermsMax = 5;
+/** Pause after `onError`, in which another process can take over. */
+const campaignAgainMs = 5_000;
+
+/** Calls that have rejected and not yet recorded their stop, by election. The next call takes over, so that retries do not pile up. */
+const failedCalls = new WeakMap<Namespace, Map<string, { readonly presence: Presence; release(): void }>>();
 
 /** Work that runs while this process leads. */
 export type LeadBody = (leadership: Leadership) => Promise<void>;
@@ -37,8 +47,8 @@ export type LeadBody = (leadership: Leadership) => Promise<void>;
  *
  * `leadership.signal` aborts when the leadership is lost, `signal` is aborted or the client drains; `body` should then end soon. The next leader can
  * start only after `body` has ended, however long that takes, or when the lease has ended or the check
- * `health` fails. If `body` throws, `lead` rejects with
- * that error, unless the leadership was already lost.
+ * `health` fails. If `body` throws, `lead` passes
+ * that error to `onError`, or rejects without that option. An error after the loss of the leadership only causes a warning.
  *
  * With `fixed: true` the body runs once. With `fixed: 'taken'` it does not run, and the call resolves when `signal` is aborted, or
  * at once without one.
@@ -49,7 +59,7 @@ export type LeadBody = (leadership: Leadership) => Promise<void>;
  * ```ts
  * await lead(client, 'scheduler', async (leadership) => {
  *   await runScheduler(leadership.signal);
- * }, { signal: shutdown.signal });
+ * }, { signal: shutdown.signal, onError: console.error });
  * ```
  */
 export function lead(client: Namespace | undefined, name: string, options: LeadOptions | undefined, body: LeadBody): Promise<void>;
@@ -61,18 +71,22 @@ export async function lead(
 ): Promise<void> {
   const { options: all, body } = optionsAndBody<LeadOptions, LeadBody>(leadOptions, given);
   if (body === undefined) throw invalidArgument('lead needs a function to run while this process leads');
-  const { health: check, ...options } = all;
+  const { health: check, onError, ...options } = all;
   const healthSettings = check === undefined ? undefined : toLeadHealth(check);
   const { signal: outer } = options;
   if (options.fixed) {
-    if (options.fixed === true && outer?.aborted !== true) await term(await campaign(undefined, name, options), body, { signal: outer });
+    if (options.fixed === true && outer?.aborted !== true)
+      await term(await campaign(undefined, name, options), body, { signal: outer }).catch(onError);
     else if (outer?.aborted === false) await once(outer, 'abort');
     return;
   }
   assertClient(client);
-  const presence = new Presence(client, presenceKeysOf('election', toName(name, electionKind.subject)), { tag: leadTag });
+  const election = toName(name, electionKind.subject);
+  const failed = failedCalls.get(client) ?? new Map();
+  failedCalls.set(client, failed);
+  const presence: Presence = failed.get(election)?.presence ?? new Presence(client, presenceKeysOf('election', election), { tag: leadTag });
+  failed.get(election)?.release();
   let recordedStop: Promise<void> | undefined;
-  // An error records no stop, because the work is then left undone.
   const recordStop = (): Promise<void> => (recordedStop ??= waitBriefly(client, presence.stop()));
   const onEntered = (lease: Lease): undefined => void presence.use(lease);
   presence.start();
@@ -81,10 +95,12 @@ export async function lead(
   const letDrain = beforeDrained(client, `the leader's work for ${name}`, stopping.abort);
   const health = healthSettings && new CandidateHealth(client, name, healthSettings);
   let isClosing = false;
+  let pausing: ReturnType<typeof controllerUnder> | undefined;
   const letClose = beforeClose(client, () => {
     isClosing = true;
     health?.close();
-    void recordStop().then(letClose);
+    pausing?.abort();
+    void recordStop().then(() => release());
   });
   const isStopped = (): boolean => isClosing || signal.aborted;
   const mayRetry = (error: unknown): boolean => {
@@ -95,23 +111,42 @@ export async function lead(
   const checkedBody = warningOfReturns(client, body);
   const stand = (until: AbortSignal): Promise<Leadership> =>
     retry(client, { signal: until }, () => elect({ client, name, onEntered }, { ...options, signal: until }), mayRetry);
+  const isSessionClosed = (): boolean => options.session?.state?.state === 'closed';
+  const release = (): void => {
+    if (failed.get(election)?.release === release) failed.delete(election);
+    stopping.release();
+    letClose();
+  };
   try {
     while (!isStopped()) {
       let leadership: Leadership | undefined;
       try {
         leadership = await (health === undefined ? stand(signal) : health.campaign(signal, stand));
+        if (leadership !== undefined) await term(leadership, checkedBody, { signal, client, health });
       } catch (error) {
-        if (isStopped() && isRetryable(error, 'cancelled', 'client-closed', electionKind.lost)) return;
-        throw error;
+        // Errors of the body are not inspected, because they may come from other calls or other elections.
+        if (leadership === undefined) {
+          if (isStopped() && isRetryable(error, 'cancelled', 'client-closed', electionKind.lost)) return;
+          if (isSessionClosed() || isConclaveError(error, 'client-closed') || isConclaveError(error, 'invalid-argument')) throw error;
+        }
+        if (onError === undefined) throw error;
+        await onError(error);
+        pausing = controllerUnder(signal);
+        if (!isStopped()) await pause(client, campaignAgainMs, pausing.signal);
+        pausing.release();
       }
-      // Errors of the body are not inspected here, because they may come from other calls or other elections.
-      if (leadership !== undefined) await term(leadership, checkedBody, { signal, client, health });
     }
   } finally {
     health?.close();
-    stopping.release();
-    if (isStopped() || options.session?.state?.state === 'closed') await recordStop();
-    letClose();
+    if (isStopped() || isSessionClosed()) await recordStop().then(release);
+    else {
+      // After an error the work is left undone, so the stop is recorded only when the signal aborts or the client closes.
+      failed.set(election, { presence, release });
+      onAbort(signal, () => {
+        if (failed.get(election)?.release === release) failed.delete(election);
+        void recordStop().then(release);
+      });
+    }
     letDrain();
   }
 }
