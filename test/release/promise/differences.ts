@@ -197,14 +197,7 @@ const ofRandomChoices: ByVersion<string> = {
 };
 
 /** Tests that are right, and fail in some runs through a fault of today's packages. Remove an entry with its fault. */
-export const openFaults: ByVersion<{ readonly test: string; readonly fault: string }> = {
-  '0.3.0': [
-    {
-      test: 'hands over to another process when it drains, before its requests have ended',
-      fault: 'If a participant closes during the soak, a trial does not fill its stage again, and the last process keeps the old value.',
-    },
-  ],
-};
+export const openFaults: ByVersion<{ readonly test: string; readonly fault: string }> = {};
 
 /** Returns patterns of the full names of the tests of a release that are not run. */
 export function skippedIn(version: Version): string[] {

@@ -16,12 +16,15 @@ interface Habits {
   /** @param triedMs - time for which the process has had the value; -1 without it */
   readonly health?: (triedMs: number) => boolean;
   readonly hasSecondClient?: boolean;
+  /** Time for which a process sets its instance to down when it gets the value. */
+  readonly downMs?: number;
 }
 
-async function fleetOf(size: number, { closesAfterMs, health, hasSecondClient }: Habits = {}) {
+async function fleetOf(size: number, { closesAfterMs, health, hasSecondClient, downMs }: Habits = {}) {
   const c = await cluster({ size: 1, seed: 1 });
   const running: Client[] = [];
   const sleep = (ms: number) => new Promise<void>((resolve) => void c.runtime.timer(ms, resolve));
+  const tried = new Set<Client>();
   let pid = 100;
   let isOver = false;
   const stop = (at: number) => running.splice(at, 1)[0]?.close();
@@ -40,17 +43,29 @@ async function fleetOf(size: number, { closesAfterMs, health, hasSecondClient }:
       .select(({ isNew }) => isNew)
       .subscribe((isNew) => {
         triedAt = c.runtime.monotonic();
+        if (isNew) tried.add(client);
         if (isNew && closesAfterMs)
           c.runtime.timer(closesAfterMs, () => !isOver && running.includes(client) && restart(running.indexOf(client)));
       });
     const check = () => health?.(settings.value.isNew ? c.runtime.monotonic() - triedAt : -1);
     if (health) await register(hasSecondClient ? await c.client(options) : client, 'cart', { address: `10.0.0.1:${pid}`, health: check });
+    if (downMs) {
+      const instance = await register(hasSecondClient ? await c.client(options) : client, 'cart', { address: `10.0.0.1:${pid}` });
+      const rebuild = async (): Promise<void> => {
+        await instance.update({ state: 'down' });
+        await sleep(downMs);
+        if (!isOver) await instance.update({ state: 'up' });
+      };
+      settings.select(({ isNew }) => isNew).subscribe((isNew) => isNew && void rebuild());
+    }
     await sleep(50);
   };
   for (let at = 0; at < size; at++) await c.run(add());
   await c.advance(health ? 15_000 : 500);
   const { trials } = operations(await c.client());
   return {
+    add,
+    trying: () => running.filter((client) => tried.has(client)).length,
     stop,
     restart,
     repeat({ fromMs = 0, everyMs = 0, times = Number.POSITIVE_INFINITY }, step: () => unknown): void {
@@ -90,6 +105,18 @@ describe('a value that makes processes close', () => {
     f.repeat({ fromMs: 10_000, times: 1 }, () => f.restart(3));
     expect(await f.tryValue()).toMatchObject({ outcome: 'failed', stage: 2 });
   });
+
+  test('fails although a deploy closes all other processes too', async () => {
+    await using f = await fleetOf(8, { closesAfterMs: 9_000 });
+    f.repeat({ fromMs: 13_000, everyMs: 700, times: 8 }, () => f.restart(0));
+    expect((await f.tryValue()).outcome).toBe('failed');
+  });
+
+  test('fails if it does so only while all have it', async () => {
+    await using f = await fleetOf(4);
+    f.repeat({ everyMs: 600 }, () => f.trying() === 4 && f.restart(0));
+    expect((await f.tryValue({ stages: ['100%'] })).outcome).toBe('failed');
+  });
 });
 
 describe('a harmless value passes', () => {
@@ -125,6 +152,31 @@ describe('a harmless value passes', () => {
     f.repeat({ fromMs: 1_000, everyMs: 700, times: 4 }, () => f.stop(-1));
     expect(await f.tryValue()).toMatchObject({ outcome: 'completed', soaks: 3 });
   });
+});
+
+describe('the stage 100% soaks with all processes', () => {
+  test.each([
+    ['a deploy within its first soak', 8, 500, 8],
+    ['a deploy that outlasts its first soak', 8, 4_000, 8],
+    ['the growth of the fleet', 4, 500, 4],
+  ])('after %s', async (_, size, fromMs, times) => {
+    await using f = await fleetOf(size);
+    f.repeat({ fromMs, everyMs: 600, times }, () => (size === 8 ? f.restart(0) : f.add()));
+    const sizes: number[] = [];
+    const { outcome } = await f.tryValue({ stages: ['100%'], check: () => sizes.push(f.trying()) });
+    expect(outcome).toBe('completed');
+    expect(sizes.at(-1)).toBe(8);
+  });
+});
+
+test.each([
+  [8_000, false, 'completed'],
+  [8_000, true, 'completed'],
+  [15_000, false, 'failed'],
+  [15_000, true, 'failed'],
+])('with an instance that is down for %i ms (on another client: %s), a trial has %s', async (downMs, hasSecondClient, outcome) => {
+  await using f = await fleetOf(2, { downMs, hasSecondClient });
+  expect((await f.tryValue({ soakMs: 1_000 })).outcome).toBe(outcome);
 });
 
 describe('the health check of an instance', () => {

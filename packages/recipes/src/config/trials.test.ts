@@ -139,6 +139,14 @@ describe('a trial that passes', () => {
     expect((await f.c.run(trial.result)).outcome).toBe('completed');
   });
 
+  test('gives the value to the last other process at once if its only participant drains', async () => {
+    await using f = await fleetOf(2);
+    await f.start();
+    await f.c.run(f.processes[0]?.client.drain() as Promise<void>);
+    await f.c.advance(1_000);
+    expect(f.values()).toEqual([1_000, 50]);
+  });
+
   test('leaves a process that starts meanwhile on the old value, and keeps its value out of the cache', async () => {
     using dir = new ScratchDir('trial');
     const cache = join(dir.path, 'settings.json');

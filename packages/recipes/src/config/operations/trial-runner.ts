@@ -22,7 +22,7 @@ import { Following } from '../../core/following.ts';
 import type { ProcessInfo } from '../../core/identity.ts';
 import { etcdStore } from '../../core/key-store.ts';
 import { firstState, type Stage, StagedRun, type StagedState, soak, type Verdict } from '../../core/operations/stages.ts';
-import { whyDown } from '../../core/presence/own-instances.ts';
+import { recoveryMs, whyDown } from '../../core/presence/own-instances.ts';
 import { later, pause } from '../../core/time.ts';
 import { type ReportedProcess, reportsIn } from '../reports/report.ts';
 import { authorKeyOf, byKey, locate, namesOf, prefixBelow, prefixesAround, type Stored } from '../storage/layout.ts';
@@ -74,6 +74,8 @@ const extensionsPerStage = 3;
 /** Number of closed participants that a message names. */
 const namedMax = 10;
 const retryMs = 500;
+/** Time between two reads of the instances while one is down. */
+const recheckMs = 1_000;
 /** Time for which the end of a trial is tried again while the store does not answer. */
 const endMs = 20_000;
 const callMs = 5_000;
@@ -101,13 +103,15 @@ export class TrialRunner {
   #closings = new TrialClosings(0);
   /** Set once a participant has lasted for a whole soak of this stage. */
   #isSoaked = false;
+  /** Participants at the start of the extra soak at full size. Undefined before it, while replacements leave processes to compare with. */
+  #refilled: readonly string[] | undefined;
   /** False for a service that had no registered instance at the start. */
   #hasInstances = false;
   /** Ids of the instances that were up before this soak. */
   #upInstances: ReadonlySet<string> = new Set();
   /** Replacements that have joined during this soak. */
   readonly #newcomers = new Set<string>();
-  /** Size of the stage when it began. */
+  /** Size of the stage when it was last filled. */
   #size = 0;
   #verdict: Ending | undefined;
   /** Set once a promotion was sent without an answer. */
@@ -216,16 +220,28 @@ export class TrialRunner {
     for (const at of stages.keys()) {
       if (at > 0) this.#beginStage(at);
       await this.#answers(lease, at > 0);
-      while (!this.#isSoaked) {
-        const soaking = [...this.#participants.keys()];
-        await this.#soak(lease);
-        // If all have closed since, nobody has had the value for the whole time.
-        this.#isSoaked = soaking.some((id) => this.#participants.has(id));
-        if (!this.#isSoaked) extensionsLeft--;
-      }
+      extensionsLeft -= await this.#soakUntilOneLasts(lease);
       for (; extensionsLeft > 0 && isInDoubt(); extensionsLeft--) await this.#soak(lease);
       if (isInDoubt() && this.#closings.isHarmLikely) this.#failForClosings();
       this.#stop.signal.throwIfAborted();
+      // The stage is too small if the comparison has left processes out, or the fleet has grown.
+      if (!this.#fill()) continue;
+      this.#refilled = [...this.#participants.keys()];
+      await this.#write(lease);
+      await this.#answers(lease, false);
+      await this.#soakUntilOneLasts(lease);
+      this.#stop.signal.throwIfAborted();
+    }
+  }
+
+  /** Resolves with the number of soaks that it had to repeat. */
+  async #soakUntilOneLasts(lease: Lease): Promise<number> {
+    for (let repeats = 0; ; repeats++) {
+      const soaking = [...this.#participants.keys()];
+      await this.#soak(lease);
+      // If all have closed since, nobody has had the value for the whole time.
+      this.#isSoaked = soaking.some((id) => this.#participants.has(id));
+      if (this.#isSoaked) return repeats;
     }
   }
 
@@ -237,21 +253,35 @@ export class TrialRunner {
     if (this.#hasInstances) await this.#repeat(() => this.#checkInstances({ deadlineMs: callMs, signal }));
   }
 
-  /** Finds instances that have gone down unknown to their participant, which may run 0.3.0, or register with another client. */
+  /** Finds instances that stay down unknown to their participant, which may run 0.3.0, or register with another client. */
   async #checkInstances(options: RequestOptions): Promise<void> {
+    const { runtime } = this.#client;
+    const { signal } = this.#stop;
     const instances = await this.#prepared.instances(options);
     this.#hasInstances ||= instances.length > 0;
+    const due = runtime.monotonic() + recoveryMs;
+    let down = this.#downAmong(instances, this.#upInstances);
+    const up = new Set([...instances.filter(({ own }) => own.state === 'up'), ...down].map(({ id }) => id));
+    while (down.length > 0 && runtime.monotonic() < due) {
+      await pause(this.#client, recheckMs, signal);
+      signal.throwIfAborted();
+      down = this.#downAmong(await this.#prepared.instances(options), new Set(down.map(({ id }) => id)));
+    }
+    for (const { owner, reason } of down) this.#fail(owner, `has gone down: ${this.#shown(reason)}`);
+    this.#upInstances = up;
+    this.#newcomers.clear();
+  }
+
+  /** Returns the instances with one of the ids that are down and belong to a participant. */
+  #downAmong(instances: readonly RegisteredInstance[], ids: ReadonlySet<string>): { id: string; owner: ReportedProcess; reason: string }[] {
     const { inside, outside } = this.#running();
-    for (const { id, process, own, health } of instances) {
-      if (process === null || own.state !== 'down') continue;
+    return instances.flatMap(({ id, process, own, health }) => {
+      if (process === null || own.state !== 'down' || !ids.has(id)) return [];
       const isOwner = (one: ReportedProcess): boolean => one.process?.host === process.host && one.process.pid === process.pid;
       const owner = outside.some(isOwner) ? undefined : inside.find(isOwner);
       // A process that has joined since the last look may have been down before it got the value.
-      if (owner !== undefined && this.#upInstances.has(id) && !this.#newcomers.has(owner.id))
-        this.#fail(owner, `has gone down: ${this.#shown(whyDown(health?.reason))}`);
-    }
-    this.#upInstances = new Set(instances.flatMap(({ id, own }) => (own.state === 'up' ? id : [])));
-    this.#newcomers.clear();
+      return owner === undefined || this.#newcomers.has(owner.id) ? [] : { id, owner, reason: whyDown(health?.reason) };
+    });
   }
 
   #shown(reason: string): string {
@@ -259,18 +289,24 @@ export class TrialRunner {
   }
 
   #beginStage(at: number): void {
-    const fleet = this.#fleet();
-    this.#closings = new TrialClosings(this.#record.soakMs);
-    this.#isSoaked = false;
-    this.#size = Math.max(1, this.#participants.size, fleet.sizeOf(this.#prepared.stages[at] as Stage));
+    this.#refilled = undefined;
     this.#record = { ...this.#record, stage: at + 1, stageAt: new Date(this.#client.runtime.wall()).toISOString() };
-    this.#addParticipants(fleet.candidates('oldest'), this.#size);
+    this.#fill();
     this.#state.update({ stage: at + 1, phase: 'applying' });
   }
 
+  /** Brings the stage to its full size in the present fleet, and counts closings anew. Returns whether that has added participants. */
+  #fill(): boolean {
+    const fleet = this.#fleet();
+    this.#closings = new TrialClosings(this.#record.soakMs);
+    this.#isSoaked = false;
+    this.#size = Math.max(1, this.#participants.size, fleet.sizeOf(this.#prepared.stages[this.#record.stage - 1] as Stage));
+    return this.#addParticipants(fleet.candidates('oldest'), this.#size).length > 0;
+  }
+
   /**
-   * Chooses processes in place of those that have closed: the newest, which a deploy leaves running. Leaves half of the fleet on the
-   * old value, for comparison. Returns whether it has chosen any.
+   * Chooses processes in place of those that have closed: the newest, which a deploy leaves running. Until the stage is refilled,
+   * leaves half of the fleet on the old value, for comparison. Returns whether it has chosen any.
    *
    * @param sizeMin - number of participants that are needed even if no other process is left
    */
@@ -279,7 +315,8 @@ export class TrialRunner {
     const fleet = this.#fleet();
     const size = Math.min(this.#size, fleet.sizeOf(this.#prepared.stages[this.#record.stage - 1] as Stage));
     const candidates = fleet.candidates('newest');
-    const added = this.#addParticipants(candidates, Math.min(size, Math.max(sizeMin, Math.floor(candidates.length / 2))));
+    const half = Math.max(sizeMin, Math.floor(candidates.length / 2));
+    const added = this.#addParticipants(candidates, this.#refilled === undefined ? Math.min(size, half) : size);
     for (const id of added) {
       this.#closings.addReplacement(id, this.#client.runtime.monotonic());
       this.#newcomers.add(id);
@@ -329,9 +366,10 @@ export class TrialRunner {
       isDone = true;
       this.#wake();
     });
-    // A service with a single process has none to compare with.
-    const sizeMin = this.#prepared.fleet.candidates().length === 1 ? 1 : 0;
-    while (!isDone && !this.#stop.signal.aborted) await (this.#replace(sizeMin) ? this.#write(lease) : this.#changed());
+    // The last process is kept for comparison only after repeated closings, and never in a service with a single process.
+    const isSingle = this.#prepared.fleet.candidates().length === 1;
+    const sizeMin = (): number => (isSingle || this.#closed.length <= 1 ? 1 : 0);
+    while (!isDone && !this.#stop.signal.aborted) await (this.#replace(sizeMin()) ? this.#write(lease) : this.#changed());
     return await done;
   }
 
@@ -419,7 +457,9 @@ export class TrialRunner {
     else {
       this.#participants.delete(report.id);
       const { count, isHarmProven } = this.#closings;
-      if (isHarmProven || (!this.#isSoaked && count > this.#size + spareClosings)) this.#failForClosings();
+      // A refilled stage sees more of the fleet's usual closings, so their number counts only once all its processes are gone.
+      const mayLast = this.#isSoaked || this.#refilled?.some((id) => this.#participants.has(id));
+      if (isHarmProven || (!mayLast && count > this.#size + spareClosings)) this.#failForClosings();
     }
   }
 

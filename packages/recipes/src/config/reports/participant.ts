@@ -1,6 +1,6 @@
 import { type Lease, type Namespace, onAbort, waitUntil } from '@conclave/sdk';
 import { failureWithin } from '../../core/failure-reason.ts';
-import { type OwnInstance, ownInstances, whyDown } from '../../core/presence/own-instances.ts';
+import { type OwnInstance, ownInstances, recoveryMs, whyDown } from '../../core/presence/own-instances.ts';
 import { later, pause } from '../../core/time.ts';
 import { Layout, type Stored, withChanges } from '../storage/layout.ts';
 import { omittedReason } from '../storage/secrets.ts';
@@ -24,8 +24,6 @@ export type Verify<T> = (settings: T, context: { readonly signal: AbortSignal })
 
 const verifyIntervalMs = 1_000;
 const verifyTimeLimitMs = 10_000;
-/** Time for which a health check may fail at the end of a soak. The runner waits longer for an answer. */
-const recoveryMs = 10_000;
 const cutOff = `was without the store for ${trialTtlSeconds} s`;
 
 export interface ParticipantInit {
@@ -187,7 +185,7 @@ export class Participant implements TrialLayer<unknown> {
   }
 
   /**
-   * Resolves with the reason why one of the instances is down, or with null.
+   * Resolves with the reason why one of the instances stays down for `recoveryMs`, or with null.
    *
    * @param isChecking - whether to run the health checks, because a soak can be too short for the regular ones
    */
@@ -196,10 +194,10 @@ export class Participant implements TrialLayer<unknown> {
     const due = client.runtime.monotonic() + recoveryMs;
     while (!signal.aborted) {
       const down = instances.map((one) => one.status()).find(({ state }) => state === 'down');
-      if (down !== undefined) return whyDown(down.health?.reason);
-      const failure = isChecking && (await Promise.all(instances.map((one) => one.checkNow(signal)))).find(Boolean);
-      if (!failure) break;
-      if (client.runtime.monotonic() >= due) return whyDown(failure);
+      const checks = isChecking && down === undefined ? instances.map((one) => one.checkNow(signal)) : [];
+      const failure = (await Promise.all(checks)).find(Boolean);
+      if (down === undefined && !failure) break;
+      if (client.runtime.monotonic() >= due) return whyDown(failure ?? down?.health?.reason);
       await pause(client, verifyIntervalMs, signal);
     }
     return null;

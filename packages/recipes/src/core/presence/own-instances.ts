@@ -8,6 +8,9 @@ export interface OwnInstance {
   checkNow(signal: AbortSignal): Promise<string | null>;
 }
 
+/** Time for which an instance may be down, or fail its health check, in a trial. The runner waits longer for an answer. */
+export const recoveryMs = 10_000;
+
 const byClient = sharedByCopies('own-instances', new WeakMap<Namespace, Set<OwnInstance>>());
 
 export function ownInstances(client: Namespace): Set<OwnInstance> {
