@@ -82,7 +82,12 @@ export class Following {
    */
   async open(start: FollowingStart): Promise<void> {
     const { signal } = start;
-    const stopListening = signal && onAbort(signal, () => this.#end());
+    let hasStarted = false;
+    const onSignal = (): void => {
+      if (hasStarted && this.#init.offersCache && signal?.reason?.name === 'TimeoutError') this.#warnOfTimeout();
+      this.#end();
+    };
+    const stopListening = signal && onAbort(signal, onSignal);
     this.signal.addEventListener('abort', () => stopListening?.());
     if (signal?.aborted !== true) {
       await this.#start(start).catch((error: unknown) => {
@@ -90,6 +95,7 @@ export class Following {
       });
     }
     if (signal?.aborted === true) throw recipeError('cancelled', `reading ${this.#init.subject} was cancelled`, signal.reason);
+    hasStarted = true;
   }
 
   async #start(start: FollowingStart): Promise<void> {
@@ -202,6 +208,14 @@ export class Following {
     if (this.signal.aborted) return;
     void this.close();
     this.#init.onEnd();
+  }
+
+  #warnOfTimeout(): void {
+    const { client, subject } = this.#init;
+    client.runtime.log.warn(
+      { code: 'CONCLAVE_SIGNAL_TIMED_OUT' },
+      `${subject} no longer follow the store, because their signal has timed out: to limit only the start, use timeoutMs instead of signal`,
+    );
   }
 
   #warnOfStale(): void {

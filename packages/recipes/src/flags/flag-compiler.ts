@@ -10,6 +10,7 @@ import { type CompiledFlag, type FlagIssue, FlagSet } from './flag-set.ts';
 import { adaptFractional, hashingField } from './fractional.ts';
 import type { FlagLayout } from './layout.ts';
 import { isTimed, operationsIn, resolved } from './rule.ts';
+import { typeCheckOf } from './type-check.ts';
 
 type Flagd = typeof import('@openfeature/flagd-core');
 type Cbor = typeof import('cborg');
@@ -180,7 +181,8 @@ export class FlagCompiler {
         });
       const structureProblem = structureFault(definition);
       const flaw = structureProblem ?? effectFault(definition, targeting) ?? this.#flagSchemaFault(definition);
-      return { flag, targeting, isTimed: isTimed(targeting), flaw, isPortable: structureProblem === undefined, onFault };
+      const checkTypes = typeCheckOf(targeting, (attribute, type) => this.#warnOfType(name, attribute, type));
+      return { flag, targeting, isTimed: isTimed(targeting), flaw, isPortable: structureProblem === undefined, onFault, checkTypes };
     } catch (error) {
       return explained((error as Error).message);
     }
@@ -197,6 +199,13 @@ export class FlagCompiler {
         `callers of the flag ${name} get a default value until you correct the flag or the call: ${reason}`,
       );
     };
+  }
+
+  #warnOfType(flag: string, attribute: string, type: string): void {
+    this.#log.warn(
+      { code: 'CONCLAVE_FLAG_TYPES_DIFFER', flag, attribute },
+      `the flag ${flag} got ${attribute} as a ${type}, but its rule has that value in another type, so they do not match: use the same type in the rule and the context`,
+    );
   }
 
   /** Validates a flag with flagd's schema, except for its values and metadata, which `structureFault` checks. */

@@ -41,6 +41,8 @@ export interface CompiledFlag {
   readonly flaw: string | undefined;
   /** False if evaluators in other languages may refuse a message that contains the flag. */
   readonly isPortable: boolean;
+  /** Warns of an attribute that misses the rule only by its type. */
+  readonly checkTypes: ((context: FlagContext) => void) | undefined;
   /** Reports a failed evaluation. */
   onFault(reason: string): void;
 }
@@ -110,6 +112,7 @@ export class FlagSet {
     try {
       const given = this.#contextOf(name, context, wall);
       const details = core.resolve(type, name, defaultValue as never, given) as FlagDetails<T>;
+      if (details.reason !== 'STATIC' && details.reason !== 'DISABLED') compiled.get(name)?.checkTypes?.(given);
       if (details.errorCode === undefined) return details;
       compiled.get(name)?.onFault(details.errorMessage ?? details.errorCode);
       const fault = details.errorCode === 'FLAG_NOT_FOUND' ? faults.get(name) : undefined;
