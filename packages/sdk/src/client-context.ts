@@ -46,7 +46,13 @@ export interface WorkSpan {
 }
 
 /** @hidden */
-export type StartSpan = (name: string, attributes: Readonly<Record<string, string | number>>) => WorkSpan;
+export type StartSpan = ((name: string, attributes: Readonly<Record<string, string | number>>) => WorkSpan) & {
+  /**
+   * Leaves the active span, for work that outlives it. `run` calls its work outside of any span. Each span of `startSpan` begins a
+   * trace, with a link to the span that was left. Missing up to version 0.4.0.
+   */
+  readonly detach?: () => { readonly run: WorkSpan['run']; readonly startSpan: StartSpan };
+};
 
 /**
  * Options and permissions of a client, for libraries that are built on it, such as the recipes.

@@ -1,6 +1,16 @@
-import { type Attributes, context, propagation, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api';
+import {
+  type Attributes,
+  context,
+  isSpanContextValid,
+  propagation,
+  type Span,
+  SpanKind,
+  SpanStatusCode,
+  type Tracer,
+  trace,
+} from '@opentelemetry/api';
 import type { CallReport, InterceptedCall, Middleware } from './call/middleware.ts';
-import { spanStarters, type WorkSpan } from './client-context.ts';
+import { type StartSpan, spanStarters, type WorkSpan } from './client-context.ts';
 
 export interface SpanOptions {
   /** Creates the spans. Default: the tracer for `@conclave/sdk` of the global tracer provider. */
@@ -19,8 +29,8 @@ export interface SpanOptions {
  * and `conclave.outcome`: the code and the outcome of the error. Each retry adds an event `retry`. Keys and values are not
  * recorded.
  *
- * The recipes add the spans `lock wait`, `lock hold`, `leadership wait`, `leadership hold` and `job run`, with the attribute
- * `conclave.name`.
+ * The recipes add the spans `lock wait`, `lock hold`, `leadership wait`, `leadership hold`, `job run` and `queue item`, with the
+ * attribute `conclave.name`. Each run of a schedule and each item has its own trace, linked to the span that started the recipe.
  *
  * @example
  * ```ts
@@ -62,12 +72,24 @@ export function spans(options: SpanOptions = {}): Middleware {
     if (propagate) propagation.inject(inside, call, { set: (carrier, name, value) => carrier.setMetadata(name.toLowerCase(), value) });
     context.with(inside, next);
   };
-  spanStarters.set(middleware, (name, attributes) => startWork(tracerNow(), name, attributes));
+  spanStarters.set(middleware, starterOf(tracerNow));
   return middleware;
 }
 
-function startWork(tracer: Tracer, name: string, attributes: Attributes): WorkSpan {
-  const span = tracer.startSpan(name, { attributes });
+function starterOf(tracerNow: () => Tracer): StartSpan {
+  const start: StartSpan = (name, attributes) => workIn(tracerNow().startSpan(name, { attributes }));
+  const detach: NonNullable<StartSpan['detach']> = () => {
+    const origin = trace.getSpanContext(context.active());
+    const links = origin !== undefined && isSpanContextValid(origin) ? [{ context: origin }] : [];
+    return {
+      run: (work) => context.with(trace.deleteSpan(context.active()), work),
+      startSpan: (name, attributes) => workIn(tracerNow().startSpan(name, { attributes, links, root: true })),
+    };
+  };
+  return Object.assign(start, { detach });
+}
+
+function workIn(span: Span): WorkSpan {
   return {
     run: (work) => context.with(trace.setSpan(context.active(), span), work),
     end(error) {

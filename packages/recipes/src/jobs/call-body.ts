@@ -1,7 +1,7 @@
 import { type JobResult, type Namespace, warnIfObservable } from '@conclave/sdk';
 import { Attempt } from '../core/attempt.ts';
 import { recipeError } from '../core/errors.ts';
-import { inSpan } from '../core/spans.ts';
+import { inSpan, type Spans } from '../core/spans.ts';
 import type { Lock } from '../lock/lock.ts';
 
 export interface BodyCall {
@@ -13,6 +13,8 @@ export interface BodyCall {
   readonly timeLimitMs: number | undefined;
   /** Interrupts the attempt. */
   readonly stop?: AbortSignal | undefined;
+  /** Default: the run joins the trace of its caller. */
+  readonly spans?: Spans;
 }
 
 export interface Outcome<Result> {
@@ -42,7 +44,7 @@ export async function callBody<Result>(call: BodyCall, body: (held: Lock) => Res
     if (!held.isHeld || signal.aborted) return { result: 'interrupted', failure };
     return failure === undefined ? { result: 'succeeded', value: value as Awaited<Result> } : { result: 'failed', failure };
   };
-  await inSpan(client, 'job run', { 'conclave.name': name, ...call.attributes }, async () => {
+  await inSpan(call.spans ?? client.context, 'job run', { 'conclave.name': name, ...call.attributes }, async () => {
     try {
       outcome = outcomeOf({ value: warnIfObservable(runtime.log, subject, await body(withSignal(held, signal))) });
     } catch (err) {

@@ -3,6 +3,7 @@ import { describeError, type Namespace } from '@conclave/sdk';
 import { withoutPasswords } from '../core/errors.ts';
 import { processOf } from '../core/identity.ts';
 import type { Lifetime } from '../core/lifetime.ts';
+import { type DetachedSpans, detachedSpans } from '../core/spans.ts';
 import type { Lock } from '../lock/lock.ts';
 import { callBody } from './call-body.ts';
 import { afterAttempt, begunRun, isoOf, type JobRun } from './run.ts';
@@ -34,9 +35,11 @@ export class LocalJob {
   /** Enabled only during an attempt, because it slows down all promises. */
   readonly #inBody = new AsyncLocalStorage<JobRun>();
   #current: JobRun | undefined;
+  readonly spans: DetachedSpans;
 
   constructor({ client, lifetime, name, pattern, timetable, settings, body }: JobInit) {
     this.client = client;
+    this.spans = detachedSpans(client);
     this.lifetime = lifetime;
     this.name = name;
     this.pattern = pattern;
@@ -65,7 +68,7 @@ export class LocalJob {
     const attributes = { 'conclave.job.due_at': begun.dueAt, 'conclave.job.attempt': begun.attempt };
     this.#current = begun;
     const { result, failure } = await callBody(
-      { client, name, held, attributes, timeLimitMs: settings.timeLimitMs, stop: this.stopping.signal },
+      { client, name, held, attributes, spans: this.spans, timeLimitMs: settings.timeLimitMs, stop: this.stopping.signal },
       (own) => this.#inBody.run(begun, this.#body, own, new Date(begun.dueAt), info),
     );
     this.#current = undefined;

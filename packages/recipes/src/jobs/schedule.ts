@@ -90,7 +90,7 @@ async function open(
   lifetime.closeOnDrain(client);
   lifetime.closeOnAbort(settings.signal);
   try {
-    await runner.start();
+    await job.spans.run(() => runner.start());
   } catch (error) {
     await lifetime.close();
     throw error;

@@ -18,7 +18,7 @@ import { recipeError, withoutPasswords } from '../core/errors.ts';
 import { Lifetime } from '../core/lifetime.ts';
 import { Overdue } from '../core/overdue.ts';
 import { backoffMs, type RetryRule } from '../core/retry-rule.ts';
-import { inSpan } from '../core/spans.ts';
+import { type DetachedSpans, detachedSpans, inSpan } from '../core/spans.ts';
 import type { Entry } from './layout.ts';
 import type { QueueBody, QueueConsumer, QueueConsumerState } from './types.ts';
 
@@ -83,9 +83,11 @@ export class Consumer {
   /** Set while `start` waits. */
   #starting: { readonly hasTimeout: boolean; resolve(): void; reject(error: unknown): void } | undefined;
   #serving: Promise<void> | undefined;
+  readonly #spans: DetachedSpans;
 
   constructor({ client, name, settings, body }: ConsumerInit) {
     this.client = client;
+    this.#spans = detachedSpans(client);
     this.name = name;
     this.settings = settings;
     this.#body = body;
@@ -154,7 +156,7 @@ export class Consumer {
       this.#lifetime.closeWithClient(this.client, () => this.#interrupt());
       this.#lifetime.closeOnDrain(this.client);
       this.#lifetime.closeOnAbort(signal);
-      this.#serving = serve();
+      this.#serving = this.#spans.run(serve);
       if (isLazy) resolve();
       return () => {
         this.#starting = undefined;
@@ -337,7 +339,7 @@ export class Consumer {
         return attempt.signal;
       },
     };
-    const failure = await inSpan(client, 'queue item', { 'conclave.name': name }, async () => await this.#body(item)).then(
+    const failure = await inSpan(this.#spans, 'queue item', { 'conclave.name': name }, async () => await this.#body(item)).then(
       (result) => void warnIfObservable(client.runtime.log, subject, result),
       (err: unknown) => ({ err }),
     );

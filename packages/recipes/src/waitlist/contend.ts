@@ -93,7 +93,7 @@ async function inScope(
   const endWait = given.hasBody === true ? scope.holdDrain() : undefined;
   let code = 'error';
   try {
-    const acquired = await inSpan(client, `${kind.noun} wait`, { 'conclave.name': name }, () => acquire(target, scope));
+    const acquired = await inSpan(client.context, `${kind.noun} wait`, { 'conclave.name': name }, () => acquire(target, scope));
     code = acquired === undefined ? 'taken' : 'ok';
     return acquired && { place: acquired.place, revision: acquired.revision, endWait };
   } catch (error) {
