@@ -15,6 +15,11 @@ export interface ShutdownOptions {
    * Default: 25,000, because Kubernetes kills a process after 30 s.
    */
   readonly shutdownTimeoutMs?: number | undefined;
+  /**
+   * Time from the start of the shutdown for which it waits for event streams, in milliseconds. They are then cut with a warning. Keep it
+   * well below 10 s under Docker, which kills a process after that. Default and upper limit: 1 s less than `shutdownTimeoutMs`.
+   */
+  readonly streamTimeoutMs?: number | undefined;
   /** Shuts down and exits on SIGTERM and SIGINT. With false, your program does that. Default: true. */
   readonly handleSignals?: boolean | undefined;
 }
@@ -51,6 +56,7 @@ export class LifeCycle {
   readonly #name: string;
   readonly #drainMs: number;
   readonly #timeoutMs: number;
+  readonly #streamTimeoutMs: number;
   readonly #handlesSignals: boolean;
   readonly #stopping = new AbortController();
   #ignoreSignals: (() => void) | undefined;
@@ -61,16 +67,21 @@ export class LifeCycle {
   #drain: Promise<void> | undefined;
   #isCutShort = false;
 
-  constructor(client: Client, name: string, { drainMs = 1_000, shutdownTimeoutMs = 25_000, handleSignals = true }: ShutdownOptions) {
+  constructor(client: Client, name: string, options: ShutdownOptions) {
+    const { drainMs = 1_000, shutdownTimeoutMs = 25_000, handleSignals = true } = options;
+    const streamTimeoutMs = options.streamTimeoutMs ?? shutdownTimeoutMs;
     if (!(typeof shutdownTimeoutMs === 'number' && shutdownTimeoutMs > 0 && shutdownTimeoutMs <= dayMs))
       throw invalidArgument(`shutdownTimeoutMs must be a number above 0, and at most a day, not ${String(shutdownTimeoutMs)}`);
     if (!(typeof drainMs === 'number' && drainMs >= 0 && drainMs < shutdownTimeoutMs))
       throw invalidArgument(`drainMs must be 0 or more, and below shutdownTimeoutMs (${shutdownTimeoutMs}), not ${String(drainMs)}`);
+    if (!(typeof streamTimeoutMs === 'number' && streamTimeoutMs >= 0 && streamTimeoutMs <= shutdownTimeoutMs))
+      throw invalidArgument(`streamTimeoutMs must be from 0 to shutdownTimeoutMs (${shutdownTimeoutMs}), not ${String(streamTimeoutMs)}`);
     if (typeof handleSignals !== 'boolean') throw invalidArgument(`handleSignals must be true or false, not ${String(handleSignals)}`);
     this.#client = client;
     this.#name = name;
     this.#drainMs = drainMs;
     this.#timeoutMs = shutdownTimeoutMs;
+    this.#streamTimeoutMs = Math.min(streamTimeoutMs, shutdownTimeoutMs - Math.min(streamMarginMs, shutdownTimeoutMs / 10));
     this.#handlesSignals = handleSignals;
     open.set(this, { client, served: () => this.#served });
   }
@@ -171,7 +182,7 @@ export class LifeCycle {
     const timeUp = new Promise<void>((resolve) => (timer = runtime.timer(this.#timeoutMs, resolve)));
     // Jobs stop at once. Requests may still take locks, so the wait comes after them.
     const letDrain = client.context?.addWork?.(`the requests of ${this.#name}`, () => undefined);
-    const streamsEndAt = endsAt - Math.min(streamMarginMs, this.#timeoutMs / 10);
+    const streamsEndAt = runtime.monotonic() + this.#streamTimeoutMs;
     let unanswered = this.#servers.length;
     const onAnswered = (): void => {
       if (--unanswered === 0) letDrain?.();

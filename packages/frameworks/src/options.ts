@@ -64,6 +64,7 @@ const conclaveOptions = new KnownOptions<ConclaveOptions>('Conclave', {
   fixed: true,
   drainMs: true,
   shutdownTimeoutMs: true,
+  streamTimeoutMs: true,
   handleSignals: true,
 });
 const fixedValues = new KnownOptions<FixedValues>('fixed', { settings: true, flags: true, services: true });

@@ -52,9 +52,9 @@ export async function registerServer(
     );
   if (!(server instanceof Server))
     throw invalidArgument('the third argument must be the server, not the application: pass the result of app.listen() or of serve()');
-  const { drainMs, shutdownTimeoutMs, handleSignals, onClose, ...registering } = options ?? {};
+  const { drainMs, shutdownTimeoutMs, streamTimeoutMs, handleSignals, onClose, ...registering } = options ?? {};
   if (onClose !== undefined && typeof onClose !== 'function') throw invalidArgument('onClose must be a function');
-  const life = new LifeCycle(client, service, { drainMs, shutdownTimeoutMs, handleSignals });
+  const life = new LifeCycle(client, service, { drainMs, shutdownTimeoutMs, streamTimeoutMs, handleSignals });
   let closed: Promise<void> | undefined;
   const close = (): Promise<void> => {
     closed ??= life

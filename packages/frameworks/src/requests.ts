@@ -112,7 +112,7 @@ export class Requests {
 
   #warnOfCut(streams: readonly Exchange[]): void {
     if (streams.length === 0) return;
-    const message = `the shutdown cuts the event streams of ${namesOf(streams)}: end them when the signal aborts, or raise shutdownTimeoutMs`;
+    const message = `the shutdown cuts the event streams of ${namesOf(streams)}: end them when the signal aborts, or raise shutdownTimeoutMs and streamTimeoutMs`;
     this.#runtime.log.warn({ code: 'CONCLAVE_STREAM_CUT' }, message);
   }
 
@@ -163,7 +163,7 @@ export class Requests {
   }
 }
 
-/** A shutdown waits for a `request` until its deadline, for `events` until shortly before, and for `undecided` during `patienceMs`. */
+/** A shutdown waits for a `request` until its deadline, for `events` until `streamsEndAt`, and for `undecided` during `patienceMs`. */
 type Kind = 'request' | 'events' | 'undecided' | 'endless';
 
 function kindOf({ method, url = '', accept, response, stream, isAnswered }: Exchange, waitedMs: number): Kind {

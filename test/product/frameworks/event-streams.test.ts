@@ -4,13 +4,13 @@ import http from 'node:http';
 import http2 from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import type { Writable } from 'node:stream';
-import { registerServer } from '@conclave/frameworks';
+import { type RegisterServerOptions, registerServer } from '@conclave/frameworks';
 import { lock } from '@conclave/recipes';
 import { cluster } from '@conclave/testing';
 import { of } from 'rxjs';
 import { describe, expect, onTestFinished, test } from 'vitest';
 
-async function serve(protocol: string, onClose?: () => unknown) {
+async function serve(protocol: string, options?: RegisterServerOptions) {
   const c = await cluster({ size: 1 });
   onTestFinished(() => c.close());
   const codes: unknown[] = [];
@@ -19,7 +19,7 @@ async function serve(protocol: string, onClose?: () => unknown) {
   const server = (protocol === 'HTTP/1' ? http.createServer() : http2.createServer()).listen(0, '127.0.0.1');
   await once(server, 'listening');
   const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-  const { close } = await c.run(registerServer(client, 'cart', server, { drainMs: 0, handleSignals: false, onClose }));
+  const { close } = await c.run(registerServer(client, 'cart', server, { drainMs: 0, handleSignals: false, ...options }));
   const open = async (text: string, { method = 'GET', accept = '*/*' } = {}): Promise<Writable> => {
     const request =
       protocol === 'HTTP/1'
@@ -48,6 +48,16 @@ describe.for(['HTTP/1', 'HTTP/2'])('a shutdown in %s', (protocol) => {
     expect(codes).toEqual([]);
   });
 
+  test('waits for a stream only during streamTimeoutMs', async () => {
+    const { c, codes, open, close } = await serve(protocol, { streamTimeoutMs: 5_000 });
+    const endless = await open('data: a\n\n');
+    const closed = close();
+    await c.advance(4_500);
+    expect(isCut(endless)).toBe(false);
+    await c.run(closed, { deadlineMs: 1_000 });
+    expect(codes).toEqual(['CONCLAVE_STREAM_CUT']);
+  });
+
   test.for(['GET', 'POST'])('cuts the endless stream of a %s before its deadline, and takes no time from other work', async (method) => {
     const { c, client, codes, open, close } = await serve(protocol);
     const endless = await open('data: a\n\n', { method });
@@ -61,7 +71,7 @@ describe.for(['HTTP/1', 'HTTP/2'])('a shutdown in %s', (protocol) => {
 });
 
 test('warns if onClose returns an Observable', async () => {
-  const { c, codes, close } = await serve('HTTP/1', () => of(1));
+  const { c, codes, close } = await serve('HTTP/1', { onClose: () => of(1) });
   await c.run(close());
   expect(codes).toEqual(['CONCLAVE_OBSERVABLE_RETURNED']);
 });
