@@ -149,16 +149,22 @@ export function fileProblemOf(error: unknown): string {
   return fileProblems[code] ?? message;
 }
 
-/** Names of options and functions that messages mention, each with its name in the command. */
-const wording: readonly (readonly [RegExp, string])[] = [
-  [/^etcdserver: /, ''],
+type Wording = readonly (readonly [RegExp, string])[];
+
+/** Options of the connection, each with its name in the command. A user's setting may have the same name. */
+const optionNames: Wording = [
+  [/\bdeadlineMs\b(?!")/g, '--timeout'],
   [/\btls\.ca\b/g, '--cacert'],
   [/\btls\.(cert|key)\b/g, '--$1'],
   [/\btls\.(servername|pin)\b/g, 'the parameter $1 of the URL'],
+];
+
+/** Other phrases of the API, each with its words in the command. */
+const phrases: Wording = [
+  [/^etcdserver: /, ''],
   [/the option tls\b|^tls(?= is set)/g, '--cacert or --cert'],
   [/the option credentials/g, '--user'],
   [/one URL as in connect\('(.*?)'\)/, 'a URL such as $1'],
-  [/\bdeadlineMs\b(?!")/g, '--timeout'],
   [/the option force/g, '--force'],
   [/the option allowNew/, '--allow-new'],
   [/the option layout/, '--go'],
@@ -178,7 +184,7 @@ interface Facts {
   readonly refusal?: string;
 }
 
-function translated(message: string): string {
+function translated(message: string, wording: Wording = [...optionNames, ...phrases]): string {
   return wording.reduce((text, [pattern, words]) => text.replace(pattern, words), message);
 }
 
@@ -220,7 +226,8 @@ export function failureOf(error: unknown, address = 'its address'): Failure {
   if (error instanceof Failure) return error;
   const { code, outcome, name, details, message: original = String(error) } = Object(error) as Partial<ConclaveError>;
   const facts: Facts = Object(details);
-  const message = translated(messageOf(original, facts));
+  const isAboutData = code === 'invalid-value' || code === 'conflict' || facts.isUnknownName === true;
+  const message = translated(messageOf(original, facts), isAboutData ? phrases : undefined);
   // etcd 3.4 gives these refusals of its maintenance calls no status of their own.
   if (message.endsWith('auth: permission denied')) return needsRoot();
   if (code === 'user-empty' || code === 'unauthenticated' || message.endsWith('auth: user name is empty'))

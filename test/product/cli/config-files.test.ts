@@ -51,3 +51,8 @@ test.each([
   expect(await run(`config import cart -${options}`, text)).toMatchObject(expected);
   expect(await run('config export cart')).toMatchObject({ code: 3 });
 });
+
+test('keeps the names of settings in its errors, also those that options of the SDK have', async () => {
+  await run('config import cart - --yes', 'deadlineMs: 1\ntls: {servername: a}');
+  expect(await run('config import cart - --prune --yes', '# empty')).toMatchObject(failed(2, 'deadlineMs, tls.servername'));
+});

@@ -47,13 +47,20 @@ export async function importSettings(
   const file = { name: input.file === '-' ? 'the input' : input.file, text: await cli.readText(input.file) };
   const { config, trials } = await cli.operations();
   const target = { subject };
-  const planned = await config.import(target, file, { prune, allowNew, force, preview: true, ...cli.request });
+  const planned = await config
+    .import(target, file, { prune, allowNew, force, preview: true, ...cli.request })
+    .catch((error: Error & { code?: string }) => {
+      // A fault of the file names settings, which must not be mistaken for options and translated.
+      throw error.code === 'invalid-argument' && error.message.startsWith(file.name) ? new Failure('usage', error.message) : error;
+    });
   // The warnings quote no value, and one about the path `password` would be masked as a whole.
   const preview = { ...planned, settings: await cli.forPeople(planned.settings) };
   for (const warning of preview.warnings) cli.terminal.warn(warning);
   for (const path of preview.keptSecrets ?? []) {
     const command = cli.withConnection(`conclave config unset ${shellWord(subject)} ${shellWord(path)}`);
-    cli.terminal.say(`${path} is not in the file, and is kept because it is or looks secret. To remove it: ${command}`);
+    cli.terminal.say(
+      `${path} is not in the file, and is kept because it is or looks secret. If no service needs it, remove it with: ${command}`,
+    );
   }
   const options = { prune, allowNew, force, overwrite, ifRevision: preview.revision };
   const unchanged = `${subject} has the settings of ${file.name} already`;
