@@ -125,6 +125,9 @@ export async function planImport(
   assertFits(file, writes, stored);
 
   const check = await checked(client, layer, { file, writes, force, allowNew });
+  // The next schema could read it as the text "null", and the deploy comes before any check against that schema.
+  const newNulls = written.filter(({ path, value }) => !force && check.newPaths.has(textOf(path)) && storedText(value) === 'null');
+  await refuseAny(file, newNulls, 'is new and has no value: give it one, or remove the line and make null its default in the code');
   const isUntyped = (path: string): boolean => !layer.hasSchema || check.newPaths.has(path);
   const warnings: string[] = [];
   const warn = (paths: readonly string[], text: string): void => void (paths.length > 0 && warnings.push(`${listed(paths)}: ${text}`));

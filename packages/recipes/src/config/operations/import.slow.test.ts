@@ -193,6 +193,9 @@ onEveryTarget('the export and import of settings', (target) => {
     await expect(load('shipping: a')).rejects.toMatchObject(refusal('invalid-value', /the option allowNew/));
     for (const text of ['shipping: a\nlimit: 101', 'strict: {a: 1}'])
       await expect(load(text, options)).rejects.toMatchObject({ code: 'invalid-value' });
+    await expect(load('mail:\n  host:', options)).rejects.toMatchObject(
+      refusal('invalid-argument', /line 2: mail.host is new and has no value/),
+    );
     const { settings, warnings } = await load('limit: 2\nlimits: 3\nshipping: a\nzone: 007', options);
     expect(settings.map(({ isNew }) => isNew)).toEqual([undefined, true, true, true]);
     expect(warnings).toEqual([expect.stringMatching(/^zone: .*several readings/), expect.stringMatching(/^limits .*mean "limit"/)]);
