@@ -12,7 +12,7 @@ export const ownTests: Readonly<Record<string, readonly string[]>> = {
   'test/docs/tutorial.proof.ts': ['tutorial'],
   'test/product/frameworks/guides.proof.ts': ['nestjs'],
   'test/docs/production/manual-setup.proof.ts': ['manual-setup'],
-  'test/docs/production/production.proof.ts': ['production', 'serve'],
+  'test/docs/production/production.proof.ts': ['production', 'serve', 'disaster-recovery'],
 };
 
 /** Sections of the manual setup that need no systemd. cluster-guides.proof.ts runs each with the guide of this name. */
@@ -22,7 +22,7 @@ export const sectionsWithoutSystemd: Readonly<Record<string, string>> = {
   'Restore from a surviving member': 'backups',
 };
 
-/** Sections of the backups guide that test/release/deploy/bucket.proof.ts runs. */
+/** Sections of the guides to backups and disaster recovery that test/release/deploy/bucket.proof.ts runs. */
 export const sectionsWithBucket: readonly string[] = ['Encrypt them', 'Restore from the bucket'];
 
 /** Single blocks by their beginning, with the test that runs them or the reason why none does. */

@@ -83,7 +83,7 @@ const explanations: Readonly<Record<string, string>> = {
   import: '[export and import](../guides/command.md#export-and-import)',
   secret: 'the [production guide](../guides/production.md#start)',
   serve: 'the [production guide](../guides/production.md)',
-  'serve restore': 'the [steps of a restore](../guides/serve.md#restore)',
+  'serve restore': 'the [steps of a restore](../guides/disaster-recovery.md#restore)',
   defrag: '[defragmentation](../guides/upkeep.md#defragmentation)',
   backup: '[backups](../guides/backups.md)',
   'alarms disarm': '[alarms](../guides/upkeep.md#alarms)',

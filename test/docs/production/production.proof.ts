@@ -1,4 +1,5 @@
-// Runs the commands of docs/guides/production.md and serve.md as printed. A machine is a folder and a loopback address. Shell
+// Runs the commands of docs/guides/production.md, serve.md and disaster-recovery.md as printed.
+// A machine is a folder and a loopback address. Shell
 // functions stand in for the commands that need root, a network or a running systemd. test/release/deploy covers Compose and Kubernetes.
 import { execFile, spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
@@ -6,9 +7,11 @@ import { dirname } from 'node:path';
 import { promisify } from 'node:util';
 import { BlockChecklist, blocksOf, freePort, freePorts, launchServer, proofSize, readBlocks, ScratchDir } from '@conclave/testkit';
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest';
+import { sectionsWithBucket } from '../shell-blocks.ts';
 
 const guide = new BlockChecklist(readBlocks('docs/guides/production.md', ['sh']));
-const tasks = new BlockChecklist(readBlocks('docs/guides/serve.md', ['sh']));
+const recovery = readBlocks('docs/guides/disaster-recovery.md', ['sh']).filter(({ section }) => !sectionsWithBucket.includes(section));
+const tasks = new BlockChecklist([...readBlocks('docs/guides/serve.md', ['sh']), ...recovery]);
 const unit = readFileSync('deploy/conclave-serve.service', 'utf8');
 const home = new ScratchDir('production');
 const three = ['m1', 'm2', 'm3'];

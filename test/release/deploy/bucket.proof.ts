@@ -1,4 +1,4 @@
-// Rehearses the loss of all machines with the commands of docs/guides/backups.md. It uses the real age and rclone, and SeaweedFS as
+// Rehearses the loss of all machines with the commands of the guides. It uses the real age and rclone, and SeaweedFS as
 // an S3 server on loopback.
 import { spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -22,7 +22,7 @@ import { sectionsWithBucket, shellBlocks } from '../../docs/shell-blocks.ts';
 import { shell, start } from '../../product/cli/conclave.ts';
 import { installTools, run, tool } from './tools.ts';
 
-const guide = new BlockChecklist(shellBlocks.filter(({ topic, section }) => topic === 'backups' && sectionsWithBucket.includes(section)));
+const guide = new BlockChecklist(shellBlocks.filter(({ section }) => sectionsWithBucket.includes(section)));
 const patiently = { timeout: 600_000, interval: 500 };
 const mib = 2 ** 20;
 const isWhole = proofSize(0, 1) === 1;
@@ -97,7 +97,13 @@ test.runIf(isWhole)('the bucket, the identity and the secret bring a lost cluste
 
   // Machines that were started too early have sent the backup of an empty cluster.
   await rclone('touch remote:backups/conclave-2999-01-01T00-00-00.000Z-00000000000000c1-r0.db.age');
-  const steps = guide.containing('serve restore') + guide.containing('age --decrypt');
+  // A drill has sent the newest backup with keys.
+  await rclone('touch remote:backups/conclave-2999-01-02T00-00-00.000Z-00000000000000d1-r9.db.age');
+  const listing = guide.containing('awk');
+  const clusters = (await inShell(listing)).split('\n');
+  expect(clusters).toHaveLength(3);
+  const [id] = clusters.find((line) => !line.includes('conclave-2999'))!.split(' ');
+  const steps = `${listing}CLUSTER=${id}\n${guide.containing('serve restore')}${guide.containing('age --decrypt')}`;
   await inShell(steps.replace('/var/lib/conclave/serve', first.dataDir).replace('/var/lib/conclave', dirname(first.dataDir)));
   await startAll();
   await using after = await connect(url, { deadlineMs: 60_000 });
