@@ -1,3 +1,4 @@
+import { KV } from '@conclave/protocol';
 import { describe, expect, test } from 'vitest';
 import { dayMs } from '../../../packages/server/src/serve/local-member.ts';
 import { MistakeRun } from './mistakes.ts';
@@ -21,6 +22,12 @@ async function statesAfterStart(run: MistakeRun, sites: readonly Site[]): Promis
   await run.start(sites, 1);
   await run.world.sleep(8_000);
   return run.world.sites.map(({ activity }) => activity?.state ?? 'off').join(' ');
+}
+
+async function hasKey({ world: { operator } }: MistakeRun, site: Site, key: string): Promise<boolean> {
+  const answer = await operator.call(site, KV.methods.range, { key: Buffer.from(key) }, await operator.logIn(site, operator.secret));
+  if ('error' in answer) throw new Error(answer.error);
+  return answer.ok.count === 1;
 }
 
 describe('two of three disks that return to a snapshot', () => {
@@ -83,10 +90,101 @@ describe('two of three disks that return to a snapshot', () => {
       await run.start([a, b]);
       await run.world.sleep(25_000);
       expect(await statesAfterStart(run, [c])).toBe('stopped stopped stopped');
-      expect(c.activity?.message).toMatch(/(a, b|b, a) no longer have usable data/);
+      expect(c.activity?.message).toMatch(/A restore on c loses any writes that (a or b|b or a) accepted/);
     }),
   );
 });
+
+describe('three disks that return to snapshots, of which the last starts late', () => {
+  /** Returns the last write that the first two have acknowledged on their own. */
+  async function meet(run: MistakeRun, [a, b, c]: Three, apartMs: number): Promise<{ key: string; revision: number }> {
+    await startWhole(run);
+    const images = [a, b].map(({ volume }) => volume.copy());
+    if (apartMs > 0) await run.world.sleep(apartMs);
+    images.push(c.volume.copy());
+    await run.stop([a, b, c]);
+    for (const [at, site] of [a, b, c].entries()) site.insert(images[at]!);
+    await run.start([a, b], 1);
+    await run.world.sleep(20_000);
+    run.auditor.isIdle = true;
+    await run.world.sleep(1_000);
+    await statesAfterStart(run, [c]);
+    run.auditor.isIdle = false;
+    return run.auditor.last!;
+  }
+
+  test('go on if the snapshots are of one moment', () =>
+    story(async (run, all) => {
+      await meet(run, all, 0);
+      expect(await run.settle()).toBe(true);
+    }));
+
+  test.each(['a', 'c'])('show both sides, also after a restart, and go on from %s', (address) =>
+    story(async (run, all) => {
+      const { key, revision } = await meet(run, all, 4_000);
+      const sides = new RegExp(`a has revision ${revision} and last served at 20.*c has revision \\d+ and last served at 20.*on c loses`);
+      for (const site of all) expect(site.activity?.message).toMatch(sides);
+      await run.stop(all);
+      expect(await statesAfterStart(run, all)).toBe('stopped stopped stopped');
+      for (const site of all) expect(site.activity?.message).toMatch(sides);
+      const chosen = all.find((site) => site.address === address)!;
+      await run.recover(
+        chosen,
+        run.dataOf(chosen),
+        all.filter((site) => site !== chosen),
+      );
+      await startWhole(run);
+      expect(await hasKey(run, chosen, key)).toBe(address === 'a');
+    }),
+  );
+
+  test('still offer the data of the first two after a reset of the last', () =>
+    story(async (run, all) => {
+      const { key } = await meet(run, all, 4_000);
+      await run.reset([all[2]]);
+      await run.followAdvice();
+      expect(await hasKey(run, all[2], key)).toBe(true);
+    }));
+});
+
+test('a disk records its time of service every minute', () =>
+  story(async (run, [a]) => {
+    a.setup.peers = [a.address];
+    run.auditor.isIdle = true;
+    await statesAfterStart(run, [a]);
+    const before = a.member!.history!.servedAt!;
+    await run.world.sleep(40_000);
+    expect(a.member?.history?.servedAt).toBe(before);
+    await run.world.sleep(25_000);
+    expect(a.member?.history?.servedAt).toBeGreaterThan(before);
+  }));
+
+test('a cluster stays stopped when the backup of a clone is deleted, and goes on from its own data without a loss', () =>
+  story(async (run, [a, b, c]) => {
+    await startWhole(run);
+    run.rehearse(a);
+    await run.stop([a]);
+    await startWhole(run);
+    await run.stop([a, b, c]);
+    await statesAfterStart(run, [a, b, c]);
+    await run.stop([a, b, c]);
+    run.world.backupFiles.length = 0;
+    expect(await statesAfterStart(run, [a, b, c])).toBe('stopped stopped stopped');
+    expect(a.activity?.message).toMatch(/a has revision \d+.*restore \/backup.db".*loses.*a clone.*"conclave serve restore".*loses/);
+    await run.recover(a, run.dataOf(a), [b, c]);
+    await startWhole(run);
+    expect(run.world.reached.counts).not.toHaveProperty(['lost writes as a plan had said']);
+  }));
+
+test('an empty machine that was in another cluster joins after a reset', () =>
+  story(async (run, [, , c]) => {
+    await startWhole(run);
+    await run.stop([c]);
+    await c.command(async ({ stateFile }) => stateFile.write({ ...(await stateFile.emptied(c.volume.state!)), formerCluster: 'f' }));
+    await statesAfterStart(run, [c]);
+    expect(c.activity?.message).toContain('another cluster than this machine was');
+    await run.followAdvice();
+  }));
 
 test('a survivor closes its port while it says stopped, and opens it when the lost disks return', () =>
   story(async (run, [a, b, c]) => {
@@ -172,6 +270,24 @@ describe('a single machine that gets a list of three', () => {
       expect(await statesAfterStart(run, [a, b])).toBe('serving serving off');
       expect(await statesAfterStart(run, [])).toBe('serving stopped off');
       expect(b.member?.id).toBe(a.member?.id);
+      expect(b.activity?.message).toMatch(/this machine has revision \d+ and last served.*a has revision \d+ and last served/);
+    }));
+
+  test('stops a clone that has kept its address, which joins under its own after a reset', () =>
+    story(async (run, [a, b]) => {
+      await clone(run, a, [b]);
+      await statesAfterStart(run, [a]);
+      const { world } = run;
+      const twin = world.add(a.setup, Number.POSITIVE_INFINITY, 'twin');
+      // The name leads only to the original.
+      world.sites = world.originals;
+      twin.insert(b.volume);
+      await statesAfterStart(run, [twin]);
+      expect(twin.activity?.message).toMatch(/one disk is a clone.*the other has revision \d+.*its own address.*serve reset/);
+      await run.stop([twin]);
+      b.insert(twin.volume);
+      await run.reset([b]);
+      await startWhole(run);
     }));
 });
 
@@ -252,6 +368,18 @@ describe('a restore', () => {
       await restoreOn(run, [c], [a, b, c]);
       expect(await statesAfterStart(run, [a, b])).toBe('serving serving off');
       expect(await statesAfterStart(run, [c])).toBe('stopped stopped serving');
+    }));
+
+  test('lets the cluster that it has replaced go on with the writes since', () =>
+    story(async (run, [a, b, c]) => {
+      await restoreOn(run, [c], [a, b, c]);
+      await statesAfterStart(run, [a, b]);
+      const { key } = run.auditor.last!;
+      await statesAfterStart(run, [c]);
+      expect(a.activity?.message).toMatch(/a has revision \d+.*c serves clients now.*To go on with this data instead/);
+      await run.recover(a, run.dataOf(a), [b, c]);
+      await startWhole(run);
+      expect(await hasKey(run, c, key)).toBe(true);
     }));
 
   test('replaces a cluster that was stopped for it, although that has restarted twice, an hour ago', () =>

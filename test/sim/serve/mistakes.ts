@@ -10,7 +10,7 @@ import type { Site } from './site.ts';
 import type { Volume } from './volume.ts';
 import { addresses, oldSecret, ServeWorld } from './world.ts';
 
-export const mistakeKinds = ['clone', 'rollback', 'restore', 'reset', 'wipe', 'isolation'] as const;
+export const mistakeKinds = ['clone', 'rollback', 'restore', 'reset', 'wipe', 'isolation', 'rehearsal'] as const;
 
 /** Milliseconds for which no message must have changed before the operator acts on one: longer than a step of healing. */
 const patienceMs = 13_000;
@@ -42,7 +42,7 @@ export class MistakeRun {
   readonly auditor: Auditor;
   readonly #random: Random;
   readonly #kinds: readonly (typeof mistakeKinds)[number][];
-  /** Snapshots of all disks, each from one instant. */
+  /** Snapshots of all disks, from one instant or from several. */
   #snapshots: (readonly Volume[])[] = [];
   /** A backup that was saved by hand, and so tells of no cluster. */
   #file: Source | undefined;
@@ -125,9 +125,15 @@ export class MistakeRun {
     const { sites } = this.world;
     while (sites.some(({ volume, machine }) => volume.isWriting && machine.isUp)) await this.world.sleep(5);
     const images = sites.map(({ volume }) => volume.copy());
-    this.#snapshots.push(images);
     const rows = images[sites.findIndex(({ isPortOpen, isLeader }) => isPortOpen && isLeader)]?.rows;
     if (rows !== undefined) this.#file = { rows, clusters: [] };
+    for (const site of this.#shuffled(sites).slice(0, this.#random.pick([0, 0, 1, 2]))) {
+      await this.world.sleep(4_000);
+      while (site.volume.isWriting && site.machine.isUp) await this.world.sleep(5);
+      images[sites.indexOf(site)] = site.volume.copy();
+      this.world.count('a later snapshot', site);
+    }
+    this.#snapshots.push(images);
     await this.world.sleep(5_000);
   }
 
@@ -148,13 +154,27 @@ export class MistakeRun {
       if (kind === 'clone') site.insert(random.pick(images.filter((_, at) => world.sites[at] !== site)));
       else if (kind === 'rollback') site.insert(images[world.sites.indexOf(site)]!);
       else if (kind === 'wipe') site.insert(site.emptyVolume());
+      else if (kind === 'rehearsal') this.rehearse(site);
       else if (kind === 'reset') await reset(site, []);
       else await this.restore(site, this.#shuffled([this.#file, this.#folder, this.dataOf(site)]).find(Boolean));
       if (kind === 'isolation') this.isolate(site, 5_000 + random.below(10_000));
       if (isOneByOne) await this.start([site]);
     }
+    if (!isOneByOne && random.chance(0.3)) {
+      const late = random.pick(chosen);
+      world.count('a late machine', late);
+      await this.start(chosen.filter((site) => site !== late));
+      await world.sleep(12_000);
+    }
     await this.start(chosen);
     await world.sleep(random.pick([1_000, 5_000, 15_000]));
+  }
+
+  /** Leaves the backup of a clone that has run elsewhere with the same backup folder, and has taken more writes than the cluster. */
+  rehearse(site: Site): void {
+    const rows = this.dataOf(site)?.rows;
+    if (rows === undefined) return;
+    this.world.backupFiles.push({ clusterId: site.member!.clusterId, revision: currentRevision(rows) + 5_000, rows, isOfClone: true });
   }
 
   /** Cuts a machine off from the others for `ms`. */
@@ -215,6 +235,7 @@ export class MistakeRun {
         auditor.isForked = false;
         return world.count('whole again');
       }
+      this.#checkAdvice();
       const advisers = world.sites.filter((site) => site.isMisplaced || /conclave serve/.test(site.activity?.message ?? ''));
       const needy = advisers.filter((site) => site.activity?.state !== 'waiting');
       if (advisers.length > 0) await this.#follow(this.#random.pick(needy.length > 0 ? needy : advisers));
@@ -249,11 +270,38 @@ export class MistakeRun {
       const wanted = this.auditor.last?.site.member ?? sites.find(({ member }) => member !== undefined)?.member;
       return await this.reset(sites.filter(({ member }) => member !== undefined && member.clusterId !== wanted?.clusterId));
     }
-    if (/gone back in time/.test(message)) return await this.recover(site, this.#folder, others);
+    const isBehind = /gone back in time/.test(message);
+    const wasClone = /a clone has written/.test(message) && this.world.latestBackup(site.member!.clusterId)?.isOfClone === true;
+    if (isBehind && !wasClone) return await this.recover(site, this.#folder, others);
+    const highest = this.#highestIn(message);
+    if (highest !== undefined && (isBehind || /copies of the data differ/.test(message))) {
+      this.world.count(isBehind ? 'passed over the backup of a clone' : 'chose between copies', highest);
+      return await this.recover(
+        highest,
+        this.dataOf(highest),
+        sites.filter((other) => other !== highest),
+      );
+    }
     const lost = /majority: (.*) no longer/.exec(message)?.[1]?.split(', ');
     const survivor = lost && sites.find((one) => !lost.includes(one.address) && this.dataOf(one) !== undefined);
     const source = survivor === undefined ? (this.#folder ?? this.#file) : this.dataOf(survivor);
     await this.recover(survivor ?? site, source, []);
+  }
+
+  /** Returns the machine for which a message shows the highest revision. */
+  #highestIn(message: string): Site | undefined {
+    const [highest] = [...message.matchAll(/(\w+) has revision (\d+)/g)].sort((a, b) => Number(b[2]) - Number(a[2]));
+    return this.world.sites.find(({ address }) => address === highest?.[1]);
+  }
+
+  /** Checks that no message writes off a machine with data. No disk is damaged in these runs. */
+  #checkAdvice(): void {
+    const { sites, findings } = this.world;
+    for (const { message } of sites.flatMap(({ activity }) => activity ?? [])) {
+      const named = /: ([\w, ]+) no longer have usable data/.exec(message)?.[1]?.split(', ');
+      const writtenOff = sites.filter(({ address }) => named?.includes(address) ?? /no machine has intact data/.test(message));
+      if (writtenOff.some((site) => site.machine.isUp && this.dataOf(site) !== undefined)) findings.add('advice-keeps-data', message);
+    }
   }
 
   async reset(sites: readonly Site[]): Promise<void> {

@@ -27,6 +27,8 @@ interface BackupFile {
   readonly clusterId: string;
   readonly revision: number;
   readonly rows: Rows;
+  /** Only the operator knows that a clone has written it. */
+  readonly isOfClone?: boolean;
 }
 
 /** Machines, networks and recorders of one run of `conclave serve`. */

@@ -13,7 +13,7 @@ import { messageWithCauses } from '../message-with-causes.ts';
 import { refusal } from '../refusal.ts';
 import { drainMs, type MemberSettings } from '../settings.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
-import type { Fatal, LocalMemory } from '../storage/contract.ts';
+import type { Fatal } from '../storage/contract.ts';
 import { type IssuedTls, MemberTls } from '../tls/member-tls.ts';
 import { tcpPeerNetwork } from '../transport/tcp.ts';
 import { Listeners } from './listeners.ts';
@@ -93,7 +93,7 @@ export interface Supervision {
   /** Returns the ids of a member that has no log. */
   firstIdentity(): Promise<MemberIdentity>;
   /** Called when the log is durable. The member sends nothing until this resolves. */
-  onLogOpened(identity: MemberIdentity, lastIndex: number, memory: LocalMemory): Promise<void>;
+  onLogOpened(identity: MemberIdentity, lastIndex: number, storage: Pick<MemberStorage, 'memory' | 'store'>): Promise<void>;
   readonly checkState?: MemberStorageOptions['checkState'];
   readonly certificates?: IssuedTls;
   readonly tokenKeys?: (clusterId: bigint) => TokenKeys;
@@ -256,7 +256,7 @@ export class EmbeddedServer implements ConclaveServer {
     await tls.selfSign(ports.disk === undefined ? dataDir : undefined);
     const recovered = await recoverOrFound(storage, firstStart);
     const lastIndex = Math.max(recovered.entries.at(-1)?.index ?? 0, storage.store.durableIndex);
-    await this.#supervision?.onLogOpened(storage.identity, lastIndex, storage.memory);
+    await this.#supervision?.onLogOpened(storage.identity, lastIndex, storage);
     const removed = new MemberRemovedError(storage.identity.memberId);
     const onRemoved = (): void => void runtime.timer(removedGraceMs, () => this.#fail(removed), { background: true });
     const { name, peerUrls } = firstStart;

@@ -1,7 +1,6 @@
 /** Keeps a cluster from serving if it starts behind its own backups. See DESIGN.md for the reasons. */
 import type { ServedMember } from '../api/member.ts';
 import type { Report } from './report.ts';
-import { shellWord } from './shell-word.ts';
 import type { KnownBackup } from './state-file.ts';
 
 export interface Start {
@@ -33,13 +32,4 @@ export async function checkAgainstBackups(start: Start, reports: readonly Report
   const isConfirmed = replica.leader !== 0n && (await new Promise((resolve) => replica.readBarrier(resolve))) === undefined;
   if (!isConfirmed) return 'unknown';
   return latest.revision <= mvcc.revision ? 'passed' : latest;
-}
-
-/** Returns the cause and the cure for a cluster that is behind this backup. */
-export function behindBackupOf({ path, revision }: KnownBackup): string {
-  return (
-    `the data has gone back in time: it is behind the cluster's own backup at revision ${revision}, so fencing tokens would repeat. ` +
-    `Stop serve on all machines. With their --data-dir, run "conclave serve restore ${shellWord(path)}" on one that has this file, ` +
-    'and "conclave serve reset" on the others. To go on with the data of a machine instead, leave out the file: --dry-run shows its revision'
-  );
 }

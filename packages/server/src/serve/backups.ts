@@ -151,9 +151,11 @@ export class Backups {
     if (isAhead() && (await this.#catchUp()) && isAhead()) {
       this.#warn(
         'behind-backups',
-        `the data has gone back in time: it was behind the cluster's own backup ${latest?.path}, so fencing tokens repeat. ` +
-          'Stop serve on all machines. With their --data-dir, run "conclave serve restore" on one, and "conclave serve reset" on the ' +
-          'others. To return to that backup, and lose the writes since the data went back, name its file in the restore',
+        `the data was behind the cluster's own backup ${latest?.path}. If a clone has written that, as in a rehearsal, give the clone ` +
+          'its own folder, and move its backups away before the next start, or this cluster may stop then. Otherwise the data has gone ' +
+          'back in time, and fencing tokens repeat. Then stop serve on all machines. With their --data-dir, run "conclave serve restore" ' +
+          'on one, which loses the writes that only the backup has, and "conclave serve reset" on the others. To return to that backup, ' +
+          'and lose the writes since the data went back, name its file in the restore',
       );
     }
     this.#warnOfEarlierCluster(all.backups.filter(({ clusterId }) => clusterId !== member.clusterId));

@@ -4,7 +4,7 @@ import { type FoundingConfig, foundersOf } from '../membership/founders.ts';
 import { memberIdOf } from '../membership/ids.ts';
 import { quorum } from '../membership/reconfiguration.ts';
 import { portOf, urlOf } from './address.ts';
-import { behindBackupOf } from './backup-check.ts';
+import { behindBackupOf, hasCopy, lostMajorityCure, lostMajorityOf, namesakeOf, replacedOf, reset, withWaysOut } from './advice.ts';
 import {
   type Activity,
   type Answer,
@@ -15,7 +15,7 @@ import {
   type Note,
   type Report,
 } from './report.ts';
-import { judgeRivals, outgrownBy, withWaysOut } from './rivals.ts';
+import { judgeRivals, outgrownBy } from './rivals.ts';
 import type { Concession, FoundingRecord, ServeState, StoredMember } from './state-file.ts';
 
 /** Everything that a machine knows after one round of questions. */
@@ -65,10 +65,6 @@ export interface Decision {
 
 type OfMember = Report & { readonly member: MemberReport };
 
-const reset = '"conclave serve reset"';
-const lostMajorityCure =
-  'Stop serve on all machines, run "conclave serve restore" with its --data-dir on one that has kept its data, or with a backup on ' +
-  'any one, and start them again. Acknowledged writes may be lost';
 const backupCure =
   'Stop serve on all machines, run "conclave serve restore" with a backup or the backup folder, and with --data-dir, on one of them, ' +
   'and start them again. Writes since that backup are lost';
@@ -77,7 +73,7 @@ export function decide(seen: Observation): Decision {
   const { halt, member, concession } = seen.state;
   if (halt === 'suspect') return stopped(`its disk is suspect: the data was damaged three times in a day. Replace it, or run ${reset}`);
   if (concession !== undefined) return decideAfterConceding(seen, concession);
-  if (halt === 'superseded') return stopped(`a restore has replaced its cluster. To join the new one, run ${reset} here`);
+  if (halt === 'superseded') return stopped(replacedOf(reportsIn(seen.answers)));
   return member === undefined ? decideWhenEmpty(seen) : decideAsMember(seen, member);
 }
 
@@ -226,22 +222,20 @@ function starterIn({ answers }: Observation, fellows: readonly OfMember[]): stri
 
 /** Halts a copy that runs under the name of its original, and an old copy whose own writes healing would set aside. */
 function asCopy(
-  { address, namesake, record, damage, isRemoved }: Observation,
+  { address, answers, namesake, record, damage, isRemoved }: Observation,
   member: StoredMember,
   fellows: readonly OfMember[],
 ): Concession | undefined {
-  if ((namesake?.claim ?? namesake?.member)?.id === member.id) {
-    const cure = `Stop serve here, give this machine its own address, and run ${reset} with its --data-dir`;
-    return { message: `${address} leads to another machine with the same id as this member, so this disk is a clone. ${cure}` };
-  }
+  const own = reportsIn(answers).find((report) => report.address === address)!;
+  if (namesake !== undefined && (namesake.claim ?? namesake.member)?.id === member.id) return { message: namesakeOf(own, namesake) };
   const leader = fellows.find((report) => report.address !== address && report.notes !== undefined);
   if (record?.hasWrittenAlone !== true || leader === undefined || (damage === undefined && !isRemoved)) return undefined;
-  return { message: withWaysOut(outgrownBy(leader.address), leader.address) };
+  return { message: withWaysOut(outgrownBy(leader.address), own, leader) };
 }
 
 function decideAmongFellows(seen: Observation, member: StoredMember, fellows: readonly OfMember[]): Decision {
   const { address, damage, record } = seen;
-  if (record !== undefined && record.outvotedBy.length > 0) return stopped(lostMajorityOf(record.outvotedBy));
+  if (record !== undefined && record.outvotedBy.length > 0) return withoutMajority(seen, fellows, record.outvotedBy);
   if (seen.canStart === true) return { ...starting('starting'), step: { kind: 'start' } };
   const note = noteAbout(member.id, address, fellows)?.note;
   if (note?.verdict === 'renew' || seen.isRemoved) {
@@ -255,7 +249,7 @@ function decideAmongFellows(seen: Observation, member: StoredMember, fellows: re
       : withoutLeader(seen, fellows);
     return { activity: { ...activity, message: `${damage}; ${activity.message}` } };
   }
-  if (member.behind !== undefined) return stopped(behindBackupOf(member.behind));
+  if (member.behind !== undefined) return stopped(behindBackupOf(member.behind, fellows));
   return leaveFailedFounding(seen, member, fellows) ?? decideWhileRunning(seen, fellows, note);
 }
 
@@ -311,12 +305,15 @@ function withoutLeader(seen: Observation, fellows: readonly OfMember[]): Decisio
     return !isFounder && (answer.member?.id !== id || answer.member.isDamaged || isRefused);
   };
   const lost = voters.filter(isLost).map(({ address }) => address);
-  if (voters.length > 0 && voters.length - lost.length < quorum(voters.length)) return stopped(lostMajorityOf(lost));
+  if (voters.length > 0 && voters.length - lost.length < quorum(voters.length)) return withoutMajority(seen, fellows, lost);
   const problems = problemsIn(seen, fellows[0]?.member.clusterId);
   // A learner that knows no members has not received the data.
   const hasIntactData = fellows.some(({ member }) => !member.isDamaged && (member.isLearner !== true || member.members.length > 0));
   // A member of another cluster is no reason to wait: it has none of this one's data.
   if (!hasIntactData && problemsIn(seen).length === 0) {
+    // Old disks and halted machines have data too, which may be later than any backup.
+    const hasData = (problems.length === 0 ? reportsIn(seen.answers) : fellows).some(hasCopy);
+    if (hasData) return withoutMajority(seen, fellows, seen.peers);
     if (problems.length === 0) return stopped(`no machine has intact data. ${backupCure}`);
     return stopped(
       `its cluster has no intact data, and ${problems.join('; ')}. To join that one, run ${reset} here. Or: ${lostMajorityCure}`,
@@ -339,9 +336,9 @@ function votersBesideOldDisks(
   return peers.map((address) => ({ address, id: fellows.find((report) => report.address === address)?.member.id ?? '' }));
 }
 
-/** Returns the message for a cluster that cannot heal without the data of these machines. */
-export function lostMajorityOf(addresses: readonly string[]): string {
-  return `the cluster has lost its majority: ${addresses.join(', ')} no longer have usable data. ${lostMajorityCure}`;
+function withoutMajority({ answers }: Observation, fellows: readonly OfMember[], lost: readonly string[]): Decision {
+  const absent = [...new Set([...answers.keys(), ...lost])].filter((address) => !reportsIn(answers).some((one) => one.address === address));
+  return stopped(lostMajorityOf({ clusterId: fellows[0]?.member.clusterId, lost, reports: reportsIn(answers), absent }));
 }
 
 /** Returns what is wrong with the other machines. */

@@ -1,7 +1,8 @@
 /** Decides how the leader changes the members, and what it tells each machine. See DESIGN.md for the reasons. */
 import { quorum } from '../membership/reconfiguration.ts';
 import { urlOf } from './address.ts';
-import { joinerIdOf, lostMajorityOf } from './decide.ts';
+import { lostMajorityOf } from './advice.ts';
+import { joinerIdOf } from './decide.ts';
 import type { ListedMember, Note, Notes, Report } from './report.ts';
 
 /** Milliseconds for which the leader must not have heard a member before it gives its address to another disk. */
@@ -75,7 +76,9 @@ function lossOfMajority(view: Leadership): string | undefined {
   // A healthy learner will soon vote.
   const voters = view.members.filter((member) => !member.isLearner || isHealthy(view, member));
   const lost = voters.filter(isLost).map(({ address }) => address);
-  return voters.length - lost.length < quorum(voters.length) ? lostMajorityOf(lost) : undefined;
+  if (voters.length - lost.length >= quorum(voters.length)) return undefined;
+  const reports = view.reports.filter(({ member }) => member === undefined || !view.corrupt.includes(member.id));
+  return lostMajorityOf({ clusterId: view.clusterId, lost, reports, absent: [] });
 }
 
 function ownChange(view: Leadership): Change | undefined {

@@ -2,11 +2,13 @@ import type { Runtime } from '@conclave/wire';
 import type { LocalMemory } from '../storage/contract.ts';
 import { idOf, type LocalMember } from './local-member.ts';
 import { isOlderThan, Witness, withStart } from './old-disks.ts';
-import type { Claim, MemberReport, Report } from './report.ts';
+import type { Claim, Copy, MemberReport, Report } from './report.ts';
 import type { History, Mark, Pause, Start, StoredMember } from './state-file.ts';
 
 /** Milliseconds between writes of `servedAt` while a listed machine does not answer, and so may be being restored. */
 const stampMs = 5_000;
+/** Milliseconds between those writes otherwise, so that a snapshot of the disk tells when it was in service. */
+const calmStampMs = 60_000;
 /** Milliseconds after a start until a refusal is about this start, and not the one before. */
 const refusalMs = 3_000;
 /** Number of its latest pauses that a member remembers. */
@@ -16,6 +18,8 @@ const pausesMax = 16;
 export class MemberRecord {
   /** Set while the member is the only voter, and has accepted writes in this process. */
   hasWrittenAlone = false;
+  /** Last known revision of the data. */
+  revision: number | undefined;
   readonly #runtime: Runtime;
   readonly #own: Pick<Mark, 'id' | 'address'> & { readonly clusterId: string };
   readonly #witness: Witness;
@@ -35,6 +39,7 @@ export class MemberRecord {
     this.#own = { id, address, clusterId };
     this.#witness = new Witness(history.marks);
     this.#starts = history.starts ?? [];
+    this.revision = history.revision;
     this.#missed = history.missed;
     this.#outvotedBy = history.outvotedBy;
     this.#servedAt = history.servedAt === undefined ? undefined : Math.min(history.servedAt, runtime.wall());
@@ -49,6 +54,13 @@ export class MemberRecord {
       pauses: this.#pauses,
       ...(this.#missed && { missed: this.#missed }),
       ...(this.#outvotedBy && { outvotedBy: this.#outvotedBy }),
+      ...this.copy,
+    };
+  }
+
+  get copy(): Copy {
+    return {
+      ...(this.revision !== undefined && { revision: this.revision }),
       ...(this.#servedAt !== undefined && { servedAt: this.#servedAt }),
     };
   }
@@ -118,6 +130,7 @@ export class MemberRecord {
   onRound(local: LocalMember | undefined, reports: readonly Report[], isStopped: boolean): void {
     if (this.#outvotedBy?.some((id) => this.#witness.hasReturned(id, reports))) this.#outvotedBy = undefined;
     if (local === undefined) return;
+    this.revision = local.revision;
     this.#missed = this.#missedMark(local.lastIndex, reports) ?? (isStopped ? this.#refusal(reports) : undefined);
     const { voters } = local;
     if (this.#missed !== undefined || voters.length === 0) return;
@@ -130,7 +143,7 @@ export class MemberRecord {
   isAheadOf(stored: History, isMachineAbsent: boolean): boolean {
     const essence = ({ marks = [], missed, outvotedBy }: History): string =>
       JSON.stringify([marks.map(({ id, incarnation, processId }) => [id, incarnation, processId]), missed, outvotedBy]);
-    const isStampDue = isMachineAbsent && Math.abs((this.#servedAt ?? 0) - (stored.servedAt ?? 0)) >= stampMs;
+    const isStampDue = Math.abs((this.#servedAt ?? 0) - (stored.servedAt ?? 0)) >= (isMachineAbsent ? stampMs : calmStampMs);
     return isStampDue || essence(stored) !== essence(this.history);
   }
 

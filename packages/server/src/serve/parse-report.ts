@@ -1,5 +1,17 @@
 /** Reads the report of another machine, which may run a later release. */
-import type { Activity, BackupState, Claim, EmptyReport, ListedMember, MemberReport, Note, Notes, Report, Warning } from './report.ts';
+import type {
+  Activity,
+  BackupState,
+  Claim,
+  Copy,
+  EmptyReport,
+  ListedMember,
+  MemberReport,
+  Note,
+  Notes,
+  Report,
+  Warning,
+} from './report.ts';
 import type { KnownBackup, Mark, Pause, Start } from './state-file.ts';
 
 /** Returns a value in the form that this release knows. `path` names it in an error. */
@@ -130,6 +142,7 @@ const report = shape<Report>({
   clock: optional(number),
   claim: optional(claim),
   replacedCluster: optional(id),
+  copy: optional(shape<Copy>({ revision: optional(number), servedAt: optional(number) })),
   empty: optional(empty),
   member: optional(member),
   notes: optional(notes),

@@ -26,6 +26,8 @@ export interface Report {
   readonly claim?: Claim;
   /** Its cluster, if it has halted because a restore has replaced that. */
   readonly replacedCluster?: string;
+  /** Missing without data that a restore can use, and up to release 0.4.0. */
+  readonly copy?: Copy;
   /** A machine that has halted reports neither this nor `member`, and so does a restored one until it has asked the others. */
   readonly empty?: EmptyReport;
   readonly member?: MemberReport;
@@ -52,6 +54,13 @@ export interface Claim {
   readonly pauses?: readonly Pause[];
   /** Missing until a quorum has confirmed it. */
   readonly revision?: number;
+}
+
+/** The data of a machine, for a person who must choose between several. It decides nothing. */
+export interface Copy {
+  readonly revision?: number;
+  /** Last time at which it was working, by its own clock. */
+  readonly servedAt?: number;
 }
 
 /** A machine without a member. */

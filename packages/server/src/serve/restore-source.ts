@@ -170,6 +170,15 @@ export async function describeSource({ path, plain, backup }: FoundSource, dataD
   }
 }
 
+/** Returns whether the default bump would be the first to give the tokens 15 digits, as far as the source and the data dir tell. */
+export async function isFirstJump(revision: number, dataDir: string): Promise<boolean> {
+  // The restore itself reports a data dir that cannot be read.
+  const state = await stateFileIn(dataDir, runtime)
+    .read()
+    .catch(() => undefined);
+  return Math.max(revision, state?.restoredRevision ?? 0) < 1e14;
+}
+
 async function lastWriteTo(source: string): Promise<number> {
   const log = join(source, 'member', 'wal');
   const files = isDataDir(source) ? (await readdir(log)).map((name) => join(log, name)) : [source];

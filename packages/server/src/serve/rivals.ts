@@ -1,4 +1,5 @@
 /** Decides which store goes on when the listed machines have more than one. See DESIGN.md for the reasons. */
+import { withWaysOut } from './advice.ts';
 import type { Claim, Report } from './report.ts';
 import type { Concession } from './state-file.ts';
 
@@ -166,7 +167,7 @@ function concede(own: Side, other: Side, cause: string): Verdict {
   // The tokens of a clone, or of an earlier restore, are below those that the other has issued.
   const mayFollow = own.clusterId !== other.clusterId && (restoredAtOf(other) ?? 0) <= (restoredAtOf(own) ?? 0);
   const concession = {
-    message: withWaysOut(cause, other.address),
+    message: withWaysOut(cause, own.report, other.report),
     ...(own.report.peers.includes(other.address) && { address: other.address }),
     ...(mayFollow && { clusterId: other.clusterId }),
   };
@@ -175,15 +176,6 @@ function concede(own: Side, other: Side, cause: string): Verdict {
 
 export function outgrownBy(address: string): string {
   return `its disk is a clone or an old copy, from before ${address} joined the cluster`;
-}
-
-/** Returns the message of a machine that has given way to the store at `address`. */
-export function withWaysOut(cause: string, address: string): string {
-  return (
-    `${cause}. This machine keeps its data. To join ${address}, stop serve here and run "conclave serve reset". To go on with this ` +
-    `data instead, and lose the writes of ${address}, stop serve on all machines, and run "conclave serve restore" here and ` +
-    '"conclave serve reset" on the others. Give each command the --data-dir of serve, and start serve again'
-  );
 }
 
 function waitFor({ address }: Side): Verdict {

@@ -31,7 +31,7 @@ import { type Host, Supervisor } from './supervisor.ts';
 export { urlOf } from './address.ts';
 export { reset, restore } from './recovery.ts';
 export type { Activity, BackupState, Overview } from './report.ts';
-export { decryptSource, describeSource, type FoundSource, findSource, type SourceFacts } from './restore-source.ts';
+export { decryptSource, describeSource, type FoundSource, findSource, isFirstJump, type SourceFacts } from './restore-source.ts';
 
 /** The options of the command. */
 export interface ServeOptions {

@@ -70,6 +70,8 @@ export interface History {
   readonly outvotedBy?: readonly string[];
   /** Time at which it has last been seen to serve in a majority, in milliseconds since 1970. */
   readonly servedAt?: number;
+  /** Last known revision, for the message of a machine that does not open its data. */
+  readonly revision?: number;
   /** Its latest times out of service. It yields to a restore that was made in one of them. */
   readonly pauses?: readonly Pause[];
 }

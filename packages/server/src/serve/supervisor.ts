@@ -6,10 +6,12 @@ import type { ServerOptions } from '../member/server-options.ts';
 import type { MemberIdentity } from '../membership/founders.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { MetricsPage } from '../metrics/metrics-page.ts';
+import { currentRevision } from '../mvcc/mvcc.ts';
 import { RetryLog } from '../retry-log.ts';
 import { defaultSettings } from '../settings.ts';
 import { StorageError } from '../storage/storage-error.ts';
 import { urlOf } from './address.ts';
+import { oldDisk } from './advice.ts';
 import { checkAgainstBackups } from './backup-check.ts';
 import { recipientWarnings } from './backup-encryption.ts';
 import type { Backups } from './backups.ts';
@@ -46,8 +48,6 @@ const busyRoundMs = 250;
 const briefMs = 2_000;
 /** Milliseconds for which a machine that could serve waits for others that are starting. */
 const lingerMs = 4_000;
-
-const oldDisk = 'its disk is older than what it has acknowledged';
 
 /** A member in this process, from the opening of its data on. */
 interface Run {
@@ -128,6 +128,7 @@ export class Supervisor {
     const notes = run?.local.notes;
     const backup = run?.backups?.state;
     const secrets = this.#host.secrets().map(({ id }) => id);
+    const hasCopy = member?.hasLog === true && member.isLearner !== true && (this.#damage ?? oldDisk) === oldDisk;
     const common = {
       address,
       peers: this.#host.peers(),
@@ -137,6 +138,7 @@ export class Supervisor {
       predecessors,
       processId: this.#processId,
       clock: this.#host.runtime.wall(),
+      ...(hasCopy && { copy: this.#record!.copy }),
     };
     if (concession !== undefined) return { ...common, predecessors: [] };
     if (halt !== undefined) return { ...common, ...(member && { replacedCluster: member.clusterId }) };
@@ -356,7 +358,8 @@ export class Supervisor {
         return await this.#save((state) => ({ ...state, founds: step.founds }));
       case 'yield':
         await this.#save((state) => ({ ...state, halt: 'superseded', ...(step.concession && { concession: step.concession }) }));
-        return await this.#stopForGood();
+        await this.#stopForGood();
+        return await this.#briefly(this.#saveHistory());
       case 'resume':
         return await this.#save(({ halt: _halt, concession: _concession, ...state }) => state);
       case 'defragment':
@@ -554,9 +557,10 @@ export class Supervisor {
         if (!stored.hasLog) return Promise.resolve(identity);
         return Promise.reject(new StorageError('wal-missing', `the log of the member is missing from ${folder}`));
       },
-      onLogOpened: async ({ clusterId, memberId }, index, memory) => {
+      onLogOpened: async ({ clusterId, memberId }, index, { memory, store }) => {
         if (clusterId !== identity.clusterId || memberId !== identity.memberId)
           throw new StorageError('wal-identity-mismatch', `${folder} has the data of another member. Put back its own, or move it away`);
+        record.revision = currentRevision(store);
         record.onLogOpened({ processId: this.#processId, incarnation: memory.incarnation, index }, memory, reportsIn(this.#answers));
         if (record.isOld) this.#damage = oldDisk;
         await this.#saveMember({ hasLog: true, history: record.history });
