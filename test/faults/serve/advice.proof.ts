@@ -215,6 +215,21 @@ describe.concurrent('the advice of serve keeps the data', () => {
     await expectKept(cluster, revision);
   });
 
+  test('when the folder of the member has the data of another', async () => {
+    await using cluster = new ServeCluster();
+    const [machine, other] = (await cluster.add(2)) as [ServeMachine, ServeMachine];
+    const revision = await foundTwo(cluster);
+    await Promise.all([machine.stop(), other.stop()]);
+    const folder = memberFolderOf(machine);
+    renameSync(folder, `${machine.dataDir}.own`);
+    renameSync(memberFolderOf(other), folder);
+    expect(await refusalOf(machine)).toContain('Put back its own');
+    rmSync(folder, { recursive: true });
+    renameSync(`${machine.dataDir}.own`, folder);
+    await machine.start();
+    await expectKept(cluster, revision, [machine]);
+  });
+
   test('when a restore has not seen the backups of an earlier one', async () => {
     using dir = new ScratchDir('advice');
     const folder = join(dir.path, 'backups');

@@ -210,6 +210,17 @@ describe('serve restore from backups', () => {
     expect(existsSync(data)).toBe(flag === '--yes');
   });
 
+  test('warns before tokens first jump to 15 digits, unless the bump is given', async () => {
+    const file = await saveBackup('c1', 1);
+    const planOf = async (...words: string[]): Promise<string> => (await verb('restore', ...words, '--dry-run')).stdout;
+    expect(await planOf(file)).toMatch(/15 digits.*--bump-revision/s);
+    expect((await verb('restore', file, '--dry-run', '--json')).stderr).toContain('15 digits');
+    expect(await planOf(file, '--bump-revision', '1000')).not.toContain('15 digits');
+    await revisionAfter(file, '--bump-revision', '1000');
+    expect((await verb('restore', '--yes')).stdout).toContain('15 digits');
+    expect(await planOf(file)).not.toContain('15 digits');
+  });
+
   test('describes a data dir without changing it, and warns that it has no keys', async () => {
     await storeMember();
     const before = contentsOf(data);

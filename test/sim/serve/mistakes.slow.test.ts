@@ -249,6 +249,7 @@ describe('a single machine that gets a list of three', () => {
       expect(await statesAfterStart(run, [a])).toBe('serving serving serving');
       expect(await statesAfterStart(run, [])).toBe('stopped serving serving');
       expect(a.member?.id).toBe(image.state?.member?.id);
+      await run.followAdvice();
     }));
 
   test('does not come back from an old copy beside members that a restore has replaced', () =>

@@ -23,6 +23,10 @@ interface ServeInput {
 /** The default quota of the database. */
 const quotaBytes = 2 * 2 ** 30;
 
+const largeTokens =
+  'fencing tokens jump to 15 digits with this restore. They overflow an integer column of 32 bits, and a Redis script with cjson ' +
+  'rounds them. For a smaller jump, pass a --bump-revision that takes the revision above every token issued so far';
+
 const restore: Command<{ source?: string; dataDir?: string; identityFile?: readonly string[]; bumpRevision?: number }> = {
   name: 'restore',
   summary: 'Make a new cluster from a backup, or from the data of this machine',
@@ -63,22 +67,26 @@ async function confirmAndRestore(
   { dataDir, bumpRevision }: { dataDir: string; bumpRevision: number | undefined },
   cli: Context,
 ): Promise<void> {
-  const { describeSource, restore: restoreFrom } = await import('@conclave/server/internal/serve');
+  const { describeSource, isFirstJump, restore: restoreFrom } = await import('@conclave/server/internal/serve');
   const facts = await describeSource(source, dataDir);
   for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
   if (facts.keys === 0)
     cli.terminal.warn('the source has no keys, like the backup from the first start of a cluster. If you expect data, name another backup');
+  const jumps = bumpRevision === undefined && facts.revision !== null && (await isFirstJump(facts.revision, dataDir));
+  // JSON has no text of the plan.
+  if (jumps && cli.options.json === true) cli.terminal.warn(largeTokens);
+  const content = [...contentOf(facts), jumps && `Warning: ${largeTokens}.`];
   const fields = { source: source.path, content: facts };
   const plan = [
     `This makes a new cluster from ${source.path}, with this machine as its only member.`,
-    ...contentOf(facts),
+    ...content,
     'Stop serve on all other machines first. Acknowledged writes that this source lacks are lost.',
   ];
   if (!(await cli.confirm('Restore?', plan, fields))) return;
   const { clusterId, revision, neededQuotaBytes, predecessors } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
   cli.show({ ...fields, clusterId, revision }, [
     // With --yes, nobody has seen the plan.
-    cli.options.yes === true && [`The source is ${source.path}.`, ...contentOf(facts)],
+    cli.options.yes === true && [`The source is ${source.path}.`, ...content],
     `Restored cluster ${clusterId} at revision ${revision}. Now start serve on all machines.`,
   ]);
   if (predecessors.length === 0)

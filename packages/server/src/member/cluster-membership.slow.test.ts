@@ -15,6 +15,14 @@ afterEach(() => world.close());
 
 const { memberAdd, memberPromote, memberRemove, memberUpdate } = Cluster.methods;
 
+/** Adds a member that was removed again, with an empty data dir, and checks that it serves. */
+async function addAgain(name: string): Promise<void> {
+  world.lose(name);
+  await world.until(async () => typeof (await world.call('a', memberAdd, { peerUrls: [urlOf(name)] })) !== 'string');
+  await world.start([name], () => world.onDisk(name));
+  expect(await world.list(name)).toHaveLength(3);
+}
+
 describe('a cluster', () => {
   it('starts with its founders, and each lists all of them', async () => {
     await world.start(['a', 'b', 'c']);
@@ -136,6 +144,7 @@ describe('a cluster', () => {
       await expect(world.start(['c'], (name) => world.onDisk(name))).rejects.toThrow('has been permanently removed from the cluster');
     }
     await world.ask('b', KV.methods.put, { key: encoder.encode('a'), value: encoder.encode('1') });
+    await addAgain('c');
   });
 
   it.each([1, 2])(
@@ -183,13 +192,16 @@ describe('a cluster', () => {
     expect(await world.call('a', KV.methods.put, put)).toBe('corrupt cluster');
   });
 
-  it('refuses a founder that lost its data', async () => {
+  it('refuses a founder that lost its data, until it is replaced', async () => {
     const options = (name: string): ServerOptions => ({ ...world.onDisk(name), advertise: [`http://${name}:2379`] });
     await world.start(['a', 'b', 'c'], options);
+    const { memberId } = world.at('c');
     await world.stop('c');
     world.lose('c');
     const again = world.start(['c'], (name) => ({ ...options(name), initialClusterState: 'new' }));
     await expect(again).rejects.toThrow('has already been bootstrapped');
+    await world.ask('a', memberRemove, { id: memberId });
+    await addAgain('c');
   });
 
   it('refuses a new member with the configuration of another cluster', async () => {

@@ -353,7 +353,10 @@ export class EmbeddedServer implements ConclaveServer {
     } else if ([err, err.cause].some((error) => hasCode(error, 'state-corrupt', 'snapshot-corrupt'))) {
       log.error(coded('CONCLAVE_MEMBER_FAILED'), `the member has failed and stops, because its data is damaged. ${damageCure}`);
     } else {
-      log.error(coded('CONCLAVE_MEMBER_FAILED'), 'the member has failed and stops. Remove the cause, and restart the process');
+      const cure = [err, err.cause].some((error) => hasCode(error, 'log-too-short'))
+        ? 'Its disk has gone back in time: remove the member, and add it again with an empty data dir'
+        : 'Remove the cause, and restart the process';
+      log.error(coded('CONCLAVE_MEMBER_FAILED'), `the member has failed and stops. ${cure}`);
     }
   }
 

@@ -4,7 +4,7 @@ import { shellWord } from './shell-word.ts';
 import type { KnownBackup } from './state-file.ts';
 
 export const reset = '"conclave serve reset"';
-export const lostMajorityCure =
+export const lostMajorityCure: string =
   'Stop serve on all machines, run "conclave serve restore" with its --data-dir on one that has kept its data, or with a backup on ' +
   'any one, and start them again. Acknowledged writes may be lost';
 
