@@ -238,6 +238,22 @@ describe('a single machine that gets a list of three', () => {
       expect(await statesAfterStart(run, [a, b, c])).toBe('stopped stopped serving');
     }));
 
+  test('offers both copies if it has grown a second time from an old image', () =>
+    story(async (run, [a, b, c]) => {
+      await clone(run, a, []);
+      const image = a.volume.copy();
+      await startWhole(run);
+      await run.stop([a, b, c]);
+      a.insert(image);
+      b.insert(b.emptyVolume());
+      await statesAfterStart(run, [a, b]);
+      await run.world.sleep(10_000);
+      await run.stop([a, b]);
+      await statesAfterStart(run, [a, b, c]);
+      expect(b.activity?.message).toMatch(/copies of the data differ.*b has revision.*c has revision/);
+      await run.followAdvice();
+    }));
+
   test('keeps the writes that an old copy of its disk has accepted, when that meets the grown cluster', () =>
     story(async (run, [a]) => {
       await clone(run, a, []);

@@ -7,8 +7,11 @@ export const reset = '"conclave serve reset"';
 export const lostMajorityCure: string =
   'Stop serve on all machines, run "conclave serve restore" with its --data-dir on one that has kept its data, or with a backup on ' +
   'any one, and start them again. Acknowledged writes may be lost';
+const choiceCure =
+  `Stop serve on all machines, run "conclave serve restore" on the one that you choose and ${reset} on the others, each with its ` +
+  '--data-dir, and start them again';
 
-export interface Loss {
+interface Loss {
   readonly clusterId: string | undefined;
   /** Addresses of the voters that lack the data which the cluster expects of them. */
   readonly lost: readonly string[];
@@ -34,8 +37,15 @@ export function lostMajorityOf({ clusterId, lost, reports, absent }: Loss): stri
   return (
     `the cluster has lost its majority, and the copies of the data differ, as after a return to snapshots: ${facts}. ` +
     `A restore on ${others} loses the writes that its disk has missed. A restore ${keepers} loses any writes that ${others} accepted ` +
-    'afterwards. Stop serve on all machines, run "conclave serve restore" on the one that you choose and ' +
-    `${reset} on the others, each with its --data-dir, and start them again`
+    `afterwards. ${choiceCure}`
+  );
+}
+
+/** Returns the message of a member that waits because its cluster has a voter that it has never heard of. */
+export function withChoice(cause: string, own: Report, other: Report): string {
+  return (
+    `${cause}. If this lasts, the copies of the data differ: ${steadyCopyOf(own)}; ${steadyCopyOf(other)}. ` +
+    `A restore on either loses the writes that only the other has. ${choiceCure}`
   );
 }
 

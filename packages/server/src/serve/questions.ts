@@ -29,6 +29,13 @@ export class Questions {
   /** @param isHurried - hardly waits for a machine that was silent before. A later round gets its answer */
   async askAll(addresses: ReadonlySet<string>, isHurried: boolean): Promise<Map<string, Answer>> {
     for (const address of this.#open.keys()) if (!addresses.has(address)) this.#open.delete(address);
+    const heard = [...addresses].filter((address) => !this.#silent.has(address));
+    const answers = await this.#answersOf(addresses, isHurried);
+    // A timeout leaves all answers seconds old. A machine with newer data may have started since, and must be heard before a port opens.
+    return isHurried && heard.some((address) => this.#silent.has(address)) ? await this.#answersOf(addresses, true) : answers;
+  }
+
+  async #answersOf(addresses: ReadonlySet<string>, isHurried: boolean): Promise<Map<string, Answer>> {
     return new Map(await Promise.all([...addresses].map(async (address) => [address, await this.#answerOf(address, isHurried)] as const)));
   }
 

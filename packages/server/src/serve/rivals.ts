@@ -1,5 +1,5 @@
 /** Decides which store goes on when the listed machines have more than one. See DESIGN.md for the reasons. */
-import { withWaysOut } from './advice.ts';
+import { withChoice, withWaysOut } from './advice.ts';
 import type { Claim, Report } from './report.ts';
 import type { Concession } from './state-file.ts';
 
@@ -95,7 +95,7 @@ function judgeFellow(own: Side, other: Side, wasRemoved: (id: string) => boolean
   // Old disks of members that have been replaced since can still elect a leader among themselves.
   const isUnheardOf = isVoter && !hasPromoted && !own.parties.some(({ id }) => id === other.id);
   if (isUnheardOf && own.isReady && own.report.member?.hasLeader === true)
-    return { kind: 'wait', message: `${outgrownBy(other.address)}. See the log of ${other.address}` };
+    return { kind: 'wait', message: withChoice(outgrownBy(other.address), own.report, other.report) };
   // The other may still find that this disk is old, or that the cluster is behind its backups.
   const isUndecided = !other.isReady && other.report.member?.isDamaged === false && other.report.member.isLearner !== true;
   return isUndecided || other.isWorking ? linger(other) : undefined;
