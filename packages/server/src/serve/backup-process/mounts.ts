@@ -17,18 +17,21 @@ const maxLinks = 40;
 const deadMountCodes = ['EIO', 'ENODEV', 'ENOTCONN', 'ETIMEDOUT', 'EHOSTDOWN', 'EHOSTUNREACH', 'ECONNREFUSED'];
 
 /**
- * Rejects if /etc/fstab or a mount unit puts the folder on a mount that is not there.
+ * Rejects if /etc/fstab or a mount unit puts the folder on a mount that is not there, unless a mount further down holds the folder.
  *
  * @param root - folder that has `etc` and `proc`
  */
 export async function checkMounts(folder: string, root = '/'): Promise<void> {
-  const paths = [resolve(folder), await withoutLinks(resolve(folder))];
+  const target = await withoutLinks(resolve(folder));
   for (const { source, point, file } of await configuredMounts(root)) {
-    if (point === source || !paths.some((path) => `${path}/`.startsWith(`${point}/`))) continue;
-    // Triggers an automount. The table then shows whether that has worked.
-    await statfs(point).catch(() => undefined);
+    if (point === source || !(isWithin(resolve(folder), point) || isWithin(target, point))) continue;
+    const wanted = await withoutLinks(point);
+    // A link may lead out of the mount.
+    if (!isWithin(target, wanted)) continue;
+    // Triggers each automount on the way. The table then shows whether that has worked.
+    await statfs(target).catch(() => undefined);
     const table = await textOf(join(root, 'proc/self/mountinfo'));
-    if (table === '' || isMounted(await withoutLinks(point), table)) continue;
+    if (table === '' || mountPointsIn(table).some((one) => isWithin(one, wanted) && isWithin(target, one))) continue;
     throw new UnreachableFolderError(
       `the backup folder ${folder} is not mounted. Mount ${point}, or take it out of ${file} to use the local disk`,
     );
@@ -56,16 +59,23 @@ async function configuredMounts(root: string): Promise<readonly ConfiguredMount[
   return mounts.filter(({ point }) => point.startsWith('/')).map((mount) => ({ ...mount, point: resolve(mount.point) }));
 }
 
-/** Looks a mount point up in a table with the format of proc_pid_mountinfo(5). */
-function isMounted(wanted: string, table: string): boolean {
+function isWithin(path: string, folder: string): boolean {
+  return `${path}/`.startsWith(`${folder}/`);
+}
+
+/** Returns the points at which other storage is mounted, from a table with the format of proc_pid_mountinfo(5). */
+function mountPointsIn(table: string): readonly string[] {
   const mounts = rowsOf(table).map(([id, parentId, device, root = '', point = '', ...rest]) => {
-    return { id, parentId, device, root, point, type: rest[rest.indexOf('-') + 1] };
+    // All subvolumes of btrfs have the same device.
+    const volume = `${device} ${/\bsubvol(id)?=[^,]*/.exec(rest.join())?.[0]}`;
+    return { id, parentId, volume, root, point, type: rest[rest.indexOf('-') + 1] };
   });
-  return mounts.some(({ parentId, device, root, point, type }) => {
-    if (point !== wanted || type === 'autofs') return false;
+  const byId = new Map(mounts.map((mount) => [mount.id, mount]));
+  return mounts.flatMap(({ parentId, volume, root, point, type }) => {
     // ReadWritePaths of systemd binds a folder onto itself, which leaves it on the same disk.
-    const parent = mounts.find(({ id }) => id === parentId);
-    return parent === undefined || parent.device !== device || join(parent.root, relative(parent.point, point)) !== root;
+    const parent = byId.get(parentId);
+    const isBoundOntoItself = parent?.volume === volume && join(parent.root, relative(parent.point, point)) === root;
+    return type === 'autofs' || isBoundOntoItself ? [] : point;
   });
 }
 
