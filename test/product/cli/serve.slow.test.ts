@@ -221,6 +221,13 @@ describe('serve restore from backups', () => {
     expect(await planOf(file)).not.toContain('15 digits');
   });
 
+  test('fails a dry run whose source is unreadable, after the plan', async () => {
+    writeFileSync(join(folder, 'broken.db'), 'not a backup');
+    const { code, stdout } = await verb('restore', join(folder, 'broken.db'), '--dry-run', '--json');
+    expect(JSON.parse(stdout).content.problem).toContain('is not a backup');
+    expect(code).toBe(1);
+  });
+
   test('describes a data dir without changing it, and warns that it has no keys', async () => {
     await storeMember();
     const before = contentsOf(data);

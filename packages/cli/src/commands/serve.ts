@@ -82,7 +82,10 @@ async function confirmAndRestore(
     ...content,
     'Stop serve on all other machines first. Acknowledged writes that this source lacks are lost.',
   ];
-  if (!(await cli.confirm('Restore?', plan, fields))) return;
+  if (!(await cli.confirm('Restore?', plan, fields))) {
+    if (facts.problem !== null) throw new Failure('failed', `the restore would fail: ${facts.problem}`);
+    return;
+  }
   const { clusterId, revision, neededQuotaBytes, predecessors } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
   cli.show({ ...fields, clusterId, revision }, [
     // With --yes, nobody has seen the plan.
