@@ -2,6 +2,7 @@ import { startWebhook } from '@conclave/dashboard';
 import { type Client, isConclaveError } from '@conclave/sdk';
 import type { Context } from '../context.ts';
 import { Failure } from '../failure.ts';
+import { shellWord } from '../output/text.ts';
 
 /** Starts the webhook whose URL is in a file. Returns a function that stops it. */
 export async function postToWebhook(
@@ -20,6 +21,12 @@ export async function postToWebhook(
   return await startWebhook(client, { url, name, namespace: cli.namespace }).catch((error: unknown) => {
     if (isConclaveError(error, 'invalid-argument')) throw new Failure('usage', `${file}: ${error.message}`);
     if (!isConclaveError(error, 'permission-denied')) throw error;
-    throw new Failure('denied', 'the webhook stores its position, so it needs the login of an operator', error.message);
+    const command = `conclave access add webhook --operator${cli.namespace === undefined ? '' : ` --namespace ${shellWord(cli.namespace)}`}`;
+    // As a hint, the command would get the login of this run, which may not add users.
+    throw new Failure(
+      'denied',
+      `the webhook stores its position, so it needs the login of an operator: run "${command}" with --secret-file or as the user root`,
+      'Start the dashboard with the URL that this prints. Without --login, everyone with its token can then make changes.',
+    );
   });
 }

@@ -1,6 +1,7 @@
 import { startWebhook } from '@conclave/dashboard';
 import { register } from '@conclave/recipes';
 import { operations } from '@conclave/recipes/operations';
+import { ConclaveError } from '@conclave/sdk';
 import { cluster } from '@conclave/testing';
 import { captureWarnings } from '@conclave/testkit';
 import { expect, onTestFinished, test, vi } from 'vitest';
@@ -113,10 +114,40 @@ test('skips a message that is refused for good, and says so', async () => {
   receiver.answer = (text) => (text.includes('web') ? 400 : 200);
   await change(1, 'web');
   const revisions = await change();
-  await store.advance(5_000);
+  await store.advance(30_000);
   expect(posted()).toEqual(revisions);
   expect((await state()).skipped).toMatchObject({ count: 1, cause: expect.stringContaining('400') });
   expect(warnings.codes()).toEqual(['CONCLAVE_WEBHOOK_SKIPPED']);
+});
+
+test('repeats each message through a passing 400, without a warning', async () => {
+  const { store, receiver, warnings, start, change, posted } = await open();
+  await start();
+  receiver.answer = () => (receiver.attemptsAt.length % 5 < 4 ? 400 : 200);
+  const revisions = await change(2);
+  await store.advance(60_000);
+  expect(posted()).toEqual(revisions);
+  expect(warnings.all).toEqual([]);
+});
+
+test.for([
+  { code: 'no-space', ms: 5_000, codes: ['CONCLAVE_WEBHOOK_FAILING'] },
+  { code: 'unavailable', ms: 45_000, codes: ['CONCLAVE_WEBHOOK_FAILING'] },
+  { code: 'unavailable', ms: 10_000, codes: [] },
+] as const)('warns with $codes if it cannot save its position for $ms ms, because of $code', async ({ code, ms, codes }) => {
+  const { store, client, receiver, warnings, start, change, state } = await open();
+  await start();
+  receiver.answer = () => ({ delayMs: 5_000 });
+  const [revision] = await change();
+  await store.advance(4_000);
+  // The change has been read by now, so the next transaction saves the position.
+  const commit = vi.spyOn(Object.getPrototypeOf(client.txn()), 'commit');
+  commit.mockRejectedValue(new ConclaveError({ code, message: code, outcome: 'not-applied' }));
+  await store.advance(ms);
+  commit.mockRestore();
+  await store.advance(40_000);
+  expect(warnings.codes()).toEqual(codes);
+  expect((await state()).cursor).toBe(revision);
 });
 
 test('posts each change once to a slow receiver, with two dashboards that stop and start', async () => {

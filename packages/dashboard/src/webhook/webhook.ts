@@ -1,7 +1,7 @@
 import { type Leadership, lead } from '@conclave/recipes';
 import { type Diagnosis, type Operations, operations } from '@conclave/recipes/operations';
 import { Backoff, type Client, isConclaveError, key, type Namespace, put, randomId, waitUntil } from '@conclave/sdk';
-import { asText, changeMessage, gapMessage, type Message, titleOf } from './messages.ts';
+import { changeMessage, gapMessage, type Message, titleOf } from './messages.ts';
 import { Receiver } from './receiver.ts';
 import { skippedMs, stateIn, stateKey, type WebhookState } from './state.ts';
 
@@ -50,13 +50,13 @@ const toleratedMs = 30_000;
  */
 export async function startWebhook(client: Client, options: WebhookOptions): Promise<() => Promise<void>> {
   const { runtime } = client;
-  const receiver = new Receiver(runtime, options.url);
+  const receiver = new Receiver(runtime, options);
   const store = options.namespace ? client.namespace(options.namespace) : client;
   const ops = operations(store, { client });
   const { revision } = await store.list(stateKey, { countOnly: true });
   const first = put(stateKey, JSON.stringify(stateIn(undefined, revision)));
   await store.txn().if(key(stateKey).missing()).then(first).commit();
-  const poster = new Poster({ store, ops, receiver, name: options.name });
+  const poster = new Poster({ store, ops, receiver });
   const stopping = new AbortController();
   const { signal } = stopping;
   const run = async (): Promise<void> => {
@@ -80,7 +80,6 @@ interface PosterParts {
   readonly store: Namespace;
   readonly ops: Operations;
   readonly receiver: Receiver;
-  readonly name: string;
 }
 
 /** Posts while its dashboard leads. It keeps its state between terms, because an outage of the store keeps it from saving. */
@@ -95,7 +94,9 @@ class Poster {
   #ofFindings: Posting[] = [];
   #ofChanges: Posting[] = [];
   #hasLaterChanges = true;
-  #warnedAt = Number.NEGATIVE_INFINITY;
+  /** Monotonic time since which the state could not be saved in this term. */
+  #unsavedSince: number | undefined;
+  readonly #warnedAt = new Map<string, number>();
   #wake: (() => void) | undefined;
 
   constructor(parts: PosterParts) {
@@ -132,16 +133,17 @@ class Poster {
 
   /** Posts the next message, or reads further changes. Returns the milliseconds to wait. */
   async #step(signal: AbortSignal, backoff: Backoff): Promise<number | 'idle'> {
-    const { store, receiver, name } = this.#parts;
+    const { store, receiver } = this.#parts;
     const queue = this.#ofFindings.length > 0 ? this.#ofFindings : this.#ofChanges;
     const [posting] = queue;
     if (posting === undefined) return this.#hasLaterChanges ? await this.#readChanges(signal) : 'idle';
-    const delivery = await receiver.post({ id: posting.id, text: `Conclave ${asText(name)}: ${posting.text}` }, signal);
+    const delivery = await receiver.post(posting, signal);
     const now = store.runtime.wall();
     if (delivery.outcome === 'failed') {
       const { since = now } = this.#state.failure ?? {};
       this.#state = { ...this.#state, failure: { since, cause: delivery.cause } };
-      if (now - since >= toleratedMs) this.#warn(`messages of the webhook wait, because ${delivery.cause}: check the receiver and its URL`);
+      if (now - since >= toleratedMs)
+        this.#warn('receiver', `messages of the webhook wait, because ${delivery.cause}: check the receiver and its URL`);
       return delivery.retryAfterMs > 0 ? Math.max(retryMsMin, delivery.retryAfterMs) : backoff.next();
     }
     backoff.reset();
@@ -161,7 +163,7 @@ class Poster {
     try {
       const { changes, gapBefore, hasMore, revision, problems } = await this.#parts.ops.changes.after(cursor, { signal });
       this.#hasLaterChanges ||= hasMore;
-      if (problems[0] !== undefined) this.#warn(`the webhook misses changes: ${problems[0].message}`);
+      if (problems[0] !== undefined) this.#warn('journal', `the webhook misses changes: ${problems[0].message}`);
       if (BigInt(gapBefore) > BigInt(reported)) this.#ofChanges.push({ ...gapMessage(cursor, gapBefore), after: () => ({ gapBefore }) });
       for (const change of changes) this.#ofChanges.push({ ...changeMessage(change), after: () => ({ cursor: change.revision }) });
       // Entries of a newer release, or invalid ones, make no message.
@@ -170,7 +172,7 @@ class Poster {
     } catch (error) {
       if (!isConclaveError(error) || error.code === 'client-closed') throw error;
       this.#hasLaterChanges = true;
-      if (!signal.aborted) this.#warn(`the webhook cannot read the journal, and tries again: ${error.message}`);
+      if (!signal.aborted) this.#warn('journal', `the webhook cannot read the journal, and tries again: ${error.message}`);
       return saveMs;
     }
   }
@@ -220,6 +222,7 @@ class Poster {
     this.#hasLaterChanges = true;
     const state = stateIn(stored?.value, revision);
     this.#saved = stored?.value ?? '';
+    this.#unsavedSince = undefined;
     if (state.poster === this.#id && BigInt(this.#state.cursor) <= revision) return;
     this.#state = { ...state, poster: this.#id };
     this.#ofChanges = [];
@@ -233,9 +236,17 @@ class Poster {
     try {
       const { succeeded } = await this.#parts.store.txn().if(guard).then(put(stateKey, text)).commit({ deadlineMs: saveMs });
       if (succeeded) this.#saved = text;
+      this.#unsavedSince = undefined;
       return succeeded;
     } catch (error) {
       if (!isConclaveError(error) || error.code === 'permission-denied') throw error;
+      const now = this.#parts.store.runtime.monotonic();
+      this.#unsavedSince ??= now;
+      if (error.code === 'no-space' || now - this.#unsavedSince >= toleratedMs)
+        this.#warn(
+          'position',
+          `the webhook cannot save its position, so a restart would repeat messages: ${error.message}. Run "conclave doctor"`,
+        );
       return false;
     }
   }
@@ -248,11 +259,11 @@ class Poster {
     return waitUntil<void>(this.#parts.store, options, start, () => undefined);
   }
 
-  /** Warns at most once a minute. */
-  #warn(message: string): void {
+  /** Warns at most once a minute about each subject. */
+  #warn(subject: 'receiver' | 'journal' | 'position', message: string): void {
     const { runtime } = this.#parts.store;
-    if (runtime.monotonic() - this.#warnedAt < 60_000) return;
-    this.#warnedAt = runtime.monotonic();
+    if (runtime.monotonic() - (this.#warnedAt.get(subject) ?? Number.NEGATIVE_INFINITY) < 60_000) return;
+    this.#warnedAt.set(subject, runtime.monotonic());
     runtime.log.warn({ code: 'CONCLAVE_WEBHOOK_FAILING' }, message);
   }
 }
