@@ -17,7 +17,11 @@ const kinds = {
     loss: 'Its runs, pause and requests are deleted. ',
   },
   shards: { action: 'shards.forget', died: 'All members have died, so no item has an owner.', loss: '' },
-  election: { action: 'leaders.forget', died: 'All candidates have died, have thrown or hang, so nobody leads.', loss: '' },
+  election: {
+    action: 'leaders.forget',
+    died: 'All candidates have died, have thrown, hang or fail their health check, so nobody leads.',
+    loss: '',
+  },
 } as const;
 
 interface Absent {

@@ -1,6 +1,6 @@
 /** Findings of the doctor, with their evidence and cures. */
 
-import type { Finding, Notice } from '@conclave/recipes/operations';
+import type { Check, Finding, Notice } from '@conclave/recipes/operations';
 import type { ComponentChildren } from 'preact';
 import { hasLoaded, knownAt, session, useFeed, type View } from './connection.ts';
 import { count, sentence, withLocalTimes } from './format.ts';
@@ -31,7 +31,7 @@ export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<
   return (
     <>
       <Findings findings={findings.filter(only)} />
-      <Findings title="Lost processes" note="The others carry on." findings={notices.filter(only).filter(isLoss)} />
+      <Losses notices={notices.filter(only).filter(isLoss)} />
       <Findings
         title="Long waits"
         note="These may be healthy. Look here if work seems stuck."
@@ -51,6 +51,16 @@ export function AllFindings({ diagnosis, only = () => true }: { diagnosis: View<
       )}
     </>
   );
+}
+
+export function Losses({ notices }: { notices: readonly Notice[] }) {
+  return <Findings title="Lost processes" note="The others carry on." findings={notices} />;
+}
+
+/** Returns whether the user's roles keep an area from showing anything. Locks and elections may be under any key, so each role reads some. */
+export function isHidden({ area, state, readable, visible }: Check): boolean {
+  if (readable === undefined || state === 'failed') return false;
+  return visible === undefined || (visible === 'none' && (area === 'locks' || area === 'leaders'));
 }
 
 /** Tells the notice of a partial loss from that of a long wait. */

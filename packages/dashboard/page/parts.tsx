@@ -228,6 +228,15 @@ export function Loaded<Value extends Listing>({ answer, children }: { answer: An
   const isAway = useIsAway();
   if (isAway && value === undefined)
     return <p class="none later">No data. This was not loaded before the outage, and appears when the connection is back.</p>;
+  if (error?.code === 'permission-denied' && value === undefined)
+    return (
+      <Notice tone="info">
+        <details>
+          <summary>Your roles do not allow you to read this</summary>
+          {sentence(error.message)}
+        </details>
+      </Notice>
+    );
   return (
     <>
       {error && (
@@ -254,9 +263,11 @@ function Loading() {
 function Problems({ problems }: Pick<Listing, 'problems'>) {
   if (problems.length === 0) return null;
   const isDenied = problems.some(({ code }) => code === 'permission-denied');
+  // A narrow role is no fault.
+  const isFault = problems.some(({ code }) => code !== 'permission-denied');
   return (
-    <Notice tone="warning">
-      <details open={problems.length < 3}>
+    <Notice tone={isFault ? 'warning' : 'info'}>
+      <details open={isFault && problems.length < 3}>
         <summary>{isDenied ? 'A permission is missing, so this may be incomplete' : 'Some keys could not be read'}</summary>
         <ul>
           {problems.map(({ code, key, message }) => (

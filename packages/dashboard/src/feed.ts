@@ -31,7 +31,8 @@ export function live<Value extends Listing, View, Subject = object>(
 ): FeedDefinition<Subject, View & Listing> {
   const listed = (value: Value, window: Window): View & Listing => {
     const { revision, isSynced, problems } = value;
-    const more = { code: 'invalid-value', key: '', message: `${problems.length - problemsMax} more problems are not shown` } as const;
+    const code = problems.every((one) => one.code === 'permission-denied') ? 'permission-denied' : 'invalid-value';
+    const more = { code, key: '', message: `${problems.length - problemsMax} more problems are not shown` } as const;
     return {
       ...view(value, window),
       revision,

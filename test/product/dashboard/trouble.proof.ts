@@ -176,8 +176,10 @@ test.each(targets)('shows code on empty screens, no buttons when read-only, and 
   await using limited = await connect(server.address, { credentials: { username: 'ada', password: 'secret' } });
   await using servedLimited = await serveDashboard(limited);
   await using limitedTab = await openTab(browser, servedLimited.link);
-  await see(limitedTab.page, 'could not be checked');
+  await see(limitedTab.page, 'Hidden by your roles: locks, leaders, jobs, services, settings, flags, queues');
+  expect(await limitedTab.page.locator('.areas .card').count()).toBe(1);
   await show(limitedTab.page, 'flags');
+  await limitedTab.page.getByText('Your roles do not allow you to read this').click();
   await see(limitedTab.page, 'grant read permission');
   await show(limitedTab.page, 'keys');
   await see(limitedTab.page, 'A permission is missing');

@@ -32,7 +32,7 @@ export const apps: Command<{ name?: string }> = {
   summary: 'List the applications with their processes, locks and problems',
   details: [
     'A process belongs to the application of its identity: by default OTEL_SERVICE_NAME, else the name of its npm package. A process that has only the name of its script belongs to the service that it registers, or whose settings it loads.',
-    'The health is that of the worst finding of "conclave doctor" that concerns the application. It is unknown if there is none, but a part of the store is hidden. The exit code does not depend on it.',
+    'The health is that of the worst finding of "conclave doctor" that concerns the application. It is unknown if there is none, but a part of the store is hidden. An application that has only lost some processes is shown as degraded, and has "losses" in --json. The exit code does not depend on it.',
   ],
   examples: [
     ['Which application is in trouble?', 'conclave apps'],
@@ -78,8 +78,8 @@ function listView(list: AppList): View {
     healthOf(app),
     app.counts.processes,
     versionsOf(app),
-    app.counts.instances === 0 ? null : `${app.counts.available} of ${app.counts.instances}`,
-    app.trouble && brief(app.trouble) + (app.counts.findings > 1 ? ` (+${count(app.counts.findings - 1, 'finding')})` : ''),
+    app.counts.instances === 0 ? null : `${app.counts.available} of ${app.counts.instances + (app.counts.lostInstances ?? 0)}`,
+    troubleOf(app),
   ]);
   const empty = list.hidden.length === 0 ? 'No application uses the store.' : 'No application is visible.';
   return [table(['APPLICATION', 'HEALTH', 'PROCESSES', 'VERSIONS', 'INSTANCES UP', 'FINDINGS'], rows, empty), hiddenView(list)];
@@ -99,8 +99,13 @@ function hiddenView({ hidden, isPending }: Omit<AppList, 'apps'>): View {
   return notes.length > 0 && ['', notes.map((note) => paragraph(tinted('warn', note)))];
 }
 
-function healthOf({ health }: AppSummary): Text {
-  return tinted(healthTones[health], health);
+function troubleOf({ trouble, losses, counts: { findings } }: AppSummary): Text {
+  const title = trouble ?? losses?.[0]?.title ?? null;
+  return title && brief(title) + (findings > 1 ? ` (+${count(findings - 1, 'finding')})` : '');
+}
+
+function healthOf({ health, losses }: AppSummary): Text {
+  return health === 'healthy' && losses !== undefined ? tinted('warn', 'degraded') : tinted(healthTones[health], health);
 }
 
 function versionsOf({ versions }: AppSummary): Text {
@@ -139,6 +144,7 @@ function appView(app: AppInfo, details: AppDetails, cli: Context): View {
     line(tinted('strong', name), ': ', healthOf(app), `, ${count(counts.processes, 'process', 'processes')}`),
     '',
     findings.map(findingView),
+    app.losses?.map((one) => findingView(withConnection(one, cli))),
     section(
       ['HOST', 'PID', 'VERSION', 'STARTED'],
       processes.map(({ host, pid, version, since }) => [host, `${pid}`, version, age(since)]),

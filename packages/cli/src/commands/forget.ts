@@ -83,7 +83,10 @@ function verbOf(kind: Kind): Command<{ name: string }> {
         const { names, absent = [] } = await kind.list(ops, cli.request);
         throw notFound(noun, name, [...names, ...absent.map((one) => one.name)]);
       }
-      const plan = [line(absenceText(await cli.forPeople(absence))), `This forgets the ${noun} "${name}"${loss}. It cannot be undone.`];
+      const plan = [
+        line(absenceText(await cli.forPeople(absence), kind.name)),
+        `This forgets the ${noun} "${name}"${loss}. It cannot be undone.`,
+      ];
       if (!(await cli.confirm('Forget it?', plan, { absence }))) return;
       const changed = await kind.forget(ops, name, cli.change);
       cli.show(changed, outcome(changed, `Forgot the ${noun} "${name}"`, `"${name}" is forgotten already`));

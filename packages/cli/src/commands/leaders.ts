@@ -63,7 +63,7 @@ export const leaders: Command<{ name?: string; prefix?: string[] }> = {
       watch: () => ops.leaders.watch({ name, prefix }),
       view: ({ elections, absent = [] }) => [
         name === undefined ? overview(elections, showsProcess) : queue(name, elections[0]),
-        absent.map((absence) => line(absenceText(absence))),
+        absent.map((absence) => line(absenceText(absence, 'election'))),
         cli.terminal.canRedraw() && timeline(elections),
       ],
     });

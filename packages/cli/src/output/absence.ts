@@ -6,8 +6,9 @@ export function absenceState({ state, isUncertain }: Absence): Text {
   return tinted(state === 'died' ? 'bad' : 'dim', state);
 }
 
-/** Returns a sentence about the end of a service, job or group. */
-export function absenceText({ name, state, at, process, isUncertain }: Absence): Text {
+/** Returns a sentence about the end of a service, job, group or election. */
+export function absenceText({ name, state, at, process, isUncertain }: Absence, kind?: string): Text {
+  const causes = kind === 'election' ? 'have died, have thrown, hang or fail their health check' : 'have died';
   const who: Text = [process === null ? 'an unknown process' : processName(process), at === null ? '' : [', ', age(at)], '.'];
   if (isUncertain)
     return [
@@ -16,7 +17,7 @@ export function absenceText({ name, state, at, process, isUncertain }: Absence):
       who,
     ];
   return state === 'died'
-    ? [tinted('bad', `All processes of "${name}" have died.`), ' The last to start was ', who]
+    ? [tinted('bad', `All processes of "${name}" ${causes}.`), ' The last to start was ', who]
     : [`"${name}" was stopped. The last to stop was `, who];
 }
 

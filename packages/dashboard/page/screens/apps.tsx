@@ -3,7 +3,7 @@ import type { ComponentChildren } from 'preact';
 import type { Excerpt, HoldingRow } from '../../src/views/apps.ts';
 import { AbsenceBadge } from '../absence.tsx';
 import { useFeed, useIsOld, type View } from '../connection.ts';
-import { Findings } from '../findings.tsx';
+import { Findings, Losses } from '../findings.tsx';
 import { count, cut, number } from '../format.ts';
 import { History } from '../history.tsx';
 import { Availability, Badge, Card, Chips, Detail, Empty, Facts, Heading, Loaded, Muted, Notice, Time, type Tone } from '../parts.tsx';
@@ -101,7 +101,7 @@ function One({ name }: { name: string }) {
         {({ app, hidden, isPending }) => (
           <>
             <Hidden hidden={hidden} isPending={isPending} />
-            {app === null && !isPending && (
+            {app === null && !isPending && hidden.every(({ area }) => area === 'changes') && (
               <Notice tone="warning">
                 The store shows nothing of this application. Either all its processes have ended, or the name is wrong.
               </Notice>
@@ -129,6 +129,7 @@ function Parts({ app, isPending }: { app: App; isPending: boolean }) {
         />
       </Card>
       <Findings findings={findings} />
+      <Losses notices={app.losses ?? []} />
       <Instances app={app} />
       <Processes app={app} />
       <Holdings app={app} />
@@ -170,14 +171,15 @@ function Hidden({ hidden, isPending }: { hidden: readonly HiddenPart[]; isPendin
   );
 }
 
-function Health({ app: { health } }: { app: Summary }) {
+function Health({ app: { health, losses } }: { app: Summary }) {
   // Trouble that was last seen is still worth showing. Health that was last seen is not.
   const [tone, label] = healths[useIsOld() && health === 'healthy' ? 'unknown' : health];
-  return <Badge tone={tone}>{label}</Badge>;
+  return health === 'healthy' && losses ? <Badge tone="warning">Degraded</Badge> : <Badge tone={tone}>{label}</Badge>;
 }
 
 function Verdict({ app }: { app: Summary }) {
-  const { trouble, counts } = app;
+  const { counts } = app;
+  const trouble = app.trouble ?? app.losses?.[0]?.title ?? null;
   return (
     <>
       <Health app={app} />
@@ -193,7 +195,7 @@ function Verdict({ app }: { app: Summary }) {
 
 function Available({ app: { counts }, hasService = false }: { app: Summary; hasService?: boolean }) {
   if (counts.instances === 0) return hasService ? <>0</> : null;
-  return <Availability {...counts} />;
+  return <Availability available={counts.available} instances={counts.instances + (counts.lostInstances ?? 0)} />;
 }
 
 function Versions({ app: { name, versions, moreVersions } }: { app: Summary }) {

@@ -1,7 +1,7 @@
 import type { Contender } from '@conclave/recipes/operations';
 import type { Term } from '../../src/observations.ts';
 import type { ElectionRow } from '../../src/views/waitlists.ts';
-import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
+import { AbsenceNotice, Forget } from '../absence.tsx';
 import { call, now, useFeed } from '../connection.ts';
 import { Action, Dialog } from '../dialog.tsx';
 import { FindingsAbout } from '../findings.tsx';
@@ -56,7 +56,7 @@ function All() {
                         <>
                           <a href={linkTo('leaders', { name })}>{name}</a> {blockedBy && <Badge tone="critical">blocked</Badge>}{' '}
                           {kind === 'unknown' && !leader?.process && <Badge>lock or election</Badge>}
-                          {absence && <AbsenceBadge absence={absence} />}
+                          {absence && <Badge tone="critical">unhealthy or died</Badge>}
                         </>
                       ),
                     },

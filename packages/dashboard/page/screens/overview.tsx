@@ -1,7 +1,7 @@
 import type { Diagnosis } from '@conclave/recipes/operations';
 import { useEffect, useState } from 'preact/hooks';
 import { hasLoaded, useFeed, useIsOld } from '../connection.ts';
-import { AllFindings, isLoss } from '../findings.tsx';
+import { AllFindings, isHidden, isLoss } from '../findings.tsx';
 import { count } from '../format.ts';
 import { History } from '../history.tsx';
 import { Card, Heading, Loaded } from '../parts.tsx';
@@ -53,16 +53,21 @@ function Overview() {
 function Verdict({ diagnosis, isDown, isOld }: { diagnosis: Diagnosis; isDown: boolean; isOld: boolean }) {
   const { findings, notices = [], checks, isSynced, isPending } = diagnosis;
   const critical = findings.filter(({ severity }) => severity === 'critical').length;
-  const skipped = checks.filter(({ state }) => state === 'skipped').length;
+  const shown = checks.filter((check) => !isHidden(check));
+  const isLimited = checks.some(({ readable }) => readable !== undefined);
+  const skipped = shown.filter(({ state, readable }) => state === 'skipped' && readable === undefined).length;
   const isWell = findings.length === 0 && skipped === 0 && isSynced && !isPending && !isOld;
   const parts = [
     critical > 0 && count(critical, 'critical finding'),
     findings.length > critical && count(findings.length - critical, 'warning'),
   ];
   const hasLoss = notices.some(isLoss);
-  const tone = isDown || critical > 0 ? 'critical' : findings.length > 0 ? 'warning' : isWell && !hasLoss ? 'good' : 'plain';
+  const tone = isDown || critical > 0 ? 'critical' : findings.length > 0 ? 'warning' : isWell && !hasLoss && !isLimited ? 'good' : 'plain';
+  const quiet = isLimited ? 'No findings in what you may read' : 'All is well';
   const well =
-    notices.length > 0 ? `No findings, but ${hasLoss ? 'some processes have died' : count(notices.length, 'long wait')}` : 'All is well';
+    notices.length > 0
+      ? `No findings, but ${hasLoss ? 'some processes have died, hang or are unhealthy' : count(notices.length, 'long wait')}`
+      : quiet;
   const otherwise = isWell ? well : isOld ? 'Health unknown' : isPending ? 'Checking…' : 'No findings so far';
   return (
     <div aria-busy={isPending} class={`verdict ${tone}`}>
@@ -70,22 +75,25 @@ function Verdict({ diagnosis, isDown, isOld }: { diagnosis: Diagnosis; isDown: b
       <h2>{isDown ? 'The store is down' : parts.filter(Boolean).join(' and ') || otherwise}</h2>
       <span class="muted">
         {skipped > 0
-          ? `${skipped} of ${checks.length} areas ${isPending ? 'are still being read' : 'could not be checked'}.`
-          : `${checks.length} areas checked.`}
+          ? `${skipped} of ${shown.length} areas ${isPending ? 'are still being read' : 'could not be checked'}.`
+          : `${count(shown.length, 'area')} checked.`}
       </span>
     </div>
   );
 }
 
-function Areas({ diagnosis: { checks, findings }, isOld }: { diagnosis: Diagnosis; isOld: boolean }) {
+function Areas({ diagnosis: { checks, findings, notices = [] }, isOld }: { diagnosis: Diagnosis; isOld: boolean }) {
   const empty = checks.filter(
     ({ area, state, summary }) => state === 'passed' && summary === 'none' && !findings.some((one) => one.area === area),
   );
-  const filled = checks.filter((check) => !empty.includes(check));
+  const hidden = checks.filter(isHidden);
+  const filled = checks.filter((check) => !empty.includes(check) && !isHidden(check));
   return (
     <div class="areas">
-      {filled.map(({ area, state, summary }) => {
-        const tone = findings.find((finding) => finding.area === area)?.severity ?? (state === 'passed' && !isOld ? 'good' : 'plain');
+      {filled.map(({ area, state, summary, visible }) => {
+        const hasLoss = notices.some((notice) => notice.area === area && isLoss(notice));
+        const otherwise = hasLoss ? 'warning' : state === 'passed' && !isOld ? 'good' : 'plain';
+        const tone = findings.find((finding) => finding.area === area)?.severity ?? otherwise;
         return (
           <a key={area} class={area === 'cluster' ? 'card whole-row' : 'card'} href={linkTo(area)}>
             <strong>
@@ -96,7 +104,7 @@ function Areas({ diagnosis: { checks, findings }, isOld }: { diagnosis: Diagnosi
                 aria-label={{ good: 'healthy', plain: 'unknown', warning: 'warning', critical: 'critical' }[tone]}
               />
             </strong>
-            <span class="muted">{summary}</span>
+            <span class="muted">{visible === undefined ? summary : `${visible}, in the part that you may read`}</span>
           </a>
         );
       })}
@@ -110,6 +118,7 @@ function Areas({ diagnosis: { checks, findings }, isOld }: { diagnosis: Diagnosi
           ))}
         </p>
       )}
+      {hidden.length > 0 && <p class="empty-areas muted">Hidden by your roles: {hidden.map(({ area }) => area).join(', ')}.</p>}
     </div>
   );
 }

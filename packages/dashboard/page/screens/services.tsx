@@ -5,6 +5,7 @@ import { AbsenceBadge, AbsenceNotice, Forget } from '../absence.tsx';
 import { Charts } from '../charts.tsx';
 import { call, useFeed } from '../connection.ts';
 import { Action, Dialog, Field } from '../dialog.tsx';
+import { isLoss, Losses, useDiagnosis } from '../findings.tsx';
 import { count, number, processName } from '../format.ts';
 import {
   Author,
@@ -61,6 +62,7 @@ function All() {
         <Toggle label="Only with trouble" />
         <Search label="Filter by name" />
       </Heading>
+      <LostInstances />
       <Loaded answer={answer}>
         {(list) =>
           list.total === 0 ? (
@@ -115,6 +117,7 @@ function One({ name }: { name: string }) {
           </>
         )}
       </Heading>
+      <LostInstances name={name} />
       <Loaded answer={answer}>
         {(list) => (
           <>
@@ -322,4 +325,10 @@ function Weight({ seen, instance: { id, weight, own } }: { seen: Seen; instance:
       {!isValid && <Notice tone="critical">The weight must be a number of 0 or more, such as 2 or 0.5.</Notice>}
     </Dialog>
   );
+}
+
+/** Shows the instances that have dropped out, which the tables do not count. */
+function LostInstances({ name }: { name?: string }) {
+  const { notices = [] } = useDiagnosis() ?? {};
+  return <Losses notices={notices.filter((one) => isLoss(one) && one.area === 'services' && (name ?? one.subject) === one.subject)} />;
 }

@@ -37,9 +37,11 @@ export function hasMainAreas({ hidden }: Pick<AppList, 'hidden'>): boolean {
 
 /** Lists the applications in trouble first. */
 export function appsView({ apps, hidden, isPending }: AppList, window: Window) {
-  const sorted = apps.toSorted((one, other) => order.indexOf(one.health) - order.indexOf(other.health));
-  const list = rowsOf(sorted, window, { wordsOf: ({ name }) => [name], hasTrouble: ({ trouble }) => trouble !== null });
-  return { ...mapRows(list, briefly), troubled: apps.filter(({ trouble }) => trouble !== null).length, hidden, isPending };
+  const hasTrouble = ({ trouble, losses }: AppSummary): boolean => trouble !== null || losses !== undefined;
+  const rankOf = (app: AppSummary): number => order.indexOf(app.health) + (hasTrouble(app) ? 0 : order.length);
+  const sorted = apps.toSorted((one, other) => rankOf(one) - rankOf(other));
+  const list = rowsOf(sorted, window, { wordsOf: ({ name }) => [name], hasTrouble });
+  return { ...mapRows(list, briefly), troubled: apps.filter(hasTrouble).length, hidden, isPending };
 }
 
 /** The search of the window applies to all tables, and its offset to the processes. */

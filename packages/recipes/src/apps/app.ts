@@ -2,7 +2,7 @@ import type { ProcessInfo } from '../core/identity.ts';
 import type { Change } from '../core/journal/history.ts';
 import type { Listing } from '../core/operations/listing.ts';
 import type { Absence } from '../core/presence/absence.ts';
-import type { Area, Finding } from '../doctor/finding.ts';
+import type { Area, Finding, Notice } from '../doctor/finding.ts';
 import type { JobInfo } from '../jobs/job-list.ts';
 import type { WorkQueueInfo } from '../queue/operations.ts';
 import type { InstanceInfo } from '../services/service-list.ts';
@@ -19,6 +19,8 @@ export interface AppSummary {
   readonly health: AppHealth;
   /** Title of the worst finding. */
   readonly trouble: string | null;
+  /** Up to 10 notices about processes that it has lost while others go on. They do not change `health`. Missing if there are none. */
+  readonly losses?: readonly Notice[];
   /** Versions of its processes, the most frequent first. Processes without a version are left out. */
   readonly versions: readonly { readonly version: string; readonly processes: number }[];
   readonly counts: {
@@ -27,6 +29,8 @@ export interface AppSummary {
     readonly instances: number;
     /** Instances that get calls. */
     readonly available: number;
+    /** Instances that its services have lost, which `instances` does not count. Missing if there are none. */
+    readonly lostInstances?: number;
     /** Locks that its processes hold. */
     readonly locks: number;
     readonly leaderships: number;

@@ -1,5 +1,5 @@
 import type { ProcessInfo } from '../core/identity.ts';
-import { type Area, type Fault, type Finding, findingsOf } from '../doctor/finding.ts';
+import { type Area, type Fault, type Finding, findingsOf, type Notice } from '../doctor/finding.ts';
 import type { JobInfo } from '../jobs/job-list.ts';
 import type { QueueConsumerInfo } from '../queue/consumer-info.ts';
 import type { InstanceInfo } from '../services/service-list.ts';
@@ -12,6 +12,7 @@ interface Seen {
   since: string | null;
 }
 
+const lossesMax = 10;
 const kinds: readonly AppHolding['kind'][] = ['lock', 'leadership', 'semaphore', 'shards', 'barrier'];
 
 /** Gathers the entries of one application, and turns them into answers. */
@@ -24,6 +25,8 @@ export class Application {
   readonly queues: Map<string, AppQueue & { readonly consumers: QueueConsumerInfo[] }> = new Map();
   readonly settings: Map<string, { -readonly [Field in keyof AppSettings]: AppSettings[Field] }> = new Map();
   readonly absent: AppAbsence[] = [];
+  readonly losses: Notice[] = [];
+  lostInstances = 0;
   /** True if it has a service, a job or a group that was not shut down on purpose. */
   isExpected = false;
   readonly #faults = new Map<Area, Fault[]>();
@@ -57,6 +60,7 @@ export class Application {
       name: this.name,
       health: findings[0]?.severity ?? this.#healthWithoutFindings(isExamined),
       trouble: findings[0]?.title ?? null,
+      ...(this.losses.length > 0 && { losses: this.losses.toSorted((one, other) => rankOf(one) - rankOf(other)).slice(0, lossesMax) }),
       versions: [...versions]
         .map(([version, processes]) => ({ version, processes }))
         .sort((one, other) => other.processes - one.processes || compare(one.version, other.version)),
@@ -65,6 +69,7 @@ export class Application {
         processes: this.processes.size,
         instances: instances.length,
         available: instances.filter(({ whyNoCalls }) => whyNoCalls === null).length,
+        ...(this.lostInstances > 0 && { lostInstances: this.lostInstances }),
         locks: held('lock'),
         leaderships: held('leadership'),
         jobs: this.jobs.length,
@@ -99,7 +104,7 @@ export class Application {
 }
 
 /** Within a severity, a fault of its services comes first: it is the likely cause of the others. */
-function rankOf({ severity, area }: Finding): number {
+function rankOf({ severity, area }: Notice & Partial<Finding>): number {
   return (severity === 'critical' ? 0 : 2) + (area === 'services' ? 0 : 1);
 }
 

@@ -137,6 +137,21 @@ test('gives each application its findings, also those that the doctor has groupe
   expect((await s.c.run(s.ops.apps.get('g'))).app?.findings).toMatchObject([{ code: 'service-down', subject: 'g' }]);
 });
 
+test.for([
+  { end: 'crashed', lost: 2, titles: ['The service cart has lost 2 of 3 instances'] },
+  { end: 'closed', lost: undefined, titles: undefined },
+])('counts $lost instances as lost after two of three have $end', async ({ end, lost, titles }) => {
+  await using s = await store();
+  const clients = [await s.start('cart', 'a'), await s.start('cart', 'b'), await s.start('cart', 'c')];
+  await s.c.run(Promise.all(clients.map((client, at) => serve(client, 'cart', `cart-${at}`))));
+  await s.c.advance(5_000);
+  for (const client of clients.slice(1)) await (end === 'crashed' ? s.c.crash(client) : s.c.run(client.close()));
+  await s.c.advance(60_000);
+  const [app] = (await s.c.run(s.ops.apps.list())).apps;
+  expect(app?.losses?.map(({ title }) => title)).toEqual(titles);
+  expect(app?.counts.lostInstances).toBe(lost);
+});
+
 test('keeps an application whose processes have died as critical, and one that was shut down as stopped', async () => {
   await using s = await store();
   const { c, ops } = s;

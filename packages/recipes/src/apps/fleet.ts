@@ -53,6 +53,15 @@ export class Fleet {
     for (const [area, { faults }] of areas)
       for (const fault of faults)
         if (fault.subject !== null) for (const app of this.usersOf(area, fault.subject)) app.addFault(area, fault);
+    const missing = new Map(lists.services?.losses?.map((one) => [one.name, one.missing]));
+    for (const [area, { losses = [] }] of areas)
+      for (const loss of losses) {
+        if (loss.code !== 'processes-lost' || loss.subject === null) continue;
+        for (const app of this.usersOf(area, loss.subject)) {
+          app.losses.push({ ...loss, area, count: 1 });
+          if (area === 'services') app.lostInstances += missing.get(loss.subject) ?? 0;
+        }
+      }
   }
 
   /** Returns the applications that use an entry, such as a lock. */

@@ -553,6 +553,17 @@ describe.each([...recipes, election])('the processes of a $kind', ({ start }) =>
 describe('an election', () => {
   const finding = 'critical election-without-leader cart';
 
+  test('whose leader has resigned over its health check names that as a cause', async () => {
+    await using s = await store();
+    let isWell = true;
+    void lead(await s.process(), 'cart', { health: () => isWell }, () => new Promise(() => undefined)).catch(() => undefined);
+    await s.c.advance(1_000);
+    await election.start(await s.process());
+    isWell = false;
+    await s.c.advance(90_000);
+    expect((await s.c.run(s.ops.doctor.check())).notices?.[0]?.evidence).toEqual([expect.stringContaining('fails its health check')]);
+  });
+
   test('of lead whose candidates have died is a finding of their application, until it is forgotten', async () => {
     await using s = await store();
     const process = await s.process();

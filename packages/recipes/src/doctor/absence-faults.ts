@@ -85,7 +85,10 @@ export function withAbsentLeaders(list: Absences, examination: Examination): Exa
       severity: 'critical',
       subject: absence.name,
       title: `The election ${absence.name} has lost all its candidates, so nobody leads`,
-      evidence: ['its last candidate has died, or the function of that candidate has thrown or hangs', lastStartOf(absence)],
+      evidence: [
+        'its last candidate has died or fails its health check, or the function of that candidate has thrown or hangs',
+        lastStartOf(absence),
+      ],
       cure: cureOf('Start a process that calls lead', 'election', absence),
       command: commandLine('leaders', []),
     }),

@@ -45,6 +45,8 @@ export interface Check {
   readonly summary: string;
   /** Set if the user may not read the whole area. See the field of the same name in `Problem`. */
   readonly readable?: Problem['readable'];
+  /** With `readable`, the content of the part that was read, such as `3 flags`. */
+  readonly visible?: string;
 }
 
 /** Result of all checks. `problems` is empty: an invalid key is a finding, and a missing permission skips a check. */
@@ -102,7 +104,7 @@ const listCommands: Readonly<Record<Area, string>> = {
 export function checkOf(area: Area, { faults, longWaits = [], summary: content, gap, readable }: Examination): Check {
   const summary = longWaits.length === 0 ? content : `${content}; ${counted(longWaits.length, 'wait')} of ${longWait}`;
   if (gap === undefined) return { area, state: faults.length > 0 ? 'failed' : 'passed', summary };
-  const denial = readable === undefined ? {} : { readable };
+  const denial = readable === undefined ? {} : { readable, ...(summary !== '' && { visible: summary }) };
   return faults.length > 0
     ? { area, state: 'failed', summary: `${summary}; ${gap}`, ...denial }
     : { area, state: 'skipped', summary: gap, ...denial };

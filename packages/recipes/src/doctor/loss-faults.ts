@@ -53,7 +53,7 @@ function loopFault(loss: Loss, area: LossArea): Fault {
     severity: 'warning',
     subject: loss.name,
     title: `The ${processes} of the ${noun} ${loss.name} keep dying soon after they start`,
-    evidence: evidenceOf(loss),
+    evidence: evidenceOf(loss, area),
     cure: 'Read the logs of these processes, and look at the latest changes. If they are ended on purpose, let them close their client first.',
     command: 'conclave changes',
   };
@@ -66,14 +66,16 @@ function noticeOf(loss: Loss, area: LossArea): LongWait {
     code: 'processes-lost',
     subject: name,
     title: `The ${noun} ${name} has lost ${grouped(missing)} of ${grouped(missing + running)} ${processes}`,
-    evidence: evidenceOf(loss).slice(0, missing),
-    cure: `Find out why, and start ${counted(missing, 'replacement')}. A process that is ended on purpose should close its client first.`,
+    evidence: evidenceOf(loss, area).slice(0, missing),
+    cure: `Read the logs, and restart what hangs. Otherwise start ${counted(missing, 'replacement')}. A process that is ended on purpose should close its client first.`,
     command: commandLine(area, [name]),
   };
 }
 
-function evidenceOf({ deaths }: Loss): string[] {
+function evidenceOf({ deaths }: Loss, area: LossArea): string[] {
+  // The store shows the same for each of these causes.
+  const causes = `it ${area === 'leaders' ? 'fails its health check, has thrown, ' : ''}hangs, is cut off or has died`;
   return deaths
     .toReversed()
-    .map(({ process, startedAt }) => `${processOf(process)} started at ${startedAt}, and is gone without a clean stop`);
+    .map(({ process, startedAt }) => `${processOf(process)} started at ${startedAt}, and has dropped out without a clean stop: ${causes}`);
 }

@@ -289,9 +289,10 @@ export class DoctorOperations {
       const result = results.get(source) ?? { failure: 'it is still being read' };
       const isCurrent = 'listing' in result && (source === this.#cluster || (result.listing.isSynced && outage === undefined));
       const gap = outage ?? ('failure' in result ? result.failure : 'the store does not answer');
+      const readable: Examination['readable'] = outage === undefined && 'isDenied' in result && result.isDenied ? 'none' : undefined;
       return source.areas.map((area, at) => ({
         area,
-        examination: (isCurrent && result.examinations[at]) || { faults: [], summary: '', gap },
+        examination: (isCurrent && result.examinations[at]) || { faults: [], summary: '', gap, readable },
       }));
     });
     const listings = [...results.values()].flatMap((result) => ('listing' in result ? [result.listing] : []));
