@@ -1,4 +1,4 @@
-import type { Command } from './command.ts';
+import type { Command, Scope } from './command.ts';
 import { access } from './commands/access.ts';
 import { apps } from './commands/apps.ts';
 import { backup } from './commands/backup.ts';
@@ -34,18 +34,27 @@ import { alarms, compact, defrag } from './commands/upkeep.ts';
 import { auth, users } from './commands/users.ts';
 
 const recipes = [locks, semaphores, leaders, shards, jobs, queues, services, config, flags, counters, rateLimits, barriers];
+const journal = changes([...recipes, forget, access]);
+const keys = [get, put, del, watch, tree, history, undelete, exportKeys, importKeys];
+
+/** Returns what a command or verb sees of the store. */
+export function scopeOf(command: Command): Scope {
+  const isAmong = (all: readonly Command[] = []): boolean => all.some((one) => one === command || isAmong(one.verbs));
+  if (isAmong([ui, doctor, apps, journal, forget, access, ...recipes])) return 'namespace';
+  return isAmong(keys) ? 'keys' : 'store';
+}
 
 /** Commands under the headings of the help. Empty groups are left out. */
 export const groups: Readonly<Record<string, readonly Command[]>> = {
   'Get started': [dev, ui],
 
-  'On call': [doctor, apps, status, changes([...recipes, forget, access]), forget],
+  'On call': [doctor, apps, status, journal, forget],
 
   Recipes: recipes,
 
   'Run a program': [lock, lead, once],
 
-  Keys: [get, put, del, watch, tree, history, undelete, exportKeys, importKeys],
+  Keys: keys,
 
   Cluster: [secret, serve, members, leases, alarms, compact, defrag, backup, access, users, roles, auth, certs],
 

@@ -3,12 +3,13 @@ import { userInfo } from 'node:os';
 import type { Listing, Operations, OperationsOptions, Problem } from '@conclave/recipes/operations';
 import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
 import type { Secret } from '@conclave/server/internal/secret';
+import type { Scope } from './command.ts';
 import type { CommonInput } from './common-input.ts';
 import { connectionOf, withConnection } from './connection.ts';
-import { Failure, missingValue } from './failure.ts';
+import { Failure, failureOf, missingValue } from './failure.ts';
 import { decodeText, readBytes } from './files.ts';
 import { follow, type List, noticesOf } from './output/follow.ts';
-import type { View } from './output/layout.ts';
+import { saysNone, type View } from './output/layout.ts';
 import type { Terminal } from './output/terminal.ts';
 import { distrustIn, openSecrets, refusedSecret } from './secret-file.ts';
 
@@ -43,6 +44,10 @@ export class Context {
   namespace: string | undefined;
   /** Secrets of `--secret-file`, oldest first, once `connect` was called. Empty if the connection uses none. */
   secrets: readonly Secret[] = [];
+  scope: Scope = 'store';
+  /** Set if the answer may be taken to cover the whole store, as "none" and "all is well" may. `show` and `list` set it for an empty table. */
+  soundsComplete = false;
+  #naming: Promise<void> | undefined;
   #client: Promise<Client> | undefined;
   /** Hides secrets, once the operations are loaded. */
   #hide: Hider = (result) => result;
@@ -87,6 +92,7 @@ export class Context {
 
   /** Prints a result: the data with `--json`, else the view. Reports the `problems` of the data. */
   show(data: unknown, view: View): void {
+    this.soundsComplete ||= saysNone(view);
     if (this.options.json === true) this.terminal.printJson(data);
     else this.terminal.print(view);
     const { problems = [] } = Object(data) as Partial<Listing>;
@@ -100,14 +106,42 @@ export class Context {
       this.terminal.say('If the user may read the keys below a prefix, pass it as --namespace, or as the argument of tree.');
   }
 
+  /**
+   * Names the other namespaces with logins if the answer sounds complete, or if the command has no namespace although all logins do.
+   * Only the first call has an effect. Never rejects.
+   */
+  nameOtherNamespaces(): Promise<void> {
+    this.#naming ??= this.#nameOtherNamespaces().catch((error: unknown) => {
+      const { kind, message } = failureOf(error, this.address);
+      // Only root may list the roles.
+      if (kind !== 'denied' && !this.signal.aborted) this.terminal.warn(`cannot tell whether other namespaces have logins: ${message}`);
+    });
+    return this.#naming;
+  }
+
+  async #nameOtherNamespaces(): Promise<void> {
+    const { scope, namespace, soundsComplete } = this;
+    if (scope === 'store' || this.#client === undefined) return;
+    if (!soundsComplete && (scope === 'keys' || namespace !== undefined)) return;
+    const { places, isAlsoHere } = await (await this.operations()).access.elsewhere(undefined, this.request);
+    if (places === null || (isAlsoHere && !soundsComplete)) return;
+    const here = namespace === undefined ? 'No namespace was given' : `This covers only the namespace "${namespace}"`;
+    this.terminal.say(`${here}, but there are logins ${places}. Choose where to look with --namespace.`);
+  }
+
   /** Shows a list once, or with `--watch` until Ctrl-C. Returns the last result. */
   async list<T extends Partial<Listing>>(given: List<T>): Promise<T | undefined> {
     const hide = await this.hider();
     const list: List<T> = { ...given, view: (result) => given.view(hide(result)) };
-    if (this.options.watch === true) return await follow(list, this, hide);
+    if (this.options.watch === true) {
+      // The list may become empty at any time, and must not wait for the roles.
+      this.soundsComplete = true;
+      void this.nameOtherNamespaces();
+      return await follow(list, this, hide);
+    }
     const whole = await list.read();
     const result = list.select?.(whole) ?? whole;
-    this.show(result, this.options.json !== true && list.view(result));
+    this.show(result, list.view(result));
     return result;
   }
 

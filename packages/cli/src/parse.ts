@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { Argument, CommanderError, Option, Command as Parser } from 'commander';
-import { type Command, commonOptions, isChange, type Parameter, parametersOf } from './command.ts';
-import { conclave } from './command-tree.ts';
+import { type Command, commonOptions, isChange, type Parameter, parametersOf, type Scope } from './command.ts';
+import { conclave, scopeOf } from './command-tree.ts';
 import type { CommonInput } from './common-input.ts';
 import { exitCodes, Failure, nearest } from './failure.ts';
 import { helpOf, usageOf } from './help.ts';
@@ -9,6 +9,7 @@ import type { Terminal } from './output/terminal.ts';
 
 export interface Request {
   readonly command: Command;
+  readonly scope: Scope;
   /** Arguments and own options of the command. */
   readonly input: Readonly<Record<string, unknown>>;
   readonly common: CommonInput;
@@ -147,5 +148,5 @@ function requestOf(command: Command, parser: Parser, misuse: Misuse): Omit<Reque
     const name = new Argument(syntax).name();
     input[name.replace(/-(.)/g, (_, letter: string) => letter.toUpperCase())] = convert(name, parameter, parser.processedArgs[at]);
   }
-  return { command, input, common };
+  return { command, scope: scopeOf(command), input, common };
 }

@@ -9,6 +9,8 @@ import { type Host, Terminal } from './output/terminal.ts';
 import { tinted } from './output/text.ts';
 
 const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
+/** Exit codes which show that the store answers, so that one more request does not delay the end. */
+const answerCodes = [0, ...(['not-found', 'incomplete', 'warning', 'unfinished', 'differs'] as const).map((kind) => exitCodes[kind].code)];
 
 /** Runs a command line, and returns its exit code. */
 export async function run(words: readonly string[], host: Host): Promise<number> {
@@ -43,6 +45,7 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     const request = help === undefined ? (await import('./parse.ts')).parse(words, terminal) : 0;
     if (typeof request === 'number') return await finish(request);
     cli = new Context(request.common, terminal, interruption.signal);
+    cli.scope = request.scope;
     doubt = request.doubt;
     isRead = !isChange(request.command) || request.common.dryRun === true;
     showWarnings(host, terminal);
@@ -57,6 +60,10 @@ export async function run(words: readonly string[], host: Host): Promise<number>
     if (aborted && reason !== 'output') code = 128 + constants.signals[reason as NodeJS.Signals];
   }
   terminal.endLive();
+  if (cli !== undefined && answerCodes.includes(code)) {
+    cli.soundsComplete ||= code === exitCodes['not-found'].code;
+    await cli.nameOtherNamespaces();
+  }
   await cli?.close();
   return await finish(code);
 }

@@ -114,14 +114,17 @@ const rotate: Command<{ name: string; finish?: boolean; files?: string }> = {
 const remove: Command<{ name: string }> = {
   name: 'remove',
   summary: 'Remove the users and the role of a service or a person',
-  details: ['Its keys, such as its settings and queues, stay.'],
+  details: ['Its keys, such as its settings and queues, stay. So does its access in other namespaces, which the command names.'],
   examples: [['Remove the access of a retired service', 'conclave access remove billing']],
   arguments: nameArgument,
   options: { ...reasonOption, ...confirmOptions },
   complete: completeName,
   async run({ name }, cli) {
     const { access } = await cli.operations();
+    await warnOfOwnUser(name, cli);
     const before = await access.get(name, cli.request);
+    const { places } = await access.elsewhere(name, cli.request);
+    if (places !== null) cli.terminal.warn(`after this, "${name}" still has access ${places}: repeat the command there to remove it`);
     const plan = [`This removes the access of "${name}". Its clients are refused from then on.`, detailsOf(before)];
     if (!(await confirmRemoval(cli, plan, { access: before, users: before.users }))) return;
     await access.remove(name, cli.change);
@@ -150,6 +153,7 @@ export const access: Command<{ name?: string }> = {
 };
 
 async function showList(cli: Context): Promise<void> {
+  cli.soundsComplete = true;
   const { access: store } = await cli.operations();
   await showPolled(cli, {
     read: () => store.list(cli.request),
@@ -157,7 +161,7 @@ async function showList(cli: Context): Promise<void> {
       table(
         ['NAME', 'KIND', 'ENVIRONMENTS', 'SHARED NAMES', 'USERS'],
         entries.map((one) => [one.name, one.kind, one.environments.join(', ') || null, one.shared.join(', ') || null, usersOf(one)]),
-        'Nobody has been given access. "conclave access add NAME" does that.',
+        `Nobody has been given access ${cli.namespace === undefined ? 'without a namespace' : 'in this namespace'}. "conclave access add NAME" does that.`,
       ),
   });
 }
@@ -175,6 +179,10 @@ async function handOver({ credentials, ...result }: AccessResult, login: Service
   const url = login.urlOf(credentials);
   cli.show({ ...result, url, files: login.files }, url);
   cli.terminal.say(`Added the user "${credentials.username}". Store the URL as its CONCLAVE_URL: the password cannot be shown again.`);
+  if (result.access.kind !== 'service')
+    cli.terminal.say(
+      `On the dashboard, log in as "${credentials.username}". The password stands between the colon after that name and the @.`,
+    );
   await login.writeFiles(credentials);
   await login.verify(credentials);
 }
@@ -197,6 +205,16 @@ async function explainNamesake({ name, role }: Access, cli: Context): Promise<vo
   const removal = `. Once no process logs in as "${name}" any more, run: conclave users remove ${shellWord(name)}`;
   const advice = role === `access:${name}` ? cli.withConnection(removal) : ', perhaps for another namespace';
   cli.terminal.warn(`the user "${name}" exists already, and keeps its own roles${advice}`);
+}
+
+/** Warns of a user with this name that was made by hand, and so keeps its permissions. */
+async function warnOfOwnUser(name: string, cli: Context): Promise<void> {
+  const { users } = await cli.connect();
+  if (name === 'root' || !(await users.list(cli.request)).includes(name)) return;
+  const { roles } = await users.get(name, cli.request);
+  if (roles.length === 0 || roles.some((one) => one.startsWith('access:'))) return;
+  const removal = cli.withConnection(`conclave users remove ${shellWord(name)}`);
+  cli.terminal.warn(`the user "${name}" was made by hand, and keeps its roles (${roles.join(', ')}). To remove it, run: ${removal}`);
 }
 
 /** Asks before users are removed, and shows the processes that still log in as them. */

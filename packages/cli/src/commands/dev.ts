@@ -125,6 +125,8 @@ export const ui: Command<PageOptions & { webhookFile?: string }> = {
       const address = input.name === undefined ? cli.address : `${input.name} at ${cli.address}`;
       const store = `${address}${cli.namespace === undefined ? '' : `, namespace ${cli.namespace}`}${input.readOnly === true ? ', read-only' : ''}`;
       cli.show({ dashboard: page.link }, [entry('Dashboard', page.link), entry('Store', store)]);
+      cli.soundsComplete = cli.namespace === undefined;
+      await cli.nameOtherNamespaces();
       if (cli.options.json !== true) cli.terminal.say('', 'Ctrl-C stops the dashboard.');
       await interruption(cli);
     } finally {

@@ -34,6 +34,9 @@ export const doctor: Command = {
       }),
       view,
     });
+    cli.soundsComplete = true;
+    // Also a critical finding leaves areas that say "none".
+    if (last?.checks.some(({ state }) => state === 'passed')) await cli.nameOtherNamespaces();
     cli.suggestPrefix(last?.checks ?? []);
     if (last !== undefined && cli.options.watch !== true) cli.exitCode = exitCodeOf(last);
   },
@@ -90,7 +93,7 @@ function verdictOf(findings: readonly Finding[], notices: readonly Notice[], che
     skipped > 0 && `${count(skipped, 'check')} skipped`,
   ].filter(Boolean);
   if (parts.length === 0 && notices.some(({ code }) => code === 'processes-lost'))
-    return tinted('warn', 'All checks have passed, but some processes have died. Read the notices.');
+    return tinted('warn', 'All checks have passed, but some processes have died, hang or are unhealthy. Read the notices.');
   if (parts.length === 0 && notices.length > 0) return tinted('good', 'All checks have passed. Read the notices if work seems stuck.');
   if (parts.length === 0) return tinted('good', 'All is well.');
   return tinted(critical > 0 ? 'bad' : 'warn', `${findings.length === 0 ? 'Nothing found, but ' : ''}${parts.join(', ')}.`);

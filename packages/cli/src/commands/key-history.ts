@@ -55,6 +55,7 @@ export const tree: Command<TreeInput> = {
       const found = await keys.search(search, { prefix: given, after, limit, values, onProgress, ...cli.request });
       const names = found.keys.map((name) => textOf(bytesOfName(name)));
       cli.show(found, names);
+      cli.soundsComplete = names.length === 0;
       if (names.length === 0) cli.terminal.say(`None of ${count(found.searched, 'key')} has this text.`);
       if (found.hasMore) cli.terminal.say(more(names));
     } else if (deleted === true) {

@@ -8,7 +8,7 @@ interface Grid {
 }
 
 /** Lines and tables from top to bottom. Use `line` to join texts into one line. False and undefined are left out. */
-export type View = string | Span | Grid | { readonly line: Text } | false | undefined | readonly View[];
+export type View = string | Span | Grid | { readonly line: Text } | { readonly none: View } | false | undefined | readonly View[];
 
 /** Line as it is printed, and the content by which a piped `--watch` recognises it. */
 export interface Line {
@@ -37,7 +37,16 @@ export function paragraph(text: Text): View {
 
 /** Returns a table, or `empty` if it has no rows. */
 export function table(header: readonly string[], rows: readonly (readonly Text[])[], empty?: View): View {
-  return rows.length === 0 ? empty : { header, rows };
+  return rows.length === 0 ? empty && none(empty) : { header, rows };
+}
+
+/** Marks a view which says that there is nothing, so that the command names the namespaces that it has not looked at. */
+export function none(view: View): View {
+  return { none: view };
+}
+
+export function saysNone(view: View): boolean {
+  return Array.isArray(view) ? view.some(saysNone) : typeof view === 'object' && 'none' in view;
 }
 
 /** Returns labels with their values. False and undefined stand for a pair that does not apply. */
@@ -49,6 +58,7 @@ export function details(pairs: readonly (readonly [string, Text] | false | undef
 export function linesOf(view: View, screen: Screen): Line[] {
   if (view === false || view === undefined) return [];
   if (typeof view === 'string' || 'tone' in view) return linesOf({ line: view }, screen);
+  if ('none' in view) return linesOf(view.none, screen);
   if ('line' in view) {
     const spans = spansOf(view.line);
     return [{ text: paint(spans, screen), identity: identityOf(spans) }];

@@ -9,7 +9,7 @@ import type {
   SettingsProgress,
   ShownValue,
 } from '@conclave/recipes/operations';
-import { details, line, table, type View } from './layout.ts';
+import { details, line, none, table, type View } from './layout.ts';
 import { age, brief, count, processName, type Text, tinted } from './text.ts';
 
 /** Length of the old and new value together, above which a preview shows only their difference. */
@@ -113,7 +113,7 @@ export function explanation(setting: SettingExplanation): View {
   ]);
   return [
     winner === undefined
-      ? `No layer sets ${path}.`
+      ? none(`No layer sets ${path}.`)
       : [line(`${path} is `, settingValue(setting, Number.POSITIVE_INFINITY), `, from the layer ${winner.layer}.`), ''],
     table(['LAYER', 'VALUE', 'BY', 'WHEN', 'REASON', 'SOURCE'], rows),
     field !== undefined &&
@@ -131,7 +131,7 @@ export function explanation(setting: SettingExplanation): View {
 
 /** Lists only the processes that have not accepted, or have something to say. */
 export function progressTable({ total, accepted, refused, lagging, isComplete, processes }: SettingsProgress): View {
-  if (total === 0) return 'No process reports. A service does so with the option report of config.';
+  if (total === 0) return none('No process reports. A service does so with the option report of config.');
   const rest = [refused > 0 ? `, ${refused} refused` : '', lagging > 0 ? `, ${lagging} not seen yet` : ''];
   const rows = processes
     .filter(({ state, issues }) => state !== 'accepted' || issues.length > 0)

@@ -136,6 +136,8 @@ export class AccessOperations {
     assertAccessName(name, 'the name');
     const found = await this.#read(name, await this.#client.users.list(request), request);
     if (found !== undefined) return found.access;
+    const elsewhere = await this.elsewhere(name, request);
+    if (elsewhere.places !== null) throw unknownNameError(`"${name}" has no access here, but has access ${elsewhere.places}`, {});
     const suggestion = nearest(name, await this.#names(request));
     throw unknownNameError(`"${name}" has no access${suggestion === undefined ? '' : `: did you mean "${suggestion}"?`}`, { suggestion });
   }
@@ -245,6 +247,31 @@ export class AccessOperations {
     await recordAccess(this.#operator, change, changeTable.check(options));
   }
 
+  /**
+   * Tells in which other namespaces a name has access, or anybody if the name is undefined, and whether also in this one. For the command.
+   *
+   * @hidden
+   * @example
+   * ```ts
+   * import { operations } from '@conclave/recipes/operations';
+   *
+   * console.log((await operations(client).access.elsewhere('ada')).places); // such as: in the namespace "staging/"
+   * ```
+   */
+  async elsewhere(
+    name: string | undefined,
+    options: CallOptions = {},
+  ): Promise<{ readonly places: string | null; readonly isAlsoHere: boolean }> {
+    const roles = await this.#client.roles.list(requestOf(readTable.check(options)));
+    const wanted = roles.filter((role) => role.startsWith(roleStart) && (name === undefined || role.endsWith(`:${name}`)));
+    const namespaces = new Set(wanted.map(namespaceOf).sort());
+    const isAlsoHere = namespaces.delete(this.#prefix.toString());
+    const places = namespaces.delete('') ? ['without a namespace'] : [];
+    const quoted = [...namespaces].map((one) => JSON.stringify(one));
+    if (quoted.length > 0) places.push(`in the ${quoted.length === 1 ? 'namespace' : 'namespaces'} ${quoted.join(', ')}`);
+    return { places: places.join(' and ') || null, isAlsoHere };
+  }
+
   get #client(): Client {
     if (this.#whole !== undefined) return this.#whole;
     throw invalidArgument('a namespace cannot manage users: pass its client too, as in operations(namespace, { client })');
@@ -272,8 +299,7 @@ export class AccessOperations {
       const start = `${roleStart}${this.#prefix.toString()}${name}/`;
       const role = roles.find((one) => one.startsWith(start) && one.includes(':', start.length));
       if (role === undefined) continue;
-      const namespace = role.slice(roleStart.length, role.lastIndexOf(':'));
-      throw invalidArgument(`the name "${name}" would give access to all keys of the namespace "${namespace}": choose another`);
+      throw invalidArgument(`the name "${name}" would give access to all keys of the namespace "${namespaceOf(role)}": choose another`);
     }
   }
 
@@ -346,6 +372,11 @@ export class AccessOperations {
     if (type === 'write' || scope === 'range' || !this.#prefix.equals(start.subarray(0, length))) return undefined;
     return { type, scope, key: Buffer.from(start.subarray(length)).toString() };
   }
+}
+
+/** Returns the namespace in the name of a role, or an empty text. */
+function namespaceOf(role: string): string {
+  return role.slice(roleStart.length, role.lastIndexOf(':'));
 }
 
 /** Describes an access for the journal, such as `service in prod, sharing orders, user cart`. */
