@@ -25,8 +25,8 @@ export const serveMutants: readonly Mutant[] = [
   {
     name: 'serve-restores-with-a-fixed-bump',
     origin: 'planted: a second restore hands out the fencing tokens of the first again',
-    edits: [{ file: 'packages/server/src/serve/restored-revision.ts', find: 'ofClock, halfway + bumpMin, ', replace: '' }],
-    finders: [{ file: 'packages/server/src/serve/restored-revision.test.ts' }],
+    edits: [{ file: 'packages/server/src/backup/restored-revision.ts', find: 'ofClock, halfway + bumpMin, ', replace: '' }],
+    finders: [{ file: 'packages/server/src/backup/restored-revision.test.ts' }],
   },
   {
     name: 'serve-judges-backups-without-a-quorum',

@@ -1,6 +1,7 @@
 import { checkHashes, checkHistory, type HashSample, type History, type Operation, type TxnOperation } from '@conclave/testkit';
 import { durableIndexKey } from '../../packages/server/src/storage/backend/backend.ts';
 import { surveyLog } from '../../packages/server/src/storage/wal/recovery.ts';
+import { Replay } from '../../packages/server/src/storage/wal/replay.ts';
 import type { Admin } from './admin.ts';
 import type { Member } from './member.ts';
 import type { World } from './world.ts';
@@ -75,7 +76,7 @@ export class Verdict {
       if (!names.includes('wal')) continue;
       const index = member.state.committed.get('meta', durableIndexKey);
       const durable = index === undefined ? 0 : Number(Buffer.from(index).readBigUInt64BE());
-      const { replay } = await surveyLog(disk, '/data/wal', durable);
+      const { replay } = await surveyLog(disk, '/data/wal', new Replay(durable));
       this.#world.raft.log(replay.entries, member.name);
     }
   }

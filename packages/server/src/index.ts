@@ -10,6 +10,7 @@ export {
   type VerifyOptions,
   verifyBackup,
 } from './member/restore.ts';
+export type { SalvageReport } from './member/salvage-report.ts';
 export { type ConclaveServer, MemberRemovedError, startServer } from './member/server.ts';
 export type { ServerOptions } from './member/server-options.ts';
 export { defaultSettings, type PublicSettings as MemberSettings } from './settings.ts';

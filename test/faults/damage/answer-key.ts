@@ -14,14 +14,18 @@ export class AnswerKey {
   /** While set, the first reply to each question at each stage counts as right. */
   isLearning = true;
 
+  answerTo(question: string, stage: number): readonly string[] {
+    return this.#answers.get(nameOf(question, stage)) ?? [];
+  }
+
   /** Returns a finding unless the reply is right at one of the stages. */
   judge({ question, lines, isWhole }: Reply, stages: readonly number[]): Finding | undefined {
     if (lines.includes(lockIsFree)) return { verdict: 'held lock looked free', question, detail: question };
     const differences: string[] = [];
     for (const stage of stages) {
-      const name = `${question} after ${stage} writes`;
+      const name = nameOf(question, stage);
       if (this.isLearning && !this.#answers.has(name)) this.#answers.set(name, lines);
-      const right = this.#answers.get(name) ?? [];
+      const right = this.answerTo(question, stage);
       const compared = isWhole ? [...lines, undefined] : lines;
       const at = compared.findIndex((line, number) => line !== right[number]);
       if (at < 0) return undefined;
@@ -29,6 +33,10 @@ export class AnswerKey {
     }
     return { verdict: 'wrong', question, detail: differences.join('; or ') };
   }
+}
+
+function nameOf(question: string, stage: number): string {
+  return `${question} after ${stage} writes`;
 }
 
 function shown(line: string | undefined): string {

@@ -1,4 +1,5 @@
 // `npm run damage`: damages the database of a running or stopped member, and checks that each answer is right or an error.
+// Then it salvages our data dir, and checks that each key is right or reported.
 //
 //   --trials 2000          number of trials for each subject; one in 20 is repeated without damage, as a control
 //   --from 1               seed of the first trial
@@ -9,6 +10,7 @@ import { parseArgs } from 'node:util';
 import { etcdBinary, etcdVersion } from '@conclave/testkit';
 import { buildLibrary } from '../../release/upgrade/release.ts';
 import { planOf } from './plan.ts';
+import { salvageOutcomes } from './salvage.ts';
 import { setUp } from './setup.ts';
 import { Conclave, Etcd, type Subject } from './subjects.ts';
 import { runTrial, type Setup } from './trial.ts';
@@ -67,12 +69,13 @@ function count({ counts }: Column, row: string): void {
 
 async function damage(column: Column, setup: Setup, seed: number): Promise<void> {
   const plan = planOf(seed);
-  const { findings, story } = await runTrial(setup, plan);
+  const isOurs = column.name === 'ours';
+  const { findings, story, salvage } = await runTrial(setup, plan, isOurs);
   const { verdict, detail } = worstOf(findings);
   count(column, verdict);
   if (plan.steps[0] === 'start') count(column, `${verdict}, running`);
   for (const question of new Set(findings.flatMap((finding) => finding.question ?? []))) count(column, `wrong in: ${question}`);
-  const isOurs = column.name === 'ours';
+  if (salvage !== undefined) count(column, `salvage: ${salvage.outcome}`);
   if (trials === 1 || isAtLeast(verdict, isOurs ? 'other error' : 'held lock looked free'))
     say(`${column.name}, seed ${seed}: ${verdict}: ${detail}\n    ${story.join(', ')}`);
   if (trials === 1 && findings.length > 1) for (const finding of findings) say(`    ${finding.verdict}: ${finding.detail}`);
@@ -80,7 +83,7 @@ async function damage(column: Column, setup: Setup, seed: number): Promise<void>
 }
 
 async function control(column: Column, setup: Setup, seed: number): Promise<void> {
-  const run = async () => worstOf((await runTrial(setup, { ...planOf(seed), fault: undefined })).findings);
+  const run = async () => worstOf((await runTrial(setup, { ...planOf(seed), fault: undefined }, column.name === 'ours')).findings);
   const first = await run();
   // The damage of an earlier trial may have reached the memory of the process. The second run has a new one.
   const { verdict, detail } = first.verdict === 'crashed' ? await run() : first;
@@ -111,7 +114,9 @@ function printTable(columns: readonly Column[]): void {
   print('', ({ name }) => name);
   for (const row of verdicts) print(row, ({ counts }) => `${counts.get(row) ?? 0} (${counts.get(`${row}, running`) ?? 0})`);
   const questions = new Set(columns.flatMap(({ counts }) => [...counts.keys()].filter((row) => row.startsWith('wrong in'))).sort());
-  for (const row of ['controls right', 'controls failed', ...questions]) print(row, ({ counts }) => String(counts.get(row) ?? 0));
+  const salvages = salvageOutcomes.map((outcome) => `salvage: ${outcome}`);
+  for (const row of ['controls right', 'controls failed', ...salvages, ...questions])
+    print(row, ({ counts }) => String(counts.get(row) ?? 0));
 }
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => process.exit(1));

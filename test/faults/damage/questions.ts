@@ -191,7 +191,7 @@ function rangeLines({ header, kvs, count, more }: RangeResponse): string[] {
   return [...kvs.map(kvLine), `${count} keys at revision ${header?.revision}${more ? ', cut' : ''}`];
 }
 
-function kvLine(kv: KeyValue | undefined): string {
+export function kvLine(kv: KeyValue | undefined): string {
   if (kv === undefined) return 'nothing';
   return `${textOf(kv.key)} ${kv.createRevision}..${kv.modRevision} v${kv.version} lease ${kv.lease} value ${crc32(kv.value)}`;
 }

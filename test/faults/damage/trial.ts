@@ -9,6 +9,7 @@ import type { Fault, Image } from './faults.ts';
 import { FolderCopy } from './folder-copy.ts';
 import type { Plan } from './plan.ts';
 import { defragment, denied, type Question, reads, writes } from './questions.ts';
+import { judgeSalvage, type SalvageResult } from './salvage.ts';
 import type { Address, Member, Subject } from './subjects.ts';
 import type { Finding } from './verdict.ts';
 
@@ -30,12 +31,14 @@ interface TrialResult {
   readonly findings: readonly Finding[];
   /** Steps that were begun, with a description of the damage. */
   readonly story: readonly string[];
+  readonly salvage?: SalvageResult | undefined;
 }
 
-export async function runTrial(setup: Setup, plan: Plan): Promise<TrialResult> {
+export async function runTrial(setup: Setup, plan: Plan, endsWithSalvage = false): Promise<TrialResult> {
   using dir = new ScratchDir('damage');
   const trial = new Trial(setup, plan, dir.path);
   for (const step of [...plan.steps, 'stop']) await trial.take(step);
+  if (endsWithSalvage) await trial.trySalvage();
   return trial;
 }
 
@@ -53,6 +56,7 @@ export async function imageOf(subject: Subject, dataDir: string): Promise<Image>
 class Trial implements TrialResult {
   readonly findings: Finding[] = [];
   readonly story: string[] = [];
+  salvage: SalvageResult | undefined;
   readonly #setup: Setup;
   readonly #fault: Fault | undefined;
   readonly #dir: string;
@@ -88,6 +92,14 @@ class Trial implements TrialResult {
     const isWhole = await this.#ask(step, root, reads[step] ?? writes[step] ?? defragment);
     const [stage] = this.#stages;
     if (step in writes) this.#stages = isWhole ? [stage + 1] : [stage, stage + 1];
+  }
+
+  async trySalvage(): Promise<void> {
+    this.salvage = await judgeSalvage(this.#dataDir, this.#setup.key, this.#stages);
+    const { outcome, detail } = this.salvage;
+    this.story.push(`salvage (${outcome})`);
+    if (outcome === 'wrong' || (this.#fault === undefined && outcome !== 'whole'))
+      this.findings.push({ verdict: 'wrong', question: 'salvage', detail: `salvage: ${detail}` });
   }
 
   async #damage(): Promise<void> {

@@ -2,7 +2,7 @@
 // advice for a lost majority, wiped disks and a suspect disk is in recovery.proof.ts, and for a removed member in changes.proof.ts.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { cpSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { cpSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { KV } from '@conclave/protocol';
 import { connect } from '@conclave/sdk';
@@ -268,6 +268,22 @@ describe.concurrent('the advice of serve keeps the data', () => {
     const { message } = await machine.until('stopped', /no machine has intact data/);
     await machine.stop();
     await command(...advised(message, 'serve restore'), file, '--data-dir', machine.dataDir, '--yes');
+    await machine.start();
+    await expectKept(cluster, revision);
+  });
+
+  test('when the only machine has damaged users, and no backup', async () => {
+    await using cluster = new ServeCluster();
+    await cluster.start(1);
+    const machine = cluster.machines[0]!;
+    const revision = await write(machine, 'kept');
+    await machine.stop();
+    const database = join(memberFolderOf(machine), 'member', 'state', 'data.mdb');
+    writeFileSync(database, readFileSync(database, 'latin1').replaceAll('auth/enabled', 'auth/enablee'), 'latin1');
+    await machine.start();
+    const { message } = await machine.until('stopped', /--salvage/);
+    await machine.stop();
+    expect(await command(...advised(message, 'serve restore --salvage'), '--yes')).toContain('Keys salvaged');
     await machine.start();
     await expectKept(cluster, revision);
   });

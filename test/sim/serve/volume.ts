@@ -6,6 +6,7 @@ import type { ServeState } from '../../../packages/server/src/serve/state-file.t
 import { tables } from '../../../packages/server/src/storage/backend/backend.ts';
 import { StateCorruptionError } from '../../../packages/server/src/storage/backend/state-corruption-error.ts';
 import { surveyLog } from '../../../packages/server/src/storage/wal/recovery.ts';
+import { Replay } from '../../../packages/server/src/storage/wal/replay.ts';
 
 export const dataDir = '/data';
 export const stateFilePath = `${dataDir}/serve.json`;
@@ -99,7 +100,7 @@ export class Volume {
 
   /** Returns the index of the last entry in the log of the current member; 0 if it has no readable log. */
   lastIndex(appliedIndex: number): Promise<number> {
-    return surveyLog(this.disk.fork().mount(), `${this.folder}/wal`, appliedIndex).then(
+    return surveyLog(this.disk.fork().mount(), `${this.folder}/wal`, new Replay(appliedIndex)).then(
       ({ replay }) => replay.index,
       () => 0,
     );

@@ -43,8 +43,13 @@ export const dev: Command<StoreOptions & { readonly demo?: boolean; readonly por
     try {
       // A member of a larger cluster would wait for the others without a word.
       const patience = sleep(10_000, 'late', { ref: false });
-      const start = Promise.race([store.start(), interruption(cli)]);
-      if ((await Promise.race([start, patience])) === 'late' && input.dataDir !== undefined)
+      let isChecking = false;
+      const showProgress = (message: string): void => {
+        isChecking = true;
+        if (cli.options.json !== true) cli.terminal.say(message);
+      };
+      const start = Promise.race([store.start(showProgress), interruption(cli)]);
+      if ((await Promise.race([start, patience])) === 'late' && input.dataDir !== undefined && !isChecking)
         cli.terminal.warn(`the store has not started yet. It never will if ${input.dataDir} belongs to one member of a cluster`);
       await start;
       if (cli.signal.aborted) return;

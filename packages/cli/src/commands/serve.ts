@@ -27,7 +27,15 @@ const largeTokens =
   'fencing tokens jump to 15 digits with this restore. They overflow an integer column of 32 bits, and a Redis script with cjson ' +
   'rounds them. For a smaller jump, pass a --bump-revision that takes the revision above every token issued so far';
 
-const restore: Command<{ source?: string; dataDir?: string; identityFile?: readonly string[]; bumpRevision?: number }> = {
+interface RestoreInput {
+  readonly source?: string;
+  readonly dataDir?: string;
+  readonly identityFile?: readonly string[];
+  readonly bumpRevision?: number;
+  readonly salvage?: boolean;
+}
+
+const restore: Command<RestoreInput> = {
   name: 'restore',
   summary: 'Make a new cluster from a backup, or from the data of this machine',
   details: [
@@ -37,6 +45,7 @@ const restore: Command<{ source?: string; dataDir?: string; identityFile?: reado
   examples: [
     ['Go on from the only machine that has kept its data', 'conclave serve restore --data-dir data'],
     ['Go back to the latest backup', 'conclave serve restore /mnt/backups --data-dir data'],
+    ['Rescue a damaged single machine that has no backup', 'conclave serve restore --salvage --data-dir data'],
   ],
   arguments: { '[source]': { help: 'Backup, folder of backups, or data dir of a stopped member. Default: --data-dir', parse: parsePath } },
   options: {
@@ -50,14 +59,17 @@ const restore: Command<{ source?: string; dataDir?: string; identityFile?: reado
       help: 'Number to add to the revision. Default: enough to keep fencing tokens above all earlier ones, and at least 1000000000',
       parse: parseBump,
     },
+    '--salvage': 'Take what is intact from a damaged data dir, and list the losses. Drops the history and the leases',
     ...confirmOptions,
   },
-  async run({ source: given, identityFile = [], bumpRevision, ...input }, cli) {
+  async run({ source: given, identityFile = [], bumpRevision, salvage = false, ...input }, cli) {
+    if (salvage && bumpRevision === 0)
+      throw new Failure('usage', 'a salvage may lose revisions, so it needs a bump: leave out --bump-revision');
     const dataDir = dataDirOf(input);
     const { decryptSource, findSource } = await import('@conclave/server/internal/serve');
     const identities = await Promise.all(identityFile.map((file) => readIdentities(file, cli)));
     const found = await findSource(given ?? dataDir, dataDir).catch(refuse);
-    const source = await decryptSource(found, dataDir, identities).catch(refuse);
+    const source = await decryptSource({ ...found, isSalvage: salvage }, dataDir, identities).catch(refuse);
     await confirmAndRestore(source, { dataDir, bumpRevision }, cli).finally(() => source.plain?.close());
   },
 };
@@ -67,7 +79,7 @@ async function confirmAndRestore(
   { dataDir, bumpRevision }: { dataDir: string; bumpRevision: number | undefined },
   cli: Context,
 ): Promise<void> {
-  const { describeSource, isFirstJump, restore: restoreFrom } = await import('@conclave/server/internal/serve');
+  const { describeSource, isFirstJump, restore: restoreFrom, salvageLines } = await import('@conclave/server/internal/serve');
   const facts = await describeSource(source, dataDir);
   for (const doubt of source.doubts ?? []) cli.terminal.warn(doubt);
   if (facts.keys === 0)
@@ -80,16 +92,18 @@ async function confirmAndRestore(
   const plan = [
     `This makes a new cluster from ${source.path}, with this machine as its only member.`,
     ...content,
+    ...(facts.salvage === undefined ? [] : salvageLines(facts.salvage)),
     'Stop serve on all other machines first. Acknowledged writes that this source lacks are lost.',
   ];
   if (!(await cli.confirm('Restore?', plan, fields))) {
     if (facts.problem !== null) throw new Failure('failed', `the restore would fail: ${facts.problem}`);
     return;
   }
-  const { clusterId, revision, neededQuotaBytes, predecessors } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
-  cli.show({ ...fields, clusterId, revision }, [
+  const { clusterId, revision, neededQuotaBytes, predecessors, salvage } = await restoreFrom(dataDir, source, bumpRevision).catch(refuse);
+  cli.show({ ...fields, clusterId, revision, ...(salvage && { salvage }) }, [
     // With --yes, nobody has seen the plan.
     cli.options.yes === true && [`The source is ${source.path}.`, ...content],
+    salvage && salvageLines(salvage),
     `Restored cluster ${clusterId} at revision ${revision}. Now start serve on all machines.`,
   ]);
   if (predecessors.length === 0)
@@ -108,12 +122,13 @@ async function readIdentities(file: string, cli: Context): Promise<Buffer> {
   return await cli.readBytes(file);
 }
 
-function contentOf({ clusterId, writtenAt, revision, keys, problem }: SourceFacts): readonly View[] {
+function contentOf({ clusterId, writtenAt, revision, keys, problem, salvage }: SourceFacts): readonly View[] {
   const cluster = clusterId === null ? 'a cluster that it does not name' : `cluster ${clusterId}`;
   return [
     line([`It is from ${cluster}`, writtenAt === null ? '' : [', and was written at ', moment(writtenAt)], '.']),
     keys === null ? `It cannot be read now: ${problem}.` : `It has ${count(keys, 'key')} at revision ${revision}.`,
-    'Logins return to that time: URLs that were issued since then fail, and those that were retired since then work again.',
+    salvage === undefined &&
+      'Logins return to that time: URLs that were issued since then fail, and those that were retired since then work again.',
   ];
 }
 

@@ -1,6 +1,7 @@
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ConclaveServer, inProcessPeers, type ServerOptions, startServer } from '@conclave/server';
+import { type Logger, systemRuntime, warningLog } from '@conclave/wire';
 import { Failure, fileProblemOf } from '../failure.ts';
 import { count } from '../output/text.ts';
 import { listenAt } from './ports.ts';
@@ -22,7 +23,9 @@ export class LocalStore {
     this.#options = options;
   }
 
-  async start(): Promise<void> {
+  /** @param onProgress - called now and then while a large database is checked */
+  async start(onProgress?: (message: string) => void): Promise<void> {
+    const log: Logger = { ...warningLog(systemRuntime()), info: (fields, message) => void ('percent' in fields && onProgress?.(message)) };
     const { storePort, dataDir } = this.#options;
     const names = Array.from({ length: this.#size() }, (_, at) => `m${at + 1}`);
     // Nothing listens at these URLs, from which the ids of the members are derived. They are those of `startCluster`.
@@ -34,7 +37,7 @@ export class LocalStore {
         names.length === 1 ? { name } : { name, peerUrls: initialCluster[name] ?? [], initialCluster, peerNetwork };
       const storage = dataDir === undefined ? {} : { dataDir: names.length === 1 ? dataDir : join(dataDir, name) };
       const choice = { option: '--store-port', given: at === 0 ? storePort : 0, defaultPort, host: '127.0.0.1' };
-      this.members[at] = await listenAt(choice, (port) => startServer({ ...own, ...storage, listen: `127.0.0.1:${port}` }));
+      this.members[at] = await listenAt(choice, (port) => startServer({ ...own, ...storage, log, listen: `127.0.0.1:${port}` }));
     };
     await Promise.all(names.map(startMember)).catch((error: NodeJS.ErrnoException) => {
       if (error.code !== 'data-dir-locked') throw error;

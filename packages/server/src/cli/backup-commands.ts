@@ -1,5 +1,6 @@
 import { downgradeDataDir } from '../member/downgrade-data-dir.ts';
 import { type BackupStatus, type RestoredMember, type RestoreOptions, restoreBackup, verifyBackup } from '../member/restore.ts';
+import { salvageLines } from '../member/salvage-report.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { addressSettings, defaultSettings, quotaBytesOf, type Setting } from '../settings.ts';
 import { flagsHelp, parseCluster, valuesOf } from './config.ts';
@@ -26,6 +27,12 @@ const restoreFlags = {
     type: 'boolean',
     default: false,
     help: 'Compact at the raised revision, so that watchers start over.',
+  },
+  salvage: {
+    flag: 'salvage',
+    type: 'boolean',
+    default: false,
+    help: 'Take what is intact from a damaged data directory, and list the losses. Drops leases, and raises the revision.',
   },
   mapBytes: { flag: 'initial-memory-map-size', type: 'count', default: 0, help: 'Has no effect: the map grows as needed.' },
 } as const;
@@ -137,12 +144,20 @@ async function run(name: CommandName, command: BackupCommand): Promise<string> {
   return restoredText(await restoreBackup(command.file, command.options), command.options.dataDir);
 }
 
-export function restoredText({ memberId, clusterId, revision, sizeBytes, neededQuotaBytes }: RestoredMember, dataDir: string): string {
+export function restoredText(member: RestoredMember, dataDir: string): string {
+  const { memberId, clusterId, revision, sizeBytes, neededQuotaBytes, salvage, rootPassword } = member;
   const verdict =
     neededQuotaBytes > quotaBytesOf(defaultSettings) ? 'The default of 2 GiB is too small.' : 'The default of 2 GiB is enough.';
   return [
     `Restored member ${memberId.toString(16)} of cluster ${clusterId.toString(16)} at revision ${revision} in ${dataDir}`,
     `The data takes ${sizeText(sizeBytes)}, and needs --quota-backend-bytes ${neededQuotaBytes} or more. ${verdict}`,
+    ...(salvage === undefined ? [] : salvageLines(salvage)),
+    ...(rootPassword === undefined
+      ? []
+      : [
+          `The new password of root, which is shown only now: ${rootPassword}`,
+          'Start conclave-server on the data. As root, add the users again, or run "conclave auth disable" if there were none.',
+        ]),
   ].join('\n');
 }
 

@@ -172,14 +172,11 @@ export class Passwords {
   async #run({ password, salt }: Task, call: Call): Promise<string> {
     if (this.#isStopped) throw refusalBeforeLog('server-stopped');
     if (call.isCancelled) throw refusalBeforeLog('request-canceled');
-    // A CommonJS bundle has `__filename` only.
-    const requireFrom = import.meta.url ?? __filename;
     if (Math.max(this.#cost, costOf(salt)) > minCost)
-      return this.#ask(this.#idle.pop() ?? this.#startWorker(requireFrom), { password, salt });
+      return this.#ask(this.#idle.pop() ?? this.#startWorker(moduleUrl()), { password, salt });
     // A server with the lowest cost is one of a test. A hash takes about a millisecond, and a cluster in virtual time cannot wait for a thread.
     await new Promise<void>((resolve) => this.#runtime.timer(0, resolve));
-    const { hashSync }: typeof import('bcryptjs') = createRequire(requireFrom)('bcryptjs');
-    return hashSync(password, salt);
+    return hashHere(password, salt);
   }
 
   #startWorker(requireFrom: string): Worker {
@@ -205,4 +202,19 @@ export class Passwords {
       worker.postMessage(task);
     });
   }
+}
+
+/** Hashes a generated password on this thread. It cannot be guessed, so the lowest cost is enough. */
+export function hashGenerated(password: string): string {
+  return hashHere(password, minCost);
+}
+
+function hashHere(password: string, salt: string | number): string {
+  const { hashSync }: typeof import('bcryptjs') = createRequire(moduleUrl())('bcryptjs');
+  return hashSync(password, salt);
+}
+
+/** A CommonJS bundle has `__filename` only. */
+function moduleUrl(): string {
+  return import.meta.url ?? __filename;
 }

@@ -143,11 +143,13 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
     if (options.checkState !== undefined) await options.checkState(place.statePath);
     const room = new DiskRoom(runtime, path);
     const onShortage: ShortageListener = (shortage) => room.report('state', shortage);
-    const inventory = ports.disk === undefined ? await inTurns(runtime, Inventory.read(join(place.statePath, 'data.mdb'))) : undefined;
+    const reading = Inventory.read(join(place.statePath, 'data.mdb'));
+    const inventory = ports.disk === undefined ? await withProgress(runtime, 'checking the database', reading) : undefined;
     const backend = openBackend(options, () => new ShrinkableBackend({ path: place.statePath, runtime, onShortage }, inventory));
     opened = backend;
     // The first commit writes sums, which vouch for the rows from then on.
-    if (inventory?.lacksSums && restorationUnderWay(backend) === undefined) await inTurns(runtime, checkIndex(backend));
+    if (inventory?.lacksSums && restorationUnderWay(backend) === undefined)
+      await withProgress(runtime, 'checking the history of an older release, at this start only', indexCheckOf(backend));
     const member = await openInPlace({ ...options, fatal }, place, backend, room);
     opened = member;
     return { ...member, close };
@@ -160,6 +162,28 @@ async function onDisk(options: MemberStorageOptions, path: string): Promise<Memb
 /** Spreads steps over turns of the event loop, so that an application that embeds the server keeps running. */
 function inTurns<T>(runtime: Runtime, steps: Iterator<unknown, T>): Promise<T> {
   return inSlices(steps, new CallSlicer(runtime, { isCancelled: false }));
+}
+
+const progressIntervalMs = 2_000;
+
+/** Like {@link inTurns}, and logs the progress of long work. Each step yields the share that is done. */
+function withProgress<T>(runtime: Runtime, work: string, steps: Iterator<number, T>): Promise<T> {
+  let loggedAt = runtime.monotonic();
+  const next = (): IteratorResult<number, T> => {
+    const step = steps.next();
+    if (step.done || runtime.monotonic() - loggedAt < progressIntervalMs) return step;
+    loggedAt = runtime.monotonic();
+    const percent = Math.min(99, Math.floor(100 * step.value));
+    runtime.log.info({ percent }, `${work}: ${percent}%`);
+    return step;
+  };
+  return inTurns(runtime, { next });
+}
+
+function* indexCheckOf(backend: Backend): Generator<number, void> {
+  const total = backend.count('log') + backend.count('head') + backend.count('past') + backend.count('leaseKeys');
+  let rows = 0;
+  for (const _ of checkIndex(backend, () => rows++)) yield rows / Math.max(1, total);
 }
 
 async function openInPlace(options: MemberStorageOptions, place: Place, backend: Backend, room: DiskRoom): Promise<MemberStorage> {

@@ -1,16 +1,27 @@
+import { randomBytes } from 'node:crypto';
+import { writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
 import { noMember } from '@conclave/raft';
 import { KnownOptions, type Runtime, systemRuntime } from '@conclave/wire';
 import { CallSlicer } from '../api/call-slicer.ts';
+import type { AuthState } from '../auth/auth-rows.ts';
 import { BackupError } from '../backup/backup-error.ts';
 import { type BackupSource, withBackupFile } from '../backup/backup-file.ts';
 import { type DatabaseSummary, EtcdDatabase } from '../backup/etcd-database.ts';
 import { exportState } from '../backup/export-state.ts';
 import { importState } from '../backup/import-state.ts';
 import { copyDataDir, createDataDir, isDataDir } from '../backup/new-data-dir.ts';
+import { bumpedRevisionMax, restoredRevisionOf } from '../backup/restored-revision.ts';
+import { generatedPasswordOf } from '../login/generated-password.ts';
+import { hashGenerated } from '../login/passwords.ts';
 import { type Founders, foundersOf } from '../membership/founders.ts';
 import { restoredClusterIdOf } from '../membership/ids.ts';
 import { checkPath } from '../settings.ts';
 import { StateCorruptionError } from '../storage/backend/state-corruption-error.ts';
+import { syncDirectory } from '../storage/node-disk.ts';
+import { CorruptionError } from '../storage/storage-error.ts';
+import { salvage } from './salvage.ts';
+import { type SalvageReport, salvageLines } from './salvage-report.ts';
 import { firstStartOf, type ServerOptions } from './server-options.ts';
 import { StoppedMember, withStorage } from './stopped-member.ts';
 
@@ -41,6 +52,12 @@ export interface RestoreOptions extends VerifyOptions, Pick<ServerOptions, 'name
    * out after the backup, and watchers start over. Default: 0, which keeps the revision and the history.
    */
   readonly bumpRevision?: number;
+  /**
+   * Takes what is intact from a damaged data dir, for a single member without a backup. Drops the history, and leases with their
+   * keys. Without `bumpRevision`, raises the revision as `conclave serve restore` does, to 15 digits. Holds all live keys and values
+   * in memory, and blocks the thread while it reads them. Default: false.
+   */
+  readonly salvage?: boolean;
 }
 
 /** A member whose data directory is ready for `startServer`. */
@@ -53,6 +70,10 @@ export interface RestoredMember {
   readonly sizeBytes: number;
   /** Smallest `quotaBackendBytes` to start the member with: it leaves more than half of the quota free. */
   readonly neededQuotaBytes: number;
+  /** Set after a salvage. The new data dir has it as text, in `member/salvage.txt`. */
+  readonly salvage?: SalvageReport;
+  /** New password of root, if a salvage has lost the users. Only its hash is stored. */
+  readonly rootPassword?: string;
 }
 
 const verifyOptions = new KnownOptions<VerifyOptions>('verifyBackup', { runtime: true, skipHashCheck: true });
@@ -65,6 +86,7 @@ const restoreOptions = new KnownOptions<RestoreOptions>('restoreBackup', {
   clusterToken: true,
   dataDir: true,
   bumpRevision: true,
+  salvage: true,
 });
 
 /**
@@ -89,7 +111,8 @@ export async function verifyBackup(file: string, options: VerifyOptions = {}): P
  * Creates the data directory of one member of a new cluster, completely or not at all. The source stays unchanged.
  *
  * @param source - a backup of Conclave or etcd, or the data directory of a stopped member of Conclave
- * @throws BackupError; StorageError `data-dir-locked` if the source is in use; TypeError for an invalid option
+ * @throws BackupError; StorageError `data-dir-locked` if the source is in use; StateCorruptionError if it is a damaged data dir, or
+ * cannot be salvaged; TypeError for an invalid option
  *
  * @example
  * await restoreBackup('backup.db', { dataDir: 'restored', bumpRevision: 1_000_000_000 });
@@ -102,13 +125,25 @@ export async function restoreBackup(source: string, options: RestoreOptions): Pr
   checkPath('dataDir', options.dataDir);
   checkPath('the source of restoreBackup', source);
   if (!Number.isSafeInteger(bumpRevision) || bumpRevision < 0) throw new TypeError('bumpRevision must be a whole number of at least 0');
-  return await restoreWithBump(source, options, () => bumpRevision);
+  if (typeof (options.salvage ?? false) !== 'boolean') throw new TypeError('salvage must be true or false');
+  const rootPassword = generatedPasswordOf(randomBytes(32));
+  const member = await restoreWithBump(source, { ...options, rootPassword }, () => bumpRevision);
+  return member.salvage?.areUsersLost === true ? { ...member, rootPassword } : member;
 }
 
 /** Restores with a bump that depends on the revision of the source. */
-export async function restoreWithBump(source: BackupSource, options: RestoreOptions, bumpOf: NewMember['bumpOf']): Promise<RestoredMember> {
+export async function restoreWithBump(
+  source: BackupSource,
+  options: RestoreOptions & Pick<NewMember, 'rootPassword'>,
+  bumpOf: NewMember['bumpOf'],
+): Promise<RestoredMember> {
   const { runtime = systemRuntime(), skipHashCheck = false } = options;
   const founders = foundersOf(firstStartOf(options));
+  if (options.salvage === true) {
+    const path = typeof source === 'string' ? source : source.path;
+    const { rootPassword } = options;
+    return await createDataDir(options.dataDir, ({ dataDir }) => writeSalvaged(path, { runtime, dataDir, founders, bumpOf, rootPassword }));
+  }
   return await createDataDir(options.dataDir, ({ dataDir, scratchDir }) =>
     withSource(source, { runtime, skipHashCheck, scratchDir }, (database) => writeMember(database, { runtime, dataDir, founders, bumpOf })),
   );
@@ -135,12 +170,16 @@ export async function withSource<T>(
       return use(new EtcdDatabase(source, exportState(store, slicer)), identity.clusterId);
     });
   } catch (error) {
+    if (error instanceof CorruptionError) error.message += `. ${damagedSourceCure}`;
     if (isOpen || !(error instanceof StateCorruptionError)) throw error;
     // The message names the copy.
     const finding = error.message.replace(/^.*(?=[\\/]member[\\/]state[\\/]data\.mdb)/, () => source);
-    throw new StateCorruptionError(`${finding}. The source is damaged: restore from a backup, or from the data dir of another member`);
+    throw new StateCorruptionError(`${finding}. ${damagedSourceCure}`);
   }
 }
+
+const damagedSourceCure =
+  'The source is damaged: restore from a backup, or from the data dir of another member. Without either, add --salvage, or "salvage: true"';
 
 /** Returns the revision that the store had. */
 export function revisionOf({ lastRevision, compactRevision }: DatabaseSummary): number {
@@ -156,9 +195,6 @@ const start = { index: 1, term: 1 } as const;
  */
 const restoredVersion = { version: '0.1.0', entryVersion: 4 } as const;
 
-/** A bump leaves half of all revisions for later writes. */
-export const bumpedRevisionMax: number = 2 ** 52;
-
 const mib = 2 ** 20;
 
 interface NewMember {
@@ -166,10 +202,33 @@ interface NewMember {
   readonly dataDir: string;
   readonly founders: Founders;
   readonly bumpOf: (revision: number) => number;
+  /** Password for a root that replaces lost users. Serve needs none, because its secret has a user of its own. */
+  readonly rootPassword?: string | undefined;
 }
 
-async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders, bumpOf }: NewMember): Promise<RestoredMember> {
+async function writeSalvaged(source: string, member: NewMember): Promise<RestoredMember> {
+  const { runtime, dataDir } = member;
+  const { database, report } = await salvage(source, runtime);
+  // The latest revisions may be lost, so fencing tokens could repeat without a bump.
+  const bumpOf = (own: number): number => member.bumpOf(own) || restoredRevisionOf(own, runtime.wall()) - own;
+  const restored = await writeMember(database, { ...member, bumpOf, rootPassword: report.areUsersLost ? member.rootPassword : undefined });
+  // The report appears together with the data, so an interruption cannot hide it.
+  await writeFile(join(dataDir, 'member', 'salvage.txt'), `${salvageLines(report).join('\n')}\n`, { mode: 0o600, flush: true });
+  await syncDirectory(join(dataDir, 'member'));
+  return { ...restored, salvage: report };
+}
+
+function withPassword(auth: AuthState, password: string): AuthState {
+  const login = { password: Buffer.from(hashGenerated(password)), options: { noPassword: false } };
+  return { ...auth, users: auth.users.map((user) => ({ ...user, ...login })) };
+}
+
+async function writeMember(
+  database: EtcdDatabase,
+  { runtime, dataDir, founders, bumpOf, rootPassword }: NewMember,
+): Promise<RestoredMember> {
   const summary = await database.check();
+  const auth = rootPassword === undefined ? summary.auth : withPassword(summary.auth, rootPassword);
   const bumpRevision = bumpOf(revisionOf(summary));
   const revision = revisionOf(summary) + bumpRevision;
   if (bumpRevision > 0 && revision > bumpedRevisionMax) {
@@ -187,7 +246,7 @@ async function writeMember(database: EtcdDatabase, { runtime, dataDir, founders,
       for (const member of founders.members) members.add(member);
       members.setClusterVersion(restoredVersion);
       applier.applyEmpty(start.index, start.term);
-      await importState(database, store, { index: start.index, compactRevision, auth: summary.auth, format: 2 });
+      await importState(database, store, { index: start.index, compactRevision, auth, format: 2 });
       await store.flush();
       return store.size().inUse;
     },

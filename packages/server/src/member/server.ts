@@ -20,6 +20,7 @@ import { Listeners } from './listeners.ts';
 import { type MemberStorage, type MemberStorageOptions, openMemberStorage } from './member-storage.ts';
 import { pause, publishAttributes } from './publish-attributes.ts';
 import { type RunningMember, runMember } from './running-member.ts';
+import { salvageCure } from './salvage-report.ts';
 import { checkedSettings, firstStartOf, runtimeOf, type ServerOptions, trimsHistory, urlsOf } from './server-options.ts';
 
 /** A running member. */
@@ -68,11 +69,15 @@ export async function startServer(options: ServerOptions = {}): Promise<Conclave
     return server;
   } catch (error) {
     await server.abandon();
-    throw error instanceof StateCorruptionError ? new StateCorruptionError(`${error.message}. ${damageCure}`) : error;
+    if (hasCode(error, 'wal-corrupt')) (error as Error).message += `. ${damageCure(options)}`;
+    throw error instanceof StateCorruptionError ? new StateCorruptionError(`${error.message}. ${damageCure(options)}`) : error;
   }
 }
 
-const damageCure = 'Check the disk, and replace the member. If it is the only one, restore a backup';
+function damageCure({ dataDir }: ServerOptions): string {
+  const cure = 'Check the disk, and replace the member. If it is the only one, restore a backup';
+  return dataDir === undefined ? cure : `${cure}. ${salvageCure(dataDir)}`;
+}
 
 /** Thrown when the cluster has removed this member. Its data directory is useless from then on. */
 export class MemberRemovedError extends Error {
@@ -351,7 +356,10 @@ export class EmbeddedServer implements ConclaveServer {
     if (err instanceof MemberRemovedError) {
       log.warn(coded('CONCLAVE_MEMBER_REMOVED'), 'the member was removed and stops. To add it again, give it an empty data dir');
     } else if ([err, err.cause].some((error) => hasCode(error, 'state-corrupt', 'snapshot-corrupt'))) {
-      log.error(coded('CONCLAVE_MEMBER_FAILED'), `the member has failed and stops, because its data is damaged. ${damageCure}`);
+      log.error(
+        coded('CONCLAVE_MEMBER_FAILED'),
+        `the member has failed and stops, because its data is damaged. ${damageCure(this.#options)}`,
+      );
     } else {
       const cure = [err, err.cause].some((error) => hasCode(error, 'log-too-short'))
         ? 'Its disk has gone back in time: remove the member, and add it again with an empty data dir'

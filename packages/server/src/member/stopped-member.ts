@@ -1,5 +1,5 @@
 import { decodeConfChange, type Entry } from '@conclave/raft';
-import { Applier } from '../apply/apply.ts';
+import { type Applied, Applier } from '../apply/apply.ts';
 import { decodeEntry } from '../apply/entry.ts';
 import { LeaseTable } from '../lease/lease-table.ts';
 import { MemberTable } from '../membership/member-table.ts';
@@ -23,17 +23,19 @@ export class StoppedMember {
     this.applier = new Applier({ store, mvcc: this.mvcc, leases: this.leases, members: this.members });
   }
 
-  /** Applies the next entry of the log. */
-  async apply({ index, term, type, data }: Entry): Promise<void> {
+  /** Applies the next entry of the log. Returns the result of a normal request. */
+  async apply({ index, term, type, data }: Entry): Promise<Applied | undefined> {
+    let applied: Applied | undefined;
     if (type === 'confChange') {
       const change = decodeConfChange(data);
       this.applier.applyMembership(index, term, change, decodeEntry(change.context));
     } else if (data.length > 0) {
-      this.applier.apply(index, term, decodeEntry(data), false);
+      applied = this.applier.apply(index, term, decodeEntry(data), false);
     } else {
       this.applier.applyEmpty(index, term);
     }
     if (this.#store.isFull) await this.#store.flush();
+    return applied;
   }
 }
 

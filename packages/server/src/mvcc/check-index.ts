@@ -30,10 +30,11 @@ const leaseIdBytes = 8;
  * Checks `head`, `past` and `leaseKeys` against `log`, in short steps. No scan is open between two steps. DESIGN.md has the rules.
  *
  * @param state - the stored rows between two entries, without the deferred ones. They must not change until the end.
+ * @param onRow - called for each row of the four tables
  * @throws StateCorruptionError
  */
-export function* checkIndex(state: State): Generator<void> {
-  const check = new IndexCheck(state);
+export function* checkIndex(state: State, onRow?: () => void): Generator<void> {
+  const check = new IndexCheck(state, onRow);
   yield* check.log();
   yield* check.heads();
   yield* check.pasts();
@@ -42,6 +43,7 @@ export function* checkIndex(state: State): Generator<void> {
 
 class IndexCheck {
   readonly #state: State;
+  readonly #onRow: (() => void) | undefined;
   readonly #compacted: number;
   /** Infinite in format 1, which defers nothing. */
   readonly #watermark: number;
@@ -52,7 +54,8 @@ class IndexCheck {
   /** Bytes that this step has read. */
   #bytes = 0;
 
-  constructor(state: State) {
+  constructor(state: State, onRow: (() => void) | undefined) {
+    this.#onRow = onRow;
     this.#state = state;
     this.#compacted = Compaction.storedRevision(state);
     this.#watermark = storedWatermark(state) ?? Number.POSITIVE_INFINITY;
@@ -180,6 +183,7 @@ class IndexCheck {
         }
         this.#bytes += row.key.length + row.value.length;
         visit(row);
+        this.#onRow?.();
       }
     }
   }

@@ -10,7 +10,7 @@ import { logKey, type Position, pastAfter, pastAt, pastMainOf, pastPrefix, pastS
 import { isLiveAt } from './versions.ts';
 
 const ascii = new TextEncoder();
-const compactedRow = ascii.encode('compactRevision');
+export const compactedRow: Uint8Array = ascii.encode('compactRevision');
 const cursorRow = ascii.encode('compactCursor');
 
 /** Share of a step's rows that format 1 passes. Each of them takes a seek. */

@@ -1,6 +1,7 @@
 /** Words the stops in which a person must choose between copies of the data. Each shows the copies, and what each choice loses. */
+
+import { shellWord } from '../shell-word.ts';
 import type { Report } from './report.ts';
-import { shellWord } from './shell-word.ts';
 import type { KnownBackup } from './state-file.ts';
 
 export const reset = '"conclave serve reset"';

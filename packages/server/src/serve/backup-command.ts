@@ -1,7 +1,7 @@
 import { spawn, spawnSync } from 'node:child_process';
 import type { Runtime } from '@conclave/wire';
 import { durationText } from '../duration.ts';
-import { shellWord } from './shell-word.ts';
+import { shellWord } from '../shell-word.ts';
 
 interface CommandOptions {
   readonly runtime: Runtime;

@@ -5,13 +5,13 @@ import { VirtualRuntime } from '@conclave/testing';
 import { eventually, ScratchDir, systemHas } from '@conclave/testkit';
 import { Decrypter, generateIdentity, identityToRecipient } from 'age-encryption';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { restoredRevisionOf } from '../backup/restored-revision.ts';
 import { startCluster } from '../member/cluster.ts';
 import { Listeners } from '../member/listeners.ts';
 import { verifyBackup } from '../member/restore.ts';
 import { runBackupCommand } from './backup-command.ts';
 import { type BackupFolder, backupFolderAt, clustersOf, FullFolderError, surplusOf } from './backup-folder.ts';
 import { Backups, type BackupsOptions } from './backups.ts';
-import { restoredRevisionOf } from './restored-revision.ts';
 
 const intervalMs = 4_000;
 const hourMs = 3_600_000;

@@ -6,6 +6,7 @@ import type { ServedMember } from '../api/member.ts';
 import { backupBlobs } from '../backup/backup-file.ts';
 import type { Buckets } from '../backup/bolt-format.ts';
 import { boltImage } from '../backup/bolt-writer.ts';
+import { missingBumpOf } from '../backup/restored-revision.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
 import { runBackupCommand } from './backup-command.ts';
 import {
@@ -20,7 +21,6 @@ import {
 } from './backup-folder.ts';
 import { checkRoomToVerify, expendableOf, planRoom, reserveOf } from './backup-room.ts';
 import type { BackupState, Warning } from './report.ts';
-import { missingBumpOf } from './restored-revision.ts';
 
 export interface BackupsOptions {
   readonly runtime: Runtime;

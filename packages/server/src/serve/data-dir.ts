@@ -6,10 +6,10 @@ import { dirname, join, resolve } from 'node:path';
 import { promisify } from 'node:util';
 import type { Runtime } from '@conclave/wire';
 import { hasCode } from '../bind.ts';
+import { shellWord } from '../shell-word.ts';
 import { lockFolder } from '../storage/data-dir.ts';
 import { NodeDisk } from '../storage/node-disk.ts';
 import { StorageError } from '../storage/storage-error.ts';
-import { shellWord } from './shell-word.ts';
 import { isMemberFolder, StateFile, stateFileName } from './state-file.ts';
 
 /** Returns the state file of a data dir, which need not exist. Only its holder may write: see {@link ownDataDir}. */

@@ -3,6 +3,7 @@ import { createHash } from 'node:crypto';
 import { type FoundingConfig, foundersOf } from '../membership/founders.ts';
 import { memberIdOf } from '../membership/ids.ts';
 import { quorum } from '../membership/reconfiguration.ts';
+import { shellWord } from '../shell-word.ts';
 import { portOf, urlOf } from './address.ts';
 import { behindBackupOf, hasCopy, lostMajorityCure, lostMajorityOf, namesakeOf, replacedOf, reset, withWaysOut } from './advice.ts';
 import {
@@ -20,6 +21,8 @@ import type { Concession, FoundingRecord, ServeState, StoredMember } from './sta
 
 /** Everything that a machine knows after one round of questions. */
 export interface Observation {
+  /** Completes the commands in messages. */
+  readonly dataDir?: string;
   readonly address: string;
   readonly peers: readonly string[];
   readonly state: ServeState;
@@ -247,10 +250,16 @@ function decideAmongFellows(seen: Observation, member: StoredMember, fellows: re
     const { activity } = fellows.some((report) => report.member.hasLeader)
       ? waiting(note?.message ?? 'waiting for the leader')
       : withoutLeader(seen, fellows);
-    return { activity: { ...activity, message: `${damage}; ${activity.message}` } };
+    const salvage = activity.state === 'stopped' && seen.peers.length === 1 ? `. ${salvageCureOf(seen)}` : '';
+    return { activity: { ...activity, message: `${damage}; ${activity.message}${salvage}` } };
   }
   if (member.behind !== undefined) return stopped(behindBackupOf(member.behind, fellows));
   return leaveFailedFounding(seen, member, fellows) ?? decideWhileRunning(seen, fellows, note);
+}
+
+function salvageCureOf({ dataDir = 'DATA_DIR' }: Observation): string {
+  const command = `conclave serve restore --salvage --data-dir ${shellWord(dataDir)}`;
+  return `Without a backup, stop serve and run "${command}", which takes what is intact and lists the losses`;
 }
 
 /** Leaves a founding that another has overtaken. A log with only the founders' entries has acknowledged nothing, so nothing is lost. */

@@ -5,8 +5,10 @@ import { type FileHandle, mkdtemp, readdir, rm, stat, symlink } from 'node:fs/pr
 import { join, resolve } from 'node:path';
 import { pipeline } from 'node:stream/promises';
 import { loggingRuntime, systemRuntime } from '@conclave/wire';
+import { restoredRevisionOf } from '../backup/restored-revision.ts';
 import { hasCode } from '../bind.ts';
 import { restoreWithBump } from '../member/restore.ts';
+import type { SalvageReport } from '../member/salvage-report.ts';
 import { currentRevision } from '../mvcc/mvcc.ts';
 import { LmdbBackend } from '../storage/backend/lmdb.ts';
 import { checkLmdb } from '../storage/backend/lmdb-check.ts';
@@ -14,7 +16,6 @@ import { StorageError } from '../storage/storage-error.ts';
 import { urlOf } from './address.ts';
 import { backupFolderAt, clustersOf } from './backup-folder.ts';
 import { changeDataDir, checkDataDir, stateFileIn } from './data-dir.ts';
-import { restoredRevisionOf } from './restored-revision.ts';
 import { isMemberFolder, type ServeState } from './state-file.ts';
 
 const runtime = loggingRuntime(systemRuntime(), false);
@@ -28,6 +29,8 @@ export interface RestoreSource {
   readonly clusters: readonly string[];
   /** Highest revision of the backups in its folder. */
   readonly highestRevision?: number;
+  /** Takes what is intact from a damaged data dir. */
+  readonly isSalvage?: boolean;
 }
 
 /** Makes this machine the only member of a new cluster. Its data so far stays in its folder. */
@@ -40,6 +43,7 @@ export async function restore(
   readonly revision: number;
   readonly neededQuotaBytes: number;
   readonly predecessors: readonly string[];
+  readonly salvage: SalvageReport | undefined;
 }> {
   return await changeDataDir(dataDir, async () => {
     const stateFile = stateFileIn(dataDir, runtime);
@@ -49,17 +53,19 @@ export async function restore(
     // Serve gives a member that is alone the address that it is started with.
     const peerUrls = [urlOf('localhost', 'peer')];
     const options = { runtime, dataDir: stateFile.folderOf(empty), peerUrls, clusterToken: randomBytes(16).toString('hex') };
+    const { path, plain, isSalvage = false } = source;
     const known = [
       source.highestRevision ?? 0,
       before?.restoredRevision ?? 0,
-      ...(bumpRevision === undefined ? await revisionsIn(dataDir) : []),
+      // The engine must not open the file of a salvage, which reads the revision itself.
+      ...(bumpRevision === undefined ? await revisionsIn(dataDir, isSalvage ? path : undefined) : []),
     ];
     const bumpOf = (own: number): number => bumpRevision ?? restoredRevisionOf(Math.max(own, ...known), runtime.wall()) - own;
-    const { path, plain } = source;
-    const { clusterId, memberId, revision, neededQuotaBytes } = await restoreWithBump(plain ? { path, plain } : path, options, bumpOf);
+    const restored = await restoreWithBump(plain ? { path, plain } : path, { ...options, salvage: isSalvage }, bumpOf);
+    const { clusterId, memberId, revision, neededQuotaBytes, salvage } = restored;
     const member = { clusterId: clusterId.toString(16), id: memberId.toString(16), hasLog: true, restoredAt: runtime.wall() };
     await stateFile.write({ ...empty, member, restoredRevision: Math.max(revision, before?.restoredRevision ?? 0) });
-    return { clusterId: member.clusterId, revision, neededQuotaBytes, predecessors };
+    return { clusterId: member.clusterId, revision, neededQuotaBytes, predecessors, salvage };
   });
 }
 
@@ -83,9 +89,10 @@ export async function reset(dataDir: string, backupDir: string | undefined): Pro
 }
 
 /** Returns the revisions of the members' folders, also of those that were set aside. The bump covers the rest of their logs. */
-async function revisionsIn(dataDir: string): Promise<readonly number[]> {
+async function revisionsIn(dataDir: string, except: string | undefined): Promise<readonly number[]> {
   const revisions: number[] = [];
   for (const name of (await readdir(dataDir)).filter(isMemberFolder)) {
+    if (resolve(dataDir, name) === except) continue;
     const file = resolve(dataDir, name, 'member', 'state', 'data.mdb');
     // The engine writes its lock file beside the link, so the member's folder stays unchanged.
     const path = await mkdtemp(join(dataDir, '.revision-'));

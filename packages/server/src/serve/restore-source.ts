@@ -7,13 +7,15 @@ import { loggingRuntime, systemRuntime } from '@conclave/wire';
 import type { EtcdDatabase } from '../backup/etcd-database.ts';
 import { isDataDir } from '../backup/new-data-dir.ts';
 import { revisionOf, withSource } from '../member/restore.ts';
+import { salvage } from '../member/salvage.ts';
+import type { SalvageReport } from '../member/salvage-report.ts';
 import { messageWithCauses } from '../message-with-causes.ts';
+import { shellWord } from '../shell-word.ts';
 import { isFullDisk } from '../storage/disk-room.ts';
 import { decrypted, isEncryptedFile, openUnnamedFile } from './backup-encryption.ts';
 import { allBackupsOf, backupFolderAt, clustersOf, type FolderContents, type StoredBackup } from './backup-folder.ts';
 import { checkDataDir, firstMissingOf, stateFileIn } from './data-dir.ts';
 import { clustersIn, type RestoreSource } from './recovery.ts';
-import { shellWord } from './shell-word.ts';
 import type { ServeState } from './state-file.ts';
 
 const runtime = loggingRuntime(systemRuntime(), false);
@@ -34,6 +36,7 @@ export interface SourceFacts {
   readonly keys: number | null;
   /** Reason why it cannot be read now. */
   readonly problem: string | null;
+  readonly salvage?: SalvageReport;
 }
 
 /**
@@ -144,7 +147,7 @@ export async function decryptSource(source: FoundSource, dataDir: string, identi
 }
 
 /** Reads the whole source. Never rejects: the plan names a problem, and the restore then fails with it. */
-export async function describeSource({ path, plain, backup }: FoundSource, dataDir: string): Promise<SourceFacts> {
+export async function describeSource({ path, plain, backup, isSalvage }: FoundSource, dataDir: string): Promise<SourceFacts> {
   let facts: SourceFacts = {
     clusterId: backup === undefined ? null : clusterOf(backup),
     writtenAt: null,
@@ -154,6 +157,11 @@ export async function describeSource({ path, plain, backup }: FoundSource, dataD
   };
   let scratchDir = '';
   try {
+    if (isSalvage === true) {
+      const { database, clusterId, report } = await salvage(path, runtime);
+      const revision = revisionOf(await database.check());
+      return { ...facts, clusterId: clusterId?.toString(16) ?? null, revision, keys: report.keys, salvage: report };
+    }
     facts = { ...facts, writtenAt: new Date(backup?.at ?? (await lastWriteTo(path))).toISOString() };
     // The data dir comes first, because the restore needs room for the same copy there.
     if (isDataDir(path)) scratchDir = await mkdtemp(join(dataDir, '.plan-')).catch(() => mkdtemp(join(tmpdir(), 'conclave-plan-')));

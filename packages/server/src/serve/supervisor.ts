@@ -273,6 +273,7 @@ export class Supervisor {
       state: this.#state,
       answers: this.#withOwn(this.#answers),
       damage: this.#damage,
+      dataDir: this.#host.stateFile.dataDir,
       isRemoved: this.#isRemoved,
       isServing: run?.port?.isOpen ?? false,
       lastIndex: run?.local.lastIndex,

@@ -19,6 +19,8 @@ export type FlushMode = 'inline' | 'worker' | 'pool';
 export interface NodeDiskOptions {
   readonly flush: FlushMode;
   readonly runtime: Pick<Runtime, 'monotonic'>;
+  /** Opens files for reading only. Default: false. */
+  readonly isReadOnly?: boolean;
 }
 
 interface Write {
@@ -32,6 +34,7 @@ export class NodeDisk implements Disk {
   readonly #runtime: NodeDiskOptions['runtime'];
   /** Keeps open files from the garbage collector, which since Node 25 ends the process when it finds one. */
   readonly #handles = new Set<fs.promises.FileHandle>();
+  readonly #access: number;
   #mode: FlushMode;
   #worker: FlushWorker | undefined;
   /** Moving average of the time that a flush takes on the calling thread. */
@@ -40,6 +43,7 @@ export class NodeDisk implements Disk {
 
   constructor(options: NodeDiskOptions) {
     this.#runtime = options.runtime;
+    this.#access = options.isReadOnly === true ? fs.constants.O_RDONLY : fs.constants.O_RDWR;
     this.#mode = options.flush;
     if (options.flush === 'worker') this.#worker = new FlushWorker();
   }
@@ -87,7 +91,7 @@ export class NodeDisk implements Disk {
 
   async #openFile(path: string, flags: number): Promise<DiskFile> {
     const noFollow = fs.constants.O_NOFOLLOW ?? 0;
-    const handle = await fs.promises.open(path, fs.constants.O_RDWR | noFollow | flags, 0o600);
+    const handle = await fs.promises.open(path, this.#access | noFollow | flags, 0o600);
     for (const earlier of this.#handles) if (earlier.fd === -1) this.#handles.delete(earlier);
     this.#handles.add(handle);
     return new NodeFile(dirname(path), handle, (offset, bytes, done, isBusy) => this.#flush(handle.fd, { offset, bytes, isBusy }, done));

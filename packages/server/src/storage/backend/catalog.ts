@@ -190,7 +190,7 @@ function packed(rows: readonly CatalogRow[], run: CatalogRun): CatalogRun {
 }
 
 /** Hashes a row. Sums of this hash are stored, so it must never change. */
-function hashOf(key: Uint8Array, content: Content): number {
+export function hashOf(key: Uint8Array, content: Content): number {
   const ofKey = hashOfBytes(key);
   return mixed(typeof content === 'number' ? mixed(~ofKey ^ content) : hashOfBytes(content, ofKey));
 }

@@ -12,9 +12,9 @@ import { damagedRow, StateCorruptionError } from './state-corruption-error.ts';
  * The row of table `local` that each commit writes, and no read returns. It has the number of starts and the durable index, as
  * their own rows do, and then for each table the number of rows and the sum of their hashes: 4 bytes each, big endian.
  */
-const sumsKey = new TextEncoder().encode('hashes');
+export const sumsKey: Uint8Array = new TextEncoder().encode('hashes');
 const fieldBytes = 8;
-const stampFields = 2;
+export const stampFields = 2;
 
 /** The catalogs of all tables at one commit. */
 export class Inventory {
@@ -27,11 +27,11 @@ export class Inventory {
   }
 
   /**
-   * Reads all rows of a file, and compares them with its sums. Yields every few milliseconds. A missing file has no rows.
+   * Reads all rows of a file, and compares them with its sums. Yields the share that is done every few milliseconds. A missing file has no rows.
    *
    * @throws StateCorruptionError 'state-corrupt'
    */
-  static *read(path: string, digest: Digest = sha256): Generator<undefined, Inventory, undefined> {
+  static *read(path: string, digest: Digest = sha256): Generator<number, Inventory, undefined> {
     const inventory = new Inventory();
     const file = LmdbFile.open(path);
     if (file === undefined) return inventory;
@@ -81,7 +81,7 @@ export class Inventory {
   }
 
   /** Fills the catalog of a table. Returns the sums, if they are among its rows. */
-  *#readTable(file: LmdbFile, table: Table, digest: Digest): Generator<undefined, Uint8Array | undefined, undefined> {
+  *#readTable(file: LmdbFile, table: Table, digest: Digest): Generator<number, Uint8Array | undefined, undefined> {
     const catalog = this.catalogs[table];
     // These are stored in the order of their digests.
     const long: CatalogRow[] = [];
@@ -115,6 +115,6 @@ export class Inventory {
   }
 }
 
-function field(bytes: Uint8Array, at: number): Uint8Array {
+export function field(bytes: Uint8Array, at: number): Uint8Array {
   return bytes.subarray(at * fieldBytes, (at + 1) * fieldBytes);
 }

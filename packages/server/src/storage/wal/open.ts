@@ -9,6 +9,7 @@ import { BatchWriter } from './batch-writer.ts';
 import { entryRecord, type LogRecord, type SnapshotPoint, snapshotRecord } from './log-record.ts';
 import type { NewRecord } from './record.ts';
 import { type Survey, surveyLog } from './recovery.ts';
+import { Replay } from './replay.ts';
 import {
   alignToBlock,
   type Identity,
@@ -104,7 +105,7 @@ async function create(options: OpenWalOptions): Promise<OpenedWal> {
 
 async function reopen(options: OpenWalOptions): Promise<OpenedWal> {
   const { disk, dir, appliedIndex } = options;
-  const survey = await surveyLog(disk, dir, appliedIndex);
+  const survey = await surveyLog(disk, dir, new Replay(appliedIndex));
   const { identity } = survey.head;
   checkIdentity(dir, identity, options.identity);
   const { hardState, entries, snapshot } = survey.replay;

@@ -1,7 +1,7 @@
 import type { Disk, DiskFile } from '../disk.ts';
 import { CorruptionError, StorageError } from '../storage-error.ts';
 import { UnknownRecordError } from './record.ts';
-import { Replay } from './replay.ts';
+import type { Replay } from './replay.ts';
 import { headRecordBytes, type Link, type Position, readHead, type SegmentHead, segmentPath, segSeqOfName } from './segment.ts';
 import { SegmentReader } from './segment-reader.ts';
 import { findLaterBatch, findStart, type ScanEnd, type ScannedBatch, scanSegment } from './segment-scan.ts';
@@ -48,10 +48,11 @@ type StartedSegment = Segment & { readonly head: SegmentHead };
  * Reads the log in `dir` and determines which parts of it are valid. Changes nothing, so it can be
  * repeated after a crash at any point.
  *
+ * @param replay - receives the records. After an error, it has those before the damage.
  * @throws CorruptionError when something that was durable cannot be read.
  * @throws StorageError `format-newer`
  */
-export async function surveyLog(disk: Disk, dir: string, appliedIndex: number): Promise<Survey> {
+export async function surveyLog(disk: Disk, dir: string, replay: Replay): Promise<Survey> {
   const names = await disk.list(dir);
   const segSeqs = names
     .map(segSeqOfName)
@@ -60,7 +61,7 @@ export async function surveyLog(disk: Disk, dir: string, appliedIndex: number): 
   const segments: Segment[] = [];
   try {
     for (const segSeq of segSeqs) segments.push(await openSegment(disk, dir, segSeq));
-    return await survey(dir, segments, appliedIndex);
+    return await survey(dir, segments, replay);
   } catch (error) {
     if (!(error instanceof UnknownRecordError)) throw error;
     throw new StorageError('format-newer', `the log in ${dir} was written by a newer version of Conclave (record ${error.message})`, {
@@ -85,10 +86,10 @@ async function openSegment(disk: Disk, dir: string, segSeq: number): Promise<Seg
   }
 }
 
-async function survey(dir: string, segments: readonly Segment[], appliedIndex: number): Promise<Survey> {
+async function survey(dir: string, segments: readonly Segment[], replay: Replay): Promise<Survey> {
   const newest = segments.findLast(isStarted);
-  if (newest === undefined) throw new CorruptionError(dir, 0, appliedIndex + 1, 'no segment has an intact head');
-  const { chain, replay, end } = await readChain(dir, segments, newest, appliedIndex);
+  if (newest === undefined) throw new CorruptionError(dir, 0, replay.appliedIndex + 1, 'no segment has an intact head');
+  const { chain, end } = await readChain(dir, segments, newest, replay);
   await refuseLaterBatches(segments, newest, end, replay.index + 1);
   const reason = replay.verify();
   if (reason !== undefined) throw new CorruptionError(newest.path, end.offset, replay.index + 1, reason);
@@ -110,13 +111,13 @@ async function readChain(
   dir: string,
   segments: readonly Segment[],
   newest: StartedSegment,
-  appliedIndex: number,
-): Promise<{ chain: StartedSegment[]; replay: Replay; end: ScanEnd }> {
+  replay: Replay,
+): Promise<{ chain: StartedSegment[]; end: ScanEnd }> {
   const chain = [newest];
-  for (let first = newest; first.head.link.segSeq !== 0 && first.head.start.index > appliedIndex; chain.unshift(first)) {
+  for (let first = newest; first.head.link.segSeq !== 0 && first.head.start.index > replay.appliedIndex; chain.unshift(first)) {
     first = segmentBefore(dir, segments, first);
   }
-  return { chain, ...(await readForward(chain, appliedIndex)) };
+  return { chain, end: await readForward(chain, replay) };
 }
 
 function segmentBefore(dir: string, segments: readonly Segment[], segment: StartedSegment): StartedSegment {
@@ -128,19 +129,18 @@ function segmentBefore(dir: string, segments: readonly Segment[], segment: Start
   return before;
 }
 
-async function readForward(chain: readonly StartedSegment[], appliedIndex: number): Promise<{ replay: Replay; end: ScanEnd }> {
-  const replay = new Replay(appliedIndex);
+async function readForward(chain: readonly StartedSegment[], replay: Replay): Promise<ScanEnd> {
   let end: ScanEnd | undefined;
   for (const [at, segment] of chain.entries()) {
     const next = chain[at + 1]?.head;
     const { path, segSeq, head, size, file } = segment;
     const bounds = { segSeq, salt: head.salt, end: next?.link.offset ?? size };
-    const from = at === 0 ? await findStart(new SegmentReader(file, size, probeBytes), bounds, head, appliedIndex) : head;
+    const from = at === 0 ? await findStart(new SegmentReader(file, size, probeBytes), bounds, head, replay.appliedIndex) : head;
     if (at === 0) replay.startAt(from.start.index, from.start.term);
     end = await scanSegment({ ...bounds, path, from, reader: new SegmentReader(file, size) }, replay);
     if (next !== undefined) refuseGap(path, end, next, replay.index + 1);
   }
-  return { replay, end: end! };
+  return end!;
 }
 
 const probeBytes = 64 * 1024;

@@ -7,7 +7,7 @@ import type { BatchHead } from './segment.ts';
  * backend already has the effects of the others.
  */
 export class Replay {
-  readonly #appliedIndex: number;
+  readonly appliedIndex: number;
   #entries: Entry[] = [];
   #hardState: HardState | undefined;
   #snapshot: SnapshotPoint | undefined;
@@ -15,7 +15,7 @@ export class Replay {
   #term = 0;
 
   constructor(appliedIndex: number) {
-    this.#appliedIndex = appliedIndex;
+    this.appliedIndex = appliedIndex;
   }
 
   /** Index and term of the last entry so far. */
@@ -32,7 +32,7 @@ export class Replay {
    * The newest snapshot marker above the applied index. That snapshot is complete on disk, but its installation did not finish.
    */
   get snapshot(): SnapshotPoint | undefined {
-    return this.#snapshot !== undefined && this.#snapshot.index > this.#appliedIndex ? this.#snapshot : undefined;
+    return this.#snapshot !== undefined && this.#snapshot.index > this.appliedIndex ? this.#snapshot : undefined;
   }
 
   /**
@@ -69,8 +69,8 @@ export class Replay {
 
   /** Returns the evidence that the end of the log is missing, or undefined. */
   verify(): string | undefined {
-    if (this.#index < this.#appliedIndex) {
-      return `it ends at index ${this.#index}, but the applied state, which is never ahead of the log, is at ${this.#appliedIndex}`;
+    if (this.#index < this.appliedIndex) {
+      return `it ends at index ${this.#index}, but the applied state, which is never ahead of the log, is at ${this.appliedIndex}`;
     }
     const commit = this.#hardState?.commit ?? 0;
     if (this.#index < commit) return `it ends at index ${this.#index}, but ${commit} is known to be committed`;
@@ -91,7 +91,7 @@ export class Replay {
     const before = this.#entries[kept - 1];
     if (before !== undefined && entry.term < before.term) return `entry ${entry.index} has term ${entry.term} after term ${before.term}`;
     this.#entries.length = Math.max(0, kept);
-    if (entry.index > this.#appliedIndex) this.#entries.push(entry);
+    if (entry.index > this.appliedIndex) this.#entries.push(entry);
     this.startAt(entry.index, entry.term);
     return undefined;
   }

@@ -1,4 +1,5 @@
-import { bumpedRevisionMax } from '../member/restore.ts';
+/** A bump leaves half of all revisions for later writes. */
+export const bumpedRevisionMax: number = 2 ** 52;
 
 const bumpMin = 1_000_000_000;
 /** The clock counts revisions from this time on, faster than any cluster writes. */
@@ -8,7 +9,7 @@ const revisionsPerMs = 1_000;
 const clockRevisionMax = bumpedRevisionMax - 2 ** 48;
 
 /**
- * Returns the revision at which `serve restore` begins by default. See DESIGN.md for the reasons.
+ * Returns the revision at which `serve restore` begins by default. See `serve/DESIGN.md` for the reasons.
  *
  * @param highest - the highest revision in the source, the data dir and the backup folder
  */
