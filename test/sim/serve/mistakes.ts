@@ -299,7 +299,10 @@ export class MistakeRun {
     const { sites, findings } = this.world;
     for (const { message } of sites.flatMap(({ activity }) => activity ?? [])) {
       const named = /: ([\w, ]+) no longer have usable data/.exec(message)?.[1]?.split(', ');
-      const writtenOff = sites.filter(({ address }) => named?.includes(address) ?? /no machine has intact data/.test(message));
+      const writtenOff = sites.filter(
+        ({ address }) =>
+          named?.includes(address) ?? new RegExp(`no machine has intact data|; ${address} has no complete copy`).test(message),
+      );
       if (writtenOff.some((site) => site.machine.isUp && this.dataOf(site) !== undefined)) findings.add('advice-keeps-data', message);
     }
   }

@@ -28,15 +28,18 @@ export function lostMajorityOf({ clusterId, lost, reports, absent }: Loss): stri
   const kept = copies.filter(({ address, member }) => !lost.includes(address) && member !== undefined && member.clusterId === clusterId);
   const unusable = lost.filter((address) => !absent.includes(address) && !diverged.some((report) => report.address === address));
   const facts = [
-    ...(unusable.length > 0 ? [`${unusable.join(', ')} no longer have usable data`] : []),
     ...[...diverged, ...kept].map(steadyCopyOf),
     ...absent.map((address) => `${address} does not answer, and may have later writes`),
-  ].join('; ');
+  ];
   const others = lost.filter((address) => !unusable.includes(address)).join(' or ');
-  if (others === '') return `the cluster has lost its majority: ${facts}. ${lostMajorityCure}`;
+  if (others === '') {
+    const cause = `the cluster has lost its majority: ${lost.join(', ')} no longer have usable data`;
+    return `${[cause, ...facts].join('; ')}. ${lostMajorityCure}`;
+  }
+  const sides = [...facts, ...unusable.map((address) => `${address} has no complete copy`)].join('; ');
   const keepers = kept.length > 0 ? `on ${kept.map(({ address }) => address).join(' or ')}` : 'from any other source';
   return (
-    `the cluster has lost its majority, and the copies of the data differ, as after a return to snapshots: ${facts}. ` +
+    `the cluster has lost its majority, and the copies of the data differ, as after a return to snapshots: ${sides}. ` +
     `A restore on ${others} loses the writes that its disk has missed. A restore ${keepers} loses any writes that ${others} accepted ` +
     `afterwards. ${choiceCure}`
   );
