@@ -1,4 +1,4 @@
-import type { Command, Scope } from './command.ts';
+import type { Command } from './command.ts';
 import { access } from './commands/access.ts';
 import { apps } from './commands/apps.ts';
 import { backup } from './commands/backup.ts';
@@ -32,6 +32,7 @@ import { status } from './commands/status.ts';
 import { exportKeys, importKeys } from './commands/transfer.ts';
 import { alarms, compact, defrag } from './commands/upkeep.ts';
 import { auth, users } from './commands/users.ts';
+import type { Scope } from './context.ts';
 
 const recipes = [locks, semaphores, leaders, shards, jobs, queues, services, config, flags, counters, rateLimits, barriers];
 const journal = changes([...recipes, forget, access]);

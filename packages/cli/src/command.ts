@@ -29,9 +29,6 @@ export interface Command<Input = never> {
   complete?(typed: readonly string[], cli: Context, begun: string): Promise<readonly string[]>;
 }
 
-/** A command sees the recipes and logins of one `namespace`, or its `keys`, which include those of namespaces below it, or the whole `store`. */
-export type Scope = 'namespace' | 'keys' | 'store';
-
 /** Parameters by their syntax. A text stands for `{ help }`. */
 export type Parameters = Readonly<Record<string, string | Parameter>>;
 

@@ -3,7 +3,6 @@ import { userInfo } from 'node:os';
 import type { Listing, Operations, OperationsOptions, Problem } from '@conclave/recipes/operations';
 import type { Client, ConnectOptions, Feed } from '@conclave/sdk';
 import type { Secret } from '@conclave/server/internal/secret';
-import type { Scope } from './command.ts';
 import type { CommonInput } from './common-input.ts';
 import { connectionOf, withConnection } from './connection.ts';
 import { Failure, failureOf, missingValue } from './failure.ts';
@@ -12,6 +11,9 @@ import { follow, type List, noticesOf } from './output/follow.ts';
 import { saysNone, type View } from './output/layout.ts';
 import type { Terminal } from './output/terminal.ts';
 import { distrustIn, openSecrets, refusedSecret } from './secret-file.ts';
+
+/** A command sees the recipes and logins of one `namespace`, or its `keys`, which include those of namespaces below it, or the whole `store`. */
+export type Scope = 'namespace' | 'keys' | 'store';
 
 /** Joins the problems that differ only in the prefix that the user may not read. */
 function withDenialsJoined(problems: readonly Problem[]): Problem[] {

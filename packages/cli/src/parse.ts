@@ -1,8 +1,9 @@
 import { readFileSync } from 'node:fs';
 import { Argument, CommanderError, Option, Command as Parser } from 'commander';
-import { type Command, commonOptions, isChange, type Parameter, parametersOf, type Scope } from './command.ts';
+import { type Command, commonOptions, isChange, type Parameter, parametersOf } from './command.ts';
 import { conclave, scopeOf } from './command-tree.ts';
 import type { CommonInput } from './common-input.ts';
+import type { Scope } from './context.ts';
 import { exitCodes, Failure, nearest } from './failure.ts';
 import { helpOf, usageOf } from './help.ts';
 import type { Terminal } from './output/terminal.ts';
