@@ -165,8 +165,9 @@ export class Leadership {
 
   onHeartbeatResponse({ from, round }: HeartbeatResponse): void {
     const progress = this.#find(from);
-    invariant(round <= this.#round, () => `a member answers round ${round} of heartbeats, and ${this.#round} were sent`);
+    // The answer of a stranger may be meant for a clone of this member.
     if (!progress) return;
+    invariant(round <= this.#round, () => `a member answers round ${round} of heartbeats, and ${this.#round} were sent`);
     progress.answeredHeartbeat(this.#beat);
     if (round <= progress.round) return;
     progress.round = round;
