@@ -1,4 +1,4 @@
-import { invariant } from './invariant.ts';
+import { InvariantError } from './invariant.ts';
 import type { Member } from './member.ts';
 import type { AppendEntries, Commit, Heartbeat, InstallSnapshot, MemberId } from './types.ts';
 
@@ -48,12 +48,18 @@ export class Following {
     const known = log.committedIndex - prevLogIndex;
     if (known <= 0) return { prev: { index: prevLogIndex, term: prevLogTerm }, entries };
     const prev = { index: log.committedIndex, term: log.termAt(log.committedIndex)! };
-    const there = entries[known - 1];
-    invariant(
-      there === undefined || there.term === prev.term,
-      () => `entry ${prev.index} is committed with term ${prev.term}, but a leader has it with term ${there?.term}`,
-    );
+    this.#checkCommitted(entries[known - 1] ?? entries.at(-1) ?? { index: prevLogIndex, term: prevLogTerm });
     return { prev, entries: entries.slice(known) };
+  }
+
+  /** Compares a leader's entry at or below the commit index with the last committed one. They differ only if disks went back in time. */
+  #checkCommitted({ index, term }: { readonly index: number; readonly term: number }): void {
+    const { log } = this.#member;
+    const committedTerm = log.termAt(log.committedIndex)!;
+    if (index === log.committedIndex ? term === committedTerm : term <= committedTerm) return;
+    const theirs = index === log.committedIndex ? 'it' : `entry ${index}`;
+    const message = `entry ${log.committedIndex} is committed with term ${committedTerm}, but a leader has ${theirs} with term ${term}`;
+    throw Object.assign(new InvariantError(message), { code: 'log-diverged' });
   }
 
   heartbeat(heartbeat: Heartbeat): void {
@@ -74,7 +80,7 @@ export class Following {
     if (index > log.committedIndex) {
       if (log.termAt(index) === term) log.commitTo(index);
       else if (this.#isForThisMember(snapshot)) log.restore(snapshot);
-    }
+    } else this.#checkCommitted(snapshot);
     this.#accept(from, log.committedIndex);
   }
 

@@ -7,8 +7,8 @@ import type { Site } from './site.ts';
 type Three = readonly [Site, Site, Site];
 
 /** Runs a story on three machines without backups, under the eyes of the auditor. */
-function story(tell: (run: MistakeRun, sites: Three) => Promise<void>): Promise<void> {
-  const run = new MistakeRun(1, { members: 3, hasBackups: false });
+function story(tell: (run: MistakeRun, sites: Three) => Promise<void>, plan: { snapshotCatchUpEntries?: number } = {}): Promise<void> {
+  const run = new MistakeRun(1, { members: 3, hasBackups: false, ...plan });
   return run.perform(() => tell(run, run.world.sites as Three));
 }
 
@@ -118,6 +118,42 @@ describe('three disks that return to snapshots, of which the last starts late', 
       await meet(run, all, 0);
       expect(await run.settle()).toBe(true);
     }));
+
+  test.each([
+    { othersWrite: true, keeps: 'late' },
+    { othersWrite: true, keeps: 'others' },
+    { othersWrite: false, keeps: 'late' },
+  ])('stop the late one if only its log shows the difference, and keep $keeps (the others write: $othersWrite)', ({ othersWrite, keeps }) =>
+    story(
+      async (run, [a, b, c]) => {
+        const { auditor, world } = run;
+        const write = async (site: Site, key: string, times: number): Promise<void> => {
+          const token = await world.operator.logIn(site, world.operator.secret);
+          for (let count = 0; count < times; count++) await world.operator.call(site, KV.methods.put, { key: Buffer.from(key) }, token);
+        };
+        await startWhole(run);
+        auditor.isIdle = true;
+        await world.sleep(3_000);
+        const images = [a, b].map(({ volume }) => volume.copy());
+        await write(c, 'late', 4);
+        images.push(c.volume.copy());
+        await run.stop([a, b, c]);
+        for (const [at, site] of [a, b, c].entries()) site.insert(images[at]!);
+        await run.start([a, b], 1);
+        await world.sleep(10_000);
+        if (othersWrite) await write(a, 'others', 20);
+        expect(await statesAfterStart(run, [c])).toBe('serving serving stopped');
+        await run.stop([c]);
+        expect(await statesAfterStart(run, [c])).toBe('serving serving stopped');
+        expect(c.activity?.message).toMatch(/contradicts.*this machine has revision \d+.*[ab] has revision \d+.*To go on with this data/);
+        auditor.isIdle = false;
+        await (keeps === 'late' ? run.recover(c, run.dataOf(c), [a, b]) : run.reset([c]));
+        await startWhole(run);
+        expect(await hasKey(run, a, 'late')).toBe(keeps === 'late');
+      },
+      { snapshotCatchUpEntries: 5_000 },
+    ),
+  );
 
   test.each(['a', 'c'])('show both sides, also after a restart, and go on from %s', (address) =>
     story(async (run, all) => {

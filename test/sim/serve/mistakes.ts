@@ -47,13 +47,18 @@ export class MistakeRun {
   /** A backup that was saved by hand, and so tells of no cluster. */
   #file: Source | undefined;
 
-  constructor(seed: number, limits: PlanLimits & { readonly hasBackups?: boolean }, isVerbose = false) {
+  constructor(
+    seed: number,
+    limits: PlanLimits & { readonly hasBackups?: boolean; readonly snapshotCatchUpEntries?: number },
+    isVerbose = false,
+  ) {
     const random = randomOf(seed, 'mistakes');
     const members = limits.members ?? random.pick([3, 3, 3, 3, 5]);
     const plan = drawServePlan(seed, { without: serveFaults, members });
     this.#random = random;
     this.#kinds = mistakeKinds.filter((kind) => limits.without?.includes(kind) !== true);
-    this.world = new ServeWorld({ ...plan, hasBackups: limits.hasBackups ?? plan.hasBackups, hasMistakes: true }, isVerbose);
+    const { hasBackups = plan.hasBackups, snapshotCatchUpEntries = plan.snapshotCatchUpEntries } = limits;
+    this.world = new ServeWorld({ ...plan, hasBackups, snapshotCatchUpEntries, hasMistakes: true }, isVerbose);
     this.auditor = new Auditor(this.world);
     const peers = addresses.slice(0, members);
     const skewMs = random.pick([50, 7_200_000]);

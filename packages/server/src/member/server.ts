@@ -23,6 +23,14 @@ import { type RunningMember, runMember } from './running-member.ts';
 import { salvageCure } from './salvage-report.ts';
 import { checkedSettings, firstStartOf, runtimeOf, type ServerOptions, trimsHistory, urlsOf } from './server-options.ts';
 
+/** Advice for the failures that a restart does not end, by their code. */
+const cures = {
+  'log-too-short': 'Its disk has gone back in time: remove the member, and add it again with an empty data dir',
+  'log-diverged':
+    'Disks have gone back in time, and this one has writes that the others lack. Replacing this member loses those, and restoring ' +
+    'the cluster from its data dir loses the later writes of the others',
+};
+
 /** A running member. */
 export interface ConclaveServer extends AsyncDisposable {
   readonly name: string;
@@ -361,9 +369,8 @@ export class EmbeddedServer implements ConclaveServer {
         `the member has failed and stops, because its data is damaged. ${damageCure(this.#options)}`,
       );
     } else {
-      const cure = [err, err.cause].some((error) => hasCode(error, 'log-too-short'))
-        ? 'Its disk has gone back in time: remove the member, and add it again with an empty data dir'
-        : 'Remove the cause, and restart the process';
+      const [, cure = 'Remove the cause, and restart the process'] =
+        Object.entries(cures).find(([code]) => hasCode(err, code) || hasCode(err.cause, code)) ?? [];
       log.error(coded('CONCLAVE_MEMBER_FAILED'), `the member has failed and stops. ${cure}`);
     }
   }

@@ -23,6 +23,8 @@ import type { Concession, FoundingRecord, ServeState, StoredMember } from './sta
 export interface Observation {
   /** Completes the commands in messages. */
   readonly dataDir?: string;
+  /** Set if a leader's log has contradicted entries that this member has committed. */
+  readonly hasDiverged?: boolean;
   readonly address: string;
   readonly peers: readonly string[];
   readonly state: ServeState;
@@ -68,6 +70,7 @@ export interface Decision {
 
 type OfMember = Report & { readonly member: MemberReport };
 
+const diverged = "its log contradicts the leader's, as after a return to snapshots of different moments";
 const backupCure =
   'Stop serve on all machines, run "conclave serve restore" with a backup or the backup folder, and with --data-dir, on one of them, ' +
   'and start them again. Writes since that backup are lost';
@@ -223,15 +226,16 @@ function starterIn({ answers }: Observation, fellows: readonly OfMember[]): stri
     : `waiting for ${starter[0]} to start`;
 }
 
-/** Halts a copy that runs under the name of its original, and an old copy whose own writes healing would set aside. */
+/** Halts a copy that runs under the name of its original, and a copy whose own writes healing would set aside. */
 function asCopy(
-  { address, answers, namesake, record, damage, isRemoved }: Observation,
+  { address, answers, namesake, record, damage, isRemoved, hasDiverged }: Observation,
   member: StoredMember,
   fellows: readonly OfMember[],
 ): Concession | undefined {
   const own = reportsIn(answers).find((report) => report.address === address)!;
   if (namesake !== undefined && (namesake.claim ?? namesake.member)?.id === member.id) return { message: namesakeOf(own, namesake) };
   const leader = fellows.find((report) => report.address !== address && report.notes !== undefined);
+  if (hasDiverged === true && leader !== undefined) return { message: withWaysOut(diverged, own, leader) };
   if (record?.hasWrittenAlone !== true || leader === undefined || (damage === undefined && !isRemoved)) return undefined;
   return { message: withWaysOut(outgrownBy(leader.address), own, leader) };
 }
@@ -239,6 +243,12 @@ function asCopy(
 function decideAmongFellows(seen: Observation, member: StoredMember, fellows: readonly OfMember[]): Decision {
   const { address, damage, record } = seen;
   if (record !== undefined && record.outvotedBy.length > 0) return withoutMajority(seen, fellows, record.outvotedBy);
+  if (seen.hasDiverged === true)
+    return withoutMajority(
+      seen,
+      fellows,
+      seen.peers.filter((peer) => peer !== address),
+    );
   if (seen.canStart === true) return { ...starting('starting'), step: { kind: 'start' } };
   const note = noteAbout(member.id, address, fellows)?.note;
   if (note?.verdict === 'renew' || seen.isRemoved) {

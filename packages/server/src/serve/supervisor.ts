@@ -93,6 +93,7 @@ export class Supervisor {
   #run: Run | undefined;
   #damage: string | undefined;
   #isRemoved = false;
+  #hasDiverged = false;
   #isClosed = false;
   #isWoken = false;
   #endPause: () => void = () => undefined;
@@ -275,6 +276,7 @@ export class Supervisor {
       damage: this.#damage,
       dataDir: this.#host.stateFile.dataDir,
       isRemoved: this.#isRemoved,
+      hasDiverged: this.#hasDiverged,
       isServing: run?.port?.isOpen ?? false,
       lastIndex: run?.local.lastIndex,
       canStart: run === undefined && this.#damage === undefined && !this.#isRemoved,
@@ -573,6 +575,7 @@ export class Supervisor {
   /** Notes a failure that healing cures, and throws any other. */
   async #onFailure(error: unknown, isDamage: boolean = false): Promise<void> {
     if (error instanceof MemberRemovedError) this.#isRemoved = true;
+    else if (hasCode(error, 'log-diverged') || (isError(error) && hasCode(error.cause, 'log-diverged'))) this.#hasDiverged = true;
     else if (isDamage || showsDamage(error)) this.#damage = `its data is damaged: ${messageWithCauses(error)}`;
     else {
       // Old disks that have caught up can break an invariant of Raft. The marks show them at the next start.
